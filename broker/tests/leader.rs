@@ -878,11 +878,12 @@ fn delete(queue: QueueId, if_empty: bool) -> Up {
 /// They were confirmed, and went with it.
 #[test]
 fn nothing_is_published_to_a_queue_that_is_being_deleted_as_it_is_empty() {
-    for is_deleted in [true, false] {
+    for is_refused in [false, true] {
         let (group, deletes) = claimed();
         let publisher = session(1, 1);
         group.claims(publisher, 0, Vec::new());
         group.hears(deletes, delete(QUEUE, true));
+        group.commit();
         assert_eq!(*group.world.unused.lock(), [QUEUE]);
         assert!(group.group.is_to_go(QUEUE));
         group.publishes(publisher, 1);
@@ -892,17 +893,73 @@ fn nothing_is_published_to_a_queue_that_is_being_deleted_as_it_is_empty() {
         // News of the metadata let it go on as little.
         group.group.metadata_applied(101, NOW_MS);
         group.commit();
+        if is_refused {
+            // The proposal of an earlier leader may be under way still.
+            assert!(!group.group.left(QUEUE, NOW_MS));
+            group.group.leave_again(QUEUE);
+            assert_eq!(*group.world.unused.lock(), [QUEUE, QUEUE]);
+            group.commit();
+        }
         assert_eq!(group.last_number(publisher), 0);
         assert_eq!(told_of_delete(&group), []);
-        if is_deleted {
-            group.group.remove(QUEUE);
-        }
-        group.group.left(QUEUE, NOW_MS);
-        assert_eq!(told_of_delete(&group), [(is_deleted, 0)]);
+        group.group.remove(QUEUE);
+        assert!(group.group.left(QUEUE, NOW_MS));
+        assert_eq!(told_of_delete(&group), [(true, 0)]);
         group.commit();
         assert_eq!(group.last_number(publisher), 2);
-        assert_eq!(group.messages(), u64::from(!is_deleted));
+        assert_eq!(group.messages(), 0);
     }
+}
+
+/// The next one confirmed messages, and the delete of the one before took them along.
+#[test]
+fn the_next_leader_knows_that_a_queue_is_being_deleted() {
+    let (publisher, consumer) = (session(1, 1), session(2, 1));
+    for (if_empty, is_from_checkpoint) in [(true, false), (false, false), (true, true)] {
+        let (mut group, deletes) = claimed();
+        group.claims(publisher, 0, Vec::new());
+        group.hears(deletes, delete(QUEUE, if_empty));
+        assert!(group.world.unused.lock().is_empty(), "not in the log yet");
+        group.commit();
+        assert_eq!(std::mem::take(&mut *group.world.unused.lock()), [QUEUE]);
+        if is_from_checkpoint {
+            let checkpoint = group.group.checkpoint();
+            group.group.restore(&checkpoint).expect("a checkpoint");
+        }
+        group.leads(&[]);
+        // The last one may have gone before its word was out.
+        assert_eq!(*group.world.unused.lock(), [QUEUE]);
+        assert!(group.group.is_to_go(QUEUE));
+        group.world.told.lock().clear();
+        group.claims(publisher, 0, Vec::new());
+        group.claims(consumer, 0, Vec::new());
+        group.publishes(publisher, 1);
+        group.consumes(consumer, 7, QUEUE);
+        group.hears(deletes, delete(QUEUE, if_empty));
+        group.commit();
+        assert_eq!(group.last_number(publisher), u64::from(!if_empty));
+        let is_confirm = |(_, down): &(SessionId, Down)| matches!(down, Down::Committed { .. });
+        assert!(group.world.told.lock().iter().all(is_confirm));
+        group.group.remove(QUEUE);
+        group.group.left(QUEUE, NOW_MS);
+        group.commit();
+        assert_eq!((group.last_number(publisher), group.messages()), (1, 0));
+        assert_eq!(told_of_delete(&group), [(true, 0)]);
+    }
+}
+
+#[test]
+fn a_delete_that_was_not_committed_is_not_the_next_leaders() {
+    let (mut group, deletes) = claimed();
+    group.claims(session(1, 1), 0, Vec::new());
+    group.hears(deletes, delete(QUEUE, true));
+    group.world.proposed.lock().clear();
+    group.leads(&[]);
+    group.claims(deletes, 0, Vec::new());
+    group.publishes(deletes, 1);
+    group.commit();
+    assert_eq!(group.messages(), 1);
+    assert!(group.world.unused.lock().is_empty());
 }
 
 #[test]
@@ -1240,6 +1297,7 @@ fn a_new_leader_deletes_nothing_that_a_silent_node_may_consume() {
     group.group.nodes_up(vec![alive], NOW_MS);
     assert_eq!(group.deleted(), [SHORT_LIVED]);
     group.hears(alive, delete(QUEUE, false));
+    group.commit();
     assert_eq!(*group.world.unused.lock(), [QUEUE]);
 }
 

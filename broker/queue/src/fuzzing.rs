@@ -182,6 +182,7 @@ pub fn batch(data: &[u8]) {
             } => again.create(*queue, *max_priority),
             Part::Remove(queue) => again.remove(*queue),
             Part::Used(queue) => again.used(*queue),
+            Part::Leaving { queue, is_empty } => again.leaving(*queue, *is_empty),
             Part::Begin { session, number } => again.begin(*session, *number),
             Part::Check { session, number } => again.check(*session, *number),
         }

@@ -53,7 +53,24 @@ struct Mirrored {
     max_priority: u8,
     /// It has had a consumer ([`Part::Used`]).
     used: bool,
+    /// It is to be deleted ([`Part::Leaving`]), and whether as it is empty.
+    leaving: Option<bool>,
     state: QueueState,
+}
+
+const FLAG_USED: u32 = 1;
+const FLAG_LEAVING: u32 = 2;
+const FLAG_EMPTY: u32 = 4;
+
+impl Mirrored {
+    fn flags(&self) -> u32 {
+        let leaving = match self.leaving {
+            None => 0,
+            Some(false) => FLAG_LEAVING,
+            Some(true) => FLAG_LEAVING | FLAG_EMPTY,
+        };
+        (u32::from(self.used) * FLAG_USED) | leaving
+    }
 }
 
 /// See the module.
@@ -95,6 +112,7 @@ impl Replica {
         self.queues.entry(id).or_insert_with(|| Mirrored {
             max_priority,
             used: false,
+            leaving: None,
             state: QueueState::fresh(),
         });
     }
@@ -117,6 +135,12 @@ impl Replica {
     /// Whether a queue that goes with its last consumer has had one.
     pub fn was_used(&self, id: QueueId) -> bool {
         self.queues.get(&id).is_some_and(|q| q.used)
+    }
+
+    /// Queues that are to be deleted, in no order, and whether as they are empty.
+    pub fn leaving(&self) -> impl Iterator<Item = (QueueId, bool)> {
+        let queues = self.queues.iter();
+        queues.filter_map(|(id, queue)| Some((*id, queue.leaving?)))
     }
 
     /// All queues, in no order.
@@ -179,6 +203,12 @@ impl Replica {
                 Part::Used(queue) => {
                     if let Some(queue) = self.queues.get_mut(queue) {
                         queue.used = true;
+                    }
+                    PartOutcome::Applied
+                }
+                Part::Leaving { queue, is_empty } => {
+                    if let Some(queue) = self.queues.get_mut(queue) {
+                        queue.leaving = Some(*is_empty);
                     }
                     PartOutcome::Applied
                 }
@@ -269,7 +299,7 @@ impl Replica {
             let head = [
                 id,
                 u64::from(queue.max_priority),
-                u64::from(queue.used),
+                u64::from(queue.flags()),
                 state.next_seq,
                 state.delivered_end,
                 state.bytes,
@@ -304,7 +334,8 @@ impl Replica {
     /// ```text
     /// magic u32 = "LVRP" | version u32 = 1 | sessions u32 | queues u32
     /// sessions × { node u64, incarnation u64, last u64 }                     ascending
-    /// queues × { queue_id u64, max_priority u32, used u32 (0 or 1), state }   ascending; state: see crate::checkpoint
+    /// queues × { queue_id u64, max_priority u32, flags u32, state }           ascending; state: see crate::checkpoint
+    /// flags: 1 it has had a consumer, 2 it is to be deleted, 4 (with 2) as it is empty
     /// ```
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(64 + self.queues.len() * 80);
@@ -324,7 +355,7 @@ impl Replica {
         for (id, queue) in self.sorted() {
             out.extend_from_slice(&id.to_le_bytes());
             out.extend_from_slice(&u32::from(queue.max_priority).to_le_bytes());
-            out.extend_from_slice(&u32::from(queue.used).to_le_bytes());
+            out.extend_from_slice(&queue.flags().to_le_bytes());
             encode_state(&queue.state, &mut out);
         }
         out
@@ -360,10 +391,14 @@ impl Replica {
         let mut next = Some(0);
         for _ in 0..queues {
             let id = c.u64()?;
-            let (max_priority, used) = (u8::try_from(c.u32()?), c.u32()?);
-            let (Ok(max_priority), 0 | 1, true) =
-                (max_priority, used, next.is_some_and(|n| id >= n))
-            else {
+            let (max_priority, flags) = (u8::try_from(c.u32()?), c.u32()?);
+            let leaving = match flags & !FLAG_USED {
+                0 => None,
+                FLAG_LEAVING => Some(false),
+                both if both == FLAG_LEAVING | FLAG_EMPTY => Some(true),
+                _ => return c.malformed(),
+            };
+            let (Ok(max_priority), true) = (max_priority, next.is_some_and(|n| id >= n)) else {
                 return c.malformed();
             };
             next = id.checked_add(1);
@@ -377,7 +412,8 @@ impl Replica {
                 id,
                 Mirrored {
                     max_priority,
-                    used: used == 1,
+                    used: flags & FLAG_USED != 0,
+                    leaving,
                     state,
                 },
             );

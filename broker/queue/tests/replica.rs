@@ -136,6 +136,31 @@ fn an_unknown_session_begins_where_it_is_and_a_known_one_stays() {
     assert!(batch::parts(&bad.into()).is_err());
 }
 
+#[test]
+fn that_a_queue_is_to_be_deleted_is_in_digest_and_checkpoint() {
+    let says = |is_empty| {
+        let mut batch = BatchBuilder::default();
+        batch.leaving(Q, is_empty);
+        let bytes = batch.finish(None);
+        fuzzing::batch(&bytes);
+        bytes
+    };
+    assert_eq!(says(true)[batch::BATCH_HEADER + 28..], [7, 1, 0, 0]);
+    let mut digests = vec![created().digest()];
+    for is_empty in [true, false] {
+        let mut replica = created();
+        let applied = replica.apply(&says(is_empty), Location(8), Location::START);
+        applied.expect("good");
+        let again = Replica::decode(&replica.encode()).expect("good");
+        assert_eq!(again.leaving().next(), Some((Q, is_empty)));
+        assert!(!digests.contains(&again.digest()));
+        digests.push(again.digest());
+    }
+    let mut bad = says(true).to_vec();
+    bad[batch::BATCH_HEADER + 29] = 2;
+    assert!(batch::parts(&bad.into()).is_err());
+}
+
 /// Clients may hold messages of a generation before.
 #[test]
 fn no_number_of_an_earlier_generation_is_given_again() {

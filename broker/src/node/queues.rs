@@ -18,6 +18,7 @@ use crate::aside::{LONG_BYTES, aside};
 use crate::connection::core::Session;
 use crate::connection::routes::Route;
 use crate::mirror::cluster::Mirror;
+use crate::mirror::lead::MirrorGroup;
 use crate::mirror::remote::Matter;
 use crate::ticket::{Answer, Question, Ticket};
 
@@ -478,7 +479,7 @@ impl Node {
         let state = Arc::clone(&mirrored.group);
         let command = self.delete_of(id).map(|(_, command)| command);
         let Some(command) = command.filter(|_| state.is_to_go(id)) else {
-            return state.left(id, self.now_ms());
+            return self.left(state, id);
         };
         let node = Arc::downgrade(self);
         let told = move |result: Result<Outcome, Refusal>| {
@@ -492,10 +493,22 @@ impl Node {
                     tracing::debug!(queue = id, %error, "a queue was not deleted");
                 }
             }
-            state.left(id, node.now_ms());
+            node.left(state, id);
         };
         // If this node is cut off before it is heard, another one leads the group, and the queue is used.
         mirror.proposals().propose_once(&command, Box::new(told));
+    }
+
+    /// Tells a group that the delete of a queue is answered, and has it tried again in a while if the group wants that.
+    fn left(&self, group: Arc<MirrorGroup>, id: u64) {
+        if !group.left(id, self.now_ms())
+            && let Some(runtime) = self.mirror().and_then(|mirror| mirror.runtime())
+        {
+            runtime.spawn(async move {
+                tokio::time::sleep(DELETE_AGAIN).await;
+                group.leave_again(id);
+            });
+        }
     }
 
     fn delete_of(&self, id: u64) -> Option<(Arc<QueueInfo>, Command)> {
@@ -509,6 +522,8 @@ impl Node {
     }
 }
 
+/// After so long the delete of a queue is proposed again that has to go, and has not.
+const DELETE_AGAIN: Duration = Duration::from_millis(100);
 /// Words of a [`QueueView`] between nodes.
 const VIEW_WORDS: usize = 20;
 /// How long a queue's leader may take to answer for it.

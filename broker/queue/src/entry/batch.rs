@@ -13,7 +13,7 @@
 //!
 //! part    0  node u64                 the session; both 0: the leader's own part
 //!         8  incarnation u64
-//!        16  number u64               the session's number of this part, from 1; Create, Remove, Used: the queue's id
+//!        16  number u64               the session's number of this part, from 1; Create, Remove, Used, Leaving: the queue's id
 //!        24  length u32               of the entry behind, a multiple of 8
 //!        28  what u8, argument u8, reserved u16
 //!        32  entry                    as in the module above
@@ -26,6 +26,7 @@
 //!         5  Begin                    a session that is not known here goes on behind `number`: the group was formed anew; length 0
 //!         6  Check                    changes nothing: each mirror notes its digest here; the session is the asking node's, `number` that of
 //!                                     its question; length 0
+//!         7  Leaving                  whoever leads is to have the queue deleted, argument 1: as it is empty; length 0
 //! ```
 
 use std::ops::Range;
@@ -52,6 +53,7 @@ const WHAT_REMOVE: u8 = 3;
 const WHAT_USED: u8 = 4;
 const WHAT_BEGIN: u8 = 5;
 const WHAT_CHECK: u8 = 6;
+const WHAT_LEAVING: u8 = 7;
 
 /// A node's process as a source of parts: what is repeated under one session is applied once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -95,6 +97,13 @@ pub enum Part {
     Remove(QueueId),
     /// A queue has had a consumer.
     Used(QueueId),
+    /// A leader has found that a queue may go as a client wants it (if-empty, if-unused): whoever leads has it deleted, and lets nobody use it until then.
+    Leaving {
+        /// Its id.
+        queue: QueueId,
+        /// It goes as it is empty: nothing is to be published to it either.
+        is_empty: bool,
+    },
     /// A session that the group does not know goes on behind a number. What came before it was lost with the group's log.
     Begin {
         /// Which.
@@ -194,6 +203,12 @@ impl BatchBuilder {
         self.add(SessionId::LEADER, queue, WHAT_USED, 0, &[]);
     }
 
+    /// Adds that a queue is to be deleted.
+    pub fn leaving(&mut self, queue: QueueId, is_empty: bool) {
+        let argument = u8::from(is_empty);
+        self.add(SessionId::LEADER, queue, WHAT_LEAVING, argument, &[]);
+    }
+
     /// Adds that a session goes on behind a number, if the group does not know it.
     pub fn begin(&mut self, session: SessionId, number: u64) {
         self.add(session, number, WHAT_BEGIN, 0, &[]);
@@ -249,6 +264,10 @@ impl PartHeader {
             },
             WHAT_REMOVE => Part::Remove(self.number),
             WHAT_USED => Part::Used(self.number),
+            WHAT_LEAVING => Part::Leaving {
+                queue: self.number,
+                is_empty: self.argument == 1,
+            },
             WHAT_BEGIN => Part::Begin {
                 session: self.session,
                 number: self.number,
@@ -310,6 +329,7 @@ impl<'a> Headers<'a> {
             WHAT_BEGIN | WHAT_CHECK => !leader && header.number > 0 && header.argument == 0,
             WHAT_CREATE => leader,
             WHAT_REMOVE | WHAT_USED => leader && header.argument == 0,
+            WHAT_LEAVING => leader && header.argument <= 1,
             _ => false,
         };
         let empty = header.what != WHAT_ENTRY;

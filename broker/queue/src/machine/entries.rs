@@ -25,7 +25,7 @@ impl Machine {
         if is_mirrored {
             // Their publisher's node may have another clock than this one, by which they expire.
             entry.date(now_ms);
-            self.announce(entry, effects);
+            self.announce_all(entry, effects);
         }
         if self.any_may_refuse(entry) {
             self.refuse(entry, now_ms, store, effects, &mut outcome);
@@ -68,14 +68,18 @@ impl Machine {
     }
 
     /// Queues that the replica does not have yet are to be made there first.
-    fn announce(&mut self, entry: &EntryBuilder, effects: &mut Effects) {
+    fn announce_all(&mut self, entry: &EntryBuilder, effects: &mut Effects) {
         for slot in &entry.slots {
-            if let Some(queue) = self.queues.get_mut(&slot.queue)
-                && !std::mem::replace(&mut queue.announced, true)
-            {
-                let created = (queue.id, queue.settings.max_priority);
-                effects.created.push(created);
-            }
+            self.announce(slot.queue, effects);
+        }
+    }
+
+    /// The log of a mirrored group is about to name a queue: if the replica does not have it yet, it is in [`Effects::created`].
+    pub fn announce(&mut self, id: QueueId, effects: &mut Effects) {
+        if let Some(queue) = self.queues.get_mut(&id)
+            && !std::mem::replace(&mut queue.announced, true)
+        {
+            effects.created.push((id, queue.settings.max_priority));
         }
     }
 

@@ -59,16 +59,13 @@ impl Machine {
     /// A queue that goes with its last consumer is about to have one, or has: its replica is to know, so that a later leader does. Answers whether it
     /// did not: until [`Machine::apply_batch`] says that it does, nobody is to hear that he consumes.
     pub fn note_use(&mut self, id: QueueId, effects: &mut Effects) -> bool {
-        let Some(queue) = self.queues.get_mut(&id) else {
+        let Some(queue) = self.queues.get(&id) else {
             return false;
         };
         if !queue.settings.auto_delete || queue.use_noted {
             return false;
         }
-        if !std::mem::replace(&mut queue.announced, true) {
-            let created = (queue.id, queue.settings.max_priority);
-            effects.created.push(created);
-        }
+        self.announce(id, effects);
         effects.used.push(id);
         true
     }

@@ -267,7 +267,7 @@ impl Mirror {
         self.peers.get()
     }
 
-    pub(super) fn runtime(&self) -> Option<&tokio::runtime::Handle> {
+    pub(crate) fn runtime(&self) -> Option<&tokio::runtime::Handle> {
         self.runtime.get()
     }
 

@@ -274,7 +274,10 @@ impl MirrorGroup {
                 queue,
                 if_empty,
                 if_unused,
-            } => self.delete(leading, (session, request), queue, if_empty, if_unused),
+            } => {
+                let conditions = (if_empty, if_unused);
+                self.delete(leading, (session, request), queue, conditions, now_ms);
+            }
             Up::DeadLettered { queue, seq, reason } => {
                 let effects = &mut leading.effects;
                 leading

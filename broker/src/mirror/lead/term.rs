@@ -10,6 +10,7 @@ use leveret_queue::{Applied, Effects, EntryError, Location, Machine, PartOutcome
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::leading::{Leading, forget_before};
+use super::leaving::Leaving;
 use super::link::Done;
 use super::refusals::ByBatch;
 use super::{Beginning, CLAIMS_WAIT_MS, MirrorGroup, Reign};
@@ -59,8 +60,16 @@ impl MirrorGroup {
                 self.follow(leading, session, then, now_ms);
             }
             self.tell_committed(leading.reign, &applied, refused);
+            for (part, _) in &applied.parts {
+                if let Part::Leaving { queue, .. } = part {
+                    self.leave(leading, *queue);
+                }
+            }
             if !leading.proven && leading.reign.term == term {
                 leading.proven = true;
+                for (queue, _) in state.replica.leaving() {
+                    self.leave(leading, queue);
+                }
                 leading.until_ms = now_ms + CLAIMS_WAIT_MS;
                 self.go_if_ready(leading, &state.replica, now_ms);
             }
@@ -155,6 +164,10 @@ impl MirrorGroup {
         // Whoever needs to know that it leads proposes: Raft's role may be that of before a long stop.
         let payload = batch.finish(Some(Arc::clone(&self.gauge)));
         self.out.lock().push_back(Done::Propose(term, payload));
+        let leaving = state.replica.leaving().filter(|(id, _)| known.contains(id));
+        let leaving = leaving
+            .map(|(id, is_empty)| (id, Leaving::inherited(is_empty)))
+            .collect();
         state.leading = Some(Box::new(Leading {
             reign,
             machine,
@@ -172,7 +185,7 @@ impl MirrorGroup {
             up: up.into_iter().collect(),
             away: FxHashMap::default(),
             deferred: Vec::new(),
-            leaving: FxHashMap::default(),
+            leaving,
         }));
         self.finish(guard, now_ms);
         self.leader_of(reign)
