@@ -322,6 +322,38 @@ async fn a_voter_that_notices_a_death_after_the_candidate_need_not_be_asked_agai
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_silent_leader_is_succeeded_when_its_lease_is_over_and_not_before() {
+    // By their timers members would stand 3.9 s after the lease.
+    let timing = Timing {
+        election_min_ms: 3900,
+        election_max_ms: 4000,
+        ..Timing::default()
+    };
+    let cluster = Cluster::founded(&[DURABLE], timing).await;
+    let (leader, term) = cluster.led(0).await;
+    let silent = node_of(leader.member());
+    let others = cluster.nodes.iter().filter(|node| node.id != silent);
+    let others: Vec<Group> = others.map(|node| node.groups[0].0.clone()).collect();
+    let alive: BTreeSet<u64> = others.iter().map(|g| node_of(g.member())).collect();
+    // Both have heard it since.
+    let start = Instant::now();
+    cluster.propose(0, "a").await;
+    cluster.agreed(0, 1).await;
+    cluster.router.cut(leader.member(), true);
+    for group in &others {
+        let (group, alive) = (Arc::clone(group), alive.clone());
+        tokio::spawn(async move { while group.leader_is_silent(silent, &alive).await.is_ok() {} });
+    }
+    until("the next leader", || {
+        let leads = |g: &Group| matches!(g.role(), Role::Leading { term: now, .. } if now > term);
+        others.iter().any(leads).then_some(())
+    })
+    .await;
+    let took = start.elapsed();
+    assert!((4000..7500).contains(&took.as_millis()), "{took:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wrong_report_of_a_death_harms_nothing() {
     let cluster = Cluster::founded(&[DURABLE], Timing::default()).await;
     for round in 0..5 {

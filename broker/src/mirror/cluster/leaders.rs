@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use leveret_cluster::grid::next_line;
+use leveret_cluster::peers::PeerState;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{Payload, node_of};
@@ -273,6 +274,28 @@ impl Mirror {
                     tracing::debug!(%error, "no election");
                 }
             });
+        }
+    }
+
+    /// What silent nodes lead gets other leaders, if this node hears a majority to elect them: their leases have run out.
+    pub(super) fn succeed_silent(self: &Arc<Self>) {
+        let Some(peers) = self.peers.get() else {
+            return;
+        };
+        let alive = self.living();
+        if !self.are_majority(&alive) {
+            return;
+        }
+        let is_silent = |node: &u64| peers.state(*node).0 == PeerState::Silent;
+        for node in peers.nodes().into_iter().filter(is_silent) {
+            for raft in self.rafts() {
+                let alive = alive.clone();
+                tokio::spawn(async move {
+                    if let Err(error) = raft.leader_is_silent(node, &alive).await {
+                        tracing::debug!(%error, "no election");
+                    }
+                });
+            }
         }
     }
 

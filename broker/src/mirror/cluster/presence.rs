@@ -103,9 +103,12 @@ impl Mirror {
                     tracing::info!(peer = node, "node is up");
                     // It serves again: answers wait for it, as soon as it says how far it is.
                     self.proposals.other_applied(node, 0);
+                    // It may be the one that a majority lacked.
+                    self.succeed_silent();
                 }
                 PeerEvent::Silent { node, .. } => {
                     tracing::warn!(peer = node, "node is silent");
+                    self.succeed_silent();
                     self.lost(node);
                 }
                 PeerEvent::Gone { node, .. } => {
@@ -174,8 +177,12 @@ impl Mirror {
 
     /// This node and those that it hears are most of the voters.
     fn hears_majority(&self) -> bool {
+        self.are_majority(&self.up_nodes())
+    }
+
+    pub(super) fn are_majority(&self, nodes: &BTreeSet<u64>) -> bool {
         let voters = self.voters();
-        self.up_nodes().intersection(&voters).count() * 2 > voters.len()
+        nodes.intersection(&voters).count() * 2 > voters.len()
     }
 
     /// The leader of group 0 says which nodes are down: those whose process is over at once, silent ones after a while. One that is cut off says nothing: it

@@ -43,6 +43,13 @@ pub enum Role {
     Stopped,
 }
 
+/// What becomes of a lost leader's lease.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Lease {
+    IsEnded,
+    RunsOut,
+}
+
 /// When a member stands for election after a leader's death; see [`RaftGroup::leader_is_gone`].
 struct Turn {
     /// The dead leader's.
@@ -74,6 +81,28 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     /// # Errors
     /// The group has stopped.
     pub async fn leader_is_gone(&self, node: u64, alive: &BTreeSet<u64>) -> Result<(), GroupError> {
+        self.stand_in_turn(node, alive, Lease::IsEnded).await
+    }
+
+    /// The same for a node that has not been heard for longer than a lease, and may live: nobody stands or votes while a lease runs. By their timers
+    /// members would stand later, and now and then two at once.
+    ///
+    /// # Errors
+    /// The group has stopped.
+    pub async fn leader_is_silent(
+        &self,
+        node: u64,
+        alive: &BTreeSet<u64>,
+    ) -> Result<(), GroupError> {
+        self.stand_in_turn(node, alive, Lease::RunsOut).await
+    }
+
+    async fn stand_in_turn(
+        &self,
+        node: u64,
+        alive: &BTreeSet<u64>,
+        lease: Lease,
+    ) -> Result<(), GroupError> {
         let step = Duration::from_millis(self.config.timing.candidate_step_ms);
         let tick = self.config.timing.candidate_tick();
         let limit = Duration::from_millis(self.config.timing.election_max_ms);
@@ -92,23 +121,23 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
                 vote.committed && node_of(leader.voted_for) == node,
                 leader.term,
             );
-            if led {
+            if led && lease == Lease::IsEnded {
                 // Also when it was seen before: what the dead node had sent may arrive late, and begin the lease again. As if it had handed
                 // itself over to somebody else, which ends the lease here and no more.
                 let request = TransferLeaderRequest::new(vote, leader.voted_for, None);
                 let handed = self.raft.handle_transfer_leader(request).await;
                 let _ended = handed.map_err(stopped)?;
                 self.gone.lock().send_if_different(Some(vote));
-                if turn.as_ref().is_none_or(|turn| turn.term < term) {
-                    let place = self.place(node, term, alive);
-                    let at = place.map(|place| waited + step * place);
-                    turn = Some(Turn {
-                        term,
-                        place: place.unwrap_or(0),
-                        at,
-                        seen: vote,
-                    });
-                }
+            }
+            if led && turn.as_ref().is_none_or(|turn| turn.term < term) {
+                let place = self.place(node, term, alive);
+                let at = place.map(|place| waited + step * place);
+                turn = Some(Turn {
+                    term,
+                    place: place.unwrap_or(0),
+                    at,
+                    seen: vote,
+                });
             }
             if let Some(turn) = &mut turn {
                 if leads.is_some_and(|id| node_of(id) != node) && term > turn.term {
