@@ -6,6 +6,7 @@ Three nodes in network namespaces (as root). Each try takes one node away (`kill
 in turn, and brings it back. A publisher on each other node publishes to all queues in random order with confirms; its longest time
 without a confirm from the fault on is the try's pause. The fault lasts until confirms come again, so a long pause is seen whole. All queues
 are mirrored, half of them durable. Several faults and several peers are measured one after the other, each with a new cluster.
+A try in which a publisher has no confirms for a minute, before the fault or after it, or whose node does not come back, counts as stuck: the next has a new cluster.
 """
 
 import argparse
@@ -35,6 +36,7 @@ GOES_ON = 10 * WINDOW
 DECLARES_AT_ONCE = 500
 MIRRORED = {"x-ha-policy": "all"}
 DEADLINE_S = 180
+STUCK_S = 60
 
 
 def declare(broker, queues, arguments=MIRRORED):
@@ -52,22 +54,22 @@ def declare(broker, queues, arguments=MIRRORED):
 
 
 def until(condition, what):
-    deadline = time.monotonic() + DEADLINE_S
+    deadline = time.monotonic() + STUCK_S
     while not condition():
         if time.monotonic() > deadline:
-            raise TimeoutError(f"waited {DEADLINE_S} s in vain: {what}")
+            raise TimeoutError(f"waited {STUCK_S} s in vain: {what}")
         time.sleep(0.02)
 
 
-def publishing(publishers, count, since):
+def publishing(publishers, count, since, when):
     """Waits until each has had so many confirms since a time."""
     for publisher in publishers:
         confirms = publisher.notes.confirms[publisher.name]
-        until(lambda: len(confirms) >= count and confirms[-count] > since, f"{publisher.name} has no confirms")
+        until(lambda: len(confirms) >= count and confirms[-count] > since, f"{publisher.name} has no confirms {when}")
 
 
-def one(nodes, queues, victim, fault, per_second, seen_s=SEEN_S):
-    """One try; returns the longest pause of each publisher."""
+def one(nodes, queues, victim, fault, per_second, seen_s=SEEN_S, before=lambda: None):
+    """One try; returns the longest pause of each publisher. `before` is called when they publish, and the fault follows at once."""
     notes = Notes()
     shuffled = random.sample(queues, len(queues))
     publishers = []
@@ -78,20 +80,23 @@ def one(nodes, queues, victim, fault, per_second, seen_s=SEEN_S):
             publishers.append(Publisher(notes, brokers, 0, name, shuffled, None, per_second))
     for publisher in publishers:
         publisher.start()
-    publishing(publishers, GOES_ON, 0)
-    began = time.monotonic()
-    if fault == "kill":
-        nodes.kill(victim)
-    elif fault == "stop":
-        nodes[victim].freeze()
-    else:
-        nodes.network.isolate(victim)
-    time.sleep(seen_s)
-    publishing(publishers, GOES_ON, began)
-    ended = time.monotonic()
-    publishing(publishers, 2, ended)
-    for publisher in publishers:
-        publisher.stopping.set()
+    try:
+        publishing(publishers, GOES_ON, 0, "before the fault")
+        before()
+        began = time.monotonic()
+        if fault == "kill":
+            nodes.kill(victim)
+        elif fault == "stop":
+            nodes[victim].freeze()
+        else:
+            nodes.network.isolate(victim)
+        time.sleep(seen_s)
+        publishing(publishers, GOES_ON, began, "after the fault")
+        ended = time.monotonic()
+        publishing(publishers, 2, ended, "after the fault")
+    finally:
+        for publisher in publishers:
+            publisher.stopping.set()
     for publisher in publishers:
         publisher.join(DEADLINE_S)
     if fault == "kill":
@@ -116,8 +121,8 @@ def share(sorted_pauses, part):
     return sorted_pauses[min(len(sorted_pauses) - 1, int(len(sorted_pauses) * part))]
 
 
-def tries(options, peer, fault):
-    """The pause of each try, with a new cluster."""
+def tries(options, peer, fault, attempts):
+    """The pause of each of these tries, with a new cluster."""
     is_quorum = peer == "rabbitmq-quorum"
     queues = [f"{'durable' if is_quorum or at % 2 else 'transient'}-{at}" for at in range(options.queues)]
     arguments = {**MIRRORED, "x-queue-type": "quorum"} if is_quorum else MIRRORED
@@ -130,7 +135,7 @@ def tries(options, peer, fault):
             with ThreadPoolExecutor() as pool:
                 list(pool.map(lambda at: declare(Broker.parse(nodes[at].url()), queues[at::3], arguments), range(3)))
             print(f"{peer}, {fault}: {len(queues)} queues declared in {time.monotonic() - began:.1f} s", flush=True)
-            for attempt in range(options.tries if peer == "leveret" else options.peer_tries or options.tries):
+            for attempt in attempts:
                 victim = attempt % 3
                 found = one(nodes, queues, victim, fault, options.per_second, options.seen)
                 print(f"{attempt + 1}: node {victim + 1}, " + ", ".join(f"{pause:.3f} s" for pause in found), flush=True)
@@ -157,15 +162,19 @@ def main():
         sys.exit(str(reason))
     rows, is_whole = [], True
     for fault, peer in itertools.product(options.fault, options.peer):
-        pauses, end = [], ""
-        try:
-            pauses.extend(tries(options, peer, fault))
-        except (TimeoutError, StartFailed) as error:
-            end, is_whole = f"then: {str(error).splitlines()[0]}", False
+        count = options.tries if peer == "leveret" else options.peer_tries or options.tries
+        pauses, stuck = [], 0
+        while len(pauses) + stuck < count:
+            try:
+                for pause in tries(options, peer, fault, range(len(pauses) + stuck, count)):
+                    pauses.append(pause)
+            except (TimeoutError, StartFailed) as error:
+                stuck, is_whole = stuck + 1, False
+                print(f"{len(pauses) + stuck}: stuck, {str(error).splitlines()[0]}", flush=True)
         pauses.sort()
         shares = [f"{share(pauses, part):.3f}" if pauses else "" for part in (0.5, 0.9, 0.99, 1)]
-        rows.append(" | ".join([fault, peer, str(options.queues), str(len(pauses)), *shares, end]))
-    print("\n| fault | broker | queues | tries | p50, s | p90 | p99 | longest | |\n|---|---|--:|--:|--:|--:|--:|--:|---|")
+        rows.append(" | ".join([fault, peer, str(options.queues), str(count), *shares, str(stuck)]))
+    print("\n| fault | broker | queues | tries | p50, s | p90 | p99 | longest | stuck |\n|---|---|--:|--:|--:|--:|--:|--:|--:|")
     print("\n".join(f"| {row} |" for row in rows))
     return 0 if is_whole else 1
 

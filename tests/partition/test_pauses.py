@@ -1,10 +1,17 @@
 """How long publishers on the other nodes pause when the node that leads most is lost: no longer than is promised."""
 
 import pytest
-from pauses import declare, one, share
+from harness.cluster import ctl
+from pauses import declare, one, share, until
 from wire import Broker
 
 PER_SECOND = 200
+
+
+def declared(nodes, count):
+    queues = [f"{'durable' if at % 2 else 'transient'}-{at}" for at in range(count)]
+    declare(Broker.parse(nodes[0].url()), queues)
+    return queues
 
 
 @pytest.mark.timeout(1800)
@@ -15,8 +22,29 @@ def test_publishers_pause_for_a_moment(make, peer, rounds, request, fault, limit
         pytest.skip("a promise of Leveret only")
     tries, count, part = (3, 100, 0.5) if rounds == 1 else (50, 10_000, 0.99)
     nodes = make()
-    queues = [f"{'durable' if at % 2 else 'transient'}-{at}" for at in range(count)]
-    declare(Broker.parse(nodes[0].url()), queues)
+    queues = declared(nodes, count)
     pauses = sorted(max(one(nodes, queues, nodes.leader(), fault, PER_SECOND)) for _ in range(tries))
     request.node.user_properties.append(("what was seen", ", ".join(f"{pause:.2f} s" for pause in pauses)))
     assert share(pauses, part) < limit_s, pauses
+
+
+@pytest.mark.timeout(600)
+def test_no_longer_if_the_node_hangs_through_which_the_others_still_talk(make, peer, request):
+    """Their own link is whole again, and they have not tried it yet. The better of two tries: until their connections end by themselves it takes 5 s."""
+    if peer:
+        pytest.skip("a promise of Leveret only")
+    nodes = make()
+    queues = declared(nodes, 100)
+
+    def detour():
+        marks = {node: node.logged() for node in (nodes[1], nodes[2])}
+        nodes.network.set({(1, 2), (2, 1)})
+        for node, mark in marks.items():
+            until(lambda: "trying through a third node" in node.all_log()[mark:], "no way through node 1")
+        for node in marks:
+            ctl(node, "await_online_nodes", "3", "--timeout", "60")
+        nodes.network.heal()
+
+    pauses = [max(one(nodes, queues, 0, "stop", PER_SECOND, 2, detour)) for _ in range(2)]
+    request.node.user_properties.append(("what was seen", ", ".join(f"{pause:.2f} s" for pause in pauses)))
+    assert min(pauses) < 3, pauses

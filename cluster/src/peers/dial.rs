@@ -223,18 +223,18 @@ async fn straight(inner: &Inner, entry: &Entry, purpose: Purpose) -> Connected {
     }
 }
 
-/// Keeps a connection to a peer, through a `third` node as long as that is of use: until the task is aborted, or everything stops.
+/// Keeps a connection to a peer, through a `third` node as long as that is of use: until the task is aborted, or everything stops. `reached`: the
+/// process that was reached before, until it is known to be gone.
 pub(super) async fn keep(
     inner: Arc<Inner>,
     entry: Arc<Entry>,
     purpose: Purpose,
     mut third: Option<NodeId>,
+    mut reached: Option<PeerId>,
 ) {
     let timing = inner.timing;
     let mut wait = timing.redial_min;
     let mut known = None;
-    // The process that was reached, until it is known to be gone.
-    let mut reached: Option<PeerId> = third.and_then(|_| inner.board.state(entry.peer.node).1);
     let mut complaint = String::new();
     let begun = Instant::now();
     // Takes the place of a connection through a third node.

@@ -351,7 +351,8 @@ impl Entry {
         self.through.store(third.unwrap_or(0), Ordering::Relaxed);
         for (place, purpose) in dialling.iter_mut().zip(Purpose::OF_MEMBERS) {
             let before = place.take();
-            let keep = dial::keep(Arc::clone(inner), Arc::clone(self), purpose, third);
+            let reached = before.as_ref().and(inner.board.state(self.peer.node).1);
+            let keep = dial::keep(Arc::clone(inner), Arc::clone(self), purpose, third, reached);
             let task = inner.runtime.spawn(async move {
                 if let Some(before) = before {
                     before.abort();
@@ -642,7 +643,7 @@ impl Peers {
         self.0.status_changed.notify_one();
     }
 
-    /// Has all connections to a peer go through a third node, from now on: those that there are end. It lasts until that node does not reach it, or this one
+    /// Has all connections to a peer go through a third node, from now on: those that there are end. It lasts until that node does not reach it, or is silent, or this one
     /// does by itself again.
     pub fn reach_through(&self, node: NodeId, third: NodeId) {
         if let Some(entry) = self.0.entry(node) {
@@ -772,6 +773,16 @@ async fn heartbeats(inner: Arc<Inner>) {
     }
 }
 
+/// Those that were reached through a node that is silent are dialled without it: their connections would take seconds to end, and the network
+/// may have been whole for a while.
+fn dial_around(inner: &Arc<Inner>, third: NodeId) {
+    for entry in inner.entries.read().values() {
+        if entry.through.load(Ordering::Relaxed) == third {
+            entry.dial(inner, None);
+        }
+    }
+}
+
 /// Notices who falls silent, and who is heard of again.
 async fn watch(inner: Arc<Inner>) {
     let mut ticks = tokio::time::interval_at(next_line(), WATCH_INTERVAL);
@@ -792,7 +803,10 @@ async fn watch(inner: Arc<Inner>) {
             }
             let quiet = now.saturating_sub(entry.heard_ms.load(Ordering::Relaxed)) > silent;
             match inner.board.state(entry.peer.node) {
-                (PeerState::Up, Some(peer)) if quiet => inner.board.set(PeerState::Silent, &peer),
+                (PeerState::Up, Some(peer)) if quiet => {
+                    inner.board.set(PeerState::Silent, &peer);
+                    dial_around(&inner, peer.node);
+                }
                 (PeerState::Silent, Some(peer)) if !quiet => inner.board.set(PeerState::Up, &peer),
                 _ => {}
             }
