@@ -6,7 +6,8 @@ Three nodes in network namespaces (as root). Durable mirrored queues are filled,
 a new one, which joins and is sent what it lacks. A publisher on node 1 goes on all the time, at a rate of its own. `leveret-bench` fills
 and publishes. Caught up is: a voter of all groups and less than `NEAR` entries behind (Leveret); in the list of all queues' synchronised
 mirrors (--peer rabbitmq, which has ha-sync-mode automatic); a member of all queues whose log ends where the leader's does, or less than
-`NEAR` entries before (--peer rabbitmq-quorum, where the members are added by `rabbitmq-queues grow`).
+`NEAR` entries before (--peer rabbitmq-quorum, where the members are added by `rabbitmq-queues grow`). Several peers are measured one after the other,
+each with a new cluster.
 """
 
 import argparse
@@ -33,7 +34,7 @@ ARGUMENTS = {"leveret": ["--queue-arg", "x-ha-policy=all"], "rabbitmq": [], "rab
 
 def load(options, nodes, name, *words):
     """Starts a subcommand of leveret-bench on node 1."""
-    command = [options.bench, *words, *ARGUMENTS[options.peer], "--durable", "--persistent", "--prefix", name, "--uri", nodes[0].url(), "--quiet"]
+    command = [options.bench, *words, *ARGUMENTS[nodes.kind], "--durable", "--persistent", "--prefix", name, "--uri", nodes[0].url(), "--quiet"]
     return subprocess.Popen([*command, "--broker-pid", "none", "--json", str(options.folder / f"{name}.json")], stdout=subprocess.DEVNULL)
 
 
@@ -91,8 +92,8 @@ def quorum_is_there(nodes, queues):
     return True
 
 
-def forget(options, nodes):
-    if options.peer == "leveret":
+def forget(nodes):
+    if nodes.kind == "leveret":
         done = subprocess.run(
             [*shlex.split(nodes[0].ctl()), "forget_cluster_node", f"node{NEW + 1}@{nodes[NEW].host}"], capture_output=True, text=True
         )
@@ -102,11 +103,11 @@ def forget(options, nodes):
         sys.exit(f"forget_cluster_node: {done.stdout}{done.stderr}")
 
 
-def caught_up(options, nodes, queues):
-    if options.peer == "leveret":
+def caught_up(nodes, queues):
+    if nodes.kind == "leveret":
         left = behind(nodes)
         return left is not None and left < NEAR
-    return mirrored_is_there(nodes) if options.peer == "rabbitmq" else quorum_is_there(nodes, queues)
+    return mirrored_is_there(nodes) if nodes.kind == "rabbitmq" else quorum_is_there(nodes, queues)
 
 
 def until(condition, what):
@@ -128,17 +129,18 @@ def confirms(outcome):
 
 
 def measure(options, nodes):
+    """Returns the cells of its row."""
     queues = [f"fill-{at:07}" for at in range(options.queues)]
     fill = ["backlog", "--messages", str(options.messages), "--size", str(options.size), "--settle", "1", "--keep"]
     spread = ["--queues", str(options.queues), "--producers", str(options.queues), "--confirm-window", "1000"]
     began = time.monotonic()
     if load(options, nodes, "fill", *fill, *spread).wait():
         sys.exit("filling failed")
-    print(f"{options.messages} messages of {options.size} bytes in {time.monotonic() - began:.0f} s", flush=True)
+    print(f"{nodes.kind}: {options.messages} messages of {options.size} bytes in {time.monotonic() - began:.0f} s", flush=True)
     live(options, nodes, "before", 10).wait()
     print(f"before, {options.rate} publishes a second: {confirms(report(options, 'before')['outcome'])}", flush=True)
     nodes.kill(NEW)
-    forget(options, nodes)
+    forget(nodes)
     nodes[NEW].wipe()
     beside = live(options, nodes, "during", options.seen)
     time.sleep(2)
@@ -146,11 +148,11 @@ def measure(options, nodes):
     nodes[NEW].start(wait=False)
     nodes[NEW].wait_serving(240)
     serves_s = time.monotonic() - began
-    if options.peer == "rabbitmq-quorum":
+    if nodes.kind == "rabbitmq-quorum":
         grown = tool(nodes[0], "rabbitmq-queues", "grow", f"rabbit@{nodes[NEW].host}", "all")
         if grown.returncode != 0:
             sys.exit(f"grow: {grown.stdout}{grown.stderr}")
-    until(lambda: caught_up(options, nodes, queues), "not caught up")
+    until(lambda: caught_up(nodes, queues), "not caught up")
     took = time.monotonic() - began
     octets = options.messages * options.size
     print(f"serves after {serves_s:.1f} s, caught up after {took:.1f} s: {octets / took / 2**20:.1f} MiB/s, {options.messages / took:.0f} messages/s")
@@ -159,7 +161,21 @@ def measure(options, nodes):
     outcome = report(options, "during")["outcome"]
     verdict = outcome["integrity"]
     faults = {key: verdict[key] for key in ("lost", "duplicated", "reordered")}
-    print(f"meanwhile ({options.seen} s from 2 s before the start): {confirms(outcome)}; {faults}")
+    print(f"meanwhile ({options.seen} s from 2 s before the start): {confirms(outcome)}; {faults}", flush=True)
+    longest_s = outcome["confirm"]["max_us"] / 1e6
+    return [nodes.kind, f"{serves_s:.1f}", f"{took:.1f}", f"{options.messages / took:.0f}", f"{longest_s:.2f}", *map(str, faults.values())]
+
+
+def row(options, peer):
+    net = network.Network(3)
+    with tempfile.TemporaryDirectory() as folder:
+        options.folder = Path(folder)
+        nodes = Nodes(net, options.folder / "cluster", options.binary, peer)
+        try:
+            return " | ".join(measure(options, nodes.start()))
+        finally:
+            nodes.close()
+            net.close()
 
 
 def main():
@@ -171,21 +187,15 @@ def main():
     parser.add_argument("--queues", type=int, default=8)
     parser.add_argument("--rate", type=int, default=500, help="publishes a second meanwhile")
     parser.add_argument("--seen", type=int, default=30, help="seconds that the publisher goes on")
-    parser.add_argument("--peer", choices=tuple(ARGUMENTS), default="leveret")
+    parser.add_argument("--peer", nargs="+", choices=tuple(ARGUMENTS), default=["leveret"])
     options = parser.parse_args()
     try:
         network.require()
     except network.Missing as reason:
         sys.exit(str(reason))
-    net = network.Network(3)
-    with tempfile.TemporaryDirectory() as folder:
-        options.folder = Path(folder)
-        nodes = Nodes(net, options.folder / "cluster", options.binary, options.peer)
-        try:
-            measure(options, nodes.start())
-        finally:
-            nodes.close()
-            net.close()
+    rows = [row(options, peer) for peer in options.peer]
+    print("\n| broker | serves, s after its start | caught up | messages/s | longest confirm, s | lost | twice | out of order |\n|---" + "|--:" * 7 + "|")
+    print("\n".join(f"| {row} |" for row in rows))
 
 
 if __name__ == "__main__":
