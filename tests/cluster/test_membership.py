@@ -7,6 +7,7 @@ import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime
 
 import pika
 import pytest
@@ -590,6 +591,9 @@ def test_a_drained_node_leads_nothing_and_is_safe_to_stop(cluster, load):
         return max(counts) - min(counts) < 2
 
     until(spread, "leaderships do not spread over a node that came back")
+    # One at a time: each of the others hands over one a second, so five take two seconds.
+    taken = [datetime.fromisoformat(at) for at in re.findall(r"(\S+)Z +INFO leading group=[1-9]", ANSI.sub("", three.log()))]
+    assert (taken[-1] - taken[0]).total_seconds() > 0.5, taken
     load.stop()
     load.check(three)
 
