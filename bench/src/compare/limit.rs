@@ -9,6 +9,7 @@ use std::thread;
 
 use serde::{Deserialize, Serialize};
 
+use super::bare::mirror_limit;
 use crate::clock::{now_ns, seconds};
 use crate::error::{Context, Error, Result};
 use crate::flags::Flags;
@@ -33,7 +34,7 @@ pub struct LimitReport {
     pub scenario: String,
     /// Messages per second.
     pub rate_per_s: f64,
-    /// CPU seconds of both sides per million messages.
+    /// CPU seconds per million messages: of both sides; of a leader and its follower without their client.
     pub cpu_per_million: f64,
     /// Octets of a message in this measurement.
     pub message_bytes: usize,
@@ -46,7 +47,7 @@ pub struct LimitReport {
     pub round_trip: Option<LatencySummary>,
 }
 
-/// `limit --socket [--deliveries N] | --round-trip | --disk [--batch N] [--dir PATH]`, with `--size N` and `--time S`.
+/// `limit --socket [--deliveries N] | --round-trip | --disk [--batch N] [--dir PATH] | --mirror [--in-line] [--dir PATH]`, with `--size N` and `--time S`.
 ///
 /// # Errors
 /// See [`Error`].
@@ -60,13 +61,16 @@ pub fn limit(mut flags: Flags) -> Result<bool> {
     let socket = flags.switch("socket");
     let round_trip = flags.switch("round-trip");
     let disk = flags.switch("disk");
+    let mirror = flags.switch("mirror");
+    let in_line = mirror && flags.switch("in-line");
     flags.finish()?;
-    let report = match (socket, round_trip, disk) {
-        (true, false, false) => socket_limit(size, deliveries, time_s)?,
-        (false, true, false) => round_trip_limit(size, time_s)?,
-        (false, false, true) => disk_limit(size, batch, Path::new(&folder), time_s)?,
+    let report = match (socket, round_trip, disk, mirror) {
+        (true, false, false, false) => socket_limit(size, deliveries, time_s)?,
+        (false, true, false, false) => round_trip_limit(size, time_s)?,
+        (false, false, true, false) => disk_limit(size, batch, Path::new(&folder), time_s)?,
+        (false, false, false, true) => mirror_limit(size, in_line, Path::new(&folder), time_s)?,
         _ => {
-            let words = "limit needs --socket, --round-trip or --disk";
+            let words = "limit needs --socket, --round-trip, --disk or --mirror";
             return Err(Error::Usage(words.into()));
         }
     };

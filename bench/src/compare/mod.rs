@@ -4,6 +4,7 @@
 //! measured. Each scenario runs in a process of its own, so that the generator's CPU and memory are
 //! its own too. Results go to a JSON-lines file as they come; the report is made from that file.
 
+mod bare;
 mod broker;
 mod child;
 mod limit;

@@ -4,6 +4,7 @@
 //! process and all its living descendants: RabbitMQ does part of its work in helper processes.
 
 use std::collections::HashMap;
+use std::fmt::Display;
 use std::fs;
 
 use serde::{Deserialize, Serialize};
@@ -135,8 +136,17 @@ impl Broker {
 
 /// CPU of the calling process.
 pub fn own_cpu() -> Cpu {
+    cpu_of("self")
+}
+
+/// CPU of the calling thread.
+pub fn thread_cpu() -> Cpu {
+    cpu_of("thread-self")
+}
+
+fn cpu_of(task: &str) -> Cpu {
     let mut cpu = Cpu::default();
-    if let Some([user, system, ..]) = times(std::process::id()) {
+    if let Some([user, system, ..]) = times(task) {
         cpu.user_s = user as f64 / TICKS_PER_SECOND;
         cpu.system_s = system as f64 / TICKS_PER_SECOND;
     }
@@ -199,14 +209,14 @@ fn numbered(folder: &str) -> impl Iterator<Item = u32> + use<> {
 }
 
 /// The fields of `/proc/PID/stat` from `state` on: those after the command, which may hold blanks.
-fn stat_fields(pid: u32) -> Option<Vec<String>> {
+fn stat_fields(pid: impl Display) -> Option<Vec<String>> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let (_, after) = stat.rsplit_once(')')?;
     Some(after.split_whitespace().map(str::to_owned).collect())
 }
 
 /// utime, stime, cutime, cstime in ticks.
-fn times(pid: u32) -> Option<[u64; 4]> {
+fn times(pid: impl Display) -> Option<[u64; 4]> {
     let fields = stat_fields(pid)?;
     let field = |n: usize| fields.get(n)?.parse().ok();
     Some([field(11)?, field(12)?, field(13)?, field(14)?])
