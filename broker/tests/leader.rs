@@ -117,7 +117,10 @@ struct Group {
 
 impl Group {
     fn new() -> Group {
-        let config = JournalConfig::new(Path::new("data"));
+        let config = JournalConfig {
+            segment_size_bytes: 1 << 20,
+            ..JournalConfig::new(Path::new("data"))
+        };
         let disk = Arc::new(SimDisk::new());
         let (journal, _) = Journal::open_manual(
             config,
