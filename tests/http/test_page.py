@@ -115,6 +115,20 @@ def test_the_overview_shows_how_each_node_was(page):
     expect(page.tab.get_by_role("img", name="Replication lag, in entries: a 0, b 2,500, c 7")).to_be_visible()
 
 
+def test_a_chart_has_room_for_any_line(page):
+    """A rate between 0.6 and 1 a second had no scale. The top of one is at most four times the highest value, and the line lies below it."""
+    draw = """async (value) => {
+        const drawn = (await import("./chart.js")).chart("any", String);
+        drawn.update([{ name: "line", points: [[0, 0], [5000, value]] }]);
+        const scale = [...drawn.element.querySelectorAll("text[text-anchor=end]")].slice(0, 3).map((text) => Number(text.textContent));
+        return { scale, line: drawn.element.querySelector("path").getAttribute("d") };
+    }"""
+    for value in (digit * 10**power for digit in (1, 2, 3, 5, 6, 7, 9.9) for power in range(-3, 10)):
+        drawn = page.tab.evaluate(draw, value)
+        assert value <= drawn["scale"][2] <= 4 * value, (value, drawn)
+        assert "NaN" not in drawn["line"], (value, drawn)
+
+
 def test_it_fits_wide_and_narrow_screens(page):
     """The tiles fill their rows, and nothing but tables is wider than the screen."""
     rows = """() => { const tops = {}; for (const tile of document.querySelector(".tiles").children) {

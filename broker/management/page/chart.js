@@ -16,12 +16,12 @@ export function points(details, isRate) {
   return out;
 }
 
-/** The next "round" number at or above a value, whose half is whole where it is one; bytes are round in powers of two. */
+/** The next "round" number at or above a value, never 1, whose half is no whole number of messages; bytes are round in powers of two. */
 function ceiling(value, inBytes) {
   if (value <= 0) return inBytes ? 1 : 2;
   if (inBytes) return 2 ** Math.ceil(Math.log2(value));
   const power = 10 ** Math.floor(Math.log10(value));
-  return [1, 2, 4, 6, 10].map((m) => m * power).find((c) => c >= value && c !== 1);
+  return [1, 2, 4, 6, 10, 20].map((m) => m * power).find((c) => c >= value && c !== 1);
 }
 
 /** The times at which a chart begins and ends, below it. */
