@@ -81,7 +81,8 @@ impl Disk {
     }
 }
 
-fn connection() -> io::Result<(TcpStream, TcpStream)> {
+/// Both ends of one, on loopback.
+pub(super) fn connection() -> io::Result<(TcpStream, TcpStream)> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let near = TcpStream::connect(listener.local_addr()?)?;
     let (far, _) = listener.accept()?;
@@ -91,7 +92,7 @@ fn connection() -> io::Result<(TcpStream, TcpStream)> {
 }
 
 /// Reads the next message; `false`: the other end has hung up.
-fn next(stream: &mut TcpStream, message: &mut [u8]) -> io::Result<bool> {
+pub(super) fn next(stream: &mut TcpStream, message: &mut [u8]) -> io::Result<bool> {
     match stream.read_exact(message) {
         Err(e) if e.kind() == ErrorKind::UnexpectedEof => Ok(false),
         other => other.map(|()| true),

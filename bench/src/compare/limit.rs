@@ -1,7 +1,7 @@
 //! `limit`: what the kernel's loopback and the disk give, without a broker.
 
 use std::fs::OpenOptions;
-use std::io::{ErrorKind, Read, Write};
+use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -9,7 +9,7 @@ use std::thread;
 
 use serde::{Deserialize, Serialize};
 
-use super::bare::mirror_limit;
+use super::bare::{connection, mirror_limit, next};
 use crate::clock::{now_ns, seconds};
 use crate::error::{Context, Error, Result};
 use crate::flags::Flags;
@@ -169,13 +169,7 @@ fn round_trip_limit(size: usize, time_s: f64) -> Result<LimitReport> {
 
 fn round_trips(size: usize, time_s: f64) -> Result<LimitReport> {
     let size = size.max(1);
-    let listener = TcpListener::bind("127.0.0.1:0").context("binding")?;
-    let address = listener.local_addr().context("binding")?;
-    let mut near = TcpStream::connect(address).context("connecting")?;
-    let (far, _) = listener.accept().context("accepting")?;
-    for end in [&near, &far] {
-        end.set_nodelay(true).context("TCP_NODELAY")?;
-    }
+    let (mut near, far) = connection().context("connecting")?;
     let echo = thread::spawn(move || echo(far, size));
     let mut message = vec![0; size];
     let mut round_trip = Latency::new();
@@ -207,13 +201,10 @@ fn round_trips(size: usize, time_s: f64) -> Result<LimitReport> {
 /// Sends each message of `size` octets back, until the other end hangs up.
 fn echo(mut stream: TcpStream, size: usize) -> Result<()> {
     let mut message = vec![0; size];
-    loop {
-        match stream.read_exact(&mut message) {
-            Err(e) if e.kind() == ErrorKind::UnexpectedEof => return Ok(()),
-            other => other.context("reading")?,
-        }
+    while next(&mut stream, &mut message).context("reading")? {
         stream.write_all(&message).context("writing")?;
     }
+    Ok(())
 }
 
 /// Bodies of `size` octets, `batch` of them with one fdatasync, over a file that is written through
