@@ -458,7 +458,10 @@ mod tests {
 
     /// The same with so many groups of each kind.
     fn mirror_of(kinds: u32) -> Arc<Mirror> {
-        let config = JournalConfig::new(std::path::Path::new("data"));
+        let config = JournalConfig {
+            segment_size_bytes: 1 << 20,
+            ..JournalConfig::new(std::path::Path::new("data"))
+        };
         let disk = Arc::new(SimDisk::new());
         let opened =
             Journal::open_manual(config, disk, Box::new(|_| ()), Location::ZERO, &mut |_| {
