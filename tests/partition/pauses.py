@@ -53,6 +53,11 @@ def declare(broker, queues, arguments=MIRRORED):
     wire.close()
 
 
+def names(count, all_durable=False):
+    """Of queues, which `declare` goes by."""
+    return [f"{'durable' if all_durable or at % 2 else 'transient'}-{at}" for at in range(count)]
+
+
 def until(condition, what):
     deadline = time.monotonic() + STUCK_S
     while not condition():
@@ -124,7 +129,7 @@ def share(sorted_pauses, part):
 def tries(options, peer, fault, attempts):
     """The pause of each of these tries, with a new cluster."""
     is_quorum = peer == "rabbitmq-quorum"
-    queues = [f"{'durable' if is_quorum or at % 2 else 'transient'}-{at}" for at in range(options.queues)]
+    queues = names(options.queues, is_quorum)
     arguments = {**MIRRORED, "x-queue-type": "quorum"} if is_quorum else MIRRORED
     net = network.Network(3)
     with tempfile.TemporaryDirectory() as folder:

@@ -1,15 +1,17 @@
 """How long publishers on the other nodes pause when the node that leads most is lost: no longer than is promised."""
 
+import time
+
 import pytest
 from harness.cluster import ctl
-from pauses import declare, one, share, until
+from pauses import declare, names, one, share, until
 from wire import Broker
 
 PER_SECOND = 200
 
 
 def declared(nodes, count):
-    queues = [f"{'durable' if at % 2 else 'transient'}-{at}" for at in range(count)]
+    queues = names(count)
     declare(Broker.parse(nodes[0].url()), queues)
     return queues
 
