@@ -1,5 +1,6 @@
 //! Who leads what: this node's own roles, what others announce, and leaderships that go to a node that is fitter.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -266,15 +267,7 @@ impl Mirror {
 
     /// A leader's process is gone: nobody waits for its lease to run out.
     pub(super) fn end_leases(self: &Arc<Self>, node: u64) {
-        let alive = self.up_nodes();
-        for raft in self.rafts() {
-            let alive = alive.clone();
-            tokio::spawn(async move {
-                if let Err(error) = raft.leader_is_gone(node, &alive).await {
-                    tracing::debug!(%error, "no election");
-                }
-            });
-        }
+        self.succeed(node, PeerState::Gone, &self.up_nodes());
     }
 
     /// What silent nodes lead gets other leaders, if this node hears a majority to elect them: their leases have run out.
@@ -288,14 +281,23 @@ impl Mirror {
         }
         let is_silent = |node: &u64| peers.state(*node).0 == PeerState::Silent;
         for node in peers.nodes().into_iter().filter(is_silent) {
-            for raft in self.rafts() {
-                let alive = alive.clone();
-                tokio::spawn(async move {
-                    if let Err(error) = raft.leader_is_silent(node, &alive).await {
-                        tracing::debug!(%error, "no election");
-                    }
-                });
-            }
+            self.succeed(node, PeerState::Silent, &alive);
+        }
+    }
+
+    /// Stands for election, in turn with those that are `alive`, in all groups that a node leads which is gone or silent.
+    fn succeed(&self, node: u64, state: PeerState, alive: &BTreeSet<u64>) {
+        for raft in self.rafts() {
+            let alive = alive.clone();
+            tokio::spawn(async move {
+                let stood = match state {
+                    PeerState::Gone => raft.leader_is_gone(node, &alive).await,
+                    _ => raft.leader_is_silent(node, &alive).await,
+                };
+                if let Err(error) = stood {
+                    tracing::debug!(%error, "no election");
+                }
+            });
         }
     }
 
