@@ -8,7 +8,7 @@
 //! - [`LogStore`] opens the journal and the checkpoints and replays what follows them.
 //! - [`reclaim`] writes checkpoints, removes segments that nobody needs, and moves what still lives out of the others.
 //! - [`wire`] and [`peers`] connect the nodes of a cluster; [`identity`] and [`founding`] say who they are and how they become one;
-//!   [`address_book`] says where they were last.
+//!   [`address_book`] says where they were last; [`silence`] when one of them is given up.
 //!
 //! A group of this release has one member, the node itself: an entry is committed once this node's journal has it
 //! (durably, where somebody waits for that).
@@ -28,6 +28,7 @@ pub mod peers;
 pub mod power;
 pub mod raft;
 pub mod reclaim;
+pub mod silence;
 mod watch;
 pub mod wire;
 

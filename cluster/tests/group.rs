@@ -279,7 +279,7 @@ async fn a_leaders_death_that_is_noticed_elects_at_once() {
         cluster.router.cut(member_id(dead, 0), false);
         cluster.start(dead, disk).await;
     }
-    // By timers alone it takes at least the lease and half of it again, 1.5 s. A busy machine may make one slow.
+    // By timers alone it takes at least the lease and half of it again, 1.2 s. A busy machine may make one slow.
     times.sort_unstable();
     assert!(times[2] < Duration::from_millis(300), "{times:?}");
     assert!(times[4] < Duration::from_millis(1500), "{times:?}");

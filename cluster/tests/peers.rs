@@ -173,7 +173,7 @@ async fn a_process_is_gone_at_once_though_its_listener_is_the_last_to_close() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stopped_process_is_silent_after_one_and_a_half_seconds() {
+async fn a_stopped_process_is_silent_after_a_second() {
     let (_peers, mut events, process, _) = with_process().await;
     let stopped = Instant::now();
     process.signal(Signal::STOP);
@@ -182,7 +182,7 @@ async fn a_stopped_process_is_silent_after_one_and_a_half_seconds() {
     assert!(is(&event, "Silent", process.boot), "{event:?}");
     println!("silent after {after:?}");
     assert!(
-        after > Duration::from_millis(1300) && after < Duration::from_secs(5),
+        after > Duration::from_millis(700) && after < Duration::from_secs(5),
         "{after:?}"
     );
     process.signal(Signal::CONT);

@@ -13,7 +13,7 @@ import pika
 import pytest
 from harness.cluster import Cluster, equal_mirrors, rows, status
 from harness.options import kind
-from wire import Broker, Refused, Silence, Wire
+from wire import Broker, Refused, Wire
 
 DEADLINE_S = 60
 MIRRORED = {"x-ha-policy": "all"}
@@ -1140,16 +1140,16 @@ def test_no_message_is_confirmed_that_goes_with_an_empty_queue(nodes, name):
     others = [node for at, node in enumerate(nodes) if at != victim]
     deletes, publishes = (Wire.opened(Broker.parse(node.url())).channel() for node in others)
     publishes.confirm()
+    began = time.monotonic()
     nodes[victim].signal(signal.SIGSTOP)
     try:
         deletes.send("queue.delete", queue=led[0], if_empty=True)
-        # It has been counted by then; and nobody else leads the metadata before a second and a half are over.
-        time.sleep(0.5)
+        # It has been counted by then; and nobody else leads the metadata before the lease is over, of which 0.6 s are left at least.
+        time.sleep(0.45)
         publishes.publish("", led[0], b"x", delivery_mode=2)
-        with pytest.raises(Silence):
-            publishes.next(timeout=0.4)
-        assert deletes.expect("queue.delete-ok").message_count == 0
         publishes.expect("basic.ack")
+        assert time.monotonic() > began + 0.6
+        assert deletes.expect("queue.delete-ok").message_count == 0
     finally:
         nodes[victim].signal(signal.SIGCONT)
     assert gone(others[0], led[:1])

@@ -33,6 +33,29 @@ def test_the_leaders_node_hangs(trial, rounds):
         run.accept()
 
 
+@pytest.mark.timeout(600)
+def test_nodes_differ_in_how_long_they_wait_for_a_silent_one(trial, peer):
+    """As they do while `cluster.silence_ms` is changed on one after the other. Each hangs, and is cut off, for longer than one other waits, and mostly than both."""
+    if peer:
+        pytest.skip("a setting of Leveret's")
+    with trial() as run:
+        with run.fault("a restart of two nodes with longer silences", 1, 2):
+            for node, ms in ((run.nodes[1], 1500), (run.nodes[2], 3000)):
+                node.stop()
+                node.settings["cluster.silence_ms"] = str(ms)
+                run.nodes.start()
+        for victim, seconds in ((0, 2), (1, 4), (2, 2)):
+            with run.fault(f"SIGSTOP of node {victim + 1}", victim):
+                run.nodes[victim].freeze()
+                run.load(seconds)
+                run.nodes[victim].thaw()
+            with run.fault(f"node {victim + 1} cut off", victim):
+                run.nodes.network.isolate(victim)
+                run.load(seconds)
+                run.nodes.network.heal()
+        run.accept()
+
+
 def test_all_nodes_are_killed(trial, rounds):
     with trial(durable=8, transient=0) as run:
         for _ in range(rounds):

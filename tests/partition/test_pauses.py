@@ -50,3 +50,21 @@ def test_no_longer_if_the_node_hangs_through_which_the_others_still_talk(make, p
     pauses = [max(one(nodes, queues, 0, "stop", PER_SECOND, 2, detour)) for _ in range(2)]
     request.node.user_properties.append(("what was seen", ", ".join(f"{pause:.2f} s" for pause in pauses)))
     assert min(pauses) < 3, pauses
+
+
+@pytest.mark.timeout(600)
+def test_a_longer_silence_is_waited_out(make, peer):
+    """A node that stands still for less than `cluster.silence_ms` is named in the logs and no more; one that hangs keeps what it leads for so long."""
+    if peer:
+        pytest.skip("a setting of Leveret's")
+    nodes = make(**{"cluster.silence_ms": "5000"})
+    queues = declared(nodes, 100)
+    victim = nodes.leader()
+    other = nodes[(victim + 1) % 3]
+    mark = other.logged()
+    nodes[victim].freeze()
+    time.sleep(2.7)
+    nodes[victim].thaw()
+    until(lambda: f"node was heard late peer={victim + 1}" in other.all_log()[mark:], "nothing is said of it")
+    assert "node is silent" not in other.all_log()[mark:]
+    assert 4.5 < max(one(nodes, queues, nodes.leader(), "stop", PER_SECOND, 2)) < 5 + 3

@@ -471,6 +471,8 @@ pub struct ClusterConfig {
     pub log_keep_bytes: u64,
     /// How fast snapshots are sent, all together, in bytes a second.
     pub catch_up_bytes_per_second: u64,
+    /// How long another node is not heard before this one goes on without it, in milliseconds.
+    pub silence_ms: u64,
     /// What a node does that is cut off from the majority.
     pub partition_handling: PartitionHandling,
     /// How long such a node keeps its clients, in milliseconds, unless it keeps them for good.
@@ -503,6 +505,7 @@ impl Default for ClusterConfig {
             queue_groups: 8,
             log_keep_bytes: 128 << 20,
             catch_up_bytes_per_second: 100 << 20,
+            silence_ms: 900,
             partition_handling: PartitionHandling::default(),
             minority_grace_ms: 2000,
             discovery: PeerDiscovery::default(),

@@ -26,6 +26,7 @@ use leveret_cluster::raft::state_machine::Machine;
 use leveret_cluster::raft::types::{
     GENERATION_MAX, MemberId, generation_of, lasting_term, member_of,
 };
+use leveret_cluster::silence::Silence;
 use leveret_cluster::{GroupId, METADATA_GROUP, RecoveredGroup, is_durable};
 use leveret_topology::{Command, FormGroup, NodeInfo, NodeState, Topology};
 use openraft::rt::AsyncRuntime;
@@ -35,7 +36,8 @@ use super::cluster::{Mirror, Mirrored};
 use super::machines::QueueMachine;
 use crate::node::Node;
 
-/// How long a majority of the nodes has to be without a group's log, and without a leader of it, before the group is formed anew.
+/// How long a majority of the nodes has to be without a group's log, and without a leader of it, before the group is formed anew. It outlasts some
+/// elections, and so grows with the lease.
 const FORM: Duration = Duration::from_secs(5);
 /// What a node said of a group counts for so long.
 const SAID: Duration = Duration::from_secs(2);
@@ -114,6 +116,7 @@ impl Losses {
         topology: &Topology,
         group: GroupId,
         leads: bool,
+        silence: Silence,
         now: Instant,
     ) -> Option<FormGroup> {
         let current = generation(topology, group);
@@ -144,7 +147,8 @@ impl Losses {
             return None;
         }
         let since = *self.since.entry(group).or_insert(now);
-        if now.saturating_duration_since(since) < FORM {
+        let slower = silence.lease().div_duration_f64(Silence::SHORTEST.lease());
+        if now.saturating_duration_since(since) < FORM.mul_f64(slower) {
             return None;
         }
         let stay = nodes.iter().filter(|n| n.state == NodeState::Member);
@@ -280,7 +284,8 @@ impl Mirror {
         let known = &self.generations;
         let leads = self.leads_metadata.load(Ordering::Acquire) > 0;
         let mut losses = known.losses.lock();
-        let command = losses.form(&node.topology(), group, leads, Instant::now());
+        let silence = super::start::silence(node.config());
+        let command = losses.form(&node.topology(), group, leads, silence, Instant::now());
         drop(losses);
         let Some(command) = command else { return };
         let mut proposed = known.proposed.lock();
@@ -456,7 +461,9 @@ mod tests {
             if led {
                 losses.heard(GROUP, nodes, (0, Word::Led), now);
             }
-            let form = losses.form(&topology, GROUP, true, now);
+            let slowly = losses.form(&topology, GROUP, true, Silence::from_millis(1000), now);
+            assert!(slowly.is_none(), "elections take longer there");
+            let form = losses.form(&topology, GROUP, true, Silence::SHORTEST, now);
             if form.is_some() {
                 assert_eq!(now, start + FORM);
                 return form;

@@ -27,6 +27,7 @@ use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::reconcile::{Step, Wanted};
 use leveret_cluster::raft::types::{MemberId, Membership as Members, node_of};
+use leveret_cluster::silence::FENCE;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_storage::disk::Disk;
 use leveret_topology::{
@@ -35,7 +36,7 @@ use leveret_topology::{
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use super::cluster::{FENCE, Mirror};
+use super::cluster::Mirror;
 use super::generations::member;
 use crate::ctl::answer_distant;
 use crate::node::{Node, Presence, lives_up};

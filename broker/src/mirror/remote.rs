@@ -113,7 +113,7 @@ const ANSWER_BYTES_MAX: usize = 48 << 20;
 pub const PATIENCE: Duration = Duration::from_secs(20);
 /// How long lists wait for it, and what is asked again: others are there to be shown.
 const LIST_PATIENCE: Duration = Duration::from_secs(5);
-/// How long a login waits for it: a little more than it takes until a node counts as silent.
+/// How long a login waits for it, unless it counts as silent before.
 const LOGIN_PATIENCE: Duration = Duration::from_secs(2);
 /// After so long it is looked again whether the exclusive queues of a connection that is over have gone.
 const LEFT: Duration = Duration::from_millis(250);

@@ -15,6 +15,7 @@ use leveret_cluster::raft::group::{GroupConfig, Role};
 use leveret_cluster::raft::network::{Network, NetworkConfig, RaftService};
 use leveret_cluster::raft::node::start_group;
 use leveret_cluster::raft::types::{epoch_of, generation_of};
+use leveret_cluster::silence::Silence;
 use leveret_cluster::wire::hello::Cookie;
 use leveret_cluster::wire::tls::{Tls, TlsFiles};
 use leveret_cluster::{GROUPS_END, METADATA_GROUP, MIRRORED_TRANSIENT, OpenError, Recovered};
@@ -362,6 +363,7 @@ impl Member {
         let listen = node.config().cluster.listen.as_ref();
         peers.port = Some(listen.map_or(own.port, |address| address.port));
         peers.tls = tls_between_nodes(node.config())?;
+        peers.timing = leveret_cluster::peers::Timing::of(silence(node.config()));
         let peers = Peers::new(peers, handlers);
         listen_for_nodes(node.config(), &peers, own.port).await?;
         let founded = founding
@@ -512,9 +514,15 @@ pub async fn start(
     Ok(())
 }
 
+/// After which this node gives another one up.
+pub(super) fn silence(config: &Config) -> Silence {
+    Silence::from_millis(config.cluster.silence_ms)
+}
+
 pub(super) fn config_of(node: &Node, group: leveret_cluster::GroupId, me: u64) -> GroupConfig {
     GroupConfig {
         log_keep_bytes: node.config().cluster.log_keep_bytes,
+        timing: leveret_cluster::raft::group::Timing::of(silence(node.config())),
         ..GroupConfig::new(group, me)
     }
 }

@@ -187,7 +187,11 @@ pub(super) fn configure(socket: &TcpStream, inner: &Inner, purpose: Purpose) -> 
     socket.set_nodelay(true)?;
     let options = socket2::SockRef::from(socket);
     #[cfg(any(target_os = "linux", target_os = "android"))]
-    options.set_tcp_user_timeout(Some(inner.timing.unacknowledged))?;
+    options.set_tcp_user_timeout(Some(match purpose {
+        // It has what others sent, who may count on the shortest time.
+        Purpose::Relay => super::Timing::default().unacknowledged,
+        _ => inner.timing.unacknowledged,
+    }))?;
     if purpose == Purpose::Raft {
         options.set_send_buffer_size(SEND_BUFFER_BYTES)?;
     }

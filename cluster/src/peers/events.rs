@@ -18,9 +18,9 @@ const EVENTS_MAX: usize = 1024;
 pub enum PeerState {
     /// This node never reached it since it started.
     Unknown,
-    /// Reached, and heard of within the last 1.5 s.
+    /// Reached, and heard of within [`super::Timing::silent`].
     Up,
-    /// Nothing was heard of it for 1.5 s: it hangs, or the network between is cut.
+    /// Nothing was heard of it for so long: it hangs, or the network between is cut.
     Silent,
     /// Its process has ended: it said goodbye, or its connection broke and nobody listens there any more.
     Gone,

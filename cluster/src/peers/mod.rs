@@ -28,6 +28,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::grid::{next_line, on_second_line};
 use crate::name::{NodeAddress, NodeName};
+use crate::silence::{CONNECTION_ENDS_AFTER, Silence};
 use crate::wire::frame::{Frame, Header, OutFrame};
 use crate::wire::hello::{ClusterId, Cookie, Hello, NodeId, Purpose, random, random_u64};
 use crate::wire::sender::{Lane, LaneBounds};
@@ -153,14 +154,21 @@ pub struct Timing {
 
 impl Default for Timing {
     fn default() -> Self {
+        Timing::of(Silence::SHORTEST)
+    }
+}
+
+impl Timing {
+    /// Those of a node that gives others up after this silence.
+    pub fn of(silence: Silence) -> Timing {
         Timing {
             heartbeat: Duration::from_millis(100),
-            silent: Duration::from_millis(1500),
+            silent: silence.duration(),
             redial_min: Duration::from_millis(10),
             redial_max: Duration::from_millis(500),
             connect: Duration::from_secs(1),
             handshake: crate::wire::handshake::TIME_MAX,
-            unacknowledged: Duration::from_secs(3),
+            unacknowledged: silence.duration() + CONNECTION_ENDS_AFTER,
             idle: Duration::from_secs(10),
             straight: Duration::from_secs(5),
         }
@@ -474,8 +482,13 @@ struct Heard {
 
 impl Heard {
     fn now(&self) {
-        if let Some(entry) = &self.entry {
-            entry.heard_ms.store(self.inner.clock(), Ordering::Relaxed);
+        let Some(entry) = &self.entry else { return };
+        let now_ms = self.inner.clock();
+        let gap_ms = now_ms.saturating_sub(entry.heard_ms.swap(now_ms, Ordering::Relaxed));
+        let silent_ms = self.inner.timing.silent.as_millis() as u64;
+        if gap_ms > silent_ms / 2 && self.inner.board.state(self.peer.node).0 == PeerState::Up {
+            let peer = self.peer.node;
+            tracing::info!(peer, gap_ms, silent_ms, "node was heard late");
         }
     }
 
@@ -796,13 +809,14 @@ async fn watch(inner: Arc<Inner>) {
         last = now;
         let entries: Vec<_> = inner.entries.read().values().cloned().collect();
         for entry in entries {
-            if gap > STALL.as_millis() as u64 {
+            let (state, peer) = inner.board.state(entry.peer.node);
+            if gap > STALL.as_millis() as u64 && state == PeerState::Up {
                 entry
                     .heard_ms
                     .fetch_max(now.saturating_sub(silent / 2), Ordering::Relaxed);
             }
             let quiet = now.saturating_sub(entry.heard_ms.load(Ordering::Relaxed)) > silent;
-            match inner.board.state(entry.peer.node) {
+            match (state, peer) {
                 (PeerState::Up, Some(peer)) if quiet => {
                     inner.board.set(PeerState::Silent, &peer);
                     dial_around(&inner, peer.node);

@@ -2,19 +2,19 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use leveret_cluster::GroupId;
 use leveret_cluster::raft::group::RaftGroup;
 use leveret_cluster::raft::node::AnyMachine;
 use leveret_cluster::raft::types::Term;
+use leveret_cluster::silence::{SURE, Silence};
 use leveret_queue::{Replica, Store};
 use parking_lot::Mutex;
 
 use crate::runtime::NodeRuntime;
 
-/// Members elect nobody else for so long after they have heard of their leader.
-pub const LEASE: Duration = Duration::from_millis(500);
+/// A node that is not heard for so long is silent.
+pub const SILENT_MS: u64 = Silence::SHORTEST.duration().as_millis() as u64;
 
 /// Raft of a group.
 pub type Group = RaftGroup<NodeRuntime, AnyMachine>;
@@ -65,7 +65,7 @@ pub trait Hosted: Send + Sync {
     /// Whether nobody else can lead it.
     fn is_sure(&self) -> bool {
         let age = self.raft().and_then(|raft| raft.quorum_age());
-        age.is_some_and(|age| age < LEASE)
+        age.is_some_and(|age| age < SURE)
     }
 
     /// Where its messages are.

@@ -14,6 +14,7 @@ use leveret::mirror::membership::{finished, leads_nothing, wanted};
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::reconcile::Step;
 use leveret_cluster::raft::types::{MemberId, generation_of, member_of, node_of};
+use leveret_cluster::silence::Silence;
 use leveret_cluster::{GroupId, is_durable};
 use leveret_queue::SessionId;
 use leveret_topology::{Command, Formed, Topology};
@@ -171,7 +172,10 @@ impl Members {
 
     fn form(&self, view: &View, groups: &[Arc<dyn Hosted>], group: GroupId, now: Instant) {
         let leads = self.leads_first(groups) && self.hears_a_majority();
-        let form = self.losses.lock().form(view.topology(), group, leads, now);
+        let form = self
+            .losses
+            .lock()
+            .form(view.topology(), group, leads, Silence::SHORTEST, now);
         let Some(form) = form else { return };
         let mut formed = self.formed_ms.lock();
         let now_ms = self.judge.now_ms();

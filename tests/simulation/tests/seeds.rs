@@ -47,7 +47,7 @@
 //! | numbers of sessions are not looked at | one is applied twice | 13 |
 //! | a node does not hear that it counts as down | its clients' exclusive queues are gone | 2 |
 //! | sessions of earlier lives are kept; those of removed nodes | there are more than nodes | 1; 30 |
-//! | a node routes for 3 s instead of 1 s after it has asked | it routes without what was answered | 79 |
+//! | a node routes for 3 s after it has asked | it routes without what was answered | 79 |
 //! | one delete in 16 does nothing | what was deleted is there | 2 |
 //! | a snapshot has no bindings; they are not read from it | they are gone | 2; 1 |
 //! | a node goes on by the answers of a majority that is further; one asks the leader that not all wait for | | none of 350 |

@@ -63,6 +63,12 @@ pub(super) const KEYS: &[KeySpec] = &[
         "Leveret's own: log that stays in the journal behind a checkpoint, so that a node that was away for a while gets what it missed and nothing else.",
     ),
     KeySpec::used(
+        "cluster.silence_ms",
+        "900",
+        Kind::Int(900, 5000, "milliseconds", |c, n| c.cluster.silence_ms = n),
+        "Leveret's own: how long another node is not heard before this one goes on without it: its queues get other leaders, and what its consumers hold is delivered again. Clients pause for about so long if a node hangs or is cut off; the end of a process is noticed at once. Raise it if the log often says `node was heard late`, or `node is silent` of one that was well. Set the same on all nodes; it can be changed on one after the other.",
+    ),
+    KeySpec::used(
         "cluster.minority_grace_ms",
         "2000",
         Kind::Int(2000, 8000, "milliseconds", |c, n| {

@@ -1,6 +1,6 @@
 //! Whether this node may say where a message goes.
 //!
-//! Who changes the metadata waits for every node that he hears, but not for one that has been silent for 1.5 s. That one must not route by what
+//! Who changes the metadata waits for every node that he hears, but not for one that counts as silent. That one must not route by what
 //! it knew before. So a node routes for [`FENCE`] after it has asked the others, if a majority has answered and its metadata are as far as theirs; and once that time is over only after the
 //! leader of group 0 has said how far the metadata are, and they are that far here; it is asked when all others wait for this node again. It is a time and no flag: a process that was stopped
 //! finds it over before it reads what its clients have sent meanwhile.
@@ -14,10 +14,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use leveret_cluster::silence::{FENCE, SURE};
 use parking_lot::Mutex;
 
-use super::leaders::LEASE;
-use super::presence::FENCE;
 use super::{Mirror, PeerState};
 use crate::mirror::proposals::Proposals;
 use crate::mirror::remote::Matter;
@@ -384,7 +383,7 @@ impl Sight for Mirror {
     fn led_since(&self) -> Option<u64> {
         self.metadata_leader()?;
         let age = self.metadata.get()?.quorum_age()?;
-        (age < LEASE).then_some(age.as_millis() as u64)
+        (age < SURE).then_some(age.as_millis() as u64)
     }
 
     fn index(&self) -> &AtomicU64 {

@@ -11,6 +11,7 @@ use leveret_cluster::peers::PeerState;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{Payload, node_of};
+use leveret_cluster::silence::SURE;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_queue::Location;
 
@@ -22,8 +23,6 @@ use crate::mirror::lead::{Beginning, MirrorGroup};
 use crate::mirror::proposals::Numbered;
 use crate::mirror::session::Leader;
 
-/// Members elect nobody else for so long after they have heard of their leader.
-pub(super) const LEASE: Duration = Duration::from_millis(500);
 /// How often a member looks at a group that it does not lead. It is told of each change.
 const SELDOM: Duration = Duration::from_secs(1);
 /// How long the answers to an era's last proposals are awaited between two looks.
@@ -73,7 +72,7 @@ impl Mirror {
             return true;
         }
         let age = mirrored.raft.get().and_then(|raft| raft.quorum_age());
-        let Some(left) = age.and_then(|age| LEASE.checked_sub(age)) else {
+        let Some(left) = age.and_then(|age| SURE.checked_sub(age)) else {
             return false;
         };
         let until_ms = now_ms + left.as_millis() as u64;

@@ -53,7 +53,6 @@ use crate::node::Node;
 use crate::ticket::Orphans;
 
 pub use frames::SessionService;
-pub use presence::FENCE;
 use wires::Wires;
 
 /// How long the groups may take to end.

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::grid::next_line;
 use leveret_cluster::peers::{PeerEvent, PeerState};
+use leveret_cluster::silence::{CONNECTION_ENDS_AFTER, FENCE};
 use leveret_cluster::wire::hello::Purpose;
 use leveret_topology::{Command, NodeDown, NodeUp};
 
@@ -36,12 +37,13 @@ const SPREAD: Duration = Duration::from_secs(1);
 const AWAY: Duration = Duration::from_secs(10);
 /// How long a command about a node that is down may take before it is proposed again.
 const AGAIN: Duration = Duration::from_secs(2);
-/// A node that cannot be heard for so long serves no publish: an answer need not wait for it.
-pub const FENCE: Duration = Duration::from_millis(1000);
 /// A node that could not read a message which another one lacks is handed no leadership for so long.
 const UNREADABLE: Duration = Duration::from_secs(600);
 /// A node without a majority for so long is cut off: others may lead what it led. It keeps its clients at least so long.
 const GRACE: Duration = Duration::from_millis(2000);
+// Clients that are sent away go elsewhere. What they wanted must not lie in a socket by then, and arrive when the network is whole again.
+const _: () =
+    assert!(ASK_FENCE.as_millis() + CONNECTION_ENDS_AFTER.as_millis() < GRACE.as_millis());
 /// What clients are told when the others have counted this node as down.
 const TOLD_DOWN: &str =
     "broker forced connection closure with reason 'the cluster counted this node as down'";

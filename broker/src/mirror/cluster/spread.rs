@@ -51,7 +51,7 @@ impl Told {
     }
 }
 
-/// Who takes leaderships, as this node has seen. Whoever is to lead needs all of the log on its disk within half a second: one with a slow disk does not
+/// Who takes leaderships, as this node has seen. Whoever is to lead needs all of the log on its disk within half a lease, 0.4 s by default: one with a slow disk does not
 /// stand, and each try leaves a group without a leader for a second or two.
 #[derive(Default)]
 pub(super) struct Takers {

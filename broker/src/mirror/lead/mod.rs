@@ -49,7 +49,7 @@ pub const SETTLES_HELD_MS: u64 = 5;
 pub const SETTLES_HELD_BYTES: usize = 64 << 10;
 /// A batch is not gathered any further past this many bytes.
 const BATCH_BYTES_MAX: usize = 1 << 20;
-/// How long a new leader waits for the sessions of nodes that are up; those that are silent for 1.5 s are not.
+/// How long a new leader waits for the sessions of nodes that are up; those that are silent are not. It does not grow with the silence.
 pub const CLAIMS_WAIT_MS: u64 = 2000;
 /// What one thread does of what left the lock before another one goes on: while many use the group, there is always more.
 const DONE_MAX: u32 = 256;

@@ -6,6 +6,7 @@ use openraft::{Config, SnapshotPolicy};
 
 use crate::GroupId;
 use crate::raft::types::MemberId;
+use crate::silence::Silence;
 
 /// How often a leader is heard, and when it is taken for gone.
 #[derive(Clone, Copy, Debug)]
@@ -22,16 +23,22 @@ pub struct Timing {
 
 impl Default for Timing {
     fn default() -> Self {
-        Timing {
-            heartbeat_ms: 150,
-            election_min_ms: 500,
-            election_max_ms: 1000,
-            candidate_step_ms: 100,
-        }
+        Timing::of(Silence::SHORTEST)
     }
 }
 
 impl Timing {
+    /// Those of a node that gives others up after this silence. Who sets a longer one may have a slow network: candidates leave each other more time, too.
+    pub fn of(silence: Silence) -> Timing {
+        let lease_ms = silence.lease().as_millis() as u64;
+        Timing {
+            heartbeat_ms: 150,
+            election_min_ms: lease_ms / 2,
+            election_max_ms: lease_ms,
+            candidate_step_ms: lease_ms / 8,
+        }
+    }
+
     /// How often members look whether it is their turn after a leader's death; and how much later than a candidate a voter may notice that death.
     pub(super) fn candidate_tick(&self) -> Duration {
         Duration::from_millis(self.candidate_step_ms) / 5

@@ -22,15 +22,15 @@ use crate::wire::frame::Frame;
 use crate::wire::sender::Lane;
 
 use super::client::Client;
+use crate::silence::OWED_MAX;
+
 use super::quorum::GATHER;
 use super::{AppendResult, C, RpcError, WINDOW_REQUESTS};
 
 /// How long news of what is committed waits for entries to go with.
 const COMMIT_HOLD: Duration = Duration::from_millis(10);
-/// Nothing new is taken from openraft while an answer is owed for longer. openraft takes an answer for one to all that it has given by then and that ends
-/// with the same entry, as news of what is committed does. So a leader that stood still would take old answers for new ones, and itself for one that still
-/// leads. With the time that leaders count on such an answer, this stays below the lease.
-const OWED_MAX: Duration = Duration::from_millis(500);
+/// How long a member has at first to answer an append of the metadata.
+const METADATA_PATIENCE: Duration = Duration::from_millis(500);
 /// Bytes a second that a way to a member must do, or nothing large would ever be through it.
 const SLOWEST_BYTES_PER_SECOND: usize = 1 << 20;
 /// Their bytes; one more may go.
@@ -117,7 +117,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
             // Each time it has longer: it answers when all is synced that it was given by then, and would never be in time while changes come.
             METADATA_GROUP => {
                 let times = client.given_up.load(Ordering::Relaxed).min(5);
-                append.min(OWED_MAX * (1 << times))
+                append.min(METADATA_PATIENCE * (1 << times))
             }
             _ => append,
         };
@@ -160,7 +160,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
                         self.window_bytes -= owed.bytes;
                     }
                     let now = Instant::now();
-                    if now - self.progress < OWED_MAX {
+                    if now - self.progress < METADATA_PATIENCE {
                         client.given_up.store(0, Ordering::Relaxed);
                     }
                     self.late_after = Some(quorum.answered(client.target, now - self.progress));

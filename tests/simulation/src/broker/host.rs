@@ -21,14 +21,12 @@ use parking_lot::Mutex;
 
 use super::client::Clients;
 use super::wire::{Frame, reign};
-use crate::hosted::{Group, Hosted, Slot};
+use crate::hosted::{Group, Hosted, SILENT_MS, Slot};
 use crate::judge::Judge;
 use crate::leader;
 use crate::network::{Lane, Net};
 use crate::random::Random;
 
-/// A node that is not heard for so long is silent.
-const SILENT_MS: u64 = 1500;
 /// Looks that are further apart than this were not looks: the process stood still.
 const STALL_MS: u64 = 500;
 /// Between two heartbeats, and between two questions for leaders.

@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use leveret::mirror::Keeper;
-use leveret::mirror::cluster::FENCE;
 use leveret::mirror::cluster::fence::{Asking, Fence, Past, Sight};
 use leveret::mirror::proposals::{Applied, Carrier, Numbered, Proposals};
 use leveret::mirror::session::Leader;
 use leveret_cluster::peers::PeerState;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::types::{Payload, Term, node_of};
+use leveret_cluster::silence::{FENCE, SURE};
 use leveret_cluster::{GroupId, LogStore, METADATA_GROUP};
 use leveret_queue::{Replica, SessionId, Store};
 use leveret_topology::{CloseConnection, Command, OwnerId, PutVhost, QueueId, Refusal, Topology};
@@ -28,7 +28,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::truth::{Truth, VHOST, exclusive};
 use crate::broker::client::Phase;
 use crate::directory::{Directory, up};
-use crate::hosted::{Client, Hosted, LEASE, Slot};
+use crate::hosted::{Client, Hosted, Slot};
 use crate::judge::Judge;
 use crate::network::{Lane, Net};
 use crate::random::Random;
@@ -518,7 +518,7 @@ impl Sight for Host {
     fn led_since(&self) -> Option<u64> {
         self.own_leader()?;
         let age = self.raft()?.quorum_age()?;
-        (age < LEASE).then_some(age.as_millis() as u64)
+        (age < SURE).then_some(age.as_millis() as u64)
     }
 
     fn index(&self) -> &AtomicU64 {

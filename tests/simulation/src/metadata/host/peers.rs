@@ -11,10 +11,9 @@ use leveret_topology::{Command, NodeDown, Topology};
 
 use super::Host;
 use super::words::kind;
+use crate::hosted::SILENT_MS;
 use crate::network::Lane;
 
-/// A node that is not heard for so long is silent.
-const SILENT_MS: u64 = 1500;
 /// Looks that are further apart than this were not looks: the process stood still.
 const STALL_MS: u64 = 500;
 /// A command about a node that is down is proposed again after so long.
