@@ -3,6 +3,7 @@
 import errno
 import itertools
 import shlex
+import signal
 import socket
 import subprocess
 import threading
@@ -266,6 +267,23 @@ def test_a_minority_says_so_before_its_grace_is_over(cluster_of):
         while time.monotonic() < began + DEADLINE_S:
             connection.process_data_events(time_limit=0.2)
     assert grace_s - 1 < time.monotonic() - began < grace_s + PAUSE_S
+
+
+def test_who_stood_still_itself_does_not_take_a_silent_node_for_up(cluster):
+    """Those that it heard before get more time, as it could not listen; one that was silent gets none."""
+    one, _, three = cluster.nodes
+    three.signal(signal.SIGSTOP)
+    try:
+        until(lambda: "node is silent peer=3" in one.log(), "node 3 is silent")
+        mark = len(one.log())
+        one.signal(signal.SIGSTOP)
+        time.sleep(0.6)
+        one.signal(signal.SIGCONT)
+        ctl(one, "add_vhost", "after")
+        until(lambda: "add_vhost" in one.log()[mark:], "its log is written")
+        assert "node is up peer=3" not in one.log()[mark:]
+    finally:
+        three.signal(signal.SIGCONT)
 
 
 def test_each_queue_is_local_to_one_node(cluster, name):
