@@ -16,6 +16,17 @@ def declared(nodes, count):
     return queues
 
 
+def detour(nodes):
+    """Nodes 2 and 3 talk through node 1, though their own link is whole again."""
+    marks = {node: node.logged() for node in (nodes[1], nodes[2])}
+    nodes.network.set({(1, 2), (2, 1)})
+    for node, mark in marks.items():
+        until(lambda: "trying through a third node" in node.all_log()[mark:], "no way through node 1")
+    for node in marks:
+        ctl(node, "await_online_nodes", "3", "--timeout", "60")
+    nodes.network.heal()
+
+
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize(("fault", "limit_s"), (("kill", 1), ("stop", 3), ("cut", 3)), ids=("killed", "hangs", "cut off"))
 def test_publishers_pause_for_a_moment(make, peer, rounds, request, fault, limit_s):
@@ -37,19 +48,23 @@ def test_no_longer_if_the_node_hangs_through_which_the_others_still_talk(make, p
         pytest.skip("a promise of Leveret only")
     nodes = make()
     queues = declared(nodes, 100)
-
-    def detour():
-        marks = {node: node.logged() for node in (nodes[1], nodes[2])}
-        nodes.network.set({(1, 2), (2, 1)})
-        for node, mark in marks.items():
-            until(lambda: "trying through a third node" in node.all_log()[mark:], "no way through node 1")
-        for node in marks:
-            ctl(node, "await_online_nodes", "3", "--timeout", "60")
-        nodes.network.heal()
-
-    pauses = [max(one(nodes, queues, 0, "stop", PER_SECOND, 2, detour)) for _ in range(2)]
+    pauses = [max(one(nodes, queues, 0, "stop", PER_SECOND, 2, lambda: detour(nodes))) for _ in range(2)]
     request.node.user_properties.append(("what was seen", ", ".join(f"{pause:.2f} s" for pause in pauses)))
     assert min(pauses) < 3, pauses
+
+
+def test_the_end_of_a_process_is_noticed_behind_a_node_that_hangs(make, peer):
+    """Its connections went through that one, and do not close."""
+    if peer:
+        pytest.skip("a promise of Leveret only")
+    nodes = make()
+    detour(nodes)
+    mark = nodes[1].logged()
+    nodes[0].freeze()
+    nodes.kill(2)
+    until(lambda: "node is gone peer=3" in nodes[1].all_log()[mark:], "node 3 is only taken for silent")
+    nodes[0].thaw()
+    nodes.start()
 
 
 @pytest.mark.timeout(600)
