@@ -34,7 +34,7 @@ impl Mirror {
         node.is_some_and(|n| n.topology().node(id).is_some_and(|info| info.maintenance))
     }
 
-    /// Whether a node is to lead nothing: it is drained, or is to go.
+    /// See [`leads_nothing`].
     pub(super) fn leads_nothing(&self, id: u64) -> bool {
         let node = self.node();
         node.is_some_and(|n| leads_nothing(&n.topology(), id))

@@ -214,11 +214,15 @@ fn next_learner(topology: &Topology, present: &Members) -> Option<MemberId> {
     members.find(|member| present.get_node(member).is_none())
 }
 
-/// Whether a node is to lead nothing: it is drained, or is to go. Whoever is to go may be out of some groups already, and could not tell as
-/// the leader of group 0 how far those are.
+/// Whether a node is to lead nothing: it is drained, is to go, or waits for its turn to join. The last two may be in some groups and not in others,
+/// and could not tell as the leader of group 0 how far those are.
 pub fn leads_nothing(topology: &Topology, node: u64) -> bool {
-    let info = topology.node(node);
-    info.is_some_and(|n| n.maintenance || n.state == NodeState::Leaving)
+    topology.node(node).is_some_and(|info| match info.state {
+        _ if info.maintenance => true,
+        NodeState::Member => false,
+        NodeState::Joining => current(topology).is_some_and(|first| first.id != node),
+        NodeState::Leaving => true,
+    })
 }
 
 /// Whether a node that is to go has its part in group 0 for now: one of the groups of `queues` has not let it go, or it is not known here whether it has.
@@ -851,6 +855,15 @@ mod tests {
         let leads = |node: &u64| !leads_nothing(&topology, *node);
         let leads: Vec<u64> = (1..=4).filter(leads).collect();
         assert_eq!(leads, [1, 3, 4]);
+    }
+
+    /// Seed 665: it voted in group 0 when another one's turn came before its own, led it, and waited for news of a group that it was not in.
+    #[test]
+    fn who_waits_for_its_turn_to_join_leads_nothing() {
+        let mut commands = vec![up(1, 0), up(2, 0), up(3, 0), admit(4), admit(5)];
+        assert!(!leads_nothing(&topology(&commands), 4) && leads_nothing(&topology(&commands), 5));
+        commands.push(Command::NodeJoined(ChangeNode { node: 4 }));
+        assert!(!leads_nothing(&topology(&commands), 5));
     }
 
     #[test]
