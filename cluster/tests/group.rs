@@ -281,8 +281,10 @@ async fn a_leaders_death_that_is_noticed_elects_at_once() {
     }
     // By timers alone it takes at least the lease and half of it again, 1.2 s. A busy machine may make one slow.
     times.sort_unstable();
-    assert!(times[2] < Duration::from_millis(300), "{times:?}");
-    assert!(times[4] < Duration::from_millis(1500), "{times:?}");
+    if timing_is_checked() {
+        assert!(times[2] < Duration::from_millis(300), "{times:?}");
+        assert!(times[4] < Duration::from_millis(1500), "{times:?}");
+    }
     let expected: Vec<Bytes> = (0..written).map(|n| n.to_string().into()).collect();
     assert_eq!(cluster.agreed(0, written).await, expected);
 }
@@ -318,7 +320,9 @@ async fn a_voter_that_notices_a_death_after_the_candidate_need_not_be_asked_agai
     })
     .await;
     let took = start.elapsed();
-    assert!(took < Duration::from_secs(3), "{took:?}");
+    if timing_is_checked() {
+        assert!(took < Duration::from_secs(3), "{took:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -350,7 +354,10 @@ async fn a_silent_leader_is_succeeded_when_its_lease_is_over_and_not_before() {
     })
     .await;
     let took = start.elapsed();
-    assert!((4000..7500).contains(&took.as_millis()), "{took:?}");
+    assert!(took.as_millis() >= 4000, "{took:?}");
+    if timing_is_checked() {
+        assert!(took.as_millis() < 7500, "{took:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

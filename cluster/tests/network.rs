@@ -229,9 +229,7 @@ async fn entries_that_come_one_by_one_gather_for_whom_nobody_waits_for() {
     let mut count = 0;
     // On a busy machine both may be late for a while, and get everything at once.
     let started = std::time::Instant::now();
-    let mut quick = 0;
     loop {
-        let round = std::time::Instant::now();
         let before: Vec<u64> = others().map(|node| node.disk.operations()).collect();
         for _ in 0..200 {
             propose(&leader, term, b"a small one").await;
@@ -246,13 +244,7 @@ async fn entries_that_come_one_by_one_gather_for_whom_nobody_waits_for() {
         if operations[0] * 2 < operations[1] {
             break;
         }
-        // Where a commit takes several milliseconds, no two entries come in ten.
-        quick += u32::from(round.elapsed() < 200 * Duration::from_micros(2500));
-        if started.elapsed().as_secs() >= 30 {
-            assert!(quick < 10, "both do the same: {operations:?}");
-            println!("the machine is too slow to tell: {quick} quick rounds");
-            break;
-        }
+        assert!(started.elapsed() < LONG, "both do the same: {operations:?}");
     }
     for node in cluster.nodes {
         node.stop().await;

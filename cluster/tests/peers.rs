@@ -117,21 +117,23 @@ async fn with_process() -> (Peers, PeerEvents, Process, u16) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_process_is_gone_at_once() {
-    // The machine may be busy with something else for one of the tries, but not for all.
-    let mut fastest = Duration::MAX;
+    let mut times = Vec::new();
     for _ in 0..5 {
         let (peers, mut events, process, _) = with_process().await;
         let killed = Instant::now();
         process.signal(Signal::KILL);
         let event = next(&mut events).await;
-        fastest = fastest.min(killed.elapsed());
+        times.push(killed.elapsed());
         assert!(is(&event, "Gone", process.boot), "{event:?}");
         assert_eq!(peers.state(2).0, PeerState::Gone);
         assert!(peers.link(2, Purpose::Raft).is_none());
         peers.stop().await;
     }
-    println!("gone after {fastest:?}");
-    assert!(fastest < Duration::from_millis(100), "{fastest:?}");
+    times.sort_unstable();
+    println!("gone after {times:?}");
+    if timing_is_checked() {
+        assert!(times[2] < Duration::from_millis(100), "{times:?}");
+    }
 }
 
 /// The system closes a dead process's sockets one after the other: who dials again at once may still reach its listener.
@@ -181,10 +183,12 @@ async fn a_stopped_process_is_silent_after_a_second() {
     let after = stopped.elapsed();
     assert!(is(&event, "Silent", process.boot), "{event:?}");
     println!("silent after {after:?}");
-    assert!(
-        after > Duration::from_millis(700) && after < Duration::from_secs(5),
-        "{after:?}"
-    );
+    if timing_is_checked() {
+        assert!(
+            after > Duration::from_millis(700) && after < Duration::from_secs(5),
+            "{after:?}"
+        );
+    }
     process.signal(Signal::CONT);
     let event = next(&mut events).await;
     assert!(is(&event, "Up", process.boot), "{event:?}");

@@ -160,7 +160,9 @@ fn held_messages_move_in_time() {
     let took = start.elapsed();
     let (_, state) = node.machine.snapshot().remove(0);
     assert!(state.levels[0].runs().all(|run| run.location == to));
-    assert!(took.as_secs() < 5, "{took:?}");
+    if common::timing_is_checked() {
+        assert!(took.as_secs() < 5, "{took:?}");
+    }
 }
 
 #[test]
@@ -198,7 +200,9 @@ fn interleaved_messages_come_back_in_order_and_in_time() {
     let took = start.elapsed();
     assert_eq!(node.drain(Q), (0..count).collect::<Vec<_>>());
     // Half of it took 0.05 s merged and 2.9 s one by one.
-    assert!(took.as_secs() < 5, "{took:?}");
+    if common::timing_is_checked() {
+        assert!(took.as_secs() < 5, "{took:?}");
+    }
 }
 
 #[test]
@@ -213,7 +217,9 @@ fn absurd_ranges_end_soon() {
         node.call(|m, now, s, e| m.ack(Q, &absurd, now, s, e));
     }
     assert_eq!(node.machine.queue(Q).expect("there").depth().unacked, 0);
-    assert!(start.elapsed().as_secs() < 5);
+    if common::timing_is_checked() {
+        assert!(start.elapsed().as_secs() < 5);
+    }
 }
 
 #[test]

@@ -173,3 +173,8 @@ pub fn try_open(
 pub fn sim(disk: &SimDisk) -> Arc<dyn Disk> {
     Arc::new(disk.clone())
 }
+
+/// Whether tests assert their wall-clock bounds. `tests/run --full` and `--long` turn this on.
+pub fn timing_is_checked() -> bool {
+    std::env::var_os("LEVERET_TEST_TIMING").is_some()
+}

@@ -631,3 +631,8 @@ impl Node {
         self.moved.insert(segment);
     }
 }
+
+/// Whether tests assert their wall-clock bounds. `tests/run --full` and `--long` turn this on.
+pub fn timing_is_checked() -> bool {
+    std::env::var_os("LEVERET_TEST_TIMING").is_some()
+}
