@@ -9,6 +9,7 @@ from typing import NamedTuple
 import pytest
 from harness.options import PASSED, kind
 from harness.servers import Launcher, default_binary, have
+from harness.switches import missing_tool
 from wire import Broker
 
 KINDS = ("leveret", "rabbitmq")
@@ -92,7 +93,7 @@ def launch(pytestconfig, tmp_path_factory):
     if which == "leveret" and not os.access(pytestconfig.getoption("--binary"), os.X_OK):
         pytest.fail(f"no leveret binary at {pytestconfig.getoption('--binary')}", pytrace=False)
     if which == "rabbitmq" and not have("epmd"):
-        pytest.skip("RabbitMQ is not installed")
+        missing_tool("RabbitMQ is not installed")
     launcher = Launcher(
         tmp_path_factory.mktemp("brokers"),
         which,

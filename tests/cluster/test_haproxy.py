@@ -7,6 +7,7 @@ from pathlib import Path
 import pika
 import pytest
 from harness.servers import free_port
+from harness.switches import missing_tool
 from test_nodes import DEADLINE_S, connect, until
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "docs" / "packaging" / "haproxy.cfg"
@@ -42,7 +43,7 @@ class Proxy:
 @pytest.fixture
 def proxied(cluster_of, tmp_path):
     if shutil.which("haproxy") is None:
-        pytest.skip("there is no haproxy")
+        missing_tool("there is no haproxy")
     cluster = cluster_of({})
     proxy = Proxy(cluster.nodes, tmp_path)
     try:

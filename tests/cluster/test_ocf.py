@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from harness.options import kind
 from harness.servers import free_port, serves
+from harness.switches import missing_tool
 
 AGENT = Path(__file__).resolve().parents[2] / "docs" / "packaging" / "ocf-leveret"
 CALL_S = 120
@@ -23,8 +24,10 @@ def node(pytestconfig, tmp_path):
     """A node that nobody has started: its port, and how the agent is called for it."""
     if kind(pytestconfig) != "leveret" or pytestconfig.getoption("--broker"):
         pytest.skip("the agent starts the leveret binary")
-    if os.geteuid() != 0 or not shutil.which("runuser"):
+    if os.geteuid() != 0:
         pytest.skip("the agent needs root")
+    if not shutil.which("runuser"):
+        missing_tool("runuser is not installed")
     port = free_port()
     config = tmp_path / "leveret.conf"
     config.write_text(f"listeners.tcp.1 = 127.0.0.1:{port}\nmanagement.tcp.port = {free_port()}\nprometheus.tcp.port = {free_port()}\n")
@@ -92,7 +95,7 @@ def test_what_it_says_of_itself(node):
 
 def test_pacemakers_own_tester_is_content(node):
     if not shutil.which("ocf-tester"):
-        pytest.skip("ocf-tester is not installed (Debian: resource-agents, libxml2-utils)")
+        missing_tool("ocf-tester is not installed (Debian: resource-agents, libxml2-utils)")
     _, agent, parameters = node
     options = [word for name, value in parameters.items() for word in ("-o", f"{name}={value}")]
     done = subprocess.run(["ocf-tester", "-n", "leveret", *options, str(AGENT)], capture_output=True, text=True, timeout=CALL_S, check=False)

@@ -5,7 +5,7 @@ import threading
 
 import pytest
 from harness.cluster import ctl
-from harness.oslo_suite import EXPECTED, SECOND_DEADLINE_S, SUITE_DEADLINE_S, run_suite, unpack
+from harness.oslo_suite import EXPECTED, SUITE_DEADLINE_S, run_suite, unpack
 from test_nodes import until
 
 # Of the tests that run while a node is killed some see its end: a message of a server without acknowledgements goes with the
@@ -25,12 +25,12 @@ def check(found):
     assert not {test: details[-3000:] for test, (status, details) in found.items() if status != "success"}
 
 
-@pytest.mark.timeout(SUITE_DEADLINE_S + SECOND_DEADLINE_S + 120)
+@pytest.mark.timeout(2 * SUITE_DEADLINE_S + 120)
 def test_the_suite_passes_through_three_hosts(cluster, tmp_path):
     check(run_suite(address(cluster), unpack(tmp_path / "suite")))
 
 
-@pytest.mark.timeout(SUITE_DEADLINE_S + SECOND_DEADLINE_S + 120)
+@pytest.mark.timeout(2 * SUITE_DEADLINE_S + 120)
 def test_the_suite_passes_while_nodes_are_killed(cluster, tmp_path):
     over = threading.Event()
     kills = []
@@ -53,16 +53,18 @@ def test_the_suite_passes_while_nodes_are_killed(cluster, tmp_path):
         over.set()
         killer.join()
 
-    def before_second():
-        peace()
-        # What the unlucky tests left behind is not for their second try.
-        for queue in json.loads(ctl(cluster.nodes[0], "list_queues", "name", "--formatter", "json")):
-            ctl(cluster.nodes[0], "delete_queue", queue["name"], code=None)
-
+    source = unpack(tmp_path / "suite")
     try:
-        found = run_suite(address(cluster), unpack(tmp_path / "suite"), UNLUCKY_MAX, before_second)
+        found = run_suite(address(cluster), source, alone=[])
     finally:
         peace()
+    unlucky = [test for test, (status, _) in found.items() if status == "fail"]
+    print("interrupted by a kill:", *unlucky, sep="\n")
+    assert len(unlucky) <= UNLUCKY_MAX
+    # The interrupted tests have left queues behind.
+    for queue in json.loads(ctl(cluster.nodes[0], "list_queues", "name", "--formatter", "json")):
+        ctl(cluster.nodes[0], "delete_queue", queue["name"], code=None)
+    found |= run_suite(address(cluster), source, alone=unlucky, only_those=True)
     assert not failures
     until(lambda: all(node.process.poll() is None for node in cluster.nodes), "all nodes run")
     print(f"{len(kills)} kills")

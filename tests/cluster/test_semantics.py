@@ -13,6 +13,7 @@ import pika
 import pytest
 from harness.cluster import Cluster, equal_mirrors, rows, status
 from harness.options import kind
+from harness.switches import missing_tool
 from wire import Broker, Refused, Wire
 
 DEADLINE_S = 60
@@ -557,7 +558,7 @@ def break_links(trio):
         subprocess.run(["ss", "--kill", "--tcp", "state", "established", f"dport = {port}"], capture_output=True, check=False)
 
     if shutil.which("ss") is None:
-        pytest.skip("ss is not there (Debian: iproute2)")
+        missing_tool("ss is not there (Debian: iproute2)")
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
         with socket.create_connection(("127.0.0.1", port)) as client:

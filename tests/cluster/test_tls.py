@@ -9,13 +9,14 @@ import pytest
 from harness.authority import Authority
 from harness.cluster import ctl
 from harness.servers import have
+from harness.switches import missing_tool
 from test_nodes import MIRRORED, PERSISTENT, bodies, connect, until
 
 
 @pytest.fixture
 def authority(tmp_path):
     if not have("openssl"):
-        pytest.skip("openssl makes the certificates, and is not installed")
+        missing_tool("openssl makes the certificates, and is not installed")
     return Authority(tmp_path / "authority", "between nodes")
 
 

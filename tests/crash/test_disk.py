@@ -11,6 +11,7 @@ import pytest
 from harness.options import address
 from filled import body, content, fill
 from harness.servers import have
+from harness.switches import missing_tool
 from wire import Disconnected, Refused, Silence, Wire
 
 pytestmark = pytest.mark.leveret_only
@@ -191,7 +192,7 @@ def test_what_finds_no_room_is_refused_and_the_node_goes_on(launch, small_disk):
 def test_failed_sync_ends_the_process_and_confirms_nothing_more(launch, tmp_path, when):
     """The n-th fdatasync or fsync returns EIO: no confirm for what it was to cover, a clear line, exit; a restart recovers."""
     if not have("strace"):
-        pytest.skip("strace is not installed")
+        missing_tool("strace is not installed")
     server = launch("sync")
     server.start()
     declare(server, "q")

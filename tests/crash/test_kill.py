@@ -95,7 +95,7 @@ def test_kill_in_a_loop(launch, pytestconfig, settings):
     if SETTINGS[settings] and kind(pytestconfig) != "leveret":
         pytest.skip("settings of Leveret")
     rounds = ROUNDS_LONG if pytestconfig.getoption("--long") else ROUNDS
-    seed = random.SystemRandom().randrange(2**32)
+    seed = random.randrange(2**32)
     print(f"seed of the times of kills: {seed}")
     random_ = random.Random(seed)
     server = launch("kill", **SETTINGS[settings]).start()

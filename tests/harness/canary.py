@@ -5,6 +5,8 @@ import time
 
 from wire import Wire
 
+from .switches import timing_is_checked
+
 # How long it may wait for its round trips while others misbehave, on two busy cores.
 ROUND_TRIP_S = 5.0
 
@@ -57,4 +59,5 @@ class Canary(threading.Thread):
         self.join(30)
         assert self.failure is None, f"the canary: {self.failure!r}"
         assert self.rounds >= goal, "the canary is stuck"
-        assert self.slowest < ROUND_TRIP_S, f"the canary waited {self.slowest:.1f} s"
+        if timing_is_checked():
+            assert self.slowest < ROUND_TRIP_S, f"the canary waited {self.slowest:.1f} s"

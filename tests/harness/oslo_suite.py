@@ -1,4 +1,4 @@
-"""oslo.messaging's own functional tests, from its published source package, against any transport URL.
+"""oslo.messaging's own functional tests, from its installed package, against any transport URL.
 
 `interop/oslo-functional.txt` is what passes on RabbitMQ 3.10.8. Left out is test_rabbitmq.py: it starts a cluster of
 three RabbitMQ nodes itself. The suite is run by stestr, as its authors do; pytest would not see its scenarios.
@@ -6,11 +6,11 @@ three RabbitMQ nodes itself. The suite is run by stestr, as its authors do; pyte
 
 import io
 import os
+import re
+import shutil
 import subprocess
 import sys
-import tarfile
-import time
-from importlib.metadata import version
+from importlib.util import find_spec
 from pathlib import Path
 
 import subunit
@@ -24,30 +24,21 @@ EXPECTED = [
 # The tests mostly wait, many of them on the 10 s in which a listener looks up from its socket.
 WORKERS = 12
 SUITE_DEADLINE_S = 600
-# Some of its tests measure the machine: 100 notifications in two seconds, an answer within one. So many that fail beside the
-# others are tried again, one by one, and a third time if the machine is still busy; a fault of the broker fails them again, and
-# more failures are not the machine's.
-SECOND_TRIES_MAX = 3
-SECOND_DEADLINE_S = 120
+# These tests wait a second or less for a message, or want 100 notifications in two seconds. They run after the others, alone.
+IMPATIENT = [test for test in EXPECTED if ".NotifyTestCase." in test or ".MetricsTestCase." in test]
 
 
 def unpack(folder):
-    """The unpacked source package of the installed release, in a folder of its own."""
-    folder.mkdir(exist_ok=True)
-    release = f"oslo.messaging=={version('oslo.messaging')}"
-    pip = [sys.executable, "-m", "pip", "download", "-q", "--disable-pip-version-check"]
-    subprocess.run([*pip, "--no-binary", ":all:", "--no-deps", "-d", folder, release], check=True)
-    (archive,) = folder.glob("*.tar.gz")
-    with tarfile.open(archive) as tar:
-        tar.extractall(folder, filter="data")
-    (unpacked,) = (path for path in folder.iterdir() if path.is_dir())
+    """A copy of the installed package with its tests, in a folder of its own."""
+    unpacked = folder / "source"
+    shutil.copytree(Path(find_spec("oslo_messaging").origin).parent, unpacked / "oslo_messaging")
     (unpacked / "oslo_messaging/tests/functional/test_rabbitmq.py").unlink()
     return unpacked
 
 
-def run_suite(url, source, second_tries_max=SECOND_TRIES_MAX, before_second=lambda: None):
-    """Runs the suite: {test: (status, details)}, with the status "success" for what passed. `before_second` is called between the
-    run of all and the second try of the few that failed."""
+def run_suite(url, source, alone=IMPATIENT, only_those=False):
+    """Runs each test once: {test: (status, details)}, with the status "success" for what passed. The tests of `alone` run one by one
+    after the others; with `only_those` the others do not run."""
     binaries = Path(sys.executable).parent
     stestr = [binaries / "stestr", "--test-path", "./oslo_messaging/tests/functional", "--top-dir", "."]
     environment = {
@@ -59,28 +50,17 @@ def run_suite(url, source, second_tries_max=SECOND_TRIES_MAX, before_second=lamb
     }
     common = {"cwd": source, "env": environment, "stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE}
 
-    def run(deadline_s, *options):
-        command = [*stestr, "run", *options]
-        subprocess.run(command, **common, stderr=subprocess.STDOUT, timeout=deadline_s)
+    def run(*options):
+        # The clients give way to the brokers, which must not miss a heartbeat.
+        command = ["nice", *stestr, "run", *options]
+        subprocess.run(command, **common, stderr=subprocess.STDOUT, timeout=SUITE_DEADLINE_S)
         # What is printed mixes the lines of workers; the stored stream does not.
         return statuses(subprocess.run([*stestr, "last", "--subunit"], **common).stdout)
 
-    found = run(SUITE_DEADLINE_S, "--concurrency", str(WORKERS))
-    failed = [test for test, (status, _) in found.items() if status == "fail"]
-    before_second()
-    deadline = time.monotonic() + SECOND_DEADLINE_S
-    for number in (2, 3):
-        left_s = deadline - time.monotonic()
-        # The third takes as long as the second.
-        if not 0 < len(failed) <= second_tries_max or left_s < SECOND_DEADLINE_S / 2:
-            break
-        (source / "again").write_text("\n".join(failed) + "\n")
-        again = run(left_s, "--concurrency", "1", "--load-list", "again")
-        for test in failed:
-            status, details = again.get(test, ("missing", ""))
-            print(f"{test}: {status} at try {number}; before:\n{found[test][1][-2000:]}")
-            found[test] = (status, f"{found[test][1]}\nTry {number}:\n{details}")
-        failed = [test for test in failed if found[test][0] != "success"]
+    (source / "alone").write_text("".join(f"^{re.escape(test)}$\n" for test in alone))
+    found = {} if only_those else run("--concurrency", str(WORKERS), "--exclude-list", "alone")
+    if alone:
+        found |= run("--concurrency", "1", "--include-list", "alone")
     return found
 
 

@@ -17,16 +17,16 @@ import xml.etree.ElementTree as xml
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from harness import plan
 from harness.cluster import Cluster, ctl
+from harness.paths import ROOT, TARGET, TESTS
+from harness.plan import BROKER_PARTS, CHECKS, PARTS, WORKSPACE
+from harness.programs import provide
 from harness.servers import Leveret, RabbitMQ, StartFailed
 
-ROOT = Path(__file__).resolve().parents[2]
-TESTS = ROOT / "tests"
-TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
-PARTS = ("cargo", "spec", "settings", "interop", "crash", "cluster", "http", "mirrored", "partition", "abuse")
 # Parts that start nothing of their own, and so can use a cluster that is shared.
 SHARED_PARTS = ("spec",)
-# Of one command. All parts together have 90 minutes in `.ci/run`, and each test has a time of its own: this is for what hangs beyond that.
+# The timeout of one command, in the gate and outside it. Each test has a shorter one of its own.
 PART_DEADLINE_S, PART_DEADLINE_LONG_S = 2700, 4 * 3600
 CARGO_RESULT = re.compile(r"^test result: \w+\. (\d+) passed; (\d+) failed; (\d+) ignored", re.MULTILINE)
 # The heading of a failed test's output; it is there with --quiet too.
@@ -61,7 +61,7 @@ class Run:
 
     def command(self, command, **environment):
         """Runs a command whose output is shown as it comes; returns (exit code, output). Ends it at the deadline."""
-        deadline = PART_DEADLINE_LONG_S if self.options.long else PART_DEADLINE_S
+        deadline = PART_DEADLINE_LONG_S if self.options.full else PART_DEADLINE_S
         print("+", " ".join(map(str, command)), flush=True)
         self.child = subprocess.Popen(
             [str(word) for word in command],
@@ -112,19 +112,27 @@ class Run:
 
     # The parts.
 
+    def check(self, part):
+        count = Count()
+        for command in CHECKS[part]:
+            code, _ = self.command(command)
+            count.add(self.at_least_one_failure(Count(passed=int(code == 0)), code, part))
+        return count
+
+    def runner(self):
+        return self.pytest("runner", TESTS / "runner", self.selection(), workers=1)
+
     def cargo(self):
-        command = ["cargo", "test", "--workspace", "--exclude", "leveret-simulation", "--locked", "--no-fail-fast"]
-        command += ["--quiet"] if self.options.quiet else []
-        environment = {"LEVERET_TEST_BROKER": self.shared_url()}
-        if not self.options.long:
-            # Property tests have the same cases each time: what has passed does not fail by chance.
-            environment["PROPTEST_RNG_SEED"] = os.environ.get("PROPTEST_RNG_SEED", "1")
+        command = ["cargo", "test", *WORKSPACE, "--no-fail-fast", *(["--quiet"] if self.options.quiet else [])]
+        environment = {"LEVERET_TEST_BROKER": self.shared_url(), "LEVERET_SIM_SEEDS": str(plan.GATE_SEEDS)}
         if self.options.server == "leveret" and not self.options.broker:
             environment |= {"LEVERET_TEST_RUN": "1", "LEVERET_TEST_BINARY": str(self.binary())}
-        count = self.cargo_test(command, environment)
-        # Optimised: many times as many seeds in its three minutes. Named beside the broker, it is built of what the broker's binary is built of.
-        command = ["cargo", "test", "--release", "--locked", "-p", "leveret", "-p", "leveret-simulation", "--test", "seeds"]
-        count.add(self.cargo_test(command, {"LEVERET_SIM_SEEDS": "20000"} if self.options.long else {}))
+        count = self.cargo_test([*command, "--tests"], environment)
+        count.add(self.cargo_test([*command, "--doc"], {}))
+        if self.options.full:
+            # With the broker selected too, the simulation reuses the libraries of the release binary.
+            command = ["cargo", "test", "--release", "--locked", "-p", "leveret", "-p", "leveret-simulation", "--test", "seeds"]
+            count.add(self.cargo_test(command, {"LEVERET_SIM_SEEDS": str(plan.LONG_SEEDS)} if self.options.long else {}))
         return count
 
     def cargo_test(self, command, environment):
@@ -144,25 +152,37 @@ class Run:
         return self.pytest("settings", TESTS / "settings", self.server_options())
 
     def interop(self):
-        return self.pytest("interop", TESTS / "interop", self.server_options())
+        options = self.server_options()
+        count = self.pytest("interop", TESTS / "interop", [*options, "-k", "not test_oslo_suite"])
+        if self.options.full:
+            count.add(self.pytest("oslo-one-node", TESTS / "interop", [*options, "-k", "test_oslo_suite"], workers=1))
+        return count
 
     def crash(self):
         # Alone on the machine: a crash test that has no processor time tests little.
         return self.pytest("crash", TESTS / "crash", self.server_options())
 
+    def compat(self):
+        return self.pytest("compat", TESTS / "compat", self.server_options(), workers=1)
+
     def cluster(self):
         options = self.server_options()
-        count = self.pytest("cluster", TESTS / "cluster", [*options, "-k", "not test_oslo_suite"])
+        # Clusters that compete for the cores miss heartbeats, so the gate runs one at a time.
+        workers = min(self.options.workers, 2) if self.options.full else 1
+        count = self.pytest("cluster", TESTS / "cluster", [*options, "-k", "not test_oslo_suite"], workers)
         # Beside no other test: it has twelve processes of its own, and wants a hundred notifications in two seconds.
         count.add(self.pytest("oslo", TESTS / "cluster", [*options, "-k", "test_oslo_suite"], workers=1))
         return count
 
     def http(self):
-        return self.pytest("http", TESTS / "http", self.server_options())
+        options = self.server_options()
+        count = self.pytest("http", TESTS / "http", [*options, "-m", "not alone"])
+        count.add(self.pytest("http-alone", TESTS / "http", [*options, "-m", "alone"], workers=1))
+        return count
 
     def partition(self):
-        # Two clusters at once: pauses of a loaded machine say little.
-        return self.pytest("partition", TESTS / "partition", self.server_options(), workers=2)
+        # One cluster at a time: a test fails if a healthy node misses its heartbeats.
+        return self.pytest("partition", TESTS / "partition", self.server_options(), workers=1)
 
     def mirrored(self):
         """The protocol through the nodes of a cluster: the tests of `spec` again."""
@@ -191,8 +211,13 @@ class Run:
     def abuse(self):
         return self.pytest("abuse", TESTS / "abuse", self.server_options())
 
+    def selection(self):
+        if self.options.long:
+            return ["--long"]
+        return [] if self.options.full else ["--gate"]
+
     def server_options(self):
-        options = ["--long"] if self.options.long else []
+        options = self.selection()
         if self.options.broker:
             return [*options, "--broker", self.options.broker]
         if self.options.server == "leveret":
@@ -201,10 +226,13 @@ class Run:
 
     def pytest(self, name, tests, options, workers=None):
         results = self.folder / f"{name}.xml"
+        workers = workers or self.options.workers
+        # The protocol tests give way to the brokers, which this process has started.
+        priority = ["nice"] if tests.name == "spec" else []
         code, _ = self.command(
             [
-                *(sys.executable, "-m", "pytest", tests, *options),
-                *("-p", "no:cacheprovider", "-q", "-n", str(workers or self.options.workers)),
+                *(*priority, sys.executable, "-m", "pytest", tests, *options),
+                *("-p", "no:cacheprovider", "-q", "--durations=5", "-n", str(workers if workers > 1 else 0)),
                 *(f"--junitxml={results}", f"--basetemp={self.folder / name}"),
             ],
             cwd=tests,
@@ -224,11 +252,12 @@ class Run:
     # The brokers.
 
     def binary(self):
-        return TARGET / "release" / "leveret"
+        return self.options.binary or TARGET / ("release" if self.options.full else "gate") / "leveret"
 
-    def build(self):
-        code, _ = self.command(["cargo", "build", "--release", "--locked", "-p", "leveret"])
-        return code == 0
+    def build(self, parts):
+        options = self.options
+        needs_binary = bool(parts) and not (options.binary or options.broker or options.server == "rabbitmq")
+        return all(self.command(command)[0] == 0 for command in plan.builds(parts, options.full, needs_binary))
 
     def shared_url(self):
         """The broker that several parts use, started when the first of them asks."""
@@ -276,7 +305,7 @@ def read_junit(path, part):
 def parse(arguments):
     parser = argparse.ArgumentParser(
         prog="tests/run",
-        description="Runs the tests of Leveret: unit and property tests, protocol, real clients, crashes, abuse.",
+        description="Runs the gate that every change has to pass: format, lints, docs, and the tests that tests/long.txt does not name.",
     )
     parser.add_argument(
         "--only", metavar="PART", action="append", choices=PARTS, help=f"one of {', '.join(PARTS)}; may be repeated"
@@ -292,34 +321,59 @@ def parse(arguments):
         default="leveret",
         help="which broker the tests start; a cluster of three serves the part spec only",
     )
-    parser.add_argument("--long", action="store_true", help="hundreds of rounds of crashes instead of some")
-    parser.add_argument("--workers", type=int, default=4, help="pytest processes at once (default 4: tests mostly wait)")
+    parser.add_argument("--full", action="store_true", help="also the tests of tests/long.txt and wall-clock bounds, on the release binary")
+    parser.add_argument("--long", action="store_true", help="as --full, with hundreds of rounds and random seeds")
+    parser.add_argument("--binary", metavar="PATH", help="test this leveret binary instead of building one")
+    parser.add_argument("--workers", type=int, default=4, help="pytest processes at once, for tests without a cluster (default 4)")
     parser.add_argument("--quiet", action="store_true", help="cargo prints failures only")
-    return parser.parse_args(arguments)
+    options = parser.parse_args(arguments)
+    options.full |= options.long
+    options.binary = options.binary and Path(options.binary).absolute()
+    return options
 
 
 def main():
     options = parse(sys.argv[1:])
     possible = SHARED_PARTS if options.server == "leveret-cluster" else PARTS
-    parts = [part for part in possible if part in (options.only or PARTS)]
+    # A run against another broker checks the sources only on request.
+    default = PARTS if options.server == "leveret" and not options.broker else BROKER_PARTS
+    parts = [part for part in possible if part in (options.only or default)]
+    os.environ.update(plan.environment(options.full, options.long))
     folder = tempfile.mkdtemp(prefix="leveret-tests-")
     run = Run(options, folder)
     for number in (signal.SIGTERM, signal.SIGHUP, signal.SIGINT):
         signal.signal(number, lambda *_: sys.exit(130))
-    total, lines = Count(), []
+    total, lines, began = Count(), [], time.monotonic()
+
+    def note(part, started, result=""):
+        lines.append(f"{part:10} {time.monotonic() - started:6.0f} s   {result}".rstrip())
+        print("==", lines[-1], flush=True)
+
+    def run_part(part):
+        started = time.monotonic()
+        try:
+            count = run.check(part) if part in CHECKS else getattr(run, part)()
+        except StartFailed as failed:
+            count = Count(failed=1, names=[f"{part}: {failed}"])
+        run.look_at_shared(part, count)
+        total.add(count)
+        note(part, started, count)
+
     try:
-        if not options.broker and options.server != "rabbitmq" and not run.build():
-            total.add(Count(failed=1, names=["the release binary does not build"]))
-            parts = []
+        provide(plan.programs(parts, options.full, options.server))
+        note("programs", began)
+        with_broker = [part for part in parts if part in BROKER_PARTS]
         for part in parts:
-            started = time.monotonic()
-            try:
-                count = getattr(run, part)()
-            except StartFailed as failed:
-                count = Count(failed=1, names=[f"{part}: {failed}"])
-            run.look_at_shared(part, count)
-            total.add(count)
-            lines.append(f"{part:8} {time.monotonic() - started:6.0f} s   {count}")
+            if part not in with_broker:
+                run_part(part)
+        started = time.monotonic()
+        if not run.build(with_broker):
+            total.add(Count(failed=1, names=["the build"]))
+            with_broker = []
+        note("build", started)
+        for part in with_broker:
+            run_part(part)
+        note("all", began)
     finally:
         run.close()
         shutil.rmtree(folder, ignore_errors=True)

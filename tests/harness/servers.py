@@ -19,7 +19,7 @@ from pathlib import Path
 PROTOCOL_HEADER = b"AMQP\x00\x00\x09\x01"
 START_DEADLINE_S = 60
 STOP_DEADLINE_S = 60
-RABBITMQ_HOME = Path("/usr/lib/rabbitmq/bin")
+RABBITMQ_HOME = Path(os.environ.get("LEVERET_TEST_RABBITMQ", "/usr/lib/rabbitmq"), "bin")
 
 
 class EndedByItself(AssertionError):

@@ -4,6 +4,7 @@ import pytest
 from harness.management import Three, q, start
 from harness.options import kind
 from harness.servers import have
+from harness.switches import missing_tool
 from playwright.sync_api import sync_playwright
 
 
@@ -57,7 +58,7 @@ def three(pytestconfig, tmp_path_factory):
 @pytest.fixture(scope="module")
 def chromium():
     if not have("chromium"):
-        pytest.skip("chromium is not installed")
+        missing_tool("chromium is not installed")
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path="/usr/bin/chromium", args=["--no-sandbox"])
         yield browser

@@ -11,6 +11,7 @@ import pika
 import pytest
 from harness.management import DEADLINE_S
 from harness.servers import free_port, have
+from harness.switches import missing_tool
 from test_http_metrics import DASHBOARD
 
 # The queries of RabbitMQ-Overview and RabbitMQ-Quorum-Queues-Raft, of RabbitMQ 3.13 and 4.3, in short: `~` is `rabbitmq_`, and `@` joins a series
@@ -98,7 +99,7 @@ class Prometheus:
 @pytest.fixture(scope="module")
 def prometheus(three, tmp_path_factory):
     if not have("prometheus"):
-        pytest.skip("prometheus is not installed")
+        missing_tool("prometheus is not installed")
     three.whole()
     made = Prometheus(tmp_path_factory.mktemp("prometheus"), [metrics.port for metrics in three.metrics])
     yield made

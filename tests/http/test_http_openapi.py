@@ -10,6 +10,7 @@ import jsonschema_rs
 import pytest
 from harness.cluster import ctl
 from harness.management import q, start
+from harness.switches import seed
 
 # Of the same environment.
 SCHEMATHESIS = Path(sys.executable).with_name("st")
@@ -163,6 +164,7 @@ def test_schemathesis_finds_nothing(launch, tmp_path):
     assert managed.api.put("/queues/%2F/tried", {"durable": True}).status == 201
     url = f"http://127.0.0.1:{managed.api.port}/api/openapi.json"
     command = [SCHEMATHESIS, "--config-file", SETTINGS, "run", url, "--auth", "asker:secret", "--phases", "examples,coverage"]
+    command += ["--seed", str(seed())]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout[-20000:]
     # The user who asks was let in to the end.

@@ -26,6 +26,7 @@ def seconds(work, enough_s):
     return best
 
 
+@pytest.mark.alone
 @pytest.mark.parametrize("where", ["managed", "three"])
 def test_ten_thousand_queues_list_fast(where, request, pytestconfig, chromium, name):
     if pytestconfig.getoption("--server") != "leveret":

@@ -13,9 +13,10 @@ import pytest
 from harness.authority import Authority
 from harness.management import q, start
 from harness.options import kind
-from harness.servers import free_port, have
+from harness.servers import RABBITMQ_HOME, free_port, have
+from harness.switches import missing_tool
 
-PLACES = "/usr/lib/rabbitmq/lib/rabbitmq_server-*/plugins/rabbitmq_management-*/priv/www/cli/rabbitmqadmin"
+PLACES = f"{RABBITMQ_HOME.parent}/lib/rabbitmq_server-*/plugins/rabbitmq_management-*/priv/www/cli/rabbitmqadmin"
 SOURCE = Path(__file__).resolve().parents[2] / "broker/management/page/cli/rabbitmqadmin"
 
 
@@ -48,7 +49,7 @@ class Tool:
 def rabbitmq_tool(api, tmp_path):
     found = glob.glob(os.environ.get("RABBITMQADMIN", PLACES))
     if not found:
-        pytest.skip("RabbitMQ's rabbitmqadmin is not installed; RABBITMQADMIN names one")
+        missing_tool("RabbitMQ's rabbitmqadmin is not installed; RABBITMQADMIN names one")
     # As it is installed it has a placeholder in it, which RabbitMQ fills when it serves it.
     text = Path(found[0]).read_text(encoding="utf-8").replace("%%VSN%%", "3.10.8")
     folder = tmp_path / "rabbitmq"
@@ -174,7 +175,7 @@ def test_a_configuration_file_names_brokers(tool, vhost, name, tmp_path):
 
 def test_over_tls(rabbitmq_tool, leveret_tool, launch, tmp_path):
     if not have("openssl"):
-        pytest.skip("openssl is not installed")
+        missing_tool("openssl is not installed")
     authority, port = Authority(tmp_path / "authority", "one"), free_port()
     certificate, key = authority.sign("/CN=elsewhere", "subjectAltName=IP:127.0.0.1")
     files = {"management.ssl.certfile": str(certificate), "management.ssl.keyfile": str(key)}

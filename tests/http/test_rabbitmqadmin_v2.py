@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 import pytest
 from harness.management import q
+from harness.switches import missing_tool
 
 
 class Optional(NamedTuple):
@@ -373,7 +374,7 @@ def program(api, name, vhost, tmp_path):
     """`program("list", "queues")`: its end; in the test's virtual host."""
     found = os.environ.get("RABBITMQADMIN_V2") or shutil.which("rabbitmqadmin")
     if not found or not re.match(r"rabbitmqadmin 2\.", subprocess.run([found, "--version"], capture_output=True, text=True, check=False).stdout):
-        pytest.skip("the second rabbitmqadmin is not installed")
+        missing_tool("the second rabbitmqadmin is not installed")
 
     def run(*words):
         login = ["--host", "127.0.0.1", "--port", str(api.port), "--username", "guest", "--password", "guest", "--vhost", name]

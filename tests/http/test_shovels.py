@@ -12,6 +12,7 @@ from harness.authority import Authority
 from harness.management import DEADLINE_S, q, start
 from harness.options import kind
 from harness.servers import free_port, have
+from harness.switches import missing_tool
 
 
 @pytest.fixture(scope="session")
@@ -354,8 +355,10 @@ def test_the_routes_and_verbs_of_a_shovel(api, vhost, channel, name, managed):
 @pytest.fixture(scope="module")
 def secure(launch, tmp_path_factory, pytestconfig):
     """A broker that speaks TLS only to who shows a certificate; its authority, and another one."""
-    if kind(pytestconfig) != "leveret" or not have("openssl"):
-        pytest.skip("needs leveret and openssl")
+    if kind(pytestconfig) != "leveret":
+        pytest.skip("needs leveret")
+    if not have("openssl"):
+        missing_tool("openssl is not installed")
     authorities = [Authority(tmp_path_factory.mktemp("authority"), name) for name in ("one", "another")]
     certificate, key = authorities[0].server()
     port = free_port()

@@ -12,6 +12,7 @@ import pytest
 from harness.management import DEADLINE_S, Api, Managed, q, start
 from harness.options import kind
 from harness.servers import RabbitMQ, free_port, have
+from harness.switches import missing_tool
 
 # RabbitMQ with plugins takes minutes to start on a busy machine.
 pytestmark = pytest.mark.timeout(900)
@@ -27,7 +28,7 @@ def old(pytestconfig, tmp_path_factory):
     if kind(pytestconfig) != "leveret" or pytestconfig.getoption("--broker"):
         pytest.skip("it is Leveret that is migrated to")
     if not have("epmd"):
-        pytest.skip("RabbitMQ is not installed")
+        missing_tool("RabbitMQ is not installed")
     ports = free_port(), free_port()
     settings = {
         "management.tcp.port": ports[0],

@@ -3,7 +3,7 @@
 import shutil
 
 import pytest
-from harness.oslo_suite import EXPECTED, SECOND_DEADLINE_S, SUITE_DEADLINE_S, run_suite, unpack
+from harness.oslo_suite import EXPECTED, SUITE_DEADLINE_S, run_suite, unpack
 
 
 @pytest.fixture(scope="session")
@@ -13,7 +13,7 @@ def outcomes(shared, tmp_path_factory):
     shutil.rmtree(source, ignore_errors=True)
 
 
-@pytest.mark.timeout(SUITE_DEADLINE_S + SECOND_DEADLINE_S + 60)
+@pytest.mark.timeout(2 * SUITE_DEADLINE_S + 60)
 @pytest.mark.parametrize("test", EXPECTED)
 def test_functional(outcomes, test):
     status, details = outcomes.get(test, ("missing", ""))

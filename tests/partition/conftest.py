@@ -7,16 +7,15 @@ import subprocess
 import network
 import pytest
 import workload
-from _pytest.runner import runtestprotocol
 from harness.cluster import equal_mirrors
 from harness.options import kind, passed
 from harness.servers import have
+from harness.switches import missing_tool
 from nodes import Nodes
 
 LINES = "what was seen"
 # How long each thing may take that a peer has to do at last: what it has not done by then is written down as stuck.
 PEER_DEADLINE_S = 20
-TOO_SLOW = pytest.StashKey[bool]()
 
 
 def pytest_addoption(parser):
@@ -42,29 +41,6 @@ def pytest_collection_modifyitems(config, items):
     if aside:
         config.hook.pytest_deselected(items=aside)
         items[:] = [item for item in items if item not in aside]
-    for item in items:
-        if "trial" in getattr(item, "fixturenames", ()):
-            given = item.get_closest_marker("timeout")
-            limit = given.args[0] if given else config.getoption("timeout") or float(config.getini("timeout"))
-            # It may be made twice.
-            item.add_marker(pytest.mark.timeout(2 * limit), append=False)
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_runtest_protocol(item, nextitem):
-    """A trial on a machine that was too slow to check everything is made again, once, from the beginning. If that was no better, it counts as skipped."""
-    if "trial" not in getattr(item, "fixturenames", ()):
-        return None
-    item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
-    reports = runtestprotocol(item, log=False, nextitem=nextitem)
-    if item.stash.get(TOO_SLOW, False) and not any(report.failed for report in reports):
-        item.user_properties.append((LINES, "made again, as the machine was too slow"))
-        item._initrequest()
-        reports = runtestprotocol(item, log=False, nextitem=nextitem)
-    for report in reports:
-        item.ihook.pytest_runtest_logreport(report=report)
-    item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
-    return True
 
 
 def pytest_terminal_summary(terminalreporter):
@@ -88,7 +64,9 @@ def make(pytestconfig, tmp_path, peer, request):
     if kind(pytestconfig) != "leveret" or pytestconfig.getoption("--broker"):
         pytest.skip("a cluster is made of the leveret binary; --peer is for RabbitMQ")
     if peer and not have("epmd"):
-        pytest.skip("RabbitMQ is not installed")
+        missing_tool("RabbitMQ is not installed")
+    if not have("ip"):
+        missing_tool("network namespaces need ip (Debian: iproute2)")
     try:
         network.require()
     except network.Missing as reason:
@@ -131,7 +109,6 @@ def trial(make, peer, request):
         return runs[-1]
 
     yield started
-    request.node.stash[TOO_SLOW] = any(run.slow for run in runs)
     for run in runs:
         for line in run.lines:
             request.node.user_properties.append((LINES, line))

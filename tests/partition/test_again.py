@@ -1,4 +1,4 @@
-"""A trial that could not check everything, as the machine was too slow, is made again."""
+"""A trial in which a healthy node was logged as unreachable fails, and is not run again."""
 
 import pytest
 import workload
@@ -25,6 +25,7 @@ def make(monkeypatch):
     return lambda: []
 
 
-def test_a_trial_on_a_slow_machine_is_made_again(trial):
-    trial().accept()
-    assert len(made) == 2
+def test_a_trial_fails_if_a_healthy_node_was_unreachable(trial):
+    with pytest.raises(AssertionError, match="node 2 was silent"):
+        trial().accept()
+    assert len(made) == 1

@@ -11,6 +11,7 @@ from pathlib import Path
 import pika
 import pytest
 from harness.servers import serves
+from harness.switches import missing_tool
 from network import NET, ip
 from nodes import AMQP_PORT
 
@@ -87,8 +88,10 @@ def keepalived(nodes, at, address, folder):
 
 
 def test_a_moving_address_is_always_at_a_node_that_serves(make, tmp_path, peer):
-    if peer or shutil.which("keepalived") is None:
-        pytest.skip("there is no keepalived")
+    if peer:
+        pytest.skip("a promise of Leveret only")
+    if shutil.which("keepalived") is None:
+        missing_tool("there is no keepalived")
     nodes = make(**{"listeners.tcp.test": f"0.0.0.0:{AMQP_PORT}"})
     address = f"{NET}.{nodes.network.number}.{MOVING}"
 
@@ -122,8 +125,10 @@ def test_a_moving_address_is_always_at_a_node_that_serves(make, tmp_path, peer):
 
 
 def test_clients_behind_haproxy_go_on_when_a_node_is_killed(make, tmp_path, peer):
-    if peer or shutil.which("haproxy") is None:
-        pytest.skip("there is no haproxy")
+    if peer:
+        pytest.skip("a promise of Leveret only")
+    if shutil.which("haproxy") is None:
+        missing_tool("there is no haproxy")
     nodes = make()
     network = nodes.network
     address = f"{NET}.{network.number}.{PROXY}"

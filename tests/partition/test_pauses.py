@@ -43,14 +43,14 @@ def test_publishers_pause_for_a_moment(make, peer, rounds, request, fault, limit
 
 @pytest.mark.timeout(600)
 def test_no_longer_if_the_node_hangs_through_which_the_others_still_talk(make, peer, request):
-    """Their own link is whole again, and they have not tried it yet. The better of two tries: until their connections end by themselves it takes 5 s."""
+    """Their own link is whole again, and they have not tried it yet. Both tries count: until their connections end by themselves it takes 5 s."""
     if peer:
         pytest.skip("a promise of Leveret only")
     nodes = make()
     queues = declared(nodes, 100)
     pauses = [max(one(nodes, queues, 0, "stop", PER_SECOND, 2, lambda: detour(nodes))) for _ in range(2)]
     request.node.user_properties.append(("what was seen", ", ".join(f"{pause:.2f} s" for pause in pauses)))
-    assert min(pauses) < 3, pauses
+    assert max(pauses) < 3, pauses
 
 
 def test_the_end_of_a_process_is_noticed_behind_a_node_that_hangs(make, peer):

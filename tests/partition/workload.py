@@ -13,7 +13,6 @@ import threading
 import time
 from collections import OrderedDict, defaultdict, deque
 
-import pytest
 from harness.bodies import decode, encode
 from harness.cluster import equal_mirrors
 from harness.history import Begin, Confirm, Message, Receive, Refuse, Return, Send
@@ -40,10 +39,6 @@ EXTRA = {
 DEADLINE_S = 60
 # A connection's end that a client may see on a node with a fault.
 ENDS = (OSError, Disconnected, Silence)
-
-
-class TooSlow(pytest.skip.Exception):
-    """Nodes without a fault did not hear each other in time, or had no time themselves: what is promised to their clients could not be checked."""
 
 
 class Patient(Wire):
@@ -413,15 +408,14 @@ class Trial:
         return [(at, broker) for at, broker in enumerate(self.brokers) if at not in self.gone]
 
     def accept(self):
-        """Nothing may be wrong. Raises `TooSlow` if all that could be checked is right, but not everything could: the test is made again then, once."""
+        """Nothing may be wrong, and no healthy node may have been logged as unreachable."""
         verdict = self.finish()
         print("\n".join(self.lines))
         faults = verdict.faults()
         if faults:
             print("\n".join(self.notes.trace([str(sentence) for found in faults.values() for sentence in found[:3]])))
         assert not faults, verdict.text()
-        if self.slow:
-            raise TooSlow(f"the machine was too slow for nodes without a fault ({'; '.join(self.slow)})")
+        assert not self.slow, f"nodes without a fault lost contact ({'; '.join(self.slow)})"
 
     def finish(self):
         """Everything is healed: lets it drain, tries each queue through each node, and judges."""

@@ -6,13 +6,14 @@ import pytest
 from harness.authority import Authority
 from harness.options import address
 from harness.servers import free_port, have
+from harness.switches import missing_tool
 from wire import DEADLINE_S, Wire
 
 
 @pytest.fixture(scope="session")
 def authority(tmp_path_factory):
     if not have("openssl"):
-        pytest.skip("openssl makes the certificates, and is not installed")
+        missing_tool("openssl makes the certificates, and is not installed")
     return Authority(tmp_path_factory.mktemp("authority"), "test authority")
 
 

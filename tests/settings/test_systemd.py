@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from harness.cluster import ctl
 from harness.servers import serves
+from harness.switches import missing_tool
 
 UNIT = Path(__file__).resolve().parents[2] / "docs" / "packaging" / "leveret.service"
 DEADLINE_S = 60
@@ -35,7 +36,7 @@ def test_it_is_told_of_start_and_stop(launch, tmp_path, monkeypatch):
 @pytest.mark.leveret_only
 def test_the_unit_is_understood(pytestconfig, tmp_path):
     if not shutil.which("systemd-analyze"):
-        pytest.skip("systemd-analyze is not installed")
+        missing_tool("systemd-analyze is not installed")
     binary = Path(pytestconfig.getoption("--binary")).resolve()
     unit = tmp_path / UNIT.name
     unit.write_text(re.sub("^ExecStart=[^ ]+", f"ExecStart={binary}", UNIT.read_text(), flags=re.MULTILINE))

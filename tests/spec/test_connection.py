@@ -10,7 +10,7 @@ from contextlib import suppress
 import pytest
 
 import methods
-from support import check_refusal, ends, refused
+from support import TIMING, check_refusal, ends, refused
 from wire import BODY, HEADER, HEARTBEAT, METHOD, Disconnected, Refused, Silence, Wire, frame
 
 
@@ -393,7 +393,8 @@ def test_heartbeats_come_when_nothing_else_does(connect):
     started = time.monotonic()
     wire.pump()
     assert wire.heartbeats == 1
-    assert time.monotonic() - started < BUSY_S
+    if TIMING:
+        assert time.monotonic() - started < BUSY_S
 
 
 def test_no_heartbeats_when_switched_off(connect):
@@ -411,7 +412,8 @@ def test_a_silent_client_is_dropped(connect):
         while True:
             kind, channel, payload = wire.read_frame()
             assert (kind, channel, payload) == (HEARTBEAT, 0, b"")
-    assert 1.0 < time.monotonic() - started < BUSY_S
+    if TIMING:
+        assert 1.0 < time.monotonic() - started < BUSY_S
 
 
 # Long enough that a client that did nothing would have been dropped, with room for a busy machine.

@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 
 import methods
-from support import check_refusal, ends
+from support import TIMING, check_refusal, ends
 from wire import (
     HEARTBEAT,
     METHOD,
@@ -331,7 +331,8 @@ def test_a_handshake_that_stalls_is_ended(connect, stage):
     wire = connect(stage=stage)
     started = time.monotonic()
     assert wire.rest(timeout=20) == b""
-    assert time.monotonic() - started > 5
+    if TIMING:
+        assert time.monotonic() - started > 5
 
 
 def test_a_slow_handshake_is_ended(connect):
@@ -345,4 +346,5 @@ def test_a_slow_handshake_is_ended(connect):
             wire.send_raw(bytes([octet]))
             with suppress(Silence):
                 wire.read_exactly(1, time.monotonic() + 0.2)
-    assert time.monotonic() - started < 20
+    if TIMING:
+        assert time.monotonic() - started < 20

@@ -1,0 +1,103 @@
+"""Provides the programs that tests need and this machine lacks, from Debian's packages.
+
+A package that contains a system service is never installed. It is unpacked under `target/tools`, where it has no unit, no
+user and no running process. A program that cannot be provided is left to its tests: see `switches.missing_tool`.
+"""
+
+import functools
+import os
+import shlex
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterable
+from pathlib import Path
+
+from harness.paths import TARGET
+
+TOOLS = TARGET / "tools"
+UNPACKED = TOOLS / "root"
+ERLANG = UNPACKED / "usr/lib/erlang"
+WRAPPERS = TOOLS / "bin"
+
+# Programs and their packages, installed with apt-get if the user is root.
+INSTALLED = {"chromium": "chromium", "ip": "iproute2", "npm": "npm", "openssl": "openssl", "strace": "strace"}
+# Programs and their packages, unpacked with the dependencies that the machine lacks.
+PRIVATE = {
+    "epmd": "rabbitmq-server",
+    "haproxy": "haproxy",
+    "keepalived": "keepalived",
+    "prometheus": "prometheus",
+    "shellcheck": "shellcheck",
+}
+
+
+def provide(programs: Iterable[str]) -> None:
+    """Puts the programs on this process's PATH where that is possible, and reports the others."""
+    if str(WRAPPERS) not in os.environ["PATH"].split(os.pathsep):
+        os.environ["PATH"] += f"{os.pathsep}{WRAPPERS}"
+    for program in programs:
+        if shutil.which(program):
+            continue
+        try:
+            if program in PRIVATE:
+                unpack(PRIVATE[program])
+                if program == "epmd":
+                    relocate_erlang()
+                wrap(program)
+            elif program == "chromium" and not shutil.which("dbus-daemon"):
+                # Chromium depends on a session bus. The default one brings the system's D-Bus service with it.
+                apt("install", "-y", "chromium", "dbus-x11")
+            else:
+                apt("install", "-y", INSTALLED[program])
+        except (OSError, subprocess.CalledProcessError) as error:
+            package = (INSTALLED | PRIVATE)[program]
+            print(f"tests/run: cannot provide {program} (Debian: {package}): {error}", file=sys.stderr, flush=True)
+    rabbitmq = UNPACKED / "usr/lib/rabbitmq"
+    if rabbitmq.is_dir():
+        os.environ.setdefault("LEVERET_TEST_RABBITMQ", str(rabbitmq))
+
+
+@functools.cache
+def update_package_lists() -> None:
+    if os.geteuid() == 0:
+        subprocess.run(["apt-get", "-qq", "update"], check=False)
+
+
+def apt(*words: str, folder: Path | None = None) -> str:
+    update_package_lists()
+    command = ["apt-get", "-qq", "--no-install-recommends", "-o", "DPkg::Lock::Timeout=300", *words]
+    environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
+    return subprocess.run(command, cwd=folder, env=environment, stdout=subprocess.PIPE, text=True, check=True).stdout
+
+
+def unpack(package: str) -> None:
+    plan = apt("install", "--simulate", package).splitlines()
+    packages = {package, *(line.split()[1] for line in plan if line.startswith("Inst "))}
+    UNPACKED.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=TOOLS) as folder:
+        apt("-o", "APT::Sandbox::User=root", "download", *packages, folder=Path(folder))
+        for archive in Path(folder).glob("*.deb"):
+            subprocess.run(["dpkg", "--extract", archive, UNPACKED], check=True)
+
+
+def relocate_erlang() -> None:
+    """Points Debian's `erl`, a script with a fixed root folder, at the unpacked files."""
+    script = ERLANG / "bin" / "erl"
+    script.write_text(script.read_text().replace("ROOTDIR=/usr/lib/erlang", f"ROOTDIR={shlex.quote(str(ERLANG))}"))
+    wrap("erl")
+    wrap("escript")
+
+
+def wrap(program: str) -> None:
+    """Writes a script that starts an unpacked program with the unpacked libraries."""
+    folders = [ERLANG / "bin", UNPACKED / "usr/sbin", UNPACKED / "usr/bin"]
+    path = shutil.which(program, path=os.pathsep.join(map(str, folders)))
+    if path is None:
+        raise FileNotFoundError(f"the package has no {program}")
+    libraries = [*UNPACKED.glob("usr/lib/*-linux-gnu"), *UNPACKED.glob("lib/*-linux-gnu"), UNPACKED / "usr/lib"]
+    command = shlex.join(["env", f"LD_LIBRARY_PATH={os.pathsep.join(map(str, libraries))}", path])
+    WRAPPERS.mkdir(exist_ok=True)
+    (WRAPPERS / program).write_text(f'#!/bin/sh\nexec {command} "$@"\n')
+    (WRAPPERS / program).chmod(0o755)
