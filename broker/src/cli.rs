@@ -5,8 +5,8 @@ use std::process::ExitCode;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use leveret_config::Config;
+use leveret_ctl::Tool;
 
-use crate::ctl::Tool;
 use crate::local_cluster::LocalCluster;
 
 /// What `leveret` understands.
@@ -151,7 +151,7 @@ pub fn main() -> ExitCode {
     let program = words.next().map(PathBuf::from).unwrap_or_default();
     if let Some(tool) = Tool::of_program(&program) {
         let words = words.map(|word| word.to_string_lossy().into_owned());
-        return crate::ctl::client::main(tool, words.collect());
+        return leveret_ctl::client::main(tool, words.collect());
     }
     if crate::rabbitmq_server::is_meant(&program) {
         let words: Vec<String> = words
@@ -171,7 +171,7 @@ pub fn main() -> ExitCode {
             let words = matches.get_many::<String>("words").unwrap_or_default();
             let verb = Some("trace".to_owned()).filter(|verb| verb == name);
             let words = verb.into_iter().chain(words.cloned()).collect();
-            Ok(crate::ctl::client::main(Tool::Leveret, words))
+            Ok(leveret_ctl::client::main(Tool::Leveret, words))
         }
         _ => run(None, &[]),
     };

@@ -1,31 +1,24 @@
-//! The Leveret broker: connections and channels, the node, the server, the command line.
+//! The Leveret broker: this crate wires the node, the AMQP crate, the HTTP API, the shovels and the
+//! CLI into one process. `ARCHITECTURE.md` describes the crates.
 //!
-//! - [`connection`] and [`channel`]: state machines from bytes to bytes, without sockets.
-//! - [`node`]: metadata, queue groups, store; what connections call.
-//! - [`rabbitmq_server`]: a node that is started as RabbitMQ's is.
-//! - [`server`]: the only network sockets, signals, logs.
-//! - [`ctl`]: the operator's command line of a running node.
-//! - [`management`]: the HTTP API and metrics of a running node.
-//! - [`trace`]: the firehose, and the way of single messages.
-//! - [`shovels`]: which shovels run on this node.
+//! - [`cli`]: the command line of the `leveret` binary.
+//! - [`server`]: sockets, signals, logs, start and stop.
+//! - [`admin`]: the node's side of `leveret ctl`.
+//! - [`management`]: the node's side of the HTTP API.
+//! - [`shovels`]: runs the shovels that are placed on this node.
+//! - [`rabbitmq_server`]: starts a node from RabbitMQ's files and variables.
+//! - [`local_cluster`]: runs a cluster on one machine.
 
 #![forbid(unsafe_code)]
 
-pub mod aside;
-pub mod channel;
+pub mod admin;
 pub mod cli;
-mod clock;
-pub mod connection;
-pub mod ctl;
+mod compat;
 pub mod local_cluster;
-mod looks;
 pub mod management;
-pub mod mirror;
-pub mod node;
-pub mod outbox;
 pub mod rabbitmq_server;
 pub mod server;
 pub mod shovels;
-mod tags;
-pub mod ticket;
-pub mod trace;
+
+#[doc(hidden)]
+pub use compat::*;

@@ -5,12 +5,12 @@ mod wire;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use leveret::node::Node;
 use leveret_config::Config;
-use leveret_protocol::Method;
-use leveret_protocol::encode;
+use leveret_node::Node;
 use leveret_protocol::method::{BasicAck, QueueDeclare};
+use leveret_protocol::{Method, encode};
 use leveret_storage::disk::sim::{Fault, SimDisk};
+
 use wire::{Wire, declare, publish};
 
 /// They lie in several groups, and some share one.

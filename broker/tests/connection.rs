@@ -4,15 +4,16 @@ mod wire;
 
 use std::sync::Arc;
 
-use leveret::connection::{Connection, OUTPUT_BYTES_MAX, Peer, Reading};
-use leveret::node::Node;
-use leveret::outbox::Event;
+use leveret_amqp::connection::{Connection, OUTPUT_BYTES_MAX, Peer, Reading};
 use leveret_config::{Config, Mechanism};
+use leveret_node::Node;
+use leveret_node::outbox::Event;
 use leveret_protocol::method::{
     BasicAck, BasicCancel, BasicConsume, BasicNack, ChannelClose, ChannelCloseOk, ChannelOpen,
     ConnectionClose, QueueDeclare, QueueDelete, TxCommit, TxSelect,
 };
 use leveret_protocol::{Method, encode};
+
 use wire::{Came, Wire, consume, declare, get, handshake, node, publish, short};
 
 fn put(bytes: &mut Vec<u8>, channel: u16, method: impl Into<Method>) {

@@ -254,7 +254,7 @@ fn the_socket_is_the_owners_and_takes_no_nonsense() {
         let reply = say(&server, line);
         assert!(reply.contains(complaint), "{reply}");
     }
-    let endless = vec![b'x'; leveret::ctl::protocol::REQUEST_BYTES_MAX];
+    let endless = vec![b'x'; leveret_ctl::protocol::REQUEST_BYTES_MAX];
     let reply = say(&server, &endless);
     assert!(reply.contains("longer than"), "{reply}");
     // Others are served meanwhile, and clients that only look do no harm.

@@ -10,18 +10,18 @@ use std::sync::{Arc, OnceLock, Weak, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
-use leveret::mirror::lead::{
-    Beginning, MirrorGroup, SETTLES_HELD_BYTES, SETTLES_HELD_MS, Surroundings,
-};
-use leveret::mirror::message::{Attach, Claim, Down, SettleSeqs, Up};
-use leveret::mirror::session::{Leader, Refused, Session, Transport};
-use leveret::node::{BodyStore, Settle};
-use leveret::ticket::{Question, Ticket};
 use leveret_cluster::GroupId;
+use leveret_node::pending_reply::{Question, Ticket};
 use leveret_queue::{
     ConsumerSpec, DeadLetter, Delivery, EntryBuilder, Link, Location, NewMessage, Overflow,
-    QueueId, Replica, Seq, SessionId, Settings, Standing, Start, Waiter,
+    QueueId, Replica, Seq, SessionId, Settings, Settle, Standing, Start, Waiter,
 };
+use leveret_replication::BodyStore;
+use leveret_replication::leader::{
+    Beginning, MirrorGroup, SETTLES_HELD_BYTES, SETTLES_HELD_MS, Surroundings,
+};
+use leveret_replication::message::{Attach, Claim, Down, SettleSeqs, Up};
+use leveret_replication::session::{Leader, Refused, Session, Transport};
 use leveret_storage::disk::sim::SimDisk;
 use leveret_storage::{Journal, JournalConfig};
 use parking_lot::Mutex;

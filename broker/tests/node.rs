@@ -4,21 +4,22 @@ mod wire;
 
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-use leveret::node::{BodyStore, Maintenance, Node};
 use leveret_config::Limit;
+use leveret_node::{Maintenance, Node};
 use leveret_protocol::Method;
 use leveret_protocol::method::{BasicAck, BasicReject, QueueDeclare, TxCommit, TxSelect};
 use leveret_queue::entry::EntryReader;
 use leveret_queue::{EntryBuf, EntryBuilder, Location, Message, NewMessage, Store};
+use leveret_replication::BodyStore;
 use leveret_storage::disk::sim::SimDisk;
 use leveret_storage::disk::{DirLock, Disk, DiskFile, Space};
 use leveret_storage::{Journal, JournalConfig, SyncPolicy};
 use parking_lot::Mutex;
+
 use wire::{Wire, declare};
 
 fn client(node: &Arc<Node>) -> Wire {

@@ -7,13 +7,14 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use leveret::node::Node;
 use leveret_config::Config;
+use leveret_node::Node;
 use leveret_protocol::Method;
 use leveret_protocol::method::{
     BasicAck, ChannelOpen, ConfirmSelect, QueueDeclare, TxCommit, TxRollback, TxSelect,
 };
 use leveret_storage::disk::sim::{Fault, SimDisk};
+
 use wire::{Wire, declare, get};
 
 /// Queues that every transaction writes to; they lie in several groups.

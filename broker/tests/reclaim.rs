@@ -7,9 +7,10 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use leveret::node::Node;
 use leveret_config::Config;
+use leveret_node::Node;
 use leveret_protocol::method::{BasicAck, QueueDeclare};
+
 use wire::{Wire, declare, get};
 
 const SEGMENT_BYTES: u64 = 64 << 10;

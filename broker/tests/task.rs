@@ -11,6 +11,7 @@ use leveret::server::serve_stream;
 use leveret_protocol::encode;
 use leveret_protocol::method::{ChannelOpen, ConnectionClose, QueueDeclare};
 use tokio::io::AsyncWriteExt;
+
 use wire::{Wire, declare, get, handshake, handshake_with, node, peer, publish};
 
 /// Bytes that the pipe holds.

@@ -250,6 +250,15 @@ fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Identi
     }
 }
 
+/// The CLI commands that change a node's identity. The process restarts after each, and no other
+/// command that changes the node's state runs beside them.
+pub const RESTARTING_COMMANDS: &[&str] = &[
+    "join_cluster",
+    "force_standalone_boot",
+    "reset",
+    "force_reset",
+];
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -124,6 +124,15 @@ fn bad(text: &str, reason: &'static str) -> BadName {
     }
 }
 
+/// The machine's whole name.
+pub fn host_name() -> String {
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    match host.trim() {
+        "" => "localhost".to_owned(),
+        host => host.to_owned(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

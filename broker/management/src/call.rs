@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use leveret_stats::{INTERVAL_MS, Range, Ranges, Window};
 use leveret_topology::{Command, Topology, VHost};
 use parking_lot::RwLockReadGuard;
 use serde_json::{Map, Value};
@@ -15,7 +16,6 @@ use crate::json;
 use crate::list::{Columns, View};
 use crate::login::Caller;
 use crate::reply::{Failure, Reply, Result};
-use crate::series::{INTERVAL_MS, Range, Ranges, Window};
 use crate::server::Api;
 
 /// A request of somebody who may ask it. Handlers run on a blocking thread.
@@ -98,7 +98,7 @@ impl Call {
     /// # Errors
     /// 400 for one that makes no sense, whatever it is for.
     pub fn ranges(&self) -> Result<Ranges> {
-        Ranges::of(&self.query)
+        Ranges::of(&self.query).map_err(|error| Failure::bad_request(error.to_string()))
     }
 
     /// A range as points in time at which every node knows what its numbers were.

@@ -1,6 +1,6 @@
 //! Health checks: what is judged, once for the HTTP API and for the command line, which say it each in RabbitMQ's words for it.
 
-use crate::broker::{ListenerReport, NodeReport};
+use leveret_stats::{ListenerReport, NodeReport};
 
 /// A listener's certificate: its port, its file, and when it ends in milliseconds since 1970; `None`: it cannot be read.
 pub type CertificateEnd = (u16, String, Option<u64>);
@@ -83,7 +83,7 @@ pub fn virtual_hosts_run(node: &NodeReport) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::broker::{AlarmReport, GroupReport};
+    use leveret_stats::{AlarmReport, GroupReport};
 
     #[test]
     fn alarms_are_those_of_all_nodes() {

@@ -15,11 +15,10 @@
 #![forbid(unsafe_code)]
 
 pub mod amqp;
-mod attempts;
 mod broker;
 mod call;
 pub mod checks;
-mod guesses;
+mod compat;
 mod handlers;
 mod json;
 mod list;
@@ -31,23 +30,15 @@ mod pattern;
 mod rates;
 mod reply;
 mod routes;
-mod series;
 pub mod server;
-mod stats;
 mod text;
 mod traces;
 mod waiting;
 
-pub use attempts::{Attempts, LoginReport, Logins};
-pub use broker::{
-    AlarmReport, Broker, ChannelReport, Channels, ConnectionReport, ConsumerReport, ExchangeReport,
-    Exchanges, Flow, GroupReport, Histogram, ListenerReport, NodeReport, Numbers, Place,
-    QueueReport, Reach, Samples, ShovelReport, VhostReport,
-};
-pub use guesses::Guesses;
-pub use series::{Counted, Look, Series, Window};
-pub use server::{Api, Http};
-pub use stats::{Churn, MessageStats};
+pub use broker::{Broker, Reach};
+#[doc(hidden)]
+pub use compat::*;
+pub use server::{Api, ApiSlot, Http};
 pub use text::plain_time;
 pub use traces::{Question as TraceQuestion, THREADS as TRACE_THREADS, Traces};
 pub use waiting::{Peek, Shown};

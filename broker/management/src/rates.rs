@@ -4,12 +4,14 @@
 //! [`QUEUE_SAMPLES_MAX`] of them, so that ten thousand idle queues cost next to nothing. What goes through channels and exchanges is
 //! kept by the nodes that have them, and told when it is asked for.
 
+use leveret_stats::{
+    Churn, Counted, MessageStats, NodeReport, Numbers, QueueReport, Range, Ranges, SAMPLES_MAX,
+    Series, Window,
+};
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
 
-use crate::broker::{Broker, NodeReport, Numbers, QueueReport, Reach};
-use crate::series::{Counted, Range, Ranges, SAMPLES_MAX, Series, Window};
-use crate::stats::{Churn, MessageStats};
+use crate::broker::{Broker, Reach};
 
 /// Samples of all queues together: some 25 MB.
 const QUEUE_SAMPLES_MAX: usize = 200_000;
@@ -277,7 +279,7 @@ pub fn depths<'a>(queues: impl Iterator<Item = &'a QueueReport>) -> (u64, u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::broker::GroupReport;
+    use leveret_stats::GroupReport;
 
     #[test]
     fn samples_are_forgotten_once_for_each_time() {

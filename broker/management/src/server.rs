@@ -13,6 +13,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use leveret_stats::INTERVAL_MS;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
@@ -23,14 +24,11 @@ use crate::broker::Broker;
 use crate::call::Call;
 use crate::login::{self, Access, check, log_in};
 use crate::metrics::{self, Scope};
-use crate::openapi;
-use crate::page;
 use crate::rates::Samples;
 use crate::reply::{Failure, empty, json_response, typed};
 use crate::routes::{ROUTES, Route};
-use crate::series::INTERVAL_MS;
-use crate::text;
 use crate::traces::Traces;
+use crate::{openapi, page, text};
 
 /// Longest body of a request: RabbitMQ's `management.http.max_body_size` is 20 MB.
 pub const BODY_BYTES_MAX: usize = 20_000_000;
@@ -379,6 +377,22 @@ async fn scrape(api: Arc<Api>, scope: Scope, request: Request) -> Response<Body>
     match blocking(work).await {
         Ok(text) => typed(200, "text/plain; version=0.0.4", text.into_bytes()),
         Err(failure) => failure.into_response(),
+    }
+}
+
+/// Holds a node's [`Api`] without keeping it alive, so that other nodes' queries can reach it.
+#[derive(Debug, Default)]
+pub struct ApiSlot(parking_lot::Mutex<std::sync::Weak<Api>>);
+
+impl ApiSlot {
+    /// Stores the API.
+    pub fn set(&self, api: &Arc<Api>) {
+        *self.0.lock() = Arc::downgrade(api);
+    }
+
+    /// Returns the API, or `None` before it has started and after it has stopped.
+    pub fn get(&self) -> Option<Arc<Api>> {
+        self.0.lock().upgrade()
     }
 }
 

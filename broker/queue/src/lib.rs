@@ -24,6 +24,7 @@ mod replica;
 mod runs;
 mod settings;
 mod state;
+mod tags;
 mod ttl;
 
 pub use consumer::{ConsumerSlot, ConsumerSpec, ConsumerView, Standing, Start, UnackedRange};
@@ -42,6 +43,7 @@ pub use replica::{Applied, PartOutcome, Replica};
 pub use runs::{Run, RunSet};
 pub use settings::{DeadReason, Overflow, Settings};
 pub use state::QueueState;
+pub use tags::{SettleRange, Tags};
 pub use ttl::TtlHistory;
 
 /// A queue's identity: the metadata index of the command that created it. Never reused.
@@ -49,3 +51,6 @@ pub type QueueId = u64;
 
 /// A message's number in its queue. Grows by one for each message enqueued; gaps are allowed, reuse never.
 pub type Seq = u64;
+
+/// Bytes of the bodies that one look at a queue reads.
+pub const PEEK_BYTES_MAX: u64 = 16 << 20;

@@ -18,6 +18,7 @@
 pub mod client;
 pub mod definition;
 pub mod migrate;
+pub mod registry;
 pub mod shovel;
 pub mod tls;
 pub mod transfer;

@@ -9,6 +9,10 @@ use leveret_management::{
     Channels, Exchanges, LoginReport, NodeReport, Peek, Samples, Shown, TraceQuestion, Traces,
     Window,
 };
+use leveret_node::Node;
+use leveret_node::cluster::rpc::{Matter, PATIENCE};
+use leveret_node::outbox::Event;
+use leveret_node::trace::Look;
 use leveret_protocol::{BasicProperties, FieldValue};
 use leveret_queue::GetResult;
 use leveret_topology::{OwnerId, QueueInfo};
@@ -16,10 +20,6 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::report;
-use crate::mirror::remote::{Matter, PATIENCE};
-use crate::node::Node;
-use crate::outbox::Event;
-use crate::trace::way::Look;
 
 /// How often it is said that another node's answer is not understood: pages ask every few seconds.
 const TELL_MS: u64 = 600_000;
@@ -85,12 +85,15 @@ pub fn answer_here(node: &Node, body: &[u8]) -> Option<Vec<u8>> {
         Ask::Trace(look) => serde_json::to_vec(&look.here(node)),
         Ask::Shovels => serde_json::to_vec(&report::shovels(node)),
         Ask::RestartShovel(vhost, name) => {
-            serde_json::to_vec(&node.shovels().restart(&vhost, &name))
+            serde_json::to_vec(&crate::shovels::of(node).restart(&vhost, &name))
         }
         Ask::Close(id, reason) => serde_json::to_vec(&close_here(node, id, &reason)),
         Ask::Logins { by_source } => serde_json::to_vec(&node.logins().report(by_source)),
         Ask::Peek(group, queue, peek) => serde_json::to_vec(&peek_here(node, group, queue, &peek)),
-        Ask::Traces(question) => serde_json::to_vec(&Traces::answer(&node.api()?, question)),
+        Ask::Traces(question) => serde_json::to_vec(&Traces::answer(
+            &node.extension::<leveret_management::ApiSlot>().get()?,
+            question,
+        )),
         Ask::ForgetSamples => {
             node.samples_forgotten().fetch_add(1, Ordering::Relaxed);
             serde_json::to_vec(&())
@@ -185,7 +188,7 @@ pub fn close(node: &Node, id: OwnerId, reason: &str) {
 
 /// Has a shovel of whichever node begin anew; false: it runs on none that answers.
 pub fn restart_shovel(node: &Node, vhost: &str, name: &str) -> bool {
-    if node.shovels().restart(vhost, name) {
+    if crate::shovels::of(node).restart(vhost, name) {
         return true;
     }
     let question = Ask::RestartShovel(vhost.to_owned(), name.to_owned());

@@ -14,11 +14,10 @@ use std::sync::Arc;
 use leveret_config::{Config, HttpConfig, TlsConfig};
 use leveret_management::{Api, Http, NodeReport};
 use leveret_net::{Listeners, Serving};
-use tokio::runtime::{Builder, Handle, Runtime};
-
-use crate::mirror::start::port_between_nodes;
-use crate::node::Node;
+use leveret_node::Node;
+use leveret_node::cluster::start::port_between_nodes;
 pub use report::descriptors;
+use tokio::runtime::{Builder, Handle, Runtime};
 use view::View;
 
 /// Name of the threads that work on requests.
@@ -76,7 +75,7 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
         .map_err(|e| format!("cannot start the runtime of the HTTP API: {e}"))?;
     let there = runtime.handle().clone();
     let api = Api::new(Arc::new(View::new(Arc::clone(node), amqp.clone())));
-    node.set_api(&api);
+    node.extension::<leveret_management::ApiSlot>().set(&api);
     // From here on it is given back without waiting, as has to be done on a thread of another runtime.
     let mut management = Management {
         runtime: Some(runtime),

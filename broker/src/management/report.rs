@@ -11,13 +11,12 @@ use leveret_management::{
     GroupReport, Histogram, ListenerReport, MessageStats, NodeReport, Place, QueueReport, Samples,
     ShovelReport, Window,
 };
+use leveret_node::cluster::Mirror;
+use leveret_node::outbox::ChannelReport as Told;
+use leveret_node::{ConnectionInfo, Node, Presence, process_memory};
 use leveret_queue::{ConsumerView, QueueId, QueueView};
 use leveret_topology::QueueInfo;
 use rustc_hash::FxHashMap;
-
-use crate::channel::ChannelReport as Told;
-use crate::mirror::Mirror;
-use crate::node::{ConnectionInfo, Node, Presence, process_memory};
 
 /// A queue.
 pub fn queue(view: &QueueView) -> QueueReport {
@@ -426,5 +425,9 @@ pub fn shovels(node: &Node) -> Vec<ShovelReport> {
         moved: status.moved,
         changed_ms: status.changed_ms,
     };
-    node.shovels().list().into_iter().map(one).collect()
+    crate::shovels::of(node)
+        .list()
+        .into_iter()
+        .map(one)
+        .collect()
 }

@@ -7,11 +7,13 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
+use leveret_ctl::salt;
 use leveret_management::{
     Broker, ChannelReport, Channels, ConnectionReport, ExchangeReport, Exchanges, LoginReport,
     Logins, Look, NodeReport, Peek, Place, QueueReport, Reach, Samples, ShovelReport,
     TraceQuestion, VhostReport, Window,
 };
+use leveret_node::Node;
 use leveret_protocol::ReplyCode;
 use leveret_storage::Location;
 use leveret_topology::{Command, OwnerId, QueueInfo, Refusal, Topology};
@@ -22,8 +24,7 @@ use tokio::runtime::Handle;
 
 use super::everywhere::{self, Ask};
 use super::report;
-use crate::ctl::{FEATURE_FLAGS, salt};
-use crate::node::Node;
+use crate::admin::FEATURE_FLAGS;
 
 /// How long a change may take to become durable.
 const DURABLE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -118,16 +119,16 @@ impl Broker for View {
     }
 
     fn only_shows(&self, verb: &str) -> bool {
-        crate::ctl::only_shows(verb)
+        crate::admin::only_shows(verb)
     }
 
     fn is_of_vhost(&self, verb: &str) -> bool {
-        crate::ctl::is_of_vhost(verb)
+        crate::admin::is_of_vhost(verb)
     }
 
     fn command(&self, request: &[u8]) -> Option<serde_json::Value> {
         let request = serde_json::from_slice(request).ok()?;
-        serde_json::to_value(crate::ctl::answer_remote(&self.node, &request, "HTTP")).ok()
+        serde_json::to_value(crate::admin::answer_remote(&self.node, &request, "HTTP")).ok()
     }
 
     fn salt(&self) -> [u8; 4] {

@@ -1,13 +1,16 @@
 //! The server: a node, its listeners, and the signals that end it.
 
+pub(crate) mod cluster_start;
+mod in_process;
 mod log_thread;
 pub mod logging;
 mod pid_file;
 mod task;
-mod within;
 
+pub use crate::server::in_process::dial;
+#[doc(hidden)]
+pub use leveret_node::STOPPED;
 pub use task::serve_stream;
-pub use within::dial;
 
 use std::pin::Pin;
 use std::process::ExitCode;
@@ -17,16 +20,18 @@ use std::time::Duration;
 use leveret_config::{Config, PeerDiscovery};
 use leveret_management::TRACE_THREADS;
 use leveret_net::{Listeners, Serving};
-use pid_file::PidFile;
+use leveret_node::membership::{join, replaced, reset};
+use leveret_node::panic_scope::only_looks;
+use leveret_node::{ConnectionInfo, Maintenance, Node, Presence, machine_memory_bytes};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::ctl::CtlServer;
-use crate::looks::only_looks;
+use crate::admin::CtlServer;
 use crate::management::{self, Management};
-use crate::mirror::start::{self, Begun};
-use crate::mirror::{join, replaced, reset};
-use crate::node::{ConnectionInfo, Maintenance, Node, Presence, machine_memory_bytes};
+use crate::server::cluster_start::Begun;
 use crate::shovels::Supervisor;
+use leveret_shovel::registry::check_import;
+use leveret_storage::disk::RealDisk;
+use pid_file::PidFile;
 
 /// How many tasks run before one of those that a worker's own queue had no room for: tokio's default lets them wait until the queue is empty,
 /// which it never is with thousands of busy connections. With 1 everybody has a turn in each round.
@@ -100,7 +105,10 @@ pub fn run(config: Config) -> Result<ExitCode, String> {
         told = join::apply(&config)?;
     }
     let (node, report, ctl, signals) = if config.cluster.nodes.is_empty() && told.is_empty() {
-        let (node, report) = Node::start(config, memory_bytes).map_err(|e| e.to_string())?;
+        let (node, report) =
+            Node::start_with(config, memory_bytes, Arc::new(RealDisk), check_import)
+                .map_err(|e| e.to_string())?;
+        crate::admin::register(&node);
         node.away().set(presence);
         let node = Arc::new(node);
         if let Some(why) = replaced::refusal(&node)? {
@@ -112,7 +120,7 @@ pub fn run(config: Config) -> Result<ExitCode, String> {
         }
         (node, report, None, signals)
     } else {
-        let member = start::run(config, memory_bytes, told, presence, signals);
+        let member = cluster_start::run(config, memory_bytes, told, presence, signals);
         match runtime.block_on(member)? {
             Begun::Serves(node, report, ctl, signals) => (node, report, Some(ctl), signals),
             Begun::Ended => return Ok(ExitCode::SUCCESS),
@@ -258,9 +266,6 @@ async fn end(node: &Arc<Node>) -> Result<(), String> {
 const TAKE_BACK: Duration = Duration::from_secs(10);
 /// How long a node that has failed waits for the end of its store.
 const ABANDON: Duration = Duration::from_secs(5);
-/// RabbitMQ's text when a node stops.
-pub const STOPPED: &str = "broker forced connection closure with reason 'shutdown'";
-
 /// The node knows where it listens for clients, and HTTP is served beside them.
 fn listen(node: &Arc<Node>, listeners: Listeners) -> Result<(Listeners, Management), String> {
     let local = listeners.local_addrs();

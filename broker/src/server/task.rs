@@ -11,14 +11,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use leveret_amqp::connection::{Connection, Peer, Reading};
 use leveret_net::Accepted;
+use leveret_node::Node;
 use leveret_protocol::encode::put_heartbeat;
 use leveret_protocol::frame::frame_size;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
-
-use crate::connection::{Connection, Peer, Reading};
-use crate::node::Node;
 
 /// Bytes read from a socket at a time.
 const READ_BYTES: usize = 128 << 10;

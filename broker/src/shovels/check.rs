@@ -1,23 +1,13 @@
 //! Whether the parameter of a shovel is taken.
 
-use leveret_protocol::ReplyCode;
-use leveret_shovel::validate::validate;
+use leveret_node::Node;
 use leveret_topology::{Command, Refusal};
-
-use super::COMPONENT;
-use crate::node::Node;
 
 /// Checks a command that sets the parameter of a shovel; others pass. `user` is who sets it; `None`: somebody who may do everything.
 ///
 /// # Errors
 /// What is wrong with the parameter, in RabbitMQ's form.
 pub fn check(node: &Node, command: &Command, user: Option<&str>) -> Result<(), Refusal> {
-    let Command::SetParameter(set) = command else {
-        return Ok(());
-    };
-    if set.component != COMPONENT {
-        return Ok(());
-    }
     let may_enter = |vhost: &str| {
         let topology = node.topology();
         match user {
@@ -27,12 +17,5 @@ pub fn check(node: &Node, command: &Command, user: Option<&str>) -> Result<(), R
             _ => Ok(()),
         }
     };
-    let wrong = validate(&set.name, &set.value, &may_enter);
-    match wrong.is_empty() {
-        true => Ok(()),
-        false => Err(Refusal::new(
-            ReplyCode::PreconditionFailed,
-            format!("Validation failed\n\n{}\n", wrong.join("\n")),
-        )),
-    }
+    leveret_shovel::registry::check(command, &may_enter)
 }

@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
+use leveret_node::Node;
 use leveret_shovel::shovel::Host;
 use tokio::io::DuplexStream;
 use tokio::runtime::Handle;
-
-use crate::node::Node;
 
 /// See the module.
 pub struct InProcess {

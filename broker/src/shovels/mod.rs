@@ -11,74 +11,31 @@ mod check;
 mod host;
 
 pub use check::check;
+pub use leveret_shovel::registry::{COMPONENT, Shovels};
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_node::{Node, Presence};
 use leveret_shovel::definition::Definition;
+use leveret_shovel::registry::{Key, Running};
 use leveret_shovel::shovel::{End, Shovel, State, Status};
 use leveret_topology::{ClearParameter, Command, Name};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::runtime::{Builder, Handle, Runtime};
-use tokio::sync::Notify;
-use tokio::task::JoinHandle;
 
-use crate::node::{Node, Presence};
 use host::InProcess;
 
-/// The component of their parameters.
-pub const COMPONENT: &str = "shovel";
 /// How often the parameters are looked at.
 const LOOK: Duration = Duration::from_millis(250);
 /// From a failure to delete the parameter of a shovel that is done to the next try.
 const AGAIN: Duration = Duration::from_secs(2);
 
-/// A virtual host, and a name in it.
-type Key = (Name, Name);
-
-/// A shovel of this node.
-struct Running {
-    /// The parameter that it was made of.
-    value: Value,
-    status: Arc<Mutex<Status>>,
-    task: JoinHandle<()>,
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
-/// The shovels of a node, as others see them.
-#[derive(Default)]
-pub struct Shovels {
-    running: Mutex<BTreeMap<Key, Running>>,
-    bell: Notify,
-}
-
-impl std::fmt::Debug for Shovels {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Shovels({})", self.running.lock().len())
-    }
-}
-
-impl Shovels {
-    /// How those that run here are.
-    pub fn list(&self) -> Vec<Status> {
-        let running = self.running.lock();
-        running.values().map(|r| r.status.lock().clone()).collect()
-    }
-
-    /// Ends one, so that it begins anew; false: it does not run here.
-    pub fn restart(&self, vhost: &str, name: &str) -> bool {
-        let key = (Name::from(vhost), Name::from(name));
-        let found = self.running.lock().remove(&key).is_some();
-        self.bell.notify_one();
-        found
-    }
+/// The shovels that run on this node.
+pub(crate) fn of(node: &Node) -> &Shovels {
+    node.extension()
 }
 
 /// The thread of the shovels. Dropping it ends them: what they have not acknowledged stays where it is.
@@ -91,7 +48,7 @@ pub struct Supervisor {
 
 impl Drop for Supervisor {
     fn drop(&mut self) {
-        self.node.shovels().running.lock().clear();
+        of(&self.node).stop_all();
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
@@ -153,16 +110,11 @@ async fn look(node: Arc<Node>, amqp: Handle) {
         if seen != Some(now) {
             seen = Some(now);
             let wanted = if now.0 { all(&node) } else { BTreeMap::new() };
-            let mut running = node.shovels().running.lock();
-            running.retain(|key, running| wanted.get(key) == Some(&running.value));
-            for ((vhost, name), value) in wanted {
-                let key = (vhost.clone(), name.clone());
-                running
-                    .entry(key)
-                    .or_insert_with(|| begin(&node, &host, vhost, name, value));
-            }
+            of(&node).reconcile(wanted, |(vhost, name), value| {
+                begin(&node, &host, vhost, name, value)
+            });
         }
-        let rung = node.shovels().bell.notified();
+        let rung = of(&node).restart_requested();
         if tokio::time::timeout(LOOK, rung).await.is_ok() {
             seen = None;
         }

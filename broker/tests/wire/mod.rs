@@ -7,9 +7,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use leveret::connection::{Connection, Peer, Reading};
-use leveret::node::Node;
+use leveret_amqp::connection::{Connection, Peer, Reading};
 use leveret_config::Config;
+use leveret_node::Node;
 use leveret_protocol::frame::PROTOCOL_HEADER;
 use leveret_protocol::method::{
     BasicAck, BasicConsume, BasicGet, BasicPublish, ChannelOpen, ConfirmSelect, ConnectionOpen,

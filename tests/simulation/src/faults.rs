@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use leveret::mirror::membership::current;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::types::node_of;
 use leveret_cluster::{LogStore, is_durable};
+use leveret_node::membership::current;
 use leveret_storage::Location;
 use leveret_storage::disk::sim::Fault;
 use leveret_topology::{Command, NodeDown, NodeState};

@@ -9,13 +9,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use leveret::mirror::generations::{Losses, Word, generation, has_nothing};
-use leveret::mirror::membership::{finished, leads_nothing, wanted};
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::reconcile::Step;
 use leveret_cluster::raft::types::{MemberId, generation_of, member_of, node_of};
 use leveret_cluster::silence::Silence;
 use leveret_cluster::{GroupId, is_durable};
+use leveret_node::membership::generations::{Losses, Word, generation, has_nothing};
+use leveret_node::membership::{finished, leads_nothing, wanted};
 use leveret_queue::SessionId;
 use leveret_topology::{Command, Formed, Topology};
 use openraft::rt::AsyncRuntime;

@@ -6,9 +6,9 @@ use std::fmt;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
-use leveret::mirror::generations::{generation, member};
-use leveret::mirror::membership::current;
 use leveret_cluster::{GroupId, METADATA_GROUP, MIRRORED_DURABLE, MIRRORED_TRANSIENT, is_durable};
+use leveret_node::membership::current;
+use leveret_node::membership::generations::{generation, member};
 use leveret_queue::{QueueId, Seq};
 use leveret_storage::disk::sim::SimDisk;
 use leveret_topology::{NodeInfo, NodeState};

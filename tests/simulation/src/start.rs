@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use leveret::mirror::QueueMachine;
 use leveret_cluster::power::Power;
 use leveret_cluster::raft::group::{GroupConfig, Inbound, RaftGroup, Role};
 use leveret_cluster::raft::node::AnyMachine;
@@ -16,6 +15,7 @@ use leveret_cluster::{
     GroupId, LogStore, LogStoreConfig, METADATA_GROUP, Mode, Recovered, RecoveredGroup, Replica,
     is_durable,
 };
+use leveret_node::metadata::replicated::QueueMachine;
 use leveret_queue::SessionId;
 use leveret_storage::disk::Disk;
 use leveret_storage::disk::sim::SimDisk;

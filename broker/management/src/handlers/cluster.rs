@@ -1,17 +1,14 @@
 //! The cluster and its nodes: overview, names, flags.
 
+use leveret_stats::{Churn, LoginReport, MessageStats, NodeReport};
 use leveret_topology::{ExchangeType, RABBITMQ_VERSION};
 use serde_json::{Map, Value, json};
 
 use super::vhosts::with_samples;
-use crate::attempts::LoginReport;
-use crate::broker::{NodeReport, Reach};
+use crate::broker::Reach;
 use crate::call::Call;
-use crate::checks;
-use crate::json;
-use crate::rates;
 use crate::reply::{Failure, Reply, Result};
-use crate::stats::{Churn, MessageStats};
+use crate::{checks, json, rates};
 
 fn exchange_types() -> Value {
     let one = |kind: ExchangeType| {

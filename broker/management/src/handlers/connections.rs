@@ -1,13 +1,13 @@
 //! Connections, channels and consumers.
 
+use leveret_stats::{ChannelReport, Channels, ConnectionReport, ConsumerReport, Samples, Window};
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
 
-use crate::broker::{ChannelReport, Channels, ConnectionReport, ConsumerReport, Reach, Samples};
+use crate::broker::Reach;
 use crate::call::Call;
 use crate::rates;
 use crate::reply::{Failure, Reply, Result};
-use crate::series::Window;
 
 fn connection_value(c: &ConnectionReport, window: Option<Window>) -> Value {
     let mut out = json!({

@@ -5,17 +5,16 @@ use std::sync::Arc;
 
 use leveret_protocol::ShortStr;
 use leveret_protocol::method::{ExchangeDeclare, ExchangeDelete};
+use leveret_stats::{Channels, Counted, ExchangeReport, Exchanges, Window};
 use leveret_topology::{ExchangeInfo, QueueId, Topology, arguments_to_json};
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
 
 use super::{connections, expect_node, refused};
-use crate::broker::{Channels, ExchangeReport, Exchanges, Reach};
+use crate::broker::Reach;
 use crate::call::Call;
-use crate::json;
-use crate::rates;
 use crate::reply::{Failure, Reply, Result};
-use crate::series::{Counted, Window};
+use crate::{json, rates};
 
 fn value(exchange: &ExchangeInfo) -> Map<String, Value> {
     let mut out = Map::new();

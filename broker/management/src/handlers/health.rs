@@ -2,11 +2,11 @@
 
 use leveret_protocol::BasicProperties;
 use leveret_protocol::method::{BasicGet, BasicPublish, Method, QueueDeclare};
+use leveret_stats::{ListenerReport, NodeReport};
 use serde_json::{Map, Value, json};
 
 use super::exchanges::short;
 use super::refused_in_full;
-use crate::broker::{ListenerReport, NodeReport};
 use crate::call::Call;
 use crate::checks;
 use crate::pattern::Pattern;

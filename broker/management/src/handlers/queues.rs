@@ -3,19 +3,18 @@
 use std::sync::Arc;
 
 use leveret_protocol::method::{QueueDeclare, QueueDelete, QueuePurge};
+use leveret_stats::{MessageStats, Place, QueueReport, Ranges};
 use leveret_topology::{QueueInfo, QueueType, Topology, arguments_to_json};
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
 
-use super::exchanges::short;
-use super::{connections, exchanges, expect_node, refused};
-use crate::broker::{Broker, Place, QueueReport, Reach};
+use super::exchanges::{self, short};
+use super::{connections, expect_node, refused};
+use crate::broker::{Broker, Reach};
 use crate::call::Call;
 use crate::json;
 use crate::rates::{self, Samples};
 use crate::reply::{Failure, Reply, Result};
-use crate::series::Ranges;
-use crate::stats::MessageStats;
 use crate::text::timestamp;
 
 /// What is known of a queue without asking it.

@@ -1,9 +1,9 @@
 //! Shovels: how they are. What they do is a runtime parameter.
 
+use leveret_stats::ShovelReport;
 use leveret_topology::{ClearParameter, Command, Name};
 use serde_json::{Value, json};
 
-use crate::broker::ShovelReport;
 use crate::call::Call;
 use crate::reply::{Failure, Reply, Result};
 use crate::text::plain_time;

@@ -1,18 +1,17 @@
 //! Virtual hosts.
 
 use leveret_protocol::ReplyCode;
+use leveret_stats::{MessageStats, QueueReport, Ranges, VhostReport, Window};
 use leveret_topology::{Command, DeleteVhost, Name, NodeInfo, PutVhost, Topology, VHost};
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
 
 use super::users::tags;
-use crate::broker::{QueueReport, Reach, VhostReport};
+use crate::broker::Reach;
 use crate::call::Call;
 use crate::json;
 use crate::rates::{self, Samples};
 use crate::reply::{Failure, Reply, Result};
-use crate::series::{Ranges, Window};
-use crate::stats::MessageStats;
 
 /// What AMQP can name.
 const NAME_BYTES_MAX: usize = 255;

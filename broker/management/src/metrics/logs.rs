@@ -1,7 +1,8 @@
 //! Raft groups and the journal below them.
 
+use leveret_stats::{GroupReport, NodeReport};
+
 use super::text::{Text, labels};
-use crate::broker::{GroupReport, NodeReport};
 
 type Of = fn(&GroupReport) -> u64;
 

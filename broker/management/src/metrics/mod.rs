@@ -10,10 +10,10 @@ mod text;
 
 use std::collections::BTreeSet;
 
+use leveret_stats::NodeReport;
 use leveret_topology::{RABBITMQ_VERSION, VHost};
 use serde_json::Value;
 
-use crate::broker::NodeReport;
 use crate::server::Api;
 use objects::{
     BYTES, COARSE, CONSUMERS, FINE, Named, PACKETS, aggregated, channels, connections, deliveries,

@@ -1,11 +1,10 @@
 //! What a node has besides its objects: resources, what came and went, messages.
 
+use leveret_stats::{LoginReport, MessageStats, NodeReport, QueueReport};
+
 use super::objects::{Named, sum};
 use super::text::Text;
-use crate::attempts::LoginReport;
-use crate::broker::{NodeReport, QueueReport};
 use crate::server::Api;
-use crate::stats::MessageStats;
 
 /// What a node has besides its objects.
 pub(super) fn whole(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Named]) {

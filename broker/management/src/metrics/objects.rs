@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use leveret_stats::{ChannelReport, Channels, ConnectionReport, Numbers, QueueReport};
+
 use super::text::{Text, labels};
-use crate::broker::{ChannelReport, Channels, ConnectionReport, Numbers, QueueReport, Reach};
+use crate::broker::Reach;
 use crate::server::Api;
 
 /// A queue with the names that its series have.

@@ -2,7 +2,7 @@
 
 use std::fmt::{Display, Write};
 
-use crate::broker::Histogram;
+use leveret_stats::Histogram;
 
 /// Series of the same name follow each other, after their type.
 pub(super) struct Text {

@@ -6,13 +6,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-use leveret::node::{Settle, SettleRange};
-use leveret::outbox::Outbox;
-use leveret::ticket::{Answer, Question, Ticket};
 use leveret_cluster::GroupId;
+use leveret_node::outbox::Outbox;
+use leveret_node::pending_reply::{Answer, Question, Ticket};
 use leveret_queue::{
     ConsumerSlot, ConsumerSpec, Delivery, EntryBuilder, Limiter, Link, NewMessage, QueueId, Seq,
-    Start, UnackedRange, Waiter,
+    Settle, SettleRange, Start, UnackedRange, Waiter,
 };
 use parking_lot::Mutex;
 

@@ -9,14 +9,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
-use leveret::mirror::lead::{Beginning, CLAIMS_WAIT_MS, MirrorGroup, Surroundings};
-use leveret::mirror::message::{Down, Item, Up};
-use leveret::mirror::session::{Leader, Session, Transport};
-use leveret::node::BodyStore;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::types::{Payload, Term, generation_of, lasting_term, raft_term};
 use leveret_cluster::{GroupId, LogStore, MIRRORED_DURABLE};
 use leveret_queue::{DeadLetter, Location, QueueId, Replica, SessionId, Settings, Store, Waiter};
+use leveret_replication::BodyStore;
+use leveret_replication::leader::{Beginning, CLAIMS_WAIT_MS, MirrorGroup, Surroundings};
+use leveret_replication::message::{Down, Item, Up};
+use leveret_replication::session::{Leader, Session, Transport};
 use parking_lot::Mutex;
 
 use super::client::Clients;

@@ -5,9 +5,9 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use leveret::mirror::QueueMachine;
 use leveret_cluster::raft::snapshot::{SnapshotSink, SnapshotSource};
 use leveret_cluster::raft::state_machine::{Committed, Machine};
+use leveret_node::metadata::replicated::QueueMachine;
 use leveret_queue::{Location, Replica};
 
 use super::host::Kept;

@@ -1,4 +1,4 @@
-//! Level two: the broker's own leaders and sessions (`leveret::mirror`), with clients that have consumers.
+//! Level two: the broker's own leaders and sessions (`leveret_replication`), with clients that have consumers.
 //!
 //! Real: `MirrorGroup`, `Session`, their messages on the wire, the queues' machine, the state machine with its checkpoints, snapshots
 //! and relocation. By docs/cluster.md, sections 5 and 8: what goes between nodes, who is heard, and how leaders are found ([`host`]); lives of

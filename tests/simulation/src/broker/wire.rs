@@ -1,9 +1,9 @@
 //! What goes over the session connections between two nodes. Little-endian words, then a message of the broker's as it encodes it.
 
 use bytes::Bytes;
-use leveret::mirror::message::{Down, Up};
-use leveret::mirror::session::Leader;
 use leveret_cluster::GroupId;
+use leveret_replication::message::{Down, Up};
+use leveret_replication::session::Leader;
 
 use crate::deliveries::Reign;
 

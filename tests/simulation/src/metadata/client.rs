@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret::mirror::cluster::fence::Sight;
-use leveret::ticket::{Question, Ticket};
+use leveret_node::metadata::lease::Sight;
+use leveret_node::pending_reply::{Question, Ticket};
 use leveret_topology::{Command, DeclareQueue, Outcome, QueueId, Refusal, Topology};
 use openraft::rt::AsyncRuntime;
 use parking_lot::Mutex;

@@ -5,10 +5,10 @@ use std::io;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use leveret::mirror::{Keeper, MetadataMachine};
 use leveret_cluster::raft::snapshot::{SnapshotSink, SnapshotSource};
 use leveret_cluster::raft::state_machine::{Committed, Machine};
 use leveret_cluster::raft::types::LogId;
+use leveret_node::metadata::replicated::{Keeper, MetadataMachine};
 
 use super::host::Host;
 use crate::judge::Judge;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use leveret::mirror::Keeper;
-use leveret::mirror::cluster::fence::{Sight, is_given_up, is_unheard};
 use leveret_cluster::peers::PeerState;
+use leveret_node::metadata::lease::{Sight, is_given_up, is_unheard};
+use leveret_node::metadata::replicated::Keeper;
 use leveret_topology::{Command, NodeDown, Topology};
 
 use super::Host;

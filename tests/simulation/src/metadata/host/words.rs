@@ -3,9 +3,9 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use leveret::mirror::cluster::fence::{Sight, Told};
-use leveret::mirror::session::Leader;
+use leveret_node::metadata::lease::{Sight, Told};
 use leveret_queue::SessionId;
+use leveret_replication::session::Leader;
 
 use super::Host;
 

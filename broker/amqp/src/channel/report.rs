@@ -1,0 +1,32 @@
+//! What a channel tells an operator who asks.
+
+use std::sync::Arc;
+
+use super::Channel;
+use leveret_node::outbox::{ChannelReport, ConsumerReport};
+
+impl Channel {
+    /// What there is to tell; the connection knows how many publishes are not confirmed yet.
+    pub fn report(&self, unconfirmed: u64) -> ChannelReport {
+        let consumers = self.consumers.iter();
+        ChannelReport {
+            number: self.number,
+            confirm: self.confirm.is_some(),
+            transactional: self.tx.is_some(),
+            prefetch_count: self.prefetch,
+            global_prefetch_count: self.limiter.as_ref().map_or(0, |window| window.limit()),
+            unacknowledged: self.tags.len(),
+            unconfirmed,
+            uncommitted: self.tx.as_ref().map_or((0, 0), |tx| tx.numbers()),
+            consumers: consumers
+                .map(|consumer| ConsumerReport {
+                    tag: consumer.tag.clone(),
+                    queue: Arc::clone(&consumer.queue),
+                    slot: consumer.slot,
+                    no_ack: consumer.no_ack,
+                })
+                .collect(),
+            flow: Arc::clone(self.flow.totals()),
+        }
+    }
+}

@@ -1,0 +1,234 @@
+//! What a channel tells whoever traces its virtual host: the firehose, and watches of single messages.
+//!
+//! Called only while something is traced ([`crate::connection::core::Core::tap`]). What the firehose says goes into the connection's
+//! batch like a message of its own, without confirm.
+
+use std::sync::Arc;
+
+use leveret_node::Attributes;
+use leveret_protocol::{BasicProperties, FieldTable, PropertiesRef};
+use leveret_queue::{ConsumerSlot, Message, NewMessage, Seq, Settle};
+use leveret_topology::QueueInfo;
+use leveret_trace::event::{Client, Ids, QUEUES_MAX, What};
+use leveret_trace::firehose::{self, Content, EXCHANGE, Place};
+
+use super::Channel;
+use super::settle::Unacked;
+use crate::connection::core::Core;
+
+/// A delivery, or what basic.get got.
+#[derive(Debug)]
+pub(super) struct Seen<'a> {
+    pub queue: &'a QueueInfo,
+    /// The consumer's tag; none for basic.get.
+    pub tag: Option<&'a [u8]>,
+    /// Who holds it, and the holder's number for it; nobody if it needs no acknowledgement.
+    pub held: Option<(ConsumerSlot, u64)>,
+    pub seq: Seq,
+    pub redelivered: bool,
+    pub message: &'a Message,
+    /// As they were sent.
+    pub properties: &'a [u8],
+}
+
+fn text(bytes: impl AsRef<[u8]>) -> String {
+    String::from_utf8_lossy(bytes.as_ref()).into_owned()
+}
+
+fn client(core: &Core, channel: u16) -> Client {
+    Client {
+        connection: core
+            .tap
+            .as_ref()
+            .map(|tap| tap.connection.to_string())
+            .unwrap_or_default(),
+        channel,
+        user: core.session.user.to_string(),
+        vhost: core.session.vhost.to_string(),
+    }
+}
+
+/// Has `say` make the headers of a message of the firehose, and publishes it.
+fn publish(
+    core: &mut Core,
+    channel: u16,
+    key: &[u8],
+    body: &[&[u8]],
+    say: impl FnOnce(&Place<'_>) -> FieldTable,
+) {
+    let Some(tap) = &core.tap else { return };
+    let headers = say(&Place {
+        node: core.node.name(),
+        vhost: core.session.vhost.as_str(),
+        connection: &tap.connection,
+        channel,
+        user: core.session.user.as_str(),
+    });
+    let properties = BasicProperties {
+        headers: Some(headers),
+        ..BasicProperties::default()
+    };
+    let properties = properties.to_bytes();
+    let seen = PropertiesRef::new(&properties);
+    let attributes = Attributes::new(&seen);
+    let vhost = core.session.vhost.as_str();
+    let queues = core.node.route_own(vhost, EXCHANGE, &[key], &attributes);
+    if queues.is_empty() {
+        return;
+    }
+    let message = NewMessage {
+        exchange: EXCHANGE.as_bytes(),
+        routing_key: key,
+        properties: &properties,
+        body,
+        persistent: false,
+        expiration_ms: None,
+        priority: 0,
+        time_ms: core.now_ms,
+    };
+    // It has no mark, so nothing waits for it, and nothing comes of it but what the batch comes to.
+    core.enqueue(&queues, &message, None);
+}
+
+impl Channel {
+    /// A message was routed to these queues. `more_keys`: those of the headers CC and BCC.
+    #[cold]
+    pub(super) fn tap_publish(
+        &self,
+        core: &mut Core,
+        queues: &[Arc<QueueInfo>],
+        message: &NewMessage<'_>,
+        more_keys: &[&[u8]],
+    ) {
+        let Some(tap) = &core.tap else { return };
+        let is_there = |name: &str| queues.iter().any(|q| q.name.as_str() == name);
+        let watched = tap.wants(core.now_ms, message.properties, is_there);
+        let firehose = tap.firehose && message.exchange != EXCHANGE.as_bytes();
+        if watched {
+            self.note_publish(core, queues, message, more_keys);
+        }
+        if !firehose {
+            return;
+        }
+        let content = Content {
+            exchange: message.exchange,
+            routing_key: message.routing_key,
+            more_keys,
+            properties: message.properties,
+        };
+        let key = firehose::routing_key("publish", message.exchange);
+        publish(core, self.number, &key, message.body, |place| {
+            if message.exchange.is_empty() {
+                // As in RabbitMQ: the default exchange routes by names, whether there is such a queue is seen later.
+                let names = default_route(message.routing_key, more_keys);
+                return firehose::published(&content, place, names.into_iter());
+            }
+            let names = queues.iter().map(|queue| queue.name.as_bytes());
+            firehose::published(&content, place, names)
+        });
+    }
+
+    fn note_publish(
+        &self,
+        core: &Core,
+        queues: &[Arc<QueueInfo>],
+        message: &NewMessage<'_>,
+        more_keys: &[&[u8]],
+    ) {
+        let keys = std::iter::once(&message.routing_key).chain(more_keys);
+        let names = queues
+            .iter()
+            .take(QUEUES_MAX)
+            .map(|queue| queue.name.to_string());
+        let what = What::Published {
+            client: client(core, self.number),
+            exchange: text(message.exchange),
+            routing_keys: keys.take(QUEUES_MAX).map(text).collect(),
+            queues: names.collect(),
+            more_queues: queues.len().saturating_sub(QUEUES_MAX),
+            bytes: message.body.iter().map(|part| part.len()).sum(),
+            transaction: self.tx.is_some(),
+        };
+        let ids = Ids::of(&PropertiesRef::new(message.properties));
+        core.node.tracing().record(core.now_ms, ids, what);
+    }
+}
+
+/// The names of queues that the default exchange routes to, in order.
+fn default_route<'a>(routing_key: &'a [u8], more_keys: &[&'a [u8]]) -> Vec<&'a [u8]> {
+    let keys = std::iter::once(routing_key).chain(more_keys.iter().copied());
+    let mut names: Vec<&[u8]> = keys
+        .filter(|key| !key.starts_with(super::reply_to::PSEUDO_QUEUE))
+        .collect();
+    names.sort_unstable();
+    names.dedup();
+    names
+}
+
+/// A message was sent to a client.
+#[cold]
+pub(super) fn delivered(core: &mut Core, channel: u16, seen: &Seen<'_>) {
+    let Some(tap) = &core.tap else { return };
+    let (exchange, routing_key, _, body) = seen.message.content();
+    let firehose = tap.firehose && exchange != EXCHANGE.as_bytes();
+    let is_its = |name: &str| seen.queue.name.as_str() == name;
+    if tap.wants(core.now_ms, seen.properties, is_its) {
+        note_delivery(core, channel, seen);
+    }
+    if !firehose {
+        return;
+    }
+    let copies = firehose::carbon_copies(seen.properties);
+    let copies: Vec<&[u8]> = copies.iter().map(Vec::as_slice).collect();
+    let content = Content {
+        exchange,
+        routing_key,
+        more_keys: &copies,
+        properties: seen.properties,
+    };
+    let key = firehose::routing_key("deliver", seen.queue.name.as_bytes());
+    publish(core, channel, &key, &[body], |place| {
+        firehose::delivered(&content, place, seen.redelivered)
+    });
+}
+
+fn note_delivery(core: &mut Core, channel: u16, seen: &Seen<'_>) {
+    let ids = Ids::of(&PropertiesRef::new(seen.properties));
+    let what = What::Delivered {
+        client: client(core, channel),
+        consumer_tag: seen.tag.map(text),
+        queue: seen.queue.id.0,
+        seq: seen.seq,
+        redelivered: seen.redelivered,
+        no_ack: seen.held.is_none(),
+    };
+    core.node.tracing().record(core.now_ms, ids.clone(), what);
+    if let (Some((slot, number)), Some(tap)) = (seen.held, core.tap.as_mut()) {
+        tap.hold((seen.queue.id.0, slot.key(), number), seen.seq, ids);
+    }
+}
+
+/// The word for how a message is settled.
+pub(super) fn word(how: Settle) -> &'static str {
+    match how {
+        Settle::Ack => "acked",
+        Settle::Drop => "rejected",
+        Settle::Requeue => "requeued",
+    }
+}
+
+/// A delivery was settled, in these words.
+#[cold]
+pub(super) fn settled(core: &mut Core, channel: u16, how: &str, unacked: &Unacked) {
+    let key = (unacked.queue, unacked.slot.key(), unacked.number);
+    let Some((seq, ids)) = core.tap.as_mut().and_then(|tap| tap.take(key)) else {
+        return;
+    };
+    let what = What::Settled {
+        client: client(core, channel),
+        how: how.to_owned(),
+        queue: unacked.queue,
+        seq,
+    };
+    core.node.tracing().record(core.now_ms, ids, what);
+}

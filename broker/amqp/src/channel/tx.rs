@@ -1,0 +1,193 @@
+//! Class tx: publishes and settles that take effect together (AMQP 0-9-1 section 1.9).
+//!
+//! They are collected on the channel, routed as they come as in RabbitMQ, and handed to the node in one piece at commit: all
+//! groups concerned are locked, and their entries follow each other in the journal as one unit that recovery takes
+//! whole or not at all.
+
+use std::sync::Arc;
+
+use leveret_node::Transaction;
+use leveret_node::pending_reply::{Answer, Question};
+use leveret_protocol::method::{TxCommitOk, TxRollbackOk, TxSelectOk};
+use leveret_queue::{NewMessage, Settle, Tags, UnackedRange};
+use leveret_topology::QueueInfo;
+
+use super::settle::{Unacked, count_ack, unknown};
+use super::{Channel, put_return, tap};
+use crate::connection::core::{Core, Fault};
+
+/// Bytes that one transaction may hold: less than a record of the journal.
+const TX_BYTES_MAX: usize = 192 << 20;
+/// The same in a cluster, where each group's part has to fit between two nodes.
+const TX_BYTES_MAX_MIRRORED: usize = 48 << 20;
+/// What a message counts for besides its body and properties: names and headers.
+const MESSAGE_OVERHEAD: usize = 640;
+
+/// A message that was not routable and is returned at commit.
+#[derive(Debug)]
+struct Unroutable {
+    exchange: Vec<u8>,
+    routing_key: Vec<u8>,
+    properties: Vec<u8>,
+    body: Vec<u8>,
+}
+
+/// What a transaction has collected.
+#[derive(Debug, Default)]
+pub struct Tx {
+    transaction: Transaction,
+    settled: Vec<(Settle, u64, Unacked)>,
+    returns: Vec<Unroutable>,
+    bytes: usize,
+    published: u64,
+}
+
+impl Tx {
+    /// Adds a publish.
+    ///
+    /// # Errors
+    /// The transaction is too large.
+    pub fn publish(
+        &mut self,
+        queues: &[Arc<QueueInfo>],
+        message: &NewMessage<'_>,
+        mandatory: bool,
+        mirrored: bool,
+    ) -> Result<(), Fault> {
+        let max = match mirrored {
+            true => TX_BYTES_MAX_MIRRORED,
+            false => TX_BYTES_MAX,
+        };
+        let body: usize = message.body.iter().map(|b| b.len()).sum();
+        self.published += 1;
+        self.bytes += body + message.properties.len() + 16 * queues.len() + MESSAGE_OVERHEAD;
+        if self.bytes > max {
+            return Err(Fault::precondition(format!(
+                "transaction is larger than {max} bytes"
+            )));
+        }
+        if queues.is_empty() {
+            if mandatory {
+                self.returns.push(Unroutable {
+                    exchange: message.exchange.to_vec(),
+                    routing_key: message.routing_key.to_vec(),
+                    properties: message.properties.to_vec(),
+                    body: message.body.concat(),
+                });
+            }
+            return Ok(());
+        }
+        if !self.transaction.publish(queues, message) {
+            return Err(Fault::precondition("transaction of too many queues"));
+        }
+        Ok(())
+    }
+
+    /// Messages that it would publish, and deliveries that it would settle.
+    pub fn numbers(&self) -> (u64, u64) {
+        (self.published, self.settled.len() as u64)
+    }
+
+    /// Adds a settle; the tag counts as used at once.
+    pub fn settle(
+        &mut self,
+        tags: &mut Tags<Unacked>,
+        tag: u64,
+        multiple: bool,
+        how: Settle,
+    ) -> Result<(), Fault> {
+        if !multiple {
+            let Some(unacked) = tags.take(tag) else {
+                return Err(unknown(tag));
+            };
+            self.settled.push((how, tag, unacked));
+            return Ok(());
+        }
+        let settled = &mut self.settled;
+        let known = tags.take_up_to(tag, |tag, unacked| settled.push((how, tag, unacked)));
+        if known { Ok(()) } else { Err(unknown(tag)) }
+    }
+
+    /// What it was to settle is unacknowledged again, under its tags.
+    pub fn give_back(&self, tags: &mut Tags<Unacked>) {
+        let settled = self.settled.iter();
+        tags.restore(settled.map(|(_, tag, unacked)| (*tag, *unacked)));
+    }
+}
+
+impl Channel {
+    pub(super) fn tx_select(&mut self, core: &mut Core) -> Result<(), Fault> {
+        if self.confirm.is_some() {
+            return Err(Fault::precondition("cannot switch from confirm to tx mode"));
+        }
+        self.tx.get_or_insert_default();
+        core.send(self.number, TxSelectOk {});
+        Ok(())
+    }
+
+    fn open_tx(&mut self) -> Result<Box<Tx>, Fault> {
+        match self.tx.take() {
+            Some(tx) => {
+                self.tx = Some(Box::default());
+                Ok(tx)
+            }
+            None => Err(Fault::precondition("channel is not transactional")),
+        }
+    }
+
+    pub(super) fn tx_commit(&mut self, core: &mut Core) -> Result<(), Fault> {
+        let Some(tx) = &mut self.tx else {
+            return Err(Fault::precondition("channel is not transactional"));
+        };
+        let (node, now_ms) = (Arc::clone(&core.node), core.now_ms);
+        let committed = core.ask(Question::Commit, |_, ticket| {
+            let mut transaction = std::mem::take(&mut tx.transaction);
+            for (how, _, unacked) in &tx.settled {
+                let range = UnackedRange {
+                    slot: unacked.slot,
+                    first: unacked.number,
+                    count: 1,
+                };
+                transaction.settle(unacked.group, unacked.queue, *how, range);
+            }
+            node.commit_for(transaction, now_ms, ticket)
+        })?;
+        let Answer::Committed(committed) = committed else {
+            return Err(Fault::mixed_up(&committed));
+        };
+        let tx = self.open_tx()?;
+        for message in &tx.returns {
+            let Unroutable {
+                exchange,
+                routing_key,
+                properties,
+                body,
+            } = message;
+            put_return(core, self.number, (exchange, routing_key, properties, body));
+        }
+        for (how, _, unacked) in &tx.settled {
+            if *how == Settle::Ack {
+                count_ack(core, &mut self.flow, self.number, unacked.queue);
+            }
+        }
+        if core.tap.is_some() {
+            for (how, _, unacked) in &tx.settled {
+                tap::settled(core, self.number, tap::word(*how), unacked);
+            }
+        }
+        if committed.refused {
+            // As in RabbitMQ: what was not refused stays committed.
+            return Err(Fault::precondition("partial tx completion"));
+        }
+        core.send_durably(self.number, Some(TxCommitOk {}.into()), committed.at);
+        Ok(())
+    }
+
+    /// tx.rollback: publishes are forgotten.
+    pub(super) fn tx_rollback(&mut self, core: &mut Core) -> Result<(), Fault> {
+        let tx = self.open_tx()?;
+        tx.give_back(&mut self.tags);
+        core.send(self.number, TxRollbackOk {});
+        Ok(())
+    }
+}

@@ -1,0 +1,244 @@
+//! Reaching the node: which one, where its socket is, and one question and answer over it.
+
+use std::fs::File;
+use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::os::fd::AsRawFd;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use leveret_cluster::identity::RESTARTING_COMMANDS;
+
+use super::args::Invocation;
+use super::client::STARTUP_POLL;
+use super::distant::Distant;
+use super::protocol::{Answer, Failure, REPLY_BYTES_MAX, Reply, Request, exit};
+use super::remote::{self, Remote};
+use super::tools::Tool;
+use crate::environment::Environment;
+use crate::protocol::{ONLY_HERE, SOCKET_NAME};
+
+/// The environment variable that names the socket.
+pub const SOCKET_VARIABLE: &str = "LEVERET_CTL_SOCKET";
+/// The environment variable that names the data directory.
+pub const DATA_VARIABLE: &str = "LEVERET_DATA_DIR";
+/// Where packages keep the data.
+const PACKAGED: &str = "/var/lib/leveret";
+/// Where a node keeps its data that was told nothing.
+const DEFAULT: &str = "./leveret-data";
+/// Paths of sockets up to this long are used as they are (`sun_path` has 108 bytes).
+const SOCKET_PATH_MAX: usize = 100;
+
+/// Whether the command line says where the node is: the environment does not count then.
+pub fn is_told(invocation: &Invocation) -> bool {
+    ["socket", "data-dir", "uri"]
+        .iter()
+        .any(|name| invocation.has(name))
+}
+
+/// Where a node of this machine may be.
+#[derive(Debug)]
+pub struct Here {
+    /// Folders of data that nobody has named, by which is looked at first.
+    usual: Vec<PathBuf>,
+    /// The socket that was named.
+    named: Option<PathBuf>,
+    /// Who is asked when nobody is at the socket, or why nobody can be.
+    distant: Option<Result<Distant, String>>,
+    /// The node that the command line names.
+    node: Option<String>,
+}
+
+impl Here {
+    /// `--socket`, else `--data-dir`, else the environment, else the usual data directories: of `leveret ctl` the one in the working directory
+    /// if it is there, or that of the package; of RabbitMQ's names the one where `rabbitmq-server` has its data, or that of the package.
+    fn of(tool: Tool, invocation: &Invocation) -> Result<Here, Failure> {
+        let of_dir = |dir: &Path| dir.join(SOCKET_NAME);
+        let told = invocation.option("socket").map(PathBuf::from);
+        let told = told.or_else(|| invocation.option("data-dir").map(|d| of_dir(Path::new(d))));
+        let told = told.or_else(|| std::env::var_os(SOCKET_VARIABLE).map(PathBuf::from));
+        let node = invocation.option("node").map(str::to_owned);
+        let own = tool == Tool::Leveret;
+        let asks_others = told.is_none() && (!own || node.is_some());
+        let environment = match asks_others {
+            true => Some(Environment::read().map_err(|e| Failure::new(exit::DATA_ERROR, e))?),
+            false => None,
+        };
+        let in_data = || std::env::var_os(DATA_VARIABLE).map(|dir| of_dir(Path::new(&dir)));
+        let usual = match &environment {
+            Some(environment) if !own => vec![environment.data_dir(), PACKAGED.into()],
+            _ if Path::new(DEFAULT).exists() || !Path::new(PACKAGED).exists() => {
+                vec![DEFAULT.into()]
+            }
+            _ => vec![PACKAGED.into()],
+        };
+        Ok(Here {
+            usual,
+            named: told.or_else(in_data),
+            distant: environment.map(|environment| Distant::of(&environment, invocation)),
+            node,
+        })
+    }
+
+    /// The socket. One that is waited for may come into being in any of the usual places.
+    fn socket(&self) -> PathBuf {
+        if let Some(named) = &self.named {
+            return named.clone();
+        }
+        let mut sockets = self.usual.iter().map(|dir| dir.join(SOCKET_NAME));
+        let last = self.usual.iter().rfind(|dir| dir.exists());
+        let there = sockets.find(|socket| socket.exists());
+        there.unwrap_or_else(|| {
+            let dir = last.or(self.usual.first());
+            dir.map(|dir| dir.join(SOCKET_NAME)).unwrap_or_default()
+        })
+    }
+
+    fn ask(&self, request: &Request, limit: Duration) -> Result<Reply, NoReply> {
+        let socket = self.socket();
+        let (place, error) = match ask_here(&socket, request, limit) {
+            Err(NoReply::Unreachable(place, error)) => (place, error),
+            replied => return replied,
+        };
+        let Some(distant) = &self.distant else {
+            return Err(NoReply::Unreachable(place, error));
+        };
+        let asked = match distant {
+            _ if ONLY_HERE.contains(&request.verb.as_str()) => {
+                return Err(NoReply::Unreachable(place, error));
+            }
+            Ok(distant) => distant.ask(request, limit),
+            Err(why) => Err(why.clone()),
+        };
+        asked.map_err(|why| match &self.node {
+            None if distant.is_ok() => {
+                let text = format!("{error}; and nobody is reached with the cookie: {why}");
+                NoReply::Unreachable(place.clone(), std::io::Error::new(error.kind(), text))
+            }
+            None => NoReply::Unreachable(place.clone(), error),
+            Some(node) => NoReply::Refused(Failure::plain(
+                exit::UNAVAILABLE,
+                format!(
+                    "Error: unable to perform an operation on node '{node}'. Please see diagnostics information and suggestions below.\n\n\
+                     Most common reasons for this are:\n\n \
+                     * Target node is not running, or cannot be reached from here\n \
+                     * It has another name, or another cookie\n\n\
+                     DIAGNOSTICS\n===========\n\nattempted to contact: [{node}]\n\n{node}:\n  * {why}\n  * no node here to ask: {place}: {error}"
+                ),
+            )),
+        })
+    }
+}
+
+/// The path to give to the system, and a handle that must live as long as it is used: a path that is too long for a
+/// socket is reached through the open directory it is in.
+pub fn reachable(path: &Path) -> std::io::Result<(PathBuf, Option<File>)> {
+    let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
+        return Ok((path.to_path_buf(), None));
+    };
+    if path.as_os_str().len() <= SOCKET_PATH_MAX {
+        return Ok((path.to_path_buf(), None));
+    }
+    let dir = File::open(dir)?;
+    let short = Path::new("/proc/self/fd")
+        .join(dir.as_raw_fd().to_string())
+        .join(name);
+    Ok((short, Some(dir)))
+}
+
+/// How long a process that begins anew may take until it answers again. One that does not is asked in vain next, and that is told then.
+const BEGIN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Which node is asked.
+#[derive(Debug)]
+pub enum Target {
+    /// One of this machine, or one that is asked when there is none.
+    Here(Here),
+    /// The one of an HTTP API.
+    Remote(Remote),
+}
+
+impl Target {
+    /// The one that the command line, or the environment, names.
+    ///
+    /// # Errors
+    /// The address of a remote one is not understood.
+    pub fn of(tool: Tool, invocation: &Invocation) -> Result<Target, Failure> {
+        Ok(match remote::of(invocation)? {
+            Some(remote) => Target::Remote(remote),
+            None => Target::Here(Here::of(tool, invocation)?),
+        })
+    }
+
+    /// Where it is.
+    pub fn place(&self) -> String {
+        match self {
+            Target::Here(here) => here.socket().display().to_string(),
+            Target::Remote(remote) => remote.place(),
+        }
+    }
+}
+
+/// Why there is no reply.
+pub enum NoReply {
+    /// Nobody listens there.
+    Unreachable(String, std::io::Error),
+    /// The API refuses.
+    Refused(Failure),
+    /// It took too long.
+    Late,
+    /// What came is no reply.
+    Garbled(String),
+}
+
+/// Asks the node, for at most `limit`.
+///
+/// # Errors
+/// There is no reply.
+pub fn ask(target: &Target, request: &Request, limit: Duration) -> Result<Reply, NoReply> {
+    match target {
+        Target::Here(here) => here.ask(request, limit),
+        Target::Remote(remote) => remote.ask(request, limit),
+    }
+}
+
+fn ask_here(socket: &Path, request: &Request, limit: Duration) -> Result<Reply, NoReply> {
+    let started = Instant::now();
+    let unreachable = |error| NoReply::Unreachable(socket.display().to_string(), error);
+    let (path, _dir) = reachable(socket).map_err(unreachable)?;
+    let mut stream = UnixStream::connect(&path).map_err(unreachable)?;
+    let failed = |error: std::io::Error| match error.kind() {
+        ErrorKind::WouldBlock | ErrorKind::TimedOut => NoReply::Late,
+        _ => NoReply::Garbled(error.to_string()),
+    };
+    stream.set_write_timeout(Some(limit)).map_err(failed)?;
+    let mut line = serde_json::to_vec(request).map_err(|e| NoReply::Garbled(e.to_string()))?;
+    line.push(b'\n');
+    // A node that refuses the request while it is written has said why.
+    let sent = stream.write_all(&line);
+    let mut reply = Vec::new();
+    let mut reader = BufReader::new((&stream).take(REPLY_BYTES_MAX as u64));
+    let left = limit.saturating_sub(started.elapsed());
+    let left = left.max(Duration::from_millis(1));
+    stream.set_read_timeout(Some(left)).map_err(failed)?;
+    reader.read_until(b'\n', &mut reply).map_err(failed)?;
+    if !reply.ends_with(b"\n") {
+        sent.map_err(failed)?;
+        return Err(NoReply::Garbled("the node hung up".to_owned()));
+    }
+    let reply: Reply =
+        serde_json::from_slice(&reply).map_err(|e| NoReply::Garbled(e.to_string()))?;
+    let verb = request.verb.as_str();
+    let begins_anew = RESTARTING_COMMANDS.contains(&verb);
+    let ends = begins_anew || matches!(verb, "stop" | "shutdown");
+    if ends && matches!(reply.result, Answer::Ok(_)) {
+        // The node holds the connection until its process ends.
+        reader.read_to_end(&mut Vec::new()).map_err(failed)?;
+        let until = Instant::now() + BEGIN_TIMEOUT;
+        // The next command is to find it.
+        while begins_anew && UnixStream::connect(&path).is_err() && Instant::now() < until {
+            std::thread::sleep(STARTUP_POLL);
+        }
+    }
+    Ok(reply)
+}

@@ -1,0 +1,470 @@
+//! What RabbitMQ's scripts take from the environment and from `rabbitmq-env.conf`: names, places, ports, the cookie.
+//!
+//! The file is a shell script, and is run as one, as RabbitMQ does: what it sets goes before the environment, but for the pid file, which an init
+//! script may wait for. In it names may lack their `RABBITMQ_`. `SYS_PREFIX` goes before all folders that nothing else is said of.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use leveret_cluster::name::host_name;
+use leveret_cluster::wire::hello::Cookie;
+
+/// Where nodes listen for each other, if nothing is said, above the port for clients.
+const DIST_PORT_ABOVE: u16 = 20_000;
+/// RabbitMQ's port for clients.
+const PORT: u16 = 5672;
+
+/// Variables, as they are after the file.
+#[derive(Debug, Default)]
+pub struct Environment {
+    /// Of the process.
+    own: BTreeMap<String, String>,
+    /// Those that the file set, or set to something else.
+    file: BTreeMap<String, String>,
+    /// The file, if there is one.
+    path: Option<PathBuf>,
+    /// Whether the process is root's.
+    is_root: bool,
+}
+
+impl Environment {
+    /// Of this process.
+    ///
+    /// # Errors
+    /// The file is there and cannot be run.
+    pub fn read() -> Result<Environment, String> {
+        let own = std::env::vars_os().filter_map(|(name, value)| {
+            Some((name.into_string().ok()?, value.into_string().ok()?))
+        });
+        let mut environment = Environment {
+            own: own.collect(),
+            is_root: std::fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0),
+            ..Environment::default()
+        };
+        let named = environment
+            .get("CONF_ENV_FILE")
+            .or_else(|| environment.own("CONF_ENV_FILE"));
+        let path = match named {
+            Some(path) => PathBuf::from(path),
+            None => environment.folder("etc/rabbitmq").join("rabbitmq-env.conf"),
+        };
+        if path.is_file() {
+            environment.file = run(&path, &environment.own)?;
+            environment.path = Some(path);
+        }
+        Ok(environment)
+    }
+
+    fn own(&self, name: &str) -> Option<&str> {
+        let value = self.own.get(name).map(String::as_str);
+        value.filter(|value| !value.is_empty())
+    }
+
+    /// `RABBITMQ_` and the name, or in the file the name alone. What is empty is not there.
+    pub fn get(&self, name: &str) -> Option<&str> {
+        let whole = format!("RABBITMQ_{name}");
+        let of_file = |name: &str| self.file.get(name).map(String::as_str);
+        let set = |value: &&str| !value.is_empty();
+        let found = of_file(&whole).or_else(|| self.own(&whole)).filter(set);
+        found.or_else(|| of_file(name).filter(set))
+    }
+
+    fn path(&self, name: &str) -> Option<PathBuf> {
+        self.get(name).map(PathBuf::from)
+    }
+
+    /// A folder of the system, below `SYS_PREFIX`.
+    pub fn folder(&self, below_root: &str) -> PathBuf {
+        let root = self.own("SYS_PREFIX").unwrap_or("/");
+        Path::new(root).join(below_root)
+    }
+
+    /// `name@host`.
+    pub fn node_name(&self) -> String {
+        self.whole_name(self.get("NODENAME").unwrap_or("rabbit"))
+    }
+
+    /// The name of a node of which the host may not be said: it is this one then.
+    pub fn whole_name(&self, name: &str) -> String {
+        if name.contains('@') {
+            return name.to_owned();
+        }
+        let host = host_name();
+        let long = matches!(
+            self.get("USE_LONGNAME"),
+            Some("1" | "yes" | "true" | "YES" | "TRUE")
+        );
+        let host = match long {
+            true => host.as_str(),
+            false => host.split('.').next().unwrap_or_default(),
+        };
+        format!("{name}@{host}")
+    }
+
+    fn data_base(&self) -> PathBuf {
+        self.path("MNESIA_BASE")
+            .unwrap_or_else(|| self.folder("var/lib/rabbitmq/mnesia"))
+    }
+
+    /// The folder of the node's data: RabbitMQ's for that, so that what looks there finds it, and volumes hold it.
+    pub fn data_dir(&self) -> PathBuf {
+        self.path("MNESIA_DIR")
+            .unwrap_or_else(|| self.data_base().join(self.node_name()))
+    }
+
+    /// The file with the number of the process.
+    pub fn pid_file(&self) -> PathBuf {
+        let first = self.own("RABBITMQ_PID_FILE").map(PathBuf::from);
+        first
+            .or_else(|| self.path("PID_FILE"))
+            .unwrap_or_else(|| self.data_base().join(format!("{}.pid", self.node_name())))
+    }
+
+    /// The configuration file, if there is one; the folder `conf.d` if there is nothing but that.
+    ///
+    /// # Errors
+    /// One is named that is not there, or that is of the old form.
+    pub fn config_file(&self) -> Result<Option<PathBuf>, String> {
+        if let Some(files) = self.get("CONFIG_FILES") {
+            return Err(format!(
+                "RABBITMQ_CONFIG_FILES = {files}: of several files only conf.d beside the main one is read"
+            ));
+        }
+        let Some(named) = self.path("CONFIG_FILE") else {
+            let dir = self.folder("etc/rabbitmq");
+            let usual = [dir.join("rabbitmq.conf"), dir.join("conf.d")];
+            return Ok(usual.into_iter().find(|path| path.exists()));
+        };
+        // With or without its ending.
+        let mut with_ending = named.clone().into_os_string();
+        with_ending.push(".conf");
+        let found = [PathBuf::from(with_ending), named.clone()];
+        match found.into_iter().find(|path| path.is_file()) {
+            Some(path) if path.extension().is_some_and(|e| e == "config") => Err(format!(
+                "{}: Erlang terms are not read, write it as rabbitmq.conf",
+                path.display()
+            )),
+            Some(path) => Ok(Some(path)),
+            None => Err(format!(
+                "RABBITMQ_CONFIG_FILE = {}: there is no such file",
+                named.display()
+            )),
+        }
+    }
+
+    fn port(&self, name: &str) -> Result<Option<u16>, String> {
+        let Some(text) = self.get(name) else {
+            return Ok(None);
+        };
+        match text.parse() {
+            Ok(port) if port > 0 => Ok(Some(port)),
+            _ => Err(format!("RABBITMQ_{name} = {text}: not a port")),
+        }
+    }
+
+    /// Where clients are served if the configuration does not say, as `listeners.tcp.*` is written.
+    ///
+    /// # Errors
+    /// The port is none.
+    pub fn listener(&self) -> Result<String, String> {
+        let port = self.port("NODE_PORT")?.unwrap_or(PORT);
+        Ok(match self.get("NODE_IP_ADDRESS") {
+            None | Some("auto") => port.to_string(),
+            Some(address) => format!("{address}:{port}"),
+        })
+    }
+
+    /// Where nodes listen for each other.
+    ///
+    /// # Errors
+    /// The port is none.
+    pub fn dist_port(&self) -> Result<u16, String> {
+        if let Some(port) = self.port("DIST_PORT")? {
+            return Ok(port);
+        }
+        let clients = self.port("NODE_PORT")?.unwrap_or(PORT);
+        clients
+            .checked_add(DIST_PORT_ABOVE)
+            .ok_or_else(|| "RABBITMQ_DIST_PORT has to be given".to_owned())
+    }
+
+    /// The interface between nodes: the one where Erlang's port mapper is to listen, if that is one.
+    pub fn dist_interface(&self) -> Option<IpAddr> {
+        let name = "ERL_EPMD_ADDRESS";
+        let said = self.file.get(name).or_else(|| self.own.get(name))?;
+        said.parse().ok()
+    }
+
+    /// The secret in the environment, if one is there.
+    fn cookie_text(&self) -> Option<&str> {
+        self.get("ERLANG_COOKIE")
+    }
+
+    /// The file with the nodes' secret, if there is one.
+    fn cookie_file(&self) -> Option<PathBuf> {
+        let home = self.own("HOME").map(PathBuf::from);
+        let mut dirs = [home, Some(self.folder("var/lib/rabbitmq"))];
+        // RabbitMQ's scripts become its user when root calls them: what root itself has is of something else.
+        if self.is_root {
+            dirs.reverse();
+        }
+        let files = dirs.into_iter().flatten().map(|dir| dir.join(COOKIE));
+        files.into_iter().find(|file| file.is_file())
+    }
+
+    /// The nodes' secret, for whoever wants to command one.
+    ///
+    /// # Errors
+    /// It is there and cannot be used.
+    pub fn cookie(&self) -> Result<Option<Cookie>, String> {
+        if let Some(text) = self.cookie_text() {
+            return Ok(Some(Cookie::new(text.trim())));
+        }
+        let loaded = self.cookie_file().map(|file| Cookie::load(&file));
+        loaded.transpose().map_err(|e| e.to_string())
+    }
+
+    /// The file with the nodes' secret, for a node. One that the environment has is written there first.
+    ///
+    /// # Errors
+    /// It cannot be written.
+    pub fn keep_cookie(&self) -> Result<Option<PathBuf>, String> {
+        let Some(text) = self.cookie_text() else {
+            return Ok(self.cookie_file());
+        };
+        let dir = self.folder("var/lib/rabbitmq");
+        let path = dir.join(COOKIE);
+        let there = std::fs::read_to_string(&path).unwrap_or_default();
+        if there.trim() != text.trim() {
+            write_secret(&dir, &path, text.trim())
+                .map_err(|e| format!("RABBITMQ_ERLANG_COOKIE: {}: {e}", path.display()))?;
+        }
+        Ok(Some(path))
+    }
+
+    /// Where the log goes besides the console, as `log.file` is written. `always`: there is no console.
+    pub fn log_file(&self, always: bool) -> Option<PathBuf> {
+        let base = self.path("LOG_BASE");
+        match self.get("LOGS") {
+            Some("-") => return None,
+            Some(file) => return Some(PathBuf::from(file)),
+            None => {}
+        }
+        let base = base.or_else(|| always.then(|| self.folder("var/log/rabbitmq")));
+        base.map(|base| base.join(format!("{}.log", self.node_name())))
+    }
+
+    /// RabbitMQ's variables that the file sets and that nobody here asks for, and the file.
+    pub fn unused(&self) -> impl Iterator<Item = (&str, &Path)> {
+        let names = self.file.keys().map(String::as_str).filter(|name| {
+            let short = name.strip_prefix("RABBITMQ_");
+            short.is_some_and(|short| !USED.contains(&short)) || ERLANG.contains(name)
+        });
+        names.zip(std::iter::repeat_with(|| {
+            self.path.as_deref().unwrap_or(Path::new(""))
+        }))
+    }
+}
+
+const COOKIE: &str = ".erlang.cookie";
+
+/// Variables that mean something here, without `RABBITMQ_`.
+const USED: &[&str] = &[
+    "CONFIG_FILE",
+    "CONFIG_FILES",
+    "DEFAULT_PASS",
+    "DEFAULT_USER",
+    "DEFAULT_VHOST",
+    "DIST_PORT",
+    "ERLANG_COOKIE",
+    "LOGS",
+    "LOG_BASE",
+    "MNESIA_BASE",
+    "MNESIA_DIR",
+    "NODENAME",
+    "NODE_IP_ADDRESS",
+    "NODE_PORT",
+    "PID_FILE",
+    "USE_LONGNAME",
+];
+
+/// Variables for Erlang that files set, with names of their own.
+const ERLANG: &[&str] = &[
+    "CTL_ERL_ARGS",
+    "ERL_EPMD_PORT",
+    "ERL_INETRC",
+    "SERVER_ADDITIONAL_ERL_ARGS",
+    "SERVER_ERL_ARGS",
+    "SERVER_START_ARGS",
+];
+
+/// What a shell script adds to these variables, or changes in them.
+fn run(path: &Path, before: &BTreeMap<String, String>) -> Result<BTreeMap<String, String>, String> {
+    let failed = |why: String| format!("{}: {why}", path.display());
+    let whole = std::path::absolute(path).map_err(|e| failed(e.to_string()))?;
+    // What it writes is no variable.
+    let done = Command::new("/bin/sh")
+        .args(["-c", r#"set -a; . "$0" >&2; exec env -0"#])
+        .arg(whole)
+        .stdin(Stdio::null())
+        .stderr(Stdio::inherit())
+        .output()
+        .map_err(|e| failed(format!("/bin/sh: {e}")))?;
+    if !done.status.success() {
+        return Err(failed(format!("the shell ended with {}", done.status)));
+    }
+    let text = String::from_utf8_lossy(&done.stdout);
+    let all = text.split('\0').filter_map(|line| line.split_once('='));
+    let set = all.filter(|(name, value)| before.get(*name).is_none_or(|known| known != value));
+    Ok(set
+        .filter(|(name, _)| !OF_SHELL.contains(name))
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect())
+}
+
+/// What a shell changes by itself.
+const OF_SHELL: &[&str] = &["_", "OLDPWD", "PWD", "SHLVL"];
+
+/// For its owner only, from the beginning.
+fn write_secret(dir: &Path, path: &Path, text: &str) -> std::io::Result<()> {
+    use std::io::Write;
+    use std::os::unix::fs::OpenOptionsExt;
+    std::fs::create_dir_all(dir)?;
+    let new = path.with_extension("new");
+    // A file that is there keeps its mode.
+    match std::fs::remove_file(&new) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let mut options = std::fs::OpenOptions::new();
+    let mut file = options
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&new)?;
+    file.write_all(text.as_bytes())?;
+    std::fs::rename(&new, path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of(own: &[(&str, &str)], file: &[(&str, &str)]) -> Environment {
+        let map = |pairs: &[(&str, &str)]| {
+            let pairs = pairs
+                .iter()
+                .map(|(k, v)| ((*k).to_owned(), (*v).to_owned()));
+            pairs.collect()
+        };
+        Environment {
+            own: map(own),
+            file: map(file),
+            ..Environment::default()
+        }
+    }
+
+    #[test]
+    fn a_file_is_a_script_and_says_what_it_changes() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("rabbitmq-env.conf");
+        let text = "# a comment\nNODENAME=rabbit@\"$(echo h1)\"\nexport ERL_EPMD_ADDRESS=10.0.0.1\necho noise\n\
+            RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS=\"-kernel inetrc '/etc/x' +S 2:2\"\nfalse\n";
+        std::fs::write(&path, text).unwrap();
+        let before = std::env::vars().collect();
+        let set = run(&path, &before).unwrap();
+        let names: Vec<&str> = set.keys().map(String::as_str).collect();
+        let expected = [
+            "ERL_EPMD_ADDRESS",
+            "NODENAME",
+            "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS",
+        ];
+        assert_eq!(names, expected);
+        assert_eq!(set["NODENAME"], "rabbit@h1");
+        std::fs::write(&path, "exit 3").unwrap();
+        assert!(run(&path, &before).unwrap_err().contains("exit status: 3"));
+    }
+
+    #[test]
+    fn the_file_goes_before_the_environment_but_for_the_pid_file() {
+        let environment = of(
+            &[
+                ("RABBITMQ_NODENAME", "a@h"),
+                ("RABBITMQ_PID_FILE", "/run/a"),
+                ("LOG_BASE", "/not/ours"),
+                ("SYS_PREFIX", "/p"),
+            ],
+            &[("RABBITMQ_NODENAME", "b@h"), ("PID_FILE", "/run/b")],
+        );
+        assert_eq!(environment.node_name(), "b@h");
+        assert_eq!(environment.pid_file(), Path::new("/run/a"));
+        assert_eq!(
+            environment.data_dir(),
+            Path::new("/p/var/lib/rabbitmq/mnesia/b@h")
+        );
+        assert_eq!(environment.log_file(false), None);
+        let log = environment.log_file(true);
+        assert_eq!(
+            log.as_deref(),
+            Some(Path::new("/p/var/log/rabbitmq/b@h.log"))
+        );
+    }
+
+    #[test]
+    fn places_and_ports() {
+        let environment = of(&[], &[("NODENAME", "c"), ("NODE_PORT", "5700")]);
+        assert!(environment.node_name().starts_with("c@"));
+        assert_eq!(environment.listener().as_deref(), Ok("5700"));
+        assert_eq!(environment.dist_port(), Ok(25700));
+        let environment = of(
+            &[("RABBITMQ_MNESIA_BASE", "/d"), ("RABBITMQ_NODENAME", "c@h")],
+            &[("RABBITMQ_NODE_IP_ADDRESS", "::1"), ("DIST_PORT", "7")],
+        );
+        assert_eq!(environment.listener().as_deref(), Ok("::1:5672"));
+        assert_eq!(environment.dist_port(), Ok(7));
+        assert_eq!(environment.data_dir(), Path::new("/d/c@h"));
+        assert_eq!(environment.pid_file(), Path::new("/d/c@h.pid"));
+        assert!(of(&[("RABBITMQ_NODE_PORT", "x")], &[]).listener().is_err());
+    }
+
+    #[test]
+    fn a_cookie_in_the_environment_is_kept_for_the_owner_alone() {
+        use std::os::unix::fs::PermissionsExt;
+        let dir = tempfile::tempdir().unwrap();
+        let prefix = dir.path().to_str().unwrap();
+        let named = of(
+            &[("SYS_PREFIX", prefix), ("RABBITMQ_ERLANG_COOKIE", "s")],
+            &[],
+        );
+        let path = named.keep_cookie().unwrap().unwrap();
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "s");
+        let mode = std::fs::metadata(&path).unwrap().permissions().mode();
+        assert_eq!(mode & 0o777, 0o600);
+        let found = of(&[("SYS_PREFIX", prefix)], &[]).keep_cookie().unwrap();
+        assert_eq!(found, Some(path));
+        assert_eq!(
+            of(&[("SYS_PREFIX", "/nowhere")], &[]).keep_cookie(),
+            Ok(None)
+        );
+    }
+
+    #[test]
+    fn root_takes_the_cookie_of_rabbitmq_and_not_its_own() {
+        let dir = tempfile::tempdir().unwrap();
+        let (home, folder) = (dir.path().join("root"), dir.path().join("var/lib/rabbitmq"));
+        for place in [&home, &folder] {
+            std::fs::create_dir_all(place).unwrap();
+            std::fs::write(place.join(COOKIE), "s").unwrap();
+        }
+        let (prefix, home_text) = (dir.path().to_str().unwrap(), home.to_str().unwrap());
+        let mut found = of(&[("SYS_PREFIX", prefix), ("HOME", home_text)], &[]);
+        assert_eq!(found.cookie_file(), Some(home.join(COOKIE)));
+        found.is_root = true;
+        assert_eq!(found.cookie_file(), Some(folder.join(COOKIE)));
+        std::fs::remove_file(folder.join(COOKIE)).unwrap();
+        assert_eq!(found.cookie_file(), Some(home.join(COOKIE)));
+    }
+}

@@ -1,0 +1,92 @@
+//! The parts of commands that need no node. The CLI runs them itself, for example with
+//! `--offline`, and the node's handlers share them.
+
+use std::net::{IpAddr, ToSocketAddrs};
+
+use serde_json::json;
+
+use crate::protocol::{Failure, Output, Request, exit};
+
+type Result<T> = std::result::Result<T, Failure>;
+
+/// An argument that the client has made sure is there.
+///
+/// # Errors
+/// The argument is missing.
+pub fn arg(request: &Request, at: usize) -> Result<&str> {
+    request
+        .arg(at)
+        .ok_or_else(|| Failure::plain(exit::USAGE, "not enough arguments."))
+}
+
+/// Four octets that nobody can foresee.
+pub fn salt() -> [u8; 4] {
+    use std::hash::{BuildHasher, Hasher, RandomState};
+    let mut hasher = RandomState::new().build_hasher();
+    hasher.write_u8(0);
+    (hasher.finish() as u32).to_le_bytes()
+}
+
+/// RabbitMQ's plugins that are built in.
+pub const BUILT_IN: &[&str] = &[
+    "rabbitmq_auth_mechanism_ssl",
+    "rabbitmq_consistent_hash_exchange",
+    "rabbitmq_management",
+    "rabbitmq_management_agent",
+    "rabbitmq_peer_discovery_common",
+    "rabbitmq_prometheus",
+    "rabbitmq_shovel",
+    "rabbitmq_shovel_management",
+    "rabbitmq_web_dispatch",
+];
+
+fn unknown(verb: &str, names: &[String]) -> Failure {
+    if verb == "set" {
+        let text = format!("The following plugins were not found: {}", names.join(", "));
+        return Failure::new(exit::DATA_ERROR, text);
+    }
+    let names: Vec<String> = names.iter().map(|name| format!(":{name}")).collect();
+    let text = format!("{{:plugins_not_found, [{}]}}", names.join(", "));
+    Failure::new(exit::SOFTWARE, text)
+}
+
+/// Whether the names of a request are all built in.
+///
+/// # Errors
+/// The others, in RabbitMQ's words.
+pub fn known_plugins(request: &Request) -> Result<()> {
+    let missing = request
+        .args
+        .iter()
+        .filter(|name| !BUILT_IN.contains(&name.as_str()));
+    let missing: Vec<String> = missing.cloned().collect();
+    match missing.is_empty() {
+        true => Ok(()),
+        false => Err(unknown(&request.verb, &missing)),
+    }
+}
+
+/// `resolve_hostname NAME [--address-family ipv4|ipv6]`, by whoever calls it: the node, or with `--offline` the tool.
+pub fn resolve(asked: &str, request: &Request) -> Result<Output> {
+    let name = arg(request, 0)?;
+    let family = request.option("address-family").unwrap_or("IPv4");
+    let wanted = |ip: &IpAddr| ip.is_ipv6() == family.eq_ignore_ascii_case("ipv6");
+    let found = (name, 0).to_socket_addrs().map(|all| {
+        let mut all: Vec<String> = all
+            .map(|address| address.ip())
+            .filter(wanted)
+            .map(|ip| ip.to_string())
+            .collect();
+        all.dedup();
+        all
+    });
+    let addresses = found.unwrap_or_default();
+    if addresses.is_empty() {
+        let text = "Hostname does not resolve (resolution failed with an nxdomain)";
+        let value = json!({"result": "error", "node": asked, "message": text});
+        return Err(Failure::new(exit::DATA_ERROR, text).with_value(value));
+    }
+    let text = addresses.iter().map(|ip| format!("{ip}\n")).collect();
+    let value = json!({"result": "ok", "node": asked, "hostname": name, "address_family": family, "addresses": addresses});
+    Ok(Output::Report { text, value })
+}

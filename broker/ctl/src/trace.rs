@@ -1,0 +1,218 @@
+//! `trace`: asks all nodes again and again what they have seen, and shows the way of the messages that are meant.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use leveret_queue::QueueId;
+use leveret_trace::watch::{Asked, SECONDS_MAX};
+use leveret_trace::way::{QueueName, Seen, SeenAt, Way};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::client::{Console, no_answer, print};
+use super::dial::{Target, ask};
+use super::format::Format;
+use super::protocol::{Answer, Failure, Output, Request, exit};
+
+/// Between questions.
+const LOOK: Duration = Duration::from_millis(250);
+/// How long an answer may take.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// What a watch lasts longer than whoever asks for it looks, in seconds: he comes again before.
+const GRACE_S: u64 = 5;
+
+#[derive(Deserialize)]
+struct Told {
+    nodes: Vec<Seen>,
+    queues: BTreeMap<QueueId, QueueName>,
+    /// Nodes that did not answer.
+    #[serde(default)]
+    silent: Vec<String>,
+}
+
+/// A time: a number with `s`, `m` or `h` behind it, or seconds.
+fn seconds(text: &str) -> Option<u64> {
+    let (number, unit) = match text.find(|c: char| !c.is_ascii_digit()) {
+        Some(at) => text.split_at(at),
+        None => (text, "s"),
+    };
+    let factor = match unit {
+        "s" => 1,
+        "m" => 60,
+        "h" => 3600,
+        _ => return None,
+    };
+    number.parse::<u64>().ok()?.checked_mul(factor)
+}
+
+/// Shows what there is, and what comes within the time of `--for`.
+///
+/// # Errors
+/// The node does not answer, or refuses.
+pub fn run(
+    target: &Target,
+    request: &Request,
+    format: Format,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let lasts = match request.option("for") {
+        None => 0,
+        Some(text) => seconds(text).filter(|s| *s <= SECONDS_MAX).ok_or_else(|| {
+            let text =
+                format!("--for {text}: not a time like 60s, 10m or 24h, which is the longest");
+            Failure::new(exit::DATA_ERROR, text)
+        })?,
+    };
+    if request.flag("record") && lasts == 0 {
+        let text = "--record needs --for: for how long";
+        return Err(Failure::new(exit::DATA_ERROR, text));
+    }
+    let text = |name: &str| request.option(name).map(str::to_owned);
+    let asked = Asked {
+        number: std::process::id().into(),
+        vhost: request.vhost().to_owned(),
+        message_id: text("message-id"),
+        correlation_id: text("correlation-id"),
+        queue: text("queue"),
+        seconds: 0,
+    };
+    let mut next: BTreeMap<String, u64> = BTreeMap::new();
+    let mut way = Way::default();
+    let mut passed_over = BTreeMap::new();
+    let mut silent;
+    let until = Instant::now() + Duration::from_secs(lasts);
+    let salt = u32::from_le_bytes(super::salt());
+    let mut count = 0;
+    loop {
+        let left = until.saturating_duration_since(Instant::now());
+        let watch = match request.flag("record") {
+            true => lasts,
+            false if lasts > 0 => (left.as_secs() + 1).min(GRACE_S) + GRACE_S,
+            false => 0,
+        };
+        let mut question = request.clone();
+        let numbers = serde_json::to_string(&next).unwrap_or_default();
+        question.options.insert("after".to_owned(), numbers);
+        question
+            .options
+            .insert("seconds".to_owned(), watch.to_string());
+        let number = asked.number << 32 | u64::from(salt);
+        question
+            .options
+            .insert("number".to_owned(), number.to_string());
+        let reply = ask(target, &question, TIMEOUT).map_err(|none| no_answer(request, none))?;
+        let value = match reply.result {
+            Answer::Error(failure) => return Err(failure),
+            Answer::Ok(Output::Report { value, .. }) => value,
+            Answer::Ok(_) => return Err(Failure::new(exit::SOFTWARE, "no reply to a trace")),
+        };
+        if request.flag("record") {
+            let text =
+                format!("Recording for {lasts} s; 'trace' without --for shows what was recorded\n");
+            return print(console, &text);
+        }
+        let told: Told = serde_json::from_value(value)
+            .map_err(|error| Failure::new(exit::SOFTWARE, format!("no reply: {error}")))?;
+        way.name(told.queues);
+        silent = told.silent;
+        let mut seen: Vec<SeenAt> = Vec::new();
+        let mut more = false;
+        for Seen { node, page } in told.nodes {
+            more |= page.events.len() >= leveret_trace::ring::PAGE_MAX;
+            next.insert(node.clone(), page.next);
+            passed_over.insert(node.clone(), page.passed_over);
+            seen.extend(page.events.into_iter().map(|event| (node.clone(), event)));
+        }
+        let picked = way.pick(&asked, seen);
+        count += picked.len();
+        show(&way, &picked, format, console)?;
+        if more {
+            continue;
+        }
+        if left.is_zero() {
+            break;
+        }
+        std::thread::sleep(LOOK.min(left));
+    }
+    if count == 0 && !format.is_for_programs() {
+        let text = match lasts {
+            0 => "Nothing was recorded of that; --for 60s watches for a minute\n",
+            _ => "Nothing was seen of that\n",
+        };
+        print(console, text)?;
+    }
+    if !silent.is_empty() && !format.is_for_programs() {
+        let silent = silent.join(", ");
+        let text = format!("No answer from {silent}: what was seen there is missing\n");
+        print(console, &text)?;
+    }
+    for (node, count) in passed_over {
+        if count > 0 && !format.is_for_programs() {
+            let text = format!(
+                "{node} passed over {count} events since its start: there were too many a second\n"
+            );
+            print(console, &text)?;
+        }
+    }
+    Ok(())
+}
+
+fn show(
+    way: &Way,
+    picked: &[SeenAt],
+    format: Format,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let mut out = String::new();
+    for (node, event) in picked {
+        if format == Format::Json {
+            let mut value = json!(event);
+            if let Some(fields) = value.as_object_mut() {
+                fields.insert("node".to_owned(), json!(node));
+                if let Some((queue, _)) = event.what.place() {
+                    fields.insert("queue_name".to_owned(), json!(way.queue(queue)));
+                }
+                fields.retain(|_, value| *value != Value::Null);
+            }
+            out.push_str(&format!("{value}\n"));
+            continue;
+        }
+        let (what, details) = way.describe(&event.what);
+        let time = time(event.at_ms);
+        let details = details.replace(char::is_control, "?");
+        out.push_str(&format!("{time}  {node}  {what:<13}  {details}\n"));
+    }
+    match out.is_empty() {
+        true => Ok(()),
+        false => print(console, &out),
+    }
+}
+
+/// `HH:MM:SS.mmm`, UTC.
+fn time(ms: u64) -> String {
+    let s = ms / 1000;
+    let (hours, minutes, seconds) = (s / 3600 % 24, s / 60 % 60, s % 60);
+    format!("{hours:02}:{minutes:02}:{seconds:02}.{:03}", ms % 1000)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_have_units() {
+        for (text, expected) in [
+            ("60s", Some(60)),
+            ("60", Some(60)),
+            ("2m", Some(120)),
+            ("24h", Some(86_400)),
+            ("1d", None),
+            ("", None),
+            ("s", None),
+            ("99999999999999999999h", None),
+        ] {
+            assert_eq!(seconds(text), expected, "{text}");
+        }
+        assert_eq!(time(3_600_000 + 62_003), "01:01:02.003");
+    }
+}

@@ -1,0 +1,8 @@
+//! Keeps the 0.1.0 paths of items that are defined in other crates.
+
+pub use leveret_stats::{
+    AlarmReport, Attempts, ChannelReport, Channels, Churn, ConnectionReport, ConsumerReport,
+    Counted, ExchangeReport, Exchanges, Flow, GroupReport, Guesses, Histogram, ListenerReport,
+    LoginReport, Logins, Look, MessageStats, NodeReport, Numbers, Place, QueueReport, Samples,
+    Series, ShovelReport, VhostReport, Window,
+};

@@ -1,0 +1,59 @@
+//! Callbacks through which a node reaches the layers above it.
+//!
+//! Admin commands and API queries arrive over the connections between nodes, which this crate
+//! owns. The binary implements them, and registers an [`AdminHandler`] before it starts the node's
+//! cluster runtime.
+
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use leveret_topology::{Command, Refusal};
+
+use crate::Node;
+use crate::cluster::rpc::Matter;
+
+/// Checks a command of a definitions import before the node proposes it.
+pub type ParameterValidator = fn(&Command) -> Result<(), Refusal>;
+
+/// Executes admin requests. Both methods may block, and run on a blocking thread.
+pub trait AdminHandler: Send + Sync {
+    /// Answers another member's request of the kind `Verb`, `Report` or `Command`. Returns `None`
+    /// if the request is not understood or is refused.
+    fn handle(&self, node: &Node, kind: Matter, request: &[u8]) -> Option<Vec<u8>>;
+
+    /// Answers a CLI on another machine that has authenticated with the cookie.
+    ///
+    /// # Errors
+    /// The request cannot be decoded.
+    fn handle_external(&self, node: &Node, request: &[u8]) -> Result<Vec<u8>, String>;
+}
+
+impl Node {
+    /// Registers the handler of admin requests. Only the first call has an effect.
+    pub fn set_admin_handler(&self, handler: Arc<dyn AdminHandler>) {
+        self.admin.get_or_init(|| handler);
+    }
+
+    /// Sets the check for later definitions imports.
+    pub fn set_parameter_validator(&mut self, validator: ParameterValidator) {
+        self.validate_parameter = validator;
+    }
+
+    /// Passes another member's request to the [`AdminHandler`].
+    pub(crate) fn handle_admin(&self, kind: Matter, request: &[u8]) -> Option<Vec<u8>> {
+        self.admin.get()?.handle(self, kind, request)
+    }
+}
+
+/// Passes the request of a CLI on another machine to the node's [`AdminHandler`].
+///
+/// # Errors
+/// The request cannot be decoded, or the node is stopping.
+pub async fn handle_external(node: Weak<Node>, request: Bytes) -> Result<Vec<u8>, String> {
+    let answer = tokio::task::spawn_blocking(move || {
+        let node = node.upgrade().ok_or("the node is ending")?;
+        let handler = node.admin.get().ok_or("the node takes no commands")?;
+        handler.handle_external(&node, &request)
+    });
+    answer.await.map_err(|e| e.to_string())?
+}

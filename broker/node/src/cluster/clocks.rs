@@ -1,0 +1,160 @@
+//! How this node's clock stands to those of the others.
+//!
+//! A message's age counts from when its client's node took it, and entries have that time by that node's clock. The group's leader may hear of it much
+//! later: the session had no leader, or the leader's process stood still while the batch lay in its socket. So it has to know by how much
+//! the two clocks differ, and before the batch comes: each node asks the others for their clocks all the time, and before it tells one of them who leads
+//! what, as the answer comes before all that a session sends then.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use leveret_queue::SessionId;
+use parking_lot::Mutex;
+
+use super::Mirror;
+use crate::cluster::rpc::Matter;
+
+/// An answer that took longer says little of when the other clock was read: this process may have stood still.
+const PROMPT_MS: u64 = 500;
+/// Clocks that differ by so much are an operator's matter: with another leader its clock counts for what waits already.
+const FAR_MS: u64 = 2_000;
+/// How often that is said of a node.
+const TELL_MS: u64 = 600_000;
+
+struct Known {
+    incarnation: u64,
+    ahead_ms: i64,
+    /// When it was said that the clocks differ.
+    said_ms: Option<u64>,
+}
+
+/// See the module. Times are milliseconds; each process has a clock of its own, which does not go back.
+#[derive(Default)]
+pub(crate) struct Clocks(Mutex<BTreeMap<u64, Known>>);
+
+impl Clocks {
+    /// A process that was asked at `asked_ms` has answered with its clock. Answers how far this node's is ahead, if an operator is to know.
+    fn told(&self, whose: SessionId, clock_ms: u64, asked_ms: u64, now_ms: u64) -> Option<i64> {
+        let mut known = self.0.lock();
+        let last = known.get(&whose.node);
+        let last = last.filter(|k| k.incarnation == whose.incarnation);
+        let is_prompt = now_ms.saturating_sub(asked_ms) <= PROMPT_MS;
+        if last.is_some() && !is_prompt {
+            return None;
+        }
+        // As if the answer had taken no time: so no message counts as older than it is.
+        let ahead_ms = now_ms.wrapping_sub(clock_ms).cast_signed();
+        let said_ms = last.and_then(|k| k.said_ms);
+        let is_said = said_ms.is_some_and(|at| now_ms.saturating_sub(at) < TELL_MS);
+        let says = is_prompt && ahead_ms.unsigned_abs() >= FAR_MS && !is_said;
+        let now = Known {
+            incarnation: whose.incarnation,
+            ahead_ms,
+            said_ms: if says { Some(now_ms) } else { said_ms },
+        };
+        known.insert(whose.node, now);
+        says.then_some(ahead_ms)
+    }
+
+    /// How far this node's clock is ahead of a process's.
+    fn ahead_ms(&self, of: SessionId) -> Option<i64> {
+        let known = self.0.lock();
+        let known = known.get(&of.node)?;
+        (known.incarnation == of.incarnation).then_some(known.ahead_ms)
+    }
+}
+
+impl Mirror {
+    /// How far this node's clock is ahead of that of a session's process; `None`: not known.
+    pub(crate) fn ahead_ms(&self, of: SessionId) -> Option<i64> {
+        match of == self.session {
+            true => Some(0),
+            false => self.clocks.ahead_ms(of),
+        }
+    }
+
+    /// What this node says to another that asks for its clock: `clock u64, incarnation u64`.
+    pub(crate) fn own_clock(&self) -> Vec<u8> {
+        let words = [self.now_ms(), self.session.incarnation];
+        words.into_iter().flat_map(u64::to_le_bytes).collect()
+    }
+
+    /// Asks another node for its clock.
+    pub(crate) fn ask_clock(self: &Arc<Self>, node: u64) {
+        let (mirror, asked_ms) = (Arc::clone(self), self.now_ms());
+        let told = move |answer: Option<Bytes>| {
+            let answer = answer.as_deref().unwrap_or_default();
+            if let Some((clock_ms, rest)) = answer.split_first_chunk::<8>()
+                && let Some((incarnation, _)) = rest.split_first_chunk::<8>()
+            {
+                let whose = SessionId {
+                    node,
+                    incarnation: u64::from_le_bytes(*incarnation),
+                };
+                let clock_ms = u64::from_le_bytes(*clock_ms);
+                let now_ms = mirror.now_ms();
+                if let Some(ahead_ms) = mirror.clocks.told(whose, clock_ms, asked_ms, now_ms) {
+                    tracing::warn!(
+                        peer = node,
+                        ahead_ms,
+                        "this node's clock and another one's differ: messages with a TTL expire early or late when leaders change. \
+                         A node reads its machine's clock when it starts: set those, and start the node again that is wrong"
+                    );
+                }
+            }
+        };
+        self.ask(node, Matter::Clock, &[], Box::new(told));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn process(incarnation: u64) -> SessionId {
+        SessionId {
+            node: 2,
+            incarnation,
+        }
+    }
+
+    #[test]
+    fn an_answer_that_lay_in_the_socket_says_nothing_of_a_clock_that_is_known() {
+        let clocks = Clocks::default();
+        assert_eq!(clocks.ahead_ms(process(1)), None);
+        clocks.told(process(1), 7_000, 10_000, 10_002);
+        assert_eq!(clocks.ahead_ms(process(1)), Some(3_002));
+        // This process was stopped.
+        clocks.told(process(1), 7_200, 10_200, 25_000);
+        assert_eq!(clocks.ahead_ms(process(1)), Some(3_002));
+        // The other machine was.
+        clocks.told(process(1), 17_000, 25_100, 25_101);
+        assert_eq!(clocks.ahead_ms(process(1)), Some(8_101));
+    }
+
+    #[test]
+    fn clocks_that_differ_are_told_of_now_and_then() {
+        let clocks = Clocks::default();
+        let told = |clock_ms, asked_ms, now_ms| clocks.told(process(1), clock_ms, asked_ms, now_ms);
+        assert_eq!(told(9_000, 10_000, 10_001), None);
+        // The answer lay in the socket.
+        assert_eq!(told(10_000, 11_000, 19_000), None);
+        assert_eq!(told(15_000, 20_000, 20_001), Some(5_001));
+        assert_eq!(told(15_200, 20_200, 20_201), None);
+        let later_ms = 20_001 + TELL_MS;
+        let ahead_ms = later_ms + 5_000;
+        assert_eq!(told(ahead_ms, later_ms, later_ms), Some(-5_000));
+    }
+
+    #[test]
+    fn another_process_has_another_clock() {
+        let clocks = Clocks::default();
+        clocks.told(process(1), 7_000, 10_000, 10_002);
+        assert_eq!(clocks.ahead_ms(process(2)), None);
+        // Better than nothing.
+        clocks.told(process(2), 12_000, 10_500, 11_500);
+        assert_eq!(clocks.ahead_ms(process(2)), Some(-500));
+        assert_eq!(clocks.ahead_ms(process(1)), None);
+    }
+}

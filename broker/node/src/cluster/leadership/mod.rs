@@ -1,0 +1,352 @@
+//! Who leads what: this node's own roles, what others announce, and leaderships that go to a node that is fitter.
+
+mod drain;
+pub(crate) mod spread;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use leveret_cluster::grid::next_line;
+use leveret_cluster::peers::PeerState;
+use leveret_cluster::raft::group::Role;
+use leveret_cluster::raft::node::NodeGroup;
+use leveret_cluster::raft::types::{Payload, node_of};
+use leveret_cluster::silence::SURE;
+use leveret_cluster::{GroupId, METADATA_GROUP};
+use leveret_queue::Location;
+use leveret_replication::leader::{Beginning, MirrorGroup};
+use leveret_replication::proposals::Numbered;
+use leveret_replication::session::Leader;
+
+use super::{Mirror, Mirrored};
+use crate::cluster::failure_detector::LOOK;
+use crate::cluster::rpc::frames::kind;
+use crate::membership::generations::lasting;
+
+/// How often a member looks at a group that it does not lead. It is told of each change.
+const SELDOM: Duration = Duration::from_secs(1);
+/// How long the answers to an era's last proposals are awaited between two looks.
+const ANSWERS: Duration = Duration::from_millis(2);
+
+impl Mirror {
+    /// This node as leader of group 0; `None`: it does not lead it.
+    pub(crate) fn metadata_leader(&self) -> Option<Leader> {
+        let term = self.leads_metadata.load(Ordering::Acquire);
+        (term > 0).then_some(Leader {
+            node: self.id,
+            term,
+            era: 0,
+        })
+    }
+
+    /// This node as leader of a group; `None`: it does not lead it.
+    pub(crate) fn own_leader(&self, group: GroupId) -> Option<Leader> {
+        match self.mirrored(group) {
+            Some(mirrored) => mirrored.group.leader(),
+            None if group == METADATA_GROUP => self.metadata_leader(),
+            None => None,
+        }
+    }
+
+    /// Asks who leads the groups of which no leader is known: an announcement may have been lost, or come before the end of an
+    /// earlier one.
+    pub(crate) fn ask_for_leaders(&self) {
+        let ask = |group: GroupId| match self.own_leader(group) {
+            Some(own) => self.led_by(group, own, 0),
+            None => self.broadcast(kind::WHO_LEADS_IT, group, &[]),
+        };
+        if self.proposals.leader().is_none() {
+            ask(METADATA_GROUP);
+        }
+        for mirrored in &self.groups {
+            if mirrored.session.leader().is_none() {
+                ask(mirrored.group.id());
+            }
+        }
+    }
+
+    /// Whether nobody else can lead a group that this node leads.
+    pub(crate) fn is_sure(&self, mirrored: &Mirrored) -> bool {
+        let now_ms = self.started.elapsed().as_millis() as u64;
+        if now_ms < mirrored.sure_until_ms.load(Ordering::Relaxed) {
+            return true;
+        }
+        let age = mirrored.raft.get().and_then(|raft| raft.quorum_age());
+        let Some(left) = age.and_then(|age| SURE.checked_sub(age)) else {
+            return false;
+        };
+        let until_ms = now_ms + left.as_millis() as u64;
+        mirrored.sure_until_ms.store(until_ms, Ordering::Relaxed);
+        now_ms < until_ms
+    }
+
+    /// Somebody announces that he leads. An earlier leader's announcement may come late, also while the present one cannot be heard: who turned to
+    /// him would stay there, as he goes without a word. The same one again means that something may have been lost.
+    pub(crate) fn led_by(&self, group: GroupId, leader: Leader, on: u64) {
+        let earlier = |known: Option<Leader>| {
+            known.is_some_and(|l| (l.term, l.era) > (leader.term, leader.era))
+        };
+        if group == METADATA_GROUP {
+            if !earlier(self.proposals.followed()) {
+                self.proposals.lead_by(None);
+                self.proposals.lead_by(Some(leader));
+            }
+        } else if let Some(Mirrored {
+            session,
+            via,
+            changes,
+            ..
+        }) = self.mirrored(group)
+            && !earlier(session.followed())
+        {
+            let to = self.outbound.lock().get(&leader.node).copied();
+            let over = Some((leader, (on, to.unwrap_or(0))));
+            if std::mem::replace(&mut *via.lock(), over) == over && session.leader() == Some(leader)
+            {
+                // It has claimed on these very connections.
+                return;
+            }
+            changes.led(leader.node, leader.term, Instant::now());
+            session.lead_by(None);
+            session.lead_by(Some(leader));
+        }
+    }
+
+    pub(crate) fn propose_metadata(&self, term: u64, payload: Bytes) {
+        let led = self.leads_metadata.load(Ordering::Acquire);
+        let (Some(raft), Some(payload)) = (self.metadata.get(), Payload::new(payload)) else {
+            return;
+        };
+        if led != term || Numbered::head(payload.encoded()).is_none() {
+            return;
+        }
+        // What is not applied is sent again by its session: to the next leader, or when this one announces itself again, as
+        // it does when it was refused for want of a majority.
+        let refused = Arc::clone(&self.refused);
+        let told = move |result: Result<_, _>| {
+            if result.is_err() {
+                refused.store(true, Ordering::Release);
+            }
+        };
+        if raft.propose(term, payload, told).is_err() {
+            self.refused.store(true, Ordering::Release);
+        }
+    }
+
+    /// Follows what a group's Raft says of this node's role in it.
+    pub(crate) async fn follow_role(self: Arc<Self>, at: usize) {
+        let Some(mirrored) = self.groups.get(at) else {
+            return;
+        };
+        loop {
+            // None between two generations.
+            match mirrored.raft.get() {
+                Some(raft) => self.follow_role_of(mirrored, &raft).await,
+                None => tokio::time::sleep(LOOK).await,
+            }
+            if self.stopping.load(Ordering::Acquire) {
+                return;
+            }
+        }
+    }
+
+    /// Until the group's Raft ends.
+    async fn follow_role_of(&self, mirrored: &Mirrored, raft: &Arc<NodeGroup>) {
+        use openraft_watch::changed;
+        let mut roles = raft.watch_role();
+        let mut began = 0;
+        loop {
+            let role = raft.role();
+            // That who leads has to begin anew is told to nobody.
+            let mut again = match role {
+                Role::Leading { .. } => next_line(),
+                _ => tokio::time::Instant::now() + SELDOM,
+            };
+            match role {
+                _ if !mirrored.raft.is(raft) => return,
+                // Once more in the same term only if a majority answers: each time all sessions send everything again that is not committed.
+                Role::Leading { term, .. }
+                    if mirrored.group.leads() != lasting(raft, term)
+                        && (began != term || self.is_sure(mirrored))
+                        && self.ready.load(Ordering::Acquire) =>
+                {
+                    if mirrored.group.leads() > 0 {
+                        mirrored.group.step_down();
+                    }
+                    if mirrored.group.is_quiet() {
+                        began = term;
+                        self.begin_to_lead(mirrored, lasting(raft, term));
+                    } else {
+                        again = tokio::time::Instant::now() + ANSWERS;
+                    }
+                }
+                Role::Leading { .. } => {}
+                Role::Stopped => {
+                    self.ended(raft.group());
+                    return tokio::time::sleep(LOOK).await;
+                }
+                _ if mirrored.group.leads() > 0 => {
+                    mirrored.group.step_down();
+                    mirrored.not_led_by(self.id);
+                }
+                _ => {}
+            }
+            // A group that began to lead too early, or has to begin anew, is looked at again.
+            if let Ok(false) = tokio::time::timeout_at(again, changed(&mut roles)).await {
+                return tokio::time::sleep(LOOK).await;
+            }
+        }
+    }
+
+    /// A group's Raft has ended: in order, or because something could not be written. Then the node cannot go on, as with a journal
+    /// that has failed.
+    pub(crate) fn ended(&self, group: GroupId) {
+        if !self.stopping.load(Ordering::Acquire)
+            && let Some(node) = self.node()
+        {
+            node.stop().now(&format!(
+                "group {group} has ended: something of it could not be written"
+            ));
+        }
+    }
+
+    pub(crate) fn begin_to_lead(&self, mirrored: &Mirrored, term: u64) {
+        let Some(node) = self.node() else { return };
+        let id = mirrored.group.id();
+        let leader = node.lead_group(id, |known| {
+            let beginning = Beginning {
+                term,
+                queues: known.queues,
+                metadata: known.index,
+                formed: known.formed,
+                lives: known.lives,
+                up: known.up,
+                end: Location(node.store().journal().end().to_u64()),
+                now_ms: node.now_ms(),
+            };
+            mirrored.group.lead(beginning, || self.living())
+        });
+        tracing::info!(group = id, term, era = leader.era, "leading");
+        self.announce(id, leader);
+        self.led_by(id, leader, 0);
+    }
+
+    pub(crate) async fn follow_metadata_role(self: Arc<Self>) {
+        use openraft_watch::changed;
+        let Some(raft) = self.metadata.get().cloned() else {
+            return;
+        };
+        let mut roles = raft.watch_role();
+        loop {
+            match raft.role() {
+                Role::Leading { term, .. } => {
+                    if self.leads_metadata.swap(term, Ordering::AcqRel) != term {
+                        tracing::info!(group = METADATA_GROUP, term, "leading");
+                        let leader = Leader {
+                            node: self.id,
+                            term,
+                            era: 0,
+                        };
+                        self.announce(METADATA_GROUP, leader);
+                        self.led_by(METADATA_GROUP, leader, 0);
+                    }
+                }
+                Role::Stopped => return self.ended(raft.group()),
+                _ => {
+                    if self.leads_metadata.swap(0, Ordering::AcqRel) > 0 {
+                        self.proposals.not_led_by(self.id);
+                    }
+                }
+            }
+            if !changed(&mut roles).await {
+                return;
+            }
+        }
+    }
+
+    /// A leader's process is gone: nobody waits for its lease to run out.
+    pub(crate) fn end_leases(self: &Arc<Self>, node: u64) {
+        self.succeed(node, PeerState::Gone, &self.up_nodes());
+    }
+
+    /// What silent nodes lead gets other leaders, if this node hears a majority to elect them: their leases have run out.
+    pub(crate) fn succeed_silent(self: &Arc<Self>) {
+        let Some(peers) = self.peers.get() else {
+            return;
+        };
+        let alive = self.living();
+        if !self.are_majority(&alive) {
+            return;
+        }
+        let is_silent = |node: &u64| peers.state(*node).0 == PeerState::Silent;
+        for node in peers.nodes().into_iter().filter(is_silent) {
+            self.succeed(node, PeerState::Silent, &alive);
+        }
+    }
+
+    /// Stands for election, in turn with those that are `alive`, in all groups that a node leads which is gone or silent.
+    fn succeed(&self, node: u64, state: PeerState, alive: &BTreeSet<u64>) {
+        for raft in self.rafts() {
+            let alive = alive.clone();
+            tokio::spawn(async move {
+                let stood = match state {
+                    PeerState::Gone => raft.leader_is_gone(node, &alive).await,
+                    _ => raft.leader_is_silent(node, &alive).await,
+                };
+                if let Err(error) = stood {
+                    tracing::debug!(%error, "no election");
+                }
+            });
+        }
+    }
+
+    pub(crate) async fn leave_to(self: Arc<Self>, node: u64) {
+        for raft in self.rafts() {
+            let member = raft.membership().voter_ids().find(|m| node_of(*m) == node);
+            let member = member.filter(|m| raft.is_near(*m));
+            if let (Role::Leading { .. }, Some(to)) = (raft.role(), member) {
+                tracing::info!(
+                    group = raft.group(),
+                    to = node,
+                    "leaving it to a node that hears more nodes"
+                );
+                if let Err(error) = raft.transfer_leader(to).await {
+                    tracing::debug!(%error, "leadership stays");
+                }
+            }
+        }
+    }
+
+    /// Gives the leaderships of these groups away.
+    pub(crate) async fn hand_over(&self, which: fn(&MirrorGroup) -> bool) {
+        let up = self.up_nodes();
+        for mirrored in &self.groups {
+            let Some(raft) = mirrored.raft.get() else {
+                continue;
+            };
+            if mirrored.group.leads() == 0 || !which(&mirrored.group) {
+                continue;
+            }
+            if let Some(to) = self.successor(&raft, &up) {
+                let _ = raft.transfer_leader(to).await;
+            }
+        }
+    }
+}
+
+/// Waiting for a change of a watch of openraft's.
+mod openraft_watch {
+    use openraft::async_runtime::watch::WatchReceiver;
+
+    /// `false`: there will be none.
+    pub async fn changed<W, T>(watch: &mut impl WatchReceiver<W, T>) -> bool
+    where
+        W: openraft::async_runtime::watch::Watch,
+        T: openraft::OptionalSend + openraft::OptionalSync,
+    {
+        watch.changed().await.is_ok()
+    }
+}

@@ -1,0 +1,266 @@
+//! `force_standalone_boot`: the last resort when a majority of the cluster's nodes is lost for good. What this node has becomes a cluster of its own.
+//!
+//! The uuid of the new cluster is noted in the file `cluster/alone` of the data, and the process begins anew. A start that finds the file makes the
+//! node the only member of every group, takes the new uuid into its identity, and removes the other nodes from the metadata before it lets
+//! anybody in; then the file goes. Each step is done once, or again without harm, so a crash at any point goes on from there.
+
+use std::io;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use leveret_cluster::founding::Answer;
+use leveret_cluster::founding::message::{self, kind};
+use leveret_cluster::identity::{Identity, Phase};
+use leveret_cluster::wire::hello::{ClusterId, random};
+use leveret_cluster::{LogStore, Recovered, is_durable};
+use leveret_storage::disk::{Disk, RealDisk, small};
+use leveret_topology::{ChangeNode, Command, NodeInfo, NodeState};
+
+use crate::Node;
+use crate::cluster::Mirror;
+use crate::cluster::rpc::Matter;
+
+const FILE: &str = "alone";
+const FILE_BYTES: usize = 33;
+/// For a command of the metadata that only this node has to take.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// How long a node has to be without a majority: after a start, or when links break for a moment, it is without one as well.
+const SURE: Duration = Duration::from_secs(5);
+/// Between two tries.
+const LOOK: Duration = Duration::from_millis(100);
+/// For another member's answer to the question what it is.
+const ASK: Duration = Duration::from_secs(2);
+
+/// Notes that this node is to begin anew as a cluster of its own. Not to be called on a thread of the runtime.
+///
+/// # Errors
+/// The text says why it must not.
+pub fn prepare(node: &Node) -> Result<(), String> {
+    let Some(mirror) = node.mirror() else {
+        if super::replaced::withdraw(&node.config().node.data_dir)? {
+            return Ok(());
+        }
+        return Err("this node is alone already, or has not found its cluster yet".to_owned());
+    };
+    if mirror.minority().is_none() {
+        return Err(
+            "this node hears a majority of the cluster: forget_cluster_node removes those that are gone"
+                .to_owned(),
+        );
+    }
+    if let Some(name) = gone_on_alone(node, mirror) {
+        return Err(format!(
+            "{name} has gone on as a cluster of its own already: this node joins it with an empty data folder"
+        ));
+    }
+    if mirror.without_majority() < SURE {
+        return Err(format!(
+            "this node may be about to find the others: it has to be without a majority for {} s",
+            SURE.as_secs()
+        ));
+    }
+    let dir = node.config().node.data_dir.join("cluster");
+    let identity = Identity::read(&RealDisk, &dir).map_err(|e| e.to_string())?;
+    if identity.is_none_or(|identity| identity.phase != Phase::Member) || !has_all(mirror) {
+        return Err(
+            "this node has not got everything of its cluster yet: use another one".to_owned(),
+        );
+    }
+    // Some groups may have gone on without it. One that started without the others may not know it yet, as its metadata are not applied.
+    if leaves(node, mirror) && mirror.up_nodes().len() > 1 {
+        return Err("this node was being removed from its cluster: use another one".to_owned());
+    }
+    let cluster = random().map_err(|e| e.to_string())?;
+    if let Some(name) = tell_others(mirror) {
+        return Err(format!(
+            "{name} was told the same, and only one node goes on alone. If that one is lost, start this node again first"
+        ));
+    }
+    write(&RealDisk, &dir, &cluster).map_err(|e| {
+        mirror.membership.alone.lock().remove(&mirror.id());
+        format!("{}: {e}", dir.display())
+    })
+}
+
+/// Tells the others that this node goes on alone: while it begins anew they could not ask it. Answers who was told so too; then this one does not. Of two
+/// at the same moment one at least hears of the other.
+fn tell_others(mirror: &Mirror) -> Option<String> {
+    let own = mirror.id();
+    mirror.membership.alone.lock().insert(own);
+    let answers = mirror.ask_others(Matter::Alone, &[]);
+    let mut alone = mirror.membership.alone.lock();
+    for (node, answer) in answers {
+        // Of who does not answer counts what it said before.
+        match answer[..] {
+            [1] => alone.insert(node),
+            _ => alone.remove(&node),
+        };
+    }
+    let other = alone.iter().copied().find(|node| *node != own);
+    if other.is_some() {
+        alone.remove(&own);
+    }
+    drop(alone);
+    other.map(|node| mirror.name_of(node))
+}
+
+/// Another member that is the only one of a new cluster by now, if one answers so: clients would be served by two.
+fn gone_on_alone(node: &Node, mirror: &Mirror) -> Option<String> {
+    let (runtime, connections) = (mirror.runtime()?, mirror.peers()?);
+    let own = connections.me().cluster;
+    let members = mirror.membership.peers(&node.topology());
+    let others = members.iter().filter(|peer| peer.node != mirror.id());
+    let asked = others.map(|peer| async move {
+        let asked = connections.ask(&peer.address, kind::ASK, Vec::new(), ASK);
+        match message::decode_answer(&asked.await.ok()?.1) {
+            Ok(Answer::Member { cluster, .. }) if cluster != own => {
+                Some(peer.address.name.to_string())
+            }
+            _ => None,
+        }
+    });
+    let gone_on = runtime.block_on(join_all(asked));
+    gone_on.into_iter().flatten().next()
+}
+
+/// Whether there is a log of the metadata and of every group that waits for the disk. The others are made anew when they are not there.
+fn has_all(mirror: &Mirror) -> bool {
+    let durable = |group: &u32| is_durable(*group);
+    let wanted = 1 + mirror
+        .groups()
+        .iter()
+        .map(|m| m.group.id())
+        .filter(durable)
+        .count();
+    let logs = mirror.rafts().filter(|raft| {
+        is_durable(raft.group()) && raft.log().with_index(|index| index.last().is_some())
+    });
+    logs.count() == wanted
+}
+
+/// Makes this node the only member of its groups, if that was asked for and is not done yet. Answers whether the others are to be removed from the
+/// metadata, with [`forget_others`]. Before anything of another node is heard.
+///
+/// # Errors
+/// The text says what could not be read or written.
+pub fn begin(
+    disk: &dyn Disk,
+    dir: &Path,
+    identity: &mut Identity,
+    store: &LogStore,
+    recovered: &mut Recovered,
+) -> Result<bool, String> {
+    let failed = |e: io::Error| format!("{}: {e}", dir.display());
+    let Some(cluster) = read(disk, dir).map_err(failed)? else {
+        return Ok(false);
+    };
+    if identity.phase != Phase::Member {
+        return Err(format!(
+            "{}: this node is no member of a cluster, and cannot go on with what it has of one",
+            dir.join(FILE).display()
+        ));
+    }
+    if identity.cluster != cluster {
+        let groups = store.stand_alone(recovered).map_err(failed)?;
+        identity.cluster = cluster;
+        identity.write(disk, dir).map_err(|e| e.to_string())?;
+        tracing::warn!(
+            groups,
+            "this node was told to go on alone: it is a cluster of its own now, with what it has"
+        );
+    }
+    Ok(true)
+}
+
+/// Whether this node is to be removed, as far as its metadata go.
+fn leaves(node: &Node, mirror: &Mirror) -> bool {
+    let topology = node.topology();
+    let own = topology.node(mirror.id());
+    own.is_some_and(|info| info.state == NodeState::Leaving)
+}
+
+/// Removes all other nodes from the metadata; then it is done.
+///
+/// # Errors
+/// The text says why not: the next start tries again.
+pub async fn forget_others(mirror: &Mirror, disk: &dyn Disk, dir: &Path) -> Result<(), String> {
+    let node = mirror.node().ok_or("the node stops")?;
+    if leaves(&node, mirror) {
+        // The last one stays, whatever was wanted.
+        let keep = Command::KeepNode(ChangeNode { node: mirror.id() });
+        let kept = mirror.propose(&keep, PATIENCE).await;
+        kept.map_err(|refusal| refusal.text)?;
+    }
+    let next = || {
+        let topology = node.topology();
+        let stays = |info: &&NodeInfo| info.id != mirror.id() && info.state != NodeState::Leaving;
+        // Those that were joining first: one change is under way at a time, and theirs would never end.
+        let first = topology
+            .nodes()
+            .filter(stays)
+            .min_by_key(|info| info.state != NodeState::Joining);
+        first.map(|info| info.id)
+    };
+    let until = Instant::now() + PATIENCE;
+    while let Some(other) = next() {
+        let forget = Command::ForgetNode(ChangeNode { node: other });
+        // If this node was only joining, it is a member in a moment, now that all groups have it.
+        if let Err(refusal) = mirror.propose(&forget, PATIENCE).await {
+            if Instant::now() >= until {
+                return Err(refusal.text);
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+    }
+    disk.remove(&dir.join(FILE))
+        .and_then(|()| disk.sync_dir(dir))
+        .map_err(|e| format!("{}: {e}", dir.display()))
+}
+
+/// The uuid, as hexadecimal digits and a line end: the whole is written and renamed, so it needs no checksum of its own.
+fn write(disk: &dyn Disk, dir: &Path, cluster: &ClusterId) -> io::Result<()> {
+    let text = format!("{:032x}\n", u128::from_be_bytes(*cluster));
+    small::replace(disk, &dir.join(FILE), text.as_bytes())
+}
+
+fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<ClusterId>> {
+    let Some(bytes) = small::read(disk, &dir.join(FILE), FILE_BYTES)? else {
+        return Ok(None);
+    };
+    let text = std::str::from_utf8(&bytes)
+        .ok()
+        .and_then(|t| t.strip_suffix('\n'));
+    let cluster = text.and_then(|digits| u128::from_str_radix(digits, 16).ok());
+    match cluster {
+        Some(cluster) if cluster > 0 && bytes.len() == FILE_BYTES => {
+            Ok(Some(cluster.to_be_bytes()))
+        }
+        _ => Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "the file `alone` is damaged",
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leveret_storage::disk::sim::SimDisk;
+
+    use super::*;
+
+    #[test]
+    fn the_new_cluster_is_noted() {
+        let (disk, dir) = (SimDisk::new(), Path::new("d"));
+        disk.create_dir_all(dir).expect("no fault");
+        assert!(read(&disk, dir).expect("no fault").is_none());
+        for cluster in [[0xf7; 16], 1_u128.to_be_bytes()] {
+            write(&disk, dir, &cluster).expect("no fault");
+            assert_eq!(read(&disk, dir).expect("no fault"), Some(cluster));
+        }
+        for damaged in ["", "0\n", "12345678901234567890123456789012x"] {
+            small::replace(&disk, &dir.join(FILE), damaged.as_bytes()).expect("no fault");
+            assert!(read(&disk, dir).is_err(), "{damaged}");
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! `join_cluster`: a node that runs alone and has nothing becomes a node of a cluster.
+//!
+//! The member to ask is noted in the file `cluster/join` of the data, and the process begins anew: with that file a node without a list of nodes
+//! is one of a cluster, and that member is its list. What the node had alone, which is nothing but what every new node has, is removed
+//! before its first start so. A node whose disk was lost is told its members ([`super::replaced`]), a line each.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use leveret_cluster::founding::message::{self, kind};
+use leveret_cluster::founding::{Answer, MEMBERS_MAX};
+use leveret_cluster::identity::{Identity, Phase};
+use leveret_cluster::name::{BadName, NAME_BYTES_MAX, NodeAddress};
+use leveret_cluster::peers::{Handlers, Me, Peers, PeersConfig};
+use leveret_cluster::wire::hello::Cookie;
+use leveret_config::Config;
+use leveret_storage::disk::{Disk, RealDisk, small};
+
+use super::reset::remove_store;
+use crate::Node;
+use crate::cluster::start::PORT_DEFAULT;
+
+const FILE: &str = "join";
+/// For the member's answer.
+const ASK: Duration = Duration::from_secs(5);
+
+/// What came of it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Prepared {
+    /// It may join the cluster of this member, once its clients are gone: [`begin`].
+    Member(NodeAddress),
+    /// The two are in one cluster already.
+    AlreadyMember,
+}
+
+/// Whether this node can join the cluster of `target`, `name@host` or `name@host:port`. Not to be called on a thread of the runtime.
+///
+/// # Errors
+/// The text says why it cannot.
+pub fn prepare(node: &Node, target: &str) -> Result<Prepared, String> {
+    let mut target = NodeAddress::parse(target, PORT_DEFAULT).map_err(|e| e.to_string())?;
+    if let Some(mirror) = node.mirror() {
+        return match mirror.node_named(target.name.as_str()) {
+            Some(_) => Ok(Prepared::AlreadyMember),
+            None => Err(format!(
+                "this node is a member of a cluster, and {} is not one of it",
+                target.name
+            )),
+        };
+    }
+    if target.name.as_str() == node.name() {
+        return Err("a node cannot join itself".to_owned());
+    }
+    if has_place(node)? {
+        return Err("this node is a member of a cluster, and looks for it".to_owned());
+    }
+    check_empty(node)?;
+    let configured = crate::cluster::start::founders(node.config())?;
+    if !configured.is_empty() {
+        let known = configured
+            .into_iter()
+            .find(|known| known.name == target.name);
+        target = known.ok_or_else(|| format!(
+            "{} is not among the nodes of cluster_formation.classic_config.nodes, where this node looks for its cluster",
+            target.name
+        ))?;
+    }
+    let members = ask(node, &target)?;
+    if members.iter().any(|name| name == node.name()) {
+        return Err(format!(
+            "{0} is a member of that cluster already, with another disk: leveret ctl forget_cluster_node {0} on a member first",
+            node.name()
+        ));
+    }
+    Ok(Prepared::Member(target))
+}
+
+/// Notes that this node is to join the cluster of a member: the process has to begin anew then. Its clients are gone, so that nothing comes to what
+/// it has any more.
+///
+/// # Errors
+/// The text says why it cannot.
+pub fn begin(node: &Node, member: NodeAddress) -> Result<(), String> {
+    check_empty(node)?;
+    note(&node.config().node.data_dir, &[member])
+}
+
+/// Notes that the node with these data, which has none yet, is to look for its cluster where these members are.
+///
+/// # Errors
+/// The text says what could not be written.
+pub(crate) fn note(data_dir: &Path, members: &[NodeAddress]) -> Result<(), String> {
+    let dir = data_dir.join("cluster");
+    write(&RealDisk, &dir, members).map_err(|e| format!("{}: {e}", dir.display()))
+}
+
+/// Whether this node has its place in a cluster, as its data say; also before it has found the others.
+///
+/// # Errors
+/// The text says what could not be read.
+pub fn has_place(node: &Node) -> Result<bool, String> {
+    has_place_in(&node.config().node.data_dir)
+}
+
+/// The same of the node with these data.
+///
+/// # Errors
+/// The text says what could not be read.
+pub fn has_place_in(data_dir: &Path) -> Result<bool, String> {
+    let dir = data_dir.join("cluster");
+    let identity = Identity::read(&RealDisk, &dir).map_err(|e| e.to_string())?;
+    Ok(identity.is_some_and(|identity| identity.phase != Phase::Candidate))
+}
+
+/// Whether nobody has made anything on this node.
+fn check_empty(node: &Node) -> Result<(), String> {
+    let topology = node.topology();
+    let what = if topology.queues().next().is_some() {
+        "queues"
+    } else if topology.users().count() > 1 {
+        "users"
+    } else if topology.vhosts().count() > 1 {
+        "virtual hosts"
+    } else {
+        return Ok(());
+    };
+    Err(format!(
+        "this node has {what}, which would be lost: join with an empty data folder"
+    ))
+}
+
+/// The names of the members that a member knows.
+fn ask(node: &Node, target: &NodeAddress) -> Result<Vec<String>, String> {
+    let cookie = match &node.config().cluster.cookie_file {
+        Some(path) => Cookie::load(path).map_err(|e| e.to_string())?,
+        None => return Err("cluster.cookie_file: a cluster needs a secret".to_owned()),
+    };
+    let name = leveret_cluster::name::NodeName::parse(node.name()).map_err(|e| e.to_string())?;
+    let me = Me::without_cluster(name).map_err(|e| e.to_string())?;
+    let mut config = PeersConfig::new(me, cookie);
+    config.tls = crate::cluster::start::tls_between_nodes(node.config())?;
+    let runtime = tokio::runtime::Handle::current();
+    let (asked, admits) = runtime.block_on(async {
+        let peers = Peers::new(config, Handlers::default());
+        let asked = peers.ask(target, kind::ASK, Vec::new(), ASK).await;
+        let admits = match &asked {
+            Ok(_) => peers
+                .ask(target, kind::ADMITS, Vec::new(), ASK)
+                .await
+                .map(drop),
+            Err(_) => Ok(()),
+        };
+        peers.stop().await;
+        (asked, admits)
+    });
+    let (_, body) = asked.map_err(|e| e.to_string())?;
+    let Answer::Member { members, .. } =
+        message::decode_answer(&body).map_err(|e| e.to_string())?
+    else {
+        return Err(format!(
+            "{0} is no member of a cluster itself: it runs alone. With an empty data folder and cluster_formation.classic_config.nodes.1 = {0} \
+             it founds one, which others can join",
+            target.name
+        ));
+    };
+    // This node would send its clients away, and wait there for as long as the majority is gone.
+    admits.map_err(|e| format!("{}: {e}", target.name))?;
+    Ok(members.iter().map(|m| m.name.to_string()).collect())
+}
+
+fn write(disk: &dyn Disk, dir: &Path, members: &[NodeAddress]) -> io::Result<()> {
+    disk.create_dir_all(dir)?;
+    let lines: Vec<String> = members.iter().map(NodeAddress::to_string).collect();
+    small::replace(disk, &dir.join(FILE), lines.join("\n").as_bytes())
+}
+
+fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<NodeAddress>> {
+    let bytes_max = MEMBERS_MAX * (NAME_BYTES_MAX + 8);
+    let Some(bytes) = small::read(disk, &dir.join(FILE), bytes_max)? else {
+        return Ok(Vec::new());
+    };
+    let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the file `join` is damaged");
+    let text = String::from_utf8(bytes).map_err(|_| damaged())?;
+    let members = text
+        .split('\n')
+        .map(|line| NodeAddress::parse(line, PORT_DEFAULT));
+    members
+        .collect::<Result<_, _>>()
+        .map_err(|_: BadName| damaged())
+}
+
+/// The members that this node was told to look for its cluster at, if the configuration has no list of nodes. What the node had alone is removed,
+/// if it was never one of a cluster.
+///
+/// # Errors
+/// The text says what could not be read or removed.
+pub fn apply(config: &Config) -> Result<Vec<NodeAddress>, String> {
+    if !config.cluster.nodes.is_empty() {
+        return Ok(Vec::new());
+    }
+    let dir = config.node.data_dir.join("cluster");
+    let members = read(&RealDisk, &dir).map_err(|e| format!("{}: {e}", dir.display()))?;
+    let [first, ..] = &members[..] else {
+        return Ok(members);
+    };
+    let known = Identity::read(&RealDisk, &dir).map_err(|e| e.to_string())?;
+    if known.is_none() {
+        remove_store(&config.node.data_dir)?;
+    }
+    tracing::info!(member = %first, "this node was told to join a cluster");
+    Ok(members)
+}
+
+#[cfg(test)]
+mod tests {
+    use leveret_storage::disk::sim::{Fault, SimDisk};
+
+    use super::*;
+
+    #[test]
+    fn whom_to_join_is_kept_whole() {
+        let dir = Path::new("d/cluster");
+        let members = ["a@[::1]:7", "b@h:8"];
+        let members = members.map(|text| NodeAddress::parse(text, 1).expect("an address"));
+        for cut in 1..10 {
+            let disk = SimDisk::new();
+            assert!(read(&disk, dir).expect("no fault").is_empty());
+            disk.fail(cut, Fault::PowerCut);
+            let done = write(&disk, dir, &members).is_ok();
+            disk.crash(cut);
+            let found = read(&disk, dir).expect("whole");
+            assert!(found == members || (found.is_empty() && !done));
+        }
+    }
+}

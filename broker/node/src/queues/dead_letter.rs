@@ -1,0 +1,390 @@
+//! Dead-lettering (RabbitMQ extension): a message that was rejected, expired, dropped or returned too often goes to the
+//! dead-letter exchange of its queue, with the story of its deaths in the header `x-death`.
+
+use std::sync::{Arc, Weak};
+
+use leveret_cluster::Notify;
+use leveret_protocol::properties::{PropertiesEdit, Property};
+use leveret_protocol::{FieldTable, FieldValue, PropertiesRef};
+use leveret_queue::{DeadLetter, DeadReason, EntryBuilder, NewMessage, Share};
+use leveret_replication::session::Refused;
+use leveret_topology::{QueueId, QueueInfo};
+use leveret_trace::event::{Ids, QUEUES_MAX, What};
+use parking_lot::Mutex;
+
+use crate::{After, Attributes, Counts, Node};
+
+impl Node {
+    /// Publishes a dead letter to its targets, then settles it at its source.
+    pub(crate) fn dead_letter(&self, dead: DeadLetter, now_ms: u64) -> After {
+        let source = self.topology().queue_by_id(QueueId(dead.queue)).cloned();
+        // Without its queue there is nothing to settle, and RabbitMQ does not dead-letter what is deleted.
+        let Some(source) = source else {
+            return After::default();
+        };
+        let (journal, bytes) = (self.store.journal(), dead.message.encoded_len() as u64);
+        let is_kept = dead.held && dead.message.is_persistent();
+        let (missed, mut after) = match is_kept && !journal.has_room(bytes) {
+            // It stays where it is until the disk has room, and is tried again.
+            true => (Some(dead.done.clone()), After::default()),
+            false => self.publish_dead(&source, &dead, now_ms),
+        };
+        if dead.held
+            && let Some(group) = self.group(source.group)
+        {
+            after.merge(match missed {
+                Some(done) => group.dead_refused(dead.queue, dead.seq, done, now_ms),
+                None => group.dead_lettered(dead.queue, dead.seq, dead.reason, now_ms),
+            });
+        }
+        after
+    }
+
+    /// The dead letter as entries for its targets: one for each group that owns some of them; one for each target if it has to arrive, so that it is known
+    /// who refused it.
+    fn dead_entries(&self, source: &QueueInfo, dead: &DeadLetter, now_ms: u64) -> Vec<DeadEntry> {
+        let Some(exchange) = source.settings.dead_letter_exchange.clone() else {
+            return Vec::new();
+        };
+        if !dead.refused {
+            self.count_dead(dead.reason);
+        }
+        let (_, routing_key, raw, body) = dead.message.content();
+        let properties = PropertiesRef::new(raw);
+        let mut headers = properties.decode_headers().unwrap_or_default();
+        let keys: Vec<Vec<u8>> = match &source.settings.dead_letter_routing_key {
+            Some(key) => vec![key.as_bytes().to_vec()],
+            None => original_keys(routing_key, &headers),
+        };
+        add_death(&mut headers, source, dead, now_ms);
+        if source.settings.dead_letter_routing_key.is_some() {
+            // The keys of CC are told in x-death; the message goes by the new one alone.
+            headers.remove("CC");
+        }
+        let mut edit = PropertiesEdit::new(raw).headers(&headers);
+        // It must not expire at once in the next queue, too.
+        edit = edit.remove(Property::Expiration);
+        let properties = edit.to_bytes();
+        let key_refs: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
+        // As RabbitMQ, by the headers that the dead letter has, its deaths among them.
+        let properties_ref = PropertiesRef::new(&properties);
+        let attributes = Attributes::new(&properties_ref);
+        let mut queues = self.route_own(&source.vhost, &exchange, &key_refs, &attributes);
+        if dead.reason != DeadReason::Rejected {
+            queues.retain(|queue| !is_cycle(&headers, queue.name.as_bytes()));
+        }
+        if self.tracing().watches() {
+            self.note_dead(source, dead, exchange.as_str(), &queues, now_ms);
+        }
+        let message = NewMessage {
+            exchange: exchange.as_bytes(),
+            routing_key: keys.first().map_or(routing_key, Vec::as_slice),
+            properties: &properties,
+            body: &[body],
+            persistent: dead.message.is_persistent(),
+            expiration_ms: None,
+            priority: dead.message.priority(),
+            time_ms: now_ms,
+        };
+        let apart = |q: &QueueInfo| if dead.sure { q.id.0 } else { 0 };
+        let part = |q: &Arc<QueueInfo>| (q.group, apart(q));
+        queues.sort_by_key(part);
+        let mut entries = Vec::new();
+        for here in queues.chunk_by(|a, b| part(a) == part(b)) {
+            let Some((group, queue)) = here.first().map(part) else {
+                continue;
+            };
+            let ids: Vec<u64> = here.iter().map(|q| q.id.0).collect();
+            let journal = message.persistent && here.iter().any(|q| q.durable);
+            let entry = (!dead.done.contains(&queue)).then(|| {
+                let mut entry = EntryBuilder::with_capacity(256 + body.len() + properties.len());
+                entry.enqueue(&ids, &message, journal);
+                if dead.again {
+                    entry.may_be_again();
+                }
+                entry
+            });
+            entries.push(DeadEntry {
+                group,
+                queue,
+                entry,
+            });
+        }
+        entries
+    }
+
+    fn count_dead(&self, reason: DeadReason) {
+        let mut counts = Counts::default();
+        match reason {
+            DeadReason::Rejected => counts.dead_lettered_rejected = 1,
+            DeadReason::Expired => counts.dead_lettered_expired = 1,
+            DeadReason::MaxLen => counts.dead_lettered_maxlen = 1,
+            DeadReason::DeliveryLimit => counts.dead_lettered_delivery_limit = 1,
+        }
+        self.counters().add(&mut counts);
+    }
+
+    /// Tells who watches the message where it goes.
+    fn note_dead(
+        &self,
+        source: &QueueInfo,
+        dead: &DeadLetter,
+        exchange: &str,
+        queues: &[Arc<QueueInfo>],
+        now_ms: u64,
+    ) {
+        let properties = dead.message.properties();
+        let is_near = |name: &str| {
+            source.name.as_str() == name || queues.iter().any(|q| q.name.as_str() == name)
+        };
+        let tracing = self.tracing();
+        if !tracing.wants(source.vhost.as_str(), now_ms, properties, is_near) {
+            return;
+        }
+        let names = queues.iter().take(QUEUES_MAX);
+        let what = What::DeadLettered {
+            why: dead.reason.as_str().to_owned(),
+            exchange: exchange.to_owned(),
+            queues: names.map(|queue| queue.name.to_string()).collect(),
+            queue: dead.queue,
+            seq: dead.seq,
+        };
+        tracing.record(now_ms, Ids::of(&PropertiesRef::new(properties)), what);
+    }
+
+    /// `Some`: the letter has to arrive and did not, but for these queues.
+    fn publish_dead(
+        &self,
+        source: &QueueInfo,
+        dead: &DeadLetter,
+        now_ms: u64,
+    ) -> (Option<Vec<u64>>, After) {
+        let mut after = After::default();
+        let (mut done, mut missed) = (Vec::new(), false);
+        let entries = self.dead_entries(source, dead, now_ms);
+        let nowhere = entries.is_empty();
+        for target in entries {
+            let took = match (target.entry, self.group(target.group)) {
+                (None, _) => true,
+                (_, None) => false,
+                (entry, Some(group)) => match group.submit(entry, &[], false, now_ms) {
+                    Ok((submitted, more)) => {
+                        after.merge(more);
+                        submitted.refused.is_empty()
+                    }
+                    Err(error) => {
+                        tracing::debug!(%error, "dead letter was not written");
+                        false
+                    }
+                },
+            };
+            match took {
+                true => done.push(target.queue),
+                false => missed = true,
+            }
+        }
+        let missed = dead.sure && (missed || nowhere);
+        (missed.then_some(done), after)
+    }
+
+    /// Publishes a dead letter of a mirrored queue; its source settles it once all its targets have it committed.
+    pub fn dead_letter_mirrored(self: &Arc<Self>, group: u32, mut dead: DeadLetter) {
+        let now_ms = self.now_ms();
+        let source = self.topology().queue_by_id(QueueId(dead.queue)).cloned();
+        let Some(source) = source else { return };
+        let way = Arc::new(DeadLetterWay {
+            node: Arc::downgrade(self),
+            group,
+            queue: dead.queue,
+            seq: dead.seq,
+            reason: dead.reason,
+            sure: dead.sure,
+            _share: std::mem::take(&mut dead.share),
+            targets: Mutex::new(None),
+        });
+        let mut targets = Vec::new();
+        for target in self.dead_entries(&source, &dead, now_ms) {
+            let refused = dead.sure.then(Refused::default);
+            let mut number = 0;
+            if let Some(entry) = target.entry
+                && let Some(session) = self.session(target.group)
+            {
+                let who: Arc<dyn Notify> = way.clone();
+                number = session.submit(Some(entry), &[], Some(who), refused.as_ref());
+            }
+            targets.push(Sent {
+                group: target.group,
+                queue: target.queue,
+                number,
+                refused,
+            });
+        }
+        if dead.held {
+            *way.targets.lock() = Some(targets);
+            way.notify();
+        }
+    }
+}
+
+/// What goes to the targets of a dead letter, or to one of them.
+struct DeadEntry {
+    group: u32,
+    /// The only target, if the letter has to arrive.
+    queue: u64,
+    /// `None`: it has it already.
+    entry: Option<EntryBuilder>,
+}
+
+/// A [`DeadEntry`] under way.
+struct Sent {
+    group: u32,
+    queue: u64,
+    /// The session's number.
+    number: u64,
+    /// Who refused it, if the letter has to arrive.
+    refused: Option<Refused>,
+}
+
+/// A dead letter that its targets have not all committed.
+struct DeadLetterWay {
+    node: Weak<Node>,
+    group: u32,
+    queue: u64,
+    seq: u64,
+    reason: DeadReason,
+    sure: bool,
+    /// The sessions keep this, and the message, for as long as it is not committed.
+    _share: Share,
+    /// Nothing once it is done.
+    targets: Mutex<Option<Vec<Sent>>>,
+}
+
+impl Notify for DeadLetterWay {
+    fn notify(&self) {
+        let Some(node) = self.node.upgrade() else {
+            return;
+        };
+        let mut guard = self.targets.lock();
+        let safe = |sent: &Sent| {
+            let session = node.session(sent.group);
+            session.is_none_or(|s| s.committed() >= sent.number)
+        };
+        let Some(targets) = guard.take_if(|targets| targets.iter().all(safe)) else {
+            return;
+        };
+        drop(guard);
+        let took = |sent: &&Sent| {
+            let refused = sent.refused.as_ref();
+            refused.is_none_or(|refused| refused.lock().is_empty())
+        };
+        let done: Vec<u64> = targets.iter().filter(took).map(|sent| sent.queue).collect();
+        let missed = self.sure && (targets.is_empty() || done.len() < targets.len());
+        let mirrored = node.mirror().and_then(|mirror| mirror.mirrored(self.group));
+        let Some(mirrored) = mirrored else { return };
+        let (group, now_ms) = (&mirrored.group, node.now_ms());
+        let (queue, seq) = (self.queue, self.seq);
+        if missed {
+            group.dead_refused(queue, seq, done, now_ms);
+        } else if !group.dead_lettered(queue, seq, self.reason, now_ms) {
+            // Another node leads by now.
+            mirrored.session.dead_lettered(queue, seq, self.reason);
+        }
+    }
+}
+
+/// The message's routing key and those of its header CC.
+fn original_keys(routing_key: &[u8], headers: &FieldTable) -> Vec<Vec<u8>> {
+    let mut keys = vec![routing_key.to_vec()];
+    let cc = headers
+        .get("CC")
+        .and_then(FieldValue::as_array)
+        .unwrap_or_default();
+    keys.extend(
+        cc.iter()
+            .filter_map(FieldValue::as_longstr)
+            .map(<[u8]>::to_vec),
+    );
+    keys
+}
+
+fn text<'a>(table: &'a FieldTable, name: &str) -> Option<&'a [u8]> {
+    table.get(name)?.as_longstr()
+}
+
+fn deaths(headers: &FieldTable) -> &[FieldValue] {
+    headers
+        .get("x-death")
+        .and_then(FieldValue::as_array)
+        .unwrap_or_default()
+}
+
+/// RabbitMQ's rule against endless circling: a message does not go where it has died already, unless a client rejected it
+/// since then.
+fn is_cycle(headers: &FieldTable, queue: &[u8]) -> bool {
+    for death in deaths(headers) {
+        let FieldValue::Table(death) = death else {
+            continue;
+        };
+        if text(death, "reason") == Some(b"rejected") {
+            return false;
+        }
+        if text(death, "queue") == Some(queue) {
+            return true;
+        }
+    }
+    false
+}
+
+/// Adds a death to `x-death`: one entry for each queue and reason, the latest first, counted.
+fn add_death(headers: &mut FieldTable, source: &QueueInfo, dead: &DeadLetter, now_ms: u64) {
+    let (exchange, routing_key, raw, _) = dead.message.content();
+    let queue = source.name.as_bytes();
+    let reason = dead.reason.as_str().as_bytes();
+    let mut entries: Vec<FieldValue> = deaths(headers).to_vec();
+    let known = entries.iter().position(|entry| {
+        matches!(entry, FieldValue::Table(t)
+            if text(t, "queue") == Some(queue) && text(t, "reason") == Some(reason))
+    });
+    let entry = match known.map(|at| entries.remove(at)) {
+        Some(FieldValue::Table(mut entry)) => {
+            let count = entry
+                .get("count")
+                .and_then(FieldValue::as_integer)
+                .unwrap_or(0);
+            entry.insert("count", FieldValue::Long(count + 1));
+            entry
+        }
+        _ => {
+            let keys = original_keys(routing_key, headers);
+            let keys = keys.into_iter().map(FieldValue::LongStr).collect();
+            let mut entry = FieldTable::new();
+            entry.insert("count", FieldValue::Long(1));
+            entry.insert("reason", FieldValue::LongStr(reason.to_vec()));
+            entry.insert("queue", FieldValue::LongStr(queue.to_vec()));
+            entry.insert("time", FieldValue::Timestamp(now_ms / 1000));
+            entry.insert("exchange", FieldValue::LongStr(exchange.to_vec()));
+            entry.insert("routing-keys", FieldValue::Array(keys));
+            if let Some(expiration) = PropertiesRef::new(raw).expiration() {
+                entry.insert(
+                    "original-expiration",
+                    FieldValue::LongStr(expiration.to_vec()),
+                );
+            }
+            entry
+        }
+    };
+    entries.insert(0, FieldValue::Table(entry));
+    // Something else under the name is replaced, and then the first death is not known.
+    let first = headers
+        .get("x-death")
+        .is_none_or(|value| value.as_array().is_some());
+    headers.insert("x-death", FieldValue::Array(entries));
+    if first && !headers.contains("x-first-death-reason") {
+        headers.insert("x-first-death-reason", FieldValue::LongStr(reason.to_vec()));
+        headers.insert("x-first-death-queue", FieldValue::LongStr(queue.to_vec()));
+        headers.insert(
+            "x-first-death-exchange",
+            FieldValue::LongStr(exchange.to_vec()),
+        );
+    }
+}

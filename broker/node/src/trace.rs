@@ -1,0 +1,36 @@
+//! Answers a trace query with the events that this node has recorded.
+
+use std::collections::BTreeMap;
+
+use leveret_trace::watch::Asked;
+use leveret_trace::way::Seen;
+use serde::{Deserialize, Serialize};
+
+use crate::Node;
+
+/// A question to a node: to watch, and what it has seen.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Look {
+    /// What is to be watched from now on; nothing if that is for no time.
+    pub asked: Asked,
+    /// By node, the last event that is known already.
+    pub after: BTreeMap<String, u64>,
+}
+
+impl Look {
+    /// Done on this node.
+    pub fn here(&self, node: &Node) -> Seen {
+        if self.asked.seconds > 0 {
+            let id = self.asked.queue.as_deref().and_then(|name| {
+                let topology = node.topology();
+                topology.queue(&self.asked.vhost, name).map(|q| q.id.0)
+            });
+            node.tracing().watch(&self.asked, id, node.now_ms());
+        }
+        let after = self.after.get(node.name()).copied().unwrap_or(0);
+        Seen {
+            node: node.name().to_owned(),
+            page: node.tracing().page(after),
+        }
+    }
+}

@@ -1,0 +1,481 @@
+//! What goes through a channel, in numbers: all together, by exchange and by queue.
+//!
+//! A channel counts in plain fields. What goes the way of the one before costs a comparison and an addition, another way a look-up in a small table.
+//! At the end of a turn ([`Flow::settle`]) all is added up, and only then is anything touched that others read ([`FlowTotals`]) or write
+//! ([`ExchangeFlow`]).
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use leveret_queue::QueueId;
+use leveret_stats::{Look, MessageStats, Numbers, Series, Window};
+use leveret_topology::QueueInfo;
+use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
+
+use crate::{ExchangeFlow, Node, Route};
+
+/// Exchanges, and queues, that a channel's numbers are told by; further ones are in the totals only.
+const TOLD_MAX: usize = 256;
+/// Queues of an exchange that a channel counts for, one after another, before it adds them up.
+const SINGLE_MAX: usize = 1024;
+const STATS: usize = MessageStats::NAMES.len();
+/// What is told of a channel's publishes to an exchange.
+const OF_EXCHANGE: [&str; 4] = ["publish", "confirm", "drop_unroutable", "return_unroutable"];
+
+/// Numbers that a connection alone adds to, and others read: what they are, and what they were.
+#[derive(Debug)]
+pub struct Tally<const N: usize> {
+    values: [AtomicU64; N],
+    series: Mutex<Series<N>>,
+}
+
+impl<const N: usize> Default for Tally<N> {
+    fn default() -> Self {
+        Tally {
+            values: std::array::from_fn(|_| AtomicU64::new(0)),
+            series: Mutex::default(),
+        }
+    }
+}
+
+impl<const N: usize> Tally<N> {
+    /// In line, so that nothing is left of what is known to be 0.
+    #[inline(always)]
+    fn add(&self, values: [u64; N]) {
+        for (place, value) in self.values.iter().zip(values) {
+            if value > 0 {
+                let sum = place.load(Ordering::Relaxed) + value;
+                place.store(sum, Ordering::Relaxed);
+            }
+        }
+    }
+
+    fn values(&self) -> [u64; N] {
+        std::array::from_fn(|at| self.values[at].load(Ordering::Relaxed))
+    }
+
+    fn look(&self, look: &mut Look) {
+        self.series.lock().look(look, self.values());
+    }
+
+    /// The numbers that are not 0, by their names.
+    fn named(&self, names: &[&'static str], window: Option<Window>) -> Numbers {
+        let (values, series) = (self.values(), self.series.lock());
+        let names = names.iter().zip(values).enumerate();
+        let names = names.filter(|(_, (_, value))| *value > 0);
+        names
+            .map(|(at, (name, value))| ((*name).into(), series.counted(at, value, window)))
+            .collect()
+    }
+}
+
+impl Tally<STATS> {
+    /// The numbers that are not 0.
+    pub fn numbers(&self, window: Option<Window>) -> Numbers {
+        self.named(MessageStats::NAMES, window)
+    }
+}
+
+/// What a channel published to an exchange, and what became of it.
+#[derive(Debug)]
+pub struct ToExchange {
+    exchange: Arc<ExchangeFlow>,
+    tally: Tally<{ OF_EXCHANGE.len() }>,
+}
+
+impl ToExchange {
+    /// The exchange's name.
+    pub fn name(&self) -> &[u8] {
+        self.exchange.name()
+    }
+
+    /// The numbers that are not 0.
+    pub fn numbers(&self, window: Option<Window>) -> Numbers {
+        self.tally.named(&OF_EXCHANGE, window)
+    }
+}
+
+/// What a channel did with the messages of a queue.
+#[derive(Debug)]
+pub struct OfQueue {
+    /// The queue.
+    pub queue: Arc<QueueInfo>,
+    /// How many.
+    pub tally: Tally<STATS>,
+}
+
+/// The numbers of a channel, for whoever looks without asking it.
+#[derive(Debug, Default)]
+pub struct FlowTotals {
+    /// All together.
+    pub all: Tally<STATS>,
+    exchanges: Mutex<Vec<Arc<ToExchange>>>,
+    queues: Mutex<Vec<Arc<OfQueue>>>,
+}
+
+impl FlowTotals {
+    /// Looks how much it became.
+    pub fn look(&self, look: &mut Look) {
+        self.all.look(look);
+        for exchange in self.exchanges.lock().iter() {
+            exchange.tally.look(look);
+        }
+        for queue in self.queues.lock().iter() {
+            queue.tally.look(look);
+        }
+    }
+
+    /// All together, without how it grew.
+    pub fn stats(&self) -> MessageStats {
+        MessageStats::of(self.all.values())
+    }
+
+    /// By exchange.
+    pub fn exchanges(&self) -> Vec<Arc<ToExchange>> {
+        self.exchanges.lock().clone()
+    }
+
+    /// By queue.
+    pub fn queues(&self) -> Vec<Arc<OfQueue>> {
+        self.queues.lock().clone()
+    }
+}
+
+/// What was published to an exchange, one message after another.
+#[derive(Debug)]
+struct Publishes {
+    exchange: Arc<ExchangeFlow>,
+    /// `None`: there are too many exchanges.
+    told: Option<Arc<ToExchange>>,
+    /// The way of the last one, and how many took it in turn.
+    route: Route,
+    run: u64,
+    /// Those before that, since they were added up, as what follows.
+    count: u64,
+    /// Those of them that went to one queue: to which, and how many in turn.
+    single: Vec<(QueueId, u64)>,
+}
+
+impl Publishes {
+    fn end_run(&mut self) {
+        let run = std::mem::take(&mut self.run);
+        self.count += run;
+        match &*self.route {
+            _ if run == 0 => {}
+            [] => {}
+            [queue] => {
+                self.single.push((queue.id.0, run));
+                if self.single.len() == SINGLE_MAX {
+                    self.add_single();
+                }
+            }
+            queues => self.exchange.add_several(run, queues),
+        }
+    }
+
+    fn add_single(&mut self) {
+        self.exchange.add_single(&self.single);
+        self.single.clear();
+    }
+}
+
+/// What was done with the messages of a queue, one after another.
+#[derive(Debug, Default)]
+struct Deliveries {
+    queue: QueueId,
+    /// `None`: there are too many queues.
+    told: Option<Arc<OfQueue>>,
+    /// Since they were added up.
+    delivered: u64,
+    delivered_no_ack: u64,
+    redelivered: u64,
+    acked: u64,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct Flow {
+    /// Since the end of the last turn, but for what is in `publishes` and `deliveries`.
+    stats: MessageStats,
+    totals: Arc<FlowTotals>,
+    publishes: Option<Publishes>,
+    deliveries: Option<Deliveries>,
+    /// In confirm mode: to which exchanges went what is not answered yet, in the order of the tags. `None` for an exchange: there are too many.
+    unconfirmed: Option<VecDeque<(Option<Arc<ToExchange>>, u64)>>,
+    exchanges: FxHashMap<Box<[u8]>, Arc<ToExchange>>,
+    queues: FxHashMap<QueueId, Arc<OfQueue>>,
+    /// Something was counted since the end of the last turn.
+    dirty: bool,
+}
+
+impl Flow {
+    /// The totals.
+    pub fn totals(&self) -> &Arc<FlowTotals> {
+        &self.totals
+    }
+
+    /// Marks that there is something to add up; says whether it is the first since the last turn.
+    #[inline]
+    fn mark(&mut self) -> bool {
+        !std::mem::replace(&mut self.dirty, true)
+    }
+
+    /// A publish that takes this way. Says whether it is the first thing since the last turn, as the others do.
+    #[inline]
+    pub fn published(&mut self, node: &Node, vhost: &str, exchange: &[u8], route: &Route) -> bool {
+        match &mut self.publishes {
+            Some(last) if Arc::ptr_eq(&last.route, route) => last.run += 1,
+            _ => self.another_way(node, vhost, exchange, route),
+        }
+        self.mark()
+    }
+
+    fn another_way(&mut self, node: &Node, vhost: &str, exchange: &[u8], route: &Route) {
+        match &mut self.publishes {
+            Some(last) if last.exchange.name() == exchange && !last.exchange.is_gone() => {
+                last.end_run();
+                last.route = Arc::clone(route);
+                last.run = 1;
+            }
+            _ => self.another_exchange(node, vhost, exchange, route),
+        }
+    }
+
+    #[cold]
+    fn another_exchange(&mut self, node: &Node, vhost: &str, exchange: &[u8], route: &Route) {
+        self.end_publishes();
+        let known = self.exchanges.get(exchange);
+        let is_known = known.is_some();
+        let mut told = known.filter(|told| !told.exchange.is_gone()).cloned();
+        let flow = match &told {
+            Some(told) => Arc::clone(&told.exchange),
+            // Its first publish, or the exchange was deleted and declared again.
+            None => node.exchange_flows().of(vhost, exchange),
+        };
+        if told.is_none() && (is_known || self.exchanges.len() < TOLD_MAX) {
+            let to = Arc::new(ToExchange {
+                exchange: Arc::clone(&flow),
+                tally: Tally::default(),
+            });
+            self.exchanges.insert(exchange.into(), Arc::clone(&to));
+            let mut all = self.totals.exchanges.lock();
+            all.retain(|to| to.name() != exchange);
+            all.push(Arc::clone(&to));
+            drop(all);
+            told = Some(to);
+        }
+        self.publishes = Some(Publishes {
+            exchange: flow,
+            told,
+            route: Arc::clone(route),
+            run: 1,
+            count: 0,
+            single: Vec::new(),
+        });
+    }
+
+    fn end_publishes(&mut self) {
+        let Some(last) = &mut self.publishes else {
+            return;
+        };
+        last.end_run();
+        let count = std::mem::take(&mut last.count);
+        if count == 0 {
+            return;
+        }
+        self.stats.publish += count;
+        last.exchange.add(count);
+        last.add_single();
+        if let Some(told) = &last.told {
+            told.tally.add([count, 0, 0, 0]);
+        }
+        if let Some(unconfirmed) = &mut self.unconfirmed {
+            let of = |told: &Option<Arc<ToExchange>>| told.as_ref().map(Arc::as_ptr);
+            match unconfirmed.back_mut() {
+                Some((told, sum)) if of(told) == of(&last.told) => *sum += count,
+                _ => unconfirmed.push_back((last.told.clone(), count)),
+            }
+        }
+    }
+
+    /// The channel is in confirm mode from now on.
+    pub fn select_confirms(&mut self) {
+        // What was published before is not confirmed.
+        self.end_publishes();
+        self.unconfirmed.get_or_insert_default();
+    }
+
+    /// The next publishes were answered: so many, in the order in which they came. `confirmed`: by an ack.
+    pub fn answered(&mut self, count: u64, confirmed: bool) -> bool {
+        self.end_publishes();
+        self.stats.confirm += if confirmed { count } else { 0 };
+        let mut left = count;
+        while left > 0
+            && let Some(unconfirmed) = &mut self.unconfirmed
+            && let Some((told, waiting)) = unconfirmed.front_mut()
+        {
+            let part = left.min(*waiting);
+            if let Some(told) = told.as_ref().filter(|_| confirmed) {
+                told.tally.add([0, part, 0, 0]);
+            }
+            left -= part;
+            *waiting -= part;
+            if *waiting == 0 {
+                unconfirmed.pop_front();
+            }
+        }
+        self.mark()
+    }
+
+    /// No queue took the last publish.
+    pub fn unroutable(&mut self, returned: bool) -> bool {
+        if let Some(told) = self.publishes.as_ref().and_then(|last| last.told.as_ref()) {
+            let returned = u64::from(returned);
+            told.tally.add([0, 0, 1 - returned, returned]);
+        }
+        match returned {
+            true => self.stats.return_unroutable += 1,
+            false => self.stats.drop_unroutable += 1,
+        }
+        self.mark()
+    }
+
+    #[inline]
+    fn of_queue(&mut self, queue: &Arc<QueueInfo>) -> &mut Deliveries {
+        match &mut self.deliveries {
+            Some(last) if last.queue == queue.id.0 => {}
+            _ => self.another_queue(queue),
+        }
+        self.deliveries.get_or_insert_with(Deliveries::default)
+    }
+
+    fn another_queue(&mut self, queue: &Arc<QueueInfo>) {
+        self.end_deliveries();
+        let id = queue.id.0;
+        let mut told = self.queues.get(&id).cloned();
+        if told.is_none() && self.queues.len() < TOLD_MAX {
+            let of_queue = Arc::new(OfQueue {
+                queue: Arc::clone(queue),
+                tally: Tally::default(),
+            });
+            self.queues.insert(id, Arc::clone(&of_queue));
+            self.totals.queues.lock().push(Arc::clone(&of_queue));
+            told = Some(of_queue);
+        }
+        self.deliveries = Some(Deliveries {
+            queue: id,
+            told,
+            ..Deliveries::default()
+        });
+    }
+
+    /// A delivery.
+    #[inline]
+    pub fn delivered(&mut self, queue: &Arc<QueueInfo>, no_ack: bool, redelivered: bool) -> bool {
+        let last = self.of_queue(queue);
+        last.delivered += u64::from(!no_ack);
+        last.delivered_no_ack += u64::from(no_ack);
+        last.redelivered += u64::from(redelivered);
+        self.mark()
+    }
+
+    /// A message that was fetched.
+    pub fn got(&mut self, queue: &Arc<QueueInfo>, no_ack: bool, redelivered: bool) -> bool {
+        let one = MessageStats {
+            deliver_get: 1,
+            get: u64::from(!no_ack),
+            get_no_ack: u64::from(no_ack),
+            redeliver: u64::from(redelivered),
+            ..MessageStats::default()
+        };
+        self.fetched(queue, one)
+    }
+
+    /// A fetch from an empty queue.
+    pub fn got_nothing(&mut self, queue: &Arc<QueueInfo>) -> bool {
+        let one = MessageStats {
+            get_empty: 1,
+            ..MessageStats::default()
+        };
+        self.fetched(queue, one)
+    }
+
+    fn fetched(&mut self, queue: &Arc<QueueInfo>, one: MessageStats) -> bool {
+        self.stats.add(&one);
+        if let Some(told) = &self.of_queue(queue).told {
+            told.tally.add(one.values());
+        }
+        self.mark()
+    }
+
+    /// A message of a queue was acknowledged.
+    #[inline]
+    pub fn acked(&mut self, queue: QueueId) -> bool {
+        match &mut self.deliveries {
+            Some(last) if last.queue == queue => last.acked += 1,
+            _ => self.acked_of_another(queue),
+        }
+        self.mark()
+    }
+
+    fn acked_of_another(&mut self, queue: QueueId) {
+        self.stats.ack += 1;
+        if let Some(told) = self.queues.get(&queue) {
+            let one = MessageStats {
+                ack: 1,
+                ..MessageStats::default()
+            };
+            told.tally.add(one.values());
+        }
+    }
+
+    fn end_deliveries(&mut self) {
+        let Some(last) = &mut self.deliveries else {
+            return;
+        };
+        let deliver = std::mem::take(&mut last.delivered);
+        let deliver_no_ack = std::mem::take(&mut last.delivered_no_ack);
+        let done = MessageStats {
+            deliver,
+            deliver_no_ack,
+            deliver_get: deliver + deliver_no_ack,
+            redeliver: std::mem::take(&mut last.redelivered),
+            ack: std::mem::take(&mut last.acked),
+            ..MessageStats::default()
+        };
+        self.stats.add(&done);
+        if let Some(told) = &last.told {
+            told.tally.add(done.values());
+        }
+    }
+
+    /// A queue is gone: its numbers go, so that there is room for those of others.
+    pub fn forget_queue(&mut self, queue: QueueId) {
+        if self
+            .deliveries
+            .as_ref()
+            .is_some_and(|last| last.queue == queue)
+        {
+            self.end_deliveries();
+            self.deliveries = None;
+        }
+        if self.queues.remove(&queue).is_some() {
+            self.totals
+                .queues
+                .lock()
+                .retain(|of| of.queue.id.0 != queue);
+        }
+    }
+
+    /// A turn ends: everything is added up.
+    pub fn settle(&mut self) {
+        if std::mem::take(&mut self.dirty) {
+            self.end_publishes();
+            self.end_deliveries();
+            let stats = std::mem::take(&mut self.stats);
+            self.totals.all.add(stats.values());
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! What goes through each exchange of this node, in numbers, and from it to each queue.
+//!
+//! Channels add what they published at the end of a turn. An exchange that is not used is not known here; one that is deleted is
+//! forgotten at the next look.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use leveret_queue::QueueId;
+use leveret_stats::{Counted, ExchangeReport, Exchanges, Look, Series, Window};
+use leveret_topology::{Name, QueueInfo, Topology};
+use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
+
+/// Queues that an exchange's numbers are told by; further ones are in the totals only.
+const QUEUES_MAX: usize = 4096;
+/// Queues of a route that are told by themselves: of a fanout to more only the total is.
+const ROUTE_MAX: usize = 256;
+/// Exchanges that are known at a time.
+const EXCHANGES_MAX: usize = 16 * 1024;
+
+/// What went to a queue.
+#[derive(Debug, Default)]
+struct ToQueue {
+    count: u64,
+    series: Series<1>,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct ExchangeFlow {
+    vhost: Name,
+    name: Box<[u8]>,
+    /// The exchange was deleted: nobody looks at this any more.
+    gone: AtomicBool,
+    incoming: AtomicU64,
+    outgoing: AtomicU64,
+    /// Both of them over time.
+    series: Mutex<Series<2>>,
+    queues: Mutex<FxHashMap<QueueId, ToQueue>>,
+}
+
+impl ExchangeFlow {
+    /// The exchange's name.
+    pub fn name(&self) -> &[u8] {
+        &self.name
+    }
+
+    /// Whether it was deleted. One that is there again has other numbers.
+    pub fn is_gone(&self) -> bool {
+        self.gone.load(Ordering::Relaxed)
+    }
+
+    /// So many messages were published to it.
+    pub fn add(&self, count: u64) {
+        self.incoming.fetch_add(count, Ordering::Relaxed);
+    }
+
+    /// These queues got so many messages, each of which went nowhere else.
+    pub fn add_single(&self, queues: &[(QueueId, u64)]) {
+        if !queues.is_empty() {
+            let count = queues.iter().map(|(_, count)| count).sum();
+            self.outgoing.fetch_add(count, Ordering::Relaxed);
+            self.add_to(queues.iter().copied());
+        }
+    }
+
+    /// Each of these queues got so many messages.
+    pub fn add_several(&self, count: u64, queues: &[Arc<QueueInfo>]) {
+        let out = count.saturating_mul(queues.len() as u64);
+        self.outgoing.fetch_add(out, Ordering::Relaxed);
+        if queues.len() <= ROUTE_MAX {
+            self.add_to(queues.iter().map(|queue| (queue.id.0, count)));
+        }
+    }
+
+    fn add_to(&self, queues: impl Iterator<Item = (QueueId, u64)>) {
+        let mut told = self.queues.lock();
+        for (id, count) in queues {
+            let is_full = told.len() >= QUEUES_MAX;
+            match told.get_mut(&id) {
+                Some(queue) => queue.count += count,
+                None if is_full => {}
+                None => drop(told.insert(
+                    id,
+                    ToQueue {
+                        count,
+                        ..ToQueue::default()
+                    },
+                )),
+            }
+        }
+    }
+
+    fn totals(&self) -> [u64; 2] {
+        [&self.incoming, &self.outgoing].map(|count| count.load(Ordering::Relaxed))
+    }
+
+    fn look(&self, look: &mut Look, is_there: impl Fn(u64) -> bool) {
+        self.series.lock().look(look, self.totals());
+        let mut queues = self.queues.lock();
+        queues.retain(|id, _| is_there(*id));
+        for queue in queues.values_mut() {
+            queue.series.look(look, [queue.count]);
+        }
+    }
+
+    /// The numbers, with those of the queues that are wanted.
+    fn report(&self, wants: impl Fn(u64) -> bool, window: Option<Window>) -> ExchangeReport {
+        let [incoming, outgoing] = self.totals();
+        let series = self.series.lock();
+        let queues = self.queues.lock();
+        let wanted = queues.iter().filter(|(id, _)| wants(**id));
+        let of = |queue: &ToQueue| -> Counted { queue.series.counted(0, queue.count, window) };
+        ExchangeReport {
+            vhost: self.vhost.to_string(),
+            name: String::from_utf8_lossy(&self.name).into_owned(),
+            incoming: series.counted(0, incoming, window),
+            outgoing: series.counted(1, outgoing, window),
+            queues: wanted.map(|(id, queue)| (*id, of(queue))).collect(),
+        }
+    }
+}
+
+/// By virtual host and name.
+type Known = FxHashMap<(Name, Box<[u8]>), Arc<ExchangeFlow>>;
+
+/// The exchanges that were used.
+#[derive(Debug, Default)]
+pub struct ExchangeFlows(Mutex<Known>);
+
+impl ExchangeFlows {
+    /// An exchange's.
+    pub fn of(&self, vhost: &str, name: &[u8]) -> Arc<ExchangeFlow> {
+        let mut known = self.0.lock();
+        let key = (Name::from(vhost), Box::from(name));
+        if let Some(flow) = known.get(&key) {
+            return Arc::clone(flow);
+        }
+        let flow = Arc::new(ExchangeFlow {
+            vhost: key.0.clone(),
+            name: key.1.clone(),
+            gone: AtomicBool::new(false),
+            incoming: AtomicU64::new(0),
+            outgoing: AtomicU64::new(0),
+            series: Mutex::default(),
+            queues: Mutex::default(),
+        });
+        if known.len() < EXCHANGES_MAX {
+            known.insert(key, Arc::clone(&flow));
+        }
+        flow
+    }
+
+    /// Looks how much it became, and forgets what is not there any more.
+    pub fn look(&self, look: &mut Look, topology: &Topology) {
+        let mut known = self.0.lock();
+        known.retain(|(vhost, name), flow| {
+            let name = String::from_utf8_lossy(name);
+            let is_there = topology.exchange(vhost, &name).is_some();
+            flow.gone.store(!is_there, Ordering::Relaxed);
+            is_there
+        });
+        let is_there = |id| {
+            topology
+                .queue_by_id(leveret_topology::QueueId(id))
+                .is_some()
+        };
+        for flow in known.values() {
+            flow.look(look, is_there);
+        }
+    }
+
+    /// The numbers of those that are asked for.
+    pub fn reports(&self, which: &Exchanges, window: Option<Window>) -> Vec<ExchangeReport> {
+        let known: Vec<_> = self.0.lock().values().cloned().collect();
+        let known = known.iter();
+        match which {
+            Exchanges::All => known.map(|flow| flow.report(|_| false, window)).collect(),
+            Exchanges::Named(vhost, name) => known
+                .filter(|flow| *flow.vhost == **vhost && *flow.name == *name.as_bytes())
+                .map(|flow| flow.report(|_| true, window))
+                .collect(),
+            Exchanges::ToQueue(queue) => known
+                .filter(|flow| flow.queues.lock().contains_key(queue))
+                .map(|flow| flow.report(|id| id == *queue, window))
+                .collect(),
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! What sessions say: in which order it is taken, and what waits.
+
+use std::sync::atomic::Ordering;
+
+use leveret_queue::entry::EntryReader;
+use leveret_queue::{EntryBuf, Replica};
+
+use super::leading::Leading;
+use super::{MirrorGroup, Reign};
+use crate::blocking::{LONG_BYTES, aside};
+use crate::message::{Down, SessionId, Up};
+use crate::session::Leader;
+
+impl MirrorGroup {
+    /// Takes what a session of another node or of this one wants of `leader`.
+    pub fn receive(&self, session: SessionId, leader: Leader, up: Up, now_ms: u64) {
+        let bytes = match &up {
+            Up::Batch { entry, .. } => entry.len(),
+            _ => 0,
+        };
+        aside(bytes, || {
+            let mut up = up;
+            if let Up::Batch { entry, .. } = &mut up
+                && bytes >= LONG_BYTES
+            {
+                // The leader's own, before others have to wait for the lock.
+                *entry = entry.to_vec().into();
+            }
+            self.receive_here(session, leader, up, now_ms);
+        });
+    }
+
+    fn receive_here(&self, session: SessionId, leader: Leader, up: Up, now_ms: u64) {
+        let mut guard = self.state.lock();
+        let state = &mut *guard;
+        let reign = Reign {
+            term: leader.term,
+            era: leader.era,
+        };
+        let Some(leading) = state.leading.as_mut().filter(|l| l.reign == reign) else {
+            drop(guard);
+            // Void for who has heard of another leader meanwhile.
+            self.surroundings
+                .tell(session, self.id, leader, Down::NotLeading);
+            return;
+        };
+        if !self.take(leading, &state.replica, session, up, now_ms) {
+            drop(guard);
+            return self.step_down();
+        }
+        self.finish(guard, now_ms);
+    }
+
+    /// Handles what a session says, or holds it back with all that follows until the metadata have what it names. `false`: this
+    /// leader has to begin anew.
+    pub(super) fn take(
+        &self,
+        leading: &mut Leading,
+        replica: &Replica,
+        session: SessionId,
+        up: Up,
+        now_ms: u64,
+    ) -> bool {
+        if leading.is_over(session) {
+            // Sent before its process ended: what was applied of it is not known here any more.
+            return true;
+        }
+        let is_claim = matches!(up, Up::Claim { .. });
+        if is_claim {
+            // Its link broke and came back; what it said before it says again.
+            let known = leading.peers.get(&session);
+            if known.is_some_and(|peer| !peer.consumers.is_empty()) {
+                // Nobody else gets what its consumers hold, or takes their place: it is about to claim them.
+                tracing::info!(group = self.id, ?session, "claims again; beginning anew");
+                return false;
+            }
+            let is_known = known.is_some();
+            self.release_all(leading, session, now_ms);
+            if is_known {
+                // It is about to say what it has, and what it was asked to have.
+                leading.away.remove(&session);
+            }
+        }
+        match leading.peers.get_mut(&session) {
+            Some(peer) if !peer.held_back.is_empty() => {
+                peer.held_back.push_back(up);
+                return true;
+            }
+            Some(_) => {}
+            None if is_claim => {}
+            None => {
+                // It could not be heard for a while, and what it held went back: it has to begin anew.
+                self.tell(leading, session, Down::NotLeading);
+                return true;
+            }
+        }
+        if leading.fills_leaving(&up) {
+            let peer = leading.peers.entry(session).or_default();
+            peer.held_back.push_back(up);
+            return true;
+        }
+        if self.names_unknown(&up) {
+            self.waits.store(true, Ordering::SeqCst);
+            // Again: the metadata may have come between.
+            if self.names_unknown(&up) {
+                let peer = leading.peers.entry(session).or_default();
+                peer.held_back.push_back(up);
+                return true;
+            }
+        }
+        let is_request = !matches!(up, Up::Claim { .. } | Up::Batch { .. });
+        self.handle(leading, replica, session, up, now_ms);
+        // What it has settled must not be given to anybody: its batches are awaited too.
+        let complete = leading.peers.get_mut(&session);
+        let Some(peer) = complete.filter(|peer| peer.received >= peer.last) else {
+            return true;
+        };
+        peer.asked = peer.asked.saturating_sub(u32::from(is_request));
+        // So are its requests: a queue that a client is about to consume from would count as unused.
+        let has_asked = peer.asked == 0;
+        let is_new = has_asked && !std::mem::replace(&mut peer.has_claimed, true);
+        if let Some(claims) = peer.claims.take() {
+            self.claim(leading, session, claims, now_ms);
+        }
+        if is_new {
+            leading.away.remove(&session);
+            leading.look_for_left();
+        }
+        if has_asked {
+            self.await_no_more(leading, replica, session.node, now_ms);
+        }
+        true
+    }
+
+    /// A node has claimed, or will not.
+    pub(super) fn await_no_more(
+        &self,
+        leading: &mut Leading,
+        replica: &Replica,
+        node: u64,
+        now_ms: u64,
+    ) {
+        if leading.awaited.remove(&node) {
+            leading.look_for_left();
+        }
+        self.go_if_ready(leading, replica, now_ms);
+    }
+
+    /// Takes what was held back, as far as it need not wait any more. `false`: this leader has to begin anew.
+    pub(super) fn go_on(&self, leading: &mut Leading, replica: &Replica, now_ms: u64) -> bool {
+        let sessions: Vec<SessionId> = leading
+            .peers
+            .iter()
+            .filter(|(_, peer)| !peer.held_back.is_empty())
+            .map(|(session, _)| *session)
+            .collect();
+        for session in sessions {
+            let waited = leading.peers.get_mut(&session);
+            let waited = waited.map(|peer| std::mem::take(&mut peer.held_back));
+            for up in waited.unwrap_or_default() {
+                if !self.take(leading, replica, session, up, now_ms) {
+                    return false;
+                }
+            }
+        }
+        true
+    }
+
+    /// Whether something names a queue that the metadata here does not have yet: its id is the index of the command that made it.
+    pub(super) fn names_unknown(&self, up: &Up) -> bool {
+        let known = self.metadata.load(Ordering::SeqCst);
+        match up {
+            Up::Claim { claims, .. } => claims.iter().any(|claim| claim.attach.queue > known),
+            Up::Batch { entry, settles, .. } => {
+                settles.iter().any(|settle| settle.queue > known)
+                    || (!entry.is_empty()
+                        && EntryReader::new(&EntryBuf::shared(entry.clone()))
+                            .is_ok_and(|r| r.queues().any(|(id, _)| id > known)))
+            }
+            Up::Attach { attach, .. } => attach.queue > known,
+            Up::Get { queue, .. }
+            | Up::Purge { queue, .. }
+            | Up::Counts { queue, .. }
+            | Up::Delete { queue, .. }
+            | Up::DeadLettered { queue, .. } => *queue > known,
+            Up::Cancel { .. }
+            | Up::Release { .. }
+            | Up::Credit { .. }
+            | Up::Grant { .. }
+            | Up::Share { .. }
+            | Up::Read { .. } => false,
+        }
+    }
+
+    pub(super) fn go_if_ready(&self, leading: &mut Leading, replica: &Replica, now_ms: u64) {
+        if !leading.machine.is_armed() || !leading.proven {
+            return;
+        }
+        if !leading.awaited.is_empty() {
+            if now_ms < leading.until_ms {
+                return;
+            }
+            let nodes = &leading.awaited;
+            tracing::warn!(
+                group = self.id,
+                ?nodes,
+                "goes without the claims of nodes that are up"
+            );
+        }
+        leading
+            .machine
+            .go(now_ms, &*self.store, &mut leading.effects);
+        for (session, up) in std::mem::take(&mut leading.deferred) {
+            self.handle(leading, replica, session, up, now_ms);
+        }
+        leading.look_for_left();
+    }
+}

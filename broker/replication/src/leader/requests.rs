@@ -1,0 +1,455 @@
+//! What is done for a session.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use leveret_queue::{DeadReason, EntryBuilder, QueueId, Replica, Seq};
+use rustc_hash::FxHashSet;
+
+use super::leading::{Batch, Leading, Peer, Then};
+use super::link::{Done, granted};
+use super::{BATCH_BYTES_MAX, MirrorGroup};
+use crate::message::{Claim, Down, Item, SessionId, Up};
+
+impl MirrorGroup {
+    /// A dead letter that this node sent as the leader is at its targets. `false`: it leads no more. It need not be the era in which that began: what this one
+    /// has not sent again is settled.
+    pub fn dead_lettered(&self, queue: QueueId, seq: Seq, reason: DeadReason, now_ms: u64) -> bool {
+        let mut guard = self.state.lock();
+        let Some(leading) = guard.leading.as_mut() else {
+            return false;
+        };
+        let (machine, effects) = (&mut leading.machine, &mut leading.effects);
+        machine.dead_lettered(queue, seq, reason, now_ms, &*self.store, effects);
+        self.finish(guard, now_ms);
+        true
+    }
+
+    /// A dead letter that has to arrive, and that this node sent as the leader, did not, but for the queues `done`. Another leader finds it in its queue.
+    pub fn dead_refused(&self, queue: QueueId, seq: Seq, done: Vec<QueueId>, now_ms: u64) {
+        let mut guard = self.state.lock();
+        if let Some(leading) = guard.leading.as_mut() {
+            let (machine, effects) = (&mut leading.machine, &mut leading.effects);
+            machine.dead_refused(queue, seq, done, now_ms, &*self.store, effects);
+        }
+        self.finish(guard, now_ms);
+    }
+
+    pub(super) fn handle(
+        &self,
+        leading: &mut Leading,
+        replica: &Replica,
+        session: SessionId,
+        up: Up,
+        now_ms: u64,
+    ) {
+        match up {
+            Up::Claim {
+                next,
+                last,
+                asked,
+                claims,
+            } => {
+                let before = next.saturating_sub(1);
+                if self.was_formed_anew() && before > 0 && replica.last_number(session) == 0 {
+                    // What came before was lost with the log of the generation before.
+                    leading.batch.begin(session, before);
+                    leading.hurry();
+                }
+                let peer = Peer {
+                    received: next.saturating_sub(1),
+                    last,
+                    claims: Some(claims),
+                    asked,
+                    ..Peer::default()
+                };
+                leading.peers.insert(session, peer);
+            }
+            Up::Batch {
+                number,
+                settles,
+                entry,
+            } => {
+                let repeated = number <= replica.last_number(session);
+                let batch = Batch {
+                    number,
+                    repeated,
+                    settles,
+                    entry,
+                };
+                self.batch(leading, session, batch, now_ms);
+            }
+            // What follows looks at what waits: not before it is known what is held.
+            up if leading.machine.is_armed()
+                && !matches!(up, Up::Credit { .. } | Up::Release { .. }) =>
+            {
+                leading.deferred.push((session, up));
+            }
+            // What a session published before, it sees.
+            up if let Some(number) = leading.is_early(replica, session, &up) => {
+                if let Some(peer) = leading.peers.get_mut(&session) {
+                    peer.late.push_back((number, up));
+                }
+            }
+            up => self.request(leading, session, up, now_ms),
+        }
+    }
+
+    /// Does what is no part of the log by itself.
+    pub(super) fn request(&self, leading: &mut Leading, session: SessionId, up: Up, now_ms: u64) {
+        let store = &*self.store;
+        let Some(up) = leading.unless_leaving(session, up) else {
+            return;
+        };
+        match up {
+            Up::Claim { .. } | Up::Batch { .. } => {}
+            // If its node and this one go at once, the queue has to go, too.
+            Up::Attach { ref attach, .. } if leading.is_first_use(attach) => {
+                self.when_committed(leading, session, Then::Do(up), now_ms);
+            }
+            Up::Attach { request, attach } => {
+                let slot = leading.attach(session, &attach, &self.out, now_ms);
+                let done = slot.is_some();
+                let next = slot.and_then(|slot| {
+                    let (machine, effects) = (&mut leading.machine, &mut leading.effects);
+                    machine.goes_on_with(attach.queue, slot, now_ms, store, effects)
+                });
+                let down = match leading.machine.queue(attach.queue) {
+                    Some(_) => Down::Attached {
+                        request,
+                        done,
+                        next,
+                    },
+                    None => Down::Ended { request },
+                };
+                self.tell(leading, session, down);
+                leading
+                    .machine
+                    .run(attach.queue, now_ms, store, &mut leading.effects);
+            }
+            Up::Cancel { request, key } => {
+                let found = leading
+                    .peers
+                    .get(&session)
+                    .and_then(|p| p.consumers.get(&key));
+                if let Some((queue, slot)) = found.map(|c| (c.queue, c.slot)) {
+                    let effects = &mut leading.effects;
+                    match request {
+                        0 => leading.machine.silence(queue, slot, now_ms, store, effects),
+                        _ => leading.machine.cancel(queue, slot, now_ms, store, effects),
+                    }
+                }
+                self.tell(leading, session, Down::Ended { request });
+            }
+            Up::Release { key } => {
+                let peer = leading.peers.get_mut(&session);
+                if let Some(gone) = peer.and_then(|p| p.consumers.remove(&key)) {
+                    leading.machine.release(
+                        gone.queue,
+                        gone.slot,
+                        now_ms,
+                        store,
+                        &mut leading.effects,
+                    );
+                }
+            }
+            Up::Credit { key, bytes } => {
+                let found = leading
+                    .peers
+                    .get(&session)
+                    .and_then(|p| p.consumers.get(&key));
+                let Some(link) = found.map(|c| Arc::clone(&c.link)) else {
+                    return;
+                };
+                link.credit.fetch_add(i64::from(bytes), Ordering::AcqRel);
+                let waiter = link.waiter.lock().take();
+                if let Some(waiter) = waiter {
+                    leading
+                        .machine
+                        .resume(waiter, now_ms, store, &mut leading.effects);
+                }
+            }
+            Up::Grant { key, places } => {
+                let found = leading
+                    .peers
+                    .get(&session)
+                    .and_then(|p| p.consumers.get(&key));
+                let Some((queue, slot)) = found.map(|c| (c.queue, c.slot)) else {
+                    return;
+                };
+                let effects = &mut leading.effects;
+                let places = leading
+                    .machine
+                    .grant(queue, slot, places, now_ms, store, effects);
+                if places > 0 {
+                    self.tell(leading, session, Down::Unused { key, places });
+                }
+            }
+            Up::Share { key } => {
+                let peer = leading.peers.get(&session);
+                if let Some(shared) = peer.and_then(|p| p.consumers.get(&key)) {
+                    let window = granted(&shared.link);
+                    leading
+                        .machine
+                        .share_window(shared.queue, shared.slot, &window);
+                }
+            }
+            Up::Get {
+                request,
+                queue,
+                holder,
+            } => {
+                let held = holder.map(|key| {
+                    let peer = leading.peers.get(&session)?;
+                    peer.consumers.get(&key).map(|c| c.slot)
+                });
+                let got = match held {
+                    // Its holder is gone, and so is whoever asked.
+                    Some(None) => None,
+                    held => leading.machine.get(
+                        queue,
+                        held.flatten(),
+                        now_ms,
+                        store,
+                        &mut leading.effects,
+                    ),
+                };
+                if std::mem::take(&mut leading.effects.is_unfinished) {
+                    let up = Up::Get {
+                        request,
+                        queue,
+                        holder,
+                    };
+                    return leading.defer(session, up, now_ms);
+                }
+                let machine = leading.machine.queue(queue);
+                let is_known = got.as_ref().is_none_or(|got| {
+                    machine.is_none_or(|queue| queue.may_have_delivered(got.seq))
+                });
+                let got = got.map(|got| {
+                    let item = Item {
+                        number: got.number,
+                        seq: got.seq,
+                        redelivered: got.redelivered,
+                        delivery_count: got.delivery_count,
+                        message: got.message,
+                    };
+                    (item, got.remaining)
+                });
+                let down = Down::Got { request, got };
+                match is_known {
+                    true => self.tell(leading, session, down),
+                    // Whoever leads next would not know that somebody has it.
+                    false => self.when_committed(leading, session, Then::Tell(down), now_ms),
+                }
+            }
+            Up::Purge { request, queue } => {
+                let effects = &mut leading.effects;
+                let messages = leading.machine.purge(queue, now_ms, store, effects);
+                // Not before the messages are gone for whoever leads next.
+                let down = Down::Purged { request, messages };
+                self.when_committed(leading, session, Then::Tell(down), now_ms);
+            }
+            Up::Counts {
+                request,
+                queue,
+                touch,
+            } => {
+                if touch {
+                    leading.machine.touch(queue, now_ms);
+                }
+                let (ready, consumers) = leading.machine.queue(queue).map_or((0, 0), |q| {
+                    let depth = q.depth();
+                    (depth.ready, depth.consumers)
+                });
+                let down = Down::Counts {
+                    request,
+                    ready,
+                    consumers,
+                };
+                self.tell(leading, session, down);
+            }
+            Up::Delete {
+                request,
+                queue,
+                if_empty,
+                if_unused,
+            } => {
+                let conditions = (if_empty, if_unused);
+                self.delete(leading, (session, request), queue, conditions, now_ms);
+            }
+            Up::DeadLettered { queue, seq, reason } => {
+                let effects = &mut leading.effects;
+                leading
+                    .machine
+                    .dead_lettered(queue, seq, reason, now_ms, store, effects);
+            }
+            Up::Read { settle } => leading.settle(session, &settle, now_ms, store),
+        }
+    }
+
+    /// Goes on with what took too long ([`Leading::defer`]), until something does again.
+    pub(super) fn go_on_with_deferred(&self, leading: &mut Leading, now_ms: u64) {
+        if leading.machine.is_armed() {
+            return;
+        }
+        let mut deferred = std::mem::take(&mut leading.deferred).into_iter();
+        while leading.deferred.is_empty()
+            && let Some((session, up)) = deferred.next()
+        {
+            self.request(leading, session, up, now_ms);
+        }
+        leading.deferred.extend(deferred);
+    }
+
+    pub(super) fn tell(&self, leading: &Leading, session: SessionId, down: Down) {
+        let done = Done::Tell(leading.reign, session, down);
+        self.out.lock().push_back(done);
+    }
+
+    /// Once everything is committed that the machine has done so far.
+    fn when_committed(&self, leading: &mut Leading, session: SessionId, then: Then, now_ms: u64) {
+        leading.hurry();
+        self.collect(leading, now_ms);
+        let is_proposed = leading.batch.is_empty();
+        if is_proposed && leading.proposals == 0 {
+            return self.follow(leading, session, then, now_ms);
+        }
+        leading.thens.push((session, then));
+        if is_proposed {
+            leading.await_commit();
+        }
+    }
+
+    /// What was waited for is committed.
+    pub(super) fn follow(
+        &self,
+        leading: &mut Leading,
+        session: SessionId,
+        then: Then,
+        now_ms: u64,
+    ) {
+        match then {
+            Then::Tell(down) => self.tell(leading, session, down),
+            Then::Do(up) => self.request(leading, session, up, now_ms),
+        }
+    }
+
+    pub(super) fn claim(
+        &self,
+        leading: &mut Leading,
+        session: SessionId,
+        claims: Vec<Claim>,
+        now_ms: u64,
+    ) {
+        let queues: FxHashSet<QueueId> = claims.iter().map(|claim| claim.attach.queue).collect();
+        for Claim { attach, held } in claims {
+            let key = attach.key;
+            let queue = attach.queue;
+            let Some(slot) = leading.attach(session, &attach, &self.out, now_ms) else {
+                self.tell(leading, session, Down::Cancelled { key });
+                continue;
+            };
+            // Where the log was lost that had it.
+            leading.is_first_use(&attach);
+            let got = leading.machine.claim(
+                queue,
+                slot,
+                &held,
+                now_ms,
+                &*self.store,
+                &mut leading.effects,
+            );
+            // Both sides count what is held from 1 on; where the machine has left something out, the session is told.
+            if got.contains(&None) {
+                let numbers = got.iter().map(|n| n.unwrap_or(0)).collect();
+                self.tell(leading, session, Down::Claimed { key, numbers });
+            }
+        }
+        if !leading.machine.is_armed() {
+            // It comes late: what waits goes to its consumers from now on.
+            for queue in queues {
+                leading
+                    .machine
+                    .run(queue, now_ms, &*self.store, &mut leading.effects);
+            }
+        }
+    }
+
+    pub(super) fn batch(
+        &self,
+        leading: &mut Leading,
+        session: SessionId,
+        batch: Batch,
+        now_ms: u64,
+    ) {
+        let Batch {
+            number,
+            repeated,
+            settles,
+            entry,
+        } = batch;
+        let Some(peer) = leading.peers.get_mut(&session) else {
+            return;
+        };
+        if number != peer.received + 1 {
+            // Out of order: the link between has lost something, and the session will begin anew.
+            return;
+        }
+        peer.received = number;
+        if repeated {
+            let known = self.refusals.lock().of(session, number);
+            // It was applied before this mirror began. If there can be something, none of it counts as safe.
+            let ops = known.unwrap_or_else(|| leading.may_refuse(&entry));
+            let refused = match ops.is_empty() {
+                true => Vec::new(),
+                false => vec![(number, ops)],
+            };
+            let (first, last) = (number, number);
+            let down = Down::Committed {
+                first,
+                last,
+                refused,
+            };
+            self.tell(leading, session, down);
+            return;
+        }
+        let mut builder = match entry.is_empty() {
+            true => EntryBuilder::default(),
+            false => match EntryBuilder::reopen(entry.into()) {
+                Ok(builder) => builder,
+                Err(error) => {
+                    tracing::error!(%error, ?session, "malformed entry of a session");
+                    return;
+                }
+            },
+        };
+        if let Some(ahead_ms) = self.surroundings.ahead_ms(session) {
+            builder.dated_by(ahead_ms);
+        }
+        for settle in &settles {
+            leading.settle(session, settle, now_ms, &self.store);
+        }
+        if builder.ops() > 0
+            && let Some(peer) = leading.peers.get_mut(&session)
+        {
+            peer.published = number;
+        }
+        // What is refused the entry says too: the session hears it once that is applied.
+        let effects = &mut leading.effects;
+        leading
+            .machine
+            .admit(&mut builder, now_ms, &*self.store, effects);
+        self.collect(leading, now_ms);
+        match builder.ops() {
+            0 => leading.hold(now_ms),
+            _ => leading.hurry(),
+        }
+        let entry = builder.finish(None);
+        leading.batch.entry(session, number, &entry);
+        if leading.batch.len() >= BATCH_BYTES_MAX {
+            let done = leading.take_batch(&self.gauge);
+            self.out.lock().push_back(done);
+        }
+    }
+}

@@ -1,0 +1,312 @@
+//! What a leader says.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use crate::QueueReply;
+use leveret_cluster::Notify;
+use leveret_queue::{ConsumerSlot, Delivery, GetResult, Link, Seq, Waiter};
+use parking_lot::MutexGuard;
+
+use super::consumer::{Consumer, Held, State};
+use super::state::{Batch, Inner, note_arrival, same};
+use super::{CREDIT_PART_BYTES, Leader, Session};
+use crate::message::{ConsumerKey, Down, Item, Up};
+
+/// Connections for which deliveries gather: of a stream thousands get the same message, and to look through all of them for each would take longer than all
+/// else.
+const LINKS_MAX: usize = 16;
+
+/// Passes on what has gathered.
+fn pass_on(links: &mut Vec<(Arc<dyn Link>, Vec<Delivery>)>) {
+    for (link, mut deliveries) in links.drain(..) {
+        link.deliver(&mut deliveries);
+    }
+}
+
+impl Session {
+    /// Takes what a leader said. Of another than the present one it is void.
+    pub fn receive(&self, from: Leader, down: Down) {
+        let mut inner = self.inner.lock();
+        if inner.leader != Some(from) {
+            return;
+        }
+        match down {
+            Down::Committed {
+                first,
+                last,
+                refused,
+            } => {
+                // The answer to one before it went with a link: the claim over the next one brings both.
+                let is_next = |batch: &Batch| batch.number >= first;
+                if inner.uncommitted.front().is_none_or(is_next) {
+                    return self.commit(inner, last, refused);
+                }
+            }
+            Down::Claimed { key, numbers } => {
+                if let Some(consumer) = inner.consumer(key) {
+                    // What was settled since is not there any more; the claim gave numbers from 1 on.
+                    for held in consumer.held.iter_mut() {
+                        let at = held.number.checked_sub(1).map(|at| at as usize);
+                        if let Some(number) = at.and_then(|at| numbers.get(at)) {
+                            held.number = *number;
+                        }
+                    }
+                }
+            }
+            Down::Deliver { items } => return self.deliver(inner, items),
+            Down::Stands { key, standing } => {
+                if let Some(consumer) = inner.consumer(key) {
+                    consumer.standing = standing;
+                }
+            }
+            Down::Wanted { key } => {
+                if let Some(consumer) = inner.consumer(key) {
+                    consumer.wanted = true;
+                    inner.grant(self.group, key);
+                }
+                if inner.consumer(key).is_some_and(|c| c.wanted) {
+                    // What waits for it is for others.
+                    inner.send(Up::Grant { key, places: 0 });
+                }
+            }
+            Down::Unused { key, places } => {
+                if let Some(consumer) = inner.consumer(key) {
+                    let places = places.min(consumer.granted);
+                    consumer.granted -= places;
+                    let limiter = consumer.spec.limiter.clone();
+                    inner.free(&limiter, places);
+                }
+            }
+            Down::Cancelled { key } => {
+                // Its queue is gone, and what it held with it.
+                if let Some(gone) = inner.remove(key)
+                    && gone.state == State::Attached
+                    && !gone.spec.passive
+                {
+                    // Under the lock: once its client cancels it, nothing more may come for it.
+                    gone.spec.link.cancelled(gone.spec.handle);
+                }
+            }
+            Down::Attached {
+                request,
+                done,
+                next,
+            } => self.attached(&mut inner, request, done, next),
+            Down::Ended { request } => {
+                if let Some(open) = inner.requests.remove(&request) {
+                    match open.up {
+                        Up::Cancel { key, .. } => inner.release_if_empty(key),
+                        Up::Attach { attach, .. } => drop(inner.remove(attach.key)),
+                        _ => {}
+                    }
+                    open.ticket.complete(QueueReply::Ended);
+                }
+            }
+            Down::Got { request, got } => self.got(&mut inner, request, got),
+            Down::Purged { request, messages } => {
+                if let Some(open) = inner.requests.remove(&request) {
+                    open.ticket.complete(QueueReply::Purged(messages));
+                }
+            }
+            Down::Counts {
+                request,
+                ready,
+                consumers,
+            } => {
+                if let Some(open) = inner.requests.remove(&request) {
+                    open.ticket.complete(QueueReply::Counts(ready, consumers));
+                }
+            }
+            Down::NotLeading => {
+                inner.leader = None;
+                inner.up.clear();
+                inner.take_grants_back();
+            }
+        }
+        self.pump(inner);
+    }
+
+    pub(super) fn commit(
+        &self,
+        mut inner: MutexGuard<'_, Inner>,
+        number: u64,
+        refused: Vec<(u64, Vec<u32>)>,
+    ) {
+        let mut wake: Vec<Arc<dyn Notify>> = Vec::new();
+        while inner
+            .uncommitted
+            .front()
+            .is_some_and(|b| b.number <= number)
+        {
+            let Some(batch) = inner.uncommitted.pop_front() else {
+                break;
+            };
+            if let Some(place) = &batch.refused
+                && let Some((_, ops)) = refused.iter().find(|(n, _)| *n == batch.number)
+            {
+                place.lock().clone_from(ops);
+            }
+            match batch.who {
+                Some(who) if wake.last().is_none_or(|last| !same(last, &who)) => {
+                    wake.push(who);
+                }
+                Some(_) | None => {}
+            }
+        }
+        // Never backwards, and never past what was sent.
+        let known = number.min(inner.last);
+        self.committed.fetch_max(known, Ordering::AcqRel);
+        drop(inner);
+        for who in wake {
+            who.notify();
+        }
+    }
+
+    pub(super) fn attached(&self, inner: &mut Inner, request: u64, done: bool, next: Option<Seq>) {
+        let Some(open) = inner.requests.remove(&request) else {
+            return;
+        };
+        let Up::Attach { attach, .. } = open.up else {
+            return;
+        };
+        let key = attach.key;
+        if !done {
+            inner.remove(key);
+            return open.ticket.complete(QueueReply::Attached(None));
+        }
+        // A connection that ended meanwhile has forgotten its question.
+        if Arc::strong_count(&open.ticket) == 1 {
+            inner.remove(key);
+            inner.send(Up::Release { key });
+            return;
+        }
+        if let Some(consumer) = inner.consumer(key) {
+            consumer.state = State::Attached;
+            if let Some(next) = next {
+                // What comes before the first delivery is not to be missed, should the leader go before that.
+                consumer.read(next.saturating_sub(1));
+            }
+            let slot = ConsumerSlot::from_key(key);
+            open.ticket.complete(QueueReply::Attached(Some(slot)));
+        }
+    }
+
+    pub(super) fn got(&self, inner: &mut Inner, request: u64, got: Option<(Item, u64)>) {
+        let Some(open) = inner.requests.remove(&request) else {
+            return;
+        };
+        let Up::Get { holder, .. } = open.up else {
+            return;
+        };
+        let result = got.map(|(item, remaining)| {
+            let mut number = 0;
+            if let Some((key, consumer)) = holder.and_then(|key| Some((key, inner.consumer(key)?)))
+            {
+                if consumer.spec.no_ack {
+                    let (queue, mut arrived) = (consumer.queue, Vec::new());
+                    let (number, seq) = (item.number, item.seq);
+                    note_arrival(&mut arrived, queue, key, Held { number, seq });
+                    inner.settle_arrived(arrived);
+                } else {
+                    number = consumer.hold(item.number, item.seq);
+                }
+            }
+            GetResult {
+                message: item.message,
+                seq: item.seq,
+                number,
+                redelivered: item.redelivered,
+                delivery_count: item.delivery_count,
+                remaining,
+            }
+        });
+        open.ticket.complete(QueueReply::Got(result));
+    }
+
+    pub(super) fn deliver<'a>(
+        &'a self,
+        mut inner: MutexGuard<'a, Inner>,
+        items: Vec<(ConsumerKey, Item)>,
+    ) {
+        // What consumers of one connection get is in the queue's order.
+        let mut links: Vec<(Arc<dyn Link>, Vec<Delivery>)> = Vec::new();
+        let mut owing: Vec<ConsumerKey> = Vec::new();
+        let mut arrived = Vec::new();
+        for (key, item) in items {
+            // One that is not attached yet would have it before its client hears that, and the next leader is not told of what it holds: it was
+            // under way when the link broke over which the answer came.
+            let attached = |c: &&mut Consumer| c.state != State::Attaching;
+            let Some(consumer) = inner.consumer(key).filter(attached) else {
+                continue;
+            };
+            if !consumer.follows(item.number) {
+                continue;
+            }
+            let bytes = u32::try_from(item.message.encoded_len()).unwrap_or(u32::MAX);
+            consumer.read(item.seq);
+            consumer.owed = consumer.owed.saturating_add(bytes);
+            if owing.last() != Some(&key) {
+                owing.push(key);
+            }
+            let mut number = 0;
+            if consumer.spec.no_ack {
+                let (number, seq) = (item.number, item.seq);
+                note_arrival(&mut arrived, consumer.queue, key, Held { number, seq });
+            } else {
+                number = consumer.hold(item.number, item.seq);
+                if let Some(limiter) = &consumer.spec.limiter {
+                    match consumer.granted.checked_sub(1) {
+                        Some(rest) => consumer.granted = rest,
+                        // It was on its way when the window began to hold.
+                        None => limiter.occupy(1),
+                    }
+                }
+            }
+            let delivery = Delivery {
+                handle: consumer.spec.handle,
+                number,
+                seq: item.seq,
+                message: item.message,
+                redelivered: item.redelivered,
+                delivery_count: item.delivery_count,
+                turn: 0,
+            };
+            let link = &consumer.spec.link;
+            match links.iter_mut().find(|(known, _)| Arc::ptr_eq(known, link)) {
+                Some((_, deliveries)) => deliveries.push(delivery),
+                None => {
+                    // Under the lock, so that deliveries reach the connection in the order in which they were held.
+                    if links.len() >= LINKS_MAX {
+                        pass_on(&mut links);
+                    }
+                    links.push((Arc::clone(link), vec![delivery]));
+                }
+            }
+        }
+        pass_on(&mut links);
+        inner.settle_arrived(arrived);
+        owing.sort_unstable();
+        owing.dedup();
+        for key in owing {
+            let group = self.group;
+            let Some(consumer) = inner.consumer(key) else {
+                continue;
+            };
+            if consumer.owed < CREDIT_PART_BYTES {
+                continue;
+            }
+            let waiter = Waiter {
+                group,
+                queue: consumer.queue,
+                consumer: ConsumerSlot::from_key(key),
+            };
+            let link = &consumer.spec.link;
+            if link.room() > 0 || !link.wait_room(waiter) {
+                let bytes = std::mem::take(&mut consumer.owed);
+                inner.send(Up::Credit { key, bytes });
+            }
+        }
+        self.pump(inner);
+    }
+}

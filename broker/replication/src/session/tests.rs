@@ -1,0 +1,502 @@
+//! A session with a leader that says what a test wants.
+
+use std::sync::{OnceLock, Weak};
+
+use leveret_queue::entry::EntryReader;
+use leveret_queue::{EntryBuf, Message, NewMessage, Settle, Start, UnackedRange};
+
+use super::*;
+use crate::message::{Down, Item};
+
+const LEADER: Leader = Leader {
+    node: 1,
+    term: 3,
+    era: 1,
+};
+const QUEUE: QueueId = 7;
+
+/// A connection that always has credit, and discards its deliveries.
+struct Unlimited;
+
+impl leveret_queue::Link for Unlimited {
+    fn room(&self) -> usize {
+        usize::MAX
+    }
+
+    fn deliver(&self, deliveries: &mut Vec<leveret_queue::Delivery>) {
+        deliveries.clear();
+    }
+
+    fn wait_room(&self, _: Waiter) -> bool {
+        false
+    }
+
+    fn cancelled(&self, _: u64) {}
+}
+
+/// Stores the first answer to a request.
+#[derive(Debug, Default)]
+struct Slot(OnceLock<QueueReply>);
+
+impl Slot {
+    fn new() -> Arc<Slot> {
+        Arc::default()
+    }
+
+    fn get(&self) -> Option<QueueReply> {
+        self.0.get().cloned()
+    }
+
+    fn is_answered(&self) -> bool {
+        self.0.get().is_some()
+    }
+}
+
+impl Reply for Slot {
+    fn complete(&self, reply: QueueReply) {
+        self.0.get_or_init(|| reply);
+    }
+}
+
+/// What was sent, and who was woken.
+#[derive(Default)]
+struct Sent {
+    ups: Mutex<Vec<Up>>,
+    woken: Mutex<Vec<Waiter>>,
+    later: AtomicU64,
+}
+
+impl Transport for Sent {
+    fn send(&self, _: Leader, _: GroupId, _: SessionId, up: Up) {
+        self.ups.lock().push(up);
+    }
+
+    fn send_later(&self, to: Leader, group: GroupId, from: SessionId, up: Up) {
+        self.later.fetch_add(1, Ordering::Relaxed);
+        self.send(to, group, from, up);
+    }
+
+    fn wake(&self, waiters: Vec<Waiter>) {
+        self.woken.lock().extend(waiters);
+    }
+}
+
+impl Sent {
+    /// Number of the last question.
+    fn asked(&self) -> u64 {
+        let sent = self.ups.lock();
+        let number = |up: &Up| match up {
+            Up::Get { request, .. } | Up::Attach { request, .. } => Some(*request),
+            _ => None,
+        };
+        sent.iter().rev().find_map(number).expect("a question")
+    }
+}
+
+/// A session without a leader, and what it sends.
+fn unled() -> (Session, Arc<Sent>) {
+    let sent = Arc::new(Sent::default());
+    let me = SessionId {
+        node: 2,
+        incarnation: 1,
+    };
+    (Session::new(me, 256, sent.clone()), sent)
+}
+
+fn led() -> (Session, Arc<Sent>) {
+    let (session, sent) = unled();
+    session.lead_by(Some(LEADER));
+    (session, sent)
+}
+
+/// The link to the leader broke and is there again.
+fn link_breaks(session: &Session) {
+    session.lead_by(None);
+    session.lead_by(Some(LEADER));
+}
+
+/// Another one announces himself just as the last one is lost.
+#[test]
+fn a_node_that_is_lost_takes_no_other_ones_leadership_along() {
+    let (session, _) = led();
+    assert!(!session.not_led_by(LEADER.node + 1));
+    assert_eq!(session.leader(), Some(LEADER));
+    assert!(session.not_led_by(LEADER.node));
+    assert_eq!(session.leader(), None);
+}
+
+/// A consumer whose connection has no room.
+fn spec(limiter: Option<Arc<Limiter>>) -> ConsumerSpec {
+    ConsumerSpec {
+        limiter,
+        ..ConsumerSpec::new(Arc::new(()), 1)
+    }
+}
+
+/// The answer to the last question.
+fn attached(sent: &Sent, next: Option<Seq>) -> Down {
+    Down::Attached {
+        request: sent.asked(),
+        done: true,
+        next,
+    }
+}
+
+fn consumes(session: &Session, sent: &Sent, limiter: Option<Arc<Limiter>>) -> ConsumerSlot {
+    consumes_as(session, sent, spec(limiter))
+}
+
+fn consumes_as(session: &Session, sent: &Sent, spec: ConsumerSpec) -> ConsumerSlot {
+    let ticket = Slot::new();
+    session.attach(QUEUE, spec, false, &ticket);
+    session.receive(LEADER, attached(sent, None));
+    match ticket.get() {
+        Some(QueueReply::Attached(Some(slot))) => slot,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn with_body<'a>(body: &'a [&'a [u8]]) -> NewMessage<'a> {
+    NewMessage {
+        exchange: b"",
+        routing_key: b"",
+        properties: &[0, 0],
+        body,
+        persistent: true,
+        expiration_ms: None,
+        priority: 0,
+        time_ms: 0,
+    }
+}
+
+fn message(bytes: u32) -> Message {
+    let new = vec![0; bytes as usize];
+    EntryBuilder::single(&with_body(&[&new])).expect("a message")
+}
+
+/// The leader gives a consumer a message: the number of the delivery, and that of the message.
+fn delivers(session: &Session, slot: ConsumerSlot, (number, seq): (u64, Seq), bytes: u32) {
+    let item = Item {
+        number,
+        seq,
+        redelivered: false,
+        delivery_count: None,
+        message: message(bytes),
+    };
+    let items = vec![(slot.key(), item)];
+    session.receive(LEADER, Down::Deliver { items });
+}
+
+fn ack(slot: ConsumerSlot, first: u64) -> SettleRange {
+    let count = 1;
+    SettleRange {
+        queue: QUEUE,
+        how: Settle::Ack,
+        range: UnackedRange { slot, first, count },
+    }
+}
+
+fn entry() -> EntryBuilder {
+    let mut entry = EntryBuilder::default();
+    entry.enqueue(&[QUEUE], &with_body(&[b"body"]), true);
+    entry
+}
+
+/// Its node was cut off for an hour, and came back with messages that had been published again elsewhere.
+#[test]
+fn what_clients_publish_elsewhere_is_marked_when_it_comes_after_all() {
+    let (session, sent) = led();
+    session.submit(Some(entry()), &[], None, None);
+    let is_marked = || {
+        let sent = sent.ups.lock();
+        let Some(Up::Batch { entry, .. }) = sent.last() else {
+            panic!("no batch");
+        };
+        let entry = EntryBuf::shared(entry.clone());
+        let reader = EntryReader::new(&entry).expect("an entry");
+        let op = reader.ops().next().expect("a message");
+        let message = reader.message(&op.expect("a well-formed one"));
+        assert_eq!(message.content().3, b"body");
+        message.may_be_again()
+    };
+    link_breaks(&session);
+    assert!(!is_marked());
+    session.clients_left();
+    link_breaks(&session);
+    assert!(is_marked());
+}
+
+/// Else an RPC cast is done again when its node is back.
+#[test]
+fn what_a_client_waited_for_that_was_sent_away_does_not_come_later() {
+    let (session, sent) = led();
+    let refused = Refused::default();
+    session.submit_as(Some(entry()), &[], None, Some(&refused), true);
+    let has_message = || {
+        let sent = sent.ups.lock();
+        match sent.last() {
+            Some(Up::Batch { number, entry, .. }) => (*number, !entry.is_empty()),
+            other => panic!("{other:?}"),
+        }
+    };
+    // Its connection is there, and could confirm it yet.
+    session.clients_left();
+    link_breaks(&session);
+    assert_eq!(has_message(), (1, true));
+    drop(refused);
+    session.clients_left();
+    link_breaks(&session);
+    assert_eq!(has_message(), (1, false));
+}
+
+/// Its consumers got nothing, and its publishers no confirms, until there was another leader.
+#[test]
+fn an_earlier_leader_is_not_followed_again() {
+    let (session, _) = led();
+    let next = Leader {
+        node: 3,
+        term: LEADER.term + 1,
+        era: 1,
+    };
+    session.lead_by(Some(next));
+    session.lead_by(Some(LEADER));
+    assert_eq!(session.leader(), Some(next));
+    session.lead_by(None);
+    session.lead_by(Some(LEADER));
+    assert_eq!(session.leader(), None);
+    session.lead_by(Some(next));
+    assert_eq!(session.leader(), Some(next));
+}
+
+/// Clients come, wait for a while, and come again.
+#[test]
+fn what_nobody_waits_for_any_more_is_not_asked() {
+    const MANY: usize = 5000;
+    let (session, sent) = unled();
+    let waits = Slot::new();
+    session.get(QUEUE, None, &waits);
+    for _ in 0..MANY {
+        let ticket = Slot::new();
+        session.attach(QUEUE, spec(None), false, &ticket);
+    }
+    assert!(session.inner.lock().requests.len() < MANY / 2);
+    session.lead_by(Some(LEADER));
+    let is_question = |up: &&Up| !matches!(up, Up::Claim { .. });
+    assert_eq!(sent.ups.lock().iter().filter(is_question).count(), 1);
+    assert!(session.inner.lock().consumers.iter().all(Option::is_none));
+    sent.asked();
+}
+
+#[test]
+fn an_answer_to_what_was_asked_before_the_link_broke_is_nobodys() {
+    let (session, sent) = led();
+    let ticket = Slot::new();
+    session.get(QUEUE, None, &ticket);
+    let first = sent.asked();
+    link_breaks(&session);
+    let answer = |request| session.receive(LEADER, Down::Got { request, got: None });
+    answer(first);
+    assert!(!ticket.is_answered());
+    answer(sent.asked());
+    assert!(ticket.is_answered());
+}
+
+#[test]
+fn a_message_above_its_credit_gives_a_consumer_no_more_with_the_next_leader() {
+    let (session, sent) = led();
+    let slot = consumes(&session, &sent, None);
+    delivers(&session, slot, (1, 1), 2 * CONSUMER_CREDIT_BYTES);
+    sent.ups.lock().clear();
+    link_breaks(&session);
+    session.resume(slot);
+    let credit = |up: &Up| match up {
+        Up::Claim { claims, .. } => claims.iter().map(|claim| claim.attach.credit).sum(),
+        Up::Credit { bytes, .. } => *bytes,
+        _ => 0,
+    };
+    let given: u32 = sent.ups.lock().iter().map(credit).sum();
+    assert_eq!(given, CONSUMER_CREDIT_BYTES);
+}
+
+/// With each of them it would wake the leader's node, which has the next one to commit.
+#[test]
+fn credit_for_small_messages_is_given_together() {
+    const BYTES: u32 = CREDIT_PART_BYTES / 4;
+    let (session, sent) = led();
+    let link = Arc::new(Unlimited);
+    let slot = consumes_as(&session, &sent, ConsumerSpec::new(link, 1));
+    for number in 1..=8 {
+        delivers(&session, slot, (number, number), BYTES);
+    }
+    let credit = |up: &Up| match up {
+        Up::Credit { bytes, .. } => Some(*bytes),
+        _ => None,
+    };
+    let given: Vec<u32> = sent.ups.lock().iter().filter_map(credit).collect();
+    assert_eq!(given.len(), 2, "{given:?}");
+    assert!(given.iter().all(|bytes| *bytes >= CREDIT_PART_BYTES));
+}
+
+#[test]
+fn a_cancelled_consumer_goes_also_if_what_it_held_went_elsewhere() {
+    let (session, sent) = led();
+    let slot = consumes(&session, &sent, None);
+    let key = slot.key();
+    delivers(&session, slot, (1, 1), 10);
+    session.cancel(slot, &Slot::new());
+    link_breaks(&session);
+    let numbers = vec![0];
+    session.receive(LEADER, Down::Claimed { key, numbers });
+    assert_eq!(session.submit(None, &[ack(slot, 1)], None, None), 0);
+    assert_eq!(sent.ups.lock().last(), Some(&Up::Release { key }));
+}
+
+/// The next leader would begin with what comes then, or with the stream's first message again.
+#[test]
+fn who_reads_a_stream_claims_behind_what_it_had() {
+    let (session, sent) = led();
+    let ticket = Slot::new();
+    let spec = ConsumerSpec {
+        start: Some(Start::Next),
+        ..spec(None)
+    };
+    session.attach(QUEUE, spec, false, &ticket);
+    let claimed = || {
+        link_breaks(&session);
+        let sent = sent.ups.lock();
+        let claims = sent.iter().rev().find_map(|up| match up {
+            Up::Claim { claims, .. } => Some(claims.clone()),
+            _ => None,
+        });
+        let claims = claims.expect("a claim").into_iter();
+        claims.map(|claim| claim.attach.start).collect::<Vec<_>>()
+    };
+    assert!(claimed().is_empty(), "it is asked for again");
+    session.receive(LEADER, attached(&sent, Some(8)));
+    assert_eq!(claimed(), [Some(Start::After(7))]);
+    let Some(QueueReply::Attached(Some(slot))) = ticket.get() else {
+        panic!("it is not attached");
+    };
+    delivers(&session, slot, (1, 9), 10);
+    assert_eq!(claimed(), [Some(Start::After(9))]);
+    // Message 10 went with the link, and the leader has not heard the claim yet.
+    delivers(&session, slot, (3, 11), 10);
+    assert_eq!(claimed(), [Some(Start::After(9))]);
+    // An acknowledgement is nothing for the log.
+    assert_eq!(session.submit(None, &[ack(slot, 1)], None, None), 0);
+    assert!(matches!(sent.ups.lock().last(), Some(Up::Read { .. })));
+}
+
+#[test]
+fn who_is_asked_for_places_and_has_none_says_so() {
+    let (session, sent) = led();
+    let window = Arc::new(Limiter::new(1));
+    let keys = [(); 2].map(|()| consumes(&session, &sent, Some(Arc::clone(&window))).key());
+    for (key, places) in keys.into_iter().zip([1, 0]) {
+        session.receive(LEADER, Down::Wanted { key });
+        let said = sent.ups.lock().last().cloned();
+        assert_eq!(said, Some(Up::Grant { key, places }));
+    }
+}
+
+#[test]
+fn places_of_who_gets_nothing_for_them_are_for_those_that_wait() {
+    for queue_is_gone in [true, false] {
+        let (session, sent) = led();
+        let window = Arc::new(Limiter::new(1));
+        let [gone, waits] = [(); 2].map(|()| consumes(&session, &sent, Some(Arc::clone(&window))));
+        for slot in [gone, waits] {
+            session.receive(LEADER, Down::Wanted { key: slot.key() });
+        }
+        assert!(sent.woken.lock().is_empty());
+        let down = match queue_is_gone {
+            true => Down::Cancelled { key: gone.key() },
+            false => Down::NotLeading,
+        };
+        session.receive(LEADER, down);
+        let woken = sent
+            .woken
+            .lock()
+            .iter()
+            .map(|w| w.consumer)
+            .collect::<Vec<_>>();
+        assert_eq!(woken, [waits]);
+    }
+}
+
+/// The leader would wake for each, and has nothing to give before the next message comes. A narrow window it has to know to be open, and a wide one before
+/// all of it is acknowledged without its knowing.
+#[test]
+fn acknowledgements_leave_later_unless_the_window_gets_narrow() {
+    for (prefetch, later) in [(0, 4), (100, 4), (16, 3), (2, 0)] {
+        let (session, sent) = led();
+        let spec = ConsumerSpec {
+            prefetch,
+            ..spec(None)
+        };
+        let slot = consumes_as(&session, &sent, spec);
+        for number in 1..=4 {
+            if number == 4 {
+                let (first, last, refused) = (1, 3, Vec::new());
+                let committed = Down::Committed {
+                    first,
+                    last,
+                    refused,
+                };
+                session.receive(LEADER, committed);
+            }
+            delivers(&session, slot, (number, number), 10);
+            let batch = session.submit_as(None, &[ack(slot, number)], None, None, false);
+            assert_eq!(batch, number);
+        }
+        let left_later = sent.later.load(Ordering::Relaxed);
+        assert_eq!(left_later, later, "prefetch {prefetch}");
+    }
+}
+
+/// Whenever something is sent another thread submits something, until so much was sent.
+const BUSY_SENDS: u64 = 1000;
+
+#[derive(Default)]
+struct Busy {
+    session: OnceLock<Weak<Session>>,
+    sent: AtomicU64,
+}
+
+impl Transport for Busy {
+    fn send(&self, _: Leader, _: GroupId, _: SessionId, _: Up) {
+        let sent = self.sent.fetch_add(1, Ordering::Relaxed) + 1;
+        let session = self.session.get().and_then(Weak::upgrade);
+        if let Some(session) = session.filter(|_| sent < BUSY_SENDS) {
+            session.submit(Some(entry()), &[], None, None);
+        }
+    }
+
+    fn wake(&self, _: Vec<Waiter>) {}
+
+    fn relieve(&self, _: GroupId) -> bool {
+        true
+    }
+}
+
+/// On many cores one client of a busy group, or another node, was served no more until all others rested.
+#[test]
+fn who_sends_for_others_is_relieved() {
+    let busy = Arc::new(Busy::default());
+    let me = SessionId {
+        node: 2,
+        incarnation: 1,
+    };
+    let session = Arc::new(Session::new(me, 256, busy.clone()));
+    session.lead_by(Some(LEADER));
+    let set = busy.session.set(Arc::downgrade(&session));
+    set.expect("the only one");
+    let sent = || busy.sent.load(Ordering::Relaxed);
+    let before = sent();
+    session.submit(Some(entry()), &[], None, None);
+    assert_eq!(sent(), before + u64::from(SENDS_MAX));
+    while sent() < BUSY_SENDS {
+        session.go_on();
+    }
+    assert_eq!(session.inner.lock().up.len(), 0);
+}

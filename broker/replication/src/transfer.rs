@@ -1,0 +1,571 @@
+//! A group's state on its way to another mirror: the replica, and the messages that live in it.
+//!
+//! Chunks, each beginning with a kind byte: `1` and a piece of the replica's checkpoint (its locations mean nothing to the receiver),
+//! then `2` and an entry of relocated messages. The receiver writes these into its own journal as they come, and takes their
+//! places for those of the checkpoint. What it has already it says before, and is not sent ([`staging`]).
+
+use std::any::Any;
+use std::io;
+use std::sync::Arc;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use leveret_cluster::raft::snapshot::{
+    CHUNK_BYTES_MAX, MEMORY_BYTES_MAX, SnapshotChunks, SnapshotSink, SnapshotSource,
+};
+use leveret_cluster::{RecoveredGroup, STAGED};
+use leveret_queue::entry::{EntryReader, Op};
+use leveret_queue::{EntryBuf, EntryBuilder, QueueId, Replica, Run, Seq, Store, Stored};
+use leveret_storage::RecordKind;
+
+use super::staging;
+use crate::leader::MirrorGroup;
+
+const REPLICA: u8 = 1;
+const MESSAGES: u8 = 2;
+/// Messages read at a time, fewer where they are large.
+const READ_MAX: usize = 256;
+
+struct Source {
+    group: Arc<MirrorGroup>,
+    replica: Arc<Replica>,
+}
+
+/// The group's present state.
+pub fn source(group: &Arc<MirrorGroup>) -> Arc<dyn SnapshotSource> {
+    Arc::new(Source {
+        group: Arc::clone(group),
+        replica: group.lend(),
+    })
+}
+
+impl SnapshotSource for Source {
+    fn open(&self, have: &[u8]) -> io::Result<Box<dyn SnapshotChunks>> {
+        let have = staging::decode(have)?;
+        let mut runs: Vec<(QueueId, Run)> = Vec::new();
+        for (id, _) in self.replica.queues() {
+            let known = have.get(&id).map(Vec::as_slice).unwrap_or_default();
+            for run in staging::runs(&self.replica, id) {
+                let missing = staging::without(run.first..run.end(), known);
+                // A walk from the run's begin comes past all of them.
+                runs.extend(missing.into_iter().map(|range| {
+                    let part = Run {
+                        first: range.start,
+                        count: (range.end - range.start) as u32,
+                        ..run
+                    };
+                    (id, part)
+                }));
+            }
+        }
+        // In the order of the files; taken from the end.
+        runs.sort_unstable_by_key(|(_, run)| std::cmp::Reverse(run.location));
+        Ok(Box::new(Chunks {
+            group: Arc::clone(&self.group),
+            state: Bytes::from(self.replica.encode()),
+            runs,
+            lent: Arc::clone(&self.replica),
+        }))
+    }
+}
+
+/// How many messages of a queue are about a chunk.
+fn read_max(replica: &Replica, queue: QueueId) -> usize {
+    let (messages, bytes) = replica
+        .queue(queue)
+        .map_or((0, 0), |state| (state.messages(), state.bytes));
+    let each = usize::try_from(bytes / messages.max(1)).unwrap_or(usize::MAX);
+    (CHUNK_BYTES_MAX / each.max(1)).clamp(1, READ_MAX)
+}
+
+struct Chunks {
+    group: Arc<MirrorGroup>,
+    state: Bytes,
+    runs: Vec<(QueueId, Run)>,
+    /// Keeps what the runs point to.
+    lent: Arc<Replica>,
+}
+
+impl SnapshotChunks for Chunks {
+    fn next_chunk(&mut self) -> io::Result<Option<Bytes>> {
+        let chunk = self.read_chunk();
+        if let Err(error) = &chunk {
+            // Raft tries again for ever, and tells nobody.
+            self.group.cannot_send(&error.to_string());
+        }
+        chunk
+    }
+}
+
+impl Chunks {
+    fn read_chunk(&mut self) -> io::Result<Option<Bytes>> {
+        if !self.state.is_empty() {
+            let len = self.state.len().min(CHUNK_BYTES_MAX);
+            let piece = self.state.split_to(len);
+            let mut chunk = BytesMut::with_capacity(len + 1);
+            chunk.put_u8(REPLICA);
+            chunk.extend_from_slice(&piece);
+            return Ok(Some(chunk.freeze()));
+        }
+        let mut entry = EntryBuilder::default();
+        while entry.len() < CHUNK_BYTES_MAX
+            && let Some((queue, run)) = self.runs.pop()
+        {
+            let mut read: Vec<Stored> = Vec::new();
+            let store = self.group.store();
+            let max = read_max(&self.lent, queue);
+            store
+                .read(queue, run.first, run.count, run.location, max, &mut read)
+                .map_err(|e| io::Error::other(e.0))?;
+            let mut last = None;
+            for stored in &read {
+                if entry.len() >= CHUNK_BYTES_MAX {
+                    break;
+                }
+                entry.relocated(&[(queue, stored.seq)], &stored.message);
+                last = Some(stored);
+            }
+            let Some(last) = last else {
+                return Err(io::Error::other(format!(
+                    "message {} of queue {queue} is not where it should be",
+                    run.first
+                )));
+            };
+            let end = run.first + u64::from(run.count);
+            if last.seq + 1 < end {
+                let rest = Run {
+                    first: last.seq + 1,
+                    count: (end - last.seq - 1) as u32,
+                    location: last.location,
+                    span: run.span,
+                };
+                self.runs.push((queue, rest));
+            }
+        }
+        if entry.is_empty() {
+            return Ok(None);
+        }
+        let entry = entry.finish(None);
+        let mut chunk = BytesMut::with_capacity(entry.len() + 1);
+        chunk.put_u8(MESSAGES);
+        chunk.extend_from_slice(&entry);
+        Ok(Some(chunk.freeze()))
+    }
+}
+
+struct Sink {
+    group: Arc<MirrorGroup>,
+    state: BytesMut,
+    /// Messages that came.
+    came: usize,
+}
+
+/// Where another mirror's state is to be put.
+pub fn sink(group: &Arc<MirrorGroup>) -> Box<dyn SnapshotSink> {
+    Box::new(Sink {
+        group: Arc::clone(group),
+        state: BytesMut::new(),
+        came: 0,
+    })
+}
+
+struct Received {
+    replica: Replica,
+    /// Keeps what the mirror had of it, until it is installed.
+    _own: Arc<Replica>,
+}
+
+impl Sink {
+    /// The replica, with the places of its messages in this node's journal, as runs: there may be more messages than memory is for.
+    fn placed(&self, own: &Replica) -> io::Result<Replica> {
+        let mut replica = Replica::decode(&self.state).map_err(io::Error::other)?;
+        let messages = |replica: &Replica| replica.queues().map(|(_, q)| q.messages()).sum::<u64>();
+        let staging = self.group.staging();
+        let wanted = messages(&replica);
+        replica.place(|queue, level, run| {
+            let range = run.first..run.end();
+            let mut found = staging.places(queue, range.clone());
+            let came: Vec<_> = found.iter().map(|run| run.first..run.end()).collect();
+            // The rest was here before.
+            let own = own.queue(queue).and_then(|state| state.levels.get(level));
+            let Some(own) = own else { return found };
+            for missing in staging::without(range, &came) {
+                let mut from = missing.start;
+                while let Some(kept) = own.first_in(from, missing.end) {
+                    from = kept.end();
+                    found.push(kept);
+                }
+            }
+            found.sort_unstable_by_key(|run| run.first);
+            found
+        });
+        let found = messages(&replica);
+        if wanted != found {
+            return Err(io::Error::other(format!(
+                "a snapshot of {wanted} messages came with {found}"
+            )));
+        }
+        if let Some(last) = staging.last() {
+            let journal = self.group.store().journal();
+            journal.wait_durable(last).map_err(io::Error::other)?;
+        }
+        Ok(replica)
+    }
+}
+
+impl SnapshotSink for Sink {
+    fn have(&self) -> Bytes {
+        self.group.staging().have(&self.group.lend())
+    }
+
+    fn chunk(&mut self, chunk: Bytes) -> io::Result<()> {
+        match chunk.first() {
+            Some(&REPLICA) => {
+                if self.state.len() + chunk.len() > MEMORY_BYTES_MAX {
+                    return Err(io::Error::other("a replica over 1 GiB"));
+                }
+                self.state
+                    .extend_from_slice(chunk.get(1..).unwrap_or_default());
+                Ok(())
+            }
+            Some(&MESSAGES) => {
+                let payload = Bytes::copy_from_slice(chunk.get(1..).unwrap_or_default());
+                let messages = messages_of(&payload)?;
+                let journal = self.group.store().journal();
+                // It can wait for room. The logs cannot, and without the next segment this node would end, and not start again.
+                if !journal.has_room(payload.len() as u64) {
+                    return Err(io::ErrorKind::StorageFull.into());
+                }
+                let at = journal
+                    .append(
+                        RecordKind::Relocated,
+                        0,
+                        self.group.id(),
+                        STAGED,
+                        0,
+                        payload,
+                        false,
+                    )
+                    .map_err(io::Error::other)?;
+                if self.came == 0 {
+                    tracing::info!(group = self.group.id(), "messages of a snapshot come");
+                }
+                self.came += messages.len();
+                self.group.staging().put(messages, at);
+                Ok(())
+            }
+            _ => Err(io::Error::other("a chunk of an unknown kind")),
+        }
+    }
+
+    fn finish(self: Box<Self>) -> io::Result<Box<dyn Any + Send>> {
+        let own = self.group.lend();
+        match self.placed(&own) {
+            Ok(replica) => {
+                let (group, came) = (self.group.id(), self.came);
+                let messages: u64 = replica.queues().map(|(_, q)| q.messages()).sum();
+                tracing::info!(group, messages, came, "snapshot received");
+                Ok(Box::new(Received { replica, _own: own }))
+            }
+            Err(error) => {
+                self.group.staging().distrust();
+                Err(error)
+            }
+        }
+    }
+}
+
+/// The messages of a record that a snapshot brought.
+fn messages_of(payload: &Bytes) -> io::Result<Vec<(QueueId, Seq)>> {
+    let entry = EntryBuf::shared(payload.clone());
+    let reader = EntryReader::new(&entry).map_err(io::Error::other)?;
+    let table: Vec<QueueId> = reader.queues().map(|(id, _)| id).collect();
+    let mut messages = Vec::new();
+    for op in reader.ops() {
+        let op = op.map_err(io::Error::other)?;
+        if op.op != Op::Relocated {
+            return Err(io::Error::other("a snapshot has more than messages"));
+        }
+        let named = |(slot, seq): (u16, Seq)| Some((*table.get(usize::from(slot))?, seq));
+        messages.extend(op.places().filter_map(named));
+    }
+    Ok(messages)
+}
+
+/// Where what came of a snapshot before the process ended is: as the checkpoint has it, and behind it.
+pub fn staged(recovered: &RecoveredGroup) -> Vec<leveret_storage::Location> {
+    let checkpoint = recovered.checkpoint.as_ref();
+    let known = checkpoint.and_then(|(_, state)| staging::decode_records(state).ok());
+    let mut records = known.map_or_else(Vec::new, |(records, _)| records);
+    records.extend_from_slice(&recovered.staged);
+    records
+}
+
+/// Takes up again what came of a snapshot before the process ended: what is not in the replica, and can be read. Answers how many messages.
+/// Reads all of these records, so it is not to be called on a thread of the runtime.
+pub fn take_up(group: &MirrorGroup, records: &[leveret_storage::Location]) -> usize {
+    let own = group.lend();
+    let journal = group.store().journal();
+    let mut kept = 0;
+    for at in records {
+        // What a power cut took, or what was written over it, is no such record.
+        let Ok(record) = journal.read(*at) else {
+            continue;
+        };
+        let header = &record.header;
+        let ours = (header.kind, header.group, header.index);
+        if ours != (RecordKind::Relocated, group.id(), STAGED) {
+            continue;
+        }
+        let mut messages = messages_of(&record.payload).unwrap_or_default();
+        messages.retain(|(queue, seq)| own.queue(*queue).is_none_or(|q| !q.contains(*seq)));
+        kept += messages.len();
+        if !messages.is_empty() {
+            group.staging().put(messages, *at);
+        }
+    }
+    if kept > 0 {
+        let group = group.id();
+        tracing::info!(
+            group,
+            messages = kept,
+            "messages of a broken snapshot are kept"
+        );
+    }
+    kept
+}
+
+/// Takes what a sink gave in place of the group's state.
+pub fn install(group: &MirrorGroup, received: Box<dyn Any + Send>) -> io::Result<()> {
+    let Ok(received) = received.downcast::<Received>() else {
+        return Err(io::Error::other("not a snapshot of queues"));
+    };
+    let Received { replica, _own } = *received;
+    group.replace(replica);
+    group.staging().clear();
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use leveret_cluster::GroupId;
+    use leveret_queue::entry::BatchBuilder;
+    use leveret_queue::{DeadLetter, Location, NewMessage, SessionId};
+    use leveret_storage::disk::sim::SimDisk;
+    use leveret_storage::{Journal, JournalConfig};
+
+    use super::*;
+    use crate::BodyStore;
+    use crate::leader::Surroundings;
+    use crate::message::Down;
+    use crate::session::Leader;
+
+    const GROUP: GroupId = 256;
+    const QUEUE: QueueId = 5;
+    /// Messages of an entry.
+    const MANY: u64 = 1000;
+
+    struct Nobody;
+
+    impl Surroundings for Nobody {
+        fn propose(&self, _: GroupId, _: u64, _: Bytes) {}
+        fn tell(&self, _: SessionId, _: GroupId, _: Leader, _: Down) {}
+        fn dead_letter(&self, _: GroupId, _: DeadLetter) {}
+        fn unused(&self, _: GroupId, _: QueueId) {}
+        fn is_sure(&self, _: GroupId) -> bool {
+            true
+        }
+        fn timer(&self, _: GroupId, _: u64) {}
+    }
+
+    /// A mirror in whose journal something else lies before.
+    fn mirror(other_bytes: usize) -> Arc<MirrorGroup> {
+        mirror_on(SimDisk::new(), other_bytes)
+    }
+
+    fn mirror_on(disk: SimDisk, other_bytes: usize) -> Arc<MirrorGroup> {
+        let config = JournalConfig::new(Path::new("data"));
+        let (journal, _) = Journal::open(
+            config,
+            Arc::new(disk),
+            Box::new(|_| ()),
+            leveret_storage::Location::ZERO,
+            &mut |_| Ok(()),
+        )
+        .expect("an empty journal");
+        let other = Bytes::from(vec![9; other_bytes]);
+        journal
+            .append(RecordKind::Entry, 0, 1, 1, 1, other, false)
+            .expect("room");
+        let (pager, gauge) = (Arc::clone(&journal), Arc::default());
+        let fatal = Box::new(|error: &str| panic!("{error}"));
+        let store = Arc::new(BodyStore::new(journal, pager, gauge, u64::MAX >> 1, fatal));
+        let (replica, surroundings) = (Replica::new(), Arc::new(Nobody));
+        let group = MirrorGroup::new(GROUP, 1, replica, store, surroundings);
+        Arc::new(group)
+    }
+
+    /// Entry `index` of the group's log: so many messages, whose bodies are their numbers.
+    fn apply(group: &MirrorGroup, index: u64) {
+        let mut batch = BatchBuilder::default();
+        batch.create(QUEUE, 0);
+        let mut entry = EntryBuilder::default();
+        for number in (index - 1) * MANY + 1..=index * MANY {
+            let new = NewMessage {
+                exchange: b"",
+                routing_key: b"",
+                properties: &[0, 0],
+                body: &[&number.to_le_bytes()],
+                persistent: true,
+                expiration_ms: None,
+                priority: 0,
+                time_ms: 1,
+            };
+            entry.enqueue(&[QUEUE], &new, true);
+        }
+        let mut machine = leveret_queue::Machine::lead(
+            GROUP,
+            &group.lend(),
+            [(QUEUE, leveret_queue::Settings::default())],
+            Location::START,
+            1,
+        );
+        machine.admit(&mut entry, 1, &**group.store(), &mut Default::default());
+        let session = SessionId {
+            node: 1,
+            incarnation: 1,
+        };
+        batch.entry(session, index, &entry.finish(None));
+        let payload = batch.finish(None);
+        let journal = group.store().journal();
+        let at = journal.append(
+            RecordKind::Entry,
+            0,
+            GROUP,
+            index,
+            1,
+            payload.clone(),
+            false,
+        );
+        let at = Location(at.expect("room").to_u64());
+        group
+            .apply((1, index), &payload, at, Location::START, 1)
+            .expect("a well-formed entry");
+    }
+
+    fn runs(group: &MirrorGroup) -> usize {
+        staging::runs(&group.lend(), QUEUE).count()
+    }
+
+    /// Reads its messages, each of which is to be there; answers how many.
+    fn read_all(group: &MirrorGroup) -> u64 {
+        let mut next: Seq = 1;
+        for run in staging::runs(&group.lend(), QUEUE) {
+            let mut read = Vec::new();
+            let (first, count, at) = (run.first, run.count, run.location);
+            group
+                .store()
+                .read(QUEUE, first, count, at, count as usize, &mut read)
+                .expect("readable");
+            for stored in read {
+                assert_eq!(stored.message.content().3, next.to_le_bytes());
+                assert_eq!(stored.seq, next);
+                next += 1;
+            }
+        }
+        next - 1
+    }
+
+    fn send(from: &Arc<MirrorGroup>, to: &Arc<MirrorGroup>) {
+        let mut sink = sink(to);
+        let mut chunks = source(from).open(&sink.have()).expect("a snapshot");
+        while let Some(chunk) = chunks.next_chunk().expect("readable") {
+            sink.chunk(chunk).expect("good");
+        }
+        install(to, sink.finish().expect("all is there")).expect("a snapshot of queues");
+    }
+
+    /// What a mirror has of a snapshot is told by runs, also while it comes: there may be more messages than memory.
+    #[test]
+    fn a_snapshot_takes_memory_for_runs_and_not_for_messages() {
+        // Its places are further than those of the other journal.
+        let leader = mirror(8 << 20);
+        let late = mirror(8);
+        (1..=40).for_each(|index| apply(&leader, index));
+        // It has the beginning, and was away since.
+        (1..=10).for_each(|index| apply(&late, index));
+        assert_eq!((runs(&leader), runs(&late)), (1, 1));
+        send(&leader, &late);
+        assert!(runs(&late) <= 8, "{}", runs(&late));
+        let (theirs, ours) = (leader.lend(), late.lend());
+        assert_eq!(theirs.digest(), ours.digest());
+        assert_eq!(read_all(&late), 40 * MANY);
+        // What comes then is one more.
+        let before = runs(&late);
+        (41..=60).for_each(|index| apply(&late, index));
+        assert_eq!(runs(&late), before + 1);
+    }
+
+    #[test]
+    fn who_cannot_read_what_another_one_lacks_is_not_to_lead() {
+        let (leader, late, rotten) = (mirror(8), mirror(8), mirror(8 << 20));
+        apply(&leader, 1);
+        // Where its messages should be is something else.
+        rotten.replace(Replica::clone(&leader.lend()));
+        let journal = rotten.store().journal();
+        journal.wait_durable(journal.end()).expect("room");
+        for (group, reads) in [(&leader, true), (&rotten, false)] {
+            let mut chunks = source(group).open(&sink(&late).have()).expect("a snapshot");
+            while let Ok(Some(_)) = chunks.next_chunk() {}
+            assert_eq!(group.is_unreadable(), !reads);
+        }
+        rotten.step_down();
+        assert!(!rotten.is_unreadable());
+    }
+
+    #[test]
+    fn a_snapshot_leaves_the_end_of_a_full_disk_to_the_logs() {
+        let (leader, disk) = (mirror(8), SimDisk::new());
+        apply(&leader, 1);
+        // One segment, of which most is taken.
+        disk.set_capacity(65 << 20);
+        let late = mirror_on(disk, 57 << 20);
+        let journal = late.store().journal();
+        while !journal.is_starved() {
+            std::thread::sleep(std::time::Duration::from_millis(1));
+        }
+        let mut sink = sink(&late);
+        let mut chunks = source(&leader).open(&sink.have()).expect("a snapshot");
+        let refused = loop {
+            let chunk = chunks.next_chunk().expect("readable");
+            if let Err(error) = sink.chunk(chunk.expect("messages")) {
+                break error;
+            }
+        };
+        assert_eq!(refused.kind(), io::ErrorKind::StorageFull);
+        assert!(late.staging().last().is_none());
+        apply(&late, 1);
+        journal.wait_durable(journal.end()).expect("room");
+    }
+
+    /// Who sent it is gone, and the next leader still has the log.
+    #[test]
+    fn what_came_of_a_broken_snapshot_is_not_in_the_way_of_the_log() {
+        let (leader, further, late) = (mirror(8), mirror(8), mirror(8));
+        (1..=3).for_each(|index| apply(&leader, index));
+        (1..=2).for_each(|index| apply(&further, index));
+        apply(&late, 1);
+        // The last messages come first, as if those between had been moved behind them.
+        let have = sink(&further).have();
+        let mut chunks = source(&leader).open(&have).expect("a snapshot");
+        let mut broken = sink(&late);
+        while let Some(chunk) = chunks.next_chunk().expect("readable") {
+            broken.chunk(chunk).expect("good");
+        }
+        drop(broken);
+        (2..=3).for_each(|index| apply(&late, index));
+        assert_eq!(runs(&late), 1);
+        assert_eq!(read_all(&late), 3 * MANY);
+    }
+}

@@ -1,0 +1,125 @@
+//! The shovels that run on one node, and the check of the parameter that defines a shovel.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use leveret_protocol::ReplyCode;
+use leveret_topology::{Command, Name, Refusal};
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::sync::Notify;
+use tokio::task::JoinHandle;
+
+use crate::shovel::Status;
+use crate::validate::validate;
+
+/// The component of their parameters.
+pub const COMPONENT: &str = "shovel";
+
+/// A virtual host, and a name in it.
+pub type Key = (Name, Name);
+
+/// A shovel of this node.
+#[derive(Debug)]
+pub struct Running {
+    /// The parameter that it was made of.
+    pub value: Value,
+    /// The state that the shovel reports.
+    pub status: Arc<Mutex<Status>>,
+    /// The task that runs the shovel. Dropping this struct aborts it.
+    pub task: JoinHandle<()>,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// The shovels of a node, as others see them.
+#[derive(Default)]
+pub struct Shovels {
+    running: Mutex<BTreeMap<Key, Running>>,
+    bell: Notify,
+}
+
+impl std::fmt::Debug for Shovels {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Shovels({})", self.running.lock().len())
+    }
+}
+
+impl Shovels {
+    /// Runs exactly the `wanted` shovels: stops those that are gone or whose parameter has
+    /// changed, and calls `start` for each one that is missing.
+    pub fn reconcile(
+        &self,
+        wanted: BTreeMap<Key, Value>,
+        mut start: impl FnMut(Key, Value) -> Running,
+    ) {
+        let mut running = self.running.lock();
+        running.retain(|key, running| wanted.get(key) == Some(&running.value));
+        for (key, value) in wanted {
+            running
+                .entry(key.clone())
+                .or_insert_with(|| start(key, value));
+        }
+    }
+
+    /// Stops all shovels.
+    pub fn stop_all(&self) {
+        self.running.lock().clear();
+    }
+
+    /// Waits for a call of [`Shovels::restart`].
+    pub async fn restart_requested(&self) {
+        self.bell.notified().await;
+    }
+
+    /// How those that run here are.
+    pub fn list(&self) -> Vec<Status> {
+        let running = self.running.lock();
+        running.values().map(|r| r.status.lock().clone()).collect()
+    }
+
+    /// Ends one, so that it begins anew; false: it does not run here.
+    pub fn restart(&self, vhost: &str, name: &str) -> bool {
+        let key = (Name::from(vhost), Name::from(name));
+        let found = self.running.lock().remove(&key).is_some();
+        self.bell.notify_one();
+        found
+    }
+}
+
+/// Checks a command that sets a shovel's parameter; every other command passes. `may_enter` says
+/// whether the caller may use a virtual host that the parameter names.
+///
+/// # Errors
+/// The parameter is invalid; the text is RabbitMQ's.
+pub fn check(
+    command: &Command,
+    may_enter: &dyn Fn(&str) -> Result<(), String>,
+) -> Result<(), Refusal> {
+    let Command::SetParameter(set) = command else {
+        return Ok(());
+    };
+    if set.component != COMPONENT {
+        return Ok(());
+    }
+    let wrong = validate(&set.name, &set.value, may_enter);
+    match wrong.is_empty() {
+        true => Ok(()),
+        false => Err(Refusal::new(
+            ReplyCode::PreconditionFailed,
+            format!("Validation failed\n\n{}\n", wrong.join("\n")),
+        )),
+    }
+}
+
+/// [`check`] for a definitions import, which may use every virtual host.
+///
+/// # Errors
+/// As of [`check`].
+pub fn check_import(command: &Command) -> Result<(), Refusal> {
+    check(command, &|_| Ok(()))
+}

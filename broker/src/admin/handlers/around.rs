@@ -1,0 +1,125 @@
+//! What a node sees around it: how it was called, other nodes, names of machines, the cookie, ciphers.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use leveret_cluster::wire::hello::Cookie;
+use leveret_ctl::protocol::{Failure, Output, exit};
+use leveret_node::Node;
+use rustls::crypto::ring;
+use serde_json::json;
+
+use super::Result;
+use super::report::is_secret;
+
+fn lines(all: &[String]) -> String {
+    all.iter().map(|line| format!("{line}\n")).collect()
+}
+
+/// A word of a command line, without what nobody else must know.
+fn shown(word: &str) -> String {
+    let setting = word.strip_prefix("--set=").unwrap_or(word);
+    match setting.split_once('=') {
+        Some((key, _)) if is_secret(key) => format!("{key}=********"),
+        _ => word.to_owned(),
+    }
+}
+
+/// `command_line_arguments`.
+pub fn arguments() -> Result {
+    let words = std::env::args_os().map(|word| shown(&word.to_string_lossy()));
+    let words: Vec<String> = words.collect();
+    let text = lines(&words);
+    Ok(Output::Report {
+        text,
+        value: json!(words),
+    }
+    .into())
+}
+
+/// `discover_peers`: the nodes that the settings name.
+pub fn peers(node: &Node) -> Result {
+    let named = &node.config().cluster.nodes;
+    if named.is_empty() {
+        return Ok(Output::Message("No peers discovered".to_owned()).into());
+    }
+    let text = lines(named);
+    Ok(Output::Report {
+        text,
+        value: json!(named),
+    }
+    .into())
+}
+
+/// `erlang_cookie_hash`: the same on all nodes that have the same cookie, and RabbitMQ's of it.
+pub fn cookie_hash(node: &Node) -> Result {
+    let file = node.config().cluster.cookie_file.as_deref();
+    let file = file.ok_or_else(|| {
+        let text = "the node has no cookie: cluster.cookie_file is not set";
+        Failure::new(exit::UNAVAILABLE, text)
+    })?;
+    let cookie = Cookie::load(file).map_err(|e| Failure::new(exit::SOFTWARE, e.to_string()))?;
+    let hash = STANDARD.encode(cookie.md5());
+    let text = format!("{hash}\n");
+    let value = json!({"result": "ok", "value": hash});
+    Ok(Output::Report { text, value }.into())
+}
+
+/// A cipher suite as OpenSSL has it: `ECDHE-RSA-AES256-GCM-SHA384`.
+fn openssl(name: &str) -> String {
+    if let Some(rest) = name.strip_prefix("TLS13_") {
+        return format!("TLS_{rest}");
+    }
+    let name = name.trim_start_matches("TLS_").replace("_WITH_", "_");
+    let name = match name.strip_suffix("POLY1305_SHA256") {
+        Some(rest) => format!("{rest}POLY1305"),
+        None => name.replace("AES_", "AES"),
+    };
+    name.replace('_', "-")
+}
+
+/// `cipher_suites`: those of TLS 1.3 and 1.2, whether settings allow them or not.
+pub fn cipher_suites() -> Result {
+    let provider = ring::default_provider();
+    let suites = provider.cipher_suites.iter();
+    let names: Vec<String> = suites
+        .filter_map(|suite| Some(openssl(suite.suite().as_str()?)))
+        .collect();
+    let text = lines(&names);
+    let value = json!({"cipher_suites": names});
+    Ok(Output::Report { text, value }.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn passwords_on_the_command_line_are_not_shown() {
+        for word in ["default_pass=hare", "--set=default_pass=hare"] {
+            assert_eq!(shown(word), "default_pass=********");
+        }
+        assert_eq!(shown("--set=heartbeat=60"), "--set=heartbeat=60");
+        assert_eq!(shown("server"), "server");
+    }
+
+    #[test]
+    fn cipher_suites_have_the_names_of_openssl() {
+        for (name, as_openssl) in [
+            ("TLS13_AES_256_GCM_SHA384", "TLS_AES_256_GCM_SHA384"),
+            (
+                "TLS13_CHACHA20_POLY1305_SHA256",
+                "TLS_CHACHA20_POLY1305_SHA256",
+            ),
+            (
+                "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
+                "ECDHE-RSA-AES128-GCM-SHA256",
+            ),
+            (
+                "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256",
+                "ECDHE-ECDSA-CHACHA20-POLY1305",
+            ),
+        ] {
+            assert_eq!(openssl(name), as_openssl);
+        }
+    }
+}

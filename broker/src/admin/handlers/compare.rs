@@ -1,0 +1,101 @@
+//! `check_mirrors`: whether all nodes have the same of every queue and of the metadata.
+
+use std::time::Duration;
+
+use leveret_ctl::protocol::{Failure, Output, Request, exit};
+use leveret_node::Node;
+use leveret_node::cluster::Mirror;
+use leveret_node::cluster::compare::{GroupCheck, Mirrors, Verdict};
+use serde_json::{Value, json};
+
+use super::cluster::kind_of;
+use super::{Result, patience_of};
+
+/// How long mirrors are waited for that have not come so far, if the command line does not say.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// The longest wait that anybody can ask for.
+const PATIENCE_MAX: Duration = Duration::from_secs(3600);
+/// Digits of a digest that people are shown.
+const DIGITS: usize = 16;
+
+/// `check_mirrors`.
+pub fn check(node: &Node, request: &Request) -> Result {
+    let Some(mirror) = node.mirror() else {
+        let message = "Target node seems to be the only one in a single node cluster, the check does not apply";
+        let value = json!({"result": "ok", "message": message, "groups": []});
+        let text = format!("{message}\n");
+        return Ok(Output::Report { text, value }.into());
+    };
+    let patience = patience_of(request).unwrap_or(PATIENCE).min(PATIENCE_MAX);
+    answer(mirror, &mirror.compare(patience))
+}
+
+fn answer(mirror: &Mirror, groups: &[GroupCheck]) -> Result {
+    let of = |verdict: Verdict| groups.iter().filter(move |g| g.verdict() == verdict);
+    let value = |result: &str| {
+        let groups: Vec<Value> = groups.iter().map(|g| value_of(mirror, g)).collect();
+        json!({"result": result, "groups": groups})
+    };
+    let lines = |verdict: Verdict| {
+        let lines: Vec<String> = of(verdict).map(|g| line_of(mirror, g)).collect();
+        lines.join("\n")
+    };
+    if of(Verdict::Different).next().is_some() {
+        let text = format!("Mirrors differ:\n{}", lines(Verdict::Different));
+        return Err(Failure::new(exit::UNAVAILABLE, text).with_value(value("error")));
+    }
+    if of(Verdict::Unknown).next().is_some() {
+        let text = format!(
+            "Not all mirrors could be compared:\n{}",
+            lines(Verdict::Unknown)
+        );
+        return Err(Failure::new(exit::TEMPORARY, text).with_value(value("unknown")));
+    }
+    let text = format!("All mirrors are equal\n\n{}\n", lines(Verdict::Equal));
+    let value = value("ok");
+    Ok(Output::Report { text, value }.into())
+}
+
+fn line_of(mirror: &Mirror, check: &GroupCheck) -> String {
+    let member = |(node, member): (&u64, &Mirrors)| {
+        let name = mirror.name_of(*node);
+        match member {
+            Mirrors::Seen(seen) => {
+                let digits = seen.digest.get(..DIGITS).unwrap_or(&seen.digest);
+                format!("{name} at index {}: {digits}", seen.index)
+            }
+            Mirrors::Behind => format!("{name}: behind, has not come to it in time"),
+            Mirrors::Silent => format!("{name}: does not answer"),
+        }
+    };
+    let members: Vec<String> = check.members.iter().map(member).collect();
+    format!(
+        "Group: {} ({}), {}",
+        check.group,
+        kind_of(check.group),
+        members.join(", ")
+    )
+}
+
+fn value_of(mirror: &Mirror, check: &GroupCheck) -> Value {
+    let member = |(node, member): (&u64, &Mirrors)| {
+        let name = mirror.name_of(*node);
+        match member {
+            Mirrors::Seen(seen) => json!({
+                "node": name, "state": "seen", "index": seen.index, "digest": seen.digest,
+                "took_us": seen.took_us,
+            }),
+            Mirrors::Behind => json!({"node": name, "state": "behind"}),
+            Mirrors::Silent => json!({"node": name, "state": "silent"}),
+        }
+    };
+    let result = match check.verdict() {
+        Verdict::Equal => "equal",
+        Verdict::Different => "different",
+        Verdict::Unknown => "unknown",
+    };
+    json!({
+        "group": check.group, "kind": kind_of(check.group), "result": result,
+        "members": check.members.iter().map(member).collect::<Vec<_>>(),
+    })
+}

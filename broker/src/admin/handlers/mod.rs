@@ -1,0 +1,376 @@
+//! The verbs, done. Called on a blocking thread; each answers what to show, and what must be durable before it is shown.
+//!
+//! The words of refusals and their codes are rabbitmqctl's of RabbitMQ 3.10.8, oddities included: tools match on them.
+
+mod access;
+mod app;
+pub(crate) mod around;
+mod checks;
+mod cluster;
+mod compare;
+mod connections;
+mod definitions;
+pub(crate) mod everywhere;
+mod listing;
+pub(crate) mod node;
+mod parameters;
+mod peek;
+mod plugins;
+mod policies;
+mod queues;
+mod replicas;
+mod report;
+mod reset;
+mod shovels;
+mod tls;
+mod tracing;
+mod users;
+mod vhosts;
+
+use std::time::Duration;
+
+use leveret_ctl::offline::arg;
+use leveret_ctl::protocol::FOUNDERS_MISSING;
+use leveret_ctl::protocol::{Failure, Output, Request, exit};
+use leveret_node::Node;
+use leveret_protocol::ReplyCode;
+use leveret_storage::Location;
+use leveret_topology::{Command, Refusal, Topology};
+use serde_json::{Map, Value};
+
+/// What a verb comes to.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Handled {
+    /// To be shown.
+    pub output: Output,
+    /// What must be durable first.
+    pub durable: Option<Location>,
+    /// The node is to stop.
+    pub stop: bool,
+}
+
+impl From<Output> for Handled {
+    fn from(output: Output) -> Self {
+        Handled {
+            output,
+            durable: None,
+            stop: false,
+        }
+    }
+}
+
+type Result<T = Handled> = std::result::Result<T, Failure>;
+
+/// How long a command may take for its client to hear what came of it; `None`: the command line does not say.
+fn patience_of(request: &Request) -> Option<Duration> {
+    /// How much earlier than the client gives up it gets its answer, in seconds.
+    const EARLIER_S: u64 = 2;
+    let told = request.option("timeout")?.parse().ok();
+    // With 0 the client waits as if nothing was said.
+    let told = told.filter(|seconds: &u64| *seconds > 0)?;
+    Some(Duration::from_secs(told.saturating_sub(EARLIER_S).max(1)))
+}
+
+/// What a node does that does not serve yet.
+const WHILE_WAITING: &[&str] = &[
+    "ping",
+    "stop",
+    "shutdown",
+    "is_running",
+    "is_booting",
+    "check_running",
+    "server_version",
+    "environment",
+    "command_line_arguments",
+    "discover_peers",
+    "erlang_cookie_hash",
+    "resolve_hostname",
+    "cipher_suites",
+    "os_env",
+    "log_location",
+    "log_tail",
+    "log_tail_stream",
+    "force_standalone_boot",
+    "join_cluster",
+    "reset",
+    "force_reset",
+    "stop_app",
+    "start_app",
+    "enable_feature_flag",
+    "list_feature_flags",
+];
+
+/// Does what a request asks for, on all nodes of the cluster where that concerns all.
+///
+/// # Errors
+/// What the client shows, and its exit code.
+pub fn handle(node: &Node, request: &Request) -> Result {
+    if request.verb == "stream_status" {
+        let mut of_group = request.clone();
+        "quorum_status".clone_into(&mut of_group.verb);
+        return Ok(replicas::as_stream(handle(node, &of_group)?.output).into());
+    }
+    // What this node has of its cluster is there to be seen while it waits for the others.
+    let seen = request.verb == "cluster_status" && node.mirror().is_some();
+    if let Some(why) = node.waiting()
+        && !seen
+        && !WHILE_WAITING.contains(&request.verb.as_str())
+    {
+        let text = format!("node {} does not serve yet: {why}", node.name());
+        let failure = Failure::new(exit::UNAVAILABLE, text);
+        return Err(match request.verb == "wait" && node.founders_missing() {
+            true => failure.with_value(serde_json::json!({ FOUNDERS_MISSING: why })),
+            false => failure,
+        });
+    }
+    let turn = node.turns().take(&request.verb);
+    let turn = turn.map_err(|why| Failure::new(exit::UNAVAILABLE, why))?;
+    let own = handle_here(node, request)?;
+    if own.stop
+        && let Some(turn) = turn
+    {
+        turn.is_last();
+    }
+    match node.mirror() {
+        Some(mirror) if everywhere::concerns(&request.verb) => {
+            let all = everywhere::gather(mirror, request, own)?;
+            Ok(match request.verb.as_str() {
+                "quorum_status" => replicas::complete(node, request, all.output).into(),
+                _ => all,
+            })
+        }
+        _ => Ok(own),
+    }
+}
+
+/// Does what a request asks for, of what this node itself has.
+///
+/// # Errors
+/// What the client shows, and its exit code.
+pub fn handle_here(node: &Node, request: &Request) -> Result {
+    match request.verb.as_str() {
+        "add_user" => users::add(node, request),
+        "delete_user" => users::delete(node, request),
+        "change_password" => users::change_password(node, request),
+        "clear_password" => users::clear_password(node, request),
+        "authenticate_user" => users::authenticate(node, request),
+        "set_user_tags" => users::set_tags(node, request),
+        "list_users" => users::list(node),
+        "set_user_limits" => users::set_limits(node, request),
+        "clear_user_limits" => users::clear_limits(node, request),
+        "list_user_limits" => users::list_limits(node, request),
+        "add_vhost" => vhosts::add(node, request),
+        "update_vhost_metadata" => vhosts::update(node, request),
+        "delete_vhost" => vhosts::delete(node, request),
+        "list_vhosts" => vhosts::list(node, request),
+        "set_vhost_tags" => vhosts::set_tags(node, request),
+        "enable_vhost_deletion_protection" => vhosts::protect(node, request, true),
+        "disable_vhost_deletion_protection" => vhosts::protect(node, request, false),
+        "set_vhost_limits" => vhosts::set_limits(node, request),
+        "clear_vhost_limits" => vhosts::clear_limits(node, request),
+        "list_vhost_limits" => vhosts::list_limits(node, request),
+        "set_permissions" => access::set(node, request),
+        "clear_permissions" => access::clear(node, request),
+        "list_permissions" => access::list(node, request),
+        "list_user_permissions" => access::list_of_user(node, request),
+        "set_topic_permissions" => access::set_topic(node, request),
+        "clear_topic_permissions" => access::clear_topic(node, request),
+        "list_topic_permissions" => access::list_topic(node, request),
+        "list_user_topic_permissions" => access::list_topic_of_user(node, request),
+        "set_policy" => policies::set(node, request, false),
+        "set_operator_policy" => policies::set(node, request, true),
+        "clear_policy" => policies::clear(node, request, false),
+        "clear_operator_policy" => policies::clear(node, request, true),
+        "list_policies" => policies::list(node, request, false),
+        "list_operator_policies" => policies::list(node, request, true),
+        "set_parameter" => parameters::set(node, request),
+        "clear_parameter" => parameters::clear(node, request),
+        "list_parameters" => parameters::list(node, request),
+        "shovel_status" => shovels::status(node),
+        "delete_shovel" => shovels::delete(node, request),
+        "restart_shovel" => shovels::restart(node, request),
+        "set_global_parameter" => parameters::set_global(node, request),
+        "clear_global_parameter" => parameters::clear_global(node, request),
+        "list_global_parameters" => parameters::list_global(node, request),
+        "set_cluster_name" => parameters::set_cluster_name(node, request),
+        "list_queues" => listing::queues(node, request),
+        "list_exchanges" => listing::exchanges(node, request),
+        "list_bindings" => listing::bindings(node, request),
+        "list_connections" => connections::list(node, request),
+        "list_channels" => connections::list_channels(node, request),
+        "list_consumers" => connections::list_consumers(node, request),
+        "close_connection" => connections::close(node, request),
+        "close_all_connections" => connections::close_all(node, request),
+        "close_all_user_connections" => connections::close_all_of_user(node, request),
+        "delete_queue" => queues::delete(node, request),
+        "purge_queue" => queues::purge(node, request),
+        "export_definitions" => definitions::export(node, request),
+        "import_definitions" => definitions::import(node, request),
+        "set_vm_memory_high_watermark" | "set_disk_free_limit" => node::set_limit(node, request),
+        "status" => node::status(node),
+        "cluster_status" => cluster::status(node),
+        "join_cluster" => cluster::join(node, request),
+        "reset" => reset::reset(node, true),
+        "force_reset" => reset::reset(node, false),
+        "force_standalone_boot" => cluster::stand_alone(node),
+        "drain" => app::drain(node, request),
+        "revive" => app::revive(node),
+        "stop_app" => app::stop(node),
+        "start_app" => app::start(node),
+        "suspend_listeners" => app::suspend(node),
+        "resume_listeners" => app::resume(node),
+        "is_running" => app::is_running(node),
+        "is_booting" => app::is_booting(node),
+        "check_running" => app::check_running(node),
+        "node_health_check" => app::health_check(node),
+        "wait" => app::waited_for(node),
+        "forget_cluster_node" => cluster::forget(node, request),
+        "await_online_nodes" => cluster::await_online_nodes(node, request),
+        "await_online_quorum_plus_one" | "await_online_synchronized_mirror" => {
+            checks::await_spare(node)
+        }
+        "check_if_node_is_quorum_critical" | "check_if_node_is_mirror_sync_critical" => {
+            checks::critical(node)
+        }
+        "check_local_alarms" => checks::local_alarms(node),
+        "check_alarms" => checks::all_alarms(node),
+        "alarms" => checks::alarms(node),
+        "listeners" => checks::listeners(node),
+        "check_port_connectivity" => checks::connectivity(node),
+        "check_port_listener" => checks::port(node, request),
+        "check_protocol_listener" => checks::protocol(node, request),
+        "check_mirrors" => compare::check(node, request),
+        "check_virtual_hosts" => checks::virtual_hosts(node),
+        "check_certificate_expiration" => checks::certificates(node, request),
+        "check_if_any_deprecated_features_are_used" => checks::deprecated(),
+        "list_deprecated_features" => listing::pick(request, Vec::<()>::new(), |(), _| Value::Null),
+        "list_unresponsive_queues" => listing::unresponsive(node, request),
+        "remove_classic_queue_mirroring_from_policies" => policies::remove_mirroring(node),
+        "list_policies_with_classic_queue_mirroring" => policies::list_mirroring(node, false),
+        "list_operator_policies_with_classic_queue_mirroring" => {
+            policies::list_mirroring(node, true)
+        }
+        "check_if_cluster_has_classic_queue_mirroring_policy" => policies::check_mirroring(node),
+        "server_version" => report::version(),
+        "memory_breakdown" => report::memory(node, request),
+        "environment" => report::environment(node),
+        "os_env" => report::variables(node),
+        "log_location" => report::log(node),
+        "log_tail" => report::log_tail(node, request),
+        "log_tail_stream" => report::log_after(node, request),
+        "certificates" => tls::certificates(node),
+        "tls_versions" => tls::versions(),
+        "list_node_auth_attempt_stats" => users::attempts(node, request),
+        "reset_node_auth_attempt_metrics" => {
+            node.logins().reset();
+            Ok(Output::Done.into())
+        }
+        "enable_auth_attempt_source_tracking" => Ok(Output::Done.into()),
+        "disable_auth_attempt_source_tracking" => Err(Failure::new(
+            exit::UNAVAILABLE,
+            "nothing was done: where logins come from is always counted",
+        )),
+        "command_line_arguments" => around::arguments(),
+        "discover_peers" => around::peers(node),
+        "erlang_cookie_hash" => around::cookie_hash(node),
+        "resolve_hostname" => {
+            leveret_ctl::offline::resolve(node.name(), request).map(Handled::from)
+        }
+        "cipher_suites" => around::cipher_suites(),
+        "trace_on" => tracing::switch(node, request, true),
+        "trace_off" => tracing::switch(node, request, false),
+        "trace" => tracing::look(node, request),
+        "set_log_level" => node::set_log_level(request),
+        "restart_vhost" => node::restart_vhost(node, request),
+        "rotate_logs" | "force_gc" => Ok(Output::Done.into()),
+        "sync_queue" | "cancel_sync_queue" | "reclaim_quorum_memory" => {
+            replicas::sync(node, request)
+        }
+        "quorum_status" => replicas::status(node, request),
+        "peek" => peek::peek(node, request),
+        "rebalance" => replicas::rebalance(node, request),
+        "post_upgrade" => Ok(Output::Done.into()),
+        "grow" => replicas::grow(node, request),
+        "shrink" => replicas::shrink(node, request),
+        "add_member" | "add_replica" => replicas::add_member(node, request),
+        "delete_member" | "delete_replica" => replicas::delete_member(node, request),
+        "list" => plugins::list(node, request),
+        "is_enabled" => plugins::is_enabled(node, request),
+        "enable" => plugins::enable(node, request),
+        "disable" => plugins::disable(node, request),
+        "set" => plugins::set(node, request),
+        "directories" => plugins::directories(),
+        "list_feature_flags" => node::list_feature_flags(request),
+        "enable_feature_flag" => node::enable_feature_flag(node, request),
+        "ping" => Ok(Output::Message("Ping succeeded".to_owned()).into()),
+        "await_startup" => Ok(Output::Done.into()),
+        "stop" | "shutdown" => {
+            node.stop().end();
+            Ok(Handled {
+                stop: true,
+                ..Output::Done.into()
+            })
+        }
+        other => Err(Failure::plain(
+            exit::USAGE,
+            format!("\nCommand '{other}' not found. \n"),
+        )),
+    }
+}
+
+/// Applies a command, and answers nothing but when it is durable.
+fn propose(node: &Node, command: Command) -> Result {
+    propose_or(node, command, refused)
+}
+
+/// The same, with refusals in other words.
+fn propose_or(node: &Node, command: Command, refused: impl FnOnce(Refusal) -> Failure) -> Result {
+    let (_, durable) = node.propose_and_wait(&command).map_err(refused)?;
+    Ok(Handled {
+        durable,
+        ..Output::Done.into()
+    })
+}
+
+/// A refusal of the metadata machine, as rabbitmqctl shows most of them.
+fn refused(refusal: Refusal) -> Failure {
+    let code = match refusal.reply_code {
+        ReplyCode::InternalError => exit::SOFTWARE,
+        _ => exit::UNAVAILABLE,
+    };
+    Failure::new(code, refusal.text)
+}
+
+/// The virtual host of a request must be there, in the words of most lists and of policies.
+fn expect_vhost<'a>(topology: &'a Topology, name: &str) -> Result<&'a leveret_topology::VHost> {
+    let missing = || {
+        let text = format!("Virtual host '{name}' does not exist");
+        Failure::plain(exit::DATA_ERROR, text)
+    };
+    topology.vhost(name).ok_or_else(missing)
+}
+
+/// JSON from the command line.
+fn json(text: &str) -> Result<Value> {
+    serde_json::from_str(text).map_err(|_| {
+        let text = "JSON decoding error. Reason: badarg";
+        Failure::new(exit::UNAVAILABLE, text)
+    })
+}
+
+/// A JSON object from the command line; `otherwise` is what is wrong with anything else.
+fn json_object(text: &str, otherwise: &str) -> Result<Map<String, Value>> {
+    match json(text)? {
+        Value::Object(fields) => Ok(fields),
+        _ => Err(Failure::new(
+            exit::UNAVAILABLE,
+            format!("Validation failed\n\n{otherwise}\n"),
+        )),
+    }
+}
+
+/// A table with all of its columns.
+fn rows(columns: &[&str], rows: Vec<Vec<Value>>) -> Result {
+    let columns = columns.iter().map(|c| (*c).to_owned()).collect();
+    Ok(Output::Rows { columns, rows }.into())
+}

@@ -1,0 +1,181 @@
+//! Policies and operator policies.
+
+use leveret_ctl::protocol::{Failure, Output, Request, exit};
+use leveret_node::Node;
+use leveret_topology::{ApplyTo, Command, DeletePolicy, Name, Policy, SetPolicy, Topology, VHost};
+use serde_json::{Value, json};
+
+use super::checks::{failed, passed};
+use super::{Result, arg, expect_vhost, json_object, propose, rows};
+
+pub fn set(node: &Node, request: &Request, operator: bool) -> Result {
+    let vhost = request.vhost();
+    expect_vhost(&node.topology(), vhost)?;
+    let definition = json_object(arg(request, 2)?, "definition not an object")?;
+    let apply_to = request.option("apply-to").unwrap_or("all");
+    let apply_to = ApplyTo::from_name(apply_to).ok_or_else(|| {
+        let text = format!(
+            "Validation failed\n\napply-to '{apply_to}' unrecognised; should be 'queues', \
+             'exchanges' or 'all'\n"
+        );
+        Failure::new(exit::UNAVAILABLE, text)
+    })?;
+    let priority = request.option("priority").and_then(|p| p.parse().ok());
+    let set = SetPolicy {
+        vhost: Name::from(vhost),
+        name: Name::from(arg(request, 0)?),
+        operator,
+        pattern: arg(request, 1)?.to_owned(),
+        definition,
+        priority: priority.unwrap_or(0),
+        apply_to,
+    };
+    propose(node, Command::SetPolicy(set))
+}
+
+pub fn clear(node: &Node, request: &Request, operator: bool) -> Result {
+    let vhost = request.vhost();
+    if node.topology().vhost(vhost).is_none() {
+        let text = "Parameter does not exist";
+        return Err(Failure::new(exit::UNAVAILABLE, text));
+    }
+    let delete = DeletePolicy {
+        vhost: Name::from(vhost),
+        name: Name::from(arg(request, 0)?),
+        operator,
+    };
+    propose(node, Command::DeletePolicy(delete))
+}
+
+const COLUMNS: [&str; 6] = [
+    "vhost",
+    "name",
+    "pattern",
+    "apply-to",
+    "definition",
+    "priority",
+];
+
+fn row(vhost: &VHost, policy: &Policy) -> Vec<Value> {
+    vec![
+        json!(vhost.name()),
+        json!(policy.name),
+        json!(policy.pattern.source()),
+        json!(policy.apply_to.as_str()),
+        json!(Value::Object(policy.definition.clone()).to_string()),
+        json!(policy.priority),
+    ]
+}
+
+fn of_vhost(vhost: &VHost, operator: bool) -> Vec<&Policy> {
+    match operator {
+        true => vhost.operator_policies().collect(),
+        false => vhost.policies().collect(),
+    }
+}
+
+pub fn list(node: &Node, request: &Request, operator: bool) -> Result {
+    let topology = node.topology();
+    let vhost = expect_vhost(&topology, request.vhost())?;
+    let all = of_vhost(vhost, operator).into_iter();
+    rows(&COLUMNS, all.map(|policy| row(vhost, policy)).collect())
+}
+
+/// The policies that ask for mirrors, of all virtual hosts.
+fn mirroring(topology: &Topology, operator: bool) -> Vec<(&VHost, &Policy)> {
+    let all = topology.vhosts().flat_map(|vhost| {
+        let policies = of_vhost(vhost, operator).into_iter();
+        policies.map(move |policy| (vhost, policy))
+    });
+    let asks = |policy: &Policy| policy.definition.contains_key("ha-mode");
+    all.filter(|(_, policy)| asks(policy)).collect()
+}
+
+/// `list_policies_with_classic_queue_mirroring`, and the same of operator policies.
+pub fn list_mirroring(node: &Node, operator: bool) -> Result {
+    let topology = node.topology();
+    let all = mirroring(&topology, operator).into_iter();
+    let all = all.map(|(vhost, policy)| row(vhost, policy));
+    rows(&COLUMNS, all.collect())
+}
+
+/// `check_if_cluster_has_classic_queue_mirroring_policy`: they are to be gone before a change to RabbitMQ 4; here they may stay.
+pub fn check_mirroring(node: &Node) -> Result {
+    let topology = node.topology();
+    let (policies, operators) = (mirroring(&topology, false), mirroring(&topology, true));
+    if policies.is_empty() && operators.is_empty() {
+        let text = "Cluster reported no policies that enable classic queue mirroring";
+        return passed(text.to_owned());
+    }
+    let line = |kind: &str, policy: &Policy| {
+        format!("{kind} {} enables classic queue mirroring", policy.name)
+    };
+    let lines = policies.iter().map(|(_, policy)| line("Policy", policy));
+    let of_operators = operators.iter();
+    let lines = lines.chain(of_operators.map(|(_, policy)| line("Operator policy", policy)));
+    let values = |all: &[(&VHost, &Policy)]| -> Value {
+        let one = |(vhost, policy): &(&VHost, &Policy)| {
+            let fields = COLUMNS.iter().map(|name| (*name).to_owned());
+            Value::Object(fields.zip(row(vhost, policy)).collect())
+        };
+        all.iter().map(one).collect()
+    };
+    let value = json!({
+        "result": "error",
+        "policies": values(&policies),
+        "operator_policies": values(&operators),
+        "message": "Cluster reported policies enabling classic queue mirroring",
+    });
+    Err(failed(lines.collect::<Vec<_>>().join("\n"), value))
+}
+
+/// Keys of mirrored classic queues: they change nothing here, where every queue is mirrored.
+const MIRRORING: &[&str] = &[
+    "ha-mode",
+    "ha-params",
+    "ha-sync-mode",
+    "ha-sync-batch-size",
+    "ha-promote-on-shutdown",
+    "ha-promote-on-failure",
+];
+
+/// `remove_classic_queue_mirroring_from_policies`: a policy that has nothing else goes as a whole.
+pub fn remove_mirroring(node: &Node) -> Result {
+    let mut changes = Vec::new();
+    {
+        let topology = node.topology();
+        for vhost in topology.vhosts() {
+            let policies = vhost.policies().map(|policy| (policy, false));
+            let operators = vhost.operator_policies().map(|policy| (policy, true));
+            for (policy, operator) in policies.chain(operators) {
+                let mut definition = policy.definition.clone();
+                definition.retain(|key, _| !MIRRORING.contains(&key.as_str()));
+                if definition.len() == policy.definition.len() {
+                    continue;
+                }
+                let (vhost, name) = (vhost.name().clone(), policy.name.clone());
+                changes.push(match definition.is_empty() {
+                    true => Command::DeletePolicy(DeletePolicy {
+                        vhost,
+                        name,
+                        operator,
+                    }),
+                    false => Command::SetPolicy(SetPolicy {
+                        vhost,
+                        name,
+                        operator,
+                        pattern: policy.pattern.source().to_owned(),
+                        definition,
+                        priority: policy.priority,
+                        apply_to: policy.apply_to,
+                    }),
+                });
+            }
+        }
+    }
+    let mut handled = Output::Done.into();
+    for change in changes {
+        handled = propose(node, change)?;
+    }
+    Ok(handled)
+}

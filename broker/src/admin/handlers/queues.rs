@@ -1,0 +1,77 @@
+//! Deleting and purging queues.
+
+use leveret_ctl::protocol::{Failure, Output, Request, exit};
+use leveret_node::Node;
+use leveret_node::pending_reply::Answer;
+use leveret_topology::{Command, DeleteQueue, Name, QueueType, Refusal};
+
+use super::{Handled, Result, arg, propose};
+
+pub fn delete(node: &Node, request: &Request) -> Result {
+    let (vhost, name) = (request.vhost(), arg(request, 0)?);
+    let refused = |refusal: Refusal| Failure::new(exit::USAGE, refusal.text);
+    let Some(queue) = node.topology().queue(vhost, name).cloned() else {
+        return Err(Failure::new(exit::USAGE, "Queue not found"));
+    };
+    let (if_empty, if_unused) = (request.flag("if-empty"), request.flag("if-unused"));
+    let may_go =
+        |ready: u64, consumers: u32| match (if_unused && consumers > 0, if_empty && ready > 0) {
+            (true, _) => Err(Refusal::precondition("Queue is in use")),
+            (_, true) => Err(Refusal::precondition("Queue is not empty")),
+            _ => Ok(()),
+        };
+    if node.mirror().is_none() {
+        let (messages, durable) = node.delete_if(&queue, may_go).map_err(refused)?;
+        return Ok(Handled {
+            durable,
+            ..deleted(messages).into()
+        });
+    }
+    if if_empty || if_unused {
+        // The leader of a mirrored queue decides and deletes, so that nothing comes between.
+        return match node.delete_and_wait(&queue, if_empty, if_unused) {
+            Some(Answer::Purged(messages)) => Ok(deleted(messages).into()),
+            Some(Answer::Counts(ready, consumers)) => {
+                may_go(ready, consumers).map_err(refused)?;
+                let text = "the queue could not be deleted";
+                Err(Failure::new(exit::SOFTWARE, text))
+            }
+            _ => Err(no_answer()),
+        };
+    }
+    let (ready, _) = node.counts_and_wait(&queue).ok_or_else(no_answer)?;
+    let delete = DeleteQueue {
+        vhost: Name::from(vhost),
+        name: Name::from(name),
+        id: Some(queue.id),
+    };
+    let done = propose(node, Command::DeleteQueue(delete))?;
+    Ok(Handled {
+        output: deleted(ready),
+        ..done
+    })
+}
+
+fn deleted(messages: u64) -> Output {
+    let text = format!("Queue was successfully deleted with {messages} ready messages");
+    Output::Message(text)
+}
+
+pub fn purge(node: &Node, request: &Request) -> Result {
+    let (vhost, name) = (request.vhost(), arg(request, 0)?);
+    let Some(queue) = node.topology().queue(vhost, name).cloned() else {
+        return Err(Failure::new(exit::UNAVAILABLE, "not_found"));
+    };
+    if queue.kind == QueueType::Stream {
+        return Err(Failure::new(exit::UNAVAILABLE, "not_supported"));
+    }
+    match node.purge_and_wait(&queue) {
+        Some(_) => Ok(Output::Done.into()),
+        None => Err(no_answer()),
+    }
+}
+
+/// The queue has no leader that answers.
+fn no_answer() -> Failure {
+    Failure::new(exit::TEMPORARY, "the queue's leader does not answer")
+}

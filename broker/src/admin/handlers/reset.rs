@@ -1,0 +1,60 @@
+//! `reset`, `force_reset`: the node forgets all that it has, and its process begins anew.
+
+use std::time::Duration;
+
+use leveret_ctl::protocol::{Failure, Output, exit};
+use leveret_node::membership::{join, reset};
+use leveret_node::{Node, Presence};
+
+use super::{Handled, Result};
+
+/// How long the cluster may take to let the node go.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+fn refused(reason: impl AsRef<str>) -> Failure {
+    Failure::new(exit::UNAVAILABLE, reason)
+}
+
+/// If it is `polite`, the cluster has to let the node go first: nothing of it is lost before that.
+pub fn reset(node: &Node, polite: bool) -> Result {
+    if node.waiting().is_none() && node.away().presence() != Presence::Stopped {
+        // RabbitMQ's words and code.
+        let text = "Error: this command requires the 'rabbit' app to be stopped on the target node. Stop it with 'rabbitmqctl stop_app'.";
+        return Err(Failure::plain(exit::USAGE, text));
+    }
+    let dir = &node.config().node.data_dir;
+    reset::check(dir).map_err(refused)?;
+    if polite {
+        leave(node)?;
+    } else if node.stop().ends() {
+        return Err(refused("the node was told to stop"));
+    }
+    if let Err(error) = reset::order(dir) {
+        if let Some(mirror) = node.mirror().filter(|mirror| mirror.was_forgotten()) {
+            mirror.end_forgotten();
+        }
+        return Err(refused(format!("{}: {error}", dir.display())));
+    }
+    node.stop().begin_anew(Presence::Stopped);
+    Ok(Handled {
+        stop: true,
+        ..Output::Done.into()
+    })
+}
+
+/// Has the cluster forget this node, if it is one of a cluster.
+fn leave(node: &Node) -> Result<()> {
+    let Some(why) = node.waiting() else {
+        return match node.mirror() {
+            Some(mirror) => mirror.leave(PATIENCE).map_err(refused),
+            None => Ok(()),
+        };
+    };
+    // One that looks for its first cluster has nothing to leave.
+    match join::has_place(node).map_err(refused)? {
+        false => Ok(()),
+        true => Err(refused(format!(
+            "its cluster cannot let the node go: {why}. force_reset does not ask it; forget_cluster_node on another node comes after that"
+        ))),
+    }
+}

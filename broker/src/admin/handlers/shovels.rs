@@ -1,0 +1,70 @@
+//! Shovels: how they are, in the words of RabbitMQ's plugin.
+
+use leveret_ctl::protocol::{Failure, Output, Request, exit};
+use leveret_node::Node;
+use leveret_topology::{ClearParameter, Command, Name};
+use serde_json::json;
+
+use super::{Result, arg, propose_or, rows};
+use crate::management::everywhere;
+use crate::shovels::COMPONENT;
+
+const COLUMNS: &[&str] = &[
+    "name",
+    "vhost",
+    "type",
+    "state",
+    "source",
+    "destination",
+    "termination_reason",
+    "last_changed",
+    "node",
+];
+
+/// Those of all nodes: RabbitMQ shows those of one.
+pub fn status(node: &Node) -> Result {
+    let mut all = everywhere::shovels(node);
+    all.sort_unstable_by(|a, b| (&a.vhost, &a.name).cmp(&(&b.vhost, &b.name)));
+    let row = |shovel: leveret_management::ShovelReport| {
+        vec![
+            json!(shovel.name),
+            json!(shovel.vhost),
+            json!("dynamic"),
+            json!(shovel.state),
+            json!(shovel.src_uri),
+            json!(shovel.dest_uri),
+            json!(shovel.reason),
+            json!(leveret_management::plain_time(shovel.changed_ms)),
+            json!(shovel.node),
+        ]
+    };
+    rows(COLUMNS, all.into_iter().map(row).collect())
+}
+
+fn not_found(node: &Node, vhost: &str) -> Failure {
+    let text = format!(
+        "Shovel with the given name was not found on the target node '{}' and / or virtual host '{vhost}'",
+        node.name()
+    );
+    Failure::new(exit::UNAVAILABLE, text)
+}
+
+pub fn delete(node: &Node, request: &Request) -> Result {
+    let vhost = request.vhost();
+    let clear = ClearParameter {
+        vhost: Name::from(vhost),
+        component: Name::from(COMPONENT),
+        name: Name::from(arg(request, 0)?),
+    };
+    propose_or(node, Command::ClearParameter(clear), |_| {
+        not_found(node, vhost)
+    })
+}
+
+pub fn restart(node: &Node, request: &Request) -> Result {
+    let vhost = request.vhost();
+    match everywhere::restart_shovel(node, vhost, arg(request, 0)?) {
+        true => Ok(Output::Done.into()),
+        false => Err(not_found(node, vhost)),
+    }
+}

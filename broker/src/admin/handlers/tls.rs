@@ -1,0 +1,84 @@
+//! What the node has to speak TLS with.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+use leveret_ctl::protocol::Output;
+use leveret_node::Node;
+use serde_json::{Value, json};
+
+use super::Result;
+use super::node::{listener_lines, listeners_value};
+use crate::management::{listeners, tls_files};
+
+/// The certificates of a PEM file, and nothing else that may be in it: a key, most likely. `None`: it cannot be read.
+fn certificates_in(path: &Path) -> Option<String> {
+    /// A file of all authorities of a system has a fifth of it.
+    const FILE_BYTES_MAX: u64 = 1 << 20;
+    let mut text = String::new();
+    let file = File::open(path).ok()?;
+    file.take(FILE_BYTES_MAX).read_to_string(&mut text).ok()?;
+    let mut is_inside = false;
+    let mut certificates = String::new();
+    for line in text.lines() {
+        is_inside |= line == "-----BEGIN CERTIFICATE-----";
+        if is_inside {
+            certificates.push_str(line);
+            certificates.push('\n');
+        }
+        is_inside &= line != "-----END CERTIFICATE-----";
+    }
+    Some(certificates)
+}
+
+/// `certificates`: of each listener that speaks TLS, with its authorities.
+pub fn certificates(node: &Node) -> Result {
+    let (mut text, mut all) = (String::new(), Vec::new());
+    let files = tls_files(node);
+    for listener in listeners(node) {
+        let of_port = files.iter().find(|f| f.port == listener.address.port());
+        let Some(files) = of_port else { continue };
+        let own = certificates_in(&files.certificate);
+        let authorities = files.authorities.as_deref().and_then(certificates_in);
+        let listener = [listener];
+        text.push_str(&listener_lines(&listener));
+        for (name, pem) in [("certificate", &own), ("authorities", &authorities)] {
+            let pem = pem.as_deref().unwrap_or("(none)\n");
+            text.push_str(&format!("{name}:\n{pem}"));
+        }
+        if let Some(Value::Object(mut fields)) =
+            listeners_value(node.name(), &listener).get(0).cloned()
+        {
+            fields.insert("certfile".to_owned(), json!(own));
+            fields.insert("cacertfile".to_owned(), json!(authorities));
+            all.push(Value::Object(fields));
+        }
+    }
+    let value = Value::Array(all);
+    Ok(Output::Report { text, value }.into())
+}
+
+/// `tls_versions`: what is built in, whether settings allow it or not.
+pub fn versions() -> Result {
+    let versions = ["tlsv1.3", "tlsv1.2"];
+    let text = versions.map(|version| format!("{version}\n")).concat();
+    let value = json!({"versions": versions});
+    Ok(Output::Report { text, value }.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_are_not_shown() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let path = dir.path().join("pem");
+        let one = "-----BEGIN CERTIFICATE-----\nAA==\n-----END CERTIFICATE-----\n";
+        let key = "-----BEGIN PRIVATE KEY-----\nc2VjcmV0\n-----END PRIVATE KEY-----\n";
+        std::fs::write(&path, format!("{key}{one}# a note\n{key}{one}{key}")).expect("writes");
+        assert_eq!(certificates_in(&path), Some(format!("{one}{one}")));
+        assert_eq!(certificates_in(&dir.path().join("none")), None);
+    }
+}

@@ -1,0 +1,89 @@
+//! The firehose, and the way of messages.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use leveret_ctl::protocol::{Failure, Output, Request, exit};
+use leveret_node::Node;
+use leveret_node::trace::Look;
+use leveret_topology::{Command, NodeInfo, PutVhost, QueueId};
+use leveret_trace::watch::{Asked, SECONDS_MAX};
+use leveret_trace::way::Seen;
+use serde_json::{Map, Value, json};
+
+use super::{Handled, Result, expect_vhost, propose};
+use crate::management::everywhere::{Ask, ask_all};
+
+/// Turns the firehose of a virtual host on or off.
+pub fn switch(node: &Node, request: &Request, on: bool) -> Result {
+    let name = request.vhost();
+    let put = {
+        let topology = node.topology();
+        let vhost = expect_vhost(&topology, name)?;
+        PutVhost {
+            tracing: Some(on),
+            ..PutVhost::unchanged(vhost)
+        }
+    };
+    let word = if on { "enabled" } else { "disabled" };
+    Ok(Handled {
+        output: Output::Value(format!("Trace {word} for vhost {name}")),
+        ..propose(node, Command::PutVhost(put))?
+    })
+}
+
+/// What a request watches.
+fn asked(node: &Node, request: &Request) -> Result<Asked> {
+    let vhost = request.vhost();
+    expect_vhost(&node.topology(), vhost)?;
+    let text = |name: &str| request.option(name).map(str::to_owned);
+    let number = |name: &str| request.option(name).and_then(|n| n.parse().ok());
+    let seconds: u64 = number("seconds").unwrap_or(0);
+    if seconds > SECONDS_MAX {
+        let text = format!("--for is at most {SECONDS_MAX} s");
+        return Err(Failure::new(exit::DATA_ERROR, text));
+    }
+    Ok(Asked {
+        number: number("number").unwrap_or(0),
+        vhost: vhost.to_owned(),
+        message_id: text("message-id"),
+        correlation_id: text("correlation-id"),
+        queue: text("queue"),
+        seconds,
+    })
+}
+
+/// Watches, and tells what all nodes have seen since the numbers that the request has.
+pub fn look(node: &Node, request: &Request) -> Result {
+    let asked = asked(node, request)?;
+    let after = request.option("after").unwrap_or("{}");
+    let after: BTreeMap<String, u64> = serde_json::from_str(after)
+        .map_err(|_| Failure::new(exit::DATA_ERROR, "--after: not a JSON object of numbers"))?;
+    let look = Look { asked, after };
+    let own = look.here(node);
+    let others: BTreeMap<u64, Seen> = ask_all(node, &Ask::Trace(look));
+    let is_silent = |info: &&NodeInfo| *info.name != *node.name() && !others.contains_key(&info.id);
+    let silent: Vec<String> = {
+        let topology = node.topology();
+        let silent = topology.nodes().filter(is_silent);
+        silent.map(|info| info.name.to_string()).collect()
+    };
+    let seen: Vec<_> = std::iter::once(own).chain(others.into_values()).collect();
+    let mut ids = BTreeSet::new();
+    for event in seen.iter().flat_map(|seen| &seen.page.events) {
+        ids.extend(event.what.place().map(|(queue, _)| queue));
+    }
+    let topology = node.topology();
+    let queues: Map<String, Value> = ids
+        .into_iter()
+        .filter_map(|id| {
+            let queue = topology.queue_by_id(QueueId(id))?;
+            Some((
+                id.to_string(),
+                json!({"vhost": queue.vhost, "name": queue.name}),
+            ))
+        })
+        .collect();
+    let value = json!({"nodes": seen, "queues": queues, "silent": silent});
+    let text = String::new();
+    Ok(Output::Report { text, value }.into())
+}

@@ -1,0 +1,53 @@
+//! The node's side of the CLI: the control socket and the handlers of its commands.
+//!
+//! A command arrives over the control socket, over the HTTP API, or from another node.
+
+mod forward;
+mod handlers;
+mod socket;
+
+use std::sync::Arc;
+
+use leveret_ctl::protocol;
+use leveret_node::Node;
+use leveret_node::admin::AdminHandler;
+use leveret_node::cluster::rpc::Matter;
+
+pub use forward::{answer_command, answer_remote, is_of_vhost, only_shows};
+pub use handlers::node::FEATURE_FLAGS;
+pub use socket::CtlServer;
+
+/// Makes a node answer the admin requests of other nodes and of remote CLIs.
+pub(crate) fn register(node: &Node) {
+    node.set_admin_handler(Arc::new(Admin));
+}
+
+struct Admin;
+
+impl AdminHandler for Admin {
+    fn handle(&self, node: &Node, kind: Matter, request: &[u8]) -> Option<Vec<u8>> {
+        match kind {
+            Matter::Verb => answer_here(node, request),
+            Matter::Report => crate::management::everywhere::answer_here(node, request),
+            Matter::Command => answer_command(node, request),
+            _ => None,
+        }
+    }
+
+    fn handle_external(&self, node: &Node, request: &[u8]) -> Result<Vec<u8>, String> {
+        let request = serde_json::from_slice(request).map_err(|e| e.to_string())?;
+        let reply = answer_remote(node, &request, "another machine, with the cookie");
+        serde_json::to_vec(&reply).map_err(|e| e.to_string())
+    }
+}
+
+/// Does a verb that another node passes on, of what this node itself has: its output in JSON. `None`: it is none of those verbs, or is
+/// refused.
+pub fn answer_here(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
+    let request: protocol::Request = serde_json::from_slice(request).ok()?;
+    if !handlers::everywhere::concerns(&request.verb) {
+        return None;
+    }
+    let handled = handlers::handle_here(node, &request).ok()?;
+    serde_json::to_vec(&handled.output).ok()
+}

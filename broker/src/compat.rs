@@ -1,0 +1,203 @@
+//! Keeps the 0.1.0 paths of items that are defined in other crates or under other names.
+
+#![allow(missing_docs, deprecated, reason = "hidden re-exports")]
+
+pub mod aside {
+    pub use leveret_replication::blocking::{LONG_BYTES, aside};
+}
+
+pub mod channel {
+    pub use leveret_amqp::channel::{Channel, METHOD_EXPECTED, Publish, put_return};
+    pub use leveret_node::outbox::{ChannelReport, ConsumerReport};
+    pub use leveret_node::traffic::channel::{Flow, FlowTotals};
+}
+
+pub mod connection {
+    pub use leveret_amqp::connection::{Connection, OUTPUT_BYTES_MAX, Peer, Reading, name};
+
+    pub mod batch {
+        pub use leveret_amqp::connection::batch::{
+            Batch, Confirmed, ENTRY_BYTES_MAX, GroupBatch, InSession, Mark,
+        };
+    }
+
+    pub mod confirms {
+        pub use leveret_amqp::connection::confirms::{Confirms, Pending};
+        pub use leveret_node::Sharers;
+    }
+
+    pub mod core {
+        pub use leveret_amqp::connection::core::{Core, Fault, Hold};
+        pub use leveret_node::auth::Principal as Session;
+    }
+
+    pub mod replies {
+        pub use leveret_amqp::connection::replies::SentReply;
+    }
+
+    pub mod routes {
+        pub use leveret_amqp::connection::routes::RouteCache;
+        pub use leveret_node::Route;
+    }
+}
+
+pub mod ctl {
+    pub use crate::admin::{
+        CtlServer, FEATURE_FLAGS, answer_command, answer_here, answer_remote, is_of_vhost,
+        only_shows,
+    };
+    pub use leveret_ctl::protocol::SOCKET_NAME;
+    pub use leveret_ctl::{DATA_VARIABLE, Tool, salt};
+    pub use leveret_node::admin::handle_external as answer_distant;
+
+    pub mod client {
+        pub use leveret_ctl::client::{Console, main, run};
+    }
+
+    pub mod protocol {
+        pub use leveret_ctl::protocol::{
+            Answer, Failure, Output, REPLY_BYTES_MAX, REQUEST_BYTES_MAX, Reply, Request, VERSION,
+            cell,
+        };
+
+        pub mod exit {
+            pub use leveret_ctl::protocol::exit::{
+                CANNOT_CREATE, DATA_ERROR, NO_USER, OK, SOFTWARE, TEMPORARY, UNAVAILABLE, USAGE,
+            };
+        }
+    }
+}
+
+pub mod mirror {
+    pub use leveret_node::cluster::Mirror;
+    pub use leveret_node::metadata::replicated::{Keeper, MetadataMachine, QueueMachine};
+
+    pub mod alone {
+        pub use leveret_node::membership::force_standalone::{begin, forget_others, prepare};
+    }
+
+    pub mod cluster {
+        pub use leveret_node::cluster::{Mirror, Mirrored, SessionService};
+
+        pub mod fence {
+            pub use leveret_node::metadata::lease::{
+                Asking, Fence, Past, Sight, Told, is_given_up, is_unheard,
+            };
+        }
+    }
+
+    pub mod compare {
+        pub use leveret_node::cluster::compare::{Compared, GroupCheck, Mirrors, Verdict};
+    }
+
+    pub mod generations {
+        pub use leveret_node::membership::generations::{
+            Generations, Losses, Slot, Word, generation, has_nothing, lasting, member,
+        };
+    }
+
+    pub mod join {
+        pub use leveret_node::membership::join::{
+            Prepared, apply, begin, has_place, has_place_in, prepare,
+        };
+    }
+
+    pub mod lead {
+        pub use leveret_replication::leader::{
+            Beginning, CLAIMS_WAIT_MS, MirrorGroup, SETTLES_HELD_BYTES, SETTLES_HELD_MS,
+            Surroundings,
+        };
+    }
+
+    pub mod membership {
+        pub use leveret_node::membership::{
+            ClusterHost, FORGOTTEN, Membership, Places, current, finished, leads_nothing, wanted,
+        };
+    }
+
+    pub mod message {
+        pub use leveret_replication::message::{
+            Attach, Claim, ConsumerKey, Down, Item, Malformed, SessionId, SettleSeqs, Up,
+        };
+    }
+
+    pub mod proposals {
+        pub use leveret_replication::proposals::{
+            Applied, Carrier, Numbered, Proposals, Told, Wanted,
+        };
+    }
+
+    pub mod remote {
+        pub use leveret_node::cluster::rpc::{Matter, PATIENCE, Remote, Told};
+    }
+
+    pub mod replaced {
+        pub use leveret_node::membership::replaced::{
+            look_around, may_be_missed, note, refusal, told, withdraw,
+        };
+    }
+
+    pub mod reset {
+        pub use leveret_node::membership::reset::{apply, check, has_store, is_free, order};
+    }
+
+    pub mod session {
+        pub use leveret_replication::session::{
+            CONSUMER_CREDIT_BYTES, Leader, Refused, Session, Transport,
+        };
+    }
+
+    pub mod start {
+        pub use crate::server::cluster_start::{Begun, run};
+        pub use leveret_node::cluster::start::{
+            Members, Services, founders, join_in, port_between_nodes, start,
+        };
+    }
+}
+
+pub mod node {
+    pub use leveret_cluster::identity::RESTARTING_COMMANDS as BEGIN_ANEW;
+    pub use leveret_node::{
+        After, Alarms, Attributes, Away, Committed, ConnectionInfo, Connections, Counters, Counts,
+        ExchangeFlow, ExchangeFlows, Imported, InUse, Limits, Maintenance, Metadata, Node,
+        Presence, ProcessMemory, QueueGroup, ReplyRoutes, StartError, StartReport, Stop, Submitted,
+        Taken, Traffic, Transaction, Turn, Turns, machine_memory_bytes, process_memory,
+    };
+    pub use leveret_queue::{PEEK_BYTES_MAX, Settle, SettleRange};
+    pub use leveret_replication::{BodyStore, Relocate};
+}
+
+pub mod outbox {
+    pub use leveret_node::outbox::{Event, OUTBOX_BYTES_MAX, Outbox};
+}
+
+pub mod ticket {
+    pub use leveret_node::pending_reply::{Answer, Asked, Orphans, Proposed, Question, Ticket};
+}
+
+pub mod trace {
+    pub use leveret_trace::{Tap, Tracing};
+
+    pub mod event {
+        pub use leveret_trace::event::{Client, Event, Ids, QUEUES_MAX, What, reason};
+    }
+
+    pub mod firehose {
+        pub use leveret_trace::firehose::{
+            Content, EXCHANGE, Place, carbon_copies, delivered, published, routing_key,
+        };
+    }
+
+    pub mod ring {
+        pub use leveret_trace::ring::{EVENTS_MAX, PAGE_MAX, Page, RATE_MAX, Ring};
+    }
+
+    pub mod watch {
+        pub use leveret_trace::watch::{Asked, SECONDS_MAX, Watch};
+    }
+
+    pub mod way {
+        pub use leveret_node::trace::Look;
+        pub use leveret_trace::way::{QueueName, Seen, SeenAt, Way};
+    }
+}

@@ -1,0 +1,24 @@
+//! Statistics that a node collects and that the HTTP API and the CLI show: counters, time series,
+//! reports and login attempts.
+//!
+//! This crate holds data types only. It lets the node fill reports without depending on HTTP.
+
+#![forbid(unsafe_code)]
+
+mod counters;
+mod login_throttle;
+mod logins;
+mod reports;
+mod series;
+
+pub use counters::{Churn, MessageStats};
+pub use login_throttle::Guesses;
+pub use logins::{Attempts, LoginReport, Logins};
+pub use reports::{
+    AlarmReport, ChannelReport, Channels, ConnectionReport, ConsumerReport, ExchangeReport,
+    Exchanges, Flow, GroupReport, Histogram, ListenerReport, NodeReport, Numbers, Place,
+    QueueReport, Samples, ShovelReport, VhostReport,
+};
+pub use series::{
+    Counted, INTERVAL_MS, InvalidRange, Look, Range, Ranges, SAMPLES_MAX, Series, Window,
+};

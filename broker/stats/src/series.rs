@@ -1,0 +1,549 @@
+//! Numbers over time: what they were at each of the samples that were taken every five seconds, how fast they grow, and the windows that
+//! are asked for (`msg_rates_age` and `msg_rates_incr`).
+
+use std::collections::VecDeque;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+/// Between samples; RabbitMQ's `collect_statistics_interval`.
+pub const INTERVAL_MS: u64 = 5_000;
+/// Samples that are kept of a number: ten minutes.
+pub const SAMPLES_MAX: usize = 121;
+/// Most samples of an answer.
+const RANGE_MAX: u64 = 500;
+/// Most items of a list, times samples of each, for which a list has windows: each sample is written for up to a dozen numbers.
+const LIST_MAX: u64 = 12_500;
+/// What all series of a [`Look`] may take, but for two samples of each.
+const LOOK_BYTES_MAX: usize = 32 << 20;
+
+/// A query asks for a range that is empty or has too many samples.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("Invalid range parameters: age {age}, incr {incr}")]
+pub struct InvalidRange {
+    age: i64,
+    incr: i64,
+}
+
+/// The window that an answer is to cover.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Range {
+    /// Seconds back.
+    age_s: u64,
+    /// Seconds between samples.
+    incr_s: u64,
+}
+
+impl Range {
+    /// What `msg_rates_age` and `msg_rates_incr` (and so on) say; `None` if they say nothing.
+    ///
+    /// # Errors
+    /// 400 for windows without length and those of too many samples.
+    pub fn of(query: &[(String, String)], kind: &str) -> Result<Option<Range>, InvalidRange> {
+        let number = |end: &str| -> Option<i64> {
+            let name = format!("{kind}_{end}");
+            let (_, text) = query.iter().find(|(key, _)| *key == name)?;
+            text.parse().ok()
+        };
+        let (Some(age), Some(incr)) = (number("age"), number("incr")) else {
+            return Ok(None);
+        };
+        match (u64::try_from(age), u64::try_from(incr)) {
+            (Ok(age_s @ 1..), Ok(incr_s @ 1..)) if age_s / incr_s <= RANGE_MAX => {
+                Ok(Some(Range { age_s, incr_s }))
+            }
+            _ => Err(InvalidRange { age, incr }),
+        }
+    }
+}
+
+impl Range {
+    /// The same for each of so many; `None` if they are too many for it.
+    pub fn for_each(self, count: usize) -> Option<Range> {
+        let samples = self.age_s.checked_div(self.incr_s).unwrap_or(0) + 1;
+        let fits = samples.saturating_mul(count as u64) <= LIST_MAX;
+        fits.then_some(self)
+    }
+}
+
+/// The windows that a query asks for.
+#[derive(Debug, Clone, Copy)]
+pub struct Ranges {
+    /// For rates of messages: `msg_rates`.
+    pub messages: Option<Range>,
+    /// For messages that wait: `lengths`.
+    pub lengths: Option<Range>,
+    /// For bytes of connections: `data_rates`.
+    pub data: Option<Range>,
+    /// For what nodes use: `node_stats`.
+    pub nodes: Option<Range>,
+}
+
+impl Ranges {
+    /// Those of a query.
+    ///
+    /// # Errors
+    /// As [`Range::of`].
+    pub fn of(query: &[(String, String)]) -> Result<Ranges, InvalidRange> {
+        Ok(Ranges {
+            messages: Range::of(query, "msg_rates")?,
+            lengths: Range::of(query, "lengths")?,
+            data: Range::of(query, "data_rates")?,
+            nodes: Range::of(query, "node_stats")?,
+        })
+    }
+
+    /// The same for each of so many things, those that fit.
+    pub fn for_each(self, count: usize) -> Ranges {
+        let fits = |range: Option<Range>| range?.for_each(count);
+        Ranges {
+            messages: fits(self.messages),
+            lengths: fits(self.lengths),
+            data: fits(self.data),
+            nodes: fits(self.nodes),
+        }
+    }
+}
+
+/// Points in time: those of a range until a moment. All nodes of a cluster say what their numbers were at the same ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Window {
+    range: Range,
+    last_ms: u64,
+}
+
+impl Window {
+    /// The points until `now_ms`, at whole multiples of the step.
+    pub fn until(now_ms: u64, range: Range) -> Window {
+        let incr_ms = range.incr_s.saturating_mul(1000).max(1);
+        Window {
+            range,
+            last_ms: now_ms / incr_ms * incr_ms,
+        }
+    }
+
+    /// The same, unless so many items would have more samples together than a reply should.
+    pub fn for_each(self, count: usize) -> Option<Window> {
+        self.range.for_each(count).map(|_| self)
+    }
+
+    /// Milliseconds since 1970, the newest first.
+    fn times(self) -> impl Iterator<Item = u64> {
+        let Range { age_s, incr_s } = self.range;
+        let steps = age_s.checked_div(incr_s).unwrap_or(0).min(RANGE_MAX);
+        let incr_ms = incr_s.saturating_mul(1000);
+        let times =
+            (0..=steps).map_while(move |back| self.last_ms.checked_sub(back.checked_mul(incr_ms)?));
+        // What was never looked at has no last time.
+        times.take_while(|ms| *ms > 0)
+    }
+}
+
+/// A number that only grows.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Counted {
+    /// The number.
+    pub count: u64,
+    /// A second's worth.
+    pub rate: f64,
+    /// What it was at each time of the window that was asked for.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub samples: Vec<u64>,
+}
+
+impl std::ops::AddAssign for Counted {
+    fn add_assign(&mut self, other: Counted) {
+        self.count += other.count;
+        self.rate += other.rate;
+        if self.samples.is_empty() {
+            self.samples = other.samples;
+            return;
+        }
+        for (sum, sample) in self.samples.iter_mut().zip(other.samples) {
+            *sum += sample;
+        }
+    }
+}
+
+impl Counted {
+    /// RabbitMQ's `..._details`.
+    pub fn details(&self, window: Option<Window>) -> Value {
+        details(self.rate, window, self.samples.iter().copied(), 0.0)
+    }
+}
+
+/// `rate`, and what a number was at the times of a window; it cannot have grown by less than `least`.
+fn details(
+    rate: f64,
+    window: Option<Window>,
+    samples: impl Iterator<Item = u64>,
+    least: f64,
+) -> Value {
+    let rate = rate.max(least);
+    let Some(window) = window else {
+        return json!({"rate": rate});
+    };
+    let samples: Vec<(u64, u64)> = window.times().zip(samples).collect();
+    let (grown, ms) = match (samples.first(), samples.last()) {
+        (Some((to, new)), Some((from, old))) => (*new as f64 - *old as f64, to - from),
+        _ => (0.0, 0),
+    };
+    let sum: f64 = samples.iter().map(|(_, value)| *value as f64).sum();
+    let list: Vec<Value> = samples
+        .iter()
+        .map(|(ms, value)| json!({"sample": value, "timestamp": ms}))
+        .collect();
+    json!({
+        "rate": rate,
+        "samples": list,
+        "avg_rate": grown.max(least) * 1000.0 / ms.max(1000) as f64,
+        "avg": sum / samples.len().max(1) as f64,
+    })
+}
+
+/// A look at many series that have room together: the more of them change, the fewer samples each may keep.
+#[derive(Debug, Default)]
+pub struct Look {
+    now_ms: u64,
+    /// They are to begin anew.
+    forget: bool,
+    samples_max: usize,
+    /// Bytes of one sample of each series that changes.
+    row_bytes: usize,
+}
+
+impl Look {
+    /// Begins the next one.
+    pub fn begin(&mut self, now_ms: u64, forget: bool) {
+        let all = LOOK_BYTES_MAX / self.row_bytes.max(1);
+        *self = Look {
+            now_ms,
+            forget,
+            samples_max: all.min(SAMPLES_MAX),
+            row_bytes: 0,
+        };
+    }
+}
+
+/// Numbers over time: each sample holds from its time on, until the next one.
+#[derive(Debug)]
+pub struct Series<const N: usize> {
+    samples: VecDeque<(u64, [u64; N])>,
+    /// When it was looked at last, whatever was seen.
+    seen_ms: u64,
+    /// And the time before that; 0: never.
+    seen_before_ms: u64,
+}
+
+impl<const N: usize> Default for Series<N> {
+    fn default() -> Self {
+        Series {
+            samples: VecDeque::new(),
+            seen_ms: 0,
+            seen_before_ms: 0,
+        }
+    }
+}
+
+impl<const N: usize> Series<N> {
+    /// What was seen now. A sample that equals the one before is not kept, nor are zeros before anything else.
+    pub fn push(&mut self, now_ms: u64, values: [u64; N], samples_max: usize) {
+        (self.seen_before_ms, self.seen_ms) = (self.seen_ms, now_ms);
+        let last = self.samples.back().map_or([0; N], |(_, last)| *last);
+        if last != values {
+            if self.samples.is_empty() && self.seen_before_ms > 0 {
+                self.keep(self.seen_before_ms, last);
+            }
+            self.keep(now_ms, values);
+        }
+        let since_ms = now_ms.saturating_sub((SAMPLES_MAX as u64 - 1) * INTERVAL_MS);
+        let is_old = |next: Option<&(u64, _)>| next.is_some_and(|(ms, _)| *ms <= since_ms);
+        while self.samples.len() > samples_max.max(2) || is_old(self.samples.get(1)) {
+            self.samples.pop_front();
+        }
+        if self.samples.capacity() > 2 * self.samples.len() + 8 {
+            self.samples.shrink_to_fit();
+        }
+    }
+
+    /// Most series have few samples, and there are many of them: room is made for no more than twice as many.
+    fn keep(&mut self, ms: u64, values: [u64; N]) {
+        if self.samples.len() == self.samples.capacity() {
+            self.samples.reserve_exact(self.samples.len().clamp(1, 16));
+        }
+        self.samples.push_back((ms, values));
+    }
+
+    /// What is seen by a look. There are no samples of what there is no room for.
+    pub fn look(&mut self, look: &mut Look, values: [u64; N]) {
+        if look.forget || look.row_bytes > LOOK_BYTES_MAX / 2 {
+            *self = Series::default();
+        }
+        if look.row_bytes > LOOK_BYTES_MAX / 2 {
+            return;
+        }
+        self.push(look.now_ms, values, look.samples_max);
+        if self.samples.len() > 1 {
+            look.row_bytes += size_of::<(u64, [u64; N])>();
+        }
+    }
+
+    /// The numbers at this time; the earliest that are known for what was before.
+    fn all_at(&self, ms: u64) -> [u64; N] {
+        let after = self.samples.partition_point(|(when, _)| *when <= ms);
+        let sample = self.samples.get(after.saturating_sub(1));
+        sample.map_or([0; N], |(_, values)| *values)
+    }
+
+    /// One of them.
+    fn at(&self, ms: u64, at: usize) -> u64 {
+        self.all_at(ms).get(at).copied().unwrap_or(0)
+    }
+
+    /// What several come to that were looked at together: good for rates and these ranges.
+    pub fn sum<'a>(
+        all: impl Iterator<Item = &'a Self> + Clone,
+        ranges: impl IntoIterator<Item = Range>,
+    ) -> Self {
+        let seen = |of: fn(&Self) -> u64| all.clone().map(of).max().unwrap_or(0);
+        let (seen_ms, seen_before_ms) = (seen(|s| s.seen_ms), seen(|s| s.seen_before_ms));
+        let windows = ranges.into_iter();
+        let windows = windows.map(|range| Window::until(seen_ms, range));
+        let mut times: Vec<u64> = windows.flat_map(Window::times).collect();
+        times.extend([seen_before_ms, seen_ms]);
+        times.sort_unstable();
+        times.dedup();
+        let mut samples: VecDeque<_> = times.into_iter().map(|ms| (ms, [0; N])).collect();
+        for series in all {
+            for (ms, sums) in &mut samples {
+                for (sum, value) in sums.iter_mut().zip(series.all_at(*ms)) {
+                    *sum += value;
+                }
+            }
+        }
+        Series {
+            samples,
+            seen_ms,
+            seen_before_ms,
+        }
+    }
+
+    /// Growth a second between the last two looks.
+    pub fn rate(&self, at: usize) -> f64 {
+        let span_ms = self.seen_ms.saturating_sub(self.seen_before_ms);
+        if span_ms == 0 || self.seen_before_ms == 0 {
+            return 0.0;
+        }
+        let last = self.at(self.seen_ms, at) as f64;
+        let before = self.at(self.seen_before_ms, at) as f64;
+        (last - before) / (span_ms as f64 / 1000.0)
+    }
+
+    /// A number that only grows and is `count` now, as it is told to others. Where it shrank, it began anew elsewhere.
+    pub fn counted(&self, at: usize, count: u64, window: Option<Window>) -> Counted {
+        let times = window.into_iter().flat_map(Window::times);
+        Counted {
+            count,
+            rate: self.rate(at).max(0.0),
+            samples: times.map(|ms| self.at(ms, at)).collect(),
+        }
+    }
+
+    /// RabbitMQ's `..._details`, of a window until the last look.
+    pub fn details(&self, at: usize, range: Option<Range>) -> Value {
+        self.details_with(at, range, f64::NEG_INFINITY)
+    }
+
+    /// The same of what only grows.
+    pub fn growing_details(&self, at: usize, range: Option<Range>) -> Value {
+        self.details_with(at, range, 0.0)
+    }
+
+    fn details_with(&self, at: usize, range: Option<Range>, least: f64) -> Value {
+        let window = range.map(|range| Window::until(self.seen_ms, range));
+        let times = window.into_iter().flat_map(Window::times);
+        details(
+            self.rate(at),
+            window,
+            times.map(|ms| self.at(ms, at)),
+            least,
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn query(text: &str) -> Vec<(String, String)> {
+        let pairs = text.split('&').filter_map(|pair| pair.split_once('='));
+        pairs
+            .map(|(key, value)| (key.into(), value.into()))
+            .collect()
+    }
+
+    fn range(text: &str) -> Option<Range> {
+        Range::of(&query(text), "msg_rates").unwrap()
+    }
+
+    #[test]
+    fn rates_are_of_the_last_interval() {
+        let mut series = Series::<1>::default();
+        assert_eq!(series.rate(0), 0.0);
+        series.push(10_000, [0], SAMPLES_MAX);
+        assert_eq!(series.rate(0), 0.0);
+        // Nothing is kept of what does nothing.
+        assert_eq!(series.samples.capacity(), 0);
+        series.push(15_000, [100], SAMPLES_MAX);
+        assert_eq!(series.rate(0), 20.0);
+        series.push(20_000, [600], SAMPLES_MAX);
+        assert_eq!(series.rate(0), 100.0);
+        // Nothing more comes.
+        series.push(25_000, [600], SAMPLES_MAX);
+        assert_eq!(series.rate(0), 0.0);
+        assert_eq!(series.samples.len(), 3);
+    }
+
+    #[test]
+    fn windows_have_a_sample_for_each_step() {
+        let mut series = Series::<1>::default();
+        for step in 0..=12 {
+            series.push(60_000 + step * 5_000, [step * 10], SAMPLES_MAX);
+        }
+        let range = range("msg_rates_age=60&msg_rates_incr=5");
+        let details = series.details(0, range);
+        let samples = details["samples"].as_array().unwrap();
+        assert_eq!(samples.len(), 13);
+        assert_eq!(samples[0], json!({"sample": 120, "timestamp": 120_000}));
+        assert_eq!(samples[12], json!({"sample": 0, "timestamp": 60_000}));
+        assert_eq!(details["avg_rate"], 2.0);
+    }
+
+    #[test]
+    fn nodes_are_added_up_at_the_same_times() {
+        let (mut one, mut other) = (Series::<1>::default(), Series::<1>::default());
+        for step in 1..=6 {
+            one.push(step * 5_000 - 900, [step * 10], SAMPLES_MAX);
+            other.push(step * 5_000 - 3_000, [step * 100], SAMPLES_MAX);
+        }
+        let window = Window::until(
+            31_000,
+            range("msg_rates_age=20&msg_rates_incr=10").expect("is one"),
+        );
+        let mut sum = Counted::default();
+        sum += one.counted(0, 61, Some(window));
+        sum += other.counted(0, 602, Some(window));
+        assert_eq!((sum.count, sum.rate), (663, 22.0));
+        let details = sum.details(Some(window));
+        let expected = [(660, 30_000), (440, 20_000), (220, 10_000)];
+        let expected = expected.map(|(sample, ms)| json!({"sample": sample, "timestamp": ms}));
+        assert_eq!(details["samples"], json!(expected));
+        assert_eq!(
+            (&details["avg"], &details["avg_rate"]),
+            (&json!(440.0), &json!(22.0))
+        );
+        assert_eq!(sum.details(None), json!({"rate": 22.0}));
+    }
+
+    #[test]
+    fn several_series_are_one() {
+        let mut all = [Series::<1>::default(), Series::default(), Series::default()];
+        for step in 1..=12 {
+            for (times, series) in (1..).zip(&mut all) {
+                series.push(step * 5_000, [step * 10 * times], SAMPLES_MAX);
+            }
+        }
+        let range = range("msg_rates_age=20&msg_rates_incr=10");
+        let (sum, one) = (Series::sum(all.iter(), range), &all[0]);
+        let (sum, one) = (sum.details(0, range), one.details(0, range));
+        assert_eq!(
+            one["samples"][2],
+            json!({"sample": 80, "timestamp": 40_000})
+        );
+        for (at, sample) in one["samples"].as_array().unwrap().iter().enumerate() {
+            let six = sample["sample"].as_u64().unwrap() * 6;
+            assert_eq!(sum["samples"][at]["sample"], six);
+        }
+        assert_eq!((&sum["rate"], &one["rate"]), (&json!(12.0), &json!(2.0)));
+        let none = Series::<1>::sum([].iter(), range).details(0, range);
+        assert_eq!(none["rate"], 0.0);
+    }
+
+    #[test]
+    fn windows_are_bounded() {
+        let of = |text: &str| Range::of(&query(text), "lengths");
+        assert_eq!(of("msg_rates_age=1&msg_rates_incr=1").unwrap(), None);
+        assert!(of("lengths_age=500&lengths_incr=1").unwrap().is_some());
+        for bad in [
+            "age=10&lengths_incr=0",
+            "age=0&lengths_incr=1",
+            "age=502&lengths_incr=1",
+        ] {
+            let error = of(&format!("lengths_{bad}")).unwrap_err().to_string();
+            assert!(error.starts_with("Invalid range parameters"), "{error}");
+        }
+        // 2^61 s are a multiple of 2^64 ms.
+        let long = of("lengths_age=2305843009213693952&lengths_incr=2305843009213693952");
+        let mut series = Series::<1>::default();
+        series.push(10_000, [7], SAMPLES_MAX);
+        let details = series.details(0, long.unwrap());
+        assert_eq!(details["samples"], json!([]));
+    }
+
+    #[test]
+    fn long_lists_have_no_windows() {
+        let minute = range("msg_rates_age=60&msg_rates_incr=5").expect("is one");
+        assert!(minute.for_each(500).is_some() && minute.for_each(1000).is_none());
+        let ten = range("msg_rates_age=600&msg_rates_incr=5").expect("is one");
+        assert!(ten.for_each(100).is_some() && ten.for_each(500).is_none());
+    }
+
+    #[test]
+    fn old_samples_go() {
+        let mut series = Series::<1>::default();
+        for n in 1..1000 {
+            series.push(n * INTERVAL_MS, [n], 10);
+        }
+        assert_eq!(series.samples.len(), 10);
+        assert_eq!(series.at(0, 0), 990);
+        // What is idle for ten minutes keeps what it was.
+        for n in 1000..1200 {
+            series.push(n * INTERVAL_MS, [999], SAMPLES_MAX);
+        }
+        assert_eq!((series.samples.len(), series.at(0, 0)), (1, 999));
+        assert!(series.samples.capacity() <= 10);
+    }
+
+    #[test]
+    fn many_series_keep_less_each() {
+        let row = size_of::<(u64, [u64; 12])>();
+        let fit = LOOK_BYTES_MAX / 2 / row;
+        let mut look = Look::default();
+        let mut all: Vec<Series<12>> = Vec::new();
+        all.resize_with(fit + 100, Series::default);
+        for n in 1..=4 {
+            look.begin(n * INTERVAL_MS, false);
+            for series in &mut all {
+                series.look(&mut look, [n; 12]);
+            }
+        }
+        assert!(all[..fit].iter().all(|series| series.samples.len() == 2));
+        assert!(
+            all[fit + 1..]
+                .iter()
+                .all(|series| series.samples.is_empty())
+        );
+        // Few keep ten minutes.
+        all.truncate(100);
+        for n in 5..200 {
+            look.begin(n * INTERVAL_MS, false);
+            for series in &mut all {
+                series.look(&mut look, [n; 12]);
+            }
+        }
+        assert!(all.iter().all(|series| series.samples.len() == SAMPLES_MAX));
+        look.begin(200 * INTERVAL_MS, true);
+        all[0].look(&mut look, [0; 12]);
+        assert!(all[0].samples.is_empty());
+    }
+}
