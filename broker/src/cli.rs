@@ -1,4 +1,5 @@
-//! The command line of the `leveret` binary, which is RabbitMQ's command line tools when it is called by their names.
+//! The command line of the `leveret` binary. Invoked under the name of a RabbitMQ tool, the binary
+//! acts as that tool.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -9,7 +10,7 @@ use leveret_ctl::Tool;
 
 use crate::local_cluster::LocalCluster;
 
-/// What `leveret` understands.
+/// The definition of the `leveret` command line.
 pub fn command() -> Command {
     Command::new("leveret")
         .version(env!("CARGO_PKG_VERSION"))
@@ -208,7 +209,8 @@ fn server(matches: &ArgMatches) -> Result<ExitCode, String> {
 
 fn migrate(matches: &ArgMatches) -> Result<ExitCode, String> {
     let text = |name: &str| matches.get_one::<String>(name).cloned();
-    // An address has a password, and all users of a machine see the command lines of its processes.
+    // Addresses may come from the environment: they contain passwords, and all local users can see
+    // command lines.
     let address = |name, variable| text(name).or_else(|| std::env::var(variable).ok());
     let to = address("to", "LEVERET_MIGRATE_TO");
     leveret_shovel::migrate::run(&leveret_shovel::migrate::Options {

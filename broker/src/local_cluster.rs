@@ -1,7 +1,7 @@
-//! `leveret local-cluster`: several nodes on loopback, for trying and testing.
+//! `leveret local-cluster`: runs several nodes on loopback, for evaluation and tests.
 //!
-//! Each node is a process of its own (`leveret server`), with its data in a folder of its own, so that one can be killed or
-//! stopped as a node would be. They end with this process, however it ends.
+//! Each node is a separate `leveret server` process with its own data directory, so it can be
+//! killed or paused like a real node. The nodes stop when this process exits for any reason.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
@@ -11,22 +11,22 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::server::ENDS_WITH_VARIABLE;
 
-/// What is to be run.
+/// The options of `leveret local-cluster`.
 #[derive(Debug)]
 pub struct LocalCluster {
-    /// How many nodes, 1 to 9.
+    /// The number of nodes, 1 to 9.
     pub nodes: u16,
-    /// Where their data go.
+    /// The directory that holds the nodes' data directories.
     pub dir: PathBuf,
-    /// The first one's AMQP port; the others follow. Between themselves they use these ports + 20000.
+    /// The first node's AMQP port; the others count up. Each inter-node port is 20000 higher.
     pub base_port: u16,
-    /// Settings for all of them.
+    /// `KEY=VALUE` settings for all nodes.
     pub settings: Vec<String>,
 }
 
-/// Between the AMQP port of a node and the one that other nodes reach it by.
+/// Offset of a node's inter-node port from its AMQP port.
 const CLUSTER_PORT_DISTANCE: u16 = 20_000;
-/// Between the AMQP port of a node and those of its HTTP API and of its metrics.
+/// Offsets of a node's HTTP API and metrics ports from its AMQP port.
 const HTTP_DISTANCE: u16 = 10_000;
 const METRICS_DISTANCE: u16 = 10_020;
 /// How long nodes may take to stop.
@@ -83,10 +83,10 @@ impl LocalCluster {
         arguments
     }
 
-    /// Runs the nodes until a signal ends this process, or until all of them have ended.
+    /// Runs the nodes until this process gets a termination signal or all nodes have exited.
     ///
     /// # Errors
-    /// The text says what could not be started.
+    /// Fails if the options are invalid, a node cannot be started or all nodes exit.
     pub fn run(&self) -> Result<ExitCode, String> {
         if !(1..=9).contains(&self.nodes) {
             return Err("--nodes: 1 to 9".to_owned());
@@ -149,7 +149,7 @@ impl LocalCluster {
     }
 }
 
-/// A secret that nobody knows, unless there is one.
+/// Writes a random cookie, unless the file exists.
 fn write_cookie(path: &Path) -> Result<(), String> {
     use std::hash::{BuildHasher, Hasher, RandomState};
     use std::os::unix::fs::OpenOptionsExt;
@@ -179,14 +179,14 @@ fn signals() -> Result<tokio::sync::mpsc::Receiver<()>, String> {
         let tell = tell.clone();
         tokio::spawn(async move {
             signal.recv().await;
-            // Nobody listens any more when it is the second one.
+            // The receiver is gone when a second signal arrives.
             let _ = tell.send(()).await;
         });
     }
     Ok(told)
 }
 
-/// Asks all to stop, waits, and kills what does not.
+/// Sends SIGTERM to all nodes, and kills those still running after the timeout.
 async fn stop(children: &mut [Child]) {
     for child in children.iter_mut() {
         if matches!(child.try_wait(), Ok(None)) {

@@ -1,10 +1,13 @@
-//! `rabbitmq-server`: the binary starts a node when it is called by this name, with what RabbitMQ's start script reads.
+//! `rabbitmq-server`: under this name the binary starts a node from the inputs of RabbitMQ's start
+//! script.
 //!
-//! So the files that Kolla-Ansible, openstack-helm and others write for RabbitMQ start a node of Leveret as they are: `rabbitmq.conf` and `conf.d`,
-//! `rabbitmq-env.conf` and the environment ([`Environment`]), the cookie, RabbitMQ's folders for data, log and pid file. Interfaces that nothing is
-//! said of are RabbitMQ's, all of them, where `leveret server` has loopback. The command line's tools look for the node in the same place.
+//! The files that Kolla-Ansible, openstack-helm and others write for RabbitMQ work unchanged:
+//! `rabbitmq.conf`, `conf.d`, `rabbitmq-env.conf`, the environment ([`Environment`]), the cookie,
+//! and RabbitMQ's data, log and pid file locations. Listeners default to all interfaces, as in
+//! RabbitMQ, whereas `leveret server` defaults to loopback. The CLI tools look for the node in the
+//! same locations.
 //!
-//! Deliberately absent: `advanced.config`, and options for Erlang.
+//! Not supported, by design: `advanced.config` and Erlang options.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
@@ -14,18 +17,18 @@ use leveret_config::{Config, IgnoredSetting, ListenAddr, ListenHost};
 
 pub use leveret_ctl::environment::Environment;
 
-/// What the program is called.
+/// The program name that selects this mode.
 pub const NAME: &str = "rabbitmq-server";
 
-/// Whether a program of this path is RabbitMQ's server.
+/// Whether the program was invoked as `rabbitmq-server`.
 pub fn is_meant(program: &Path) -> bool {
     program.file_name().is_some_and(|name| name == NAME)
 }
 
-/// Runs a node, or starts one that goes on without this process (`-detached`).
+/// Runs a node, or with `-detached` starts one in the background.
 ///
 /// # Errors
-/// The text says what is wrong, or why the node ended.
+/// Returns the reason why the node did not start or had to stop.
 pub fn main(words: &[String]) -> Result<ExitCode, String> {
     let mut detached = false;
     for word in words {
@@ -48,10 +51,10 @@ pub fn main(words: &[String]) -> Result<ExitCode, String> {
     crate::server::run(config)
 }
 
-/// Tells a process that it has no console.
+/// The environment variable that tells the detached child that it has no console.
 const DETACHED: &str = "LEVERET_DETACHED";
 
-/// The same without a terminal, in a process group of its own.
+/// Starts this program again without a terminal, in its own process group.
 fn detach() -> Result<ExitCode, String> {
     use std::os::unix::process::CommandExt;
     let program = std::env::current_exe().map_err(|e| e.to_string())?;
@@ -68,10 +71,10 @@ fn detach() -> Result<ExitCode, String> {
         .map_err(|e| format!("cannot start the node: {e}"))
 }
 
-/// The configuration of a node that is started as RabbitMQ's is.
+/// Builds the node's configuration from RabbitMQ's files and environment.
 ///
 /// # Errors
-/// The text says what cannot be read or is no setting.
+/// Fails if a file is unreadable or a setting is invalid.
 fn configure(environment: &Environment, no_console: bool) -> Result<Config, String> {
     let file = environment.config_file()?;
     let load = |settings: &[(String, String)]| {
@@ -108,7 +111,8 @@ fn configure(environment: &Environment, no_console: bool) -> Result<Config, Stri
     Ok(config)
 }
 
-/// What the environment says, and the configuration, which has these keys, does not.
+/// The settings derived from the environment. Most apply only if `given`, the configuration file's
+/// keys, lacks them.
 fn settings(
     environment: &Environment,
     given: &[(String, String)],
@@ -150,7 +154,8 @@ fn settings(
     {
         set("cluster.cookie_file", shown(cookie));
     }
-    // Leveret's own variable goes before, as with `leveret server`: its tools look there first.
+    // `LEVERET_DATA_DIR` takes precedence, as in `leveret server`, because the CLI looks there
+    // first.
     let own = std::env::var(leveret_ctl::DATA_VARIABLE).ok();
     if let Some(dir) = own.filter(|dir| !dir.is_empty()) {
         set("leveret.data_dir", dir);
@@ -164,7 +169,8 @@ fn settings(
     Ok(settings)
 }
 
-/// Where nodes listen for each other. All have the same port, as Erlang's port mapper, which would tell another one, is not there.
+/// Sets the inter-node addresses. All nodes use the same port by default, because there is no epmd
+/// to look up another.
 fn between_nodes(config: &mut Config, environment: &Environment) -> Result<(), String> {
     let port = environment.dist_port()?;
     for node in &mut config.cluster.nodes {
@@ -181,7 +187,8 @@ fn between_nodes(config: &mut Config, environment: &Environment) -> Result<(), S
     Ok(())
 }
 
-/// Whether RabbitMQ would run a plugin, which is served to all then. What Leveret has of plugins is always there, on loopback otherwise.
+/// Whether `enabled_plugins` lists a plugin. An enabled HTTP plugin listens on all interfaces, and
+/// otherwise on loopback.
 fn is_enabled(environment: &Environment, plugin: &str) -> bool {
     let path = environment.folder("etc/rabbitmq/enabled_plugins");
     let text = std::fs::read_to_string(path).unwrap_or_default();

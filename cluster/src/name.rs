@@ -124,7 +124,7 @@ fn bad(text: &str, reason: &'static str) -> BadName {
     }
 }
 
-/// The machine's whole name.
+/// The full host name.
 pub fn host_name() -> String {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     match host.trim() {

@@ -1,33 +1,35 @@
-//! The command line, read as rabbitmqctl reads it: switches anywhere, the first other word is the verb, `--` ends switches.
+//! Command line parser with rabbitmqctl's grammar.
+//!
+//! Switches may appear anywhere, the first other word is the command, and `--` ends the switches.
 
 use std::collections::BTreeMap;
 
 use super::tools::Tool;
 use super::verbs::Verb;
 
-/// What a switch takes.
+/// The type of value that a switch takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Takes {
-    /// Nothing.
+    /// No value: the switch is a flag.
     Nothing,
-    /// A text.
+    /// Any string.
     Text,
-    /// A whole number.
+    /// A signed integer.
     Integer,
 }
 
-/// A switch.
+/// The definition of a command line switch.
 #[derive(Debug, Clone, Copy)]
 pub struct Switch {
-    /// Its name after `--`.
+    /// The long name, without `--`.
     pub name: &'static str,
-    /// Its letter after `-`.
+    /// The short name, without `-`.
     pub letter: Option<char>,
-    /// What it takes.
+    /// The type of its value.
     pub takes: Takes,
 }
 
-/// A switch with a letter.
+/// Defines a switch.
 pub const fn switch(name: &'static str, letter: Option<char>, takes: Takes) -> Switch {
     Switch {
         name,
@@ -36,7 +38,7 @@ pub const fn switch(name: &'static str, letter: Option<char>, takes: Takes) -> S
     }
 }
 
-/// Switches that every verb has.
+/// Switches that every command accepts.
 const GLOBAL: &[Switch] = &[
     switch("node", Some('n'), Takes::Text),
     switch("quiet", Some('q'), Takes::Nothing),
@@ -59,18 +61,18 @@ const GLOBAL: &[Switch] = &[
     switch("version", None, Takes::Nothing),
 ];
 
-/// A command line, taken apart.
+/// A parsed command line.
 #[derive(Debug, Default)]
 pub struct Invocation {
-    /// The first word that is no switch.
+    /// The command name: the first word that is not a switch.
     pub name: Option<String>,
-    /// Its entry, if there is such a verb.
+    /// The command's definition, or `None` if the tool has no command of that name.
     pub verb: Option<&'static Verb>,
-    /// The words after it.
+    /// The positional arguments after the command name.
     pub args: Vec<String>,
-    /// The switches, by name; `true` for those that take nothing.
+    /// The switches by long name. A flag has the value `true`.
     pub options: BTreeMap<String, String>,
-    /// Switches that are unknown or lack their value, with what was given as value.
+    /// Switches that are unknown or have a missing or invalid value, each with the value given.
     pub invalid: Vec<(String, Option<String>)>,
 }
 
@@ -120,7 +122,8 @@ fn is_switch(word: &str) -> bool {
     word.len() > 1 && word.starts_with('-') && word.parse::<f64>().is_err()
 }
 
-/// Takes a command line of a tool apart. Nothing is refused here: what does not fit is in [`Invocation::invalid`].
+/// Parses a tool's command line. Parsing never fails: bad switches are collected in
+/// [`Invocation::invalid`].
 pub fn parse(tool: Tool, words: impl IntoIterator<Item = String>) -> Invocation {
     let mut invocation = Invocation::default();
     let mut words = words.into_iter().peekable();
@@ -167,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn switches_are_anywhere() {
+    fn switches_may_appear_anywhere() {
         for line in [
             "-p v1 set_policy --priority 3 name ^a {}",
             "set_policy name -p v1 ^a --priority=3 {}",
@@ -183,20 +186,20 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_two_dashes_is_no_switch() {
+    fn double_dash_ends_switches() {
         let read = read("set_permissions -q -- ann -a --b .*");
         assert!(read.has("quiet"));
         assert_eq!(read.args, ["ann", "-a", "--b", ".*"]);
     }
 
     #[test]
-    fn negative_numbers_and_a_dash_are_words() {
+    fn negative_numbers_and_lone_dash_are_arguments() {
         let read = read("export_definitions - -5");
         assert_eq!(read.args, ["-", "-5"]);
     }
 
     #[test]
-    fn what_does_not_fit_is_noted() {
+    fn invalid_switches_are_collected() {
         let invalid = |line: &str| read(line).invalid;
         let pair = |name: &str, value: Option<&str>| vec![(name.into(), value.map(Into::into))];
         assert_eq!(invalid("list_users --bogus"), pair("--bogus", None));

@@ -1,8 +1,8 @@
-//! What is said before a result.
+//! The informational line that rabbitmqctl prints before a command's result.
 
 use super::protocol::Request;
 
-/// What is said before the result, in rabbitmqctl's words; `node` is the node's name.
+/// Returns the command's banner in rabbitmqctl's wording, if it has one. `node` is the node's name.
 pub fn banner(request: &Request, node: &str) -> Option<String> {
     let arg = |at: usize| request.arg(at).unwrap_or_default();
     let (first, second, third) = (arg(0), arg(1), arg(2));
@@ -204,7 +204,7 @@ pub fn banner(request: &Request, node: &str) -> Option<String> {
     })
 }
 
-/// The same for checks, for what a node tells of itself, and for members of queues.
+/// Banners of health checks, diagnostics, replica commands and plugin commands.
 fn banner_of_check(request: &Request, node: &str) -> Option<String> {
     let arg = |at: usize| request.arg(at).unwrap_or_default();
     let (first, second) = (arg(0), arg(1));
@@ -377,7 +377,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_banner_holds_a_password() {
+    fn no_banner_contains_a_password() {
         for name in PASSWORD_VERBS {
             let verb = find(name).unwrap();
             let mut args = vec!["ann".to_owned(); verb.args_max];

@@ -1,4 +1,4 @@
-//! The client: reads the command line, asks the node, shows what it says.
+//! The client's entry point: parses the command line, sends the request and prints the reply.
 
 use std::fs::{File, Permissions};
 use std::io::{BufRead, BufReader, ErrorKind, IsTerminal, Read, Write};
@@ -21,9 +21,10 @@ use super::valid;
 use super::verbs::{Verb, absent, nearest};
 use crate::protocol::ONLY_HERE;
 
-/// How long a command may take if `--timeout` does not say.
+/// Default for `--timeout`.
 const TIMEOUT: Duration = Duration::from_secs(300);
-/// Verbs that look how a node is, besides the checks: whoever asks wants to know soon that it hangs.
+/// Status commands that, like `check_*`, use [`QUICK_TIMEOUT`], so that a hung node is noticed
+/// soon.
 const QUICK: &[&str] = &[
     "ping",
     "status",
@@ -35,17 +36,18 @@ const QUICK: &[&str] = &[
     "alarms",
     "listeners",
 ];
-/// How long these may take if `--timeout` does not say: what RabbitMQ's `ping` has.
+/// Default `--timeout` of status commands and checks. RabbitMQ's `ping` has the same.
 const QUICK_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a start-up may take if `--timeout` does not say.
+/// Default `--timeout` of `await_startup`.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(300);
-/// How often a node that starts is asked.
+/// Poll interval while waiting for a node to start.
 pub(crate) const STARTUP_POLL: Duration = Duration::from_millis(100);
-/// How long it is waited for a node that can be spared if `--timeout` does not say.
+/// Default `--timeout` of the commands that wait until the node can stop without costing a quorum.
 const SPARE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The environment variable that names the node that is meant.
+/// The environment variable that names the target node.
 const NODE_VARIABLE: &str = "RABBITMQ_NODENAME";
-/// Switches that are for the client: a password may be in them, or near.
+/// Switches that are never sent to the node, because they hold credentials or say where to find
+/// them.
 const OF_CLIENT: &[&str] = &[
     "uri",
     "username",
@@ -54,7 +56,7 @@ const OF_CLIENT: &[&str] = &[
     "erlang-cookie",
 ];
 
-/// Where a command's results go, so that tests can look at them.
+/// The standard streams of a command. Tests substitute buffers.
 pub struct Console<'a> {
     /// Standard output.
     pub out: &'a mut dyn Write,
@@ -70,7 +72,7 @@ impl std::fmt::Debug for Console<'_> {
     }
 }
 
-/// Runs a tool with these words.
+/// Runs a tool on the process's standard streams. `words` excludes the program name.
 pub fn main(tool: Tool, words: Vec<String>) -> ExitCode {
     let mut console = Console {
         out: &mut std::io::stdout(),
@@ -80,7 +82,7 @@ pub fn main(tool: Tool, words: Vec<String>) -> ExitCode {
     ExitCode::from(run(tool, words, &mut console))
 }
 
-/// Runs a command and answers its exit code.
+/// Runs a command and returns its exit code.
 pub fn run(tool: Tool, words: Vec<String>, console: &mut Console<'_>) -> u8 {
     let is_secret =
         |word: &String| word.starts_with("--uri") || word.starts_with("--erlang-cookie");
@@ -92,7 +94,7 @@ pub fn run(tool: Tool, words: Vec<String>, console: &mut Console<'_>) -> u8 {
     match execute(tool, &invocation, &given, console) {
         Ok(()) => exit::OK,
         Err(failure) => {
-            // The text goes nowhere when nobody listens; the code tells all the same.
+            // If standard error is closed, the exit code still reports the failure.
             let _ = writeln!(console.err, "{}", failure.text);
             failure.code
         }
@@ -203,7 +205,8 @@ fn execute(
     show(&request, reply, invocation, format, console)
 }
 
-/// Of the tool: who calls one of RabbitMQ's compares it with RabbitMQ's versions.
+/// The version to print. Under a RabbitMQ tool name it is RabbitMQ's, because scripts compare it
+/// with RabbitMQ releases.
 fn version(tool: Tool) -> &'static str {
     match tool {
         Tool::Leveret => env!("CARGO_PKG_VERSION"),
@@ -211,21 +214,21 @@ fn version(tool: Tool) -> &'static str {
     }
 }
 
-/// How long a verb may take if `--timeout` does not say.
+/// The command's default for `--timeout`.
 fn patience(verb: &Verb) -> Duration {
     let looks = verb.name.starts_with("check_") || QUICK.contains(&verb.name);
     if looks { QUICK_TIMEOUT } else { TIMEOUT }
 }
 
-/// A command line that is understood.
+/// A command line whose command is known. Usage errors are built from it.
 struct Line<'a> {
     tool: Tool,
     verb: &'static Verb,
-    /// All of its words; none if a secret is among them.
+    /// The whole command line, or empty if it contains a secret.
     given: &'a str,
 }
 
-/// Refuses switches and arguments that do not fit.
+/// Validates the switches and the argument count, and returns the output format.
 fn check(invocation: &Invocation, line: &Line<'_>) -> Result<Format, Failure> {
     let verb = line.verb;
     let refuse = |what: &str| Err(misuse(line, exit::USAGE, what));
@@ -267,7 +270,7 @@ fn usage(tool: Tool, verb: &Verb) -> String {
     format!("\nUsage\n\n{}", usage.trim_end())
 }
 
-/// A command line that is wrong. The words are repeated, but for passwords.
+/// Builds a usage error. It echoes the command line unless that may contain a password.
 fn misuse(line: &Line<'_>, code: u8, what: &str) -> Failure {
     let given = match line.verb.is_secret() || line.given.is_empty() {
         true => String::new(),
@@ -345,7 +348,7 @@ pub(crate) fn print(console: &mut Console<'_>, text: &str) -> Result<(), Failure
         .write_all(text.as_bytes())
         .and_then(|()| console.out.flush());
     match written {
-        // `list_queues | head` is no failure.
+        // A closed pipe (`list_queues | head`) is not a failure.
         Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(Failure::new(
             exit::SOFTWARE,
             format!("cannot write to standard output: {error}"),
@@ -354,9 +357,10 @@ pub(crate) fn print(console: &mut Console<'_>, text: &str) -> Result<(), Failure
     }
 }
 
-/// One line of standard input. It shows on a terminal: turning that off needs more than the standard library.
+/// Reads a password as one line of standard input. A terminal echoes it: the standard library
+/// cannot turn echo off.
 fn read_password(request: &Request, console: &mut Console<'_>) -> Result<String, Failure> {
-    /// Longest password in bytes.
+    /// Maximum password length in bytes.
     const PASSWORD_BYTES_MAX: u64 = 64 << 10;
     if std::io::stdin().is_terminal() {
         let _ = write!(console.err, "Password: ");
@@ -418,7 +422,7 @@ fn read_definitions(
 fn timeout(invocation: &Invocation, default: Duration) -> Duration {
     let seconds = invocation.option("timeout").and_then(|t| t.parse().ok());
     match seconds {
-        // RabbitMQ's `infinity` is no number; 0 would be no time at all.
+        // RabbitMQ's `infinity` does not parse as a number, and 0 would expire at once.
         Some(0) | None => default,
         Some(seconds) => Duration::from_secs(seconds),
     }
@@ -450,15 +454,15 @@ fn await_startup(
     }
 }
 
-/// How long an answer may take when the time is up.
+/// Minimum timeout of one poll, so that a poll at the deadline can still be answered.
 const LAST_ANSWER: Duration = Duration::from_secs(10);
 
-/// Asks again while the node says that it is not so yet, or is not there.
+/// Repeats the request until `limit` while the node is unreachable or reports a temporary failure.
 fn await_reached(socket: &Target, request: &Request, limit: Duration) -> Result<Reply, NoReply> {
     let until = Instant::now() + limit;
     loop {
         let left = until.saturating_duration_since(Instant::now());
-        // The last question gets its answer too: it says what is missing.
+        // The last poll also waits for its reply, which says what is still missing.
         let reply = ask(socket, request, left.max(LAST_ANSWER));
         let later = match &reply {
             Ok(reply) => matches!(&reply.result, Answer::Error(f) if f.code == exit::TEMPORARY),
@@ -481,7 +485,7 @@ fn show(
     let reply = match reply {
         Ok(reply) => reply,
         Err(NoReply::Unreachable(..)) if matches!(&*request.verb, "enable" | "set") => {
-            // As RabbitMQ's does: what a node that does not run has is known all the same.
+            // Like `rabbitmq-plugins`, these commands work without a running node.
             known_plugins(request)?;
             return print(console, "Plugin configuration unchanged.\n");
         }
@@ -523,7 +527,8 @@ fn show(
     print(console, &render(&output, style))
 }
 
-/// A refusal as it is shown: what programs read where they asked, and what was waited for in vain in RabbitMQ's words.
+/// Rewrites a failure for display: wait timeouts get RabbitMQ's wording, and `--formatter json`
+/// gets an object.
 fn shown_failure(request: &Request, failure: Failure, format: Format, node: &str) -> Failure {
     if failure.code == exit::TEMPORARY {
         let reason = failure.text.trim_start_matches("Error:\n");
@@ -555,7 +560,8 @@ fn shown_failure(request: &Request, failure: Failure, format: Format, node: &str
     }
 }
 
-/// Verbs whose refusals are an object where JSON is asked for, and then all have one code: with RabbitMQ's tools these are, and others are not.
+/// Commands whose failures become a JSON object with exit code 69 under `--formatter json`.
+/// RabbitMQ's tools do this for these commands only.
 const TOLD_IN_JSON: &[&str] = &[
     "add_user",
     "change_password",
@@ -570,7 +576,7 @@ const TOLD_IN_JSON: &[&str] = &[
     "set_vhost_tags",
 ];
 
-/// Checks that say nothing with `--silent` when they pass.
+/// Checks that print nothing under `--silent` when they pass.
 const SILENT: &[&str] = &[
     "check_local_alarms",
     "check_alarms",
@@ -584,7 +590,7 @@ const SILENT: &[&str] = &[
     "await_online_synchronized_mirror",
 ];
 
-/// Lists that are nothing, and not an empty line, when they are empty.
+/// Lists that print nothing, rather than a blank line, when they are empty.
 const STREAMED: &[&str] = &[
     "list_queues",
     "list_exchanges",
@@ -596,13 +602,13 @@ const STREAMED: &[&str] = &[
     "list_deprecated_features",
 ];
 
-/// With passwords a file is for its owner only, also if it was there.
+/// Writes a file. If `is_secret`, its mode becomes 0600 even if it already existed.
 fn write_file(path: &str, text: &str, is_secret: bool) -> std::io::Result<()> {
     let mode = if is_secret { 0o600 } else { 0o666 };
     let mut options = File::options();
     let options = options.write(true).create(true).truncate(true).mode(mode);
     let mut file = options.open(path)?;
-    // A device or a pipe is no file of ours.
+    // Leave the mode of a device or pipe unchanged.
     if is_secret && file.metadata()?.is_file() {
         file.set_permissions(Permissions::from_mode(mode))?;
     }
@@ -678,7 +684,7 @@ mod tests {
     }
 
     #[test]
-    fn misuse_is_refused_before_anybody_is_asked() {
+    fn usage_errors_are_reported_without_contacting_a_node() {
         for (line, complaint) in [
             (&["add_vhost"][..], "not enough arguments."),
             (&["list_users", "extra"], "too many arguments."),
@@ -708,14 +714,14 @@ mod tests {
     }
 
     #[test]
-    fn passwords_are_not_repeated() {
+    fn usage_errors_do_not_echo_passwords() {
         let (code, out, err) = called(&["add_user", "ann", "s3cret", "more"], "");
         assert_eq!(code, exit::USAGE);
         assert!(!format!("{out}{err}").contains("s3cret"), "{err}");
     }
 
     #[test]
-    fn a_password_must_come_from_somewhere() {
+    fn missing_password_is_an_error() {
         let (code, _, err) = called(&["add_user", "ann"], "");
         assert_eq!(code, exit::DATA_ERROR);
         assert_eq!(
@@ -727,7 +733,7 @@ mod tests {
     }
 
     #[test]
-    fn hashes_verify() {
+    fn hash_password_output_verifies() {
         for (line, input) in [
             (&["hash_password", "secret"][..], ""),
             (&["hash_password"], "secret\n"),
@@ -750,7 +756,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_not_there() {
+    fn unreachable_node_is_reported() {
         let dir = std::env::temp_dir().join("leveret-no-such-dir");
         let dir = dir.to_str().unwrap();
         let (code, out, err) = called(&["--data-dir", dir, "list_users"], "");
@@ -761,7 +767,7 @@ mod tests {
     }
 
     #[test]
-    fn definitions_that_are_not_there() {
+    fn missing_definitions_file_is_reported() {
         let (code, _, err) = called(&["import_definitions", "/no/such/file"], "");
         assert_eq!(code, exit::DATA_ERROR);
         assert!(err.contains("Bad argument: File /no/such/file does not exist"));

@@ -1,10 +1,10 @@
-//! The columns that lists can show, by RabbitMQ's names.
+//! The columns of the `list_*` commands, under RabbitMQ's names.
 
 use std::collections::BTreeSet;
 
 use super::protocol::Request;
 
-/// The columns of a list: first those that there are, then those that are shown if none is asked for.
+/// A list's available columns, then its default columns.
 type Columns = (&'static [&'static str], &'static [&'static str]);
 
 const QUEUE_COLUMNS: &[&str] = &[
@@ -112,7 +112,7 @@ const CONSUMER_COLUMNS: &[&str] = &[
     "queue_name",
 ];
 
-/// The columns that a list takes as its arguments; `None` for other verbs.
+/// The columns that a list command accepts as arguments, or `None` for other commands.
 pub fn columns(verb: &str) -> Option<Columns> {
     Some(match verb {
         "list_vhosts" => (
@@ -209,16 +209,17 @@ pub fn columns(verb: &str) -> Option<Columns> {
     })
 }
 
-/// The columns that a list is asked for: its arguments, or its defaults.
+/// The columns that a request selects: its arguments, or else the command's defaults.
 ///
 /// # Errors
-/// The names that are no columns, in the order of the alphabet.
+/// Returns the unknown column names, sorted.
 pub fn columns_of(request: &Request) -> Result<Vec<String>, Vec<String>> {
     let Some((all, default)) = columns(&request.verb) else {
         return Ok(Vec::new());
     };
     let given = request.args.iter().flat_map(|arg| arg.split(','));
-    // Each once, as in RabbitMQ: millions of them fit into a request, and each row would have them all.
+    // Drop duplicates, as RabbitMQ does. A request can hold millions of names, and every row would
+    // repeat them all.
     let mut named = BTreeSet::new();
     let given: Vec<String> = given
         .map(str::trim)
@@ -244,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_words_or_a_list_with_commas() {
+    fn columns_are_separated_by_spaces_or_commas() {
         let asked = |args: &[&str]| {
             columns_of(&Request {
                 verb: "list_queues".to_owned(),

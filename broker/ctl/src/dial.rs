@@ -1,4 +1,7 @@
-//! Reaching the node: which one, where its socket is, and one question and answer over it.
+//! Selects the target node and sends it one request.
+//!
+//! A local node is reached through its control socket, with the inter-node port as a fallback.
+//! `--uri` selects a node's HTTP API instead.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
@@ -22,36 +25,40 @@ use crate::protocol::{ONLY_HERE, SOCKET_NAME};
 pub const SOCKET_VARIABLE: &str = "LEVERET_CTL_SOCKET";
 /// The environment variable that names the data directory.
 pub const DATA_VARIABLE: &str = "LEVERET_DATA_DIR";
-/// Where packages keep the data.
+/// The data directory of a packaged installation.
 const PACKAGED: &str = "/var/lib/leveret";
-/// Where a node keeps its data that was told nothing.
+/// The data directory of a node started without configuration.
 const DEFAULT: &str = "./leveret-data";
-/// Paths of sockets up to this long are used as they are (`sun_path` has 108 bytes).
+/// Longest socket path that is used directly (`sun_path` has 108 bytes).
 const SOCKET_PATH_MAX: usize = 100;
 
-/// Whether the command line says where the node is: the environment does not count then.
+/// Whether the command line locates the node. The environment is then ignored.
 pub fn is_told(invocation: &Invocation) -> bool {
     ["socket", "data-dir", "uri"]
         .iter()
         .any(|name| invocation.has(name))
 }
 
-/// Where a node of this machine may be.
+/// The places where a node on this host may be reached.
 #[derive(Debug)]
 pub struct Here {
-    /// Folders of data that nobody has named, by which is looked at first.
+    /// Default data directories, in search order.
     usual: Vec<PathBuf>,
-    /// The socket that was named.
+    /// The socket given by a switch or an environment variable.
     named: Option<PathBuf>,
-    /// Who is asked when nobody is at the socket, or why nobody can be.
+    /// The fallback when nothing listens on the socket, or the reason why it cannot be used.
     distant: Option<Result<Distant, String>>,
-    /// The node that the command line names.
+    /// The value of `--node`.
     node: Option<String>,
 }
 
 impl Here {
-    /// `--socket`, else `--data-dir`, else the environment, else the usual data directories: of `leveret ctl` the one in the working directory
-    /// if it is there, or that of the package; of RabbitMQ's names the one where `rabbitmq-server` has its data, or that of the package.
+    /// Locates the socket by `--socket`, `--data-dir`, the environment or the default data
+    /// directories, in that order.
+    ///
+    /// The default of `leveret ctl` is `./leveret-data` if it exists, or else the package's
+    /// directory. Under a RabbitMQ tool name the defaults are the directory of `rabbitmq-server`,
+    /// then the package's.
     fn of(tool: Tool, invocation: &Invocation) -> Result<Here, Failure> {
         let of_dir = |dir: &Path| dir.join(SOCKET_NAME);
         let told = invocation.option("socket").map(PathBuf::from);
@@ -80,7 +87,8 @@ impl Here {
         })
     }
 
-    /// The socket. One that is waited for may come into being in any of the usual places.
+    /// The socket path. It is resolved on each call, because a starting node may create its socket
+    /// in any default directory.
     fn socket(&self) -> PathBuf {
         if let Some(named) = &self.named {
             return named.clone();
@@ -130,8 +138,8 @@ impl Here {
     }
 }
 
-/// The path to give to the system, and a handle that must live as long as it is used: a path that is too long for a
-/// socket is reached through the open directory it is in.
+/// Returns a path that fits into a socket address, and a handle to keep open while the path is in
+/// use. A path that is too long is reached through its open directory in `/proc/self/fd`.
 pub fn reachable(path: &Path) -> std::io::Result<(PathBuf, Option<File>)> {
     let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
         return Ok((path.to_path_buf(), None));
@@ -146,23 +154,24 @@ pub fn reachable(path: &Path) -> std::io::Result<(PathBuf, Option<File>)> {
     Ok((short, Some(dir)))
 }
 
-/// How long a process that begins anew may take until it answers again. One that does not is asked in vain next, and that is told then.
+/// How long to wait for a restarting node to listen again. Expiry is not an error: the next command
+/// reports the node as unreachable.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Which node is asked.
+/// The node that receives the request.
 #[derive(Debug)]
 pub enum Target {
-    /// One of this machine, or one that is asked when there is none.
+    /// A node on this host, with the inter-node port as a fallback.
     Here(Here),
-    /// The one of an HTTP API.
+    /// A node reached through its HTTP API.
     Remote(Remote),
 }
 
 impl Target {
-    /// The one that the command line, or the environment, names.
+    /// The target named by the command line or the environment.
     ///
     /// # Errors
-    /// The address of a remote one is not understood.
+    /// Fails if the URI or its credentials are invalid, or if `rabbitmq-env.conf` cannot be run.
     pub fn of(tool: Tool, invocation: &Invocation) -> Result<Target, Failure> {
         Ok(match remote::of(invocation)? {
             Some(remote) => Target::Remote(remote),
@@ -170,7 +179,7 @@ impl Target {
         })
     }
 
-    /// Where it is.
+    /// The socket path or URL, for messages.
     pub fn place(&self) -> String {
         match self {
             Target::Here(here) => here.socket().display().to_string(),
@@ -179,22 +188,22 @@ impl Target {
     }
 }
 
-/// Why there is no reply.
+/// The reason why a request got no reply.
 pub enum NoReply {
-    /// Nobody listens there.
+    /// The connection to this socket path or URL failed.
     Unreachable(String, std::io::Error),
-    /// The API refuses.
+    /// The HTTP API rejected the request, or the named node cannot be reached.
     Refused(Failure),
-    /// It took too long.
+    /// The request timed out.
     Late,
-    /// What came is no reply.
+    /// The response is missing or malformed.
     Garbled(String),
 }
 
-/// Asks the node, for at most `limit`.
+/// Sends a request and waits up to `limit` for the reply.
 ///
 /// # Errors
-/// There is no reply.
+/// Returns the reason why there is no reply.
 pub fn ask(target: &Target, request: &Request, limit: Duration) -> Result<Reply, NoReply> {
     match target {
         Target::Here(here) => here.ask(request, limit),
@@ -214,7 +223,7 @@ fn ask_here(socket: &Path, request: &Request, limit: Duration) -> Result<Reply, 
     stream.set_write_timeout(Some(limit)).map_err(failed)?;
     let mut line = serde_json::to_vec(request).map_err(|e| NoReply::Garbled(e.to_string()))?;
     line.push(b'\n');
-    // A node that refuses the request while it is written has said why.
+    // Read even if the write fails: a node that rejects a request early sends its reason first.
     let sent = stream.write_all(&line);
     let mut reply = Vec::new();
     let mut reader = BufReader::new((&stream).take(REPLY_BYTES_MAX as u64));
@@ -232,10 +241,10 @@ fn ask_here(socket: &Path, request: &Request, limit: Duration) -> Result<Reply, 
     let begins_anew = RESTARTING_COMMANDS.contains(&verb);
     let ends = begins_anew || matches!(verb, "stop" | "shutdown");
     if ends && matches!(reply.result, Answer::Ok(_)) {
-        // The node holds the connection until its process ends.
+        // The node keeps the connection open until its process exits.
         reader.read_to_end(&mut Vec::new()).map_err(failed)?;
         let until = Instant::now() + BEGIN_TIMEOUT;
-        // The next command is to find it.
+        // Wait for the new process, so that the next command finds it.
         while begins_anew && UnixStream::connect(&path).is_err() && Instant::now() < until {
             std::thread::sleep(STARTUP_POLL);
         }

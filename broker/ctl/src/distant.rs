@@ -1,7 +1,8 @@
-//! A node that is reached as RabbitMQ's tools reach one: over the port between nodes, by whoever has the cookie.
+//! Sends a command over the inter-node port, authenticated by the cookie, as RabbitMQ's tools do.
 //!
-//! So tools work in a container beside the node's, and before a node of their own runs. One connection for each command, like those of nodes that
-//! look for their cluster ([`leveret_cluster::founding::message::kind::COMMAND`]). Where nodes speak TLS to each other there is `--uri`.
+//! This lets the tools run in a sidecar container, or before a local node has started. Each command
+//! opens its own connection, like a bootstrap request, with the frame kind `COMMAND`. If inter-node
+//! traffic uses TLS, operators use `--uri` instead.
 
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use super::args::Invocation;
 use super::protocol::{Reply, Request};
 use crate::environment::Environment;
 
-/// See the module.
+/// A node's inter-node address and the cookie that authenticates to it.
 pub struct Distant {
     address: NodeAddress,
     cookie: Cookie,
@@ -27,10 +28,10 @@ impl std::fmt::Debug for Distant {
 }
 
 impl Distant {
-    /// The node that a command line means: `--node`, or the one that would run here.
+    /// The node named by `--node`, or else the node that would run on this host.
     ///
     /// # Errors
-    /// The text says why it cannot be asked so.
+    /// Fails if the name or port is invalid, or if there is no usable cookie.
     pub fn of(environment: &Environment, invocation: &Invocation) -> Result<Distant, String> {
         let name = match invocation.option("node") {
             Some(name) => environment.whole_name(name),
@@ -49,10 +50,10 @@ impl Distant {
         Ok(Distant { address, cookie })
     }
 
-    /// Asks the node, for at most `limit`.
+    /// Sends a request and waits up to `limit` for the reply.
     ///
     /// # Errors
-    /// The text says why there is no reply.
+    /// Returns the reason why there is no reply.
     pub fn ask(&self, request: &Request, limit: Duration) -> Result<Reply, String> {
         let mut request = request.clone();
         request.options.remove("node");

@@ -1,7 +1,9 @@
-//! What RabbitMQ's scripts take from the environment and from `rabbitmq-env.conf`: names, places, ports, the cookie.
+//! The settings that RabbitMQ's scripts take from the environment and `rabbitmq-env.conf`: node
+//! name, paths, ports and cookie.
 //!
-//! The file is a shell script, and is run as one, as RabbitMQ does: what it sets goes before the environment, but for the pid file, which an init
-//! script may wait for. In it names may lack their `RABBITMQ_`. `SYS_PREFIX` goes before all folders that nothing else is said of.
+//! As in RabbitMQ, the file is run as a shell script, and its variables override the environment.
+//! The pid file is the exception, because an init script may be waiting for it. Names in the file
+//! may omit the `RABBITMQ_` prefix. `SYS_PREFIX` is prepended to all default directories.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,29 +14,29 @@ use std::process::{Command, Stdio};
 use leveret_cluster::name::host_name;
 use leveret_cluster::wire::hello::Cookie;
 
-/// Where nodes listen for each other, if nothing is said, above the port for clients.
+/// Offset of the default inter-node port from the AMQP port.
 const DIST_PORT_ABOVE: u16 = 20_000;
-/// RabbitMQ's port for clients.
+/// The default AMQP port.
 const PORT: u16 = 5672;
 
-/// Variables, as they are after the file.
+/// The process environment combined with `rabbitmq-env.conf`.
 #[derive(Debug, Default)]
 pub struct Environment {
-    /// Of the process.
+    /// The variables of the process.
     own: BTreeMap<String, String>,
-    /// Those that the file set, or set to something else.
+    /// The variables that the file added or changed.
     file: BTreeMap<String, String>,
-    /// The file, if there is one.
+    /// The path of the file, if it exists.
     path: Option<PathBuf>,
-    /// Whether the process is root's.
+    /// Whether the process runs as root.
     is_root: bool,
 }
 
 impl Environment {
-    /// Of this process.
+    /// Reads the process environment and runs `rabbitmq-env.conf`.
     ///
     /// # Errors
-    /// The file is there and cannot be run.
+    /// Fails if the file exists and cannot be run.
     pub fn read() -> Result<Environment, String> {
         let own = std::env::vars_os().filter_map(|(name, value)| {
             Some((name.into_string().ok()?, value.into_string().ok()?))
@@ -63,7 +65,8 @@ impl Environment {
         value.filter(|value| !value.is_empty())
     }
 
-    /// `RABBITMQ_` and the name, or in the file the name alone. What is empty is not there.
+    /// The value of `RABBITMQ_<name>`, or else of `<name>` in the file. An empty value counts as
+    /// unset.
     pub fn get(&self, name: &str) -> Option<&str> {
         let whole = format!("RABBITMQ_{name}");
         let of_file = |name: &str| self.file.get(name).map(String::as_str);
@@ -76,18 +79,18 @@ impl Environment {
         self.get(name).map(PathBuf::from)
     }
 
-    /// A folder of the system, below `SYS_PREFIX`.
+    /// A system directory, with `SYS_PREFIX` prepended.
     pub fn folder(&self, below_root: &str) -> PathBuf {
         let root = self.own("SYS_PREFIX").unwrap_or("/");
         Path::new(root).join(below_root)
     }
 
-    /// `name@host`.
+    /// The local node's name, as `name@host`.
     pub fn node_name(&self) -> String {
         self.whole_name(self.get("NODENAME").unwrap_or("rabbit"))
     }
 
-    /// The name of a node of which the host may not be said: it is this one then.
+    /// Completes a node name with this host's name if it has no `@host` part.
     pub fn whole_name(&self, name: &str) -> String {
         if name.contains('@') {
             return name.to_owned();
@@ -109,13 +112,14 @@ impl Environment {
             .unwrap_or_else(|| self.folder("var/lib/rabbitmq/mnesia"))
     }
 
-    /// The folder of the node's data: RabbitMQ's for that, so that what looks there finds it, and volumes hold it.
+    /// The node's data directory. It is the one RabbitMQ would use, so existing tools and volumes
+    /// cover it.
     pub fn data_dir(&self) -> PathBuf {
         self.path("MNESIA_DIR")
             .unwrap_or_else(|| self.data_base().join(self.node_name()))
     }
 
-    /// The file with the number of the process.
+    /// The path of the pid file.
     pub fn pid_file(&self) -> PathBuf {
         let first = self.own("RABBITMQ_PID_FILE").map(PathBuf::from);
         first
@@ -123,10 +127,11 @@ impl Environment {
             .unwrap_or_else(|| self.data_base().join(format!("{}.pid", self.node_name())))
     }
 
-    /// The configuration file, if there is one; the folder `conf.d` if there is nothing but that.
+    /// The configuration file, or else the `conf.d` directory, if either exists.
     ///
     /// # Errors
-    /// One is named that is not there, or that is of the old form.
+    /// Fails if a named file is missing or uses the Erlang term format, or if
+    /// `RABBITMQ_CONFIG_FILES` is set.
     pub fn config_file(&self) -> Result<Option<PathBuf>, String> {
         if let Some(files) = self.get("CONFIG_FILES") {
             return Err(format!(
@@ -138,7 +143,7 @@ impl Environment {
             let usual = [dir.join("rabbitmq.conf"), dir.join("conf.d")];
             return Ok(usual.into_iter().find(|path| path.exists()));
         };
-        // With or without its ending.
+        // The name may omit the `.conf` extension.
         let mut with_ending = named.clone().into_os_string();
         with_ending.push(".conf");
         let found = [PathBuf::from(with_ending), named.clone()];
@@ -165,10 +170,10 @@ impl Environment {
         }
     }
 
-    /// Where clients are served if the configuration does not say, as `listeners.tcp.*` is written.
+    /// The default AMQP listener, in the syntax of `listeners.tcp.*`.
     ///
     /// # Errors
-    /// The port is none.
+    /// Fails if the port is invalid.
     pub fn listener(&self) -> Result<String, String> {
         let port = self.port("NODE_PORT")?.unwrap_or(PORT);
         Ok(match self.get("NODE_IP_ADDRESS") {
@@ -177,10 +182,10 @@ impl Environment {
         })
     }
 
-    /// Where nodes listen for each other.
+    /// The inter-node port.
     ///
     /// # Errors
-    /// The port is none.
+    /// Fails if the port is invalid.
     pub fn dist_port(&self) -> Result<u16, String> {
         if let Some(port) = self.port("DIST_PORT")? {
             return Ok(port);
@@ -191,23 +196,24 @@ impl Environment {
             .ok_or_else(|| "RABBITMQ_DIST_PORT has to be given".to_owned())
     }
 
-    /// The interface between nodes: the one where Erlang's port mapper is to listen, if that is one.
+    /// The inter-node interface: `ERL_EPMD_ADDRESS`, if that is a single IP address.
     pub fn dist_interface(&self) -> Option<IpAddr> {
         let name = "ERL_EPMD_ADDRESS";
         let said = self.file.get(name).or_else(|| self.own.get(name))?;
         said.parse().ok()
     }
 
-    /// The secret in the environment, if one is there.
+    /// The value of `RABBITMQ_ERLANG_COOKIE`.
     fn cookie_text(&self) -> Option<&str> {
         self.get("ERLANG_COOKIE")
     }
 
-    /// The file with the nodes' secret, if there is one.
+    /// The cookie file, if one exists.
     fn cookie_file(&self) -> Option<PathBuf> {
         let home = self.own("HOME").map(PathBuf::from);
         let mut dirs = [home, Some(self.folder("var/lib/rabbitmq"))];
-        // RabbitMQ's scripts become its user when root calls them: what root itself has is of something else.
+        // Called by root, RabbitMQ's scripts switch to the rabbitmq user. Root's own cookie belongs
+        // to something else.
         if self.is_root {
             dirs.reverse();
         }
@@ -215,10 +221,10 @@ impl Environment {
         files.into_iter().find(|file| file.is_file())
     }
 
-    /// The nodes' secret, for whoever wants to command one.
+    /// The cookie with which the CLI authenticates to a node.
     ///
     /// # Errors
-    /// It is there and cannot be used.
+    /// Fails if a cookie file exists and cannot be used.
     pub fn cookie(&self) -> Result<Option<Cookie>, String> {
         if let Some(text) = self.cookie_text() {
             return Ok(Some(Cookie::new(text.trim())));
@@ -227,10 +233,10 @@ impl Environment {
         loaded.transpose().map_err(|e| e.to_string())
     }
 
-    /// The file with the nodes' secret, for a node. One that the environment has is written there first.
+    /// The cookie file for a node. A cookie from the environment is first written to that file.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// Fails if the file cannot be written.
     pub fn keep_cookie(&self) -> Result<Option<PathBuf>, String> {
         let Some(text) = self.cookie_text() else {
             return Ok(self.cookie_file());
@@ -245,7 +251,8 @@ impl Environment {
         Ok(Some(path))
     }
 
-    /// Where the log goes besides the console, as `log.file` is written. `always`: there is no console.
+    /// The value for `log.file`. `always` selects RabbitMQ's default file if none is set, for a
+    /// process without a console.
     pub fn log_file(&self, always: bool) -> Option<PathBuf> {
         let base = self.path("LOG_BASE");
         match self.get("LOGS") {
@@ -257,7 +264,8 @@ impl Environment {
         base.map(|base| base.join(format!("{}.log", self.node_name())))
     }
 
-    /// RabbitMQ's variables that the file sets and that nobody here asks for, and the file.
+    /// The RabbitMQ and Erlang variables that the file sets and Leveret ignores, each with the
+    /// file's path.
     pub fn unused(&self) -> impl Iterator<Item = (&str, &Path)> {
         let names = self.file.keys().map(String::as_str).filter(|name| {
             let short = name.strip_prefix("RABBITMQ_");
@@ -271,7 +279,7 @@ impl Environment {
 
 const COOKIE: &str = ".erlang.cookie";
 
-/// Variables that mean something here, without `RABBITMQ_`.
+/// The variables that Leveret reads, without the `RABBITMQ_` prefix.
 const USED: &[&str] = &[
     "CONFIG_FILE",
     "CONFIG_FILES",
@@ -291,7 +299,7 @@ const USED: &[&str] = &[
     "USE_LONGNAME",
 ];
 
-/// Variables for Erlang that files set, with names of their own.
+/// Erlang variables that such files commonly set without the prefix.
 const ERLANG: &[&str] = &[
     "CTL_ERL_ARGS",
     "ERL_EPMD_PORT",
@@ -301,11 +309,11 @@ const ERLANG: &[&str] = &[
     "SERVER_START_ARGS",
 ];
 
-/// What a shell script adds to these variables, or changes in them.
+/// Runs a shell script and returns the variables that it adds to or changes in `before`.
 fn run(path: &Path, before: &BTreeMap<String, String>) -> Result<BTreeMap<String, String>, String> {
     let failed = |why: String| format!("{}: {why}", path.display());
     let whole = std::path::absolute(path).map_err(|e| failed(e.to_string()))?;
-    // What it writes is no variable.
+    // The script's output goes to standard error, so that it is not parsed as variables.
     let done = Command::new("/bin/sh")
         .args(["-c", r#"set -a; . "$0" >&2; exec env -0"#])
         .arg(whole)
@@ -325,16 +333,16 @@ fn run(path: &Path, before: &BTreeMap<String, String>) -> Result<BTreeMap<String
         .collect())
 }
 
-/// What a shell changes by itself.
+/// Variables that the shell sets by itself.
 const OF_SHELL: &[&str] = &["_", "OLDPWD", "PWD", "SHLVL"];
 
-/// For its owner only, from the beginning.
+/// Writes a file that has mode 0600 from its creation.
 fn write_secret(dir: &Path, path: &Path, text: &str) -> std::io::Result<()> {
     use std::io::Write;
     use std::os::unix::fs::OpenOptionsExt;
     std::fs::create_dir_all(dir)?;
     let new = path.with_extension("new");
-    // A file that is there keeps its mode.
+    // Remove a leftover file, which would keep its mode.
     match std::fs::remove_file(&new) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
         _ => {}
@@ -368,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_a_script_and_says_what_it_changes() {
+    fn env_file_runs_as_a_script_and_yields_changed_variables() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("rabbitmq-env.conf");
         let text = "# a comment\nNODENAME=rabbit@\"$(echo h1)\"\nexport ERL_EPMD_ADDRESS=10.0.0.1\necho noise\n\
@@ -389,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_goes_before_the_environment_but_for_the_pid_file() {
+    fn env_file_overrides_environment_except_for_pid_file() {
         let environment = of(
             &[
                 ("RABBITMQ_NODENAME", "a@h"),
@@ -414,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn places_and_ports() {
+    fn paths_and_ports_follow_the_variables() {
         let environment = of(&[], &[("NODENAME", "c"), ("NODE_PORT", "5700")]);
         assert!(environment.node_name().starts_with("c@"));
         assert_eq!(environment.listener().as_deref(), Ok("5700"));
@@ -431,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cookie_in_the_environment_is_kept_for_the_owner_alone() {
+    fn cookie_from_environment_is_stored_with_mode_0600() {
         use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().unwrap();
         let prefix = dir.path().to_str().unwrap();
@@ -452,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn root_takes_the_cookie_of_rabbitmq_and_not_its_own() {
+    fn root_prefers_the_rabbitmq_users_cookie() {
         let dir = tempfile::tempdir().unwrap();
         let (home, folder) = (dir.path().join("root"), dir.path().join("var/lib/rabbitmq"));
         for place in [&home, &folder] {

@@ -1,15 +1,15 @@
-//! What is written to standard output: tables with tabs, boxes, CSV, JSON.
+//! Renders command output as tab-separated text, a boxed table, CSV or JSON.
 
 use serde_json::{Value, json};
 
 use super::protocol::Output;
 
-/// `--formatter`.
+/// The value of `--formatter`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Format {
-    /// Columns with tabs between them.
+    /// Tab-separated columns.
     Table,
-    /// A box.
+    /// A table drawn with box characters.
     PrettyTable,
     /// Comma-separated values (RFC 4180).
     Csv,
@@ -18,7 +18,7 @@ pub enum Format {
 }
 
 impl Format {
-    /// The formatter of this name.
+    /// Parses a formatter name.
     pub fn from_name(name: &str) -> Option<Format> {
         Some(match name {
             "table" => Format::Table,
@@ -29,26 +29,26 @@ impl Format {
         })
     }
 
-    /// Whether programs read it: then nothing but the result is written.
+    /// Whether the format is machine-readable. Banners and hints are then suppressed.
     pub fn is_for_programs(self) -> bool {
         matches!(self, Format::Csv | Format::Json)
     }
 }
 
-/// How a result is shown.
+/// Rendering options.
 #[derive(Debug, Clone, Copy)]
 pub struct Style<'a> {
     /// The formatter.
     pub format: Format,
-    /// Whether a table has a line of headers.
+    /// Whether a table has a header row.
     pub headers: bool,
-    /// Whether a table without rows is an empty line; nothing otherwise.
+    /// Whether an empty table prints a blank line instead of nothing.
     pub line_when_empty: bool,
     /// The name of the node.
     pub node: &'a str,
 }
 
-/// The text of a result, with its line end.
+/// Renders a result, including the final newline.
 pub fn render(output: &Output, style: Style<'_>) -> String {
     match (output, style.format) {
         (Output::Done, Format::Json) => {
@@ -73,7 +73,7 @@ pub fn render(output: &Output, style: Style<'_>) -> String {
     }
 }
 
-/// A cell for people.
+/// The human-readable form of a cell.
 fn text(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
@@ -90,7 +90,7 @@ fn text(value: &Value) -> String {
     }
 }
 
-/// Control characters as `\ooo`: a name must not break the table.
+/// Escapes control characters as `\ooo`, so that a name cannot break the table.
 fn escaped(text: &str) -> String {
     if !text.contains(|c: char| c.is_control()) {
         return text.to_owned();
@@ -106,7 +106,7 @@ fn escaped(text: &str) -> String {
     out
 }
 
-/// A cell for programs.
+/// The JSON form of a cell.
 fn plain(value: &Value) -> Value {
     match value.as_object().and_then(|fields| fields.get("value")) {
         Some(inner) => inner.clone(),
@@ -120,7 +120,7 @@ fn json_rows(columns: &[String], rows: &[Vec<Value>]) -> String {
     }
     let mut out = "[\n".to_owned();
     for (at, row) in rows.iter().enumerate() {
-        // By hand: a map would not keep the order of the columns.
+        // Built by hand because a JSON map would not keep the column order.
         let fields: Vec<String> = columns
             .iter()
             .zip(row)
@@ -150,7 +150,7 @@ fn csv(columns: &[String], rows: &[Vec<Value>], headers: bool) -> String {
     out
 }
 
-/// Columns with tabs between them.
+/// Renders rows as tab-separated columns.
 pub fn table(columns: &[String], rows: &[Vec<Value>], headers: bool) -> String {
     let mut out = String::new();
     if headers {
@@ -225,7 +225,7 @@ mod tests {
     // The expectations are what rabbitmqctl 3.10.8 prints.
 
     #[test]
-    fn tables() {
+    fn table_csv_and_json_match_rabbitmqctl() {
         let expected = "user\ttags\ncid\t[]\nann\t[administrator, monitoring]\n";
         assert_eq!(shown(&users(), "table"), expected);
         let expected =
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn boxes() {
+    fn pretty_table_matches_rabbitmqctl() {
         let expected = "\
 ┌──────┬─────────────────────────────┐
 │ user │ tags                        │
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn names_do_not_break_a_table() {
+    fn control_characters_are_escaped() {
         let output = Output::Rows {
             columns: vec!["name".into()],
             rows: vec![vec![json!("a\tb\nc")]],

@@ -1,19 +1,20 @@
-//! `leveret ctl`: the operator's command line of a running node, and the node's side of it.
+//! `leveret ctl`, the operator's command line.
 //!
-//! The verbs, flags, output and exit codes are rabbitmqctl's (RabbitMQ 3.10), so that what calls it can call this. The
-//! client ([`client`]) reads the command line, checks it against the table of verbs, and sends one line of JSON over
-//! the Unix socket `ctl.sock` in the data directory; the node ([`CtlServer`]) answers with one line ([`protocol`]).
-//! Whoever may open the socket may do everything: it belongs to the user that runs the node, mode 0600, and the peer's
-//! identity is checked besides.
+//! Commands, flags, output and exit codes are those of rabbitmqctl 3.10, so existing scripts work.
+//! The client checks the command line against the command table and sends one line of JSON to the
+//! Unix socket `ctl.sock` in the data directory. The node replies with one line. Access to the
+//! socket grants every command: the socket belongs to the node's user, has mode 0600, and the node
+//! also checks the peer's uid.
 //!
-//! Invariants: a change is answered when it is durable; a request is at most [`protocol::REQUEST_BYTES_MAX`] long; nothing of
-//! a request is logged but its verb, since arguments may be passwords.
+//! Invariants: a change is acknowledged only when it is durable. A request is at most
+//! `REQUEST_BYTES_MAX` long. Only the command name is logged, because arguments may be passwords.
 //!
-//! The binary is also each of RabbitMQ's command line tools, when it is called by its name ([`Tool`]). A command that names another node of
-//! the cluster (`-n`) is passed on by the node whose socket it came over (`elsewhere`). A node on another machine is asked over its HTTP API
-//! (`remote`), by whoever has a name and password there, or over the port between nodes, by whoever has the cookie (`distant`).
+//! Invoked under the name of a RabbitMQ tool, the binary acts as that tool. The local node forwards
+//! a command that names another node (`-n`). A node on another host is reached through its HTTP API
+//! with a user and password, or through the inter-node port with the cookie.
 //!
-//! Deliberately absent: `eval`, Erlang distribution, configuration encryption (`encode`, `decode`).
+//! Not implemented, by design: `eval`, Erlang distribution and configuration encryption (`encode`,
+//! `decode`).
 
 #![forbid(unsafe_code)]
 

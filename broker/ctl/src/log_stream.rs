@@ -1,4 +1,4 @@
-//! `log_tail_stream`: asks a node again and again what came to its log.
+//! `log_tail_stream`: polls a node for new log lines.
 
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
@@ -8,15 +8,15 @@ use super::client::{Console, no_answer, print};
 use super::dial::{Target, ask};
 use super::protocol::{Answer, Failure, Output, Request, exit};
 
-/// Between questions.
+/// Interval between polls.
 const LOOK: Duration = Duration::from_millis(250);
-/// How long an answer may take.
+/// Timeout of one poll.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Shows what comes within the time of `--duration`, or until nobody reads it any more.
+/// Prints new log lines until `--duration` has passed or standard output is closed.
 ///
 /// # Errors
-/// The node does not answer, or logs to no file.
+/// Fails if the node does not answer or has no log file.
 pub fn run(target: &Target, request: &Request, console: &mut Console<'_>) -> Result<(), Failure> {
     let seconds = request.option("duration").and_then(|s| s.parse().ok());
     let until = seconds.map(|s| Instant::now() + Duration::from_secs(s));
@@ -35,7 +35,7 @@ pub fn run(target: &Target, request: &Request, console: &mut Console<'_>) -> Res
         }
         let written = console.out.write_all(text.as_bytes());
         match written.and_then(|()| console.out.flush()) {
-            // `log_tail_stream | head` ends with its reader.
+            // `log_tail_stream | head` ends when the reader exits.
             Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(()),
             Err(error) => {
                 let text = format!("cannot write to standard output: {error}");

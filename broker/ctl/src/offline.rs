@@ -19,7 +19,7 @@ pub fn arg(request: &Request, at: usize) -> Result<&str> {
         .ok_or_else(|| Failure::plain(exit::USAGE, "not enough arguments."))
 }
 
-/// Four octets that nobody can foresee.
+/// A random four-byte password salt.
 pub fn salt() -> [u8; 4] {
     use std::hash::{BuildHasher, Hasher, RandomState};
     let mut hasher = RandomState::new().build_hasher();
@@ -50,10 +50,10 @@ fn unknown(verb: &str, names: &[String]) -> Failure {
     Failure::new(exit::SOFTWARE, text)
 }
 
-/// Whether the names of a request are all built in.
+/// Checks that every plugin named in a request is built in.
 ///
 /// # Errors
-/// The others, in RabbitMQ's words.
+/// Lists the other names, in RabbitMQ's wording.
 pub fn known_plugins(request: &Request) -> Result<()> {
     let missing = request
         .args
@@ -66,7 +66,8 @@ pub fn known_plugins(request: &Request) -> Result<()> {
     }
 }
 
-/// `resolve_hostname NAME [--address-family ipv4|ipv6]`, by whoever calls it: the node, or with `--offline` the tool.
+/// `resolve_hostname NAME [--address-family ipv4|ipv6]`. Runs on the node, or in the CLI with
+/// `--offline`.
 pub fn resolve(asked: &str, request: &Request) -> Result<Output> {
     let name = arg(request, 0)?;
     let family = request.option("address-family").unwrap_or("IPv4");

@@ -1,4 +1,5 @@
-//! What client and node say to each other: one line of JSON each way, then the node closes the connection.
+//! The control protocol: the client sends one line of JSON, and the node replies with one line and
+//! closes the connection.
 
 use std::collections::BTreeMap;
 
@@ -8,56 +9,57 @@ use serde_json::Value;
 /// The version of the protocol.
 pub const VERSION: u32 = 1;
 
-/// Longest request in bytes, line end included: definitions are in it as a whole.
+/// Maximum request length in bytes, including the newline. A request may carry a whole definitions
+/// file.
 pub const REQUEST_BYTES_MAX: usize = 64 << 20;
 
-/// Longest reply in bytes that the client reads.
+/// Maximum reply length in bytes that the client reads.
 pub const REPLY_BYTES_MAX: usize = 1 << 30;
 
 /// Exit codes of rabbitmqctl (sysexits.h).
 pub mod exit {
-    /// Done.
+    /// Success.
     pub const OK: u8 = 0;
-    /// The command line is wrong.
+    /// The command line is invalid.
     pub const USAGE: u8 = 64;
-    /// An argument names or holds something that is not right.
+    /// An argument or input file is invalid.
     pub const DATA_ERROR: u8 = 65;
     /// No such user.
     pub const NO_USER: u8 = 67;
-    /// The node cannot be reached, or it refused.
+    /// The node is unreachable or refused the command.
     pub const UNAVAILABLE: u8 = 69;
-    /// Something went wrong.
+    /// The command failed for another reason.
     pub const SOFTWARE: u8 = 70;
     /// A file cannot be written.
     pub const CANNOT_CREATE: u8 = 73;
-    /// Not in time.
+    /// A timeout, or a failure that a retry may resolve.
     pub const TEMPORARY: u8 = 75;
 }
 
-/// What the client wants.
+/// A command sent to a node.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Request {
-    /// [`VERSION`].
+    /// The protocol version, [`VERSION`].
     pub v: u32,
-    /// The verb.
+    /// The command name.
     pub verb: String,
-    /// Its arguments.
+    /// The positional arguments.
     #[serde(default)]
     pub args: Vec<String>,
-    /// The switches of the verb, by their long names; `true` for those without a value.
+    /// The switches by long name. A flag has the value `true`.
     #[serde(default)]
     pub options: BTreeMap<String, String>,
 }
 
 impl std::fmt::Debug for Request {
-    /// Without the arguments: a password may be among them.
+    /// Omits the arguments, which may include a password.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Request({})", self.verb)
     }
 }
 
 impl Request {
-    /// An argument by its position.
+    /// The argument at position `at`.
     pub fn arg(&self, at: usize) -> Option<&str> {
         self.args.get(at).map(String::as_str)
     }
@@ -67,54 +69,54 @@ impl Request {
         self.options.get(name).map(String::as_str)
     }
 
-    /// Whether a switch without a value is given.
+    /// Whether a switch is present.
     pub fn flag(&self, name: &str) -> bool {
         self.options.contains_key(name)
     }
 
-    /// The virtual host: `/` if none is named.
+    /// The value of `--vhost`, or `/` by default.
     pub fn vhost(&self) -> &str {
         self.option("vhost").unwrap_or("/")
     }
 }
 
-/// What the node answers.
+/// A node's reply to a [`Request`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Reply {
-    /// [`VERSION`].
+    /// The protocol version, [`VERSION`].
     pub v: u32,
-    /// The node's name.
+    /// The name of the node that ran the command.
     pub node: String,
-    /// The answer.
+    /// The command's outcome.
     #[serde(flatten)]
     pub result: Answer,
 }
 
-/// Done, or not.
+/// The outcome of a command.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Answer {
-    /// Done, with this to show.
+    /// The command succeeded with this output.
     Ok(Output),
-    /// Refused.
+    /// The command failed.
     Error(Failure),
 }
 
-/// What is to be shown.
+/// The output of a successful command.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Output {
-    /// Nothing.
+    /// No output.
     Done,
-    /// A text.
+    /// A message for the operator.
     Message(String),
-    /// A text that is a value; other formatters than the table put it in an object with the node.
+    /// A single value. The JSON formatter wraps it in an object with the node's name.
     Value(String),
-    /// A report: text for people, and the same as an object.
+    /// A report in both text and JSON form.
     Report {
-        /// For people.
+        /// The human-readable form.
         text: String,
-        /// For programs.
+        /// The JSON form.
         value: Value,
     },
     /// A table. Cells are scalars, lists of strings, or [`cell`]s.
@@ -131,20 +133,20 @@ pub fn cell(text: impl Into<String>, value: Value) -> Value {
     serde_json::json!({"text": text.into(), "value": value})
 }
 
-/// A refusal.
+/// A failed command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
     /// The exit code.
     pub code: u8,
-    /// What is written to standard error.
+    /// The message for standard error.
     pub text: String,
-    /// The same for programs: written instead where JSON is asked for.
+    /// Printed instead of `text` under `--formatter json`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<Value>,
 }
 
 impl Failure {
-    /// A failure with rabbitmqctl's `Error:` above it.
+    /// A failure whose text follows rabbitmqctl's `Error:` line.
     pub fn new(code: u8, text: impl AsRef<str>) -> Failure {
         Failure {
             code,
@@ -153,7 +155,7 @@ impl Failure {
         }
     }
 
-    /// A failure in these words.
+    /// A failure with exactly this text.
     pub fn plain(code: u8, text: impl Into<String>) -> Failure {
         Failure {
             code,
@@ -162,7 +164,7 @@ impl Failure {
         }
     }
 
-    /// The same, with what programs read.
+    /// Adds the JSON form of the failure.
     pub fn with_value(self, value: Value) -> Failure {
         let value = Some(value);
         Failure { value, ..self }
@@ -172,7 +174,8 @@ impl Failure {
 /// The socket's name in the data directory.
 pub const SOCKET_NAME: &str = "ctl.sock";
 
-/// Verbs that end the process, or need its files: they are for the machine that it runs on.
+/// Commands that stop the process or need its files. They are accepted only on the node's control
+/// socket.
 pub const ONLY_HERE: &[&str] = &[
     "stop",
     "shutdown",
@@ -184,7 +187,7 @@ pub const ONLY_HERE: &[&str] = &[
     "await_startup",
 ];
 
-/// In what `wait` is answered: the node waits for other founders of its cluster, for this reason.
+/// JSON key in a failed `wait` reply. Its value says why the node waits for other initial members.
 pub const FOUNDERS_MISSING: &str = "founders_missing";
 
 #[cfg(test)]
@@ -192,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_logged_of_a_request_holds_no_argument() {
+    fn request_debug_omits_arguments() {
         let request = Request {
             verb: "add_user".into(),
             args: vec!["ann".into(), "secret".into()],

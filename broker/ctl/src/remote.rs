@@ -1,7 +1,7 @@
-//! A node elsewhere: commands over its HTTP API, with a user's name and password.
+//! Sends a command to a node's HTTP API, authenticated by user name and password.
 //!
-//! One request, `POST /api/ctl`, with what would go over the socket as its body. HTTP/1.0, so that the answer ends with the connection
-//! and has no chunks. TLS is verified, against the system's authorities or those of a file.
+//! Each command is one `POST /api/ctl` whose body is the control protocol's request. The server's
+//! TLS certificate is verified against the system's CA bundle or `--cacert`.
 
 use std::fs::File;
 use std::io::{ErrorKind, Read, Write};
@@ -21,37 +21,37 @@ use super::args::Invocation;
 use super::dial::NoReply;
 use super::protocol::{Failure, REPLY_BYTES_MAX, Reply, Request, exit};
 
-/// The environment variable with the address.
+/// The environment variable with the default for `--uri`.
 pub const URI_VARIABLE: &str = "LEVERET_CTL_URI";
 /// The environment variable with the password.
 const PASSWORD_VARIABLE: &str = "LEVERET_CTL_PASSWORD";
-/// The environment variable with the file of authorities.
+/// The environment variable with the default for `--cacert`.
 const CA_VARIABLE: &str = "LEVERET_CTL_CACERT";
-/// Where systems keep the authorities that they trust.
+/// Usual locations of the system's CA bundle.
 const SYSTEM_CA: &[&str] = &[
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
     "/etc/ssl/cert.pem",
 ];
-/// Bytes of a file of authorities, and of one with a password.
+/// Maximum bytes read from a CA bundle or a password file.
 const FILE_BYTES_MAX: u64 = 4 << 20;
-/// Bytes of the head of an answer.
+/// Maximum size of a response's status line and headers.
 const HEAD_BYTES_MAX: usize = 64 << 10;
-/// How long a connection may take to be made, and how long nothing may come.
+/// Timeout of the TCP connect to each address of the host.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// See the module.
+/// A node's HTTP API and the credentials for it.
 pub struct Remote {
     host: String,
     port: u16,
-    /// Before `/api`.
+    /// The path before `/api`.
     prefix: String,
     tls: Option<Arc<ClientConfig>>,
     authorization: String,
 }
 
 impl std::fmt::Debug for Remote {
-    /// Without the password.
+    /// Omits the credentials.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.place())
     }
@@ -90,7 +90,8 @@ struct Address {
     prefix: String,
 }
 
-/// Reads `http[s]://[USER[:PASSWORD]@]HOST[:PORT][/PREFIX]`. What is wrong is said without repeating it: a password may be in it.
+/// Parses `http[s]://[USER[:PASSWORD]@]HOST[:PORT][/PREFIX]`. Errors never echo the URI, which may
+/// contain a password.
 fn parse(uri: &str) -> Result<Address, Failure> {
     let wrong = |why: &str| {
         bad(format!(
@@ -135,7 +136,7 @@ fn parse(uri: &str) -> Result<Address, Failure> {
     if host.is_empty() {
         return Err(wrong("no host"));
     }
-    // What cannot be in a line of a request must not get there.
+    // Reject characters that would break the request line or a header.
     let prefix = path.trim_end_matches('/');
     if [host, prefix]
         .iter()
@@ -176,7 +177,7 @@ fn tls(file: Option<&str>) -> Result<Arc<ClientConfig>, Failure> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(&pem) {
         let certificate = certificate.map_err(|error| bad(format!("{path}: {error}")))?;
-        // A bundle may have some that are of no use here.
+        // A bundle may contain certificates that rustls cannot use.
         if let Err(error) = roots.add(certificate) {
             tracing::debug!(path, %error, "an authority is not used");
         }
@@ -193,10 +194,10 @@ fn tls(file: Option<&str>) -> Result<Arc<ClientConfig>, Failure> {
     ))
 }
 
-/// The node that `--uri`, or the environment, names; `None`: it is the one of a socket.
+/// The target named by `--uri` or the environment, or `None` if the control socket is to be used.
 ///
 /// # Errors
-/// It is not understood, or there is no password.
+/// Fails if the URI or the CA bundle is invalid, or if the user or password is missing.
 pub fn of(invocation: &Invocation) -> Result<Option<Remote>, Failure> {
     let named = invocation.option("uri").map(str::to_owned);
     let local = invocation.has("socket") || invocation.has("data-dir");
@@ -244,7 +245,7 @@ trait Stream: Read + Write {}
 impl<T: Read + Write> Stream for T {}
 
 impl Remote {
-    /// Where it is, without name and password.
+    /// The base URL without credentials.
     pub fn place(&self) -> String {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
         format!("{scheme}://{}:{}{}", self.host, self.port, self.prefix)
@@ -273,10 +274,10 @@ impl Remote {
         Err(last)
     }
 
-    /// Asks the node, for at most about `limit`.
+    /// Sends a request and waits up to about `limit` for the reply.
     ///
     /// # Errors
-    /// There is no reply, or the API refuses.
+    /// Fails if there is no reply or the API rejects the request.
     pub fn ask(&self, request: &Request, limit: Duration) -> Result<Reply, NoReply> {
         let limit = limit.max(Duration::from_millis(1));
         let started = Instant::now();
@@ -354,7 +355,7 @@ impl Remote {
         Err(NoReply::Refused(self.refusal(status, body)))
     }
 
-    /// What the API refuses, in its words.
+    /// Converts an HTTP error response to a failure that quotes the API's reason.
     fn refusal(&self, status: u16, body: &[u8]) -> Failure {
         let value: Value = serde_json::from_slice(body).unwrap_or_default();
         let reason = match &value["reason"] {
@@ -383,7 +384,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_taken_apart() {
+    fn uris_are_parsed_and_errors_omit_the_password() {
         let address = parse("https://ann:p%40%3Ass@[::1]:443/rabbit/").unwrap();
         let expected = Address {
             tls: true,
@@ -430,12 +431,12 @@ mod tests {
     }
 
     #[test]
-    fn nothing_shows_the_password() {
+    fn debug_omits_credentials() {
         assert_eq!(format!("{:?}", remote()), "http://h:1");
     }
 
     #[test]
-    fn answers_are_whole_or_refused() {
+    fn truncated_and_error_responses_are_failures() {
         let read = |answer: &str| remote().read(answer.as_bytes());
         let body = r#"{"v":1,"node":"n@h","ok":"done"}"#;
         let length = body.len();

@@ -1,4 +1,4 @@
-//! `report`: one verb after another, for whoever looks for a fault from afar.
+//! `report`: runs the status and list commands in turn, for attaching to a bug report.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use super::dial::{Target, ask};
 use super::format::{Format, Style, render};
 use super::protocol::{Answer, Failure, Output, Reply, Request, VERSION};
 
-/// How long each verb may take.
+/// Timeout of each command.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What is shown once.
+/// Commands run once.
 const OF_NODE: &[&str] = &[
     "status",
     "cluster_status",
@@ -28,7 +28,7 @@ const OF_NODE: &[&str] = &[
     "list_global_parameters",
 ];
 
-/// What is shown of each virtual host.
+/// Commands run for each virtual host.
 const OF_VHOST: &[&str] = &[
     "list_queues",
     "list_exchanges",
@@ -42,10 +42,10 @@ const OF_VHOST: &[&str] = &[
     "list_vhost_limits",
 ];
 
-/// Shows everything. What a verb is refused is shown too, and no reason to end.
+/// Prints the report. If a command fails, its error is printed and the report continues.
 ///
 /// # Errors
-/// The node does not answer.
+/// Fails if the node does not answer.
 pub fn run(socket: &Target, request: &Request, console: &mut Console<'_>) -> Result<(), Failure> {
     let ask_for = |verb: &str, vhost: Option<&str>| {
         let mut options = BTreeMap::new();
@@ -85,7 +85,7 @@ pub fn run(socket: &Target, request: &Request, console: &mut Console<'_>) -> Res
     Ok(())
 }
 
-/// The first column.
+/// The first column of a list.
 fn names(reply: Reply) -> Vec<String> {
     let Answer::Ok(Output::Rows { rows, .. }) = reply.result else {
         return Vec::new();

@@ -4,16 +4,16 @@ use leveret_config::Limit;
 
 use super::protocol::{Failure, Request, exit};
 
-/// What an alarm begins at.
+/// The threshold of a resource alarm.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Threshold {
-    /// Memory above this.
+    /// The alarm is raised when memory use exceeds this.
     Memory(Limit),
-    /// Free disk space below this.
+    /// The alarm is raised when free disk space falls below this.
     Disk(Limit),
 }
 
-/// Reads the threshold of a request; `None` if the verb is another.
+/// Parses a request's threshold. Returns `None` for any other command.
 pub fn read(request: &Request) -> Option<Result<Threshold, Failure>> {
     Some(match request.verb.as_str() {
         "set_vm_memory_high_watermark" => memory(request).map(Threshold::Memory),
@@ -64,7 +64,7 @@ fn disk(request: &Request) -> Result<Limit, Failure> {
     }
 }
 
-/// A number of bytes with one of RabbitMQ's units.
+/// Parses a byte count with one of RabbitMQ's units.
 fn bytes(text: &str) -> Option<u64> {
     let end = text.find(|c: char| !c.is_ascii_digit());
     let (number, unit) = text.split_at(end.unwrap_or(text.len()));
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn what_rabbitmqctl_takes() {
+    fn valid_thresholds_are_parsed() {
         for (line, threshold) in [
             (
                 "set_vm_memory_high_watermark 0.5",
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn what_it_does_not() {
+    fn invalid_thresholds_fail_as_in_rabbitmqctl() {
         for (line, code, text) in [
             (
                 "set_vm_memory_high_watermark absolute 2XB",

@@ -1,13 +1,13 @@
-//! The names that the binary answers to, and which verbs each of them has: RabbitMQ's command line tools.
+//! The RabbitMQ tools that the binary can act as, and the commands of each.
 
 use std::path::Path;
 
 use super::verbs::{self, Verb};
 
-/// As what the command line was called.
+/// The name under which the CLI was invoked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tool {
-    /// `leveret ctl`: it has all verbs.
+    /// `leveret ctl`, which has every command.
     Leveret,
     /// `rabbitmqctl`.
     Ctl,
@@ -24,7 +24,7 @@ pub enum Tool {
 }
 
 impl Tool {
-    /// The tool that a program of this path is; `None`: it is none of them.
+    /// The tool named by a program path's file name, if any.
     pub fn of_program(path: &Path) -> Option<Tool> {
         Some(match path.file_name()?.to_str()? {
             "rabbitmqctl" => Tool::Ctl,
@@ -37,7 +37,7 @@ impl Tool {
         })
     }
 
-    /// What it is called.
+    /// The tool's name, as shown in usage texts.
     pub fn name(self) -> &'static str {
         match self {
             Tool::Leveret => "leveret ctl",
@@ -50,11 +50,11 @@ impl Tool {
         }
     }
 
-    /// Whether it has a verb.
+    /// Whether the tool has this command.
     pub fn has(self, verb: &str) -> bool {
         match self {
             Tool::Leveret => true,
-            // RabbitMQ's has nearly all that no other tool has, and some of both.
+            // `rabbitmqctl` has the shared commands and those that no other tool has.
             Tool::Ctl => {
                 let others = [DIAGNOSTICS, QUEUES, UPGRADE, PLUGINS, STREAMS, OWN];
                 SHARED.contains(&verb) || !others.iter().any(|names| names.contains(&verb))
@@ -67,18 +67,18 @@ impl Tool {
         }
     }
 
-    /// Its verbs, in the order of the help.
+    /// The tool's commands, in help order.
     pub fn verbs(self) -> impl Iterator<Item = &'static Verb> {
         verbs::all().filter(move |verb| self.has(verb.name))
     }
 
-    /// Its verb of this name.
+    /// Looks up one of the tool's commands by name.
     pub fn find(self, name: &str) -> Option<&'static Verb> {
         verbs::find(name).filter(|verb| self.has(verb.name))
     }
 }
 
-/// What `rabbitmqctl` and `rabbitmq-diagnostics` both have.
+/// Commands of both `rabbitmqctl` and `rabbitmq-diagnostics`.
 const SHARED: &[&str] = &[
     "help",
     "version",
@@ -115,7 +115,7 @@ const SHARED: &[&str] = &[
     "list_vhosts",
 ];
 
-/// What `rabbitmq-diagnostics` has besides.
+/// The other commands of `rabbitmq-diagnostics`.
 const DIAGNOSTICS: &[&str] = &[
     "server_version",
     "is_running",
@@ -193,7 +193,7 @@ const PLUGINS: &[&str] = &[
 
 const STREAMS: &[&str] = &["help", "stream_status", "add_replica", "delete_replica"];
 
-/// What none of RabbitMQ's tools has.
+/// Commands that only `leveret ctl` has.
 const OWN: &[&str] = &["trace"];
 
 #[cfg(test)]
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_is_known_by_the_last_part_of_its_path() {
+    fn tool_is_selected_by_file_name() {
         let of = |path: &str| Tool::of_program(Path::new(path));
         assert_eq!(of("/usr/sbin/rabbitmqctl"), Some(Tool::Ctl));
         assert_eq!(of("rabbitmq-plugins"), Some(Tool::Plugins));
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn every_name_of_a_scope_is_a_verb() {
+    fn every_listed_command_exists() {
         for names in [SHARED, DIAGNOSTICS, QUEUES, UPGRADE, PLUGINS, STREAMS, OWN] {
             for name in names {
                 assert!(verbs::find(name).is_some(), "{name}");
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn tools_have_their_own_verbs_and_not_each_others() {
+    fn each_tool_has_only_its_own_commands() {
         for (tool, has, lacks) in [
             (Tool::Ctl, "add_user", "drain"),
             (Tool::Ctl, "list_queues", "check_running"),

@@ -1,4 +1,4 @@
-//! `trace`: asks all nodes again and again what they have seen, and shows the way of the messages that are meant.
+//! `trace`: polls the cluster for trace events and prints the path of the selected messages.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,11 +14,11 @@ use super::dial::{Target, ask};
 use super::format::Format;
 use super::protocol::{Answer, Failure, Output, Request, exit};
 
-/// Between questions.
+/// Interval between polls.
 const LOOK: Duration = Duration::from_millis(250);
-/// How long an answer may take.
+/// Timeout of one poll.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// What a watch lasts longer than whoever asks for it looks, in seconds: he comes again before.
+/// Seconds by which a watch outlives the poll that renewed it. The next poll comes sooner.
 const GRACE_S: u64 = 5;
 
 #[derive(Deserialize)]
@@ -30,7 +30,7 @@ struct Told {
     silent: Vec<String>,
 }
 
-/// A time: a number with `s`, `m` or `h` behind it, or seconds.
+/// Parses a duration with the suffix `s`, `m` or `h`. A bare number is seconds.
 fn seconds(text: &str) -> Option<u64> {
     let (number, unit) = match text.find(|c: char| !c.is_ascii_digit()) {
         Some(at) => text.split_at(at),
@@ -45,10 +45,10 @@ fn seconds(text: &str) -> Option<u64> {
     number.parse::<u64>().ok()?.checked_mul(factor)
 }
 
-/// Shows what there is, and what comes within the time of `--for`.
+/// Prints the recorded events, then new events until `--for` has passed.
 ///
 /// # Errors
-/// The node does not answer, or refuses.
+/// Fails if the node does not answer or rejects the request.
 pub fn run(
     target: &Target,
     request: &Request,
@@ -188,7 +188,7 @@ fn show(
     }
 }
 
-/// `HH:MM:SS.mmm`, UTC.
+/// Formats Unix milliseconds as `HH:MM:SS.mmm` in UTC.
 fn time(ms: u64) -> String {
     let s = ms / 1000;
     let (hours, minutes, seconds) = (s / 3600 % 24, s / 60 % 60, s % 60);
@@ -200,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_have_units() {
+    fn durations_are_parsed_and_times_formatted() {
         for (text, expected) in [
             ("60s", Some(60)),
             ("60", Some(60)),

@@ -1,4 +1,4 @@
-//! Arguments that can be known to be wrong without a node: they are refused with the usage, in RabbitMQ's words and with its codes.
+//! Argument checks that need no node. Failures use RabbitMQ's wording and exit codes.
 
 use std::path::Path;
 
@@ -6,9 +6,9 @@ use super::columns::columns_of;
 use super::protocol::{Failure, Request, exit};
 use super::thresholds;
 
-/// What `--unit` takes of verbs about memory.
+/// Values of `--unit` for `status` and `memory_breakdown`.
 const UNITS: &[&str] = &["bytes", "kb", "mb", "gb", "tb"];
-/// What it takes of `check_certificate_expiration`.
+/// Values of `--unit` for `check_certificate_expiration`.
 const PERIODS: &[&str] = &["days", "weeks", "months", "years"];
 
 fn wrong(what: impl Into<String>) -> Result<(), Failure> {
@@ -30,10 +30,10 @@ fn check_unit(request: &Request, units: &[&str]) -> Result<(), Failure> {
     }
 }
 
-/// Looks at the arguments of a verb.
+/// Validates a command's arguments.
 ///
 /// # Errors
-/// What is wrong with them, without the usage.
+/// Returns the problem. The caller appends the usage text.
 pub fn check(request: &Request) -> Result<(), Failure> {
     if let Err(unknown) = columns_of(request) {
         let unknown = unknown.join(",");
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_has_rabbitmqs_codes() {
+    fn invalid_arguments_get_rabbitmq_exit_codes() {
         for (line, expected) in [
             ("status --unit MB", None),
             ("status --unit stone", Some(64)),

@@ -1,7 +1,8 @@
-//! `wait`: until the node whose process a pid file names has started.
+//! `wait`: blocks until the node named by a pid file has started.
 //!
-//! A cluster is founded when all its founders are there. Who starts them one after another, and waits for each before the next, as Kolla-Ansible does,
-//! would wait for ever: so a node that has waited for nothing but the others for [`FOUNDERS`] has started, and that is said.
+//! A cluster bootstraps only when all initial members are up. Kolla-Ansible starts them one at a
+//! time and waits for each, which would deadlock. A node that has waited only for the other initial
+//! members for [`FOUNDERS`] therefore counts as started, and the output says so.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -11,15 +12,15 @@ use super::dial::{Target, ask};
 use super::protocol::{Answer, Failure, Reply, Request, exit};
 use crate::protocol::FOUNDERS_MISSING;
 
-/// How long it is waited if `--timeout` does not say: as long as RabbitMQ's does.
+/// Default for `--timeout`, the same as RabbitMQ's.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// How long other founders may take to come if they are started at the same time. Half of the time that there is, if that is shorter.
+/// Grace period for initial members that start concurrently. It is capped at half of `--timeout`.
 const FOUNDERS: Duration = Duration::from_secs(10);
 
-/// Waits for the pid file, then for the node, as long as its process is there.
+/// Waits for the pid file, then for the node, as long as its process exists.
 ///
 /// # Errors
-/// The time is up, or the process is gone.
+/// Fails on timeout or if the process exits.
 pub fn run(socket: &Target, request: &Request, console: &mut Console<'_>) -> Result<(), Failure> {
     let seconds = request.option("timeout").and_then(|t| t.parse().ok());
     let limit = seconds
@@ -89,7 +90,7 @@ pub fn run(socket: &Target, request: &Request, console: &mut Console<'_>) -> Res
     }
 }
 
-/// Why the node waits for other founders, if that is all that it waits for.
+/// The node's reason for waiting, if it waits only for other initial members.
 fn missing_founders(answer: &Answer) -> Option<&str> {
     match answer {
         Answer::Error(failure) => failure.value.as_ref()?.get(FOUNDERS_MISSING)?.as_str(),
@@ -97,12 +98,12 @@ fn missing_founders(answer: &Answer) -> Option<&str> {
     }
 }
 
-/// The process number that a file holds; `None`: not yet.
+/// The pid in a file, or `None` if it has not been written yet.
 fn pid_in(path: &Path) -> Option<u32> {
     std::fs::read_to_string(path).ok()?.trim().parse().ok()
 }
 
-/// A short time; `None`: there is none left.
+/// Sleeps for one poll interval. Returns `None` once the deadline has passed.
 fn pause(until: Instant) -> Option<()> {
     let left = until.saturating_duration_since(Instant::now());
     std::thread::sleep(STARTUP_POLL.min(left));

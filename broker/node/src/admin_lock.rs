@@ -1,14 +1,16 @@
-//! Which of an operator's commands may be under way beside each other.
+//! The admin lock, which keeps conflicting operator commands from running at the same time.
 //!
-//! Those after which the process begins anew, or has no data any more, are alone: what another one does to the node meanwhile, or to its
-//! place in the cluster, would be lost, or undone. The others that change whether it serves, or who is a member, only keep out of their way; but
-//! `drain` and `forget_cluster_node` each look whether a majority is left without one node, and would not see the other's.
-//! Nobody waits: who comes second is refused, and told why.
+//! A command that restarts the process or erases its data is exclusive, because it would lose or
+//! undo a concurrent change to the node or its membership. The other commands that change the
+//! serving state or the membership may overlap, except `drain` and `forget_cluster_node`: each
+//! checks that a majority remains without one node, and would miss the other's effect.
+//!
+//! Nothing waits for the lock. The second command is refused with the name of the first.
 
 use leveret_cluster::identity::RESTARTING_COMMANDS;
 use parking_lot::Mutex;
 
-/// Verbs that go beside each other, but not beside one of those.
+/// The commands that may overlap each other, but not a command that restarts the process.
 const BESIDE: &[&str] = &["start_app", "stop_app", "revive", DRAIN, FORGET];
 const DRAIN: &str = "drain";
 const FORGET: &str = "forget_cluster_node";
@@ -22,15 +24,15 @@ fn excludes(one: &str, other: &str) -> bool {
 #[derive(Debug, Default)]
 struct UnderWay {
     verbs: Vec<&'static str>,
-    /// The one that is alone is done, and the process is about to end.
+    /// The exclusive command has finished and the process is about to exit or restart.
     is_last: bool,
 }
 
-/// See the module.
+/// Tracks the running admin commands and refuses conflicting ones.
 #[derive(Debug, Default)]
 pub struct Turns(Mutex<UnderWay>);
 
-/// A command is under way until this is dropped.
+/// Marks a command as running until it is dropped.
 #[derive(Debug)]
 pub struct Turn<'a> {
     turns: &'a Turns,
@@ -38,10 +40,10 @@ pub struct Turn<'a> {
 }
 
 impl Turns {
-    /// Begins a command; `None`: this one is in nobody's way.
+    /// Registers a command as running. Returns `None` for a command that conflicts with no other.
     ///
     /// # Errors
-    /// The text names the command that is under way.
+    /// Returns a message that names the conflicting command.
     pub fn take(&self, verb: &str) -> Result<Option<Turn<'_>>, String> {
         let mut known = RESTARTING_COMMANDS.iter().chain(BESIDE);
         let Some(verb) = known.find(|known| **known == verb).copied() else {
@@ -57,7 +59,7 @@ impl Turns {
         Ok(Some(Turn { turns: self, verb }))
     }
 
-    /// Whether a command is under way that must be alone, and has not come to its end.
+    /// Whether an exclusive command is running and has not finished.
     pub fn is_busy(&self) -> bool {
         let under_way = self.0.lock();
         !under_way.is_last
@@ -69,7 +71,7 @@ impl Turns {
 }
 
 impl Turn<'_> {
-    /// The process ends, or begins anew, because of this command: nothing else begins before that.
+    /// Keeps the lock until the process exits or restarts, as this command has requested.
     pub fn is_last(self) {
         self.turns.0.lock().is_last = true;
         std::mem::forget(self);
@@ -90,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reset_is_alone_and_others_are_told_of_it() {
+    fn conflicting_commands_are_refused_by_name() {
         let turns = Turns::default();
         assert!(turns.take("list_queues").expect("no way").is_none());
         let reset = turns.take("reset").expect("the first");

@@ -1,11 +1,11 @@
-//! What exchanges may ask of a message besides its routing key.
+//! The message properties, besides the routing key, that exchanges route by.
 
 use std::cell::OnceCell;
 
 use leveret_protocol::{FieldTable, PropertiesRef};
 use leveret_topology::MessageAttributes;
 
-/// Decodes nothing before it is asked.
+/// A message's routing attributes. Headers are decoded on first use.
 #[derive(Debug)]
 pub struct Attributes<'a> {
     properties: &'a PropertiesRef<'a>,

@@ -2,7 +2,8 @@
 
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-/// Wall time at the start, moved on by the monotonic clock, so that a clock that is set does not expire queues.
+/// The wall time at startup plus the monotonic time since then. Setting the system clock therefore
+/// does not expire queues or messages.
 #[derive(Debug)]
 pub struct Clock {
     start_ms: u64,
@@ -22,7 +23,7 @@ impl Default for Clock {
 }
 
 impl Clock {
-    /// Milliseconds since 1970.
+    /// Milliseconds since the Unix epoch.
     #[inline]
     pub fn now_ms(&self) -> u64 {
         self.start_ms + self.start.elapsed().as_millis() as u64

@@ -1,4 +1,4 @@
-//! The open connections of the node.
+//! The registry of this node's open connections, and their traffic counters.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -16,18 +16,20 @@ use crate::outbox::{ChannelReport, Event, Outbox};
 use crate::traffic::channel::FlowTotals;
 use crate::traffic::vhost::{VhostFlows, of_channel, of_connection};
 
-/// How long it is told that publishes were held back: RabbitMQ's time.
+/// How long a connection is reported as in `flow` after it was throttled. RabbitMQ uses the same
+/// time.
 const FLOW_MS: u64 = 5_000;
-/// How long connections may take to tell of their channels.
+/// Timeout for connections to report their channels.
 const CHANNELS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Ports of connections that the broker makes to itself are up to this one: those that systems choose for clients are above.
+/// The highest port number given to an in-process connection. Ephemeral ports of real clients are
+/// above it.
 const OWN_PORT_MAX: u16 = 32_767;
 
-/// What others may know of a connection.
+/// The state of a connection that the rest of the node can see.
 #[derive(Debug)]
 pub struct ConnectionInfo {
-    /// Its identity.
+    /// The connection's id, which also marks the exclusive queues that it owns.
     pub id: OwnerId,
     /// The authenticated user.
     pub user: Name,
@@ -37,70 +39,72 @@ pub struct ConnectionInfo {
     pub name: String,
     /// The client's address.
     pub peer: SocketAddr,
-    /// Our address.
+    /// The broker's address.
     pub local: SocketAddr,
-    /// TLS is spoken.
+    /// The connection uses TLS.
     pub tls: bool,
-    /// A request of the HTTP API made it, and ends it.
+    /// The connection serves one HTTP API request and ends with it.
     pub for_http: bool,
     /// The name that the client gave its connection.
     pub client_name: Option<Box<str>>,
-    /// What the client said of itself, in JSON: that takes the least memory.
+    /// The client properties as JSON text, the most compact form to keep.
     pub client_properties: Box<str>,
-    /// How the user was authenticated.
+    /// The SASL mechanism that authenticated the user.
     pub auth_mechanism: &'static str,
-    /// Most channels, as negotiated; 0 means no limit.
+    /// The negotiated channel limit; 0 means none.
     pub channel_max: u16,
-    /// Largest frame in bytes, as negotiated.
+    /// The negotiated maximum frame size in bytes.
     pub frame_max: u32,
-    /// Seconds between heartbeats, as negotiated; 0 means none.
+    /// The negotiated heartbeat interval in seconds; 0 disables heartbeats.
     pub heartbeat_s: u16,
-    /// When it was opened, milliseconds since 1970.
+    /// The time of opening, in milliseconds since the Unix epoch.
     pub opened_ms: u64,
-    /// Open channels.
+    /// The number of open channels.
     pub channels: AtomicUsize,
-    /// The client has hung up. What it sent before is still worked on.
+    /// The client has closed its socket. Data that it sent before is still being processed.
     pub hung_up: AtomicBool,
-    /// What went over it.
+    /// The socket's traffic counters.
     pub traffic: Traffic,
-    /// What went through its channels, by number.
+    /// The message counters of each channel, by channel number.
     pub flows: Mutex<FxHashMap<u16, Arc<FlowTotals>>>,
-    /// How to reach it.
+    /// The outbox through which the connection receives deliveries and events.
     pub outbox: Arc<Outbox>,
 }
 
-/// What went over a connection's socket, and how it is. Written by its task only, but for what [`Traffic::look`] writes.
+/// A connection's socket counters and flow state. Only its task writes them, except for the samples
+/// that [`Traffic::look`] takes.
 #[derive(Debug, Default)]
 pub struct Traffic {
     received_bytes: AtomicU64,
     sent_bytes: AtomicU64,
     reads: AtomicU64,
     writes: AtomicU64,
-    /// [`Flow`] as a number, at the last turn.
+    /// The [`Flow`] state at the last poll, as a number.
     flow: AtomicU8,
-    /// When publishes were held back last because they came too fast, milliseconds since 1970.
+    /// When the connection was last throttled, in milliseconds since the Unix epoch.
     held_back_ms: AtomicU64,
-    /// Bytes received and sent, over time.
+    /// Samples of the bytes received and sent.
     series: Mutex<Series<2>>,
 }
 
-/// [`Traffic`] at a moment.
+/// A snapshot of [`Traffic`].
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct TrafficNow {
     /// Bytes from the client.
     pub received_bytes: Counted,
     /// Bytes to the client.
     pub sent_bytes: Counted,
-    /// Reads that brought something.
+    /// Socket reads that returned data.
     pub reads: u64,
-    /// Writes that took something.
+    /// Socket writes that accepted data.
     pub writes: u64,
-    /// How its publishes go on.
+    /// The flow-control state.
     pub flow: Flow,
 }
 
 impl Traffic {
-    /// All of it, since the connection was accepted.
+    /// Stores the totals since the connection was accepted. `received` is (bytes, reads) and `sent`
+    /// is (bytes, writes).
     pub fn set(&self, received: (u64, u64), sent: (u64, u64), flow: Flow, now_ms: u64) {
         self.received_bytes.store(received.0, Ordering::Relaxed);
         self.reads.store(received.1, Ordering::Relaxed);
@@ -117,12 +121,13 @@ impl Traffic {
         [&self.received_bytes, &self.sent_bytes].map(|bytes| bytes.load(Ordering::Relaxed))
     }
 
-    /// Looks how much it became.
+    /// Samples the byte counters.
     pub fn look(&self, look: &mut Look) {
         self.series.lock().look(look, self.bytes());
     }
 
-    /// How publishes go on. That they were held back is told for a while, as nobody would see it otherwise.
+    /// The flow-control state. Throttling is reported for 5 s after it ends, because it is too
+    /// brief to observe otherwise.
     pub fn flow(&self, now_ms: u64) -> Flow {
         let all = [Flow::Running, Flow::Flow, Flow::Blocking, Flow::Blocked];
         let last = usize::from(self.flow.load(Ordering::Relaxed));
@@ -133,7 +138,7 @@ impl Traffic {
         }
     }
 
-    /// What there is to tell, with the bytes at the times of a window.
+    /// Takes a snapshot, with the byte samples that fall into `window`.
     pub fn now(&self, now_ms: u64, window: Option<Window>) -> TrafficNow {
         let [received, sent] = self.bytes();
         let series = self.series.lock();
@@ -147,21 +152,21 @@ impl Traffic {
     }
 }
 
-/// See the module.
+/// The open connections of a node.
 #[derive(Debug, Default)]
 pub struct Connections {
     all: Mutex<FxHashMap<OwnerId, Arc<ConnectionInfo>>>,
-    /// Locked before `all`, and before the channels of a connection.
+    /// Locked before `all` and before a connection's `flows`.
     vhosts: Mutex<VhostFlows>,
-    /// How many there are, by user and virtual host.
+    /// Connection and channel counts per user and virtual host.
     tally: Mutex<Tally>,
     closing: AtomicBool,
-    /// Counts the connections that the broker made to itself.
+    /// Counts in-process connections, to give each a port number.
     own: AtomicU16,
 }
 
 impl Connections {
-    /// Adds one that is open, unless `admit` refuses it, given what is open on this node.
+    /// Registers an open connection, unless `admit` refuses it given this node's current counts.
     pub fn insert<E>(
         &self,
         info: Arc<ConnectionInfo>,
@@ -175,30 +180,31 @@ impl Connections {
         Ok(())
     }
 
-    /// What this node has open of a user and in a virtual host.
+    /// This node's connection and channel counts for a user and a virtual host.
     pub fn in_use(&self, user: &str, vhost: &str) -> InUse {
         self.tally.lock().of(user, vhost)
     }
 
-    /// One that is open has so many channels now.
+    /// Updates a connection's number of open channels.
     pub fn set_channels(&self, info: &ConnectionInfo, open: usize) {
         let before = info.channels.swap(open, Ordering::Relaxed);
         let change = open as i64 - before as i64;
         self.tally.lock().channels(&info.user, change);
     }
 
-    /// Closes all of them, and those that open from now on (they ask [`Connections::is_closing`]).
+    /// Closes all connections. Those that open later check [`Connections::is_closing`] and close
+    /// themselves.
     pub fn close_all(&self, reason: &str) {
         self.closing.store(true, Ordering::SeqCst);
         self.close_where(|_| true, reason);
     }
 
-    /// The node stops: a connection that has just been inserted must close itself.
+    /// Whether the node is stopping. A connection that has just registered must then close itself.
     pub fn is_closing(&self) -> bool {
         self.closing.load(Ordering::SeqCst)
     }
 
-    /// Forgets one that is closed.
+    /// Removes a closed connection. Its virtual host keeps its counters.
     pub fn remove(&self, id: OwnerId) {
         let mut vhosts = self.vhosts.lock();
         let removed = self.all.lock().remove(&id);
@@ -209,7 +215,7 @@ impl Connections {
         }
     }
 
-    /// Forgets a channel that is closed, of a connection that is open.
+    /// Removes a closed channel of an open connection. Its virtual host keeps its counters.
     pub fn remove_channel(&self, info: &ConnectionInfo, number: u16) {
         let mut vhosts = self.vhosts.lock();
         let removed = info.flows.lock().remove(&number);
@@ -218,19 +224,20 @@ impl Connections {
         }
     }
 
-    /// Looks how much went through virtual hosts.
+    /// Samples the counters of all virtual hosts.
     pub fn look_at_vhosts(&self, look: &mut Look, topology: &Topology) {
         let mut vhosts = self.vhosts.lock();
         vhosts.look(look, &self.list(), topology);
     }
 
-    /// What went through virtual hosts, with the bytes at the times of one window and the messages at those of another.
+    /// Reports the counters of all virtual hosts, with separate sample windows for bytes and
+    /// messages.
     pub fn vhosts(&self, bytes: Option<Window>, messages: Option<Window>) -> Vec<VhostReport> {
         let mut vhosts = self.vhosts.lock();
         vhosts.reports(&self.list(), bytes, messages)
     }
 
-    /// An address for a connection that the broker makes to itself. None that is open has it.
+    /// Picks a peer address for an in-process connection that no open connection has.
     pub fn own_address(&self) -> SocketAddr {
         let next = || {
             let port = self.own.fetch_add(1, Ordering::Relaxed) % OWN_PORT_MAX + 1;
@@ -243,41 +250,42 @@ impl Connections {
         free.unwrap_or_else(next)
     }
 
-    /// The name of one that is open.
+    /// The name of an open connection.
     pub fn name_of(&self, id: OwnerId) -> Option<String> {
         self.all.lock().get(&id).map(|info| info.name.clone())
     }
 
-    /// Whether one is open, and its client has not hung up.
+    /// Whether a connection is open and its client has not closed the socket.
     pub fn is_open(&self, id: OwnerId) -> bool {
         let all = self.all.lock();
         let info = all.get(&id);
         info.is_some_and(|info| !info.hung_up.load(Ordering::Relaxed))
     }
 
-    /// How many are open.
+    /// The number of open connections.
     pub fn len(&self) -> usize {
         self.all.lock().len()
     }
 
-    /// None is open.
+    /// Whether no connection is open.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// All of them, by their identity.
+    /// All open connections, sorted by id.
     pub fn sorted(&self) -> Vec<Arc<ConnectionInfo>> {
         let mut all = self.list();
         all.sort_unstable_by_key(|connection| connection.id);
         all
     }
 
-    /// Asks every connection for its channels, by its identity. One that has not answered after 5 s is left out. Blocks.
+    /// Asks every connection for its channels, and returns them sorted by connection id. A
+    /// connection that does not answer within 5 s is left out. Blocks.
     pub fn channels(&self) -> Vec<(Arc<ConnectionInfo>, Vec<ChannelReport>)> {
         self.channels_where(|_| true)
     }
 
-    /// The same of those for which `wanted` holds.
+    /// Like [`Connections::channels`], for the connections that `wanted` selects.
     pub fn channels_where(
         &self,
         wanted: impl Fn(&ConnectionInfo) -> bool,
@@ -306,12 +314,12 @@ impl Connections {
         .collect()
     }
 
-    /// All of them.
+    /// All open connections, in no particular order.
     pub fn list(&self) -> Vec<Arc<ConnectionInfo>> {
         self.all.lock().values().cloned().collect()
     }
 
-    /// Closes those for which `wanted` holds, 320 CONNECTION_FORCED.
+    /// Closes the connections that `wanted` selects, with 320 CONNECTION_FORCED.
     pub fn close_where(&self, wanted: impl Fn(&ConnectionInfo) -> bool, reason: &str) {
         for connection in self.list() {
             if wanted(&connection) {
@@ -320,7 +328,7 @@ impl Connections {
         }
     }
 
-    /// Tells all of them.
+    /// Sends an event to every connection.
     pub fn tell(&self, mut event: impl FnMut() -> Event) {
         for connection in self.list() {
             connection.outbox.push(event());
@@ -333,7 +341,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rates_are_between_looks() {
+    fn rates_are_computed_between_samples() {
         let (traffic, mut look) = (Traffic::default(), Look::default());
         traffic.set((1000, 1), (10, 1), Flow::Running, 5_000);
         look.begin(5_000, false);
@@ -352,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn that_publishes_were_held_back_is_told_for_a_while() {
+    fn flow_state_is_reported_for_five_seconds() {
         let traffic = Traffic::default();
         let at = |flow, now_ms| {
             traffic.set((0, 0), (0, 0), flow, now_ms);

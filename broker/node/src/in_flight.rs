@@ -3,15 +3,21 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Bytes that are not safe yet, of all of a node's connections together, at which their sockets are not read any more. Who comes next waits behind all
-/// of them, and so do a session's claims with a new leader; nor do heartbeats between nodes have their turn while publishers always have one.
+/// Node-wide limit on published bytes that are not yet durable or committed. The broker stops
+/// reading from a connection that reaches its share.
+///
+/// The limit bounds what a new publish, or a consumer reattach after a leader change, has to queue
+/// behind. It also keeps publishers from starving the heartbeats between nodes.
 const UNSAFE_BYTES_MAX: usize = 8 << 20;
 
-/// What each connection may have of them, however many there are.
+/// In-flight bytes that every connection may have, however many connections there are.
 const UNSAFE_BYTES_EACH: usize = 64 << 10;
 
-/// How many connections of a node have `UNSAFE_BYTES_EACH` or more that are not safe yet: they share `UNSAFE_BYTES_MAX` evenly. Who came first keeps what it has
-/// until that is safe: while nothing becomes so, 200 connections have six times as much.
+/// Counts the node's connections that have at least 64 KiB in flight. These split the node-wide
+/// limit of 8 MiB evenly.
+///
+/// A connection keeps the bytes that it already has in flight. While nothing commits, 200
+/// connections can therefore hold six times the limit.
 #[derive(Clone, Debug, Default)]
 pub struct Sharers(Arc<AtomicUsize>);
 

@@ -1,7 +1,7 @@
-//! How many connections and channels are open of each user and in each virtual host: what their limits are compared with.
+//! Counts open connections and channels per user and virtual host, to enforce their limits.
 //!
-//! A node counts its own. Limits are about the whole cluster: whoever comes and has one lets the other nodes be asked for theirs
-//! ([`crate::mirror::remote::Matter::InUse`]).
+//! Each node counts its own. The limits apply to the whole cluster, so a connection that is subject
+//! to one asks the peers for their counts (`RequestKind::InUse`).
 
 use std::ops::Add;
 
@@ -9,14 +9,14 @@ use leveret_topology::Name;
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 
-/// What is open of one user and in one virtual host.
+/// The open connections and channels of one user and one virtual host.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InUse {
     /// Connections to the virtual host.
     pub in_vhost: u64,
     /// The user's connections, to any virtual host.
     pub of_user: u64,
-    /// Channels of those.
+    /// Channels on the user's connections.
     pub channels: u64,
 }
 
@@ -32,7 +32,7 @@ impl Add for InUse {
     }
 }
 
-/// By name; who has none is not in there.
+/// Counts by name. A name whose count is zero is removed.
 #[derive(Debug, Default)]
 struct Counts(FxHashMap<Name, u64>);
 
@@ -50,7 +50,7 @@ impl Counts {
     }
 }
 
-/// See the module.
+/// This node's counts of open connections and channels.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     in_vhosts: Counts,
@@ -59,18 +59,18 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    /// So many more connections, or fewer.
+    /// Adds `change`, which may be negative, to the connection counts.
     pub fn connections(&mut self, user: &Name, vhost: &Name, change: i64) {
         self.in_vhosts.add(vhost, change);
         self.of_users.add(user, change);
     }
 
-    /// So many more channels, or fewer.
+    /// Adds `change`, which may be negative, to a user's channel count.
     pub fn channels(&mut self, user: &Name, change: i64) {
         self.channels.add(user, change);
     }
 
-    /// What is open now.
+    /// The current counts for a user and a virtual host.
     pub fn of(&self, user: &str, vhost: &str) -> InUse {
         InUse {
             in_vhost: self.in_vhosts.of(vhost),
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_has_nothing_open_any_more_is_forgotten() {
+    fn zero_counts_are_removed() {
         let mut tally = Tally::default();
         let [ann, bob, red, blue] = ["ann", "bob", "red", "blue"].map(Name::from);
         tally.connections(&ann, &red, 1);

@@ -1,8 +1,10 @@
-//! A node: the metadata, the queue groups, the store, and what runs beside them.
+//! The broker node: metadata, queue groups, the log store and the state that connections share.
 //!
-//! Called by connections (publish, consume, declare, ...), by the timers and by the maintenance thread. Lock order: the metadata
-//! lock, then the topology, then at most one group (a transaction: several, in ascending order), then an outbox. Nothing
-//! that is done after a group's lock was released ([`After`]) happens under another one.
+//! Connections, the timer task and the maintenance thread call into it.
+//!
+//! Lock order: the metadata lock, the topology, at most one queue group (a transaction locks
+//! several, in ascending order), then an outbox. Follow-up work that a group returns ([`After`])
+//! never runs under a group's lock.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -30,10 +32,10 @@ use crate::{
 use leveret_queue::SettleRange;
 use leveret_replication::BodyStore;
 
-/// Why a client's change is not made.
+/// The error text for a client's change that is refused because the disk is full.
 pub(crate) const NO_ROOM: &str = "no room on the disk";
 
-/// See the module.
+/// One broker node, standalone or a member of a cluster. All connections share it.
 pub struct Node {
     pub(crate) config: Config,
     pub(crate) clock: Clock,
@@ -43,9 +45,10 @@ pub struct Node {
     pub(crate) metadata: Mutex<Metadata>,
     pub(crate) topology: RwLock<Topology>,
     pub(crate) version: AtomicU64,
-    /// Added to the versions of the topology, so that one that was replaced as a whole has none of the old ones.
+    /// Added to the topology's version, so that versions never repeat after the whole topology is
+    /// replaced by a snapshot.
     pub(crate) version_epoch: AtomicU64,
-    /// Index of the last command of a cluster's metadata that is in the topology.
+    /// Log index of the last replicated metadata command that was applied to the topology.
     pub(crate) latest: AtomicU64,
     pub(crate) groups: Vec<Arc<QueueGroup>>,
     pub(crate) counters: Counters,
@@ -54,17 +57,18 @@ pub struct Node {
     pub(crate) connections: Connections,
     pub(crate) sharers: Sharers,
     pub(crate) alarms: Alarms,
-    /// What this node has to do with others, if there are any.
+    /// The cluster runtime. Unset on a standalone node.
     pub(crate) mirror: OnceLock<Arc<Mirror>>,
-    /// The first content of its cluster is there: whoever changes something does not wait for a majority that is not there.
+    /// Cluster startup is complete. From then on a blocking metadata change fails at once without a
+    /// majority, instead of waiting for one.
     pub(crate) settled: AtomicBool,
-    /// Why it does not serve yet.
+    /// The reason why the node does not serve clients yet.
     pub(crate) waiting: Mutex<Option<String>>,
-    /// It waits for other founders of its cluster.
+    /// Cluster bootstrap is waiting for other initial members.
     pub(crate) founders_missing: AtomicBool,
-    /// Addresses that are listened on, and whether with TLS.
+    /// AMQP listener addresses, each with a flag for TLS.
     pub(crate) listeners: Mutex<Vec<(SocketAddr, bool)>>,
-    /// Addresses that HTTP is listened for on, and what is spoken there.
+    /// HTTP listener addresses, each with its protocol name.
     pub(crate) http_listeners: Mutex<Vec<(SocketAddr, String)>>,
     /// State that higher layers keep for this node.
     pub(crate) extensions: Extensions,
@@ -73,20 +77,20 @@ pub struct Node {
     /// Checks each command of a definitions import.
     pub(crate) validate_parameter: ParameterValidator,
     pub(crate) logins: Logins,
-    /// How often what rates are made of was to be forgotten.
+    /// Counts the requests to discard the samples from which rates are computed.
     pub(crate) samples_forgotten: AtomicU64,
     pub(crate) away: Away,
     pub(crate) turns: Turns,
     pub(crate) tracing: Arc<Tracing>,
-    /// Rung when a group's next timer is earlier than it was.
+    /// Notified when a group's next timer moves earlier.
     pub(crate) timer: Notify,
-    /// Rung when the node must stop, with the reason.
+    /// The stop request and its reason.
     pub(crate) stop: Arc<Stop>,
     pub(crate) names: AtomicU64,
     pub(crate) name_seed: u64,
 }
 
-/// Tells the server that the node must stop.
+/// The signal that tells the server to stop the node.
 #[derive(Debug, Default)]
 pub struct Stop {
     reason: Mutex<Option<String>>,
@@ -94,44 +98,45 @@ pub struct Stop {
     next: Mutex<Next>,
 }
 
-/// What becomes of the process when the node has stopped.
+/// What the process does after the node has stopped.
 #[derive(Debug, Default)]
 struct Next {
-    /// It begins anew, and then wants this.
+    /// The process restarts, in this serving state.
     anew: Option<Presence>,
-    /// It ends, whatever else was wanted or will be.
+    /// The process exits. This overrides any earlier or later restart request.
     ends: bool,
 }
 
 impl Stop {
-    /// The node must stop; the first reason counts.
+    /// Requests a stop. Only the first reason is kept.
     pub fn now(&self, reason: &str) {
         self.reason.lock().get_or_insert_with(|| reason.to_owned());
         self.bell.notify_one();
     }
 
-    /// When the node has stopped, the process is to begin anew, and to serve clients or not. If somebody wants it to end, it ends.
+    /// Makes the process restart in the given serving state after the node has stopped, unless an
+    /// exit is requested too.
     pub fn begin_anew(&self, presence: Presence) {
         self.next.lock().anew = Some(presence);
     }
 
-    /// The process is to end: a signal or an operator wants it.
+    /// Makes the process exit after the node has stopped, as a signal or an operator demands.
     pub fn end(&self) {
         self.next.lock().ends = true;
     }
 
-    /// Whether it is to end.
+    /// Whether an exit was requested.
     pub fn ends(&self) -> bool {
         self.next.lock().ends
     }
 
-    /// Whether the process is to begin anew, and what it wants then.
+    /// The serving state to restart in, or `None` if the process is not to restart.
     pub fn anew(&self) -> Option<Presence> {
         let next = self.next.lock();
         next.anew.filter(|_| !next.ends)
     }
 
-    /// Waits until the node must stop.
+    /// Waits for a stop request and returns its reason.
     pub async fn wait(&self) -> String {
         loop {
             if let Some(reason) = self.reason.lock().clone() {
@@ -149,7 +154,7 @@ impl std::fmt::Debug for Node {
 }
 
 impl Node {
-    /// The configuration.
+    /// The node's configuration.
     pub fn config(&self) -> &Config {
         &self.config
     }
@@ -159,7 +164,8 @@ impl Node {
         &self.name
     }
 
-    /// The cluster's name: as an operator set it, as it is configured, or that of its first node, so that all nodes say the same.
+    /// The cluster's name: the one an operator set, else the configured one, else the name of the
+    /// first node, so that all nodes agree.
     pub fn cluster_name(&self) -> String {
         let topology = self.topology();
         let set = topology.global_parameter("cluster_name");
@@ -171,16 +177,17 @@ impl Node {
             .to_owned()
     }
 
-    /// Milliseconds since 1970.
+    /// Milliseconds since the Unix epoch.
     #[inline]
     pub fn now_ms(&self) -> u64 {
         self.clock.now_ms()
     }
 
-    /// Bytes of the largest body. It has to fit into a record of the journal.
+    /// The maximum size of a message body, which must fit into one journal record.
     ///
-    /// In a cluster a leader that lost its majority for a moment is sent all that is not committed in each new era,
-    /// every 50 ms: what is larger would keep the nodes from hearing each other.
+    /// The limit is lower in a cluster. A leader that briefly loses its majority starts a new era
+    /// every 50 ms and is sent all uncommitted data again each time; larger messages would starve
+    /// the heartbeats between nodes.
     pub fn message_bytes_max(&self) -> u64 {
         const CLUSTER_MAX: u64 = 60 << 20;
         const ALONE_MAX: u64 = 240 << 20;
@@ -191,34 +198,35 @@ impl Node {
         }
     }
 
-    /// Seconds since the start.
+    /// Seconds since the node started.
     pub fn uptime_s(&self) -> u32 {
         (self.clock.uptime_ms() / 1000) as u32
     }
 
-    /// The metadata, for reading.
+    /// Locks the topology for reading.
     pub fn topology(&self) -> RwLockReadGuard<'_, Topology> {
         self.topology.read()
     }
 
-    /// Grows with every change of the metadata that a cached route or permission may depend on.
+    /// Increases with every metadata change that can invalidate a cached route or permission.
     #[inline]
     pub fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Everything below is durable.
+    /// The journal location below which every record is durable.
     #[inline]
     pub fn durable(&self) -> Location {
         self.store.journal().durable()
     }
 
-    /// The store.
+    /// The log store.
     pub fn store(&self) -> &Arc<LogStore> {
         &self.store
     }
 
-    /// Ends the store in order, and says so: what was not waited for the disk with is there, whatever becomes of the machine. Blocks.
+    /// Closes the store and, in a cluster, records the clean shutdown: logs that are written
+    /// without fsync are then known to be complete, even after a reboot of the host. Blocks.
     pub fn close_store(&self) {
         self.store.close();
         let journal = self.store.journal();
@@ -229,116 +237,120 @@ impl Node {
         }
     }
 
-    /// Ends the store in order: the next start knows what was delivered. Blocks.
+    /// Closes the store cleanly. A standalone node first writes a checkpoint, so that the next
+    /// start knows which messages were delivered. Blocks.
     pub fn end_store(&self) {
         if self.mirror().is_none()
             && let Err(error) = self.checkpoint()
         {
             tracing::warn!(%error, "no checkpoint at the end: the next start replays more");
-            // Nor does it know what was delivered.
+            // Without the clean mark, the next start treats every message as possibly delivered.
             self.store().journal().close_unmarked();
         }
         self.close_store();
     }
 
-    /// Bodies in memory and in the pager.
+    /// The store of message bodies, in memory and in the pager.
     pub fn bodies(&self) -> &Arc<BodyStore> {
         &self.bodies
     }
 
-    /// The node's numbers.
+    /// The node's counters.
     pub fn counters(&self) -> &Counters {
         &self.counters
     }
 
-    /// What goes through exchanges.
+    /// Message counters per exchange.
     pub fn exchange_flows(&self) -> &ExchangeFlows {
         &self.exchange_flows
     }
 
-    /// Consumers of direct replies.
+    /// The direct reply-to consumers on this node.
     pub fn reply_routes(&self) -> &ReplyRoutes {
         &self.reply_routes
     }
 
-    /// Open connections.
+    /// The registry of open connections.
     pub fn connections(&self) -> &Connections {
         &self.connections
     }
 
-    /// Connections of which much is not safe yet.
+    /// The node-wide budget for published bytes that are not yet durable or committed.
     pub fn sharers(&self) -> &Sharers {
         &self.sharers
     }
 
-    /// Alarms that are on.
+    /// The node's resource alarms.
     pub fn alarms(&self) -> &Alarms {
         &self.alarms
     }
 
-    /// Addresses that are listened on, and whether with TLS.
+    /// AMQP listener addresses, each with a flag for TLS.
     pub fn listeners(&self) -> Vec<(SocketAddr, bool)> {
         self.listeners.lock().clone()
     }
 
-    /// The server listens on these addresses.
+    /// Records the server's AMQP listener addresses.
     pub fn set_listeners(&self, listeners: Vec<(SocketAddr, bool)>) {
         *self.listeners.lock() = listeners;
     }
 
-    /// Addresses that HTTP is listened for on, and RabbitMQ's words for what is spoken there.
+    /// HTTP listener addresses, each with RabbitMQ's name for its protocol.
     pub fn http_listeners(&self) -> Vec<(SocketAddr, String)> {
         self.http_listeners.lock().clone()
     }
 
-    /// HTTP is listened for on these addresses.
+    /// Records the server's HTTP listener addresses.
     pub fn set_http_listeners(&self, listeners: Vec<(SocketAddr, String)>) {
         *self.http_listeners.lock() = listeners;
     }
 
-    /// Logins that were tried here.
+    /// Login attempts on this node, for throttling.
     pub fn logins(&self) -> &Logins {
         &self.logins
     }
 
-    /// How often the API was to forget what rates are made of.
+    /// Counts the requests to discard the samples from which the API computes rates.
     pub fn samples_forgotten(&self) -> &AtomicU64 {
         &self.samples_forgotten
     }
 
-    /// Whether it serves clients, as its operator wants it.
+    /// Whether the operator wants this node to serve clients.
     pub fn away(&self) -> &Away {
         &self.away
     }
 
-    /// Which of an operator's commands are under way.
+    /// The lock that keeps conflicting admin commands apart.
     pub fn turns(&self) -> &Turns {
         &self.turns
     }
 
-    /// What is traced here.
+    /// The message tracing state of this node.
     #[inline]
     pub fn tracing(&self) -> &Tracing {
         &self.tracing
     }
 
-    /// What the server waits for to stop.
+    /// The stop signal that the server waits for.
     pub fn stop(&self) -> &Arc<Stop> {
         &self.stop
     }
 
-    /// Calls `notify` once the record at `at` is durable; the caller looks at [`Node::durable`] again afterwards.
+    /// Calls `notify` once the record at `at` is durable. The caller must check [`Node::durable`]
+    /// again after registering.
     pub fn wait_durable(&self, at: Location, notify: Arc<dyn leveret_cluster::Notify>) {
         self.store.watch().wait(at, notify);
     }
 
-    /// A number that was not given before.
+    /// Returns a number that is unique in this process.
     pub fn next_number(&self) -> u128 {
         u128::from(self.names.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// A connection is gone: its exclusive queues go. `proposed`: something that it has asked for may still be on its way to the metadata, where
-    /// this comes behind it.
+    /// Deletes the exclusive queues of a closed connection.
+    ///
+    /// `proposed` says that a command of the connection may still be in flight. The close is then
+    /// proposed even if the connection owns no queue yet, and is ordered after that command.
     pub fn close_owner(&self, owner: leveret_topology::OwnerId, proposed: bool) {
         if !proposed && self.topology().queues_of_owner(owner).is_empty() {
             return;
@@ -350,7 +362,7 @@ impl Node {
         self.propose_quietly(&command);
     }
 
-    /// [`Node::close_owner`] for a connection that waits until they are gone.
+    /// Like [`Node::close_owner`], but answers once the queues are deleted.
     pub fn close_owner_for(
         &self,
         owner: leveret_topology::OwnerId,
@@ -366,7 +378,7 @@ impl Node {
         self.propose_for(&command, ticket)
     }
 
-    /// A name that nobody else has: `prefix` and 22 characters.
+    /// Generates a unique name: `prefix` followed by 22 random characters.
     pub fn new_name(&self, prefix: &str) -> String {
         use std::hash::{BuildHasher, Hasher, RandomState};
         const ALPHABET: &[u8; 64] =
@@ -388,40 +400,40 @@ impl Node {
         name
     }
 
-    /// What this node has to do with others; `None` on a node alone.
+    /// The cluster runtime, or `None` on a standalone node.
     pub fn mirror(&self) -> Option<&Arc<Mirror>> {
         self.mirror.get()
     }
 
-    /// Why this node does not serve yet, while it looks for its place in a cluster.
+    /// The reason why this node does not serve clients yet, while it forms or joins a cluster.
     pub fn waiting(&self) -> Option<String> {
         self.waiting.lock().clone()
     }
 
-    /// Says why this node does not serve yet; nothing when it does.
+    /// Sets the reason why this node does not serve clients yet. `None` means that it serves.
     pub fn set_waiting(&self, why: Option<String>) {
         self.founders_missing.store(false, Ordering::Relaxed);
         *self.waiting.lock() = why;
     }
 
-    /// Says that this node does not serve yet as its cluster cannot be founded: founders are not there.
+    /// Records that cluster bootstrap is waiting for other initial members.
     pub fn set_founders_missing(&self, why: String) {
         self.set_waiting(Some(why));
         self.founders_missing.store(true, Ordering::Relaxed);
     }
 
-    /// Whether nothing but other founders is missing: this node has done all that it can.
+    /// Whether this node is ready and bootstrap waits only for other initial members.
     pub fn founders_missing(&self) -> bool {
         self.founders_missing.load(Ordering::Relaxed)
     }
 
-    /// This node is one of a cluster.
+    /// Makes this node a cluster member.
     pub fn set_mirror(&self, mirror: Arc<Mirror>) {
-        // Once, before anybody is served.
+        // Called once, before any client is served.
         let _ = self.mirror.set(mirror);
     }
 
-    /// The identity of a new connection.
+    /// Allocates the id of a new connection.
     pub fn new_owner(&self) -> leveret_topology::OwnerId {
         let number = self.names.fetch_add(1, Ordering::Relaxed);
         match self.mirror.get() {
@@ -433,12 +445,12 @@ impl Node {
         }
     }
 
-    /// The next timer is earlier than it was.
+    /// Wakes the timer task because a group's next timer moved earlier.
     pub fn ring_timer(&self) {
         self.timer.notify_one();
     }
 
-    /// This node's session with a group of mirrored queues; `None` on a node alone, where every group is its own.
+    /// This node's session with a replicated group. `None` for a local group.
     #[inline]
     pub fn session(&self, group: GroupId) -> Option<&Arc<Session>> {
         self.mirror.get()?.session(group)
@@ -449,15 +461,18 @@ impl Node {
         self.groups.get((id as usize).checked_sub(1)?)
     }
 
-    /// All queue groups.
+    /// All local queue groups.
     pub fn groups(&self) -> &[Arc<QueueGroup>] {
         &self.groups
     }
 
-    /// Submits what a connection collected for one group. What the disk has no room for is refused, as by queues that are full: no alarm may have blocked it.
+    /// Submits a connection's batch to one local group.
+    ///
+    /// If the disk has no space for the entry, its publishes are refused as a full queue would
+    /// refuse them. This can happen before any alarm blocks the publisher.
     ///
     /// # Errors
-    /// The journal is poisoned: nothing was applied.
+    /// Returns an error if the journal is poisoned. The entry was not applied.
     #[inline]
     pub fn submit(
         &self,
@@ -475,7 +490,7 @@ impl Node {
         let (mut submitted, after) = group.submit(entry, settles, sync, now_ms)?;
         if let Some(refused) = refused {
             if !journal.is_starved() {
-                // Else the journal has told why.
+                // A starved journal has already logged the cause.
                 tracing::warn!(bytes = refused.len(), "a publish was refused: {NO_ROOM}");
             }
             submitted.refused = (0..refused.ops()).collect();
@@ -484,7 +499,7 @@ impl Node {
         Ok(submitted)
     }
 
-    /// Resumes consumers that waited for room or for a window.
+    /// Resumes consumers that waited for outbox credit or for a prefetch window.
     pub fn resume(&self, waiters: impl IntoIterator<Item = Waiter>, now_ms: u64) {
         let mut after = After::default();
         for waiter in waiters {
@@ -496,7 +511,7 @@ impl Node {
         self.after(after, now_ms);
     }
 
-    /// Does what a call of a group left to do. Each step may leave more.
+    /// Runs the follow-up work that a group returned, and any further work that it causes.
     #[inline]
     pub fn after(&self, after: After, now_ms: u64) {
         if !after.is_empty() {
@@ -505,7 +520,7 @@ impl Node {
     }
 
     fn do_after(&self, mut after: After, now_ms: u64) {
-        // A cycle of consumers that wake each other ends because each wake-up moves a message.
+        // Consumers that wake each other cannot loop forever: each wakeup moves a message.
         while !after.is_empty() {
             if std::mem::take(&mut after.timer) {
                 self.timer.notify_one();

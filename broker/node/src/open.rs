@@ -1,4 +1,5 @@
-//! Starting a node: the store is opened, metadata and queues are restored, and everything that was transient is dropped.
+//! Node startup: opens the store, restores the metadata and the queues, and drops everything
+//! transient.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -30,66 +31,68 @@ use crate::clock::Clock;
 use crate::queues::local::{self, QueueGroup};
 use leveret_cluster::name::host_name;
 
-/// Why a node does not start.
+/// The reason why a node cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The store.
+    /// The store cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The first metadata could not be written.
+    /// The initial metadata cannot be written.
     #[error("metadata: {0}")]
     Metadata(Refusal),
-    /// A definitions file.
+    /// A definitions file cannot be read or imported.
     #[error("definitions {}: {reason}", path.display())]
     Definitions {
-        /// The file.
+        /// The file's path.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The cause.
         reason: String,
     },
-    /// A queue lies in a group that cannot be.
+    /// A queue is stored in a group that does not exist.
     #[error("queue '{0}' is in group {1}, which this node does not have")]
     Group(String, GroupId),
 }
 
-/// What an import did.
+/// The result of a definitions import.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Imported {
-    /// Objects that are there now.
+    /// The number of imported objects.
     pub count: usize,
-    /// What must be durable before anyone is told.
+    /// The location that must be durable before the caller reports success.
     pub durable: Option<Location>,
 }
 
-/// What a start found.
+/// A summary of what startup recovered.
 #[derive(Debug)]
 pub struct StartReport {
-    /// The journal's part.
+    /// The journal's recovery report.
     pub recovery: RecoveryReport,
-    /// Queues that were restored.
+    /// The number of restored queues.
     pub queues: usize,
-    /// Messages that were restored.
+    /// The number of restored messages.
     pub messages: u64,
     /// The store was empty.
     pub fresh: bool,
 }
 
-/// The global parameter with the hash of the definitions that were imported last. By this beginning of its name it is not exported.
+/// The global parameter that holds the hash of the last imported definitions. Its `internal_`
+/// prefix keeps it out of exports.
 const IMPORTED_HASH: &str = "internal_imported_definitions_hash";
 
-/// Groups of local queues at least; a machine with more cores has one for each.
+/// The minimum number of local queue groups. A host with more cores gets one per core.
 const GROUPS_MIN: usize = 4;
-/// Groups at most: bounds what a damaged record could ask for.
+/// The highest group id that recovery accepts. It bounds what a corrupt record can allocate.
 const GROUPS_MAX: u32 = 1024;
 
-/// Groups of local queues on a machine with so many cores, if the data have queues in those up to `highest`. From
-/// [`leveret_cluster::MIRRORED_DURABLE`] on records are a cluster's, and a node alone does not replay them.
+/// The number of local groups for a host with `cores` cores, whose stored queues use groups up to
+/// `highest`. Ids from [`leveret_cluster::MIRRORED_DURABLE`] upwards belong to replicated groups,
+/// whose records a standalone node does not replay.
 fn local_groups(cores: usize, highest: GroupId) -> GroupId {
     let most = leveret_cluster::MIRRORED_DURABLE as usize - 1;
     (cores.clamp(GROUPS_MIN, most) as GroupId).max(highest)
 }
 
-/// The state machines while they are restored.
+/// The state machines during recovery.
 #[derive(Default)]
 struct Restoring {
     metadata: Replayed,
@@ -154,7 +157,8 @@ impl Replica for Restoring {
 
     fn replay(&mut self, group: GroupId, record: Record) -> Result<(), ReplayError> {
         if group >= leveret_cluster::MIRRORED_DURABLE {
-            // Messages that moved: the group's checkpoint knows where they are, or where they were.
+            // Relocated messages of a replicated group. Its checkpoint refers either to this copy
+            // or to the original.
             return Ok(());
         }
         if group == METADATA_GROUP {
@@ -169,18 +173,19 @@ impl Replica for Restoring {
 }
 
 impl Node {
-    /// Opens the data directory, restores what is there, and makes a node of it. Nothing runs yet.
+    /// Opens the data directory and recovers a standalone node from it. Starts no task.
     ///
     /// # Errors
-    /// The store cannot be opened, or what is in it contradicts itself; definitions that cannot be imported.
+    /// Returns an error if the store cannot be opened or is inconsistent, or if the definitions
+    /// cannot be imported.
     pub fn start(config: Config, memory_bytes: u64) -> Result<(Node, StartReport), StartError> {
         Self::start_on(config, memory_bytes, Arc::new(RealDisk))
     }
 
-    /// A node of a cluster: its store is open, its groups are the caller's to start.
+    /// Opens the store of a cluster member. The caller starts the replicated groups.
     ///
     /// # Errors
-    /// As of [`Node::start`].
+    /// As for [`Node::start`].
     pub fn start_member(
         config: Config,
         memory_bytes: u64,
@@ -188,10 +193,11 @@ impl Node {
         Self::open_on(config, memory_bytes, Arc::new(RealDisk), true)
     }
 
-    /// [`Node::start`] on any disk: tests use a simulated one. (Definitions are read from the real one.)
+    /// Like [`Node::start`], on any disk, such as a simulated one in tests. Definitions are always
+    /// read from the real file system.
     ///
     /// # Errors
-    /// As of [`Node::start`].
+    /// As for [`Node::start`].
     pub fn start_on(
         config: Config,
         memory_bytes: u64,
@@ -213,7 +219,7 @@ impl Node {
         let (mut node, report, _) = Self::open_on(config, memory_bytes, disk, false)?;
         node.set_parameter_validator(validator);
         if let Err(error) = node.settle_in() {
-            // The next start would take it for a crash.
+            // Close cleanly, or the next start would treat this as a crash.
             node.end_store();
             return Err(error);
         }
@@ -279,7 +285,8 @@ impl Node {
         for id in 1..=count {
             let mut machine = machines.remove(&id).unwrap_or_else(|| Machine::new(id));
             let log = store.group_log(id, &recovered);
-            // What expired meanwhile leaves its mark in the effects; they are seen to once the node is whole.
+            // Messages that expired while the node was down leave work in `effects`. It runs once
+            // the node is constructed.
             let mut effects = Effects::default();
             machine.finish_replay(recovered.report.clean, now_ms, &*bodies, &mut effects);
             messages += machine.queues().map(|q| q.depth().ready).sum::<u64>();
@@ -345,7 +352,8 @@ impl Node {
         Ok((node, report, recovered))
     }
 
-    /// The mark of the start, the first content of an empty store, and the configured definitions.
+    /// Finishes a standalone start: journals the restart marker, creates the default content of an
+    /// empty store, and imports the configured definitions.
     fn settle_in(&self) -> Result<(), StartError> {
         self.set_version(&self.topology.read());
         self.metadata
@@ -353,7 +361,7 @@ impl Node {
             .log_restart()
             .map_err(StartError::Metadata)?;
         for group in &self.groups {
-            // What expired while the node was down goes now.
+            // Drop what expired while the node was down.
             let after = group.tick(self.now_ms());
             self.after(after, self.now_ms());
         }
@@ -365,17 +373,18 @@ impl Node {
         self.load_definitions()
     }
 
-    /// Whether it is for this node to make the first content. Not beside configured definitions, as in RabbitMQ: they say who may log in.
+    /// Whether the default virtual host and user still have to be created. As in RabbitMQ, they are
+    /// not created if definitions are configured, because those decide who may log in.
     pub fn lacks_first_content(&self) -> bool {
         let topology = self.topology();
-        // The last start may have ended when only the user was there.
+        // The previous start may have been interrupted after it created only the user.
         let is_default = |user: &str| user == self.config.access.default_user;
         self.config.definitions.path.is_none()
             && topology.vhosts().next().is_none()
             && topology.users().all(|user| is_default(&user.name))
     }
 
-    /// What an empty node or cluster gets: a vhost and a user.
+    /// The commands that create the default virtual host and user.
     fn first_content(&self) -> Vec<Command> {
         let access = &self.config.access;
         let content = DefaultContent {
@@ -389,17 +398,18 @@ impl Node {
         };
         let salt = (self.name_seed as u32).to_le_bytes();
         let mut commands = content.commands(salt);
-        // Who is there already keeps the password and the tags that someone gave.
+        // An existing user keeps its password and tags.
         if self.topology().user(&access.default_user).is_some() {
             commands.retain(|command| !matches!(command, Command::PutUser(_)));
         }
         commands
     }
 
-    /// The configured definitions, and before them the first content of a new cluster if this node is to make that. Waits for a majority.
+    /// Finishes a cluster member's start: creates the default content if `first` is set and it is
+    /// missing, then imports the configured definitions. Blocks until a majority commits.
     ///
     /// # Errors
-    /// There is none, or the definitions cannot be imported.
+    /// Returns an error if there is no majority or the definitions cannot be imported.
     pub fn settle_in_cluster(&self, first: bool) -> Result<(), StartError> {
         if first && self.lacks_first_content() {
             for command in self.first_content() {
@@ -412,7 +422,8 @@ impl Node {
         Ok(())
     }
 
-    /// Imports the configured definitions, unless they were imported before and are to be skipped then.
+    /// Imports the configured definitions, unless `skip_if_unchanged` is set and their hash matches
+    /// the last import.
     fn load_definitions(&self) -> Result<(), StartError> {
         let Some(path) = &self.config.definitions.path else {
             return Ok(());
@@ -442,10 +453,11 @@ impl Node {
         Ok(())
     }
 
-    /// Imports definitions (RabbitMQ's JSON), whole or into one vhost; `user` gets all permissions in new vhosts.
+    /// Imports definitions in RabbitMQ's JSON format, all of them or into one virtual host. `user`
+    /// is granted all permissions in new virtual hosts.
     ///
     /// # Errors
-    /// The first object that is malformed or refused, by name; those before it are imported.
+    /// Names the first object that is malformed or refused. The objects before it stay imported.
     pub fn import(
         &self,
         file: &[u8],
@@ -497,7 +509,8 @@ fn failed(path: &Path, reason: String) -> StartError {
     }
 }
 
-/// A definitions file, or the files of a directory in the order of their names, and what is in them.
+/// Reads a definitions file, or a directory's `.json` files in name order. Returns paths and
+/// contents.
 fn definition_files(path: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>, StartError> {
     let mut files = vec![path.to_path_buf()];
     if path.is_dir() {
@@ -515,7 +528,7 @@ fn definition_files(path: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>, StartError> 
     files.into_iter().map(read).collect()
 }
 
-/// `leveret@` and the machine's name, for a node that was given none.
+/// The default node name: `leveret@` and the short host name.
 pub(crate) fn default_name() -> String {
     let host = host_name();
     format!("leveret@{}", host.split('.').next().unwrap_or_default())
@@ -527,15 +540,16 @@ mod tests {
 
     use super::*;
 
-    /// With 256 cores and more, what was confirmed since the last checkpoint was gone from some queues after a crash.
+    /// Replay skips replicated group ids, so a local group with such an id (256 cores or more)
+    /// would lose confirmed messages in a crash.
     #[test]
-    fn no_local_queue_is_put_into_a_group_of_a_cluster() {
+    fn local_group_ids_stay_below_replicated_ones() {
         let counts = [1, 16, 255, 256, 384].map(|cores| local_groups(cores, 0));
         assert_eq!(counts, [4, 16, 255, 255, 255]);
         assert_eq!(local_groups(2, 16), 16, "data of a larger machine");
     }
 
-    /// A node on this folder that imports the definitions in it.
+    /// Starts a node in `dir` that imports `definitions.json` from there.
     fn start(dir: &Path, skip_if_unchanged: bool) -> Node {
         let mut config = Config::default();
         config.node.data_dir = dir.join("data");
@@ -550,7 +564,7 @@ mod tests {
     }
 
     #[test]
-    fn users_are_those_of_the_definitions_and_one_that_was_deleted_stays_so() {
+    fn unchanged_definitions_do_not_restore_a_deleted_user() {
         let dir = tempfile::tempdir().unwrap();
         let write = |text: &str| std::fs::write(dir.path().join("definitions.json"), text).unwrap();
         write(r#"{"users": [{"name": "ann"}, {"name": "bob"}]}"#);
@@ -563,7 +577,7 @@ mod tests {
         let node = start(dir.path(), true);
         assert_eq!(users(&node), ["ann"]);
         drop(node);
-        // Others are imported, and the same if nothing says that they are to be skipped.
+        // Changed definitions are imported, and so are unchanged ones without `skip_if_unchanged`.
         write(r#"{"users": [{"name": "bob"}]}"#);
         let node = start(dir.path(), true);
         assert_eq!(users(&node), ["ann", "bob"]);
@@ -575,9 +589,9 @@ mod tests {
         assert_eq!(users(&start(dir.path(), false)), ["ann", "bob"]);
     }
 
-    /// Whatever waits would be marked as redelivered.
+    /// After a crash, every ready message would be marked as redelivered.
     #[test]
-    fn a_start_that_misses_its_definitions_is_no_crash() {
+    fn missing_definitions_file_leaves_the_store_clean() {
         let dir = tempfile::tempdir().unwrap();
         let mut config = Config::default();
         config.node.data_dir = dir.path().join("data");
@@ -590,7 +604,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_password_outlives_the_last_vhost() {
+    fn changed_password_survives_deleting_the_last_vhost() {
         let dir = tempfile::tempdir().unwrap();
         let start = || {
             let mut config = Config::default();

@@ -1,7 +1,8 @@
-//! What others put into a connection: deliveries and events.
+//! A connection's outbox: the deliveries and events that other threads hand to it.
 //!
-//! One per connection, shared with the queue groups (as the consumers' [`Link`]), the journal's watch and the node. The
-//! connection's task takes everything at once. Whoever adds something wakes the task; nobody waits.
+//! Queue groups (through the consumers' [`Link`]), the journal's durability watch and the node
+//! share it. A producer wakes the connection's task and never blocks. The task takes everything at
+//! once.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,33 +18,35 @@ use crate::traffic::channel::FlowTotals;
 use leveret_queue::ConsumerSlot;
 use leveret_topology::QueueInfo;
 
-/// Bytes of deliveries that wait for one connection at most; its consumers are passed over until it has drained.
+/// The limit on queued delivery bytes per connection. Queues skip the connection's consumers until
+/// it has drained.
 pub const OUTBOX_BYTES_MAX: usize = 1 << 20;
 
-/// Events that wait for one connection at which its socket is not read any more: with each method it could bring about another one.
+/// With this many events queued, the broker stops reading from the connection, because each further
+/// method could cause another event.
 const EVENTS_MAX: usize = 1024;
 
-/// Rough bytes of the frames around a delivered body.
+/// The approximate size of the frames around a delivered body.
 const DELIVERY_OVERHEAD: usize = 160;
 
-/// Something that happened to a connection from outside.
+/// An event that the node sends to a connection.
 #[derive(Debug)]
 pub enum Event {
-    /// A consumer lost its queue.
+    /// The broker cancelled a consumer, because its queue is gone.
     ConsumerCancelled {
-        /// The connection's handle of it.
+        /// The connection's handle for the consumer.
         handle: u64,
     },
-    /// An alarm began or ended: connection.blocked with this reason, or connection.unblocked.
+    /// Send `connection.blocked` with this reason, or `connection.unblocked` for `None`.
     Blocked(Option<String>),
-    /// The connection is to be closed, 320 CONNECTION_FORCED with this text.
+    /// Close the connection with 320 CONNECTION_FORCED and this text.
     Close(String),
-    /// An operator asks for its channels.
+    /// Report the connection's channels to an operator's query.
     Report(Sender<(OwnerId, Vec<ChannelReport>)>),
 }
 
 impl Event {
-    /// It concerns the connection as a whole, so that its place among deliveries and replies does not matter.
+    /// Whether the event concerns the whole connection and may overtake deliveries and replies.
     pub fn is_urgent(&self) -> bool {
         !matches!(self, Event::ConsumerCancelled { .. })
     }
@@ -53,24 +56,24 @@ impl Event {
 struct Inner {
     deliveries: Vec<Delivery>,
     events: Vec<Event>,
-    /// Consumers that could not deliver, in the order of their coming.
+    /// Consumers that wait for credit in this outbox, in arrival order.
     waiters: VecDeque<Waiter>,
     closed: bool,
 }
 
-/// See the module.
+/// The queue of deliveries and events for one connection, with the waker of its task.
 #[derive(Debug, Default)]
 pub struct Outbox {
     inner: Mutex<Inner>,
     queued_bytes: AtomicUsize,
-    /// [`EVENTS_MAX`] is reached.
+    /// [`EVENTS_MAX`] events are queued.
     crowded: AtomicBool,
     pending: AtomicBool,
     waker: AtomicWaker,
 }
 
 impl Outbox {
-    /// Sets who is woken; called by the task before it looks for work for the last time.
+    /// Registers the task's waker. The task calls this before its last check for work.
     pub fn register(&self, waker: &std::task::Waker) {
         self.waker.register(waker);
     }
@@ -78,13 +81,13 @@ impl Outbox {
     /// Wakes the task without adding anything.
     #[inline]
     pub fn wake(&self) {
-        // Only the first of several wakes between two turns of the task does the work.
+        // Only the first wake between two polls calls the waker.
         if !self.pending.swap(true, Ordering::AcqRel) {
             self.waker.wake();
         }
     }
 
-    /// Whether there may be something to take; clears the mark.
+    /// Clears the pending flag and returns whether it was set.
     #[inline]
     pub fn take_pending(&self) -> bool {
         self.pending.swap(false, Ordering::AcqRel)
@@ -95,7 +98,7 @@ impl Outbox {
         self.pending.load(Ordering::Acquire)
     }
 
-    /// Adds an event.
+    /// Queues an event and wakes the task.
     pub fn push(&self, event: Event) {
         let mut inner = self.inner.lock();
         if inner.closed {
@@ -109,13 +112,13 @@ impl Outbox {
         self.wake();
     }
 
-    /// Whether so many events wait that the connection had better not cause more.
+    /// Whether so many events are queued that the connection should stop reading.
     #[inline]
     pub fn is_crowded(&self) -> bool {
         self.crowded.load(Ordering::Relaxed)
     }
 
-    /// Takes everything; the vectors are swapped with the given empty ones.
+    /// Takes all deliveries and events by swapping them with the given empty vectors.
     pub fn take(&self, deliveries: &mut Vec<Delivery>, events: &mut Vec<Event>) {
         let mut inner = self.inner.lock();
         std::mem::swap(&mut inner.deliveries, deliveries);
@@ -126,37 +129,40 @@ impl Outbox {
         }
     }
 
-    /// Takes the urgent events only: the connection has no room for the rest.
+    /// Takes only the urgent events, for a connection whose output buffer is full.
     pub fn take_urgent(&self, events: &mut Vec<Event>) {
         let mut inner = self.inner.lock();
         events.extend(inner.events.extract_if(.., |event| event.is_urgent()));
     }
 
-    /// Deliveries of these bytes have left; says whether it is time to look for who waits for room.
+    /// Returns credit for `bytes` of deliveries that were sent. The result says whether the outbox
+    /// is less than half full, so that waiting consumers should be resumed.
     pub fn left(&self, bytes: usize) -> bool {
         let before = self.queued_bytes.fetch_sub(bytes, Ordering::AcqRel);
         before - bytes < OUTBOX_BYTES_MAX / 2
     }
 
-    /// Who may go on now, if there is room. One at a time: of thousands of consumers the first few fill it again.
+    /// The next consumer to resume, if there is credit. Consumers resume one at a time, because the
+    /// first few of thousands can fill the outbox again.
     pub fn next_waiter(&self) -> Option<Waiter> {
         let mut inner = self.inner.lock();
         let is_full = self.queued_bytes.load(Ordering::Acquire) >= OUTBOX_BYTES_MAX;
         (!is_full).then(|| inner.waiters.pop_front())?
     }
 
-    /// Bytes of deliveries that wait.
+    /// The bytes of deliveries that are queued.
     pub fn queued_bytes(&self) -> usize {
         self.queued_bytes.load(Ordering::Acquire)
     }
 
-    /// What a delivery counts for.
+    /// The credit that a delivery uses.
     #[inline]
     pub fn weight(delivery: &Delivery) -> usize {
         DELIVERY_OVERHEAD + delivery.message.encoded_len()
     }
 
-    /// The connection is gone: whatever comes is dropped. Its consumers must be released by the caller.
+    /// Closes the outbox and drops whatever arrives later. The caller must release the connection's
+    /// consumers.
     pub fn close(&self) {
         let mut inner = self.inner.lock();
         inner.closed = true;
@@ -213,7 +219,7 @@ impl leveret_cluster::Notify for Outbox {
     }
 }
 
-/// A channel, at the moment it was asked.
+/// A snapshot of a channel.
 #[derive(Debug)]
 pub struct ChannelReport {
     /// Its number.
@@ -226,7 +232,7 @@ pub struct ChannelReport {
     pub prefetch_count: u32,
     /// Unacknowledged messages that all consumers together may have; 0 means unlimited.
     pub global_prefetch_count: u32,
-    /// Deliveries that are not acknowledged.
+    /// The number of unacknowledged deliveries.
     pub unacknowledged: usize,
     /// Publishes that are not confirmed yet.
     pub unconfirmed: u64,
@@ -234,16 +240,16 @@ pub struct ChannelReport {
     pub uncommitted: (u64, u64),
     /// Its consumers.
     pub consumers: Vec<ConsumerReport>,
-    /// What went through it.
+    /// The channel's message statistics.
     pub flow: Arc<FlowTotals>,
 }
 
-/// A consumer of a channel.
+/// A snapshot of a consumer.
 #[derive(Debug)]
 pub struct ConsumerReport {
     /// Its tag.
     pub tag: Box<[u8]>,
-    /// Its queue.
+    /// The queue that it consumes from.
     pub queue: Arc<QueueInfo>,
     /// Its place in the queue.
     pub slot: ConsumerSlot,
@@ -258,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn as_many_go_on_as_there_is_room_for() {
+    fn waiters_resume_in_order_while_there_is_credit() {
         let outbox = Outbox::default();
         let waiter = |key| Waiter {
             group: 1,
@@ -276,7 +282,7 @@ mod tests {
         assert!(!outbox.left(1), "too little to begin");
         assert!(outbox.left(OUTBOX_BYTES_MAX / 2));
         assert_eq!(outbox.next_waiter(), Some(waiter(1)));
-        // What the first one delivers fills it again; the others keep their places.
+        // The first consumer fills the outbox again. The others keep their order.
         outbox
             .queued_bytes
             .store(OUTBOX_BYTES_MAX, Ordering::Release);

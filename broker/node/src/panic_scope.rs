@@ -1,4 +1,7 @@
-//! Work that only looks. A panic in it leaves nothing half done: it ends that work, and not the process as any other one does.
+//! A scope for read-only work in which a panic is not fatal.
+//!
+//! Any other panic ends the process. Read-only work leaves no state half changed, so a panic in it
+//! ends only that work.
 
 use std::cell::Cell;
 
@@ -6,7 +9,7 @@ thread_local! {
     static LOOKS: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Holds what was so before.
+/// Restores the previous value of the thread's flag on drop.
 struct Before(bool);
 
 impl Drop for Before {
@@ -15,13 +18,13 @@ impl Drop for Before {
     }
 }
 
-/// Does such work. What it shows comes from clients.
+/// Runs read-only work, typically the rendering of data that clients supplied.
 pub fn only_look<R>(look: impl FnOnce() -> R) -> R {
     let _before = Before(LOOKS.replace(true));
     look()
 }
 
-/// Whether this thread does such work.
+/// Whether this thread is running read-only work. The panic hook checks it.
 pub fn only_looks() -> bool {
     LOOKS.get()
 }
@@ -31,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_look_is_over_when_it_panics() {
+    fn panic_ends_the_scope() {
         assert!(only_look(only_looks));
         let look = || only_look(|| assert!(!only_looks(), "what a client has sent"));
         assert!(std::panic::catch_unwind(look).is_err());

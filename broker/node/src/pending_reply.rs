@@ -1,9 +1,12 @@
-//! What a method waits for that another node has to say.
+//! Pending replies: how a protocol method waits for an answer from another node.
 //!
-//! A method's handler asks ([`crate::connection::core::Core::ask`]); if the answer is not there at once, the handler ends with a fault that means
-//! "not yet" and its frame stays unread. The answer wakes the connection, the frame is read again, and the handler, run from
-//! its beginning, finds the answers that it was given. So a handler has no states of its own; what it does before it asks must be
-//! checks only, and may be done twice.
+//! A method's handler asks the node. If the answer is not available at once, the handler returns a
+//! "not yet" fault and its frame stays unread. The answer wakes the connection, which reads the
+//! frame again and reruns the handler from the start; this time the handler finds the stored
+//! answer.
+//!
+//! Handlers therefore keep no state of their own. Whatever a handler does before it asks must be a
+//! check that is safe to repeat.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -18,95 +21,99 @@ use crate::outbox::Outbox;
 use crate::{Committed, InUse, Taken};
 use leveret_replication::{QueueReply, Reply};
 
-/// What became of a command of the metadata: its outcome, and what must be durable before anyone is told.
+/// The outcome of a metadata command, and the location that must be durable before the client is
+/// answered.
 pub type Proposed = Result<(Outcome, Option<Location>), Refusal>;
 
-/// An answer. Few are under way at a time, so their size does not matter.
+/// The answer to a [`Question`]. Few are in flight at a time, so the size does not matter.
 #[derive(Debug, Clone)]
 #[allow(clippy::large_enum_variant, reason = "one for each method that waits")]
 pub enum Answer {
-    /// Of a command of the metadata.
+    /// The result of a metadata command.
     Proposed(Proposed),
-    /// Ready messages and consumers of a queue.
+    /// A queue's numbers of ready messages and consumers.
     Counts(u64, u32),
-    /// Of an attached consumer; `None`: an exclusive one is in the way, or, on a node alone, the queue is gone.
+    /// The attached consumer. `None` if exclusivity forbids it or, on a standalone node, the queue
+    /// is gone.
     Attached(Option<ConsumerSlot>),
-    /// Of basic.get.
+    /// The result of `basic.get`; `None` for an empty queue.
     Got(Option<GetResult>),
-    /// Of queue.purge, or of a delete: how many messages went.
+    /// The number of messages that a purge or a delete removed.
     Purged(u64),
-    /// Of basic.cancel: nothing more is delivered. Of a consumer: its queue is gone. Of a wait for the metadata, or for the other nodes: they are there.
+    /// The request ended without a value: a cancel is complete, the queue of a consumer to attach
+    /// is gone, or a wait for the metadata or for the other nodes is over.
     Ended,
-    /// Of tx.commit.
+    /// The result of `tx.commit`.
     Committed(Committed),
-    /// Of a look at another node's consumer of direct replies, or at a connection: whether it is there.
+    /// Whether a direct reply-to consumer or a connection exists on another node.
     Found(bool),
-    /// Of a direct reply to a consumer on another node.
+    /// The outcome of a direct reply to a consumer on another node.
     Replied(Taken),
-    /// What the other nodes have open.
+    /// The other nodes' connection and channel counts.
     InUse(InUse),
-    /// The node that has it is gone, or gave no answer in time.
+    /// The responsible node is gone or did not answer in time.
     Unavailable(String),
 }
 
-/// What is asked for.
+/// The kind of request that a method waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Question {
-    /// A change of the metadata.
+    /// A metadata change.
     Proposal,
-    /// Messages and consumers of a queue.
+    /// A queue's numbers of ready messages and consumers.
     Counts,
-    /// A consumer is to be attached.
+    /// Attaching a consumer.
     Attach,
-    /// A consumer is to get nothing more.
+    /// Cancelling a consumer.
     Cancel,
-    /// basic.get.
+    /// A `basic.get`.
     Get,
-    /// queue.purge.
+    /// A `queue.purge`.
     Purge,
-    /// queue.delete of a mirrored queue if it is empty, or unused.
+    /// A `queue.delete` with `if-empty` or `if-unused`.
     Delete,
-    /// tx.commit.
+    /// A `tx.commit`.
     Commit,
-    /// A consumer of direct replies, or what became of a reply to one.
+    /// The existence of a direct reply-to consumer, or the outcome of a reply to one.
     Reply,
-    /// The metadata, as the cluster has them.
+    /// A wait until this node's metadata is up to date.
     Metadata,
-    /// Whether all nodes know of something that is there.
+    /// A wait until all nodes have applied a metadata change.
     Everywhere,
-    /// Connections and channels on the other nodes, where they are limited.
+    /// The other nodes' connection and channel counts, to enforce a limit.
     InUse,
-    /// Whether the connection is there that has a queue for itself.
+    /// Whether the connection that owns an exclusive queue is still open.
     Owner,
 }
 
-/// Consumers that were attached for a connection which ended, or failed, before it heard of them: to be released, or they would hold
-/// messages for nobody. By group.
+/// Consumers, with their groups, whose connection ended before it saw the answer to their attach.
+/// They must be released, or they would hold messages forever.
 #[derive(Debug, Default)]
 pub struct Orphans(Mutex<Vec<(GroupId, ConsumerSlot)>>);
 
 impl Orphans {
-    /// Takes those that there are.
+    /// Takes all recorded consumers.
     pub fn take(&self) -> Vec<(GroupId, ConsumerSlot)> {
         std::mem::take(&mut *self.0.lock())
     }
 }
 
-/// One question that waits for its answer.
+/// One request that waits for its answer.
 #[derive(Debug)]
 pub struct Ticket {
     question: Question,
     answer: Mutex<Option<Answer>>,
     outbox: Arc<Outbox>,
-    /// The method has its answer.
+    /// The handler has taken the answer.
     taken: AtomicBool,
-    /// Where a consumer goes that nobody takes.
+    /// The list that receives an attached consumer if the answer is never taken.
     orphans: OnceLock<(GroupId, Arc<Orphans>)>,
 }
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        // Whoever drops it may hold the lock of the consumer's session: it is only noted here.
+        // The dropping thread may hold the lock of the consumer's session, so the consumer is only
+        // recorded here and released later.
         if !*self.taken.get_mut()
             && let Some(Answer::Attached(Some(slot))) = self.answer.get_mut()
             && let Some((group, orphans)) = self.orphans.get()
@@ -129,7 +136,7 @@ impl Reply for Ticket {
 }
 
 impl Ticket {
-    /// A question of the connection with this outbox.
+    /// Creates a request whose answer wakes the connection that owns `outbox`.
     pub fn new(question: Question, outbox: Arc<Outbox>) -> Arc<Ticket> {
         Arc::new(Ticket {
             question,
@@ -140,52 +147,53 @@ impl Ticket {
         })
     }
 
-    /// A consumer of a group is asked for: if nobody takes it, it is one of these.
+    /// Marks this as a request to attach a consumer in `group`. If the answer is never taken, the
+    /// consumer is added to `orphans`.
     pub fn attaches(&self, group: GroupId, orphans: &Arc<Orphans>) {
-        // It asks once.
+        // Called once per request.
         let _ = self.orphans.set((group, Arc::clone(orphans)));
     }
 
-    /// The answer, for the method that has asked.
+    /// Returns the answer to the handler that asked, and marks it as taken.
     pub fn take(&self) -> Option<Answer> {
         let answer = self.get()?;
         self.taken.store(true, Ordering::Release);
         Some(answer)
     }
 
-    /// Answers it while it is being asked: nobody waits yet.
+    /// Stores an answer that is available at once, without waking the connection.
     pub fn set(&self, answer: Answer) {
         self.answer.lock().get_or_insert(answer);
     }
 
-    /// Answers it, and wakes the connection. A second answer counts for nothing.
+    /// Stores the answer and wakes the connection. A second answer is ignored.
     pub fn answer(&self, answer: Answer) {
         self.set(answer);
         self.outbox.wake();
     }
 
-    /// The answer, if it is there.
+    /// The answer, if it has arrived.
     pub fn get(&self) -> Option<Answer> {
         self.answer.lock().clone()
     }
 
-    /// Whether it is answered.
+    /// Whether the answer has arrived.
     pub fn is_answered(&self) -> bool {
         self.answer.lock().is_some()
     }
 }
 
-/// The questions of the method that is being handled, in the order in which it asks.
+/// The requests of the method that is being handled, in the order in which it made them.
 #[derive(Debug, Default)]
 pub struct Asked {
     tickets: Vec<Arc<Ticket>>,
-    /// Questions that this run of the handler has come to.
+    /// The position in `tickets` that the current run of the handler has reached.
     at: usize,
 }
 
 impl Asked {
-    /// The ticket of the next question, if it was asked in an earlier run. Questions that the handler has no need to ask again are
-    /// passed over.
+    /// The next request of this kind, if an earlier run made it. Requests that the handler does not
+    /// repeat are skipped.
     pub fn next(&mut self, question: Question) -> Option<Arc<Ticket>> {
         let rest = self.tickets.get(self.at..)?;
         let found = rest.iter().position(|t| t.question == question)?;
@@ -193,41 +201,42 @@ impl Asked {
         rest.get(found).cloned()
     }
 
-    /// Whether such a question was asked in an earlier run, which has done its checks.
+    /// Whether an earlier run made such a request, and so has passed the checks before it.
     pub fn before(&self, question: Question) -> bool {
         self.tickets.iter().any(|t| t.question == question)
     }
 
-    /// Whether something was asked that follows a look at the metadata. Behind [`Question::Owner`] they are looked at anew.
+    /// Whether an earlier run has read the metadata and made a request based on it. After
+    /// [`Question::Owner`] the metadata is read again, so that request does not count.
     pub fn has_looked(&self) -> bool {
         let again = [Question::Metadata, Question::Owner];
         self.tickets.iter().any(|t| !again.contains(&t.question))
     }
 
-    /// A question that was asked now.
+    /// Records a new request.
     pub fn push(&mut self, ticket: Arc<Ticket>) {
         self.tickets.push(ticket);
         self.at = self.tickets.len();
     }
 
-    /// Nothing was asked.
+    /// Whether the method has made no request.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.tickets.is_empty()
     }
 
-    /// The handler begins again.
+    /// Rewinds for the next run of the handler.
     pub fn restart(&mut self) {
         self.at = 0;
     }
 
-    /// The method is done.
+    /// Forgets all requests once the method is done.
     pub fn clear(&mut self) {
         self.tickets.clear();
         self.at = 0;
     }
 
-    /// An answer is awaited.
+    /// Whether the last request still waits for its answer.
     pub fn waits(&self) -> bool {
         self.tickets.last().is_some_and(|last| !last.is_answered())
     }
@@ -240,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_consumer_that_nobody_takes_is_an_orphan() {
+    fn untaken_attach_answer_leaves_an_orphan() {
         let mut machine = Machine::new(1);
         machine.create(1, Settings::default(), 0);
         let spec = ConsumerSpec {

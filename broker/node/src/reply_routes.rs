@@ -1,4 +1,5 @@
-//! Consumers of direct replies, by token (RabbitMQ extension, direct reply-to).
+//! Direct reply-to (a RabbitMQ extension): finds a reply's consumer by its token, on this node or
+//! on a peer.
 
 use std::sync::Arc;
 
@@ -11,23 +12,24 @@ use crate::cluster::rpc::Matter;
 use crate::outbox::Outbox;
 use crate::pending_reply::{Answer, Ticket};
 
-/// Bytes that may wait for one connection before it takes no more replies: nobody holds their publishers back.
+/// A connection with this many undelivered bytes takes no more replies. The limit is needed because
+/// reply publishers get no backpressure.
 const REPLY_BYTES_MAX: usize = 64 << 20;
 
-/// Whether the consumer of a direct reply has taken it.
+/// The outcome of delivering a direct reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Taken {
-    /// Its connection has it.
+    /// The reply is in the consumer's outbox.
     Yes = 1,
-    /// Nobody waits for it any more.
+    /// The consumer does not exist.
     Gone = 2,
-    /// It reads too slowly, or its node cannot be reached.
+    /// The consumer reads too slowly, or its node is unreachable.
     No = 3,
 }
 
 impl Taken {
-    /// What the consumer's node has answered, if it has.
+    /// Decodes the answer of the consumer's node. No answer counts as `No`.
     fn of(answer: Option<&[u8]>) -> Taken {
         match answer {
             Some([1]) => Taken::Yes,
@@ -37,10 +39,11 @@ impl Taken {
     }
 }
 
-/// A connection, and its handle of the consumer.
+/// A connection's outbox and the connection's handle for the consumer.
 type Consumer = (Arc<Outbox>, u64);
 
-/// Where replies go. Fewer than there are channels: each has one consumer of replies at most.
+/// The direct reply-to consumers of this node, by token. A channel has at most one, which bounds
+/// the map.
 #[derive(Default)]
 pub struct ReplyRoutes(RwLock<FxHashMap<Box<str>, Consumer>>);
 
@@ -51,29 +54,29 @@ impl std::fmt::Debug for ReplyRoutes {
 }
 
 impl ReplyRoutes {
-    /// A channel consumes replies.
+    /// Registers a channel's reply consumer.
     pub fn insert(&self, token: &str, outbox: Arc<Outbox>, handle: u64) {
         self.0.write().insert(token.into(), (outbox, handle));
     }
 
-    /// It does not any more.
+    /// Removes a reply consumer.
     pub fn remove(&self, token: &str) {
         self.0.write().remove(token);
     }
 
-    /// Who gets the replies for a token.
+    /// Looks up the consumer for a token.
     pub fn find(&self, token: &str) -> Option<Consumer> {
         self.0.read().get(token).cloned()
     }
 }
 
-/// The node that a token names: `g`, its number, a dot.
+/// The id of the node that issued a token of the form `g<node id>.<random>`.
 fn home_of(token: &str) -> Option<u64> {
     token.strip_prefix('g')?.split_once('.')?.0.parse().ok()
 }
 
 impl Node {
-    /// A token for a new consumer of replies. In a cluster it names the node.
+    /// Generates the token for a new reply consumer. In a cluster it contains the node's id.
     pub fn new_reply_token(&self) -> String {
         match self.mirror() {
             Some(mirror) => self.new_name(&format!("g{}.", mirror.id())),
@@ -81,13 +84,13 @@ impl Node {
         }
     }
 
-    /// The other node that the consumer with a token is on; `None`: it is here, or nowhere.
+    /// The peer that hosts a token's consumer, or `None` if the token is local or names no node.
     pub fn reply_home(&self, token: &str) -> Option<u64> {
         let mirror = self.mirror()?;
         home_of(token).filter(|home| *home != mirror.id())
     }
 
-    /// Whether another node's consumer of replies is there.
+    /// Asks the peer `home` whether a reply consumer exists.
     pub fn find_reply_for(&self, home: u64, token: &str, ticket: &Arc<Ticket>) -> Option<Answer> {
         let Some(mirror) = self.mirror() else {
             return Some(Answer::Found(false));
@@ -101,7 +104,7 @@ impl Node {
         None
     }
 
-    /// Gives a reply to its consumer on another node, which says what becomes of it.
+    /// Sends a reply to its consumer on the peer `home`, which answers with the outcome.
     pub fn deliver_reply_for(
         &self,
         home: u64,
@@ -120,7 +123,7 @@ impl Node {
         None
     }
 
-    /// Gives a reply to its consumer, on this node.
+    /// Delivers a reply to its consumer on this node.
     pub fn take_reply(&self, token: &str, message: Message) -> Taken {
         let Some((link, handle)) = self.reply_routes.find(token) else {
             return Taken::Gone;
@@ -146,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_names_its_node() {
+    fn reply_token_names_its_home_node() {
         assert_eq!(home_of("g12.abc"), Some(12));
         for other in ["", "spec", "g1abc", "g.abc", "gx.abc", "12.abc"] {
             assert_eq!(home_of(other), None, "{other}");

@@ -1,24 +1,26 @@
-//! Whether this node serves clients, as its operator wants it: `stop_app`, and `drain` on a node alone.
+//! Whether the operator wants this node to serve clients: the state that `stop_app` sets, and that
+//! `drain` sets on a standalone node.
 //!
-//! Of a node in a cluster, that it is drained is in the metadata (`mirror::drain`); this is of the process and ends with it.
+//! The state lasts as long as the process. In a cluster, the metadata records that a node is
+//! drained.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
 use tokio::sync::Notify;
 
-/// What an operator wants of the node.
+/// The serving state that an operator has requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Presence {
-    /// To serve clients.
+    /// The node serves clients.
     Here = 0,
-    /// To serve none, before it is stopped.
+    /// The node serves no clients, in preparation for a shutdown.
     Drained = 1,
-    /// To be as if stopped.
+    /// The node behaves as if it were stopped (`stop_app`).
     Stopped = 2,
 }
 
-/// See the module.
+/// The requested serving state, which the server watches, and whether the server is listening.
 #[derive(Debug, Default)]
 pub struct Away {
     presence: AtomicU8,
@@ -28,7 +30,7 @@ pub struct Away {
 }
 
 impl Away {
-    /// What is wanted.
+    /// The requested state.
     pub fn presence(&self) -> Presence {
         match self.presence.load(Ordering::Acquire) {
             0 => Presence::Here,
@@ -37,38 +39,38 @@ impl Away {
         }
     }
 
-    /// Wants something else; the server follows. That ends a suspension.
+    /// Requests a state and wakes the server to apply it. Also ends a suspension.
     pub fn set(&self, presence: Presence) {
         self.presence.store(presence as u8, Ordering::Release);
         self.suspend(false);
     }
 
-    /// Whether clients that are here stay and no new ones are taken.
+    /// Whether the listeners are suspended: open connections stay and new ones are not accepted.
     pub fn is_suspended(&self) -> bool {
         self.suspended.load(Ordering::Acquire)
     }
 
-    /// Takes no new clients, or takes them again; the server follows.
+    /// Suspends or resumes the listeners and wakes the server to apply that.
     pub fn suspend(&self, suspended: bool) {
         self.suspended.store(suspended, Ordering::Release);
         self.bell.notify_one();
     }
 
-    /// Waits until something else is wanted.
+    /// Waits until the requested state or the suspension changes.
     pub async fn changed(&self) {
         self.bell.notified().await;
     }
 
-    /// Whether the server takes clients.
+    /// Whether the server accepts connections.
     pub fn is_listening(&self) -> bool {
         self.listening.load(Ordering::Acquire)
     }
 
-    /// The server takes clients now, or does not.
+    /// Records whether the server accepts connections.
     pub fn set_listening(&self, listening: bool) {
         self.listening.store(listening, Ordering::Release);
     }
 }
 
-/// RabbitMQ's text when a node stops.
+/// RabbitMQ's connection.close text when a node stops.
 pub const STOPPED: &str = "broker forced connection closure with reason 'shutdown'";

@@ -8,17 +8,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::Node;
 
-/// A question to a node: to watch, and what it has seen.
+/// A poll of a node: starts or renews a watch, and fetches new events.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Look {
-    /// What is to be watched from now on; nothing if that is for no time.
+    /// The watch to start or renew. Ignored if its duration is 0.
     pub asked: Asked,
-    /// By node, the last event that is known already.
+    /// The number of the last event already fetched, by node name.
     pub after: BTreeMap<String, u64>,
 }
 
 impl Look {
-    /// Done on this node.
+    /// Executes the poll on this node.
     pub fn here(&self, node: &Node) -> Seen {
         if self.asked.seconds > 0 {
             let id = self.asked.queue.as_deref().and_then(|name| {

@@ -52,5 +52,5 @@ pub type QueueId = u64;
 /// A message's number in its queue. Grows by one for each message enqueued; gaps are allowed, reuse never.
 pub type Seq = u64;
 
-/// Bytes of the bodies that one look at a queue reads.
+/// The maximum number of body bytes that one peek reads.
 pub const PEEK_BYTES_MAX: u64 = 16 << 20;

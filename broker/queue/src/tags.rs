@@ -1,26 +1,30 @@
-//! Deliveries that wait to be settled, by the tags that they were given: those of a channel, and those that a session's consumer holds.
+//! A map from delivery tags to unacked deliveries, used by channels and by the consumers of a
+//! replication session.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::{QueueId, Settle, UnackedRange};
 
-/// Places from which on the few that wait among many settled ones are put aside.
+/// Length of `entries` from which it is checked for sparseness. If under 1/8 of it is unacked,
+/// those move to `stragglers`.
 const PLACES_SPARSE_MIN: usize = 1024;
 
-/// A tag is given once, ascending from 1; deliveries without acknowledgement leave no trace.
+/// Issues delivery tags, ascending from 1, and stores a value for each unacked delivery.
 ///
-/// Invariants: `entries` has the tags from `base` on, its front waits; `stragglers` has tags below `base`; memory is
-/// in proportion to what waits, however old the oldest of it is.
+/// # Invariants
+/// - `entries` covers consecutive tags from `base`, and its first element is unacked.
+/// - `stragglers` has only tags below `base`.
+/// - Memory is proportional to the number of unacked deliveries, however old the oldest is.
 #[derive(Debug)]
 pub struct Tags<T> {
-    /// Tags given so far.
+    /// The last tag issued.
     given: u64,
-    /// The first entry's tag is `base`.
+    /// The tag of the first element of `entries`.
     base: u64,
     entries: VecDeque<Option<T>>,
-    /// How many of `entries` wait.
+    /// The number of unacked deliveries in `entries`.
     waiting: usize,
-    /// Those that stayed while most around them were settled.
+    /// Old deliveries that stayed unacked while most of their neighbours were settled.
     stragglers: BTreeMap<u64, T>,
 }
 
@@ -37,13 +41,13 @@ impl<T> Default for Tags<T> {
 }
 
 impl<T> Tags<T> {
-    /// A tag for a delivery that needs no acknowledgement.
+    /// Issues a tag for a delivery that needs no acknowledgement.
     #[inline]
     pub fn skip(&mut self) -> u64 {
         self.push(None)
     }
 
-    /// A tag for a delivery that waits.
+    /// Issues a tag for an unacked delivery and stores its value.
     #[inline]
     pub fn add(&mut self, unacked: T) -> u64 {
         self.push(Some(unacked))
@@ -75,12 +79,12 @@ impl<T> Tags<T> {
         self.waiting = 0;
     }
 
-    /// Whether a tag waits.
+    /// Whether `tag` is unacked.
     pub fn contains(&self, tag: u64) -> bool {
         self.get(tag).is_some()
     }
 
-    /// One that waits.
+    /// Returns the value of an unacked delivery.
     pub fn get(&self, tag: u64) -> Option<&T> {
         match self.place(tag) {
             Some(at) => self.entries.get(at)?.as_ref(),
@@ -92,7 +96,7 @@ impl<T> Tags<T> {
         usize::try_from(tag.checked_sub(self.base)?).ok()
     }
 
-    /// Takes one.
+    /// Removes an unacked delivery and returns its value.
     #[inline]
     pub fn take(&mut self, tag: u64) -> Option<T> {
         let Some(at) = self.place(tag) else {
@@ -104,7 +108,8 @@ impl<T> Tags<T> {
         Some(unacked)
     }
 
-    /// Takes all up to `tag`, 0 meaning all, in order. `false`: the tag does not wait, and nothing was taken.
+    /// Removes all deliveries up to and including `tag`, or all if it is 0, and passes them to `f`
+    /// in order. Returns `false` and removes nothing if a non-zero `tag` is not unacked.
     pub fn take_up_to(&mut self, tag: u64, mut f: impl FnMut(u64, T)) -> bool {
         if tag != 0 && !self.contains(tag) {
             return false;
@@ -129,7 +134,7 @@ impl<T> Tags<T> {
         true
     }
 
-    /// Puts taken ones back under their tags (a transaction was rolled back).
+    /// Puts removed deliveries back under their tags, for a transaction rollback.
     pub fn restore(&mut self, taken: impl Iterator<Item = (u64, T)>) {
         for (tag, unacked) in taken {
             let entry = self.place(tag).and_then(|at| self.entries.get_mut(at));
@@ -137,7 +142,7 @@ impl<T> Tags<T> {
                 Some(entry) => {
                     self.waiting += usize::from(entry.replace(unacked).is_none());
                 }
-                // Below the front, or nothing else waits.
+                // The tag is below `base`, or `entries` is empty.
                 None => {
                     if self.entries.is_empty() {
                         self.base = self.given + 1;
@@ -158,48 +163,48 @@ impl<T> Tags<T> {
         }
     }
 
-    /// How many wait.
+    /// The number of unacked deliveries.
     pub fn len(&self) -> usize {
         self.waiting + self.stragglers.len()
     }
 
-    /// None waits.
+    /// Whether there are no unacked deliveries.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The tag given last.
+    /// The last tag issued, or 0.
     pub fn given(&self) -> u64 {
         self.given
     }
 
-    /// The one that has waited longest.
+    /// The unacked delivery with the lowest tag.
     pub fn oldest(&self) -> Option<(u64, &T)> {
         self.iter().next()
     }
 
-    /// All, in order of their tags.
+    /// Iterates over the unacked deliveries in tag order.
     pub fn iter(&self) -> impl Iterator<Item = (u64, &T)> {
         let places = (self.base..).zip(&self.entries);
         let aside = self.stragglers.iter().map(|(tag, unacked)| (*tag, unacked));
         aside.chain(places.filter_map(|(tag, unacked)| Some((tag, unacked.as_ref()?))))
     }
 
-    /// The same, to be changed.
+    /// Iterates mutably over the values in tag order.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
         let places = self.entries.iter_mut().flatten();
         self.stragglers.values_mut().chain(places)
     }
 }
 
-/// Deliveries of one consumer that are settled alike.
+/// A range of one consumer's deliveries that are settled in the same way.
 #[derive(Clone, Copy, Debug)]
 pub struct SettleRange {
     /// The queue.
     pub queue: QueueId,
     /// How.
     pub how: Settle,
-    /// Which.
+    /// The consumer and its delivery numbers.
     pub range: UnackedRange,
 }
 
@@ -212,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn tags_are_given_once_and_taken_once() {
+    fn each_tag_is_issued_once_and_removed_once() {
         let mut tags = Tags::default();
         assert_eq!(tags.skip(), 1);
         assert_eq!(tags.add(7), 2);
@@ -228,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tag_that_is_settled_takes_nothing_with_it() {
+    fn multiple_ack_of_a_settled_tag_removes_nothing() {
         let mut tags = Tags::default();
         for number in 1..=5 {
             tags.add(number);
@@ -247,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_restored_is_where_it_was() {
+    fn restored_deliveries_keep_their_tags() {
         let mut tags = Tags::default();
         for number in 1..=6 {
             tags.add(number);
@@ -267,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn one_old_delivery_does_not_cost_a_place_for_every_later_one() {
+    fn one_old_unacked_delivery_does_not_grow_memory() {
         let mut tags = Tags::default();
         let old = tags.add(1);
         for number in 2..100_000 {
@@ -296,9 +301,9 @@ mod tests {
         assert!(tags.is_empty());
     }
 
-    /// Against a plain map, with operations from a small generator.
+    /// Compares against a `BTreeMap` under pseudo-random operations.
     #[test]
-    fn does_what_a_map_does() {
+    fn behaves_like_a_map() {
         let mut tags = Tags::default();
         let mut map: BTreeMap<u64, u64> = BTreeMap::new();
         let mut state = 1_u64;

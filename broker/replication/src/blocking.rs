@@ -1,12 +1,14 @@
-//! Long work on a thread that serves connections.
+//! Keeps large copies from stalling the async runtime.
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// Bytes that take long to copy: about a millisecond, and several on a busy machine.
+/// Size from which a copy counts as blocking. It takes about 1 ms, and several on a busy machine.
 pub const LONG_BYTES: usize = 4 << 20;
 
-/// Does work about so many bytes. If that is long, another thread takes over what this one serves besides: sockets and timers, and so the
-/// heartbeats by which nodes know that this one is there.
+/// Runs `work`, which processes about `bytes` bytes.
+///
+/// From [`LONG_BYTES`] on it uses `block_in_place`, so that another thread takes over this worker's
+/// sockets and timers, including the heartbeats to other nodes.
 #[inline]
 pub fn aside<R>(bytes: usize, work: impl FnOnce() -> R) -> R {
     match bytes >= LONG_BYTES && has_others() {
@@ -15,7 +17,7 @@ pub fn aside<R>(bytes: usize, work: impl FnOnce() -> R) -> R {
     }
 }
 
-/// Whether there can be another thread. Not so in simulations and some tests.
+/// Whether this is a multi-threaded runtime. Simulations and some tests have none.
 #[cold]
 fn has_others() -> bool {
     Handle::try_current().is_ok_and(|h| h.runtime_flavor() == RuntimeFlavor::MultiThread)

@@ -1,4 +1,9 @@
-//! Bodies that are not in memory: read from the journal or the pager.
+//! Disk access for message bodies: reading them back, paging them out, and relocating them for
+//! compaction.
+//!
+//! A body that is not in memory is in the journal or in the *pager*, a second journal for messages
+//! that were evicted from memory without being journaled. Standalone nodes and cluster nodes both
+//! use this module.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -16,13 +21,13 @@ use leveret_queue::{
 use leveret_storage::{Journal, ReadError, Record, RecordKind};
 use parking_lot::Mutex;
 
-/// The group of all records in the pager.
+/// The group id of all records in the pager.
 const PAGER_GROUP: u32 = 1;
 
-/// Why the node must stop, once.
+/// A callback that stops the node with the given reason. Called at most once.
 pub type Fatal = Box<dyn Fn(&str) + Send + Sync>;
 
-/// The journal and the pager, as the queue machines see them.
+/// The queue machines' [`Store`], backed by the journal and the pager.
 pub struct BodyStore {
     journal: Arc<Journal>,
     pager: Arc<Journal>,
@@ -30,39 +35,41 @@ pub struct BodyStore {
     budget_bytes: AtomicU64,
     failed: AtomicBool,
     fatal: Fatal,
-    /// What is in each segment of the pager.
+    /// Message counts of each pager segment.
     paged: Mutex<HashMap<u32, Pages>>,
-    /// Bytes that a message takes in a segment besides its body, about: op header, names, properties. Learnt from those that were moved, so that
-    /// messages with large headers do not make a segment seem mostly dead, and be moved again and again.
+    /// Estimated bytes per message in a segment besides the body: op header, names and properties.
+    /// Learned from relocations. Without it, a segment of messages with large headers would look
+    /// mostly dead and be compacted again and again.
     overhead_bytes: AtomicU64,
-    /// Bytes of each message of a queue in the records that messages were moved into, by segment and offset. Those that are larger than the others of
-    /// their queue would seem to leave their segment mostly dead, and be moved again and again.
+    /// Measured message sizes in relocated records, by segment. Without them, messages larger than
+    /// their queue's average would make their segment look mostly dead and be relocated again and
+    /// again.
     moved: Mutex<HashMap<u32, Moved>>,
     under_way: Arc<UnderWay>,
 }
 
-/// Messages of a segment of the pager.
+/// Message counts of one pager segment.
 #[derive(Clone, Copy, Default)]
 struct Pages {
-    /// Those that wait there.
+    /// Messages that are still live.
     waiting: u64,
-    /// All that were put there.
+    /// Messages ever written.
     all: u64,
 }
 
-/// Messages leave a segment of the pager when less than this share of them waits there: one in four.
+/// A pager segment is sparse when fewer than one in this many of its messages are live.
 const PAGES_SHARE: u64 = 4;
-/// So many such segments stay as they are: they are being emptied by consumers, as a rule.
+/// The number of sparse segments to leave alone, because consumers are usually draining them.
 const SPARSE_KEPT: usize = 4;
 
-/// Bytes of each message, by the offset of its record and its queue.
+/// Bytes per message, by (record offset, queue).
 type Moved = HashMap<(u32, QueueId), u64>;
-/// Bytes and messages of each queue in a record.
+/// The total (bytes, messages) of each queue in one record.
 type Sizes = HashMap<QueueId, (u64, u64)>;
 
-/// What is taken for it before any message was moved.
+/// The overhead per message that is assumed until the first relocation.
 const OVERHEAD_BYTES: u64 = 80;
-/// A few messages with enormous headers must not make all segments seem full.
+/// Cap on the learned overhead, so that a few huge headers do not make all segments look full.
 const OVERHEAD_BYTES_MAX: u64 = 1024;
 
 impl std::fmt::Debug for BodyStore {
@@ -72,7 +79,7 @@ impl std::fmt::Debug for BodyStore {
 }
 
 impl BodyStore {
-    /// `budget_bytes`: bodies that may be in memory before waiting messages go to disk.
+    /// Creates a store. Ready messages are evicted from memory while bodies exceed `budget_bytes`.
     pub fn new(
         journal: Arc<Journal>,
         pager: Arc<Journal>,
@@ -94,7 +101,7 @@ impl BodyStore {
         }
     }
 
-    /// Adds up what of a queue lives in which segment.
+    /// Adds a queue's live messages and their estimated bytes to `live`, by segment.
     pub fn add_live(&self, id: QueueId, queue: &QueueState, live: &mut BTreeMap<u32, Live>) {
         let body_bytes = queue.bytes.checked_div(queue.messages()).unwrap_or(0);
         let each = self.overhead_bytes.load(Ordering::Relaxed) + body_bytes;
@@ -116,10 +123,11 @@ impl BodyStore {
         }
     }
 
-    /// Forgets what was moved into segments that are gone.
+    /// Forgets the measured sizes for segments that were removed.
     fn forget_moved(&self) {
         let there = self.journal.segments();
-        // The writer may not have come to the last ones yet.
+        // Keep segments after the last one listed: the journal's writer may not have created them
+        // yet.
         let last = there.last().map_or(0, |segment| segment.id);
         let is_there = |id| {
             there
@@ -130,7 +138,7 @@ impl BodyStore {
         moved.retain(|id, _| *id > last || is_there(*id));
     }
 
-    /// Counts bodies in memory.
+    /// The gauge of body bytes in memory.
     pub fn gauge(&self) -> &Arc<MemoryGauge> {
         &self.gauge
     }
@@ -145,7 +153,7 @@ impl BodyStore {
         self.budget_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// A body cannot be read, or an entry is not what was written: the node must stop.
+    /// Stops the node because a body is unreadable or an entry is corrupt.
     pub fn failed(&self, error: &StoreError) {
         if !self.failed.swap(true, Ordering::AcqRel) {
             (self.fatal)(&error.0);
@@ -164,7 +172,7 @@ impl BodyStore {
         )
     }
 
-    /// Removes segments of the pager that nothing is in.
+    /// Removes sealed pager segments that have no live messages.
     pub fn trim_pager(&self) {
         for segment in self.pager.segments() {
             let mut paged = self.paged.lock();
@@ -179,7 +187,8 @@ impl BodyStore {
         }
     }
 
-    /// Segments of the pager that a few messages keep, which nobody fetches.
+    /// Returns the sealed pager segments to compact: those that only a few unconsumed messages keep
+    /// alive.
     pub fn sparse_pages(&self) -> Vec<u32> {
         let segments = self.pager.segments();
         let paged = self.paged.lock();
@@ -193,7 +202,7 @@ impl BodyStore {
         sparse
     }
 
-    /// Whether a message waits in one of these segments of the pager, which ascend.
+    /// Whether `location` is in one of these pager segments, which must be sorted.
     pub fn is_paged_in(&self, segments: &[u32], location: Location) -> bool {
         let (_, at) = self.split(location);
         !location.is_journaled() && segments.binary_search(&at.segment()).is_ok()
@@ -214,7 +223,7 @@ impl Store for BodyStore {
         max: usize,
         out: &mut Vec<Stored>,
     ) -> Result<(), StoreError> {
-        /// Read ahead while a backlog is drained.
+        /// Read-ahead while a backlog is drained.
         const PREFETCH_BYTES: usize = 1 << 20;
         let (journal, at) = self.split(from);
         let mark = from.0 & Location::PAGED;
@@ -224,7 +233,7 @@ impl Store for BodyStore {
         }
         for record in journal.walk_segment(at) {
             let record = record.map_err(|e| StoreError(e.to_string()))?;
-            // Metadata records lie between those of the queues, and mean something else.
+            // Skip metadata records, which share the journal and have another format.
             let messages = matches!(
                 record.header.kind,
                 RecordKind::Entry | RecordKind::Relocated
@@ -233,7 +242,8 @@ impl Store for BodyStore {
                 continue;
             }
             if is_staged(&record) && record.location != at {
-                // Copies that nobody took, with gaps where the run has none. What was taken is a run of its own.
+                // Skip staged snapshot copies, which may have gaps where this run has none. A copy
+                // that the replica uses starts a run of its own.
                 continue;
             }
             let location = Location(record.location.to_u64() | mark);
@@ -253,13 +263,15 @@ impl Store for BodyStore {
         message: &Message,
     ) -> Result<Location, StoreError> {
         if !self.pager.has_room(message.encoded_len() as u64) {
-            // It stays in memory until there is room again: a write that found none would end the pager.
+            // The message stays in memory until there is free space. A failed write would poison
+            // the pager.
             return Err(StoreError("no room for the pager".into()));
         }
         let mut entry = EntryBuilder::with_capacity(message.encoded_len() + 128);
         entry.relocated(&[(queue, seq)], message);
         let entry = entry.finish(None);
-        // Held until the message is counted: its segment may be full by then, and would go as an empty one.
+        // Hold the lock until the message is counted. Otherwise its segment could be sealed and
+        // removed as empty.
         let mut paged = self.paged.lock();
         let at = self
             .pager
@@ -291,22 +303,25 @@ impl Store for BodyStore {
     }
 }
 
-/// Messages of one group that are to move out of segments.
+/// A compaction job that moves one group's live messages out of journal segments.
 pub struct Relocate<'a> {
-    /// Where they are.
+    /// The store that holds the messages.
     pub store: &'a BodyStore,
-    /// Whose.
+    /// The group that the messages belong to.
     pub group: GroupId,
-    /// What lives, sorted by id.
+    /// The state of the group's queues, sorted by id. It determines which messages are live.
     pub queues: &'a [(QueueId, QueueState)],
 }
 
 impl Relocate<'_> {
-    /// Has `write` append what lives in these segments, an entry at a time, with the places of its messages, and say where that is; ends behind the segment in
-    /// which about `bytes_max` bytes are reached. What lies behind a damaged record stays. Answers how many bytes there were.
+    /// Copies the live messages in `segments` into new entries, and returns the bytes written.
+    ///
+    /// `write` gets each entry with the (queue, sequence number) of its messages, appends it and
+    /// returns its location. The job stops after the segment in which it reaches `bytes_max`.
+    /// Messages after a damaged record stay in their segment.
     ///
     /// # Errors
-    /// A segment cannot be read, or what `write` says.
+    /// Returns an error if a segment cannot be read or `write` fails.
     pub fn run(
         &self,
         segments: &[u32],
@@ -316,7 +331,7 @@ impl Relocate<'_> {
             Vec<(QueueId, Seq)>,
         ) -> Result<leveret_storage::Location, ReclaimError>,
     ) -> Result<u64, ReclaimError> {
-        /// An entry of relocated messages is written when it is this large.
+        /// Size at which an entry of relocated messages is written.
         const ENTRY_BYTES: usize = 256 << 10;
         let (mut written, mut messages, mut bodies) = (0, 0, 0);
         let mut entry = EntryBuilder::default();
@@ -342,7 +357,8 @@ impl Relocate<'_> {
             for record in self.store.journal.walk_segment(start) {
                 let record = match record {
                     Err(ReadError::Damaged(damage)) => {
-                        // Perhaps dead, or another group's: no reason to keep the other segments too.
+                        // The record may be dead or belong to another group. Continue with the next
+                        // segment.
                         tracing::error!(%damage, "a segment of the journal cannot be emptied");
                         break;
                     }
@@ -382,12 +398,13 @@ impl Relocate<'_> {
     }
 }
 
-/// Whether its messages came with a snapshot.
+/// Whether a record was received in a snapshot transfer.
 fn is_staged(record: &Record) -> bool {
     record.header.kind == RecordKind::Relocated && record.header.index == STAGED
 }
 
-/// The messages of a record that live according to `queues` (sorted by id), each with the places where it does.
+/// Returns the messages of a record that are live in `queues` (sorted by id), each with its (queue,
+/// sequence number) pairs.
 fn live_messages(
     record: &Record,
     queues: &[(QueueId, QueueState)],
@@ -417,7 +434,8 @@ fn live_in_entry(
             return false;
         };
         queues.get(at).is_some_and(|(_, state)| {
-            // An earlier copy, or a truncated entry that gave somebody the number, is not where the run is.
+            // Check the location too: an older copy, or a truncated Raft entry, can have the same
+            // sequence number.
             let run = state.find(seq);
             run.is_some_and(|run| run.location == location || !staged && run.covers(location))
         })

@@ -1,10 +1,12 @@
-//! What a mirror was when it applied a check: its digest, at the check's index.
+//! Digests of a replica's state, which `check_mirrors` compares between nodes.
 //!
-//! A check is an entry that changes nothing. It goes through a group's log like any other, so every member applies it at the same index and
-//! computes its digest there, whatever goes on meanwhile. Here are the last few digests of one group; [`super::compare`] asks all nodes for them.
+//! A *check* is a log entry that changes nothing. Every member applies it at the same index and
+//! computes its digest there, so digests are comparable while traffic continues. Each group keeps
+//! its last few.
 //!
-//! The payload of a check in group 0: `1 u8, 1 u8, reserved u16, reserved u32, node u64, incarnation u64, number u64`, little-endian. One in a
-//! group of queues is [`leveret_queue::entry::Part::Check`].
+//! In the metadata group a check's payload is `1 u8, 1 u8, reserved u16, reserved u32, node u64,
+//! incarnation u64, number u64`, little-endian. In a queue group it is a
+//! [`leveret_queue::entry::Part::Check`].
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -14,26 +16,26 @@ use leveret_queue::{Replica, SessionId};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-/// Checks of a group whose digests are kept.
+/// The number of digests kept per group.
 const KEPT: usize = 8;
-/// Bytes that are hashed at a time.
+/// Bytes buffered per hash update.
 const BLOCK: usize = 8 << 10;
-/// How a check of group 0 begins.
+/// The first bytes of a check's payload in the metadata group.
 const HEAD: [u8; 8] = [1, 1, 0, 0, 0, 0, 0, 0];
 
-/// Which check: who asked, and the number of the question there.
+/// Identifies a check by the process that requested it and a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckId {
-    /// The node that asked.
+    /// The id of the requesting node.
     pub node: u64,
-    /// Its process.
+    /// The boot number of the requesting node.
     pub incarnation: u64,
-    /// From 1.
+    /// The check's number within that process, from 1.
     pub number: u64,
 }
 
 impl CheckId {
-    /// The session that asked, as entries have it.
+    /// The requesting process as a session id, which is how queue entries store it.
     pub fn session(self) -> SessionId {
         SessionId {
             node: self.node,
@@ -41,7 +43,7 @@ impl CheckId {
         }
     }
 
-    /// Of a session's question.
+    /// Builds the id from a session id and the check's number.
     pub fn of(session: SessionId, number: u64) -> CheckId {
         CheckId {
             node: session.node,
@@ -50,7 +52,7 @@ impl CheckId {
         }
     }
 
-    /// The payload of its entry in group 0.
+    /// Encodes the check as an entry of the metadata group.
     pub fn encode(self) -> Bytes {
         let mut out = HEAD.to_vec();
         for word in [self.node, self.incarnation, self.number] {
@@ -59,7 +61,7 @@ impl CheckId {
         Bytes::from(out)
     }
 
-    /// The check that is such a payload.
+    /// Decodes an entry of the metadata group. Returns `None` if it is not a check.
     pub fn decode(payload: &[u8]) -> Option<CheckId> {
         let words: &[u8; 24] = payload.strip_prefix(&HEAD)?.try_into().ok()?;
         let mut words = words
@@ -73,14 +75,14 @@ impl CheckId {
     }
 }
 
-/// What a mirror was.
+/// A replica's digest at one check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seen {
-    /// Index of the check's entry.
+    /// The log index of the check.
     pub index: u64,
-    /// SHA-256 of what is equal on all mirrors, in hexadecimal digits.
+    /// SHA-256, in hex, of the state that must be equal on all replicas.
     pub digest: String,
-    /// Microseconds that it took, during which the group did nothing else here.
+    /// Microseconds spent computing the digest, during which the replica was blocked.
     pub took_us: u64,
 }
 
@@ -96,7 +98,7 @@ impl Seen {
         }
     }
 
-    /// A group's queues at an index.
+    /// Computes the digest of a queue group's replica.
     pub fn queues(index: u64, replica: &Replica) -> Seen {
         let began = Instant::now();
         let mut hash = Sha256::new();
@@ -112,7 +114,7 @@ impl Seen {
         Seen::of(index, began, hash)
     }
 
-    /// The metadata at an index: `state` gives what a checkpoint of it has.
+    /// Computes the digest of the metadata. `state` returns its checkpoint encoding.
     pub fn metadata(index: u64, state: impl FnOnce() -> Vec<u8>) -> Seen {
         let began = Instant::now();
         let mut hash = Sha256::new();
@@ -121,12 +123,13 @@ impl Seen {
     }
 }
 
-/// The last checks that a mirror of one group has applied.
+/// The digests of one group's most recent checks.
 #[derive(Debug, Default)]
 pub struct Noted(VecDeque<(CheckId, Seen)>);
 
 impl Noted {
-    /// A check is applied. One that came before, as two leaders proposed it, is not looked at again.
+    /// Computes and stores the digest for a check. If two leaders proposed the same check, the
+    /// first entry counts.
     pub fn note(&mut self, id: CheckId, look: impl FnOnce() -> Seen) {
         if self.get(id).is_some() {
             return;
@@ -135,7 +138,7 @@ impl Noted {
         self.0.push_front((id, look()));
     }
 
-    /// What was seen at a check.
+    /// Returns the digest for a check, if it is still kept.
     pub fn get(&self, id: CheckId) -> Option<&Seen> {
         let mut noted = self.0.iter();
         noted.find(|(known, _)| *known == id).map(|(_, seen)| seen)
@@ -158,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_is_what_it_was_and_no_command() {
+    fn check_payload_round_trips_and_is_not_a_command() {
         let payload = id(9).encode();
         assert_eq!(CheckId::decode(&payload), Some(id(9)));
         assert!(super::super::proposals::Numbered::head(&payload).is_none());
@@ -170,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_look_counts_and_only_the_last_few_are_kept() {
+    fn first_digest_of_a_check_wins_and_old_checks_are_evicted() {
         let mut noted = Noted::default();
         let seen = |index| Seen::metadata(index, Vec::new);
         for number in 1..=20 {
@@ -184,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_digest_is_of_everything_but_the_places() {
+    fn digest_covers_queue_state_but_not_journal_locations() {
         let of = |build: &dyn Fn(&mut BatchBuilder), at: u64| {
             let mut batch = BatchBuilder::default();
             build(&mut batch);
@@ -198,7 +201,7 @@ mod tests {
         assert_eq!(one, of(&|batch| batch.create(5, 0), 4096));
         assert_ne!(one, of(&|batch| batch.create(5, 1), 64));
         assert_ne!(one, of(&|batch| batch.create(6, 0), 64));
-        // The check itself changes nothing.
+        // A check does not change the digest.
         let none = Seen::queues(1, &Replica::new()).digest;
         assert_eq!(none, of(&|batch| batch.check(id(1).session(), 1), 64));
     }

@@ -1,13 +1,16 @@
-//! This node's changes of the metadata, on their way through group 0.
+//! Tracks this node's metadata commands from proposal to reply.
 //!
-//! A command gets a number in this node's session, goes to the leader of group 0, and again to the next one until it is seen to be
-//! applied here; the state machine applies each number of a session once ([`Applied`]). Its answer waits until every node that may serve
-//! a publish has applied it too, so that after a `-ok` a publish through any of them sees the change.
+//! Each command gets the next number in this node's session and goes to the leader of the metadata
+//! group (group 0). It is resent to every new leader until this node has applied it. The state
+//! machine applies each number once ([`Applied`]). The reply waits until every node that may serve
+//! publishes has applied the command too, so that after an AMQP `-ok` a publish through any node
+//! sees the change.
 //!
-//! The next leader may come after hours, if this node was cut off. What nobody wants any more by then is not changed behind the backs of those who went on
-//! elsewhere ([`Proposals::propose_while`]).
+//! A partitioned node may find its next leader hours later. Commands that their callers have
+//! abandoned by then are replaced by no-ops ([`Proposals::propose_while`]).
 //!
-//! The payload of an entry: `1 u8, 0 u8, reserved u16, reserved u32, node u64, incarnation u64, number u64, JSON of the command`.
+//! An entry's payload is `1 u8, 0 u8, reserved u16, reserved u32, node u64, incarnation u64, number
+//! u64`, then the command as JSON.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -20,39 +23,39 @@ use parking_lot::Mutex;
 
 use super::session::Leader;
 
-/// Commands of this node that are under way at most.
+/// Limit on this node's commands in flight.
 const UNDER_WAY_MAX: usize = 65_536;
-/// Bytes before the command.
+/// Size of the header before the command, in bytes.
 const HEAD: usize = 32;
 
-/// Who waits until a change is known everywhere.
+/// A callback for when all serving nodes have applied an index.
 type Waits = Box<dyn FnOnce() + Send>;
 
-/// Who is told what became of a command.
+/// A callback that receives a command's outcome.
 pub type Told = Box<dyn FnOnce(Result<Outcome, Refusal>) + Send>;
 
-/// Whether a command is wanted still. It is asked under a lock, and may only look.
+/// Returns whether a command should still be resent. It runs under a lock, so it must only read.
 pub type Wanted = Box<dyn Fn() -> bool + Send>;
 
-/// How commands reach the leader of group 0, in the order of the calls.
+/// Carries commands to the metadata leader, preserving call order.
 pub trait Carrier: Send + Sync {
-    /// Sends, or drops what cannot be sent: everything is sent again to the next leader.
+    /// Sends a command, or drops it if the leader is unreachable. It is resent to the next leader.
     fn carry(&self, to: Leader, payload: Bytes);
 }
 
-/// A command as an entry of group 0 has it.
+/// An entry of the metadata group: a command with its session and number.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Numbered {
-    /// Whose.
+    /// The session that proposed the command.
     pub session: SessionId,
-    /// Its number there.
+    /// The command's number in that session.
     pub number: u64,
-    /// The command.
+    /// The change to apply.
     pub command: Command,
 }
 
 impl Numbered {
-    /// The entry's payload.
+    /// Encodes an entry's payload.
     pub fn encode(session: SessionId, number: u64, command: &Command) -> Bytes {
         let mut out = vec![1, 0, 0, 0, 0, 0, 0, 0];
         for word in [session.node, session.incarnation, number] {
@@ -62,7 +65,7 @@ impl Numbered {
         Bytes::from(out)
     }
 
-    /// Session and number of a payload, without a look at the command.
+    /// Decodes only the session and the number. Returns `None` if the payload is not a command.
     pub fn head(payload: &[u8]) -> Option<(SessionId, u64)> {
         let word = |at: usize| {
             let bytes = payload.get(at..at + 8)?;
@@ -78,10 +81,10 @@ impl Numbered {
         Some((session, word(24)?))
     }
 
-    /// Decodes a payload.
+    /// Decodes an entry's payload.
     ///
     /// # Errors
-    /// It is none, or a newer program wrote it.
+    /// Returns an error if the payload is not a command, or is one that this version does not know.
     pub fn decode(payload: &[u8]) -> Result<Numbered, String> {
         let (session, number) = Self::head(payload).ok_or("not a command of the metadata")?;
         let json = payload.get(HEAD..).unwrap_or_default();
@@ -94,7 +97,7 @@ impl Numbered {
     }
 }
 
-/// Changes nothing: no node has the number 0.
+/// A command that changes nothing, since no node has id 0.
 pub fn nothing() -> Command {
     Command::NodeJoined(ChangeNode { node: 0 })
 }
@@ -104,31 +107,31 @@ struct UnderWay {
     payload: Bytes,
     wanted: Wanted,
     told: Option<Told>,
-    /// Applied here at this index, with this outcome.
+    /// The log index and the outcome, once this node has applied the command.
     applied: Option<(u64, Result<Outcome, Refusal>)>,
 }
 
 #[derive(Default)]
 struct Inner {
     leader: Option<Leader>,
-    /// The last leader that there was.
+    /// The most recent leader, kept while `leader` is `None`.
     followed: Option<Leader>,
     last: u64,
     under_way: VecDeque<UnderWay>,
-    /// Nodes that may serve a publish, and how far each has come.
+    /// The applied index of each other node that may serve publishes.
     others: BTreeMap<u64, u64>,
-    /// Who waits for these to come up to an index.
+    /// Callbacks that wait for all of `others` to reach an index.
     waiting: Vec<(u64, Waits)>,
 }
 
 impl Inner {
-    /// What all nodes that may serve a publish have applied, but for this one.
+    /// The lowest applied index among the other nodes that may serve publishes.
     fn everywhere(&self) -> u64 {
         self.others.values().copied().min().unwrap_or(u64::MAX)
     }
 }
 
-/// See the module.
+/// This node's metadata commands in flight, and the other nodes' progress in applying them.
 pub struct Proposals {
     session: SessionId,
     inner: Mutex<Inner>,
@@ -146,7 +149,7 @@ impl std::fmt::Debug for Proposals {
 }
 
 impl Proposals {
-    /// None so far.
+    /// Creates an empty tracker that has no leader yet.
     pub fn new(session: SessionId, carrier: Arc<dyn Carrier>) -> Proposals {
         Proposals {
             session,
@@ -155,12 +158,13 @@ impl Proposals {
         }
     }
 
-    /// Proposes; `told` hears what became of it, on whichever thread finds out.
+    /// Proposes a command. The callback runs on whichever thread learns the outcome.
     pub fn propose(&self, command: &Command, told: Told) {
         self.propose_while(command, Box::new(|| true), told);
     }
 
-    /// The same, of what is proposed to the next leader only if it is `wanted` then. Nobody is to wait for it who does not want it.
+    /// Like [`Proposals::propose`], but a new leader gets a no-op instead if `wanted` returns
+    /// `false`. The callback may then receive the no-op's outcome, so nothing may depend on it.
     pub fn propose_while(&self, command: &Command, wanted: Wanted, told: Told) {
         let mut inner = self.inner.lock();
         if inner.under_way.len() >= UNDER_WAY_MAX {
@@ -178,28 +182,30 @@ impl Proposals {
             told: Some(told),
             applied: None,
         });
-        // Under the lock: the leader takes numbers in their order only.
+        // Send under the lock, because commands are applied only in the order of their numbers.
         if let Some(leader) = inner.leader {
             self.carrier.carry(leader, payload);
         }
     }
 
-    /// The same, of what this node says as a leader. The next leader of group 0 is not told: what is so still is said again by whoever leads then.
+    /// Proposes a command to the current metadata leader only. For decisions that this node makes
+    /// as a leader: if one still holds after a leader change, it is made again.
     pub fn propose_once(&self, command: &Command, told: Told) {
         self.propose_while(command, Box::new(|| false), told);
     }
 
-    /// Who leads group 0, as far as is known.
+    /// The current metadata leader, if one is known.
     pub fn leader(&self) -> Option<Leader> {
         self.inner.lock().leader
     }
 
-    /// Who was followed last, also if nobody is known to lead now.
+    /// The most recent metadata leader, even if none is known now.
     pub fn followed(&self) -> Option<Leader> {
         self.inner.lock().followed
     }
 
-    /// Who leads group 0: everything that is not applied is sent to it.
+    /// Sets the metadata leader, or `None` if it is unknown, and resends all unapplied commands to
+    /// a new one.
     pub fn lead_by(&self, leader: Option<Leader>) {
         let mut inner = self.inner.lock();
         if inner.leader == leader {
@@ -207,7 +213,7 @@ impl Proposals {
         }
         let last = inner.followed.map_or(0, |last| last.term);
         if leader.is_some_and(|next| next.term < last) {
-            // Two have announced themselves at the same moment. An earlier leader answers nothing.
+            // Two announcements crossed. The older leader would never reply.
             return;
         }
         inner.leader = leader;
@@ -218,20 +224,21 @@ impl Proposals {
                 continue;
             }
             if !(under_way.wanted)() {
-                // Its number is awaited. Should an earlier leader have had it committed, that one counts.
+                // Send a no-op, since numbers must have no gaps. If a previous leader committed the
+                // original, the original counts.
                 under_way.payload = Numbered::encode(self.session, under_way.number, &nothing());
             }
             self.carrier.carry(leader, under_way.payload.clone());
         }
     }
 
-    /// A node leads group 0 no more, if it did.
+    /// Clears the metadata leader if it is on `node`.
     pub fn not_led_by(&self, node: u64) {
         let mut inner = self.inner.lock();
         inner.leader = inner.leader.filter(|leader| leader.node != node);
     }
 
-    /// A command was applied here, whoever proposed it.
+    /// Records that this node has applied a command. Commands of other sessions are ignored.
     pub fn applied(
         &self,
         index: u64,
@@ -250,8 +257,8 @@ impl Proposals {
         Self::tell(inner);
     }
 
-    /// The state here was replaced by another member's as of `index`, which has the numbers of this session up to `last`. What became
-    /// of those that were not applied here one by one is not known.
+    /// Records that a snapshot at `index` was installed, which covers this session's commands up to
+    /// `last`. Those not applied here fail with an error, because their outcome is unknown.
     pub fn replaced(&self, index: u64, last: u64) {
         let mut inner = self.inner.lock();
         for under_way in &mut inner.under_way {
@@ -264,12 +271,12 @@ impl Proposals {
         Self::tell(inner);
     }
 
-    /// Whether every node that may serve a publish has the metadata up to an index, which they are here.
+    /// Whether every other node that may serve publishes has applied `index`.
     pub fn is_everywhere(&self, index: u64) -> bool {
         self.inner.lock().everywhere() >= index
     }
 
-    /// Calls `told` once [`Proposals::is_everywhere`] is true.
+    /// Runs the callback once [`Proposals::is_everywhere`] is true for `index`.
     pub fn await_everywhere(&self, index: u64, told: impl FnOnce() + Send + 'static) {
         let mut inner = self.inner.lock();
         if inner.everywhere() < index {
@@ -279,7 +286,7 @@ impl Proposals {
         told();
     }
 
-    /// Another node has applied everything up to an index.
+    /// Records another node's applied index.
     pub fn other_applied(&self, node: u64, index: u64) {
         let mut inner = self.inner.lock();
         let known = inner.others.entry(node).or_default();
@@ -287,7 +294,7 @@ impl Proposals {
         Self::tell(inner);
     }
 
-    /// How far all other nodes are but these.
+    /// The lowest applied index among the other nodes, ignoring those in `nodes`.
     pub fn applied_without(&self, nodes: &BTreeSet<u64>) -> u64 {
         let inner = self.inner.lock();
         let others = inner
@@ -297,14 +304,14 @@ impl Proposals {
         others.map(|(_, index)| *index).min().unwrap_or(u64::MAX)
     }
 
-    /// Another node serves nobody any more: nobody waits for it.
+    /// Stops waiting for a node that has stopped serving clients.
     pub fn other_gone(&self, node: u64) {
         let mut inner = self.inner.lock();
         inner.others.remove(&node);
         Self::tell(inner);
     }
 
-    /// Nobody waits for other nodes than these.
+    /// Stops waiting for every node for which the predicate returns `false`.
     pub fn only_others(&self, counts: impl Fn(u64) -> bool) {
         let mut inner = self.inner.lock();
         let before = inner.others.len();
@@ -320,7 +327,7 @@ impl Proposals {
         let waited: Vec<_> = inner.waiting.extract_if(.., reached).collect();
         let mut done = Vec::new();
         while let Some(first) = inner.under_way.front_mut() {
-            // A refusal has changed nothing that others would have to know.
+            // A refused command changed nothing, so its reply need not wait for other nodes.
             match &first.applied {
                 Some((index, result)) if *index <= everywhere || result.is_err() => {}
                 _ => break,
@@ -340,14 +347,15 @@ impl Proposals {
     }
 }
 
-/// What group 0 has applied of each session: each number once, in order.
+/// The number of the last applied command of each session. The metadata state machine uses it to
+/// apply commands once and in order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Applied {
     sessions: BTreeMap<SessionId, u64>,
 }
 
 impl Applied {
-    /// Whether a number is the session's next; it counts as applied then.
+    /// Returns whether `number` is the session's next, and if so records it as applied.
     pub fn take(&mut self, session: SessionId, number: u64) -> bool {
         let last = self.sessions.entry(session).or_default();
         let next = number == *last + 1;
@@ -359,19 +367,19 @@ impl Applied {
         next
     }
 
-    /// A new life of a node has begun: what its earlier ones proposed will not come again.
+    /// Forgets the sessions of a node's earlier boots, which will resend nothing.
     pub fn forget_before(&mut self, life: SessionId) {
         self.sessions.retain(|session, _| {
             session.node != life.node || session.incarnation >= life.incarnation
         });
     }
 
-    /// The last number that was applied of a session.
+    /// The number of the session's last applied command, or 0.
     pub fn last(&self, session: SessionId) -> u64 {
         self.sessions.get(&session).copied().unwrap_or(0)
     }
 
-    /// Appends its bytes: `count u32`, then node, incarnation and number of each.
+    /// Appends `count u32`, then `node u64, incarnation u64, number u64` for each session.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&(self.sessions.len() as u32).to_le_bytes());
         for (session, number) in &self.sessions {
@@ -381,7 +389,7 @@ impl Applied {
         }
     }
 
-    /// Decodes what [`Applied::encode`] wrote, and answers what is behind it.
+    /// Decodes the output of [`Applied::encode`], and also returns the remaining bytes.
     pub fn decode(bytes: &[u8]) -> Option<(Applied, &[u8])> {
         let (count, mut rest) = bytes.split_first_chunk::<4>()?;
         let mut sessions = BTreeMap::new();
@@ -444,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_is_what_it_was() {
+    fn command_payload_round_trips() {
         let payload = Numbered::encode(SESSION, 9, &command());
         let numbered = Numbered::decode(&payload).expect("a command");
         assert_eq!(
@@ -457,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_that_is_not_applied_goes_to_the_next_leader_in_order() {
+    fn unapplied_commands_are_resent_in_order() {
         let heard = Heard::default();
         let (proposals, carried) = proposals(&heard, 3);
         proposals.lead_by(Some(leader(2, 4)));
@@ -472,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_leader_is_not_followed_again() {
+    fn stale_leader_is_ignored() {
         let (proposals, carried) = proposals(&Heard::default(), 1);
         proposals.lead_by(Some(leader(3, 5)));
         proposals.lead_by(Some(leader(2, 4)));
@@ -481,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_wants_any_more_is_nothing_to_the_next_leader() {
+    fn abandoned_command_is_resent_as_a_no_op() {
         #[derive(Default)]
         struct Commands(Mutex<Vec<Command>>);
 
@@ -506,7 +514,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_waits_until_all_that_serve_have_applied_it() {
+    fn reply_waits_until_all_serving_nodes_have_applied() {
         let heard = Heard::default();
         let (proposals, _) = proposals(&heard, 2);
         proposals.other_applied(2, 9);
@@ -515,7 +523,7 @@ mod tests {
         assert!(heard.lock().is_empty());
         proposals.other_applied(2, 10);
         assert!(heard.lock().is_empty());
-        // The last one is gone: nobody waits for it.
+        // The node that lags behind stops serving, so the reply does not wait for it.
         proposals.other_gone(3);
         assert_eq!(*heard.lock(), [1]);
         let refused = Refusal::new(ReplyCode::NotFound, "no");
@@ -524,7 +532,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_there_already_waits_for_those_that_have_not_heard_of_it() {
+    fn waiting_for_an_index_ends_when_all_serving_nodes_reach_it() {
         let (proposals, _) = proposals(&Heard::default(), 0);
         let told = Arc::new(Mutex::new(0));
         let wait = |index| {
@@ -549,7 +557,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_snapshot_brought_is_answered_and_holds_nothing_up() {
+    fn commands_covered_by_a_snapshot_complete_and_do_not_block_later_ones() {
         let heard = Heard::default();
         let (proposals, _) = proposals(&heard, 3);
         proposals.other_applied(2, 20);
@@ -560,7 +568,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_proposed_is_not_ours() {
+    fn commands_of_other_sessions_are_ignored() {
         let heard = Heard::default();
         let (proposals, _) = proposals(&heard, 1);
         let other = SessionId {

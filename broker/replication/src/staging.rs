@@ -1,13 +1,18 @@
-//! What a mirror has already of a snapshot that is to come: the live messages of its own replica, and those that came with a transfer that broke.
+//! Tracks which messages of an incoming snapshot a replica already has, so that a transfer can
+//! resume.
 //!
-//! A message is known by its queue and number: what is applied is committed, so the two name the same message on every mirror. Neighbours in one record
-//! are a run, so that memory grows with the records and not with what is in them.
-//! What was staged is in this node's journal, and stays there until a snapshot is installed, or nothing came for [`KEEP`].
+//! A message is identified by queue and sequence number. Only committed entries are applied, so the
+//! pair names the same message on every replica. Messages received in a transfer are *staged*: they
+//! stay in the local journal until a snapshot is installed, or until no chunk has arrived for
+//! [`KEEP`]. Consecutive messages in one record form a run, so memory grows with the number of
+//! records and not of messages.
 //!
-//! It outlives the process: the group's checkpoints say in which records it is ([`Staging::encode_records`]), and start-up finds those behind
-//! the checkpoint by their mark ([`leveret_cluster::STAGED`]).
+//! Staged messages survive a restart. Checkpoints list their records ([`Staging::encode_records`]),
+//! and recovery finds later records by the [`leveret_cluster::STAGED`] mark.
 //!
-//! What a receiver has, as the sender is told: for each queue `queue u64 | count u32`, then `count` times `first u64 | length u32`, little-endian.
+//! The receiver sends its *inventory*, the staged messages plus the live ones of its own replica,
+//! to the sender. For each queue it has `queue u64 | count u32`, then `count` times `first u64 |
+//! length u32`, little-endian.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -20,20 +25,21 @@ use leveret_queue::{Location, QueueId, Replica, Run, Seq};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
-/// How long what was staged waits for the next transfer.
+/// How long staged messages are kept for the next transfer.
 const KEEP: Duration = Duration::from_secs(600);
-/// Bytes of what a receiver says that it has. What is beyond is sent again.
+/// Size limit of an inventory, in bytes. Messages that do not fit into it are sent again.
 const HAVE_BYTES_MAX: usize = 16 << 20;
-/// About what a staged message takes in its segment, for the decision which segments are mostly dead.
+/// Estimated size of a staged message in its segment. Used to pick segments for compaction.
 const MESSAGE_BYTES: u64 = 64;
 
-/// Begins the part of a checkpoint about staged records: no index is that high.
+/// Marks the list of staged records at the start of a checkpoint. No log index is this high.
 const MARK: u64 = u64::MAX;
 
-/// Numbers that are there, in their order, none twice.
+/// Sorted, disjoint ranges of sequence numbers.
 pub type Ranges = Vec<Range<Seq>>;
 
-/// Adds a range to ranges that end before or in it.
+/// Appends a range, merging it with the last one if they touch. Ranges must come in order of their
+/// starts.
 fn add(ranges: &mut Ranges, range: Range<Seq>) {
     match ranges.last_mut() {
         Some(last) if last.end >= range.start => last.end = last.end.max(range.end),
@@ -41,7 +47,7 @@ fn add(ranges: &mut Ranges, range: Range<Seq>) {
     }
 }
 
-/// In order, each number once.
+/// Sorts ranges and merges those that touch or overlap.
 fn merged(mut ranges: Ranges) -> Ranges {
     ranges.sort_unstable_by_key(|range| range.start);
     let mut out = Ranges::new();
@@ -51,7 +57,7 @@ fn merged(mut ranges: Ranges) -> Ranges {
     out
 }
 
-/// What of `range` is not in `known`, which is in order.
+/// Returns the parts of `range` that are not in `known`, which must be sorted.
 pub fn without(range: Range<Seq>, known: &[Range<Seq>]) -> Ranges {
     let mut out = Ranges::new();
     let mut from = range.start;
@@ -81,7 +87,7 @@ pub fn runs(replica: &Replica, queue: QueueId) -> impl Iterator<Item = Run> + '_
         .copied()
 }
 
-/// What a run has in a range.
+/// Returns the part of a run that lies within `range`.
 fn part(run: &Run, range: &Range<Seq>) -> Option<Run> {
     let (first, end) = (run.first.max(range.start), run.end().min(range.end));
     (first < end).then(|| Run {
@@ -91,24 +97,24 @@ fn part(run: &Run, range: &Range<Seq>) -> Option<Run> {
     })
 }
 
-/// What was staged of one group.
+/// The staged messages of one group.
 #[derive(Default)]
 struct Staged {
-    /// By their first numbers; each is in one record.
+    /// Each queue's runs, by first sequence number. A run lies within one record.
     runs: FxHashMap<QueueId, BTreeMap<Seq, Run>>,
-    /// The records that they are in.
+    /// The journal records that hold the runs.
     records: BTreeSet<leveret_storage::Location>,
     touched: Option<Instant>,
-    /// What was said to be there was not: the next snapshot is to come whole.
+    /// The last inventory proved wrong, so the next snapshot must be sent in full.
     whole: bool,
 }
 
-/// See the module.
+/// The messages that one group has received from snapshots that are not installed.
 #[derive(Default)]
 pub struct Staging(Mutex<Staged>);
 
 impl Staging {
-    /// These messages are in the record at `at`.
+    /// Stages messages that were written to the record at `at`.
     pub fn put(
         &self,
         messages: impl IntoIterator<Item = (QueueId, Seq)>,
@@ -121,7 +127,7 @@ impl Staging {
             let runs = staged.runs.entry(queue).or_default();
             let before = runs.range_mut(..=seq).next_back();
             if let Some((_, run)) = before
-                // It came before, or lies beside the last one.
+                // The message is already staged, or extends the previous run.
                 && (run.end() > seq || run.location == place && run.extend(seq, place))
             {
                 continue;
@@ -137,13 +143,15 @@ impl Staging {
         staged.touched = Some(Instant::now());
     }
 
-    /// The last record that was staged.
+    /// The location of the last staged record.
     pub fn last(&self) -> Option<leveret_storage::Location> {
         self.0.lock().records.last().copied()
     }
 
-    /// Where what was staged is, for a checkpoint: nothing, or `2^64 - 1 u64 | records u64`, and of each record
-    /// `location u64`, little-endian. No checkpoint begins with that number otherwise.
+    /// Encodes the locations of the staged records for a checkpoint.
+    ///
+    /// The result is empty if there are none. Otherwise it is `2^64 - 1 u64 | records u64`, then
+    /// `location u64` for each record, little-endian. No other checkpoint starts with that number.
     pub fn encode_records(&self) -> Vec<u8> {
         let staged = self.0.lock();
         if staged.records.is_empty() {
@@ -157,7 +165,7 @@ impl Staging {
         out
     }
 
-    /// Where the messages of a queue with these numbers are, of those that were staged: in their order.
+    /// Returns the staged runs of a queue within `range`, in order.
     pub fn places(&self, queue: QueueId, range: Range<Seq>) -> Vec<Run> {
         let staged = self.0.lock();
         let Some(runs) = staged.runs.get(&queue) else {
@@ -169,12 +177,13 @@ impl Staging {
         of.filter_map(|(_, run)| part(run, &range)).collect()
     }
 
-    /// A snapshot was installed: nothing of it is needed any more.
+    /// Forgets all staged messages, as after a snapshot is installed.
     pub fn clear(&self) {
         *self.0.lock() = Staged::default();
     }
 
-    /// Something was not there: the next snapshot is to come whole.
+    /// Forgets all staged messages and requests the next snapshot in full. Called when a snapshot
+    /// turned out incomplete.
     pub fn distrust(&self) {
         *self.0.lock() = Staged {
             whole: true,
@@ -182,7 +191,7 @@ impl Staging {
         };
     }
 
-    /// Adds the segments that what was staged is in.
+    /// Adds the staged messages to `out`, by segment. First forgets them if they have expired.
     pub fn live(&self, out: &mut BTreeMap<u32, Live>) {
         let mut staged = self.0.lock();
         if staged.touched.is_some_and(|at| at.elapsed() >= KEEP) {
@@ -195,7 +204,7 @@ impl Staging {
         }
     }
 
-    /// What is here already, of the own replica and of what was staged.
+    /// Encodes the inventory: the live messages of `own` and the staged ones.
     pub fn have(&self, own: &Replica) -> Bytes {
         let staged = self.0.lock();
         let mut queues: BTreeMap<QueueId, Ranges> = BTreeMap::new();
@@ -213,10 +222,10 @@ impl Staging {
     }
 }
 
-/// What [`Staging::encode_records`] put in front of a checkpoint, and what is behind it.
+/// Splits a checkpoint into the locations written by [`Staging::encode_records`] and the rest.
 ///
 /// # Errors
-/// It ends too early.
+/// Returns an error if the list is truncated.
 pub fn decode_records(bytes: &[u8]) -> io::Result<(Vec<leveret_storage::Location>, &[u8])> {
     let short = || io::Error::other("a checkpoint ends within its staged records");
     let Some((mark, rest)) = bytes.split_first_chunk::<8>() else {
@@ -258,10 +267,10 @@ fn encode(queues: BTreeMap<QueueId, Ranges>) -> Bytes {
     Bytes::from(out)
 }
 
-/// What a receiver has.
+/// Decodes a receiver's inventory.
 ///
 /// # Errors
-/// These bytes do not say.
+/// Returns an error if the inventory is truncated or a range overflows.
 pub fn decode(have: &[u8]) -> io::Result<FxHashMap<QueueId, Ranges>> {
     let short = || io::Error::other("what a mirror has cannot be understood");
     let mut queues = FxHashMap::default();
@@ -293,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_had_is_told_and_left_out() {
+    fn inventory_round_trips_and_is_subtracted_from_ranges() {
         let staging = Staging::default();
         for seq in [4, 5, 9, 6] {
             staging.put([(1, seq)], at(seq as u32 * 8));
@@ -312,7 +321,7 @@ mod tests {
         }
     }
 
-    /// Of queue 1: numbers, and the offset of the record that they are in.
+    /// The staged runs of queue 1, as (sequence numbers, record offset).
     fn places(staging: &Staging, range: Range<Seq>) -> Vec<(Range<Seq>, u32)> {
         let runs = staging.places(1, range);
         let place = |run: Run| (run.first..run.end(), run.location.offset());
@@ -320,11 +329,11 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_in_a_record_are_one_run() {
+    fn consecutive_messages_in_a_record_form_one_run() {
         let staging = Staging::default();
         staging.put((10..1000).map(|seq| (1, seq)), at(64));
         staging.put((1000..2000).map(|seq| (1, seq)), at(128));
-        // Sent again; and what lies in another order.
+        // Duplicates, then messages out of order.
         staging.put((500..600).map(|seq| (1, seq)), at(192));
         staging.put([5, 3, 4, 6].map(|seq| (1, seq)), at(256));
         assert_eq!(
@@ -342,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_staged_stays_until_it_is_installed_or_found_wrong() {
+    fn staged_messages_stay_until_cleared_or_distrusted() {
         let staging = Staging::default();
         staging.put([(1, 4)], at(64));
         assert_eq!(places(&staging, 0..9), [(4..5, 64)]);
@@ -359,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_says_in_which_records_it_is() {
+    fn checkpoint_lists_the_staged_records() {
         let staging = Staging::default();
         assert!(staging.encode_records().is_empty());
         staging.put([(1, 4), (2, 7)], at(64));
@@ -375,7 +384,7 @@ mod tests {
         for end in 8..32 {
             assert!(decode_records(&bytes[..end]).is_err(), "{end}");
         }
-        // As all checkpoints were before.
+        // A checkpoint without staged records.
         let plain = [7u64.to_le_bytes().to_vec(), b"replica".to_vec()].concat();
         let (records, rest) = decode_records(&plain).expect("none");
         assert_eq!((records.len(), rest), (0, &plain[..]));

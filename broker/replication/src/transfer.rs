@@ -1,8 +1,10 @@
-//! A group's state on its way to another mirror: the replica, and the messages that live in it.
+//! Snapshot transfer for a queue group: sends the replica and its live messages to another node.
 //!
-//! Chunks, each beginning with a kind byte: `1` and a piece of the replica's checkpoint (its locations mean nothing to the receiver),
-//! then `2` and an entry of relocated messages. The receiver writes these into its own journal as they come, and takes their
-//! places for those of the checkpoint. What it has already it says before, and is not sent ([`staging`]).
+//! Each chunk starts with a kind byte. Chunks of kind `1` come first and carry pieces of the
+//! encoded replica. Chunks of kind `2` each carry an entry of relocated messages. The receiver
+//! appends these to its journal as they arrive, and finally replaces the sender's journal locations
+//! in the replica with its own. Messages that the receiver already has are not sent (see
+//! `staging`).
 
 use std::any::Any;
 use std::io;
@@ -22,7 +24,7 @@ use crate::leader::MirrorGroup;
 
 const REPLICA: u8 = 1;
 const MESSAGES: u8 = 2;
-/// Messages read at a time, fewer where they are large.
+/// Limit on messages per read. Fewer are read if they are large.
 const READ_MAX: usize = 256;
 
 struct Source {
@@ -30,7 +32,7 @@ struct Source {
     replica: Arc<Replica>,
 }
 
-/// The group's present state.
+/// Creates a snapshot of the group's current state.
 pub fn source(group: &Arc<MirrorGroup>) -> Arc<dyn SnapshotSource> {
     Arc::new(Source {
         group: Arc::clone(group),
@@ -46,7 +48,7 @@ impl SnapshotSource for Source {
             let known = have.get(&id).map(Vec::as_slice).unwrap_or_default();
             for run in staging::runs(&self.replica, id) {
                 let missing = staging::without(run.first..run.end(), known);
-                // A walk from the run's begin comes past all of them.
+                // The run's location serves for every part: a read scans forward from it.
                 runs.extend(missing.into_iter().map(|range| {
                     let part = Run {
                         first: range.start,
@@ -57,7 +59,7 @@ impl SnapshotSource for Source {
                 }));
             }
         }
-        // In the order of the files; taken from the end.
+        // Descending, so that popping from the end reads the journal in file order.
         runs.sort_unstable_by_key(|(_, run)| std::cmp::Reverse(run.location));
         Ok(Box::new(Chunks {
             group: Arc::clone(&self.group),
@@ -68,7 +70,7 @@ impl SnapshotSource for Source {
     }
 }
 
-/// How many messages of a queue are about a chunk.
+/// How many messages of a queue to read at a time to fill about one chunk.
 fn read_max(replica: &Replica, queue: QueueId) -> usize {
     let (messages, bytes) = replica
         .queue(queue)
@@ -81,7 +83,7 @@ struct Chunks {
     group: Arc<MirrorGroup>,
     state: Bytes,
     runs: Vec<(QueueId, Run)>,
-    /// Keeps what the runs point to.
+    /// Keeps the segments that `runs` point into from being removed.
     lent: Arc<Replica>,
 }
 
@@ -89,7 +91,7 @@ impl SnapshotChunks for Chunks {
     fn next_chunk(&mut self) -> io::Result<Option<Bytes>> {
         let chunk = self.read_chunk();
         if let Err(error) = &chunk {
-            // Raft tries again for ever, and tells nobody.
+            // Raft retries forever without reporting the error, so report it here.
             self.group.cannot_send(&error.to_string());
         }
         chunk
@@ -155,11 +157,11 @@ impl Chunks {
 struct Sink {
     group: Arc<MirrorGroup>,
     state: BytesMut,
-    /// Messages that came.
+    /// The number of messages received.
     came: usize,
 }
 
-/// Where another mirror's state is to be put.
+/// Creates the receiver for a snapshot from another node.
 pub fn sink(group: &Arc<MirrorGroup>) -> Box<dyn SnapshotSink> {
     Box::new(Sink {
         group: Arc::clone(group),
@@ -170,12 +172,13 @@ pub fn sink(group: &Arc<MirrorGroup>) -> Box<dyn SnapshotSink> {
 
 struct Received {
     replica: Replica,
-    /// Keeps what the mirror had of it, until it is installed.
+    /// Keeps the segments of the receiver's own messages until the snapshot is installed.
     _own: Arc<Replica>,
 }
 
 impl Sink {
-    /// The replica, with the places of its messages in this node's journal, as runs: there may be more messages than memory is for.
+    /// Decodes the received replica and points it at the local journal. Works on runs, because a
+    /// list of all messages might not fit into memory.
     fn placed(&self, own: &Replica) -> io::Result<Replica> {
         let mut replica = Replica::decode(&self.state).map_err(io::Error::other)?;
         let messages = |replica: &Replica| replica.queues().map(|(_, q)| q.messages()).sum::<u64>();
@@ -185,7 +188,7 @@ impl Sink {
             let range = run.first..run.end();
             let mut found = staging.places(queue, range.clone());
             let came: Vec<_> = found.iter().map(|run| run.first..run.end()).collect();
-            // The rest was here before.
+            // Messages that were not sent are in the receiver's own replica.
             let own = own.queue(queue).and_then(|state| state.levels.get(level));
             let Some(own) = own else { return found };
             for missing in staging::without(range, &came) {
@@ -231,7 +234,8 @@ impl SnapshotSink for Sink {
                 let payload = Bytes::copy_from_slice(chunk.get(1..).unwrap_or_default());
                 let messages = messages_of(&payload)?;
                 let journal = self.group.store().journal();
-                // It can wait for room. The logs cannot, and without the next segment this node would end, and not start again.
+                // A snapshot can wait for free space, but the Raft logs cannot. Without a next
+                // segment the node would exit and fail to restart.
                 if !journal.has_room(payload.len() as u64) {
                     return Err(io::ErrorKind::StorageFull.into());
                 }
@@ -274,7 +278,7 @@ impl SnapshotSink for Sink {
     }
 }
 
-/// The messages of a record that a snapshot brought.
+/// Lists the messages in a record that was received in a snapshot.
 fn messages_of(payload: &Bytes) -> io::Result<Vec<(QueueId, Seq)>> {
     let entry = EntryBuf::shared(payload.clone());
     let reader = EntryReader::new(&entry).map_err(io::Error::other)?;
@@ -291,7 +295,8 @@ fn messages_of(payload: &Bytes) -> io::Result<Vec<(QueueId, Seq)>> {
     Ok(messages)
 }
 
-/// Where what came of a snapshot before the process ended is: as the checkpoint has it, and behind it.
+/// Returns the locations of the records staged before a restart: those in the checkpoint and those
+/// after it.
 pub fn staged(recovered: &RecoveredGroup) -> Vec<leveret_storage::Location> {
     let checkpoint = recovered.checkpoint.as_ref();
     let known = checkpoint.and_then(|(_, state)| staging::decode_records(state).ok());
@@ -300,14 +305,16 @@ pub fn staged(recovered: &RecoveredGroup) -> Vec<leveret_storage::Location> {
     records
 }
 
-/// Takes up again what came of a snapshot before the process ended: what is not in the replica, and can be read. Answers how many messages.
-/// Reads all of these records, so it is not to be called on a thread of the runtime.
+/// Stages again the messages in `records` that are readable and not in the replica. Returns how
+/// many there are.
+///
+/// Reads every record from disk, so it must not run on an async runtime thread.
 pub fn take_up(group: &MirrorGroup, records: &[leveret_storage::Location]) -> usize {
     let own = group.lend();
     let journal = group.store().journal();
     let mut kept = 0;
     for at in records {
-        // What a power cut took, or what was written over it, is no such record.
+        // The record may have been lost in a power cut, or overwritten since.
         let Ok(record) = journal.read(*at) else {
             continue;
         };
@@ -334,7 +341,7 @@ pub fn take_up(group: &MirrorGroup, records: &[leveret_storage::Location]) -> us
     kept
 }
 
-/// Takes what a sink gave in place of the group's state.
+/// Replaces the group's state with the snapshot that a [`sink`] has received.
 pub fn install(group: &MirrorGroup, received: Box<dyn Any + Send>) -> io::Result<()> {
     let Ok(received) = received.downcast::<Received>() else {
         return Err(io::Error::other("not a snapshot of queues"));
@@ -363,7 +370,7 @@ mod tests {
 
     const GROUP: GroupId = 256;
     const QUEUE: QueueId = 5;
-    /// Messages of an entry.
+    /// Messages per entry.
     const MANY: u64 = 1000;
 
     struct Nobody;
@@ -379,7 +386,7 @@ mod tests {
         fn timer(&self, _: GroupId, _: u64) {}
     }
 
-    /// A mirror in whose journal something else lies before.
+    /// A replica whose journal starts with `other_bytes` bytes of another group.
     fn mirror(other_bytes: usize) -> Arc<MirrorGroup> {
         mirror_on(SimDisk::new(), other_bytes)
     }
@@ -406,7 +413,7 @@ mod tests {
         Arc::new(group)
     }
 
-    /// Entry `index` of the group's log: so many messages, whose bodies are their numbers.
+    /// Applies entry `index` with `MANY` messages, whose bodies are their sequence numbers.
     fn apply(group: &MirrorGroup, index: u64) {
         let mut batch = BatchBuilder::default();
         batch.create(QUEUE, 0);
@@ -458,7 +465,7 @@ mod tests {
         staging::runs(&group.lend(), QUEUE).count()
     }
 
-    /// Reads its messages, each of which is to be there; answers how many.
+    /// Reads and verifies all messages, and returns their count.
     fn read_all(group: &MirrorGroup) -> u64 {
         let mut next: Seq = 1;
         for run in staging::runs(&group.lend(), QUEUE) {
@@ -486,14 +493,15 @@ mod tests {
         install(to, sink.finish().expect("all is there")).expect("a snapshot of queues");
     }
 
-    /// What a mirror has of a snapshot is told by runs, also while it comes: there may be more messages than memory.
+    /// A snapshot may have more messages than fit into memory, so the receiver tracks runs
+    /// throughout.
     #[test]
-    fn a_snapshot_takes_memory_for_runs_and_not_for_messages() {
-        // Its places are further than those of the other journal.
+    fn snapshot_memory_grows_with_runs_not_messages() {
+        // The leader's journal locations are higher than the follower's.
         let leader = mirror(8 << 20);
         let late = mirror(8);
         (1..=40).for_each(|index| apply(&leader, index));
-        // It has the beginning, and was away since.
+        // The follower has only the first ten entries.
         (1..=10).for_each(|index| apply(&late, index));
         assert_eq!((runs(&leader), runs(&late)), (1, 1));
         send(&leader, &late);
@@ -501,17 +509,17 @@ mod tests {
         let (theirs, ours) = (leader.lend(), late.lend());
         assert_eq!(theirs.digest(), ours.digest());
         assert_eq!(read_all(&late), 40 * MANY);
-        // What comes then is one more.
+        // Later entries add one run.
         let before = runs(&late);
         (41..=60).for_each(|index| apply(&late, index));
         assert_eq!(runs(&late), before + 1);
     }
 
     #[test]
-    fn who_cannot_read_what_another_one_lacks_is_not_to_lead() {
+    fn read_error_during_a_snapshot_marks_the_sender_unreadable() {
         let (leader, late, rotten) = (mirror(8), mirror(8), mirror(8 << 20));
         apply(&leader, 1);
-        // Where its messages should be is something else.
+        // The locations of this replica point at unrelated data.
         rotten.replace(Replica::clone(&leader.lend()));
         let journal = rotten.store().journal();
         journal.wait_durable(journal.end()).expect("room");
@@ -525,10 +533,10 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_leaves_the_end_of_a_full_disk_to_the_logs() {
+    fn snapshot_leaves_the_last_free_space_to_the_logs() {
         let (leader, disk) = (mirror(8), SimDisk::new());
         apply(&leader, 1);
-        // One segment, of which most is taken.
+        // The disk fits one segment, which is nearly full.
         disk.set_capacity(65 << 20);
         let late = mirror_on(disk, 57 << 20);
         let journal = late.store().journal();
@@ -549,14 +557,14 @@ mod tests {
         journal.wait_durable(journal.end()).expect("room");
     }
 
-    /// Who sent it is gone, and the next leader still has the log.
+    /// The sender fails, and the next leader catches the follower up from its log.
     #[test]
-    fn what_came_of_a_broken_snapshot_is_not_in_the_way_of_the_log() {
+    fn interrupted_snapshot_does_not_disturb_catch_up_from_the_log() {
         let (leader, further, late) = (mirror(8), mirror(8), mirror(8));
         (1..=3).for_each(|index| apply(&leader, index));
         (1..=2).for_each(|index| apply(&further, index));
         apply(&late, 1);
-        // The last messages come first, as if those between had been moved behind them.
+        // Stage only the last messages, as if compaction had moved the middle ones after them.
         let have = sink(&further).have();
         let mut chunks = source(&leader).open(&have).expect("a snapshot");
         let mut broken = sink(&late);

@@ -13,16 +13,16 @@ use tokio::task::JoinHandle;
 use crate::shovel::Status;
 use crate::validate::validate;
 
-/// The component of their parameters.
+/// The component name of shovel parameters.
 pub const COMPONENT: &str = "shovel";
 
-/// A virtual host, and a name in it.
+/// A shovel's virtual host and name.
 pub type Key = (Name, Name);
 
-/// A shovel of this node.
+/// A shovel running on this node. Dropping it aborts its task.
 #[derive(Debug)]
 pub struct Running {
-    /// The parameter that it was made of.
+    /// The parameter value from which it was started.
     pub value: Value,
     /// The state that the shovel reports.
     pub status: Arc<Mutex<Status>>,
@@ -36,7 +36,7 @@ impl Drop for Running {
     }
 }
 
-/// The shovels of a node, as others see them.
+/// The registry of the shovels running on this node.
 #[derive(Default)]
 pub struct Shovels {
     running: Mutex<BTreeMap<Key, Running>>,
@@ -76,13 +76,14 @@ impl Shovels {
         self.bell.notified().await;
     }
 
-    /// How those that run here are.
+    /// The status of each shovel on this node.
     pub fn list(&self) -> Vec<Status> {
         let running = self.running.lock();
         running.values().map(|r| r.status.lock().clone()).collect()
     }
 
-    /// Ends one, so that it begins anew; false: it does not run here.
+    /// Stops a shovel so that the supervisor restarts it. Returns false if it does not run on this
+    /// node.
     pub fn restart(&self, vhost: &str, name: &str) -> bool {
         let key = (Name::from(vhost), Name::from(name));
         let found = self.running.lock().remove(&key).is_some();

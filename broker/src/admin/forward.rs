@@ -1,4 +1,5 @@
-//! Commands for another node of the cluster: the node whose socket they came over asks that one. And commands from elsewhere, over HTTP.
+//! Commands that cross hosts: forwards a command to the node named by `--node`, and runs commands
+//! that arrive from a peer, over the inter-node port or over HTTP.
 
 use std::time::{Duration, Instant};
 
@@ -11,13 +12,14 @@ use super::handlers::Handled;
 use crate::admin::socket::{handle, note};
 use leveret_ctl::protocol::ONLY_HERE;
 
-/// How long another node may take if `--timeout` does not say.
+/// Default `--timeout` of a forwarded command.
 const PATIENCE: Duration = Duration::from_secs(300);
 
-/// What another node says to a request that names it, and its name; `None`: the request is for this one.
+/// Forwards a request to the node named by `--node`, and returns that node's name and result.
+/// Returns `None` if the request is for this node.
 ///
 /// # Errors
-/// There is no such node, it does not answer, or it refuses.
+/// Fails if the node is unknown, does not answer or rejects the command.
 pub fn passed_on(node: &Node, request: &Request) -> Result<Option<(String, Handled)>, Failure> {
     let Some(wanted) = request.option("node") else {
         return Ok(None);
@@ -60,7 +62,7 @@ pub fn passed_on(node: &Node, request: &Request) -> Result<Option<(String, Handl
     }
 }
 
-/// Whether a node is meant by a name: the whole one, or the part before the `@`.
+/// Whether `wanted` is the node's full name or the part before the `@`.
 fn is_called(name: &str, wanted: &str) -> bool {
     name == wanted
         || name
@@ -79,7 +81,8 @@ fn unreachable(wanted: &str, asked: &str, why: &str) -> Failure {
     Failure::plain(exit::UNAVAILABLE, text)
 }
 
-/// Does a command that another node passes on, and answers when it is durable. `None`: it cannot be read.
+/// Runs a command forwarded by a peer and returns the encoded answer once the change is durable.
+/// Returns `None` if the request is malformed or may not be forwarded.
 pub fn answer_command(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
     let request: Request = serde_json::from_slice(request).ok()?;
     if ONLY_HERE.contains(&request.verb.as_str()) || request.flag("node") {
@@ -99,7 +102,8 @@ pub fn answer_command(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
     serde_json::to_vec(&answer).ok()
 }
 
-/// Verbs that show what the tag `monitoring` may see. What holds passwords (parameters, settings) is not among them.
+/// Commands open to users tagged `monitoring`. Parameters and settings are excluded because they
+/// can contain passwords.
 const SHOWN: &[&str] = &[
     "alarms",
     "await_online_nodes",
@@ -134,15 +138,15 @@ const SHOWN: &[&str] = &[
     "tls_versions",
 ];
 
-/// Whether whoever may see everything may have this verb done, though he may change nothing.
+/// Whether a user with read-only access (the `monitoring` tag) may run this command.
 pub fn only_shows(verb: &str) -> bool {
-    // That one tells of policies in all virtual hosts.
+    // The excluded check reveals the policies of all virtual hosts.
     let is_check =
         verb != "check_if_cluster_has_classic_queue_mirroring_policy" && verb.starts_with("check_");
     SHOWN.contains(&verb) || is_check
 }
 
-/// Whether what a verb shows is in one virtual host: that of `--vhost`.
+/// Whether the command's output is limited to the virtual host given by `--vhost`.
 pub fn is_of_vhost(verb: &str) -> bool {
     const OF_ALL: &[&str] = &[
         "list_channels",
@@ -156,7 +160,8 @@ pub fn is_of_vhost(verb: &str) -> bool {
         || verb.starts_with("list_") && !OF_ALL.contains(&verb)
 }
 
-/// Does a command that came `over` something else than the socket, and answers when it is durable. Whether its sender may is for the caller to know.
+/// Runs a command that did not arrive on the control socket, and replies once the change is
+/// durable. `over` names the transport for the log. The caller must have authorized the sender.
 pub fn answer_remote(node: &Node, request: &Request, over: &str) -> Reply {
     note(request, over);
     let mut name = node.name().to_owned();
@@ -219,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_shown_to_watchers_are_verbs_that_change_nothing() {
+    fn monitoring_commands_exist_and_are_read_only() {
         for verb in SHOWN {
             assert!(leveret_ctl::verbs::find(verb).is_some(), "{verb}");
             assert!(!ONLY_HERE.contains(verb), "{verb}");
@@ -239,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_named_whole_or_by_its_first_part() {
+    fn node_matches_full_or_short_name() {
         for (wanted, is) in [
             ("rabbit@host1", true),
             ("rabbit", true),

@@ -41,8 +41,8 @@ impl AdminHandler for Admin {
     }
 }
 
-/// Does a verb that another node passes on, of what this node itself has: its output in JSON. `None`: it is none of those verbs, or is
-/// refused.
+/// Runs this node's part of a cluster-wide command and returns the output as JSON. Returns `None`
+/// if the command is not cluster-wide or fails.
 pub fn answer_here(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
     let request: protocol::Request = serde_json::from_slice(request).ok()?;
     if !handlers::everywhere::concerns(&request.verb) {

@@ -1,4 +1,4 @@
-//! The node's side: the socket, one task for each client.
+//! The control socket: accepts local CLI clients and serves each in its own task.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
@@ -21,14 +21,14 @@ use super::handlers::{self, Handled};
 use crate::admin::forward::passed_on;
 use leveret_ctl::protocol::SOCKET_NAME;
 
-/// Clients served at a time; more wait.
+/// Maximum concurrent clients. Further clients wait in the listen backlog.
 const SESSIONS_MAX: usize = 16;
-/// How long a client may take to send its request, and to take the reply.
+/// Timeout for a client to send its request, and again to read the reply.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a change may take to become durable.
 const DURABLE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How verbs begin that change nothing: they are not worth a line in the log.
+/// Name prefixes of read-only commands. These are logged at debug level only.
 const READ_ONLY: &[&str] = &[
     "list",
     "ping",
@@ -59,7 +59,7 @@ const READ_ONLY: &[&str] = &[
     "resolve_hostname",
 ];
 
-/// The socket of a running node. Dropping it removes the socket.
+/// The control socket of a running node. Dropping it removes the socket file.
 #[derive(Debug)]
 pub struct CtlServer {
     path: PathBuf,
@@ -71,7 +71,7 @@ impl CtlServer {
     /// Opens the socket in the node's data directory.
     ///
     /// # Errors
-    /// The socket cannot be made.
+    /// Fails if the socket cannot be created.
     pub fn start(node: &Arc<Node>) -> Result<CtlServer, String> {
         let path = node.config().node.data_dir.join(SOCKET_NAME);
         let listener = listen(&path).map_err(|e| format!("{}: {e}", path.display()))?;
@@ -84,7 +84,8 @@ impl CtlServer {
         })
     }
 
-    /// Waits until a client asks the node to stop. That client's connection stays open until the process ends.
+    /// Waits until a client asks the node to stop. That client's connection stays open until the
+    /// process exits.
     pub async fn stop_requested(&self) {
         self.stop.notified().await;
     }
@@ -99,7 +100,7 @@ impl Drop for CtlServer {
     }
 }
 
-/// The data directory is this process's alone, so a socket that is there is left from an earlier one.
+/// Binds the socket. This process owns the data directory, so an existing socket file is stale.
 fn listen(path: &std::path::Path) -> std::io::Result<UnixListener> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
@@ -111,14 +112,14 @@ fn listen(path: &std::path::Path) -> std::io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// The user that this process runs as: whoever owns what it has just made.
+/// This process's uid, read from the owner of a file that it has just created.
 fn own_uid(path: &std::path::Path) -> Option<u32> {
     use std::os::unix::fs::MetadataExt;
     Some(std::fs::metadata(path).ok()?.uid())
 }
 
 async fn accept(listener: UnixListener, node: Arc<Node>, stop: Arc<Notify>) {
-    /// After a failure to accept: too many open files, most likely.
+    /// Backoff after a failed accept, which usually means too many open files.
     const PAUSE: Duration = Duration::from_millis(200);
     let uid = own_uid(&node.config().node.data_dir.join(SOCKET_NAME));
     let sessions = Arc::new(Semaphore::new(SESSIONS_MAX));
@@ -178,7 +179,7 @@ async fn serve(mut stream: UnixStream, node: Arc<Node>, stop: &Notify) {
     }
 }
 
-/// Reads the request; `None` if the client hangs up before it has said anything.
+/// Reads the request. Returns `None` if the client disconnects without sending anything.
 async fn read(stream: &mut UnixStream) -> Result<Option<Request>, Failure> {
     let malformed = |why: String| Failure::new(exit::SOFTWARE, format!("bad request: {why}"));
     let mut line = Vec::new();
@@ -196,7 +197,7 @@ async fn read(stream: &mut UnixStream) -> Result<Option<Request>, Failure> {
         };
         return Err(malformed(why));
     }
-    // The error of the parser would repeat what it read.
+    // Drop the parser's error: it quotes the input, which may contain a password.
     let request: Request =
         serde_json::from_slice(&line).map_err(|_| malformed("not a request".to_owned()))?;
     if request.v != VERSION {
@@ -210,11 +211,11 @@ fn is_read_only(verb: &str) -> bool {
     READ_ONLY.iter().any(|start| verb.starts_with(start))
 }
 
-/// Writes to the log that a command came, but not its arguments: they may be passwords.
+/// Logs a command without its arguments, which may be passwords. `over` names the transport.
 pub(crate) fn note(request: &Request, over: &str) {
     let verb = request.verb.as_str();
     if verb == "log_tail_stream" && request.flag("after") {
-        // It would show itself, each time that it looks.
+        // Each poll would otherwise appear in the log that it streams.
         return;
     }
     if is_read_only(verb) {
@@ -224,7 +225,7 @@ pub(crate) fn note(request: &Request, over: &str) {
     }
 }
 
-/// Does what a request asks for, and only looks if that changes nothing.
+/// Runs a command. A panic in a read-only command does not abort the process.
 ///
 /// # Errors
 /// As [`handlers::handle`].
@@ -235,12 +236,12 @@ pub(crate) fn handle(node: &Node, request: &Request) -> Result<Handled, Failure>
     }
 }
 
-/// What comes of a request, and the name of the node that did it if it was another one.
+/// Runs or forwards a command. The result includes the other node's name if it was forwarded.
 async fn answer(node: Arc<Node>, request: Request) -> Result<(Option<String>, Handled), Failure> {
     let verb = request.verb.clone();
     note(&request, "the control socket");
     let worker = Arc::clone(&node);
-    // Lists of many queues and large imports take their time.
+    // Long queue lists and large imports would block a runtime worker.
     let handled = tokio::task::spawn_blocking(move || -> Result<_, Failure> {
         Ok(match passed_on(&worker, &request)? {
             Some((name, handled)) => (Some(name), handled),
@@ -257,7 +258,7 @@ async fn answer(node: Arc<Node>, request: Request) -> Result<(Option<String>, Ha
     Ok((other, handled))
 }
 
-/// Woken when something is durable.
+/// Wakes a task when the awaited journal record is durable.
 #[derive(Default)]
 struct Bell(Notify);
 

@@ -1,6 +1,7 @@
-//! What the API and the command line of one node ask of the others, and what they answer: reports in JSON, over the connections between nodes.
+//! Cluster-wide queries for the HTTP API and the CLI, sent as JSON over the inter-node connections.
 //!
-//! A node that is down, or does not answer in time, is left out of lists, and is a name without numbers among the nodes.
+//! A node that is down or does not answer in time is omitted from lists. In the list of nodes it
+//! appears by name, without statistics.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,54 +22,56 @@ use serde::{Deserialize, Serialize};
 
 use super::report;
 
-/// How often it is said that another node's answer is not understood: pages ask every few seconds.
+/// Minimum interval between warnings about undecodable reports. The management page polls every few
+/// seconds.
 const TELL_MS: u64 = 600_000;
-/// When it was said last, by the node's clock.
+/// The time of the last such warning, on the node's clock.
 static TOLD_MS: AtomicU64 = AtomicU64::new(0);
 
-/// A question about what a node has for itself.
+/// A query about one node's local state. The variant names are part of the wire format.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Ask {
-    /// [`NodeReport`].
+    /// Returns a [`NodeReport`].
     Node,
-    /// A list of [`leveret_management::ConnectionReport`], some with numbers at the times of a window.
+    /// Returns a list of `ConnectionReport`, with time series for the selected connections.
     Connections(Option<Samples>),
-    /// A list of [`leveret_management::ChannelReport`], with numbers at the times of a window.
+    /// Returns a list of `ChannelReport`, with time series for the window.
     Channels(Channels, Option<Window>),
-    /// A list of [`leveret_management::ExchangeReport`], likewise.
+    /// Returns a list of `ExchangeReport`, with time series for the window.
     Exchanges(Exchanges, Option<Window>),
-    /// A list of [`leveret_management::VhostReport`], with bytes and messages at the times of a window each.
+    /// Returns a list of `VhostReport`, with time series of bytes and of messages.
     Vhosts {
-        /// For bytes.
+        /// The window of the byte series.
         bytes: Option<Window>,
-        /// For messages.
+        /// The window of the message series.
         messages: Option<Window>,
     },
-    /// To watch messages, and [`crate::trace::way::Seen`].
+    /// Renews a message watch and returns the node's trace events.
     Trace(Look),
-    /// Close this connection, with this text. The answer is whether the node has it.
+    /// Closes this connection with this reason. Returns whether the node has the connection.
     Close(OwnerId, String),
-    /// A list of [`leveret_management::ShovelReport`].
+    /// Returns a list of `ShovelReport`.
     Shovels,
-    /// Have the shovel of this virtual host and name begin anew. The answer is whether the node has it.
+    /// Restarts the shovel with this virtual host and name. Returns whether the node runs it.
     RestartShovel(String, String),
-    /// A list of [`LoginReport`]: together, or by address and user.
+    /// Returns a list of [`LoginReport`].
     Logins {
-        /// By address and user.
+        /// Whether to break the counts down by address and user.
         by_source: bool,
     },
-    /// Forget them. The answer says nothing.
+    /// Resets the login counts. Returns nothing.
     ForgetLogins,
-    /// Forget what rates are made of. The answer says nothing.
+    /// Resets the samples from which rates are computed. Returns nothing.
     ForgetSamples,
-    /// What is wanted of its traces; the answer, or why there is none.
+    /// A request to the node's trace files. Returns the result or an error text.
     Traces(TraceQuestion),
-    /// Messages that wait in a queue of a group, as the API writes them; nothing if the node does not lead it.
+    /// Peeks at ready messages, by group and queue id. Returns them in the API's format, or nothing
+    /// if the node is not the leader.
     Peek(u32, u64, Peek),
 }
 
-/// Answers another node's question in JSON; `None`: it is not understood.
-/// Not to be called on a thread that serves connections.
+/// Answers a peer's query in JSON, or returns `None` if it cannot be decoded. This blocks, so it
+/// must not run on a thread that serves connections.
 pub fn answer_here(node: &Node, body: &[u8]) -> Option<Vec<u8>> {
     let answer = match serde_json::from_slice(body).ok()? {
         Ask::Node => serde_json::to_vec(&report::own(node)),
@@ -106,7 +109,7 @@ pub fn answer_here(node: &Node, body: &[u8]) -> Option<Vec<u8>> {
     answer.ok()
 }
 
-/// What the others answer, by their ids.
+/// Sends a query to all peers and returns their answers by node id.
 pub fn ask_all<T: DeserializeOwned>(node: &Node, ask: &Ask) -> BTreeMap<u64, T> {
     let (Some(mirror), Ok(body)) = (node.mirror(), serde_json::to_vec(ask)) else {
         return BTreeMap::new();
@@ -115,7 +118,7 @@ pub fn ask_all<T: DeserializeOwned>(node: &Node, ask: &Ask) -> BTreeMap<u64, T> 
     let read = |(id, bytes): (u64, bytes::Bytes)| match serde_json::from_slice(&bytes) {
         Ok(answer) => Some((id, answer)),
         Err(error) => {
-            // Of another version: what it says is left out for as long as it is.
+            // The peer runs another version. Its reports are omitted until the versions match.
             let now_ms = node.now_ms();
             let last_ms = TOLD_MS.load(Ordering::Relaxed);
             if now_ms.saturating_sub(last_ms) >= TELL_MS {
@@ -128,7 +131,7 @@ pub fn ask_all<T: DeserializeOwned>(node: &Node, ask: &Ask) -> BTreeMap<u64, T> 
     answers.filter_map(read).collect()
 }
 
-/// What another node answers, by its name; `None`: there is none, or it does not answer.
+/// Sends a query to the named peer. Returns `None` if the peer is unknown or does not answer.
 fn ask_one<T: DeserializeOwned>(node: &Node, name: &str, ask: &Ask) -> Option<T> {
     let mirror = node.mirror()?;
     let found = node.topology().nodes().find(|n| *n.name == *name)?.id;
@@ -137,7 +140,7 @@ fn ask_one<T: DeserializeOwned>(node: &Node, name: &str, ask: &Ask) -> Option<T>
     serde_json::from_slice(&answer).ok()
 }
 
-/// A list of all nodes: this one's own, then the others'.
+/// Appends the peers' answers to this node's own list.
 pub fn gather<T: DeserializeOwned>(node: &Node, what: &Ask, own: Vec<T>) -> Vec<T> {
     let others: BTreeMap<u64, Vec<T>> = ask_all(node, what);
     own.into_iter()
@@ -145,7 +148,7 @@ pub fn gather<T: DeserializeOwned>(node: &Node, what: &Ask, own: Vec<T>) -> Vec<
         .collect()
 }
 
-/// The nodes of the cluster, by name. Those that do not answer have nothing but their names.
+/// A report for each node, sorted by name. A node that does not answer has no statistics.
 pub fn nodes(node: &Node) -> Vec<NodeReport> {
     let mut others: BTreeMap<u64, NodeReport> = ask_all(node, &Ask::Node);
     let own = report::own(node);
@@ -179,14 +182,14 @@ fn close_here(node: &Node, id: OwnerId, reason: &str) -> bool {
     found
 }
 
-/// Closes a connection of whichever node.
+/// Closes a connection on whichever node has it.
 pub fn close(node: &Node, id: OwnerId, reason: &str) {
     if !close_here(node, id, reason) {
         let _: BTreeMap<u64, bool> = ask_all(node, &Ask::Close(id, reason.to_owned()));
     }
 }
 
-/// Has a shovel of whichever node begin anew; false: it runs on none that answers.
+/// Restarts a shovel on whichever node runs it. Returns false if no reachable node does.
 pub fn restart_shovel(node: &Node, vhost: &str, name: &str) -> bool {
     if crate::shovels::of(node).restart(vhost, name) {
         return true;
@@ -196,7 +199,7 @@ pub fn restart_shovel(node: &Node, vhost: &str, name: &str) -> bool {
     answers.into_values().any(|found| found)
 }
 
-/// Messages that wait in a queue that this node leads.
+/// Peeks at the ready messages of a queue that this node leads.
 fn peek_here(node: &Node, group: u32, queue: u64, peek: &Peek) -> Option<Vec<serde_json::Value>> {
     let found = match node.peek(group, queue, peek.skip, peek.count)? {
         Ok(found) => found,
@@ -224,7 +227,7 @@ fn peek_here(node: &Node, group: u32, queue: u64, peek: &Peek) -> Option<Vec<ser
     Some(found.iter().map(value).collect())
 }
 
-/// Messages that wait in a queue, which stay as they are; `None`: nobody who leads it answers, or they cannot be read.
+/// Returns ready messages without consuming them, or `None` if no leader answers or the read fails.
 pub fn peek(node: &Node, queue: &QueueInfo, peek: &Peek) -> Option<Vec<serde_json::Value>> {
     let leader = node.leader_of(queue)?;
     match leader == node.name() {
@@ -233,7 +236,7 @@ pub fn peek(node: &Node, queue: &QueueInfo, peek: &Peek) -> Option<Vec<serde_jso
     }
 }
 
-/// Logins to a node of the cluster; `None`: it does not answer.
+/// The named node's login counts, or `None` if it does not answer.
 pub fn logins_of(node: &Node, name: &str, by_source: bool) -> Option<Vec<LoginReport>> {
     match name == node.name() {
         true => Some(node.logins().report(by_source)),
@@ -241,7 +244,7 @@ pub fn logins_of(node: &Node, name: &str, by_source: bool) -> Option<Vec<LoginRe
     }
 }
 
-/// What another node answers of its traces; `None`: nothing.
+/// Sends a request about trace files to the named peer. Returns `None` if it does not answer.
 pub fn traces_of(
     node: &Node,
     name: &str,
@@ -250,7 +253,7 @@ pub fn traces_of(
     ask_one(node, name, &Ask::Traces(question))
 }
 
-/// Has a node of the cluster forget them; false: it does not answer.
+/// Resets the named node's login counts. Returns false if it does not answer.
 pub fn forget_logins(node: &Node, name: &str) -> bool {
     if name != node.name() {
         return ask_one(node, name, &Ask::ForgetLogins) == Some(());
@@ -259,13 +262,13 @@ pub fn forget_logins(node: &Node, name: &str) -> bool {
     true
 }
 
-/// Has a node of the cluster forget what rates are made of, or all that answer.
+/// Resets the rate samples of the named node, or of all reachable nodes if `name` is `None`.
 pub fn forget_samples(node: &Node, name: Option<&str>) {
     let other = name.filter(|name| *name != node.name());
     if other.is_none() {
         node.samples_forgotten().fetch_add(1, Ordering::Relaxed);
     }
-    // Who is down has none.
+    // Failures are ignored: a node that is down has no samples.
     match (name, other) {
         (None, _) => drop(ask_all::<()>(node, &Ask::ForgetSamples)),
         (_, Some(other)) => drop(ask_one::<()>(node, other, &Ask::ForgetSamples)),
@@ -288,7 +291,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_reports_to_others_what_it_reports_itself() {
+    fn node_report_round_trips_through_json() {
         let report = NodeReport {
             name: "node@host".to_owned(),
             running: true,
@@ -302,7 +305,7 @@ mod tests {
                 lags: vec![("other@host".to_owned(), 2)],
                 ..GroupReport::default()
             }],
-            // JSON has no infinity: this stays with the node.
+            // JSON cannot encode infinity, so this histogram is not sent to peers.
             journal_sync_seconds: Histogram {
                 buckets: vec![(f64::INFINITY, 1)],
                 sum: 1.0,
@@ -320,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_channel_of_an_older_node_is_read() {
+    fn channel_report_of_an_older_node_decodes() {
         let old = json!([{
             "number": 1, "connection": "a -> b", "node": "old@host", "user": "guest", "vhost": "/", "peer": "127.0.0.1:5",
             "confirm": true, "transactional": false, "prefetch_count": 0, "global_prefetch_count": 0, "unacknowledged": 0,
@@ -331,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn questions_are_read_as_they_were_asked() {
+    fn queries_round_trip_through_json() {
         let id = OwnerId(u128::MAX - 5);
         let bytes = serde_json::to_vec(&Ask::Close(id, "why".to_owned())).expect("writes");
         let Ok(Ask::Close(read, reason)) = serde_json::from_slice(&bytes) else {

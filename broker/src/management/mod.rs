@@ -1,7 +1,7 @@
-//! The HTTP API and the metrics of this node: listeners, and a runtime of their own.
+//! Starts the listeners of the HTTP API and of Prometheus metrics.
 //!
-//! They run on a thread of their own, and what may block on a few more, so that no request holds up a connection's task. What the API
-//! asks for is answered by `view`.
+//! Both run on a separate runtime with one worker and a few blocking threads, so that no HTTP
+//! request delays an AMQP connection. `view` gives the API access to the node.
 
 pub mod everywhere;
 mod report;
@@ -20,23 +20,25 @@ pub use report::descriptors;
 use tokio::runtime::{Builder, Handle, Runtime};
 use view::View;
 
-/// Name of the threads that work on requests.
+/// Name of the threads that handle HTTP requests.
 pub const THREADS: &str = "management";
-/// HTTP connections open at once, of the API and of metrics each.
+/// Maximum open HTTP connections, for the API and for metrics separately.
 const CONNECTIONS_MAX: u64 = 256;
-/// How long a client may take nothing of an answer: it is in memory as a whole until then, and metrics need no login.
+/// How long a client may read nothing of a response. The whole response stays in memory until then,
+/// and metrics need no login.
 const UNREAD_TIMEOUT_MS: u64 = 60_000;
-/// Requests that are worked on at once; more wait. `leveret_management::server` keeps some for those that only look.
+/// Maximum concurrent requests; more wait. `leveret_management::server` reserves some of these
+/// threads for read-only requests.
 const THREADS_MAX: usize = 8;
 
-/// The API and the metrics of a running node. Dropping it ends them.
+/// The HTTP API and metrics endpoint of a running node. Dropping it stops them.
 #[derive(Debug)]
 pub struct Management {
-    /// Only taken by the drop.
+    /// Always `Some` until the drop.
     runtime: Option<Runtime>,
-    /// Held for as long as they are to accept.
+    /// Dropping these closes the listeners.
     serving: Vec<Serving>,
-    /// Other nodes ask it too, whether or not anybody listens here.
+    /// Kept alive even without a local listener, because peers query it too.
     _api: Arc<Api>,
 }
 
@@ -49,7 +51,7 @@ impl Drop for Management {
     }
 }
 
-/// What one of the two listens on.
+/// The listener configuration of the API or of the metrics endpoint.
 fn listener(config: &Config, http: &HttpConfig) -> Config {
     let mut config = config.clone();
     config.tls = http.tls(&config.tls);
@@ -61,10 +63,10 @@ fn listener(config: &Config, http: &HttpConfig) -> Config {
     config
 }
 
-/// Listens for HTTP, if the configuration has it so. `amqp` is the runtime that connections live on.
+/// Starts the configured HTTP listeners. `amqp` is the runtime that serves AMQP connections.
 ///
 /// # Errors
-/// An address that cannot be listened on, or certificates that cannot be used.
+/// Fails if an address cannot be bound or a certificate cannot be used.
 pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
     let runtime = Builder::new_multi_thread()
         .worker_threads(1)
@@ -76,7 +78,8 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
     let there = runtime.handle().clone();
     let api = Api::new(Arc::new(View::new(Arc::clone(node), amqp.clone())));
     node.extension::<leveret_management::ApiSlot>().set(&api);
-    // From here on it is given back without waiting, as has to be done on a thread of another runtime.
+    // From here on an early return shuts the runtime down in the background. A plain drop would
+    // block, which is not allowed on a thread of another runtime.
     let mut management = Management {
         runtime: Some(runtime),
         serving: Vec::new(),
@@ -103,10 +106,10 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
             continue;
         }
         let usual = *http == Config::default().management || *http == Config::default().prometheus;
-        // A task on a thread of the other runtime waits for it.
+        // Bind in a task of the HTTP runtime, and block until it is done.
         let (tell, told) = std::sync::mpsc::channel();
         there.spawn(async move {
-            // Whoever asked waits.
+            // The receiver waits below, so the send cannot fail.
             let _ = tell.send(Listeners::bind(&config).await);
         });
         let listeners = told
@@ -114,7 +117,8 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
             .map_err(|_| "the runtime of the HTTP API ended".to_owned())?;
         let listeners = match listeners {
             Ok(listeners) => listeners,
-            // A second broker of a machine works without being told other ports.
+            // A taken default port is not fatal, so that a second broker on the host needs no
+            // settings.
             Err(error) if usual => {
                 tracing::warn!(%error, "{protocol} is not served, as nothing asks for it by name");
                 continue;
@@ -145,17 +149,17 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
     Ok(management)
 }
 
-/// The files that a port speaks TLS with.
+/// The certificate files of a TLS listener.
 pub struct TlsFiles {
-    /// The port.
+    /// The listener's port.
     pub port: u16,
-    /// What the node shows of itself.
+    /// The node's certificate.
     pub certificate: PathBuf,
-    /// Whom it trusts to have made those of clients.
+    /// The CA bundle that verifies client certificates.
     pub authorities: Option<PathBuf>,
 }
 
-/// Those of all ports that do, the one between nodes among them.
+/// The certificate files of all TLS listeners, including the inter-node listener.
 pub fn tls_files(node: &Node) -> Vec<TlsFiles> {
     let config = node.config();
     let of = |port: u16, tls: &TlsConfig| {
@@ -174,7 +178,8 @@ pub fn tls_files(node: &Node) -> Vec<TlsFiles> {
         http.into_iter()
             .filter_map(|http| of(http.tls_port?, &http.tls(&config.tls))),
     );
-    // Connections outlive it, so nobody notices that it has ended before they break.
+    // Inter-node connections outlive their certificate, so its expiry goes unnoticed until one
+    // breaks.
     let between = &config.cluster.tls;
     all.extend(between.cert_file.clone().map(|certificate| TlsFiles {
         port: port_between_nodes(config, node.name()),
@@ -184,7 +189,8 @@ pub fn tls_files(node: &Node) -> Vec<TlsFiles> {
     all
 }
 
-/// Certificates that listeners show, to other nodes too: port, file, and when it ends in milliseconds since 1970; `None` if it cannot be read.
+/// The port, file and expiry in Unix milliseconds of each listener's certificate, including the
+/// inter-node one. The expiry is `None` if the file is unreadable.
 pub fn certificate_ends(node: &Node) -> Vec<(u16, String, Option<u64>)> {
     let one = |files: TlsFiles| {
         let ends = leveret_net::tls::certificate_end(&files.certificate);
@@ -194,12 +200,12 @@ pub fn certificate_ends(node: &Node) -> Vec<(u16, String, Option<u64>)> {
     tls_files(node).into_iter().map(one).collect()
 }
 
-/// What this node listens on, or would if it took clients.
+/// This node's listeners, including AMQP listeners that are currently closed.
 pub fn listeners(node: &Node) -> Vec<leveret_management::ListenerReport> {
     report::listeners(node)
 }
 
-/// What this node tells of itself.
+/// This node's status report.
 pub fn own_report(node: &Node) -> NodeReport {
     report::own(node)
 }

@@ -1,4 +1,4 @@
-//! What this node reports of itself, to its own API and to those of the other nodes.
+//! Builds the reports of this node's local state, for its own HTTP API and for those of its peers.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use leveret_queue::{ConsumerView, QueueId, QueueView};
 use leveret_topology::QueueInfo;
 use rustc_hash::FxHashMap;
 
-/// A queue.
+/// Converts a queue's stats snapshot to a report.
 pub fn queue(view: &QueueView) -> QueueReport {
     let c = &view.counters;
     QueueReport {
@@ -48,19 +48,19 @@ pub fn queue(view: &QueueView) -> QueueReport {
     }
 }
 
-/// Queues by their ids.
+/// Converts stats snapshots to reports, keyed by queue id.
 pub fn queues(views: &[QueueView]) -> FxHashMap<u64, QueueReport> {
     let one = |view: &QueueView| (view.id, queue(view));
     views.iter().map(one).collect()
 }
 
-/// The nodes that this one hears, by their ids; it alone if it is alone.
+/// The ids of the reachable nodes. Empty on a standalone node.
 fn up(node: &Node) -> BTreeSet<u64> {
     node.mirror()
         .map_or_else(BTreeSet::new, |mirror| mirror.up_nodes())
 }
 
-/// Where a queue is. A leader that is not heard any more leads nothing.
+/// A queue's leader and replicas. An unreachable leader is reported as no leader.
 pub fn place(node: &Node, queue: &QueueInfo) -> Place {
     let own = || node.name().to_owned();
     let (Some(mirror), Some(_)) = (node.mirror(), node.session(queue.group)) else {
@@ -86,7 +86,7 @@ pub fn place(node: &Node, queue: &QueueInfo) -> Place {
     }
 }
 
-/// The connections of this node, with what went over them at the times of a window.
+/// This node's connections, with time series for those that `samples` names.
 pub fn connections(node: &Node, samples: Option<&Samples>) -> Vec<ConnectionReport> {
     let now_ms = node.now_ms();
     let of = |c: &Arc<ConnectionInfo>| {
@@ -119,14 +119,15 @@ pub fn connections(node: &Node, samples: Option<&Samples>) -> Vec<ConnectionRepo
     node.connections().sorted().iter().map(of).collect()
 }
 
-/// The channels of this node that are asked for, with their consumers.
+/// This node's channels that match `which`, with their consumers.
 pub fn channels(node: &Node, which: &Channels, window: Option<Window>) -> Vec<ChannelReport> {
     let told = node.connections().channels_where(|c| match which {
         Channels::OfConnections(names) => names.contains(&c.name),
         Channels::ToExchange(vhost, _) => *c.vhost == **vhost,
         Channels::All | Channels::FromQueue(_) => true,
     });
-    // What a node alone knows from its queues, one of a cluster knows from its sessions with their leaders.
+    // Consumer state comes from the queues on a standalone node, and from the group sessions in a
+    // cluster.
     let views = node.groups().iter().flat_map(|group| group.consumers());
     let views: HashMap<(QueueId, u64), ConsumerView> = views
         .map(|(queue, view)| ((queue, view.slot.key()), view))
@@ -157,7 +158,7 @@ pub fn channels(node: &Node, which: &Channels, window: Option<Window>) -> Vec<Ch
             consumers.any(|consumer| consumer.queue.id.0 == *id) || !queues(channel).is_empty()
         }
     };
-    // No more samples than can be shown.
+    // Limit the samples to what one response can hold.
     let window = window.and_then(|window| {
         let channels = told.iter().flat_map(|(_, channels)| channels);
         let parts = |channel| exchanges(channel).len() + queues(channel).len() + 1;
@@ -167,7 +168,7 @@ pub fn channels(node: &Node, which: &Channels, window: Option<Window>) -> Vec<Ch
     for (connection, channels) in &told {
         let flow = connection.traffic.flow(node.now_ms());
         all.extend(channels.iter().filter(is_wanted).map(|channel| {
-            // One that the queue does not have any more has just been cancelled.
+            // Skip a consumer that is missing from its queue: it has just been cancelled.
             let consumers = channel.consumers.iter().filter_map(|consumer| {
                 let key = (consumer.queue.id.0, consumer.slot.key());
                 let view = match node.session(consumer.queue.group) {
@@ -196,7 +197,8 @@ pub fn channels(node: &Node, which: &Channels, window: Option<Window>) -> Vec<Ch
             });
             ChannelReport {
                 number: channel.number,
-                // A connection is held back as a whole. An alarm is not told of channels, as in RabbitMQ.
+                // Backpressure applies to the whole connection. As in RabbitMQ, a channel's state
+                // does not show alarms.
                 flow: match flow {
                     Flow::Flow if stats.publish > 0 => Flow::Flow,
                     _ => Flow::Running,
@@ -224,7 +226,7 @@ pub fn channels(node: &Node, which: &Channels, window: Option<Window>) -> Vec<Ch
     all
 }
 
-/// Open file descriptors, and how many there may be; 0 where the system does not tell.
+/// The number of open file descriptors and their limit. Each is 0 if `/proc` does not provide it.
 pub fn descriptors() -> (u64, u64) {
     let open = std::fs::read_dir("/proc/self/fd").map_or(0, |entries| entries.count() as u64);
     let limits = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
@@ -272,7 +274,7 @@ fn group(mirror: &Mirror, up: &BTreeSet<u64>, number: u32, figures: &Figures) ->
     }
 }
 
-/// The groups, and how long their entries took to be committed.
+/// A report for each Raft group, and their combined commit latency histogram.
 fn groups(node: &Node) -> (Vec<GroupReport>, leveret_storage::Histogram) {
     let mut commit_us = leveret_storage::Histogram::default();
     let Some(mirror) = node.mirror() else {
@@ -286,7 +288,7 @@ fn groups(node: &Node) -> (Vec<GroupReport>, leveret_storage::Histogram) {
     (all.iter().map(one).collect(), commit_us)
 }
 
-/// What this node listens on, or would if it took clients.
+/// This node's listeners, including AMQP listeners that are currently closed.
 pub fn listeners(node: &Node) -> Vec<ListenerReport> {
     let amqp = node.listeners().into_iter().map(|(address, tls)| {
         let protocol = if tls { "amqp/ssl" } else { "amqp" };
@@ -300,21 +302,21 @@ pub fn listeners(node: &Node) -> Vec<ListenerReport> {
     listeners
 }
 
-/// Why the node must not be stopped now, if it has others that could go on.
+/// The reason why stopping this node would cost a quorum. Always `None` without other nodes.
 fn critical(node: &Node) -> Option<String> {
     let mirror = node.mirror()?;
     let others = node.topology().nodes().count() > 1;
     others.then(|| mirror.critical()).flatten()
 }
 
-/// Channels of a connection that have published.
+/// The number of a connection's channels that have published.
 fn publishers(connection: &ConnectionInfo) -> u64 {
     let flows = connection.flows.lock();
     let publish = flows.values().filter(|flow| flow.stats().publish > 0);
     publish.count() as u64
 }
 
-/// This node.
+/// This node's status report.
 pub fn own(node: &Node) -> NodeReport {
     let counts = node.counters().read();
     let limits = node.limits();
@@ -327,7 +329,7 @@ pub fn own(node: &Node) -> NodeReport {
         .iter()
         .map(|c| c.channels.load(Ordering::Relaxed));
     let mut listeners = listeners(node);
-    // One that is drained, stopped, suspended or in a minority does not listen for clients.
+    // A node that is drained, stopped, suspended or in a minority has no AMQP listeners.
     let takes_clients = node.away().is_listening();
     listeners.retain(|l| takes_clients || !l.protocol.starts_with("amqp"));
     let (groups, commit_us) = groups(node);

@@ -1,4 +1,4 @@
-//! The broker, as the API sees it.
+//! The node's implementation of the HTTP API's `Broker` trait.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -29,27 +29,28 @@ use crate::admin::FEATURE_FLAGS;
 /// How long a change may take to become durable.
 const DURABLE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Rung when something is durable.
+/// Wakes a blocked thread when the awaited journal record is durable.
 struct Bell(SyncSender<()>);
 
 impl leveret_cluster::Notify for Bell {
     fn notify(&self) {
-        // It has rung if there is no room.
+        // A full channel already holds a wakeup.
         let _ = self.0.try_send(());
     }
 }
 
-/// See the module.
+/// Gives the HTTP API access to a node.
 pub struct View {
     node: Arc<Node>,
-    /// The runtime of connections.
+    /// The runtime that serves AMQP connections.
     amqp: Handle,
-    /// The last look at what goes through channels and exchanges, and how often that was forgotten until then.
+    /// The previous sample of channel and exchange traffic, and the count of sample resets at that
+    /// time.
     look: Mutex<(Look, u64)>,
 }
 
 impl View {
-    /// Of a node.
+    /// Wraps a node. `amqp` is the runtime that serves AMQP connections.
     pub fn new(node: Arc<Node>, amqp: Handle) -> View {
         View {
             node,
@@ -64,7 +65,7 @@ impl View {
         let (ring, rung) = sync_channel(1);
         self.node.wait_durable(at, Arc::new(Bell(ring)));
         if self.node.durable() <= at {
-            // What it comes to is looked at below.
+            // The durable position is checked below, whether or not this times out.
             let _ = rung.recv_timeout(DURABLE_TIMEOUT);
         }
         match self.node.durable() > at {

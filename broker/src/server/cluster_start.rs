@@ -11,22 +11,25 @@ use leveret_shovel::registry::check_import;
 use super::Signals;
 use crate::admin::CtlServer;
 
-/// What the start of a node of a cluster comes to.
+/// The outcome of starting a cluster member.
 pub enum Begun {
-    /// It may serve. Over this socket it says that it waits until the server has listeners; the signals are heard already.
+    /// The node may serve. The control socket reports it as waiting until the server has listeners,
+    /// and the signal handlers are already installed.
     Serves(Arc<Node>, StartReport, CtlServer, Signals),
-    /// An operator or a signal ended it while it waited.
+    /// An operator or a signal stopped the node while it waited.
     Ended,
-    /// The process is to begin anew, and wants this then.
+    /// The process must restart into this serving state.
     Anew(Presence),
 }
 
-/// A node that is configured as one of a cluster: opens its store, finds its place, starts its groups, and waits until it may serve.
-/// `told`: where it looks for its cluster if the configuration does not say. `presence`: whether it is to serve; if not, it joins no cluster that
-/// is there without it.
+/// Starts a node in cluster mode: opens its store, bootstraps or joins the cluster, starts its
+/// groups, and waits until it may serve.
+///
+/// `told` lists the members to contact if the configuration has none. `presence` says whether the
+/// node is to serve; a stopped node does not join an existing cluster.
 ///
 /// # Errors
-/// The text says what cannot be.
+/// Returns the reason why the node cannot start.
 pub async fn run(
     config: Config,
     memory_bytes: u64,
@@ -37,7 +40,7 @@ pub async fn run(
     let (member, report) = Member::open(config, memory_bytes, told, presence, check_import)?;
     let node = Arc::clone(member.node());
     crate::admin::register(&node);
-    // Operators may ask why it does not serve, and stop it.
+    // Start the control socket early, so that operators can ask why the node waits, and stop it.
     let ctl =
         CtlServer::start(&node).map_err(|e| format!("cannot listen for control commands: {e}"))?;
     tokio::select! {
@@ -61,7 +64,7 @@ pub async fn run(
     Ok(Begun::Serves(node, report, ctl, signals))
 }
 
-/// Ends in order what has begun: the machine may be switched off next.
+/// Shuts down a partly started node cleanly, since the machine may be switched off next.
 async fn close(node: &Arc<Node>) -> Result<(), String> {
     if let Some(mirror) = node.mirror() {
         mirror.stop().await;

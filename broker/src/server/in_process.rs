@@ -1,4 +1,4 @@
-//! Connections from within the process, without a socket: those of shovels and traces, and of who asks the HTTP API.
+//! In-process AMQP connections without a socket, for shovels, traces and HTTP API requests.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,11 +10,13 @@ use tokio::runtime::Handle;
 
 use super::serve_stream;
 
-/// Bytes on the way, each way.
+/// Buffer size of the pipe in each direction.
 const PIPE_BYTES: usize = 256 << 10;
 
-/// Opens one. `caller`: the client of the HTTP API that it is for; the broker's own has none. `trusted`: the broker logs in as itself, and needs no
-/// password.
+/// Opens an in-process connection.
+///
+/// `caller` is the HTTP client on whose behalf it is opened, or `None` for the broker's own. A
+/// `trusted` connection logs in as the broker and needs no password.
 pub fn dial(
     node: &Arc<Node>,
     amqp: &Handle,
@@ -22,7 +24,7 @@ pub fn dial(
     trusted: bool,
 ) -> DuplexStream {
     let (here, there) = tokio::io::duplex(PIPE_BYTES);
-    // Two that are open have never both addresses in common: they are the connection's name.
+    // The address pair is the connection's name, so it must be unique among open connections.
     let peer = caller.unwrap_or_else(|| node.connections().own_address());
     let local = match caller {
         Some(_) => node.http_listeners().first().map(|(address, _)| *address),

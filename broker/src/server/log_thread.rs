@@ -1,5 +1,7 @@
-//! Writes logs on threads of their own. A pipe that nobody reads and a disk that stalls hold up who writes to them: a
-//! thread of the runtime would take all connections and the cluster's heartbeats with it.
+//! Writes each log output on its own thread.
+//!
+//! A full pipe or a stalled disk blocks the writer. On a runtime worker, that would stall all
+//! connections and the cluster's heartbeats.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -8,9 +10,9 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tracing_subscriber::fmt::MakeWriter;
 
-/// What waits for an output at most. Lines that come then are lost.
+/// Maximum bytes queued for one output. Further lines are dropped and counted.
 const WAITING_BYTES_MAX: usize = 4 << 20;
-/// How long a process that ends waits for its outputs.
+/// How long an exiting process waits for its outputs.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 static OUTPUTS: Mutex<Vec<Arc<Output>>> = Mutex::new(Vec::new());
@@ -28,7 +30,7 @@ struct Lines {
     lost: u64,
 }
 
-/// Takes the lines for an output.
+/// A writer that queues lines for an output's thread without blocking.
 #[derive(Clone)]
 pub struct LogThread(Arc<Output>);
 
@@ -36,7 +38,7 @@ impl LogThread {
     /// Starts the thread of an output.
     ///
     /// # Errors
-    /// The system has no thread left.
+    /// Fails if the thread cannot be spawned.
     pub fn start<W>(output: W) -> Result<LogThread, String>
     where
         W: for<'w> MakeWriter<'w> + Send + 'static,
@@ -88,7 +90,7 @@ impl Output {
             let lost = std::mem::take(&mut lines.lost);
             lines.is_writing = true;
             MutexGuard::unlocked(&mut lines, || {
-                // Where it fails there is nobody to tell.
+                // A failed log write has nowhere to be reported.
                 let _ = output.make_writer().write_all(&text);
                 if lost > 0 {
                     tracing::warn!(lines = lost, "the log stood still, and lacks lines");
@@ -113,7 +115,7 @@ pub fn finish() {
     }
 }
 
-/// Has the process finish its logs where it ends.
+/// Flushes the logs when dropped.
 pub struct Finish;
 
 impl Drop for Finish {
@@ -145,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn an_output_that_stands_still_holds_up_nobody() {
+    fn stalled_output_does_not_block_logging() {
         let pipe = Pipe::default();
         let output = pipe.clone();
         let mut log = LogThread::start(move || output.clone()).unwrap();
@@ -155,7 +157,7 @@ mod tests {
         }
         drop(nobody_reads);
         finish();
-        // What the thread had taken already, and what waited.
+        // The output gets the batch that the thread had already taken, plus a full queue.
         let bytes = *pipe.bytes.lock();
         assert!((WAITING_BYTES_MAX..=2 * WAITING_BYTES_MAX).contains(&bytes));
     }

@@ -1,4 +1,4 @@
-//! Logs: text for people, or one JSON object a line.
+//! Log setup: console and file outputs in text, JSON or RabbitMQ's format.
 
 use std::borrow::Cow;
 use std::fs::{File, OpenOptions};
@@ -22,7 +22,8 @@ use super::log_thread::LogThread;
 
 type Boxed = Box<dyn Layer<Registry> + Send + Sync>;
 
-/// One line for each event: names and reasons that a client sent may have line ends in them, and would be lines of their own.
+/// Keeps each event on one line. Names and reasons from clients may contain newlines, which would
+/// forge log lines.
 struct OneLine<W>(W);
 
 impl<'w, W: MakeWriter<'w>> MakeWriter<'w> for OneLine<W> {
@@ -33,7 +34,7 @@ impl<'w, W: MakeWriter<'w>> MakeWriter<'w> for OneLine<W> {
     }
 }
 
-/// Each write is a whole event with its line end.
+/// The writer of [`OneLine`]. Each write must be one whole event with its newline.
 struct Line<W>(W);
 
 impl<W: Write> Write for Line<W> {
@@ -50,7 +51,8 @@ impl<W: Write> Write for Line<W> {
     }
 }
 
-/// Without control characters but those that begin colours, which events have escaped in what they name.
+/// Escapes control characters except tab and ESC. ESC starts colour codes, and the formatter has
+/// already escaped it in field values.
 fn escaped(line: &str) -> Cow<'_, str> {
     let is_bad = |c: char| c.is_control() && c != '\x1b' && c != '\t';
     if !line.contains(is_bad) {
@@ -66,12 +68,11 @@ fn escaped(line: &str) -> Cow<'_, str> {
     out.into()
 }
 
-/// The log's file. Those who rotate logs rename it, and remove it in the end: it is opened anew when its name stands for
-/// another file, or for none.
+/// A log file that supports rotation: it is reopened when its path names another file or none.
 struct LogFile {
     path: PathBuf,
     file: File,
-    /// Its device and inode.
+    /// The open file's device and inode.
     id: (u64, u64),
 }
 
@@ -90,7 +91,7 @@ impl LogFile {
 impl Write for LogFile {
     fn write(&mut self, event: &[u8]) -> std::io::Result<usize> {
         let found = std::fs::metadata(&self.path).map(|found| (found.dev(), found.ino()));
-        // While there can be no new one, the old one is better than none.
+        // If the new file cannot be opened, keep writing to the old one.
         if found.ok() != Some(self.id)
             && let Ok(new) = LogFile::open(&self.path)
         {
@@ -104,13 +105,13 @@ impl Write for LogFile {
     }
 }
 
-/// How the filters of the outputs are changed.
+/// Handles for changing each output's level at run time.
 static FILTERS: Mutex<Vec<reload::Handle<Targets, Registry>>> = Mutex::new(Vec::new());
 
-/// Sets the level of all outputs, until the node starts again.
+/// Sets the level of all outputs until the node restarts.
 pub fn set_level(level: LogLevel) {
     for handle in FILTERS.lock().iter() {
-        // Only a program that ends has no outputs any more.
+        // A reload fails only while the process exits.
         let _ = handle.reload(filter(level));
     }
 }
@@ -122,7 +123,8 @@ fn changing(level: LogLevel) -> reload::Layer<Targets, Registry> {
     filter
 }
 
-/// The Raft library tells each of its steps; they are for those who look for its faults.
+/// The filter for a level. openraft logs every step, so it is limited to errors, or to info at
+/// debug level.
 fn filter(level: LogLevel) -> Targets {
     let level = level_filter(level);
     let library = match level {
@@ -138,7 +140,8 @@ fn level_filter(level: LogLevel) -> LevelFilter {
     match level {
         LogLevel::Debug => LevelFilter::DEBUG,
         LogLevel::Info => LevelFilter::INFO,
-        // Both are RabbitMQ's; `notice` is what people should notice.
+        // RabbitMQ's `notice` has no equivalent in `tracing`, and means that an operator should
+        // look.
         LogLevel::Notice | LogLevel::Warning => LevelFilter::WARN,
         LogLevel::Error | LogLevel::Critical | LogLevel::Alert | LogLevel::Emergency => {
             LevelFilter::ERROR
@@ -163,7 +166,7 @@ where
             .with_target(false)
             .with_filter(level)
             .boxed(),
-        // It escapes what it names by itself.
+        // The JSON formatter escapes field values itself.
         LogFormat::Json => fmt::layer()
             .with_writer(writer)
             .json()
@@ -178,7 +181,8 @@ where
     }
 }
 
-/// `2026-01-31 12:00:00.000000+00:00 [info] what happened`: what collects RabbitMQ's logs finds time and level there.
+/// RabbitMQ's line format, which its log collectors parse: `2026-01-31 12:00:00.000000+00:00 [info]
+/// message`.
 struct AsRabbitMq;
 
 impl<S, N> FormatEvent<S, N> for AsRabbitMq
@@ -210,7 +214,7 @@ where
 /// Starts logging as configured.
 ///
 /// # Errors
-/// The log file cannot be opened.
+/// Fails if the log file cannot be opened or a log thread cannot be started.
 pub fn start(config: &LogConfig) -> Result<(), String> {
     let mut layers: Vec<Boxed> = Vec::new();
     if config.console {
@@ -265,7 +269,7 @@ mod tests {
         }
     }
 
-    /// What a program logs in a format.
+    /// Returns what `work` logs in this format.
     fn logged(format: LogFormat, work: impl FnOnce()) -> String {
         let kept = Kept::default();
         let writer = kept.clone();
@@ -276,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_writes_lines_of_his_own() {
+    fn client_input_cannot_forge_log_lines() {
         let user = "x'\n2026-01-31T12:00:00Z  INFO open user=admin";
         for format in [LogFormat::Text, LogFormat::RabbitMq, LogFormat::Json] {
             let text = logged(format, || tracing::warn!("login refused: user '{user}'"));
@@ -288,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_was_rotated_is_opened_anew() {
+    fn rotated_file_is_reopened() {
         let dir = tempfile::tempdir().unwrap();
         let (path, old) = (dir.path().join("log"), dir.path().join("log.1"));
         let read = |path: &Path| std::fs::read_to_string(path).unwrap();
@@ -299,7 +303,7 @@ mod tests {
         log.write_all(b"three\n").unwrap();
         assert_eq!(read(&old), "one\ntwo\n");
         assert_eq!(read(&path), "three\n");
-        // One that another program has made already.
+        // The rotation tool has already created the new file.
         std::fs::rename(&path, &old).unwrap();
         std::fs::write(&path, "a new day\n").unwrap();
         log.write_all(b"four\n").unwrap();
@@ -307,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_begin_as_rabbitmqs() {
+    fn rabbitmq_format_has_time_and_level_prefix() {
         let text = logged(LogFormat::RabbitMq, || {
             tracing::debug!("unheard");
             tracing::warn!(queue = "q", "it is full");

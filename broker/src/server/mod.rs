@@ -1,4 +1,5 @@
-//! The server: a node, its listeners, and the signals that end it.
+//! The server process: starts a node and its listeners, and shuts down or restarts on a signal or
+//! command.
 
 pub(crate) mod cluster_start;
 mod in_process;
@@ -33,22 +34,25 @@ use leveret_shovel::registry::check_import;
 use leveret_storage::disk::RealDisk;
 use pid_file::PidFile;
 
-/// How many tasks run before one of those that a worker's own queue had no room for: tokio's default lets them wait until the queue is empty,
-/// which it never is with thousands of busy connections. With 1 everybody has a turn in each round.
+/// Tasks polled between checks of tokio's global queue, which takes the overflow of a worker's
+/// local queue. With the default, overflowed tasks wait for the local queue to empty, which never
+/// happens with thousands of busy connections. With 1 every task is polled in each round.
 const OVERFLOW_INTERVAL: u32 = 1;
 
-/// Why a node does not start that is to find others, and by which none are named. `docs/cluster.md` section 4 says why they have to be.
+/// Start-up error for DNS or Kubernetes discovery without a node list. Discovery alone could
+/// bootstrap several clusters.
 const NOBODY_LISTED: &str = "cluster_formation.peer_discovery_backend: nodes are not found by DNS or Kubernetes, as they could found \
     several clusters: name those that found it in cluster_formation.classic_config.nodes.1, .2, ..., the same on each node";
 
-/// Why a founder of a cluster does not start that is not told of any more: it has a cluster's data, and would run alone.
+/// Start-up error for a node that has a cluster's data but no node list, and so would run
+/// standalone.
 const LIST_MISSING: &str = "cluster_formation.classic_config.nodes: the data are those of a member of a cluster, and no node of it is named: \
     name its nodes, the same on each. To run alone it needs an empty data folder";
 
 /// Runs a node until it is told to stop.
 ///
 /// # Errors
-/// The text says why the node did not start.
+/// Returns the reason why the node did not start or had to stop.
 pub fn run(config: Config) -> Result<ExitCode, String> {
     let _finish = log_thread::Finish;
     let threads = config.node.worker_threads.unwrap_or_else(worker_threads);
@@ -72,7 +76,8 @@ pub fn run(config: Config) -> Result<ExitCode, String> {
             ignored.why
         );
     }
-    // One that is started by mistake beside another takes its file, and removes it.
+    // Check the lock first: a second process started by mistake would overwrite the running node's
+    // pid file and then remove it.
     reset::is_free(&config.node.data_dir)?;
     let pid_file = config.node.pid_file.as_deref().map(PidFile::write);
     let _pid_file = pid_file.transpose()?;
@@ -129,7 +134,8 @@ pub fn run(config: Config) -> Result<ExitCode, String> {
             }
         }
     };
-    // Behind the end of a journal that was closed lies at most the past of a recycled segment.
+    // After a clean shutdown, bytes past the journal's end are only old content of a recycled
+    // segment.
     if let Some(cut) = report
         .recovery
         .cut
@@ -156,7 +162,7 @@ pub fn run(config: Config) -> Result<ExitCode, String> {
     );
     let stop = Arc::clone(node.stop());
     let code = runtime.block_on(serve(node, ctl, signals, watch));
-    // At once: from here on nobody hears a signal that would have it end.
+    // Restart at once: from here on a termination signal would not be handled.
     if code.is_ok()
         && let Some(presence) = stop.anew()
     {
@@ -166,13 +172,20 @@ pub fn run(config: Config) -> Result<ExitCode, String> {
     code
 }
 
-/// A panic is a fault of the program. What it was about is half done, and the task that did it is gone: one of those that keep a node in its cluster would leave
-/// it there as somebody for whom the others wait. So the process ends as if it was killed, and recovers when it starts again. Not while it ends in
-/// order: whoever uses a runtime that is shut down panics. Nor for a request over HTTP, most of which only look: it is answered with 500. Nor for what other
-/// nodes and operators want to see: one request over HTTP asks all nodes. Nor for a trace of messages.
+/// A guard that makes a panic abort the process.
+///
+/// A panic is a bug that leaves work half done and kills its task. If that task keeps the node in
+/// its cluster, the peers would wait for the node indefinitely. So the process aborts as if killed,
+/// and recovers at the next start.
+///
+/// A panic is not fatal in these cases:
+/// - During a graceful shutdown, because using a runtime that is shut down panics.
+/// - In an HTTP request. Most are read-only, and the client gets a 500.
+/// - In a read-only query from a peer or operator, because one HTTP request queries all nodes.
+/// - In a message trace.
 struct EndOnPanic;
 
-/// Whether a panic of this thread ends its work only.
+/// Whether a panic on this thread fails only the current work, not the process.
 fn may_panic() -> bool {
     let thread = std::thread::current();
     only_looks() || matches!(thread.name(), Some(management::THREADS | TRACE_THREADS))
@@ -199,21 +212,23 @@ impl Drop for EndOnPanic {
     }
 }
 
-/// Tells a process that begins anew that it is to serve nobody before `start_app`: it was reset. One that is started by somebody else serves.
+/// Set across the restart after `reset`, so that the node serves no clients until `start_app`. A
+/// process started from outside does not have it, and serves.
 const STOPPED_VARIABLE: &str = "LEVERET_BEGINS_STOPPED";
 
-/// This program in place of this process, as it was called; answers why not.
+/// Replaces this process with the same program and arguments (`exec`). Returns only on failure.
 fn begin_anew(presence: Presence) -> std::io::Error {
     use std::os::unix::process::CommandExt;
     let program = match std::env::current_exe() {
         Ok(program) if program.exists() => program,
-        // An update has replaced the file. Until the process is started again it stays what the other nodes know.
+        // An upgrade has replaced the file. Keep running the build that the peers know until an
+        // operator restarts the node.
         Ok(_) => "/proc/self/exe".into(),
         Err(error) => return error,
     };
     let mut command = std::process::Command::new(program);
     let mut words = std::env::args_os();
-    // The binary is what it is called.
+    // Keep `argv[0]`, which selects the binary's mode.
     if let Some(name) = words.next() {
         command.arg0(name);
     }
@@ -226,15 +241,19 @@ fn begin_anew(presence: Presence) -> std::io::Error {
     command.exec()
 }
 
-/// Half of the cores, at least one. Connections that meet on one thread wake each other without a system call: on two
-/// cores one thread moves more messages than two, for a third of the CPU time, and the journal's writer has a core of its own.
+/// The default worker count: half the cores, at least one.
+///
+/// Connections on the same thread wake each other without a system call. On two cores, one worker
+/// moves more messages than two for a third of the CPU time, and leaves a core to the journal
+/// writer.
 fn worker_threads() -> usize {
     std::thread::available_parallelism()
         .map_or(1, |n| n.get() / 2)
         .max(1)
 }
 
-/// A node that has the data of one alone and the name of a member of a cluster: its operator is told `why`, and decides.
+/// Serves only the control socket, for a node that has standalone data but the name of a cluster
+/// member. The operator sees `why` and decides.
 async fn serve_nobody(node: &Arc<Node>, why: String, mut signals: Signals) -> Result<(), String> {
     tracing::error!("clients are not served: {why}");
     node.set_waiting(Some(why));
@@ -252,7 +271,7 @@ async fn serve_nobody(node: &Arc<Node>, why: String, mut signals: Signals) -> Re
     end(node).await
 }
 
-/// Ends a node in order that serves nobody.
+/// Gracefully shuts down a node that serves no clients.
 async fn end(node: &Arc<Node>) -> Result<(), String> {
     if let Some(mirror) = node.mirror() {
         mirror.stop().await;
@@ -262,11 +281,11 @@ async fn end(node: &Arc<Node>) -> Result<(), String> {
     ended.await.map_err(|e| e.to_string())
 }
 
-/// How long a command that is alone may take to see that the node stops.
+/// How long shutdown waits for the command that holds the admin lock to notice it and roll back.
 const TAKE_BACK: Duration = Duration::from_secs(10);
-/// How long a node that has failed waits for the end of its store.
+/// How long a failed node waits for its store to close.
 const ABANDON: Duration = Duration::from_secs(5);
-/// The node knows where it listens for clients, and HTTP is served beside them.
+/// Records the AMQP listener addresses in the node and starts the HTTP listeners.
 fn listen(node: &Arc<Node>, listeners: Listeners) -> Result<(Listeners, Management), String> {
     let local = listeners.local_addrs();
     for local in &local {
@@ -278,7 +297,7 @@ fn listen(node: &Arc<Node>, listeners: Listeners) -> Result<(Listeners, Manageme
     Ok((listeners, management))
 }
 
-/// What runs beside the clients.
+/// The services that run beside the AMQP listeners.
 struct Beside {
     management: Management,
     maintenance: Maintenance,
@@ -286,7 +305,7 @@ struct Beside {
     ctl: CtlServer,
 }
 
-/// Starts all of it, or nothing.
+/// Starts all services. On failure, those already started are stopped.
 fn begin(
     node: &Arc<Node>,
     listeners: Listeners,
@@ -307,7 +326,8 @@ fn begin(
     Ok((listeners, beside))
 }
 
-/// `ctl`: the control socket, if there is one already.
+/// Serves clients until the node must stop, then shuts it down. `ctl` is the control socket, if
+/// start-up has already opened it.
 async fn serve(
     node: Arc<Node>,
     ctl: Option<CtlServer>,
@@ -320,7 +340,7 @@ async fn serve(
     };
     let (listeners, beside) = match begun {
         Ok(begun) => begun,
-        // The next start would take it for a crash.
+        // Close the store, or the next start would treat this exit as a crash.
         Err(error) => return end(&node).await.and(Err(error)),
     };
     let Beside {
@@ -330,12 +350,13 @@ async fn serve(
         ctl,
     } = beside;
     let timers = tokio::spawn(Arc::clone(&node).run_timers());
-    // Clients come last: whoever is served finds the rest there. One that was reset waits for `start_app`.
+    // Accept clients last, so that they find all services running. A node that was reset waits for
+    // `start_app`.
     let is_here = node.away().presence() != Presence::Stopped;
     let mut serving = is_here.then(|| serve_listeners(listeners, &node));
     node.away().set_listening(is_here);
     node.set_waiting(None);
-    // Nothing to tell where nobody asks: the variable NOTIFY_SOCKET is not set then.
+    // This does nothing unless systemd has set NOTIFY_SOCKET.
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
     let mut signalled = false;
     let is_replaced = async {
@@ -372,7 +393,7 @@ async fn serve(
     if signalled {
         node.stop().end();
     } else {
-        // One that comes while the node stops to begin anew.
+        // A signal during a shutdown for restart turns the restart into an exit.
         let stop = Arc::clone(node.stop());
         tokio::spawn(async move {
             if let Ok(signal) = signals.await {
@@ -381,11 +402,11 @@ async fn serve(
             }
         });
     }
-    // A process that begins anew stays: systemd would kill it when the time for stopping is over.
+    // Do not announce a restart as stopping: systemd would kill the process after its stop timeout.
     if node.stop().anew().is_none() {
         let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
     }
-    // A node that was about to leave its cluster takes that back.
+    // Let a command that was removing this node from its cluster roll back.
     let until = tokio::time::Instant::now() + TAKE_BACK;
     while node.turns().is_busy() && tokio::time::Instant::now() < until {
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -401,7 +422,7 @@ async fn serve(
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     timers.abort();
-    // A dead letter that has reached its target is settled before the journal closes.
+    // Wait, so that a dead letter that has reached its target is settled before the journal closes.
     let _ = timers.await;
     if let Some(mirror) = node.mirror() {
         mirror.stop().await;
@@ -416,7 +437,7 @@ async fn serve(
         failure
     });
     let closed = match failed {
-        // Its threads may wait for a disk that takes nothing any more.
+        // After a failure the store's threads may be blocked on a stalled disk.
         Some(reason) => match tokio::time::timeout(ABANDON, closed).await {
             Ok(closed) => closed,
             Err(_) => return Err(reason),
@@ -433,18 +454,20 @@ async fn serve(
     }
 }
 
-/// RabbitMQ's text when a node pauses in a minority.
+/// The connection.close text when a node pauses in a minority.
 const MINORITY: &str = "broker forced connection closure with reason 'partition: this node hears no majority of the cluster'";
-/// The same when it is drained.
+/// The connection.close text when a node is drained.
 const DRAINED: &str =
     "broker forced connection closure with reason 'maintenance: this node is drained'";
-/// How often majorities are looked at.
+/// Interval between checks for a majority.
 const LOOK: Duration = Duration::from_millis(100);
-/// How long a connection that opens may wait for the metadata before it is among those that are open.
+/// How long an opening connection may wait for the metadata before it is registered as open.
 const OPENS_MS: u64 = 2_000;
 
-/// Sends clients away while this node hears no majority of its cluster, and takes new ones when it does again
-/// (`cluster_partition_handling = pause_minority`), or while an operator wants it to serve nobody. Never ends.
+/// Opens and closes the AMQP listeners as the node's state changes. Never returns.
+///
+/// Clients are disconnected while the node cannot reach a majority (`cluster_partition_handling =
+/// pause_minority`), or while an operator has stopped or drained it.
 async fn keep_to_majority(node: &Arc<Node>, serving: &mut Option<Serving>) {
     use leveret_config::PartitionHandling;
     let stays = node.config().cluster.partition_handling == PartitionHandling::Ignore;
@@ -461,7 +484,7 @@ async fn keep_to_majority(node: &Arc<Node>, serving: &mut Option<Serving>) {
                 () = looked => {}
                 () = node.away().changed() => {}
             },
-            // Nobody but the operator has a say.
+            // On a standalone node only an operator changes the state.
             None => node.away().changed().await,
         }
         let mirror = node.mirror();
@@ -480,7 +503,8 @@ async fn keep_to_majority(node: &Arc<Node>, serving: &mut Option<Serving>) {
                 stopped = Some(open.stop().await);
             }
             (open, Some(reason)) => {
-                // All, and then those that were shaking hands when the listeners closed.
+                // The first pass closes all connections. Later passes close those that were in the
+                // handshake when the listeners closed.
                 let last_ms = std::mem::replace(&mut sent_away_ms, node.now_ms());
                 let mut since_ms = last_ms.saturating_sub(OPENS_MS);
                 if let Some(open) = open {
@@ -488,7 +512,7 @@ async fn keep_to_majority(node: &Arc<Node>, serving: &mut Option<Serving>) {
                     stopped = Some(open.stop().await);
                     since_ms = 0;
                 }
-                // Who asks a drained node over HTTP is none of them.
+                // Connections made for HTTP API requests stay open on a drained node.
                 let may_stay = |c: &ConnectionInfo| c.for_http && reason == DRAINED;
                 let is_late = |c: &ConnectionInfo| c.opened_ms >= since_ms && !may_stay(c);
                 node.connections().close_where(is_late, reason);
@@ -511,7 +535,8 @@ async fn keep_to_majority(node: &Arc<Node>, serving: &mut Option<Serving>) {
                         failed = None;
                         *serving = Some(serve_listeners(listeners, node));
                     }
-                    // After a failure of the network an address, or the name service, may come back later than the other nodes.
+                    // After a network failure, an address or DNS may come back later than the
+                    // peers.
                     Err(error) => {
                         let error = error.to_string();
                         if failed.as_ref() != Some(&error) {
@@ -534,7 +559,8 @@ fn serve_listeners(listeners: Listeners, node: &Arc<Node>) -> Serving {
     })
 }
 
-/// The process that started this one, if this one is not to outlive it.
+/// The environment variable with the parent's pid, if this process is to stop when that parent
+/// exits.
 pub const ENDS_WITH_VARIABLE: &str = "LEVERET_ENDS_WITH";
 
 async fn parent_ends() {
@@ -547,7 +573,7 @@ async fn parent_ends() {
     }
 }
 
-/// SIGTERM and SIGINT, and the end of a local cluster.
+/// Listens for SIGTERM, SIGINT and the exit of a parent `local-cluster` process.
 pub fn signals() -> Signals {
     Box::pin(async {
         let listen = |kind| signal(kind).map_err(|e| format!("cannot listen for signals: {e}"));
@@ -559,14 +585,15 @@ pub fn signals() -> Signals {
                 _ = term.recv() => return Ok("SIGTERM"),
                 _ = int.recv() => return Ok("SIGINT"),
                 () = parent_ends() => return Ok("end of its local cluster"),
-                // The TLS listeners read their certificates again; without them there is nothing to do.
+                // The TLS listeners reload their certificates on SIGHUP. Nothing else reacts to it.
                 _ = hup.recv() => tracing::info!("SIGHUP"),
             }
         }
     })
 }
 
-/// Ends with the name of a signal that is to end the process; from the first look on none is missed.
+/// A future that resolves to the name of a termination signal. No signal is missed after its first
+/// poll.
 pub type Signals = Pin<Box<dyn Future<Output = Result<&'static str, String>> + Send>>;
 
 #[cfg(test)]
@@ -574,7 +601,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_shows_what_clients_sent_may_panic() {
+    fn panic_on_http_or_trace_thread_is_not_fatal() {
         let may = |name: &str| {
             let thread = std::thread::Builder::new().name(name.to_owned());
             thread.spawn(may_panic).unwrap().join().unwrap()

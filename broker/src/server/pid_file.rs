@@ -1,16 +1,17 @@
-//! The file that holds the number of the node's process: `rabbitmqctl wait` and init scripts read it.
+//! The pid file, which `rabbitmqctl wait` and init scripts read.
 
 use std::path::{Path, PathBuf};
 
-/// The file, there as long as this is. A process that is killed leaves it; the next one overwrites it.
+/// Removes the pid file when dropped. A killed process leaves the file, and the next one overwrites
+/// it.
 #[derive(Debug)]
 pub struct PidFile(PathBuf);
 
 impl PidFile {
-    /// Writes it, by renaming, so that nobody reads half of it.
+    /// Writes the pid file atomically, by renaming a temporary file.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// Fails if the file cannot be written.
     pub fn write(path: &Path) -> Result<PidFile, String> {
         let new = path.with_extension("new");
         let written = std::fs::write(&new, format!("{}\n", std::process::id()))

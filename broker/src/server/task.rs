@@ -1,8 +1,8 @@
-//! The task of one connection: the only code that touches its socket.
+//! The task of one AMQP connection, and the only code that touches its socket.
 //!
-//! One task reads and writes. A turn: read what the socket has, let the connection work on it, let it take what
-//! came from elsewhere, write what there is. The task sleeps when the socket has nothing, nothing is to be written
-//! that the socket would take, and nobody put anything into the outbox.
+//! One task both reads and writes. Each iteration reads from the socket, feeds the connection,
+//! processes its outbox and writes the output. The task sleeps when the socket is not readable, no
+//! output can be written and the outbox is empty.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -21,36 +21,42 @@ use tokio::time::{Instant, Sleep, sleep};
 
 /// Bytes read from a socket at a time.
 const READ_BYTES: usize = 128 << 10;
-/// A frame of more than this is put together where it stays. Only peers that agreed on a larger `frame_max` send such.
+/// A larger frame is assembled in place. Only clients that negotiated a larger `frame_max` send
+/// one.
 const LARGE_FRAME_BYTES: usize = 2 * READ_BYTES;
-/// An output buffer of more than this is given back when it is empty.
+/// An output buffer with more capacity than this is freed when it is empty.
 const OUTPUT_KEEP_BYTES: usize = 256 << 10;
-/// Turns before other tasks get the thread.
+/// Maximum iterations in one poll before the task yields.
 const TURNS_MAX: usize = 16;
-/// Time that all connections have together before they get it all the same. The heartbeats between nodes are among them, each with several tasks one after
-/// the other: they are late when a hundred publishers have 10 ms each.
+/// Time budget of one poll of all connections; each yields after its share. Inter-node heartbeats
+/// run on the same workers and pass through several tasks in sequence, so they would be late if a
+/// hundred publishers took 10 ms each.
 const ROUND_TIME: Duration = Duration::from_millis(10);
-/// What each has at least.
+/// The minimum time share of a connection.
 const TURNS_TIME_MIN: Duration = Duration::from_micros(250);
-/// How long the peer has to answer connection.close, to take more of what was sent before close-ok, and to hang up after it.
+/// Timeout for the peer to answer connection.close, to read more of the output before close-ok, and
+/// to disconnect afterwards.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a publisher is not read that is faster than the consumers of its queue. Else they would fall behind until messages have to leave
-/// memory, which costs more than all else together: client and broker share processors, and who publishes has the lighter work.
+/// How long a publisher is throttled when its queue's consumers lag behind.
+///
+/// Without this the backlog grows until bodies must be evicted from memory, which costs more than
+/// all other work together. The publisher wins easily when clients and broker share processors,
+/// because it has the lighter work.
 const REST: Duration = Duration::from_millis(1);
-/// How often a connection without heartbeats looks at its time-outs.
+/// Interval between timeout checks of a connection without heartbeats.
 const TICK: Duration = Duration::from_secs(30);
 
 thread_local! {
-    /// Bytes between socket and connection. Nothing stays in it between two polls.
+    /// The read buffer shared by the connections of a thread. It holds nothing between polls.
     static SCRATCH: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Where the socket is.
+/// The state of the socket.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// Bytes go both ways.
+    /// The socket is read and written.
     Open,
-    /// We said all we had; the peer may still be sending.
+    /// All output is sent, and further input is discarded.
     Draining,
 }
 
@@ -58,31 +64,31 @@ struct Task<S> {
     node: Arc<Node>,
     stream: S,
     connection: Connection,
-    /// The beginning of a frame that is not whole yet, or what was read while the connection had to wait.
+    /// An incomplete frame, or input that was read while the connection was waiting.
     partial: Vec<u8>,
-    /// Some of `partial` was not shown to the connection yet.
+    /// Part of `partial` has not been passed to the connection yet.
     unseen: bool,
-    /// The peer has hung up; what it sent before counts.
+    /// The peer has closed its side. Its earlier input is still processed.
     ended: bool,
     written: usize,
-    /// The stream may hold back some of what was written.
+    /// The stream may still buffer written bytes.
     unflushed: bool,
     stage: Stage,
     timer: Pin<Box<Sleep>>,
-    /// Nothing is read until then.
+    /// While this timer runs, the publisher is throttled and the socket is not read.
     rest: Option<Pin<Box<Sleep>>>,
-    /// When the peer was heard last, milliseconds of the node's clock.
+    /// The time of the last input, in milliseconds on the node's clock.
     heard_ms: u64,
     spoke_ms: u64,
     opened_ms: u64,
     over_ms: Option<u64>,
-    /// Bytes and reads.
+    /// Bytes received and number of reads.
     received: (u64, u64),
-    /// Bytes and writes.
+    /// Bytes sent and number of writes.
     sent: (u64, u64),
 }
 
-/// Serves an accepted connection until it is over.
+/// Serves an accepted connection until it closes.
 pub async fn serve(node: Arc<Node>, accepted: Accepted) {
     let peer = Peer {
         peer: accepted.peer,
@@ -100,7 +106,7 @@ pub async fn serve(node: Arc<Node>, accepted: Accepted) {
     serve_stream(node, accepted.stream, peer).await;
 }
 
-/// Serves a connection whose bytes come from anywhere.
+/// Serves an AMQP connection on any byte stream.
 pub async fn serve_stream<S>(node: Arc<Node>, stream: S, peer: Peer)
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -130,7 +136,7 @@ where
 
 impl<S> Drop for Task<S> {
     fn drop(&mut self) {
-        // Also when the task is dropped without having ended: consumers and exclusive queues must go.
+        // Release consumers and exclusive queues even if the task is cancelled.
         self.connection.release();
     }
 }
@@ -148,7 +154,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
             }
             progress |= self.write(cx);
             progress |= self.tick(cx);
-            // What held the connection back has just gone: the socket must be asked before the task sleeps.
+            // Backpressure has just ended: poll the socket again before sleeping.
             progress |= before != Reading::Yes && self.connection.reading() == Reading::Yes;
             if self.is_over(cx) {
                 return Poll::Ready(());
@@ -168,7 +174,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
         Poll::Pending
     }
 
-    /// Whether the connection rests, or begins to.
+    /// Whether the publisher is throttled. Starts the throttle if a queue reported congestion.
     fn rests(&mut self, cx: &mut Context<'_>) -> bool {
         if self.connection.take_crowded() {
             self.rest = Some(Box::pin(sleep(REST)));
@@ -189,9 +195,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
         }
     }
 
-    /// Reads once and lets the connection work on it. Says whether anything happened.
+    /// Reads once and feeds the connection. Returns whether there was progress.
     ///
-    /// A connection that has to wait is read as well, a little: so its heartbeats are heard, and its end is seen.
+    /// A waiting connection is still read, up to a limit, so that heartbeats and a disconnect are
+    /// noticed.
     fn read(&mut self, cx: &mut Context<'_>) -> bool {
         if self.stage == Stage::Draining {
             return self.drain(cx);
@@ -204,10 +211,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
         if !working && (self.ended || self.is_full()) {
             return false;
         }
-        // What was kept back while the connection waited may be a whole frame by now.
+        // Input buffered while the connection waited may contain a complete frame.
         let again = working && (std::mem::take(&mut self.unseen) | self.connection.take_waited());
         if again && self.is_full() {
-            // Methods that wait one by one would have all lie here that the client sends meanwhile. It cannot be heard before this is done.
+            // Process the backlog before reading more. With methods that each wait, the buffer
+            // would otherwise grow without bound. Heartbeats cannot be read meanwhile, so the
+            // client counts as alive.
             self.heard_ms = self.node.now_ms();
             self.work_on_partial();
             return true;
@@ -215,7 +224,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
         if working
             && !again
             && !self.ended
-            // What comes before is no frame, or a small one.
+            // Before the connection is open, input is the protocol header or a small frame.
             && self.connection.is_open()
             && let Some(size) = frame_size(&self.partial)
             && size > LARGE_FRAME_BYTES.max(self.partial.len())
@@ -271,16 +280,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
             if self.partial.is_empty() && self.partial.capacity() > 4096 {
                 self.partial = Vec::new();
             }
-            // A poll that waited for nothing new must not spin.
+            // Report no progress if nothing was read or consumed, or the task would spin.
             read > 0 || used > 0 || self.ended
         })
     }
 
-    /// Reads more of a large frame of `size` bytes, whose beginning is in `partial`: to where it stays, so that what is there already
-    /// is not moved with every read. (A frame over the agreed size was refused by its head.)
+    /// Reads more of a large frame of `size` bytes directly into `partial`, which avoids copying
+    /// the frame on every read. A frame above the negotiated size was already rejected by its
+    /// header.
     fn read_large(&mut self, cx: &mut Context<'_>, size: usize) -> bool {
         let start = self.partial.len();
-        // Grows by doubling: a head alone does not make anybody reserve what it claims.
+        // Grow with the data received, so that a header alone cannot reserve the size that it
+        // claims.
         self.partial.resize(size.min(start + READ_BYTES), 0);
         let mut buf = ReadBuf::new(self.partial.get_mut(start..).unwrap_or_default());
         let ready = Pin::new(&mut self.stream).poll_read(cx, &mut buf);
@@ -303,7 +314,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
         true
     }
 
-    /// Lets the connection work on what is there, where it lies.
+    /// Feeds `partial` to the connection without copying it.
     fn work_on_partial(&mut self) {
         let used = self.connection.input(&self.partial);
         self.partial.drain(..used);
@@ -312,12 +323,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
         }
     }
 
-    /// Nothing more is read while the connection waits, or has this to work on.
+    /// Whether the input backlog is at its limit. The socket is not read until the backlog shrinks.
     fn is_full(&self) -> bool {
         self.partial.len() >= READ_BYTES
     }
 
-    /// Throws away what the peer still sends, so that closing the socket does not reset it.
+    /// Discards further input, so that closing the socket does not send a TCP reset.
     fn drain(&mut self, cx: &mut Context<'_>) -> bool {
         SCRATCH.with_borrow_mut(|scratch| {
             if scratch.len() < READ_BYTES {
@@ -342,7 +353,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
         self.over_ms = Some(0);
     }
 
-    /// Writes what there is. Says whether the socket took anything.
+    /// Writes pending output. Returns whether there was progress.
     fn write(&mut self, cx: &mut Context<'_>) -> bool {
         let mut progress = false;
         loop {
@@ -370,14 +381,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
                 }
             }
         }
-        // A buffer that is written slowly must not grow at its dead front. But what is left moves: most of a large message, hundreds
-        // of times, if that came before half of it has gone.
+        // Drop the written prefix, so that a slowly drained buffer does not grow. This moves the
+        // remainder, so wait until half is written: otherwise most of a large message would move
+        // hundreds of times.
         let out = self.connection.output();
         if self.written > OUTPUT_KEEP_BYTES.max(out.len() / 2) {
             out.drain(..self.written);
             self.written = 0;
         }
-        // TLS holds bytes back until it is flushed, which may have to wait for the socket; a plain one has nothing to do.
+        // TLS buffers bytes until a flush, which may have to wait for the socket. On plain TCP a
+        // flush does nothing.
         self.unflushed |= progress;
         if self.unflushed
             && let Poll::Ready(flushed) = Pin::new(&mut self.stream).poll_flush(cx)
@@ -390,13 +403,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
         progress
     }
 
-    /// Heartbeats and time-outs.
+    /// Handles heartbeats and timeouts. Returns whether there was progress.
     fn tick(&mut self, cx: &mut Context<'_>) -> bool {
         let mut progress = false;
         let connection = &self.connection;
         let ends = connection.is_closing() || connection.is_leaving() || connection.is_closed();
         if ends && self.over_ms.is_none() {
-            // The time of the answer runs from now on.
+            // The close timeout starts now.
             self.over_ms = Some(self.node.now_ms());
             self.timer.as_mut().reset(Instant::now() + CLOSE_TIMEOUT);
         }
@@ -449,7 +462,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
             return false;
         }
         if self.connection.is_closed() && self.stage == Stage::Open {
-            // Whoever has closed it need not be heard any more, and may have no heartbeats.
+            // A client that has closed may send no heartbeats, so time out on write progress
+            // instead.
             let is_stuck = now_ms.saturating_sub(self.spoke_ms) >= CLOSE_TIMEOUT.as_millis() as u64;
             if is_stuck {
                 self.hung_up("the client does not take what was sent");
@@ -464,8 +478,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
         if heartbeat_ms == 0 || self.stage == Stage::Draining {
             return false;
         }
-        // A connection that is not read cannot be heard. Of a publisher that an alarm blocks RabbitMQ wants no heartbeats at all, and some clients
-        // send none while they wait: what they have published without confirms would go with the connection.
+        // Under backpressure the client's heartbeats cannot be read. RabbitMQ also expects none
+        // from a publisher blocked by an alarm, and some clients send none while blocked. Closing
+        // the connection would lose their unconfirmed publishes.
         if self.connection.reading() != Reading::Yes && self.is_full()
             || self.connection.only_waits()
         {
@@ -489,7 +504,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
         false
     }
 
-    /// After the last byte: closes our side, waits for the peer's.
+    /// Once all output is written, shuts down the write side and waits for the peer to close.
+    /// Returns whether the task is finished.
     fn is_over(&mut self, cx: &mut Context<'_>) -> bool {
         if self.connection.reading() != Reading::Over || !self.connection.output().is_empty() {
             return false;
@@ -503,7 +519,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
             self.over_ms = Some(now_ms);
             let _ = Pin::new(&mut self.stream).poll_shutdown(cx);
             self.timer.as_mut().reset(Instant::now() + CLOSE_TIMEOUT);
-            // Once more, to register for what is still to be read.
+            // Read once more to register the waker for remaining input.
             self.drain(cx);
             return self.over_ms == Some(0) || {
                 let _ = self.timer.as_mut().poll(cx);

@@ -1,12 +1,13 @@
-//! Whether the parameter of a shovel is taken.
+//! Validation of shovel parameters.
 
 use leveret_node::Node;
 use leveret_topology::{Command, Refusal};
 
-/// Checks a command that sets the parameter of a shovel; others pass. `user` is who sets it; `None`: somebody who may do everything.
+/// Validates a command that sets a shovel parameter; other commands pass. `user` is the user who
+/// sets it, or `None` for a caller with full access.
 ///
 /// # Errors
-/// What is wrong with the parameter, in RabbitMQ's form.
+/// Returns the validation errors in RabbitMQ's format.
 pub fn check(node: &Node, command: &Command, user: Option<&str>) -> Result<(), Refusal> {
     let may_enter = |vhost: &str| {
         let topology = node.topology();

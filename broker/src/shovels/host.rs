@@ -1,4 +1,4 @@
-//! The broker, as its shovels see it.
+//! The node's implementation of the shovel crate's `Host` trait.
 
 use std::sync::Arc;
 
@@ -7,15 +7,15 @@ use leveret_shovel::shovel::Host;
 use tokio::io::DuplexStream;
 use tokio::runtime::Handle;
 
-/// See the module.
+/// Gives shovels in-process connections to a node.
 pub struct InProcess {
     node: Arc<Node>,
-    /// The runtime of connections.
+    /// The runtime that serves AMQP connections.
     amqp: Handle,
 }
 
 impl InProcess {
-    /// Of a node.
+    /// Wraps a node. `amqp` is the runtime that serves AMQP connections.
     pub fn new(node: Arc<Node>, amqp: Handle) -> InProcess {
         InProcess { node, amqp }
     }

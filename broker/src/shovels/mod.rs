@@ -1,11 +1,11 @@
-//! Which shovels run on this node.
+//! The shovel supervisor: starts and stops shovels to match the `shovel` runtime parameters.
 //!
-//! The parameters with the component `shovel` say which there are. A node alone runs all of them; of a cluster, the node that leads the metadata does, as long as it
-//! serves clients. When that changes, for a moment two nodes may run the same shovel, or none: both are harmless, as a message is acknowledged
-//! at its source once it is confirmed at its destination, so it is at one of them at every moment.
+//! A standalone node runs all shovels. In a cluster the metadata leader runs them, as long as it
+//! serves clients. During a leader change a shovel may briefly run on two nodes or on none. Neither
+//! loses messages, because a shovel acknowledges at the source only after the destination confirms.
 //!
-//! Shovels have a thread and a runtime of their own; the connections that they make to this node are served like any other. What they
-//! hold is bounded by `leveret_shovel::transfer`.
+//! Shovels run on their own single-worker runtime. Their connections to this node are served like
+//! any other. `leveret_shovel::transfer` bounds the messages that they hold.
 
 mod check;
 mod host;
@@ -28,9 +28,9 @@ use tokio::runtime::{Builder, Handle, Runtime};
 
 use host::InProcess;
 
-/// How often the parameters are looked at.
+/// Interval between checks of the parameters and of leadership.
 const LOOK: Duration = Duration::from_millis(250);
-/// From a failure to delete the parameter of a shovel that is done to the next try.
+/// Delay before retrying to delete the parameter of a finished shovel.
 const AGAIN: Duration = Duration::from_secs(2);
 
 /// The shovels that run on this node.
@@ -38,11 +38,12 @@ pub(crate) fn of(node: &Node) -> &Shovels {
     node.extension()
 }
 
-/// The thread of the shovels. Dropping it ends them: what they have not acknowledged stays where it is.
+/// Owns the shovel runtime. Dropping it stops the shovels; unacknowledged messages stay at their
+/// source.
 #[derive(Debug)]
 pub struct Supervisor {
     node: Arc<Node>,
-    /// Only taken by the drop.
+    /// Always `Some` until the drop.
     runtime: Option<Runtime>,
 }
 
@@ -55,10 +56,10 @@ impl Drop for Supervisor {
     }
 }
 
-/// Begins to look after the shovels of a node. `amqp` is the runtime that connections live on.
+/// Starts the supervisor. `amqp` is the runtime that serves AMQP connections.
 ///
 /// # Errors
-/// The thread cannot be started.
+/// Fails if the runtime cannot be started.
 pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Supervisor, String> {
     let runtime = Builder::new_multi_thread()
         .worker_threads(1)
@@ -84,12 +85,12 @@ fn is_ours(node: &Node) -> bool {
         None => true,
     };
     let away = node.away();
-    // Their connections are no new clients.
+    // Suspended listeners refuse only new clients, which shovels are not.
     let serves = away.is_listening() || away.is_suspended();
     leads && away.presence() == Presence::Here && serves
 }
 
-/// All shovels that there are.
+/// The parameters of all shovels in all virtual hosts.
 fn all(node: &Node) -> BTreeMap<Key, Value> {
     let topology = node.topology();
     let all = topology.vhosts().flat_map(|vhost| {
@@ -143,7 +144,7 @@ fn begin(
                 }
             })
         }
-        // Parameters of before they were checked, or of a newer version.
+        // The parameter was stored without validation, or by a newer version.
         Err(reason) => {
             let mut status = status.lock();
             status.state = State::Terminated;
@@ -158,7 +159,8 @@ fn begin(
     }
 }
 
-/// Deletes the parameter of a shovel that has moved all it was to, if it is still the same; the supervisor forgets the shovel then.
+/// Deletes the parameter of a finished shovel, unless it has changed since. The supervisor then
+/// removes the shovel.
 async fn clear(node: Arc<Node>, vhost: Name, name: Name, value: Value) {
     loop {
         let (node, vhost, name) = (Arc::clone(&node), vhost.clone(), name.clone());

@@ -1,4 +1,5 @@
-//! What is seen of a message on its way.
+//! Trace events: the steps in a watched message's life. They are serialized between nodes and for
+//! the CLI.
 
 use std::ops::Range;
 
@@ -7,22 +8,22 @@ use leveret_queue::entry::{SETTLED_ACKED, SETTLED_PURGED};
 use leveret_queue::{DeadReason, QueueId, Seq};
 use serde::{Deserialize, Serialize};
 
-/// Names of queues in an event at most; further ones are counted.
+/// Limit on queue names in one event. Further queues are only counted.
 pub const QUEUES_MAX: usize = 32;
 
-/// How a message is found again.
+/// The properties by which a watch identifies a message.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, PartialOrd, Ord)]
 pub struct Ids {
-    /// Its `message_id`.
+    /// The `message_id` property.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message_id: Option<String>,
-    /// Its `correlation_id`.
+    /// The `correlation_id` property.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub correlation_id: Option<String>,
 }
 
 impl Ids {
-    /// Those of a message.
+    /// Reads the ids from a message's properties.
     pub fn of(properties: &PropertiesRef<'_>) -> Ids {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         Ids {
@@ -32,130 +33,133 @@ impl Ids {
     }
 }
 
-/// A client's channel.
+/// The client channel involved in an event.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Client {
     /// The connection's name, `peer -> local`.
     pub connection: String,
-    /// The channel's number.
+    /// The channel number.
     pub channel: u16,
-    /// The user.
+    /// The name of the connection's user.
     pub user: String,
-    /// The virtual host.
+    /// The connection's virtual host.
     pub vhost: String,
 }
 
-/// What happened.
+/// The kind of an event, with its details.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum What {
-    /// A client published it, and it was routed.
+    /// A client published the message, and the broker routed it.
     Published {
-        /// Who.
+        /// The publisher.
         client: Client,
-        /// The exchange.
+        /// The exchange that it was published to.
         exchange: String,
-        /// Its routing keys.
+        /// The routing keys.
         routing_keys: Vec<String>,
-        /// Names of queues, [`QUEUES_MAX`] at most.
+        /// Names of the queues that it was routed to, at most [`QUEUES_MAX`].
         queues: Vec<String>,
-        /// Further queues.
+        /// The number of queues omitted from `queues`.
         more_queues: usize,
-        /// Bytes of the body.
+        /// The body size in bytes.
         bytes: usize,
-        /// In a transaction: it counts once that is committed.
+        /// The publish is part of a transaction and takes effect when that commits.
         transaction: bool,
     },
-    /// The node has it in the log of its queue's group, committed if that is mirrored.
+    /// The message is in the log of its queue's group on this node, and committed if the group is
+    /// replicated.
     Logged {
-        /// The group.
+        /// The queue's group.
         group: u32,
-        /// The entry's place in the group's log; of a group that is not mirrored there is none.
+        /// The Raft log index; `None` if the group is not replicated.
         index: Option<u64>,
-        /// The queue.
+        /// The queue that the message entered.
         queue: QueueId,
-        /// The message's number there.
+        /// The message's sequence number in the queue.
         seq: Seq,
     },
-    /// A full queue did not take it (overflow with `reject-publish`): its publisher gets a basic.nack, if it has asked for confirms.
+    /// A full queue refused the message (`reject-publish`). A publisher in confirm mode gets a
+    /// `basic.nack`.
     Refused {
-        /// The group of the queue.
+        /// The queue's group.
         group: u32,
-        /// The entry's place in the group's log, if that is mirrored.
+        /// The Raft log index; `None` if the group is not replicated.
         index: Option<u64>,
     },
-    /// A queue was deleted with what was in it.
+    /// A queue was deleted together with its messages.
     QueueDeleted {
-        /// The queue.
+        /// The deleted queue.
         queue: QueueId,
     },
-    /// It was sent to a consumer, or was the answer to basic.get.
+    /// The message was delivered to a consumer or returned by `basic.get`.
     Delivered {
-        /// To whom.
+        /// The receiver.
         client: Client,
-        /// The consumer's tag; none for basic.get.
+        /// The consumer tag; `None` for `basic.get`.
         consumer_tag: Option<String>,
-        /// The queue.
+        /// The queue that the message came from.
         queue: QueueId,
-        /// The message's number there.
+        /// The message's sequence number in the queue.
         seq: Seq,
-        /// It may have been delivered before.
+        /// The message may have been delivered before.
         redelivered: bool,
-        /// It is done with by that.
+        /// The delivery needs no acknowledgement.
         no_ack: bool,
     },
-    /// A client settled it, or what held it is gone.
+    /// A client settled the message, or the channel that held it closed.
     Settled {
-        /// Who.
+        /// The client that held the message.
         client: Client,
         /// `acked`, `rejected`, `requeued` or `returned`.
         how: String,
-        /// The queue.
+        /// The queue that the message came from.
         queue: QueueId,
-        /// The message's number there.
+        /// The message's sequence number in the queue.
         seq: Seq,
     },
-    /// It went to a dead-letter exchange.
+    /// The message was dead-lettered.
     DeadLettered {
         /// `rejected`, `expired`, `maxlen` or `delivery_limit`.
         why: String,
-        /// The exchange.
+        /// The dead-letter exchange.
         exchange: String,
-        /// Names of queues that it went to, [`QUEUES_MAX`] at most; without any it is dropped.
+        /// Names of the target queues, at most [`QUEUES_MAX`]. If there are none, the message is
+        /// dropped.
         queues: Vec<String>,
-        /// The queue that it left.
+        /// The source queue.
         queue: QueueId,
-        /// The message's number there.
+        /// The message's sequence number in the source queue.
         seq: Seq,
     },
-    /// It came back to its queue, and that is in the log.
+    /// The message was requeued, and the log records that.
     CameBack {
-        /// The queue.
+        /// The queue that the message returned to.
         queue: QueueId,
-        /// The message's number there.
+        /// The message's sequence number in the queue.
         seq: Seq,
-        /// How often by now.
+        /// How often the message has been requeued so far.
         times: u32,
-        /// The entry's place in the group's log.
+        /// The Raft log index; `None` if the group is not replicated.
         index: Option<u64>,
     },
-    /// Messages with these numbers left their queue for good.
+    /// A range of messages was removed from a queue.
     Gone {
-        /// The queue.
+        /// The queue that the messages left.
         queue: QueueId,
-        /// The first number.
+        /// The first sequence number.
         first: Seq,
-        /// How many.
+        /// The number of messages.
         count: u32,
         /// `acked`, `rejected`, `expired`, `maxlen`, `delivery_limit` or `purged`.
         why: String,
-        /// The entry's place in the group's log, if that is mirrored.
+        /// The Raft log index; `None` if the group is not replicated.
         index: Option<u64>,
     },
 }
 
 impl What {
-    /// Where the message is, or was, if it is in a queue.
+    /// The (queue, sequence number) of the event's first message, if it has one.
     pub fn place(&self) -> Option<(QueueId, Seq)> {
         match self {
             What::Published { .. } | What::Refused { .. } | What::QueueDeleted { .. } => None,
@@ -168,7 +172,7 @@ impl What {
         }
     }
 
-    /// All places that it is about.
+    /// The range of (queue, sequence number) pairs that the event covers.
     pub fn places(&self) -> Option<Range<(QueueId, Seq)>> {
         let (queue, first, count) = match self {
             What::Gone {
@@ -187,22 +191,22 @@ impl What {
     }
 }
 
-/// Something that was seen.
+/// One event recorded by a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// Its number on the node.
+    /// The event's number on its node, ascending from 1.
     pub number: u64,
-    /// When, milliseconds since 1970 by the node's clock.
+    /// The time by the node's clock, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// The message's ids, where the message was at hand.
+    /// The message's ids. Empty if the event identifies messages only by sequence number.
     #[serde(flatten)]
     pub ids: Ids,
-    /// What.
+    /// The kind of event and its details.
     #[serde(flatten)]
     pub what: What,
 }
 
-/// Why a message left a queue, by the byte that entries have for it.
+/// Names the reason byte of a settle op.
 pub fn reason(byte: u8) -> &'static str {
     const REASONS: [DeadReason; 4] = [
         DeadReason::Rejected,

@@ -1,46 +1,47 @@
-//! What the firehose says of a message (RabbitMQ extension): the headers of what is published to [`EXCHANGE`].
+//! Builds the headers of the messages that the firehose tracer, a RabbitMQ extension, publishes to
+//! [`EXCHANGE`].
 //!
-//! Names, order and types of the headers are RabbitMQ's (`rabbit_trace.erl` of 3.10): numbers of properties are 32-bit integers, a
-//! timestamp too. What would not fit into a frame is left out.
+//! Header names, order and types follow `rabbit_trace.erl` of RabbitMQ 3.10: numeric properties are
+//! 32-bit integers, even the timestamp. Content that would not fit into a frame is omitted.
 
 use leveret_protocol::{BasicProperties, FieldTable, FieldValue, PropertiesRef};
 
 /// The exchange that the firehose publishes to, a topic exchange in each virtual host.
 pub const EXCHANGE: &str = "amq.rabbitmq.trace";
 
-/// Bytes of names of queues that are listed, and of a message's own headers that are repeated, at most: properties must fit into one
-/// frame.
+/// Limit in bytes on the list of queue names, and on the properties whose headers are repeated. The
+/// trace message's properties must fit into one frame.
 const LISTED_BYTES_MAX: usize = 40 << 10;
-/// Routing keys that are listed.
+/// Limit on the routing keys listed.
 const KEYS_MAX: usize = 128;
-/// Longest routing key in bytes.
+/// Limit on the length of a routing key, in bytes.
 const KEY_BYTES_MAX: usize = 255;
 
-/// Where a message was seen.
+/// The node and channel on which a message was published or delivered.
 #[derive(Debug, Clone, Copy)]
 pub struct Place<'a> {
-    /// The node.
+    /// The node name.
     pub node: &'a str,
-    /// The virtual host.
+    /// The connection's virtual host.
     pub vhost: &'a str,
     /// The connection's name, `peer -> local`.
     pub connection: &'a str,
-    /// The channel's number.
+    /// The channel number.
     pub channel: u16,
-    /// The user.
+    /// The name of the connection's user.
     pub user: &'a str,
 }
 
-/// A message, as it is published or delivered.
+/// The routing data and properties of a traced message.
 #[derive(Debug, Clone, Copy)]
 pub struct Content<'a> {
     /// The exchange that it was published to.
     pub exchange: &'a [u8],
-    /// Its routing key.
+    /// The routing key.
     pub routing_key: &'a [u8],
-    /// Its further routing keys: of the headers CC and BCC.
+    /// Additional routing keys from the `CC` and `BCC` headers.
     pub more_keys: &'a [&'a [u8]],
-    /// Flags and list.
+    /// The encoded AMQP properties: flags, then the property list.
     pub properties: &'a [u8],
 }
 
@@ -48,14 +49,15 @@ fn text(value: impl AsRef<[u8]>) -> FieldValue {
     FieldValue::LongStr(value.as_ref().to_vec())
 }
 
-/// `publish.EXCHANGE` or `deliver.QUEUE`, cut to what a routing key can hold.
+/// Builds `publish.EXCHANGE` or `deliver.QUEUE`, truncated to the longest valid routing key.
 pub fn routing_key(kind: &str, name: &[u8]) -> Vec<u8> {
     let mut key = [kind.as_bytes(), b".", name].concat();
     key.truncate(KEY_BYTES_MAX);
     key
 }
 
-/// The headers of `publish.…`. `queues`: the names of those that it was routed to.
+/// Builds the headers of a `publish.*` trace message. `queues` names the queues that the message
+/// was routed to.
 pub fn published<'q>(
     content: &Content<'_>,
     place: &Place<'_>,
@@ -66,7 +68,7 @@ pub fn published<'q>(
     let mut names: Vec<FieldValue> = Vec::new();
     let mut left = LISTED_BYTES_MAX;
     for name in queues {
-        // A type and a length are with each.
+        // Each name also takes a type byte and a 4-byte length.
         let Some(rest) = left.checked_sub(name.len() + 5) else {
             break;
         };
@@ -77,7 +79,7 @@ pub fn published<'q>(
     headers
 }
 
-/// The headers of `deliver.…`.
+/// Builds the headers of a `deliver.*` trace message.
 pub fn delivered(content: &Content<'_>, place: &Place<'_>, redelivered: bool) -> FieldTable {
     let mut headers = described(content, place);
     headers.insert("redelivered", FieldValue::Int(i32::from(redelivered)));
@@ -105,12 +107,14 @@ fn put_place(headers: &mut FieldTable, place: &Place<'_>) {
     headers.insert("user", text(place.user));
 }
 
-/// The properties as a table, the last first. The message's own headers are left out if they are very long.
+/// Converts properties to a table, in reverse order. Omits the message's headers if the properties
+/// exceed [`LISTED_BYTES_MAX`].
 fn properties(raw: &[u8]) -> FieldTable {
     let mut table = FieldTable::new();
     let mut properties = match BasicProperties::decode(raw) {
         Ok(properties) => properties,
-        // Channels refuse what cannot be decoded, but for headers that nobody looked into.
+        // Channels reject malformed properties, but do not validate headers that they need not
+        // read.
         Err(_) => return table,
     };
     if raw.len() > LISTED_BYTES_MAX {
@@ -122,7 +126,7 @@ fn properties(raw: &[u8]) -> FieldTable {
         ("app_id", properties.app_id.map(text)),
         ("user_id", properties.user_id.map(text)),
         ("type", properties.kind.map(text)),
-        // As in RabbitMQ, the lower half.
+        // Truncated to the lower 32 bits, as in RabbitMQ.
         (
             "timestamp",
             properties.timestamp.map(|t| FieldValue::Int(t as i32)),
@@ -145,7 +149,7 @@ fn properties(raw: &[u8]) -> FieldTable {
     table
 }
 
-/// The keys of a message's header CC.
+/// Returns the routing keys in a message's `CC` header.
 pub fn carbon_copies(raw: &[u8]) -> Vec<Vec<u8>> {
     let properties = PropertiesRef::new(raw);
     let has = properties
@@ -227,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_fits_into_a_frame() {
+    fn headers_fit_into_a_frame() {
         let queue = [b'q'; 255];
         let content = Content {
             exchange: b"",

@@ -1,11 +1,15 @@
-//! What is traced: the firehose of a virtual host, and the way of single messages (docs/tracing.md).
+//! Message tracing: RabbitMQ's firehose, and watches that follow single messages through the
+//! cluster.
 //!
-//! [`Tracing`] belongs to the node: which virtual hosts have the firehose (the metadata say so), which messages are watched
-//! ([`Watch`]), and what was seen of those ([`ring`]). A connection looks at one number a turn ([`Tracing::epoch`]) and makes itself a
-//! [`Tap`] when it has changed; whoever applies an entry looks at one flag ([`Tracing::watches`]).
+//! The node owns one [`Tracing`]. It knows which virtual hosts have the firehose on (from the
+//! metadata), which messages are watched ([`Watch`]), and their recent events ([`ring`]). A
+//! connection reads [`Tracing::epoch`] once per poll and rebuilds its [`Tap`] when the epoch has
+//! changed. Code that applies an entry reads one flag, [`Tracing::watches`].
 //!
-//! Invariants: with nothing traced nothing is done but these two looks; what is kept is bounded; nothing that is traced changes what
-//! happens to a message, nor does a trace that is lost.
+//! # Invariants
+//! - While nothing is traced, tracing costs only those two atomic loads.
+//! - All stored state is bounded.
+//! - Neither tracing nor the loss of a trace changes what happens to a message.
 
 #![forbid(unsafe_code)]
 
@@ -31,19 +35,19 @@ use self::event::{Ids, What};
 use self::ring::{Page, Ring};
 use self::watch::{Asked, Watch};
 
-/// Watches at once; of more the one that ends first goes.
+/// Limit on concurrent watches. A further watch evicts the one that expires first.
 const WATCHES_MAX: usize = 32;
-/// Deliveries of a connection whose messages are known until they are settled.
+/// Limit on the unacked deliveries of watched messages that one connection tracks.
 const HELD_MAX: usize = 16 * 1024;
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// Virtual hosts with the firehose, in order.
+    /// The virtual hosts that have the firehose on, in the topology's order.
     firehose: Vec<Name>,
     watches: Vec<Arc<Watch>>,
 }
 
-/// See the module.
+/// A node's tracing configuration and its recorded events.
 #[derive(Debug, Default)]
 pub struct Tracing {
     epoch: AtomicU64,
@@ -52,47 +56,49 @@ pub struct Tracing {
     ring: Ring,
 }
 
-/// What is traced of one connection.
+/// One connection's copy of the tracing configuration for its virtual host.
 #[derive(Debug)]
 pub struct Tap {
-    /// Its name, `peer -> local`.
+    /// The connection's name, `peer -> local`.
     pub connection: Box<str>,
-    /// Its virtual host has the firehose.
+    /// The firehose is on for the connection's virtual host.
     pub firehose: bool,
-    /// Watches of its virtual host.
+    /// The watches on the connection's virtual host.
     pub watches: Vec<Arc<Watch>>,
-    /// What it holds of watched messages: by queue, holder and the holder's number.
+    /// Unacked watched messages, by (queue, consumer, the consumer's delivery number).
     held: FxHashMap<(QueueId, u64, u64), (Seq, Ids)>,
 }
 
 impl Tap {
-    /// Whether somebody watches this message. `queue`: whether it is (to be) in a queue of this name.
+    /// Whether a watch matches a message. `queue` returns whether the message is in, or routed to,
+    /// the named queue.
     pub fn wants(&self, now_ms: u64, properties: &[u8], queue: impl Fn(&str) -> bool) -> bool {
         let mut watches = self.watches.iter();
         watches.any(|w| w.is_on(now_ms) && w.names(properties) && w.queue().is_none_or(&queue))
     }
 
-    /// A watched message is held by a consumer.
+    /// Remembers an unacked delivery of a watched message, unless the limit is reached.
     pub fn hold(&mut self, key: (QueueId, u64, u64), seq: Seq, ids: Ids) {
         if self.held.len() < HELD_MAX {
             self.held.insert(key, (seq, ids));
         }
     }
 
-    /// It is not held any more.
+    /// Forgets a delivery that was settled, and returns its sequence number and ids.
     pub fn take(&mut self, key: (QueueId, u64, u64)) -> Option<(Seq, Ids)> {
         self.held.remove(&key)
     }
 }
 
 impl Tracing {
-    /// Changes with whatever a [`Tap`] is made of; 0 as long as nothing was ever traced.
+    /// A counter that changes whenever a [`Tap`] must be rebuilt. It is 0 until something is
+    /// traced.
     #[inline]
     pub fn epoch(&self) -> u64 {
         self.epoch.load(Ordering::Relaxed)
     }
 
-    /// Whether any message is watched.
+    /// Whether any watch exists.
     #[inline]
     pub fn watches(&self) -> bool {
         self.watching.load(Ordering::Relaxed)
@@ -104,7 +110,7 @@ impl Tracing {
         self.epoch.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Takes over which virtual hosts have the firehose.
+    /// Updates from the topology which virtual hosts have the firehose on.
     pub fn follow(&self, topology: &Topology) {
         let mut inner = self.inner.lock();
         let on = || topology.vhosts().filter(|vhost| vhost.tracing());
@@ -114,7 +120,8 @@ impl Tracing {
         }
     }
 
-    /// Watches from now on; one of the same number goes on for longer. `queue`: the id of the queue that is named.
+    /// Starts a watch, or renews the one with the same number. `queue` is the id of the queue that
+    /// `asked` names.
     pub fn watch(&self, asked: &Asked, queue: Option<QueueId>, now_ms: u64) {
         let watch = Arc::new(Watch::new(asked, queue, now_ms));
         let mut inner = self.inner.lock();
@@ -131,7 +138,7 @@ impl Tracing {
         self.changed(&inner);
     }
 
-    /// Ends watches whose time is over. Called every now and then.
+    /// Removes expired watches. Called periodically.
     pub fn tick(&self, now_ms: u64) {
         if !self.watches() {
             return;
@@ -144,7 +151,8 @@ impl Tracing {
         }
     }
 
-    /// The tap of a connection: `None` if nothing of its virtual host is traced. What an earlier one holds is passed on.
+    /// Builds a connection's tap, keeping the unacked deliveries of `before`. Returns `None` if
+    /// nothing is traced in its virtual host.
     pub fn tap(&self, vhost: &str, connection: &str, before: Option<Box<Tap>>) -> Option<Box<Tap>> {
         let inner = self.inner.lock();
         let firehose = inner.firehose.iter().any(|name| name.as_str() == vhost);
@@ -161,7 +169,8 @@ impl Tracing {
         }))
     }
 
-    /// Whether somebody watches a message of a virtual host. `queue`: whether it concerns the queue of this name.
+    /// Whether a watch on `vhost` matches a message. `queue` returns whether the message concerns
+    /// the named queue.
     pub fn wants(
         &self,
         vhost: &str,
@@ -174,12 +183,12 @@ impl Tracing {
         watches.any(|w| w.is_on(now_ms) && w.names(properties) && w.queue().is_none_or(&queue))
     }
 
-    /// Notes what was seen.
+    /// Records an event.
     pub fn record(&self, now_ms: u64, ids: Ids, what: What) {
         self.ring.push(now_ms, ids, what);
     }
 
-    /// What was seen since `after`.
+    /// Returns the events after event number `after`.
     pub fn page(&self, after: u64) -> Page {
         self.ring.page(after)
     }
@@ -190,16 +199,17 @@ impl Tracing {
         on.cloned().collect()
     }
 
-    /// A committed entry of a mirrored group was applied on this node.
+    /// Records the events in a committed entry of a replicated group.
     #[cold]
     pub fn applied(&self, group: GroupId, index: u64, payload: &Bytes, now_ms: u64) {
-        // What is malformed is told by who applies it.
+        // The code that applies the entry reports it if it is malformed.
         for entry in batch::entries(payload).unwrap_or_default() {
             self.entry(group, Some(index), &entry, now_ms);
         }
     }
 
-    /// An entry of a group was applied on this node. `index`: its place in the group's log, if it is mirrored.
+    /// Records the events in an applied queue entry. `index` is its Raft log index, if the group is
+    /// replicated.
     #[cold]
     pub fn entry(&self, group: GroupId, index: Option<u64>, entry: &Arc<EntryBuf>, now_ms: u64) {
         let watches = self.wanted(now_ms);
@@ -268,14 +278,14 @@ impl Tracing {
         }
     }
 
-    /// A queue is deleted, with what was in it.
+    /// Records a queue's deletion, if it had a watched message.
     pub fn queue_deleted(&self, queue: QueueId, now_ms: u64) {
         if self.watches() {
             self.ring.push_known(now_ms, What::QueueDeleted { queue });
         }
     }
 
-    /// Messages with these numbers have left a queue.
+    /// Records that a range of messages left a queue, if one of them was watched.
     #[cold]
     pub fn gone(
         &self,
@@ -295,7 +305,7 @@ impl Tracing {
         self.ring.push_known(now_ms, what);
     }
 
-    /// Everything that was seen, for tests.
+    /// Returns the first page of recorded events.
     #[cfg(test)]
     pub fn all(&self) -> Vec<event::Event> {
         self.page(0).events

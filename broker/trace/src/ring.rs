@@ -1,4 +1,4 @@
-//! What was seen lately: the last events of a node, so many a second at most.
+//! A rate-limited ring buffer of a node's most recent trace events.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,28 +8,29 @@ use serde::{Deserialize, Serialize};
 
 use super::event::{Event, Ids, What};
 
-/// Events that are kept: some 10 MB if their names are long.
+/// The number of events kept. They take about 10 MB if their names are long.
 pub const EVENTS_MAX: usize = 16 * 1024;
-/// Events a second at most; more are counted and not kept, so that a watch of everything costs a bounded share of a core.
+/// Limit on events per second. Further ones are counted and dropped, which bounds the CPU cost of
+/// watching everything.
 pub const RATE_MAX: u32 = 4000;
-/// Events of an answer.
+/// Limit on events per page.
 pub const PAGE_MAX: usize = 4096;
 
-/// Events of a node, and where to go on.
+/// A page of one node's events.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Page {
-    /// In the order in which they were seen.
+    /// The events, in the order in which they were recorded.
     pub events: Vec<Event>,
-    /// What to ask for next.
+    /// The value of `after` that fetches the next page.
     pub next: u64,
-    /// Events that were passed over for their number since the node was started.
+    /// Events dropped by the rate limit since the node started.
     pub passed_over: u64,
 }
 
 #[derive(Debug, Default)]
 struct Inner {
     events: VecDeque<Event>,
-    /// The messages that they are about, and how many are about each.
+    /// The number of stored events for each (queue, sequence number).
     places: BTreeMap<(QueueId, Seq), u32>,
     last: u64,
     passed_over: u64,
@@ -37,15 +38,15 @@ struct Inner {
     in_second: u32,
 }
 
-/// See the module.
+/// The last [`EVENTS_MAX`] events of a node.
 #[derive(Debug, Default)]
 pub struct Ring(Mutex<Inner>);
 
 impl Ring {
-    /// Adds an event. `at_ms` 0: it follows from the one before.
+    /// Adds an event. If `at_ms` is 0, it gets the time of the previous event.
     pub fn push(&self, at_ms: u64, ids: Ids, what: What) {
         let mut inner = self.0.lock();
-        // Some things have no time of their own: they follow from the last.
+        // Some callers have no clock.
         let at_ms = match (at_ms, inner.events.back()) {
             (0, Some(last)) => last.at_ms,
             (at_ms, _) => at_ms,
@@ -80,8 +81,8 @@ impl Ring {
         });
     }
 
-    /// Adds what is known by number only, if a message with such a number was seen before: most of what leaves a queue was never
-    /// watched.
+    /// Adds an event that has only sequence numbers, if a stored event concerns one of them. Most
+    /// messages that leave a queue were never watched.
     pub fn push_known(&self, at_ms: u64, what: What) {
         let Some(places) = what.places() else {
             return;
@@ -92,10 +93,10 @@ impl Ring {
         }
     }
 
-    /// What came after the event of this number.
+    /// Returns up to [`PAGE_MAX`] events after event number `after`.
     pub fn page(&self, after: u64) -> Page {
         let inner = self.0.lock();
-        // A number that was not given yet is of an earlier life of the node.
+        // A number that has not been issued yet is from before the node restarted.
         let after = if after > inner.last { 0 } else { after };
         let begin = inner.events.partition_point(|e| e.number <= after);
         let events: Vec<Event> = inner

@@ -1,4 +1,4 @@
-//! Watches, rings, and the way that is put together.
+//! Tests of watches, the event ring and the merging of events from several nodes.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ fn asked(message_id: Option<&str>, queue: Option<&str>) -> Asked {
     }
 }
 
-/// An entry with messages of these ids for one queue, from number 1 on.
+/// An entry that enqueues one message per id into `queue`.
 fn entry(queue: QueueId, ids: &[&str]) -> Arc<EntryBuf> {
     let mut builder = EntryBuilder::with_capacity(256);
     for id in ids {
@@ -50,7 +50,7 @@ fn entry(queue: QueueId, ids: &[&str]) -> Arc<EntryBuf> {
 }
 
 #[test]
-fn nothing_is_kept_of_what_nobody_watches() {
+fn only_watched_messages_are_recorded() {
     let tracing = Tracing::default();
     assert_eq!((tracing.epoch(), tracing.watches()), (0, false));
     assert!(tracing.tap("/", "c", None).is_none());
@@ -69,7 +69,7 @@ fn nothing_is_kept_of_what_nobody_watches() {
         seq: 1,
     };
     assert_eq!(event.what, logged);
-    // Of what leaves only what was seen counts.
+    // A removal is recorded only if it covers a watched message.
     tracing.gone(5, (5, 2), 0, None, 1002);
     tracing.gone(6, (0, 9), 0, None, 1002);
     assert_eq!(tracing.all().len(), 1);
@@ -79,7 +79,7 @@ fn nothing_is_kept_of_what_nobody_watches() {
 }
 
 #[test]
-fn a_watch_ends_by_itself() {
+fn watch_expires() {
     let tracing = Tracing::default();
     tracing.watch(&asked(None, Some("q")), Some(5), 1000);
     let tap = tracing.tap("/", "c", None).unwrap();
@@ -95,7 +95,7 @@ fn a_watch_ends_by_itself() {
 }
 
 #[test]
-fn watches_and_what_they_see_are_bounded() {
+fn watches_and_events_are_bounded() {
     let tracing = Tracing::default();
     for number in 0..100 {
         let asked = Asked {
@@ -125,12 +125,12 @@ fn watches_and_what_they_see_are_bounded() {
         page = ring.page(page.next);
     }
     assert_eq!(count, EVENTS_MAX);
-    // A node that was started anew begins with 1 again.
+    // A restarted node numbers its events from 1 again.
     assert!(!ring.page(u64::MAX).events.is_empty());
 }
 
 #[test]
-fn a_way_is_put_together_of_what_all_nodes_saw() {
+fn events_of_all_nodes_merge_into_one_timeline() {
     let ids = Ids {
         message_id: Some("a".to_owned()),
         correlation_id: None,
@@ -172,7 +172,7 @@ fn a_way_is_put_together_of_what_all_nodes_saw() {
         ("n2".to_owned(), event(9, &none, gone(1, 5))),
         ("n2".to_owned(), event(10, &none, gone(6, 5))),
         ("n1".to_owned(), event(2, &ids, logged(7, 3))),
-        // Another virtual host's.
+        // This queue is in another virtual host.
         ("n1".to_owned(), event(3, &ids, logged(8, 3))),
         ("n3".to_owned(), event(1, &ids, published)),
     ];
@@ -196,7 +196,7 @@ fn a_way_is_put_together_of_what_all_nodes_saw() {
 }
 
 #[test]
-fn what_becomes_of_a_message_whose_queue_goes_is_told_once() {
+fn queue_deletion_is_reported_once() {
     let tracing = Tracing::default();
     tracing.watch(&asked(Some("a"), None), None, 1000);
     tracing.entry(3, Some(7), &entry(5, &["a", "a"]), 1001);

@@ -1,34 +1,35 @@
-//! What is watched: messages of a virtual host by their ids, by their queue, or all of them, for a time.
+//! Watches: time-limited filters that select a virtual host's messages by id, by queue, or all of
+//! them.
 
 use leveret_protocol::PropertiesRef;
 use leveret_queue::QueueId;
 use leveret_topology::Name;
 use serde::{Deserialize, Serialize};
 
-/// Longest watch in seconds.
+/// Limit on a watch's duration, in seconds.
 pub const SECONDS_MAX: u64 = 24 * 3600;
 
-/// What somebody asks to be watched.
+/// A request to start or renew a watch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Asked {
-    /// Which watch; whoever asks makes it up.
+    /// The watch's id, chosen by the requester.
     pub number: u64,
-    /// The virtual host.
+    /// The virtual host to watch.
     pub vhost: String,
-    /// Messages with this `message_id`.
+    /// Match only messages with this `message_id`.
     #[serde(default)]
     pub message_id: Option<String>,
-    /// Messages with this `correlation_id`.
+    /// Match only messages with this `correlation_id`.
     #[serde(default)]
     pub correlation_id: Option<String>,
-    /// Messages in the queue of this name.
+    /// Match only messages in the queue with this name.
     #[serde(default)]
     pub queue: Option<String>,
-    /// For how long, in seconds.
+    /// The watch's duration, in seconds.
     pub seconds: u64,
 }
 
-/// A watch that is on.
+/// A running watch.
 #[derive(Debug)]
 pub struct Watch {
     number: u64,
@@ -40,7 +41,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// From now on. `queue`: the id of the queue that is named.
+    /// Creates a watch that starts at `now_ms`. `queue` is the id of the queue that `asked` names.
     pub fn new(asked: &Asked, queue: Option<QueueId>, now_ms: u64) -> Watch {
         let bytes = |text: &Option<String>| text.as_ref().map(|text| text.as_bytes().to_vec());
         let name = asked.queue.as_deref().map(Name::from);
@@ -54,32 +55,32 @@ impl Watch {
         }
     }
 
-    /// Its number.
+    /// The watch's id.
     pub fn number(&self) -> u64 {
         self.number
     }
 
-    /// Its virtual host.
+    /// The watched virtual host.
     pub fn vhost(&self) -> &str {
         self.vhost.as_str()
     }
 
-    /// When it ends, milliseconds since 1970.
+    /// When the watch expires, in milliseconds since the Unix epoch.
     pub fn until_ms(&self) -> u64 {
         self.until_ms
     }
 
-    /// Its time is not over.
+    /// Whether the watch has not expired.
     pub fn is_on(&self, now_ms: u64) -> bool {
         now_ms < self.until_ms
     }
 
-    /// The queue that it names.
+    /// The name of the watched queue, if the watch is limited to one.
     pub fn queue(&self) -> Option<&str> {
         self.queue.as_ref().map(|(name, _)| name.as_str())
     }
 
-    /// Whether it may be about messages in this queue; which virtual host that is of is not known here.
+    /// Whether the watch may match messages in `queue`. The queue's virtual host is not checked.
     pub fn may_concern(&self, queue: QueueId) -> bool {
         match &self.queue {
             Some((_, id)) => *id == Some(queue),
@@ -87,7 +88,7 @@ impl Watch {
         }
     }
 
-    /// Whether a message has the ids that are watched.
+    /// Whether a message's encoded properties have the watched ids.
     pub fn names(&self, raw: &[u8]) -> bool {
         let properties = PropertiesRef::new(raw);
         let is = |wanted: &Option<Vec<u8>>, there: Option<&[u8]>| match wanted {

@@ -1,4 +1,4 @@
-//! What all nodes have seen of a message, put together: the way that it went.
+//! Polls nodes for trace events, and merges the events into a timeline of the watched messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,48 +9,48 @@ use super::event::{Client, Event, Ids, What};
 use super::ring::Page;
 use super::watch::Asked;
 
-/// What a node has seen.
+/// A node's reply to a poll.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Seen {
     /// The node's name.
     pub node: String,
-    /// What it has seen.
+    /// The node's new events.
     #[serde(flatten)]
     pub page: Page,
 }
 
-/// The name of a queue, and its virtual host.
+/// A queue's name and virtual host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueueName {
-    /// The virtual host.
+    /// The queue's virtual host.
     pub vhost: String,
-    /// The name.
+    /// The queue's name.
     pub name: String,
 }
 
-/// Picks what concerns the messages that are asked for out of what nodes have seen, as it comes.
+/// Selects and orders the events that concern one watch, over successive polls.
 #[derive(Debug, Default)]
 pub struct Way {
-    /// Messages in queues that are known to be meant.
+    /// The (queue, sequence number) of each message known to match.
     places: BTreeSet<(QueueId, Seq)>,
-    /// Those of them that have left.
+    /// The matching messages that have left their queues.
     left: BTreeSet<(QueueId, Seq)>,
-    /// What was published of what is asked for: a refusal does not say by which queue.
+    /// The ids of matching publishes. Refusals are matched by these, since they name no queue.
     published: BTreeSet<Ids>,
-    /// Names of queues, also of those that are gone by now.
+    /// Queue names by id, including those of deleted queues.
     queues: BTreeMap<QueueId, QueueName>,
 }
 
-/// An event, and the node that saw it.
+/// An event with the name of the node that recorded it.
 pub type SeenAt = (String, Event);
 
 impl Way {
-    /// Takes over names of queues.
+    /// Adds queue names for matching and display.
     pub fn name(&mut self, queues: BTreeMap<QueueId, QueueName>) {
         self.queues.extend(queues);
     }
 
-    /// The name of a queue, or its number.
+    /// Returns a queue's name, or a placeholder with its id if the name is unknown.
     pub fn queue(&self, id: QueueId) -> String {
         match self.queues.get(&id) {
             Some(queue) => queue.name.clone(),
@@ -58,7 +58,7 @@ impl Way {
         }
     }
 
-    /// Whether an event is about what is asked for, by what it says itself.
+    /// Whether an event matches the watch by its own fields.
     fn is_meant(&self, asked: &Asked, event: &Event) -> bool {
         let is = |wanted: &Option<String>, there: &Option<String>| match wanted {
             Some(_) => wanted == there,
@@ -80,7 +80,7 @@ impl Way {
                         .is_none_or(|wanted| queues.contains(wanted))
             }
             What::DeadLettered { queue, queues, .. } => of_queue(*queue, queues),
-            // What is known by number only, or by its ids, is meant if these are.
+            // These match only through an earlier event with the same sequence number or ids.
             What::Refused { .. }
             | What::Gone { .. }
             | What::CameBack { .. }
@@ -94,9 +94,10 @@ impl Way {
             && is(&asked.correlation_id, &event.ids.correlation_id)
     }
 
-    /// What of these events concerns the messages that are asked for, in the order of time.
+    /// Returns the events that concern the watched messages, in time order.
     pub fn pick(&mut self, asked: &Asked, seen: Vec<SeenAt>) -> Vec<SeenAt> {
-        // Nodes tell of the same message each in its own time: first all numbers, then what is known by them.
+        // Events from different nodes arrive in any order, so collect the matching sequence numbers
+        // first.
         for (_, event) in &seen {
             if !self.is_meant(asked, event) {
                 continue;
@@ -116,7 +117,7 @@ impl Way {
                 _ => self.is_meant(asked, event),
             })
             .collect();
-        // What one node saw is in its order; of what several saw in one millisecond the publish is the first.
+        // Within one millisecond, publishes come first. Other events keep their node's order.
         picked.sort_by(|(a_node, a), (b_node, b)| {
             (a.at_ms, is_later(&a.what), a_node, a.number).cmp(&(
                 b.at_ms,
@@ -129,13 +130,14 @@ impl Way {
         picked
     }
 
-    /// The messages that are meant among those that it is about.
+    /// The matching messages that an event covers.
     fn known(&self, what: &What) -> impl Iterator<Item = &(QueueId, Seq)> + use<'_> {
         let places = what.places().map(|places| self.places.range(places));
         places.into_iter().flatten()
     }
 
-    /// Whether it says something of messages that are still there: a queue goes with what is left in it, and every node says so.
+    /// Whether to report an event. Every node records a queue's deletion, so it is reported only if
+    /// it removes a message that had not left yet.
     fn is_news(&mut self, what: &What) -> bool {
         let is_deleted = matches!(what, What::QueueDeleted { .. });
         if !is_deleted && !matches!(what, What::Gone { .. }) {
@@ -149,7 +151,7 @@ impl Way {
         news
     }
 
-    /// An event for people: what, and its details.
+    /// Formats an event for display, as (kind, details).
     pub fn describe(&self, what: &What) -> (&'static str, String) {
         let by = |client: &Client| {
             format!(

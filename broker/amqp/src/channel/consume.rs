@@ -1,4 +1,4 @@
-//! basic.consume, basic.cancel, basic.get.
+//! Handlers of basic.consume, basic.cancel and basic.get, and the channel's consumer table.
 
 use std::sync::Arc;
 
@@ -18,36 +18,37 @@ use super::tap::{self, Seen};
 use super::{Channel, Getter, reply_to, stream};
 use crate::connection::core::{Core, Fault};
 
-/// Queues that a channel has fetched from by basic.get, before it looks which of them are still there.
+/// Number of getters at which a channel starts to drop those of deleted queues.
 const GETTERS_SWEEP_MIN: usize = 256;
 
 /// A consumer of this channel.
 #[derive(Debug)]
 pub struct Consumer {
-    /// Its tag.
+    /// The consumer tag.
     pub tag: Box<[u8]>,
-    /// The queue.
+    /// The queue that it consumes from.
     pub queue: Arc<QueueInfo>,
-    /// Its place in the queue.
+    /// The consumer's slot in the queue.
     pub slot: ConsumerSlot,
-    /// Deliveries are settled as they leave.
+    /// Deliveries are acknowledged automatically when they are sent.
     pub no_ack: bool,
-    /// Its queue is a stream.
+    /// The queue is a stream.
     pub is_stream: bool,
 }
 
-/// The consumers of a channel, by handle and by tag.
+/// The consumers of a channel, by index and by tag.
 #[derive(Debug, Default)]
 pub struct Consumers {
     entries: Vec<Option<Consumer>>,
     by_tag: FxHashMap<Box<[u8]>, u32>,
-    /// Those that read streams.
+    /// The number of stream consumers.
     streams: usize,
 }
 
 impl Consumers {
     fn reserve(&mut self) -> u32 {
-        // An index is used again only after its consumer is gone from the queue, with all that was on its way to it.
+        // An index is reused only after its consumer has left the queue and no delivery to it is in
+        // flight.
         match self.entries.iter().position(Option::is_none) {
             Some(free) => free as u32,
             None => {
@@ -65,7 +66,7 @@ impl Consumers {
         }
     }
 
-    /// The consumer of a handle.
+    /// Returns the consumer with the index from a delivery's handle.
     #[inline]
     pub fn get(&self, index: u32) -> Option<&Consumer> {
         self.entries.get(index as usize)?.as_ref()
@@ -75,7 +76,7 @@ impl Consumers {
         self.by_tag.get(tag).copied()
     }
 
-    /// Takes one out.
+    /// Removes a consumer.
     pub fn remove(&mut self, index: u32) -> Option<Consumer> {
         let consumer = self.entries.get_mut(index as usize)?.take()?;
         self.by_tag.remove(&consumer.tag);
@@ -83,31 +84,32 @@ impl Consumers {
         Some(consumer)
     }
 
-    /// Takes all out.
+    /// Removes all consumers.
     pub fn drain(&mut self) -> Vec<Consumer> {
         self.by_tag.clear();
         self.streams = 0;
         self.entries.drain(..).flatten().collect()
     }
 
-    /// Whether any reads a stream.
+    /// Whether any consumer reads a stream.
     pub(super) fn has_streams(&self) -> bool {
         self.streams > 0
     }
 
-    /// All of them.
+    /// Iterates over the consumers.
     pub fn iter(&self) -> impl Iterator<Item = &Consumer> {
         self.entries.iter().flatten()
     }
 }
 
 impl Channel {
-    /// The handle that a consumer's deliveries carry: channel, opening, index.
+    /// The handle that identifies a consumer in its deliveries: channel number (16 bits),
+    /// generation (16 bits), index (32 bits).
     fn handle_of(&self, index: u32) -> u64 {
         u64::from(self.number) << 48 | u64::from(self.generation as u16) << 32 | u64::from(index)
     }
 
-    /// Splits a handle into channel, opening, index.
+    /// Splits a handle into channel number, generation and consumer index.
     pub fn split_handle(handle: u64) -> (u16, u16, u32) {
         ((handle >> 48) as u16, (handle >> 32) as u16, handle as u32)
     }
@@ -125,7 +127,8 @@ impl Channel {
             m.consumer_tag.as_bytes().into()
         };
         let name = self.queue_name(&m.queue)?;
-        // A consumer that is being attached keeps the place that it was given, and its queue: another may have the name by now.
+        // A rerun keeps the index and the queue of the first run, because the name may refer to
+        // another queue by now.
         let (index, queue) = match self.attaching.take() {
             Some(attaching) => attaching,
             None => {
@@ -141,7 +144,7 @@ impl Channel {
             link: core.outbox.clone() as Arc<dyn Link>,
             handle: self.handle_of(index),
             no_ack: m.no_ack,
-            // A stream is there for all: RabbitMQ passes over the flag.
+            // RabbitMQ ignores the exclusive flag for streams.
             exclusive: m.exclusive && start.is_none(),
             priority,
             prefetch: self.prefetch,
@@ -160,12 +163,13 @@ impl Channel {
             return Err(fault.clone());
         }
         if let Ok(Answer::Ended) = attached {
-            // It may have been declared anew. If the metadata here do not know yet that it is gone, it is asked for again until they do.
+            // The queue is gone and may have been redeclared. Start over; this repeats until the
+            // local metadata shows the deletion.
             core.asked.clear();
             return self.handle(core, m.into());
         }
         let Some(slot) = slot_of(attached?)? else {
-            // It may have been deleted in the meantime.
+            // Report 404 instead if the queue was deleted in the meantime.
             core.node.queue_to_consume(&core.session, core.id, &name)?;
             return Err(Fault::from(Refusal::access(format!(
                 "{} in exclusive use",
@@ -209,7 +213,7 @@ impl Channel {
             core.ask(Question::Cancel, |node, ticket| {
                 node.cancel_for(&queue, slot, now_ms, ticket)
             })?;
-            // What was on its way to the consumer leaves before cancel-ok.
+            // Deliveries in flight to the consumer precede cancel-ok.
             self.deliver_own(core);
             core.forget_cancelled(self.handle_of(index));
             self.consumers.remove(index);
@@ -229,7 +233,8 @@ impl Channel {
         Ok(())
     }
 
-    /// The queue of a consumer is gone: basic.cancel from the server (RabbitMQ extension).
+    /// Removes a consumer that the broker has cancelled, and sends basic.cancel if the client
+    /// accepts it (RabbitMQ extension).
     pub fn consumer_lost(&mut self, core: &mut Core, index: u32) {
         let Some(consumer) = self.consumers.remove(index) else {
             return;
@@ -248,7 +253,8 @@ impl Channel {
     }
 
     pub(super) fn get(&mut self, core: &mut Core, m: BasicGet) -> Result<(), Fault> {
-        // What is asked is about this queue, also when the answer is there: another may have the name by then.
+        // A rerun keeps the queue of the first run, because the name may refer to another queue by
+        // now.
         let queue = match &self.fetching {
             Some(queue) => Arc::clone(queue),
             None => {
@@ -332,7 +338,8 @@ impl Channel {
         Ok(())
     }
 
-    /// Who holds what this channel gets from a queue by basic.get.
+    /// Returns the slot that holds this channel's basic.get deliveries from a queue, and attaches
+    /// it on first use. `None` if the queue is gone.
     fn getter(
         &mut self,
         core: &mut Core,
@@ -355,7 +362,7 @@ impl Channel {
             return Ok(None);
         };
         if self.getters.len() >= GETTERS_SWEEP_MIN && self.getters.len().is_power_of_two() {
-            // Those of queues that are gone hold nothing.
+            // Getters of deleted queues hold nothing.
             let topology = core.node.topology();
             self.getters.retain(|(id, _), _| {
                 let is_there = topology
@@ -377,7 +384,7 @@ impl Channel {
         Ok(Some(slot))
     }
 
-    /// Consumers that exist already come under the window of basic.qos with global=true.
+    /// Puts the existing consumers under the window of basic.qos with global=true.
     pub(super) fn share_window(&mut self, core: &mut Core, limiter: Arc<Limiter>) {
         for consumer in self.consumers.iter().filter(|c| !c.is_stream) {
             core.node
@@ -409,10 +416,10 @@ fn slot_of(answer: Answer) -> Result<Option<ConsumerSlot>, Fault> {
     }
 }
 
-/// How often a message came back to its queue.
+/// The header that counts how often a message was returned to its queue.
 pub(super) const DELIVERY_COUNT: &str = "x-delivery-count";
 
-/// The content's properties with a header of the broker's.
+/// Returns `properties` with an integer header added.
 pub(super) fn with_header(properties: &[u8], name: &str, number: i64) -> Vec<u8> {
     let raw = PropertiesRef::new(properties);
     let mut headers = raw.decode_headers().unwrap_or_else(|_| FieldTable::new());
@@ -420,7 +427,7 @@ pub(super) fn with_header(properties: &[u8], name: &str, number: i64) -> Vec<u8>
     PropertiesEdit::new(properties).headers(&headers).to_bytes()
 }
 
-/// 530 NOT_ALLOWED for a consumer tag that another consumer of the channel has.
+/// 530 NOT_ALLOWED for a consumer tag that is already in use on the channel.
 #[cold]
 pub(super) fn tag_in_use(tag: &[u8]) -> Fault {
     Fault::new(
@@ -432,12 +439,13 @@ pub(super) fn tag_in_use(tag: &[u8]) -> Fault {
     )
 }
 
-/// `x-cancel-on-ha-failover` of basic.consume (RabbitMQ extension): basic.cancel instead of a silent move to the next leader.
+/// Reads `x-cancel-on-ha-failover` (RabbitMQ extension): on a leader change the consumer gets
+/// basic.cancel instead of moving to the new leader.
 fn cancel_on_failover(arguments: &FieldTable) -> bool {
     arguments.get("x-cancel-on-ha-failover") == Some(&FieldValue::Bool(true))
 }
 
-/// `x-priority` of basic.consume (RabbitMQ extension), 0 if there is none.
+/// Reads `x-priority` (RabbitMQ extension); the default is 0.
 fn priority(arguments: &FieldTable) -> i32 {
     let asked = arguments
         .get("x-priority")

@@ -1,4 +1,4 @@
-//! A message that arrives in several reads, or in several body frames.
+//! Assembles a message that arrives in several reads or several body frames.
 
 use leveret_protocol::content::{ContentHeaderError, ContentHeaderRef};
 use leveret_protocol::frame::unknown_frame_text;
@@ -7,7 +7,7 @@ use leveret_protocol::{BasicPublishRef, FrameKind, FrameRef, ReplyCode};
 use super::{Channel, Publish};
 use crate::connection::core::{Core, Fault};
 
-/// What has arrived of it.
+/// The part of a message that has arrived so far.
 #[derive(Debug)]
 pub struct Incoming {
     exchange: Box<[u8]>,
@@ -16,18 +16,19 @@ pub struct Incoming {
     immediate: bool,
     properties: Vec<u8>,
     body: Vec<u8>,
-    /// The body's size, once the header is there.
+    /// The body size, once the content header has arrived.
     size: Option<usize>,
 }
 
-/// What is said when content comes without a method.
+/// The error text for a content frame without a preceding basic.publish.
 pub const METHOD_EXPECTED: &str = "expected method frame, got non method frame instead";
 
-/// Room made for a body before its bytes are there: a size that is only announced costs nothing.
+/// Maximum memory reserved for a body before its bytes arrive, so that announcing a large size
+/// costs little.
 const BODY_RESERVE_MAX: usize = 1 << 20;
 
 impl Channel {
-    /// basic.publish whose content is still to come.
+    /// Starts a basic.publish whose content frames have yet to arrive.
     pub fn begin_content(&mut self, publish: &BasicPublishRef<'_>) {
         self.incoming = Some(Box::new(Incoming {
             exchange: publish.exchange.into(),
@@ -45,7 +46,7 @@ impl Channel {
         self.incoming.is_some()
     }
 
-    /// What is said when another frame comes than the one that is expected.
+    /// The error text for a frame other than the expected one.
     pub fn unexpected_text(&self) -> &'static str {
         match self.incoming.as_ref().map(|i| i.size) {
             None => METHOD_EXPECTED,
@@ -56,10 +57,10 @@ impl Channel {
         }
     }
 
-    /// A header or body frame.
+    /// Handles a content header or body frame.
     ///
     /// # Errors
-    /// It is not the one that is expected, or the message is too large or malformed.
+    /// The frame is unexpected, or the message is too large or malformed.
     pub fn content_frame(&mut self, core: &mut Core, frame: &FrameRef<'_>) -> Result<(), Fault> {
         let unexpected = Fault::hard(ReplyCode::UnexpectedFrame, self.unexpected_text());
         let Some(incoming) = &mut self.incoming else {
@@ -103,7 +104,7 @@ impl Channel {
                 },
             );
             if published.as_ref().is_err_and(|fault| fault.waits) {
-                // The frame comes once more.
+                // Undo this frame, because it will be handled again.
                 match frame.kind {
                     FrameKind::Header => incoming.size = None,
                     _ => incoming.body.truncate(incoming.body.len() - payload.len()),
@@ -115,7 +116,7 @@ impl Channel {
         Ok(())
     }
 
-    /// What must hold for every content header.
+    /// Checks the class id and the body size of a content header.
     pub fn check_header(core: &Core, header: &ContentHeaderRef<'_>) -> Result<(), Fault> {
         if header.class_id != 60 {
             return Err(Fault::hard(

@@ -1,4 +1,4 @@
-//! Classes exchange and queue: declare, delete, bind, unbind, purge.
+//! Handlers of the classes exchange and queue: declare, delete, bind, unbind, purge.
 
 use std::sync::Arc;
 
@@ -20,18 +20,18 @@ use leveret_topology::{
 use super::Channel;
 use crate::connection::core::{Core, Fault};
 
-/// A name to declare, delete or bind: RabbitMQ drops line ends from it.
+/// Converts a name to declare, delete or bind. Like RabbitMQ, strips CR and LF from it.
 fn declared(text: &ShortStr) -> Name {
     Name::from(strip_cr_lf(&text.to_string_lossy()).as_ref())
 }
 
-/// A method's answer, unless nobody waits for it.
+/// Returns the reply to send, or `None` if the method had `no_wait` set.
 fn answer(no_wait: bool, method: impl Into<Method>) -> Option<Method> {
     (!no_wait).then(|| method.into())
 }
 
 impl Core {
-    /// Who asks, for permission checks.
+    /// The client's identity for permission checks.
     fn actor<'a>(&'a self, variables: &'a [(&'a str, &'a str)]) -> Actor<'a> {
         Actor {
             user: &self.session.user,
@@ -48,7 +48,7 @@ impl Core {
             .collect()
     }
 
-    /// Runs a check of the metadata with the user's rights.
+    /// Runs a check against the metadata with the user's permissions.
     fn check<R>(
         &self,
         check: impl FnOnce(&leveret_topology::Topology, &Actor<'_>) -> Result<R, Refusal>,
@@ -57,7 +57,7 @@ impl Core {
         check(&self.node.topology(), &self.actor(&variables))
     }
 
-    /// Proposes a command and answers once it is safe.
+    /// Proposes a metadata command and sends the reply once the command is durable.
     fn propose(
         &mut self,
         channel: u16,
@@ -69,7 +69,8 @@ impl Core {
         Ok(())
     }
 
-    /// Proposes a command; its outcome, and what must be durable before anyone is told.
+    /// Proposes a metadata command. Returns its outcome and the journal record that must be durable
+    /// before the reply is sent.
     fn outcome_of(
         &mut self,
         command: impl FnOnce() -> Command,
@@ -82,7 +83,8 @@ impl Core {
         }
     }
 
-    /// Ready messages and consumers of a queue; `None`: an earlier run has asked. `touch`: the queue is declared.
+    /// Returns a queue's ready messages and consumers. `queue` may be `None` only if an earlier run
+    /// has asked. `touch` restarts `x-expires`, as a declare does.
     fn counts_of(&mut self, queue: Option<&QueueInfo>, touch: bool) -> Result<(u64, u32), Fault> {
         let now_ms = self.now_ms;
         match self.ask(Question::Counts, |node, ticket| {
@@ -93,10 +95,12 @@ impl Core {
         }
     }
 
-    /// Whether a queue that is refused as another connection's is about to go, as that connection is over: its client may have come back over this one, and
-    /// declare the queue anew. A moment has passed then.
+    /// Whether an exclusive queue that was refused as locked is gone or about to go, because its
+    /// owner has disconnected. The same client may have reconnected and be redeclaring it. Asking
+    /// takes a moment, so the caller can retry at once.
     fn is_left(&mut self, queue: &str) -> Result<bool, Fault> {
-        // A client that has hung up waits for nothing: it may want the queue over its next connection.
+        // Do not wait on a connection whose own client has disconnected: that client may want the
+        // queue on its next connection.
         if self.node.mirror().is_none() || !self.node.connections().is_open(self.id) {
             return Ok(false);
         }
@@ -119,12 +123,14 @@ impl Core {
         }
     }
 
-    /// Whether the method has made its proposal in an earlier run, or had a queue's leader make it, and with it its checks.
+    /// Whether an earlier run of the handler has passed its checks and made its proposal, directly
+    /// or through a queue's leader.
     fn has_proposed(&self) -> bool {
         self.asked.before(Question::Proposal) || self.asked.before(Question::Delete)
     }
 
-    /// Deletes a queue if it is there: how many messages went, and what must be durable before anyone is told.
+    /// Deletes a queue if it exists. Returns the number of deleted messages and the journal record
+    /// that must be durable before the reply is sent.
     fn delete_queue(
         &mut self,
         queue: Name,
@@ -132,7 +138,7 @@ impl Core {
     ) -> Result<(u64, Option<Location>), Fault> {
         let vhost = self.session.vhost.clone();
         let mut found = None;
-        // If only the answer is missing, the queue may be gone by now.
+        // A rerun skips the checks, because its own proposal may have deleted the queue.
         if !self.has_proposed() {
             found = self.check(|topology, actor| {
                 Ok(topology.check_delete_queue(&vhost, &queue, actor)?.cloned())
@@ -158,7 +164,8 @@ impl Core {
             return Ok(self.node.delete_if(found, may_go)?);
         }
         if m.if_empty || m.if_unused {
-            // The queue's leader decides and deletes, so that nothing comes between.
+            // The queue's leader checks the conditions and deletes, so that no publish or consumer
+            // comes in between.
             let decided = self.ask(Question::Delete, |node, ticket| {
                 node.delete_for(found.as_deref()?, m.if_empty, m.if_unused, ticket)
             })?;
@@ -236,14 +243,14 @@ impl Channel {
         core.propose(self.number, &Command::DeleteExchange(delete), reply)
     }
 
-    /// exchange.bind (RabbitMQ extension).
+    /// Handles exchange.bind (RabbitMQ extension).
     pub(super) fn exchange_bind(&mut self, core: &mut Core, m: ExchangeBind) -> Result<(), Fault> {
         let destination = Destination::Exchange(declared(&m.destination));
         let change = binding(core, &m.source, destination, &m.routing_key, m.arguments);
         self.bind(core, change, answer(m.no_wait, ExchangeBindOk {}))
     }
 
-    /// exchange.unbind (RabbitMQ extension).
+    /// Handles exchange.unbind (RabbitMQ extension).
     pub(super) fn exchange_unbind(
         &mut self,
         core: &mut Core,
@@ -280,7 +287,7 @@ impl Channel {
         self.unbind(core, change, answer(false, QueueUnbindOk {}))
     }
 
-    /// As [`Channel::queue_name`], without line ends.
+    /// Like [`Channel::queue_name`], but strips CR and LF.
     fn declared_name(&self, text: &ShortStr) -> Result<Name, Fault> {
         match text.is_empty() {
             true => self.queue_name(text),
@@ -288,7 +295,8 @@ impl Channel {
         }
     }
 
-    /// AMQP 0-9-1: with neither a queue nor a key named, the key is the name of the queue declared last.
+    /// AMQP 0-9-1: if both queue name and routing key are empty, the key is the name of the last
+    /// declared queue.
     fn binding_key(&self, queue: &ShortStr, key: &ShortStr) -> ShortStr {
         match &self.last_queue {
             Some(last) if queue.is_empty() && key.is_empty() => {
@@ -360,7 +368,7 @@ impl Channel {
         let group = core.node.place(&vhost, &queue, durable, true);
         let declare = DeclareQueue {
             server_named,
-            // An exclusive queue is never durable, whatever it was declared as.
+            // An exclusive queue is never durable, whatever the client asked for.
             durable,
             auto_delete: m.auto_delete,
             exclusive_owner: m.exclusive.then_some(core.id),
@@ -373,7 +381,7 @@ impl Channel {
             ..DeclareQueue::new(&vhost, &queue)
         };
         let made = Self::find_or_declare(core, &declare);
-        // The leader of the metadata may know of the queue before this node does.
+        // The metadata leader may know of the queue before this node does.
         if let Err(fault) = &made
             && fault.code == ReplyCode::ResourceLocked
             && core.is_left(&declare.name)?
@@ -391,7 +399,8 @@ impl Channel {
         Ok(())
     }
 
-    /// The queue that is there, or a new one, and what must be durable before anyone is told.
+    /// Returns the existing or newly declared queue, and the journal record that must be durable
+    /// before the reply is sent.
     fn find_or_declare(
         core: &mut Core,
         declare: &DeclareQueue,
@@ -449,7 +458,8 @@ impl Channel {
         let queue = self.declared_name(&m.queue)?;
         let (messages, at) = core.delete_queue(queue, &m)?;
         let message_count = u32::try_from(messages).unwrap_or(u32::MAX);
-        // delete-ok leaves before the basic.cancel that the deletion causes: that comes through the outbox.
+        // delete-ok precedes the basic.cancel that the deletion causes, because that goes through
+        // the outbox.
         let reply = answer(m.no_wait, QueueDeleteOk { message_count });
         core.send_durably(self.number, reply, at);
         Ok(())

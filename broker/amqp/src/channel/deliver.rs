@@ -1,4 +1,4 @@
-//! Deliveries on their way out: tags, frames.
+//! Encodes deliveries as basic.deliver frames and assigns their delivery tags.
 
 use leveret_protocol::encode::{self, Deliver};
 use leveret_queue::Delivery;
@@ -10,8 +10,8 @@ use super::{Channel, stream};
 use crate::connection::core::Core;
 
 impl Channel {
-    /// Encodes one delivery for the consumer at `index`. One whose consumer is gone is left out: its queue has taken
-    /// it back when the consumer was released.
+    /// Encodes one delivery for the consumer at `index`. Drops it if the consumer is gone: the
+    /// queue requeued the message when the consumer was released.
     #[inline]
     pub fn deliver(&mut self, core: &mut Core, index: u32, delivery: &Delivery) {
         let Some(consumer) = self.consumers.get(index) else {
@@ -67,7 +67,7 @@ impl Channel {
         }
     }
 
-    /// Delivers what is in the outbox for this channel now; deliveries of other channels are kept for their turn.
+    /// Encodes this channel's deliveries from the outbox now. Those of other channels stay queued.
     pub(super) fn deliver_own(&mut self, core: &mut Core) {
         core.take_outbox();
         let number = self.number;

@@ -1,7 +1,8 @@
-//! A channel: the state machine of one number on a connection (AMQP 0-9-1 section 2.2.5).
+//! The state machine of an AMQP channel (AMQP 0-9-1 section 2.2.5).
 //!
-//! Owned by its connection, which hands it every frame of its number. It does no I/O: what it sends goes to the
-//! connection's output ([`Core::out`]), what it asks of queues goes into the batch or to the node.
+//! A connection owns its channels and passes each the frames with its number. A channel does no
+//! I/O: it appends frames to the connection's output ([`Core::out`]), adds publishes and
+//! settlements to the connection's batch, and calls the node for everything else.
 
 mod consume;
 mod content;
@@ -35,43 +36,44 @@ use settle::Unacked;
 pub use content::METHOD_EXPECTED;
 pub use publish::{Publish, put_return};
 
-/// Holds what basic.get took from a queue.
+/// The passive consumer that holds a channel's basic.get deliveries from one queue.
 #[derive(Clone, Copy, Debug)]
 struct Getter {
     group: u32,
     slot: ConsumerSlot,
 }
 
-/// See the module.
+/// One channel of a connection: its consumers, unacknowledged deliveries, and confirm or
+/// transaction state.
 #[derive(Debug)]
 pub struct Channel {
     number: u16,
     generation: u32,
-    /// The broker closed it; everything but channel.close and close-ok is passed over.
+    /// The broker has closed the channel and ignores all frames but channel.close and close-ok.
     closing: bool,
     released: bool,
     incoming: Option<Box<Incoming>>,
-    /// The tag of the last publish, in confirm mode.
+    /// The tag of the last publish; `None` unless the channel is in confirm mode.
     confirm: Option<u64>,
     tx: Option<Box<tx::Tx>>,
     consumers: Consumers,
     tags: Tags<Unacked>,
-    /// By queue, and whether the client acknowledges nothing.
+    /// Keyed by queue and the `no_ack` flag.
     getters: FxHashMap<(QueueId, bool), Getter>,
-    /// Per-consumer prefetch of the consumers to come.
+    /// The prefetch count for consumers created from now on.
     prefetch: u32,
-    /// The window that all consumers share.
+    /// The prefetch window that all consumers share (basic.qos with global=true).
     limiter: Option<Arc<Limiter>>,
     last_queue: Option<leveret_topology::Name>,
     reply_to: Option<reply_to::ReplyTo>,
-    /// The place of a consumer whose queue has not answered yet, and that queue.
+    /// The reserved index and the queue of a basic.consume that waits for an answer.
     attaching: Option<(u32, Arc<QueueInfo>)>,
     /// The queue of a basic.get that waits for an answer.
     fetching: Option<Arc<QueueInfo>>,
     flow: Flow,
 }
 
-/// Whether what a method does depends on which queues and exchanges there are.
+/// Whether the outcome of a method depends on which queues and exchanges exist.
 fn looks_at_metadata(method: &Method) -> bool {
     const EXCHANGE: u16 = 40;
     const QUEUE: u16 = 50;
@@ -80,7 +82,7 @@ fn looks_at_metadata(method: &Method) -> bool {
 }
 
 impl Channel {
-    /// A channel that was just opened.
+    /// Creates a newly opened channel.
     pub fn new(number: u16, generation: u32) -> Channel {
         Channel {
             number,
@@ -103,18 +105,19 @@ impl Channel {
         }
     }
 
-    /// What goes through it.
+    /// The channel's message statistics.
     pub fn numbers(&self) -> &Flow {
         &self.flow
     }
 
-    /// The same, to count.
+    /// The channel's message statistics, for updating.
     #[inline]
     pub fn numbers_mut(&mut self) -> &mut Flow {
         &mut self.flow
     }
 
-    /// Counts; `first`: nothing was counted before in this turn.
+    /// Schedules the channel's statistics for the end of the poll, if this is their `first` change
+    /// in it.
     #[inline]
     fn counted(&self, core: &mut Core, first: bool) {
         if first {
@@ -122,27 +125,27 @@ impl Channel {
         }
     }
 
-    /// Which opening of its number it is.
+    /// Distinguishes this channel from earlier and later channels with the same number.
     pub fn generation(&self) -> u32 {
         self.generation
     }
 
-    /// It was closed by the broker and waits for close-ok.
+    /// Whether the broker has closed the channel and waits for close-ok.
     pub fn is_closing(&self) -> bool {
         self.closing
     }
 
-    /// The client closed it.
+    /// Marks the channel as closed by the client.
     pub fn set_released(&mut self) {
         self.released = true;
     }
 
-    /// The client closed it: its number is free.
+    /// Whether the client has closed the channel, which frees its number.
     pub fn is_released(&self) -> bool {
         self.released
     }
 
-    /// One delivery: of a queue, or a direct reply.
+    /// Encodes a delivery from a queue, or a direct reply.
     #[inline]
     pub fn deliver_any(&mut self, core: &mut Core, index: u32, delivery: &leveret_queue::Delivery) {
         if index == reply_to::REPLY_INDEX {
@@ -152,21 +155,22 @@ impl Channel {
         }
     }
 
-    /// Whether others may wait for what it has: a consumer's turn, or a message.
+    /// Whether the channel has a consumer or an unacknowledged delivery that other clients may be
+    /// waiting for.
     pub fn holds_any(&self) -> bool {
         self.consumers.iter().next().is_some() || self.tags.oldest().is_some()
     }
 
-    /// Marks it closed by the broker.
+    /// Marks the channel as closed by the broker.
     pub fn set_closing(&mut self) {
         self.closing = true;
         self.incoming = None;
     }
 
-    /// A method that is not on the hot path.
+    /// Handles a method other than publish, ack, nack and reject.
     ///
     /// # Errors
-    /// A channel or connection exception; the caller closes what it concerns.
+    /// A channel or connection exception. The caller closes the channel or the connection.
     pub fn handle(&mut self, core: &mut Core, method: Method) -> Result<(), Fault> {
         if looks_at_metadata(&method) {
             core.await_metadata()?;
@@ -224,17 +228,17 @@ impl Channel {
         }
     }
 
-    /// basic.ack.
+    /// Handles basic.ack.
     pub fn ack(&mut self, core: &mut Core, m: BasicAck) -> Result<(), Fault> {
         self.settle(core, m.delivery_tag, m.multiple, leveret_queue::Settle::Ack)
     }
 
-    /// basic.nack (RabbitMQ extension).
+    /// Handles basic.nack (RabbitMQ extension).
     pub fn nack(&mut self, core: &mut Core, m: BasicNack) -> Result<(), Fault> {
         self.settle(core, m.delivery_tag, m.multiple, Self::refusal(m.requeue))
     }
 
-    /// basic.reject.
+    /// Handles basic.reject.
     pub fn reject(&mut self, core: &mut Core, m: BasicReject) -> Result<(), Fault> {
         self.settle(core, m.delivery_tag, false, Self::refusal(m.requeue))
     }
@@ -247,7 +251,7 @@ impl Channel {
         }
     }
 
-    /// channel.flow: RabbitMQ answers active=true and refuses the other.
+    /// Handles channel.flow. Like RabbitMQ, accepts active=true and refuses active=false.
     fn flow(&mut self, core: &mut Core, active: bool) -> Result<(), Fault> {
         if !active {
             return Err(Fault::new(ReplyCode::NotImplemented, "active=false"));
@@ -256,7 +260,9 @@ impl Channel {
         Ok(())
     }
 
-    /// basic.qos as RabbitMQ means it: global=false is for each consumer to come, and ends the window of the channel, which global=true sets.
+    /// Handles basic.qos with RabbitMQ's semantics. global=true sets the window that the channel's
+    /// consumers share. global=false sets the prefetch of each new consumer and lifts the shared
+    /// window.
     fn qos(&mut self, core: &mut Core, size: u32, count: u16, global: bool) -> Result<(), Fault> {
         if size != 0 {
             return Err(Fault::new(
@@ -283,8 +289,8 @@ impl Channel {
         Ok(())
     }
 
-    /// The first half of [`Channel::release`]: no more deliveries. What the consumers hold stays theirs, so that it does not
-    /// go from one consumer that is about to end to the next.
+    /// Stops deliveries to all consumers: the first step of [`Channel::release`]. They keep their
+    /// unacknowledged messages, so that those do not pass from one closing consumer to the next.
     pub fn release_consumers(&mut self, core: &mut Core) {
         for consumer in self.consumers.iter() {
             core.node
@@ -292,12 +298,12 @@ impl Channel {
         }
     }
 
-    /// The channel is over: consumers go, and everything unacknowledged returns to its queue.
+    /// Ends the channel: removes its consumers and requeues all unacknowledged deliveries.
     pub fn release(&mut self, core: &mut Core) {
         self.closing = true;
         self.incoming = None;
         if let Some(tx) = self.tx.take() {
-            // An acknowledgement that was not committed is none.
+            // Uncommitted acknowledgements have no effect.
             tx.give_back(&mut self.tags);
         }
         self.flow.settle();
@@ -322,7 +328,7 @@ impl Channel {
                 tap::settled(core, self.number, "returned", unacked);
             }
         }
-        // Consumers that were cancelled still hold what they had.
+        // Cancelled consumers still hold their unacknowledged deliveries.
         let mut holders: Vec<_> = self
             .tags
             .iter()
@@ -336,8 +342,9 @@ impl Channel {
         self.tags = Tags::default();
     }
 
-    /// Whether the oldest delivery has waited for its acknowledgement for longer than `timeout_of` its queue, in milliseconds: its tag, and
-    /// that time. Seconds are rounded down, so that a difference says up to one too much.
+    /// Returns the tag of the oldest unacknowledged delivery and the timeout, if it has exceeded
+    /// `timeout_of` its queue (in milliseconds). Times are truncated to seconds, so their
+    /// difference can be up to one second too large.
     pub fn overdue(
         &self,
         now_s: u32,

@@ -1,4 +1,4 @@
-//! basic.publish: checks, routes, and puts the message into the batch.
+//! basic.publish: validates a message, routes it, and adds it to the connection's batch.
 
 use std::sync::Arc;
 
@@ -13,24 +13,24 @@ use leveret_topology::QueueInfo;
 use super::{Channel, reply_to};
 use crate::connection::core::{Core, Fault};
 
-/// A complete message as it lies in the receive buffer.
+/// A complete message, borrowed from the receive buffer.
 #[derive(Clone, Copy, Debug)]
 pub struct Publish<'a> {
     /// The exchange's name.
     pub exchange: &'a [u8],
     /// The routing key.
     pub routing_key: &'a [u8],
-    /// Return it if no queue takes it.
+    /// Return the message if it is routed to no queue.
     pub mandatory: bool,
-    /// RabbitMQ refuses it.
+    /// The `immediate` flag, which is refused as in RabbitMQ.
     pub immediate: bool,
-    /// Property flags and list.
+    /// The encoded property flags and property list.
     pub properties: &'a [u8],
     /// The body.
     pub body: &'a [u8],
 }
 
-/// Properties that need more than a look at their flags.
+/// Properties whose values the broker has to inspect.
 const SPECIAL: [Property; 4] = [
     Property::Headers,
     Property::ReplyTo,
@@ -38,13 +38,13 @@ const SPECIAL: [Property; 4] = [
     Property::UserId,
 ];
 
-/// What special properties mean for a message.
+/// The result of inspecting a message's special properties.
 #[derive(Debug, Default)]
 struct Special {
     expiration_ms: Option<u64>,
-    /// The properties as they are passed on, if they are changed.
+    /// The rewritten properties, if the broker changed any.
     edited: Option<Vec<u8>>,
-    /// Routing keys of the headers CC and BCC.
+    /// Routing keys from the CC and BCC headers.
     extra_keys: Vec<Vec<u8>>,
 }
 
@@ -52,7 +52,7 @@ struct Special {
 const EXPIRATION_MS_MAX: u64 = 315_360_000_000;
 
 impl Channel {
-    /// Takes a message.
+    /// Publishes a complete message.
     ///
     /// # Errors
     /// A channel or connection exception.
@@ -94,7 +94,7 @@ impl Channel {
         Ok(())
     }
 
-    /// A message with a property that the broker looks into.
+    /// Publishes a message that has one of the `SPECIAL` properties.
     fn publish_special<'a>(
         &mut self,
         core: &mut Core,
@@ -105,7 +105,7 @@ impl Channel {
         let special = match self.special(core, &properties) {
             Ok(special) => special,
             Err(fault) => {
-                // What is wrong with the exchange is told before what is wrong with the message.
+                // An error about the exchange takes precedence over one about the message.
                 self.route(core, publish, &[], &properties)?;
                 return Err(fault);
             }
@@ -128,7 +128,7 @@ impl Channel {
         aside(publish.body.len(), routed)
     }
 
-    /// Looks into the properties that concern the broker, in RabbitMQ's order.
+    /// Validates and interprets the special properties, in the same order as RabbitMQ.
     fn special(&self, core: &Core, properties: &PropertiesRef<'_>) -> Result<Special, Fault> {
         let mut special = Special::default();
         if properties.reply_to() == Some(reply_to::PSEUDO_QUEUE) {
@@ -175,7 +175,7 @@ impl Channel {
         )))
     }
 
-    /// The `expiration` property: milliseconds in decimal digits.
+    /// Parses the `expiration` property: milliseconds in decimal digits.
     fn expiration(text: &[u8]) -> Result<u64, Fault> {
         let invalid = |why: String| {
             Fault::precondition(format!(
@@ -209,7 +209,7 @@ impl Channel {
         }
     }
 
-    /// The queues that the message goes to, with the permission to publish there checked.
+    /// Checks the permission to publish and returns the destination queues.
     #[inline]
     pub(super) fn route(
         &mut self,
@@ -246,7 +246,7 @@ impl Channel {
         Ok(route)
     }
 
-    /// Counts a message that takes this way.
+    /// Counts a publish in the node's and the channel's statistics.
     #[inline]
     pub(super) fn count_publish(&mut self, core: &mut Core, publish: &Publish<'_>, route: &Route) {
         core.counts.sized(publish.body.len());
@@ -255,7 +255,8 @@ impl Channel {
         self.counted(core, first);
     }
 
-    /// Enqueues a routed message, or returns it.
+    /// Adds a routed message to the batch or the open transaction. Returns an unroutable one to the
+    /// client if it is mandatory.
     #[inline]
     fn routed(
         &mut self,
@@ -300,7 +301,9 @@ impl Channel {
     }
 }
 
-/// basic.return with 312 NO_ROUTE, of what [`leveret_queue::Message::content`] has. It leaves before the confirm, which comes at the end of the batch.
+/// Encodes basic.return with 312 NO_ROUTE; the tuple is that of
+/// [`leveret_queue::Message::content`]. The return precedes the confirm, which is sent at the end
+/// of the batch.
 pub fn put_return(
     core: &mut Core,
     channel: u16,
@@ -321,7 +324,8 @@ pub fn put_return(
     );
 }
 
-/// Routing keys of the headers CC and BCC (RabbitMQ extension, sender-selected distribution).
+/// Collects the routing keys of a CC or BCC header (RabbitMQ extension, sender-selected
+/// distribution).
 fn sender_selected(headers: &FieldTable, name: &str, keys: &mut Vec<Vec<u8>>) -> Result<(), Fault> {
     let Some(value) = headers.get(name) else {
         return Ok(());
@@ -336,7 +340,7 @@ fn sender_selected(headers: &FieldTable, name: &str, keys: &mut Vec<Vec<u8>>) ->
         return Err(wrong(value));
     };
     for item in items {
-        // RabbitMQ passes over entries that are no strings.
+        // RabbitMQ skips entries that are not strings.
         keys.extend(item.as_longstr().map(<[u8]>::to_vec));
     }
     Ok(())

@@ -1,8 +1,8 @@
-//! Direct reply-to (RabbitMQ extension): replies that need no queue.
+//! Direct reply-to (RabbitMQ extension): RPC replies without a reply queue.
 //!
-//! A client consumes from the pseudo-queue `amq.rabbitmq.reply-to` and publishes requests with that name in
-//! `reply_to`. The broker writes an address instead, `amq.rabbitmq.reply-to.TOKEN`; whoever publishes to it through the
-//! default exchange reaches the consumer directly.
+//! A client consumes from the pseudo-queue `amq.rabbitmq.reply-to` and publishes requests with that
+//! name in `reply_to`. The broker replaces the name with the address `amq.rabbitmq.reply-to.TOKEN`.
+//! A message published to that address through the default exchange goes straight to the consumer.
 
 use std::sync::Arc;
 
@@ -15,13 +15,13 @@ use leveret_queue::{Delivery, EntryBuilder, NewMessage};
 use super::{Channel, Publish};
 use crate::connection::core::{Core, Fault};
 
-/// The name that stands for it.
+/// The name of the pseudo-queue.
 pub const PSEUDO_QUEUE: &[u8] = b"amq.rabbitmq.reply-to";
 
-/// The consumer index of replies in a handle.
+/// The consumer index that marks a delivery handle as a direct reply.
 pub const REPLY_INDEX: u32 = u32::MAX - 1;
 
-/// A channel's consumer of replies.
+/// A channel's consumer of direct replies.
 #[derive(Debug)]
 pub struct ReplyTo {
     token: String,
@@ -29,13 +29,13 @@ pub struct ReplyTo {
 }
 
 impl ReplyTo {
-    /// What requests are addressed with.
+    /// The token in this consumer's reply address.
     pub fn token(&self) -> &str {
         &self.token
     }
 }
 
-/// The token of an address, if the message goes to one.
+/// Returns the token if the message is published to a reply address.
 pub fn token<'a>(exchange: &[u8], routing_key: &'a [u8]) -> Option<&'a str> {
     if !exchange.is_empty() {
         return None;
@@ -44,7 +44,7 @@ pub fn token<'a>(exchange: &[u8], routing_key: &'a [u8]) -> Option<&'a str> {
     std::str::from_utf8(rest).ok()
 }
 
-/// Whether somebody consumes the replies to a token, here or on another node.
+/// Whether the token has a consumer, on this node or another.
 fn is_there(core: &mut Core, token: &str) -> Result<bool, Fault> {
     let Some(home) = core.node.reply_home(token) else {
         return Ok(core.node.reply_routes().find(token).is_some());
@@ -58,7 +58,7 @@ fn is_there(core: &mut Core, token: &str) -> Result<bool, Fault> {
     }
 }
 
-/// Gives a reply to its consumer on another node, and waits for what becomes of it.
+/// Sends a reply to its consumer on node `home` and waits for the outcome.
 fn take_elsewhere(
     core: &mut Core,
     home: u64,
@@ -82,7 +82,7 @@ impl Channel {
         self.reply_to.as_ref().is_some_and(|r| *r.tag == *tag)
     }
 
-    /// basic.consume on the pseudo-queue.
+    /// Handles basic.consume on the pseudo-queue.
     pub(super) fn consume_replies(
         &mut self,
         core: &mut Core,
@@ -133,11 +133,11 @@ impl Channel {
         Ok([PSEUDO_QUEUE, b".", reply_to.token.as_bytes()].concat())
     }
 
-    /// The name of a reply address, or of the pseudo-queue: how many consumers stand behind it, as queue.declare tells.
-    /// `None`: it is an ordinary name.
+    /// Handles queue.declare of the pseudo-queue or a reply address, and returns the consumer count
+    /// to report. Returns `None` for any other name.
     ///
     /// # Errors
-    /// 404: nobody is there.
+    /// 404 if the address has no consumer.
     pub(super) fn declare_reply_address(core: &mut Core, name: &str) -> Option<Result<u32, Fault>> {
         let rest = name.as_bytes().strip_prefix(PSEUDO_QUEUE)?;
         let found = match rest {
@@ -156,7 +156,8 @@ impl Channel {
         })
     }
 
-    /// A message to an address: straight to its consumer. One that is not taken is returned, or refused if somebody still waits for it.
+    /// Publishes to a reply address. A reply that is not accepted is returned if it is mandatory;
+    /// otherwise it is nacked, unless its consumer is gone.
     pub(super) fn publish_reply(
         &mut self,
         core: &mut Core,
@@ -164,7 +165,8 @@ impl Channel {
         publish: &Publish<'_>,
         message: &NewMessage<'_>,
     ) -> Result<(), Fault> {
-        // The permission to publish is that of the default exchange; one place in the cache of routes holds it for all addresses.
+        // The permission needed is that of the default exchange, so one route cache entry serves
+        // all addresses.
         let to_pseudo_queue = Publish {
             routing_key: PSEUDO_QUEUE,
             ..*publish
@@ -173,7 +175,8 @@ impl Channel {
         let route = self.route(core, &to_pseudo_queue, &[], &properties)?;
         let home = core.node.reply_home(token);
         let known = match home.filter(|_| publish.mandatory && self.confirm.is_none()) {
-            // Without a confirm nothing says later that no return is to come: it has its place before the next answer.
+            // Without a confirm, the client knows that no return is coming only from the reply to
+            // its next method. So wait for the outcome here.
             Some(home) => Some(take_elsewhere(core, home, token, message)?),
             None => None,
         };
@@ -197,13 +200,14 @@ impl Channel {
         } else if taken == Taken::No
             && let Some(tag) = self.confirm
         {
-            // A confirm would say that it is on its way.
+            // An ack would claim that the reply will be delivered.
             core.batch.nacks.push((self.number, tag));
         }
         Ok(())
     }
 
-    /// Gives a reply to its consumer, or sends it to that one's node: what becomes of it there is heard later, for its confirm.
+    /// Passes a reply to a local consumer, or sends it to the consumer's node. In confirm mode, the
+    /// confirm waits for that node's answer.
     fn pass_on(
         &self,
         core: &mut Core,
@@ -226,7 +230,7 @@ impl Channel {
         Ok(Taken::Yes)
     }
 
-    /// A reply counts as a publish, and is confirmed as one.
+    /// Counts a reply as a publish and assigns its confirm tag.
     fn count_reply(&mut self, core: &mut Core) {
         let mark = self.confirm.as_mut().map(|tag| {
             *tag += 1;
@@ -238,17 +242,17 @@ impl Channel {
         core.counts.received(mark.is_some(), 0);
     }
 
-    /// Encodes a reply for this channel's consumer.
+    /// Encodes a direct reply for this channel's reply consumer.
     pub fn deliver_reply(&mut self, core: &mut Core, delivery: &Delivery) {
         let Some(reply_to) = &self.reply_to else {
             return;
         };
         let (exchange, routing_key, properties, body) = delivery.message.content();
         if token(exchange, routing_key) != Some(reply_to.token()) {
-            // It was on its way to a consumer that is cancelled.
+            // The reply was in flight to a consumer that has been cancelled.
             return;
         }
-        // The tag of what comes next: like RabbitMQ, a reply uses none up.
+        // As in RabbitMQ, a reply carries the next delivery tag without consuming it.
         let delivery_tag = self.tags.given() + 1;
         leveret_protocol::encode::put_content(
             &mut core.out,

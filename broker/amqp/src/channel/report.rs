@@ -1,4 +1,4 @@
-//! What a channel tells an operator who asks.
+//! Snapshots of a channel for the management API and the CLI.
 
 use std::sync::Arc;
 
@@ -6,7 +6,8 @@ use super::Channel;
 use leveret_node::outbox::{ChannelReport, ConsumerReport};
 
 impl Channel {
-    /// What there is to tell; the connection knows how many publishes are not confirmed yet.
+    /// Returns a snapshot of the channel. The connection supplies the number of unconfirmed
+    /// publishes.
     pub fn report(&self, unconfirmed: u64) -> ChannelReport {
         let consumers = self.consumers.iter();
         ChannelReport {

@@ -1,4 +1,4 @@
-//! basic.ack, basic.nack, basic.reject, basic.recover.
+//! Settlement of deliveries: basic.ack, basic.nack, basic.reject and basic.recover.
 
 use leveret_cluster::GroupId;
 use leveret_node::traffic::channel::Flow;
@@ -12,18 +12,18 @@ use crate::connection::core::{Core, Fault};
 pub(super) struct Unacked {
     /// The queue that it came from.
     pub queue: QueueId,
-    /// Who holds it there.
+    /// The consumer slot that holds it in the queue.
     pub slot: ConsumerSlot,
-    /// The holder's number for it.
+    /// The delivery's number within that slot.
     pub number: u64,
     /// The queue's group.
     pub group: GroupId,
-    /// When it was delivered, seconds of the node's uptime.
+    /// The time of delivery, in seconds of the node's uptime.
     pub at_s: u32,
 }
 
 impl Channel {
-    /// Settles one delivery, or all up to it.
+    /// Settles one delivery, or with `multiple` all deliveries up to `tag`.
     #[inline]
     pub(super) fn settle(
         &mut self,
@@ -45,7 +45,8 @@ impl Channel {
             put(core, &mut self.flow, self.number, how, &unacked);
             return Ok(());
         }
-        // Zero means all there are, even none; any other tag must itself be waiting, as in RabbitMQ.
+        // Tag 0 means all deliveries, even if there are none. As in RabbitMQ, any other tag must
+        // itself be unacknowledged.
         let (number, flow) = (self.number, &mut self.flow);
         let known = self
             .tags
@@ -53,7 +54,8 @@ impl Channel {
         if known { Ok(()) } else { Err(unknown(tag)) }
     }
 
-    /// basic.recover: everything unacknowledged returns to its queue. RabbitMQ knows only requeue=true.
+    /// Handles basic.recover: requeues all unacknowledged deliveries. Like RabbitMQ, supports only
+    /// requeue=true.
     pub(super) fn recover(&mut self, core: &mut Core, requeue: bool) -> Result<(), Fault> {
         if !requeue {
             return Err(Fault::new(
@@ -86,7 +88,7 @@ fn put(core: &mut Core, flow: &mut Flow, channel: u16, how: Settle, unacked: &Un
     core.batch.settle(unacked.group, unacked.queue, how, range);
 }
 
-/// A message was acknowledged.
+/// Counts an acknowledgement in the node's and the channel's statistics.
 #[inline]
 pub(super) fn count_ack(core: &mut Core, flow: &mut Flow, channel: u16, queue: QueueId) {
     core.counts.messages_acknowledged += 1;

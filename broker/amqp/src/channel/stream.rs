@@ -1,4 +1,5 @@
-//! Streams, as clients see them: where a consumer begins, the offsets of its messages, and what is refused, with the texts of RabbitMQ 3.10.
+//! Streams over AMQP 0-9-1: a consumer's start position, message offsets, and the operations that
+//! streams refuse. Error texts are those of RabbitMQ 3.10.
 
 use leveret_protocol::method::BasicConsume;
 use leveret_protocol::{FieldTable, FieldValue, ReplyCode};
@@ -9,19 +10,19 @@ use super::Channel;
 use super::settle::Unacked;
 use crate::connection::core::Fault;
 
-/// Of basic.consume: where to begin. Of a delivery's headers: where the message is.
+/// The basic.consume argument with the start position, and the delivery header with the offset.
 pub(super) const OFFSET: &str = "x-stream-offset";
 
 fn is_stream(queue: &QueueInfo) -> bool {
     queue.kind == QueueType::Stream
 }
 
-/// The offset of the message with this number: the first one's is 0.
+/// Converts a sequence number, which starts at 1, to an offset, which starts at 0.
 pub(super) fn offset(seq: Seq) -> i64 {
     i64::try_from(seq.saturating_sub(1)).unwrap_or(i64::MAX)
 }
 
-/// 540 for a method that would take messages out of a stream.
+/// Refuses, with 540, a method that would remove messages from a stream.
 pub(super) fn refuse(method: &str, queue: &QueueInfo) -> Result<(), Fault> {
     match is_stream(queue) {
         true => Err(not_supported(method, queue)),
@@ -35,7 +36,7 @@ fn not_supported(what: &str, stream: &QueueInfo) -> Fault {
     Fault::new(ReplyCode::NotImplemented, text)
 }
 
-/// What the argument asks for, which was found to be valid.
+/// Reads the start position from arguments that have been validated.
 fn start(arguments: &FieldTable, now_ms: u64) -> Start {
     let value = match arguments.get(OFFSET) {
         None => return Start::Next,
@@ -56,7 +57,8 @@ fn start(arguments: &FieldTable, now_ms: u64) -> Start {
 }
 
 impl Channel {
-    /// Where a consumer begins if its queue is a stream.
+    /// Validates a stream consumer and returns its start position; `None` if the queue is not a
+    /// stream.
     pub(super) fn start(
         &self,
         queue: &QueueInfo,
@@ -81,8 +83,8 @@ impl Channel {
         Ok(Some(start(&m.arguments, now_ms)))
     }
 
-    /// basic.nack, basic.reject and basic.recover, if a stream has to take back one of the deliveries: `tag`, and with `multiple` those before it,
-    /// or all of them (0).
+    /// Refuses basic.nack, basic.reject and basic.recover if they cover a delivery from a stream.
+    /// They cover `tag` and, with `multiple`, all earlier tags, or every tag if `tag` is 0.
     pub(super) fn refuse_return(&self, tag: u64, multiple: bool) -> Result<(), Fault> {
         if !self.consumers.has_streams() {
             return Ok(());
@@ -91,7 +93,8 @@ impl Channel {
             let mut streams = self.consumers.iter().filter(|c| c.is_stream);
             streams.find(|c| c.queue.id.0 == unacked.queue)
         };
-        // Very many may wait: a client that gives them back one by one is not to have all looked at for each.
+        // Look a single tag up directly, so that rejecting many deliveries one by one does not take
+        // quadratic time.
         let found = match multiple {
             false => self.tags.get(tag).and_then(stream_of),
             true => {
@@ -114,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_offset_says_where_to_begin() {
+    fn offset_argument_selects_the_start_position() {
         const NOW_MS: u64 = 10_000_000;
         let start = |value: FieldValue| {
             let mut arguments = FieldTable::new();

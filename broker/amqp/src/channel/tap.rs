@@ -1,7 +1,8 @@
-//! What a channel tells whoever traces its virtual host: the firehose, and watches of single messages.
+//! Reports a channel's publishes, deliveries and settlements to tracing: the firehose, and watches
+//! of single messages.
 //!
-//! Called only while something is traced ([`crate::connection::core::Core::tap`]). What the firehose says goes into the connection's
-//! batch like a message of its own, without confirm.
+//! Called only while [`Core::tap`] is set. Firehose messages join the connection's batch like its
+//! own publishes, without a confirm.
 
 use std::sync::Arc;
 
@@ -16,18 +17,18 @@ use super::Channel;
 use super::settle::Unacked;
 use crate::connection::core::Core;
 
-/// A delivery, or what basic.get got.
+/// A message sent to a client by basic.deliver or basic.get-ok.
 #[derive(Debug)]
 pub(super) struct Seen<'a> {
     pub queue: &'a QueueInfo,
-    /// The consumer's tag; none for basic.get.
+    /// The consumer tag; `None` for basic.get.
     pub tag: Option<&'a [u8]>,
-    /// Who holds it, and the holder's number for it; nobody if it needs no acknowledgement.
+    /// The slot that holds the message and its number there; `None` if it needs no acknowledgement.
     pub held: Option<(ConsumerSlot, u64)>,
     pub seq: Seq,
     pub redelivered: bool,
     pub message: &'a Message,
-    /// As they were sent.
+    /// The properties as sent to the client.
     pub properties: &'a [u8],
 }
 
@@ -48,7 +49,7 @@ fn client(core: &Core, channel: u16) -> Client {
     }
 }
 
-/// Has `say` make the headers of a message of the firehose, and publishes it.
+/// Publishes a firehose message with the headers that the callback builds.
 fn publish(
     core: &mut Core,
     channel: u16,
@@ -86,12 +87,13 @@ fn publish(
         priority: 0,
         time_ms: core.now_ms,
     };
-    // It has no mark, so nothing waits for it, and nothing comes of it but what the batch comes to.
+    // Without a mark, no confirm waits for the message and its rejection is not reported.
     core.enqueue(&queues, &message, None);
 }
 
 impl Channel {
-    /// A message was routed to these queues. `more_keys`: those of the headers CC and BCC.
+    /// Traces a publish that was routed to `queues`. `more_keys` are the keys from the CC and BCC
+    /// headers.
     #[cold]
     pub(super) fn tap_publish(
         &self,
@@ -119,7 +121,8 @@ impl Channel {
         let key = firehose::routing_key("publish", message.exchange);
         publish(core, self.number, &key, message.body, |place| {
             if message.exchange.is_empty() {
-                // As in RabbitMQ: the default exchange routes by names, whether there is such a queue is seen later.
+                // As in RabbitMQ, the default exchange reports queue names whether or not the
+                // queues exist.
                 let names = default_route(message.routing_key, more_keys);
                 return firehose::published(&content, place, names.into_iter());
             }
@@ -154,7 +157,7 @@ impl Channel {
     }
 }
 
-/// The names of queues that the default exchange routes to, in order.
+/// The sorted queue names that the default exchange routes to.
 fn default_route<'a>(routing_key: &'a [u8], more_keys: &[&'a [u8]]) -> Vec<&'a [u8]> {
     let keys = std::iter::once(routing_key).chain(more_keys.iter().copied());
     let mut names: Vec<&[u8]> = keys
@@ -165,7 +168,7 @@ fn default_route<'a>(routing_key: &'a [u8], more_keys: &[&'a [u8]]) -> Vec<&'a [
     names
 }
 
-/// A message was sent to a client.
+/// Traces a message that was sent to a client.
 #[cold]
 pub(super) fn delivered(core: &mut Core, channel: u16, seen: &Seen<'_>) {
     let Some(tap) = &core.tap else { return };
@@ -208,7 +211,7 @@ fn note_delivery(core: &mut Core, channel: u16, seen: &Seen<'_>) {
     }
 }
 
-/// The word for how a message is settled.
+/// The name of a settlement in a trace event.
 pub(super) fn word(how: Settle) -> &'static str {
     match how {
         Settle::Ack => "acked",
@@ -217,7 +220,7 @@ pub(super) fn word(how: Settle) -> &'static str {
     }
 }
 
-/// A delivery was settled, in these words.
+/// Traces the settlement of a watched delivery. `how` names the outcome.
 #[cold]
 pub(super) fn settled(core: &mut Core, channel: u16, how: &str, unacked: &Unacked) {
     let key = (unacked.queue, unacked.slot.key(), unacked.number);

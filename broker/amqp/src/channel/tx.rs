@@ -1,8 +1,7 @@
-//! Class tx: publishes and settles that take effect together (AMQP 0-9-1 section 1.9).
+//! Class tx: publishes and settlements that take effect together (AMQP 0-9-1 section 1.9).
 //!
-//! They are collected on the channel, routed as they come as in RabbitMQ, and handed to the node in one piece at commit: all
-//! groups concerned are locked, and their entries follow each other in the journal as one unit that recovery takes
-//! whole or not at all.
+//! The channel collects them, routes each publish on arrival as RabbitMQ does, and passes them to
+//! the node in one piece at commit. The node decides how far the commit is atomic.
 
 use std::sync::Arc;
 
@@ -16,14 +15,15 @@ use super::settle::{Unacked, count_ack, unknown};
 use super::{Channel, put_return, tap};
 use crate::connection::core::{Core, Fault};
 
-/// Bytes that one transaction may hold: less than a record of the journal.
+/// Maximum size of a transaction; less than one journal record.
 const TX_BYTES_MAX: usize = 192 << 20;
-/// The same in a cluster, where each group's part has to fit between two nodes.
+/// Maximum size of a transaction in a cluster, where each group's part must fit in one message
+/// between nodes.
 const TX_BYTES_MAX_MIRRORED: usize = 48 << 20;
-/// What a message counts for besides its body and properties: names and headers.
+/// Bytes charged per message for names and headers, on top of its body and properties.
 const MESSAGE_OVERHEAD: usize = 640;
 
-/// A message that was not routable and is returned at commit.
+/// An unroutable mandatory message, to be returned at commit.
 #[derive(Debug)]
 struct Unroutable {
     exchange: Vec<u8>,
@@ -32,7 +32,7 @@ struct Unroutable {
     body: Vec<u8>,
 }
 
-/// What a transaction has collected.
+/// The uncommitted work of a transaction.
 #[derive(Debug, Default)]
 pub struct Tx {
     transaction: Transaction,
@@ -83,12 +83,12 @@ impl Tx {
         Ok(())
     }
 
-    /// Messages that it would publish, and deliveries that it would settle.
+    /// Returns the numbers of uncommitted publishes and settlements.
     pub fn numbers(&self) -> (u64, u64) {
         (self.published, self.settled.len() as u64)
     }
 
-    /// Adds a settle; the tag counts as used at once.
+    /// Adds a settlement. Its delivery tags become invalid at once.
     pub fn settle(
         &mut self,
         tags: &mut Tags<Unacked>,
@@ -108,7 +108,7 @@ impl Tx {
         if known { Ok(()) } else { Err(unknown(tag)) }
     }
 
-    /// What it was to settle is unacknowledged again, under its tags.
+    /// Restores the deliveries that the transaction would have settled, under their original tags.
     pub fn give_back(&self, tags: &mut Tags<Unacked>) {
         let settled = self.settled.iter();
         tags.restore(settled.map(|(_, tag, unacked)| (*tag, *unacked)));
@@ -176,14 +176,14 @@ impl Channel {
             }
         }
         if committed.refused {
-            // As in RabbitMQ: what was not refused stays committed.
+            // As in RabbitMQ, the publishes that were not rejected stay committed.
             return Err(Fault::precondition("partial tx completion"));
         }
         core.send_durably(self.number, Some(TxCommitOk {}.into()), committed.at);
         Ok(())
     }
 
-    /// tx.rollback: publishes are forgotten.
+    /// Handles tx.rollback: discards the publishes and restores the settled deliveries.
     pub(super) fn tx_rollback(&mut self, core: &mut Core) -> Result<(), Fault> {
         let tx = self.open_tx()?;
         tx.give_back(&mut self.tags);

@@ -1,4 +1,5 @@
-//! What one read of a socket adds up to, before it is submitted.
+//! The publishes and settlements parsed from one socket read, collected per queue group so that
+//! each group is locked once.
 
 use std::sync::Arc;
 
@@ -10,47 +11,47 @@ use leveret_storage::Location;
 
 use super::replies::SentReply;
 
-/// An entry is submitted when it has grown to this size.
+/// Size at which an entry is submitted without waiting for the end of the read.
 pub const ENTRY_BYTES_MAX: usize = 1 << 20;
 
-/// A publish in confirm mode, to find its tag when a queue refuses it.
+/// Maps an operation of an entry to its confirm tag, so that a rejected publish can be nacked.
 #[derive(Clone, Copy, Debug)]
 pub struct Mark {
-    /// The op in its group's entry.
+    /// The index of the operation in its group's entry.
     pub op: u32,
-    /// The channel that it came on.
+    /// The channel of the publish.
     pub channel: u16,
-    /// Its confirm tag.
+    /// The confirm tag of the publish.
     pub tag: u64,
 }
 
-/// A part of a batch that a session has taken: it is safe once the session is committed up to the number.
+/// The part of a batch that was submitted to one replicated group.
 #[derive(Clone, Debug)]
 pub struct InSession {
-    /// The group.
+    /// The queue group.
     pub group: GroupId,
-    /// The number of the part.
+    /// The submission number. The part is committed once the group's commit number reaches it.
     pub number: u64,
-    /// Publishes in it that are to be confirmed, in the order of their ops.
+    /// The publishes that need a confirm, in operation order.
     pub marks: Arc<[Mark]>,
-    /// Ops among them that queues refused, once it is safe.
+    /// The operations that queues rejected; complete once the part is committed.
     pub refused: Refused,
 }
 
-/// What is collected for one group.
+/// The part of a batch that goes to one queue group.
 #[derive(Debug, Default)]
 pub struct GroupBatch {
-    /// Messages.
+    /// The published messages.
     pub entry: Option<EntryBuilder>,
-    /// Publishes of the entry that are to be confirmed, in the order of their ops.
+    /// The publishes in `entry` that need a confirm, in operation order.
     pub marks: Vec<Mark>,
-    /// Settled deliveries.
+    /// Acknowledged, rejected and requeued deliveries.
     pub settles: Vec<SettleRange>,
     size_hint: usize,
 }
 
 impl GroupBatch {
-    /// The entry, begun if need be.
+    /// Returns the entry, and starts one if there is none.
     #[inline]
     pub fn entry(&mut self, gauge: &MemoryGauge) -> &mut EntryBuilder {
         let hint = self.size_hint;
@@ -58,59 +59,60 @@ impl GroupBatch {
             .get_or_insert_with(|| EntryBuilder::with_buffer(gauge.take_buffer(hint)))
     }
 
-    /// Remembers the size for the next entry.
+    /// Records the size of a submitted entry as the buffer size for the next one.
     pub fn taken(&mut self, bytes: usize) {
-        // Follows growth at once and shrinking slowly.
+        // The hint grows at once and shrinks by at most a quarter.
         self.size_hint = bytes
             .max(self.size_hint - self.size_hint / 4)
             .min(ENTRY_BYTES_MAX);
     }
 }
 
-/// The tags of a channel in a batch.
+/// The range of confirm tags that one channel has in a batch.
 #[derive(Clone, Copy, Debug)]
 pub struct Confirmed {
-    /// The channel.
+    /// The channel number.
     pub channel: u16,
-    /// The first.
+    /// The first tag.
     pub first: u64,
-    /// The last.
+    /// The last tag.
     pub tag: u64,
 }
 
-/// See the module.
+/// The publishes and settlements of one socket read, and the results of submitting them.
 #[derive(Debug, Default)]
 pub struct Batch {
-    /// One for each group that the connection has used: a handful, in the order of their first use.
+    /// One part for each group that the connection has used, in order of first use. There are only
+    /// a few.
     groups: Vec<(GroupId, GroupBatch)>,
-    /// Groups with something in them.
+    /// The groups that have something to submit.
     pub touched: Vec<GroupId>,
-    /// What is to be confirmed once the batch is safe.
+    /// The tags to confirm once the batch is durable or committed.
     pub confirms: Vec<Confirmed>,
-    /// Direct replies among it that other nodes are to take.
+    /// Direct replies that were sent to other nodes.
     pub replies: Vec<SentReply>,
-    /// Tags that a queue refused: (channel, tag).
+    /// Publishes that a queue rejected, as (channel, tag).
     pub nacks: Vec<(u16, u64)>,
-    /// The last record of messages that the batch appended so far.
+    /// The last journal record with messages of this batch.
     pub at: Option<Location>,
-    /// Parts of it that sessions have taken.
+    /// The parts that were submitted to replicated groups.
     pub sessions: Vec<InSession>,
-    /// The last record of acknowledgements likewise.
+    /// The last journal record with settlements of this batch.
     pub settled: Option<Location>,
-    /// Bytes that it appended.
+    /// The submitted bytes that count against the in-flight limit.
     pub bytes: usize,
-    /// The journal refused a part of it.
+    /// An append to the journal failed.
     pub failed: bool,
 }
 
 impl Batch {
-    /// Nothing to submit or confirm.
+    /// Whether there is nothing to submit or confirm.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.touched.is_empty() && self.confirms.is_empty()
     }
 
-    /// The part of a group.
+    /// Returns a group's part, and marks the group for submission.
     #[inline]
     pub fn group(&mut self, id: GroupId) -> &mut GroupBatch {
         let at = self.place(id);
@@ -121,7 +123,7 @@ impl Batch {
         group
     }
 
-    /// The part of a group that is being submitted.
+    /// Returns a group's part without marking the group for submission.
     pub fn submitting(&mut self, id: GroupId) -> &mut GroupBatch {
         let at = self.place(id);
         &mut self.groups[at].1
@@ -136,7 +138,7 @@ impl Batch {
         })
     }
 
-    /// Takes the emptied vectors of a submitted part back, for their room.
+    /// Keeps the vectors of a submitted part for reuse, unless they hold more than 1024 items.
     pub fn give_back(&mut self, id: GroupId, mut marks: Vec<Mark>, mut settles: Vec<SettleRange>) {
         marks.clear();
         settles.clear();
@@ -149,13 +151,13 @@ impl Batch {
         }
     }
 
-    /// Notes a record that a part of the batch was appended as.
+    /// Records that `bytes` of the batch were appended to the journal at `at`.
     pub fn note(&mut self, at: Location, bytes: usize) {
         self.at = self.at.max(Some(at));
         self.bytes += bytes;
     }
 
-    /// Adds a settled delivery; neighbours become ranges.
+    /// Adds a settled delivery, and merges it into the previous range if it is adjacent.
     #[inline]
     pub fn settle(&mut self, group: GroupId, queue: QueueId, how: Settle, range: UnackedRange) {
         let settles = &mut self.group(group).settles;
@@ -171,7 +173,7 @@ impl Batch {
         settles.push(SettleRange { queue, how, range });
     }
 
-    /// Notes a publish of a channel in confirm mode.
+    /// Records a publish on a channel in confirm mode.
     #[inline]
     pub fn confirm(&mut self, channel: u16, tag: u64) {
         match self
@@ -219,14 +221,14 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_that_are_settled_alike_become_one_range() {
+    fn adjacent_settlements_with_the_same_outcome_merge() {
         let [a, b] = slots();
         let mut batch = Batch::default();
         for (queue, how, slot, number) in [
             (1, Settle::Ack, a, 1),
             (1, Settle::Ack, a, 2),
             (1, Settle::Ack, a, 3),
-            // A gap, another holder, another way, another queue.
+            // A gap, another consumer, another outcome, another queue.
             (1, Settle::Ack, a, 5),
             (1, Settle::Ack, b, 6),
             (1, Settle::Drop, b, 7),
@@ -244,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_is_submitted_once_however_often_it_is_used() {
+    fn group_is_submitted_once_per_batch() {
         let [slot] = slots();
         let gauge = MemoryGauge::default();
         let mut batch = Batch::default();
@@ -253,7 +255,7 @@ mod tests {
         batch.settle(2, 1, Settle::Ack, range(slot, 1));
         batch.settle(1, 1, Settle::Ack, range(slot, 1));
         batch.group(2).entry(&gauge);
-        // Its full entry was submitted before the rest of the batch.
+        // The group's full entry is submitted ahead of the rest of the batch.
         batch.group(2).entry.take();
         batch.group(2).settles.clear();
         batch.group(2).entry(&gauge);
@@ -262,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn only_groups_that_are_used_have_a_place() {
+    fn only_used_groups_are_allocated() {
         let gauge = MemoryGauge::default();
         let mut batch = Batch::default();
         for group in [767, 256, 767, 511] {
@@ -273,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn tags_of_a_channel_are_one_range() {
+    fn confirm_tags_of_a_channel_form_one_range() {
         let mut batch = Batch::default();
         for (channel, tag) in [(1, 1), (1, 2), (2, 9), (1, 3), (2, 10)] {
             batch.confirm(channel, tag);
@@ -287,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_place_counts() {
+    fn batch_waits_for_its_latest_record() {
         let mut batch = Batch::default();
         let (early, late) = (Location::new(1, 64), Location::new(2, 64));
         batch.note(late, 10);

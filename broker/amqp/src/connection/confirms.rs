@@ -1,7 +1,9 @@
-//! Publisher confirms that wait for the journal (RabbitMQ extension, confirm.select).
+//! The queue of a connection's publishes that are not yet durable or committed, and the
+//! backpressure that follows from it.
 //!
-//! In order of submission: the front is the first to become durable, because the journal has one order. So a connection
-//! waits for one place at a time, and answers everything up to the durable location with one basic.ack a channel.
+//! Batches leave the queue in submission order. The journal has a single order, so the front always
+//! becomes durable first. A connection therefore waits for one journal location at a time, and
+//! confirms everything up to the durable location with one acknowledgement per channel.
 
 use std::collections::VecDeque;
 
@@ -12,36 +14,36 @@ use super::batch::InSession;
 use super::replies::SentReply;
 use leveret_node::Sharers;
 
-/// Confirms of one batch and one channel.
+/// The publishes of one channel in one batch, and what their confirms wait for.
 #[derive(Debug)]
 pub struct Pending {
-    /// Wait for this record; `Location::ZERO`: for none.
+    /// The journal record that must be durable; `Location::ZERO` if there is none.
     pub at: Location,
-    /// Wait for these sessions.
+    /// The replicated parts of the batch that must be committed.
     pub sessions: Vec<InSession>,
-    /// Wait for what other nodes say of these.
+    /// The direct replies that other nodes must answer.
     pub replies: Vec<SentReply>,
-    /// The channel.
+    /// The channel number.
     pub channel: u16,
-    /// The incarnation of the channel: a number that was closed and opened again is another channel.
+    /// The channel's generation, which distinguishes it from later channels with the same number.
     pub generation: u32,
-    /// The first tag.
+    /// The first confirm tag.
     pub first: u64,
-    /// The last tag.
+    /// The last confirm tag.
     pub tag: u64,
-    /// Tags among them that were refused, ascending.
+    /// The tags in that range that were rejected, in ascending order.
     pub nacks: Vec<u64>,
-    /// Bytes that the batch appended, for back-pressure.
+    /// The bytes that count against the connection's in-flight limit.
     pub bytes: usize,
 }
 
-/// See the module.
+/// A connection's unconfirmed batches, in submission order.
 #[derive(Debug, Default)]
 pub struct Confirms {
     queue: VecDeque<Pending>,
     bytes: usize,
     sharers: Sharers,
-    /// `bytes` were its share or more when they last changed.
+    /// Whether `bytes` had reached the connection's share when it last changed.
     is_full: bool,
 }
 
@@ -52,7 +54,7 @@ impl Drop for Confirms {
 }
 
 impl Confirms {
-    /// Of a connection that shares with these.
+    /// Creates an empty queue that draws on the node's in-flight budget.
     pub fn new(sharers: Sharers) -> Confirms {
         Confirms {
             queue: VecDeque::new(),
@@ -67,13 +69,14 @@ impl Confirms {
         self.bytes = bytes;
     }
 
-    /// Adds what a batch left to be confirmed.
+    /// Appends the unconfirmed publishes of a batch.
     pub fn push(&mut self, pending: Pending) {
         self.set_bytes(self.bytes + pending.bytes);
         self.queue.push_back(pending);
     }
 
-    /// Takes the front if it need not wait any longer. `committed`: up to which number a group's session is committed.
+    /// Removes the front if it is durable and committed. `committed` returns the number of the last
+    /// committed submission to a group.
     pub fn pop(
         &mut self,
         durable: Location,
@@ -83,12 +86,12 @@ impl Confirms {
         if front.at >= durable && front.at != Location::ZERO {
             return None;
         }
-        // What else it waits for wakes the connection by itself.
+        // The journal wait is over. Commits and replies wake the connection themselves.
         front.at = Location::ZERO;
         if front.sessions.iter().any(|s| committed(s.group) < s.number) {
             return None;
         }
-        // The last is answered last, as a rule.
+        // Check from the back: the last reply is usually answered last.
         if front.replies.iter().rev().any(|r| !r.ticket.is_answered()) {
             return None;
         }
@@ -100,25 +103,26 @@ impl Confirms {
         Some(pending)
     }
 
-    /// The record that the front waits for, as far as [`Confirms::pop`] knows.
+    /// The journal record that the front waits for, as of the last [`Confirms::pop`].
     pub fn waits_for(&self) -> Option<Location> {
         let at = self.queue.front()?.at;
         (at != Location::ZERO).then_some(at)
     }
 
-    /// Whether the connection has to wait until some of what it published is safe. Others' coming and going does not change that: nobody would wake it.
+    /// Whether the connection has used its share of the in-flight limit. Only its own pushes and
+    /// pops change this, because nothing would wake it when other connections come or go.
     pub fn is_full(&self) -> bool {
         self.is_full
     }
 
-    /// Publishes of a channel that are not confirmed yet.
+    /// Returns the number of unconfirmed publishes of a channel.
     pub fn of(&self, channel: u16, generation: u32) -> u64 {
         let mine = self.queue.iter();
         let mine = mine.filter(|p| p.channel == channel && p.generation == generation);
         mine.map(|p| p.tag - p.first + 1).sum()
     }
 
-    /// Nothing waits.
+    /// Whether nothing is in flight.
     pub fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }
@@ -148,15 +152,15 @@ mod tests {
     }
 
     #[test]
-    fn nothing_overtakes_what_is_not_durable() {
+    fn confirms_do_not_overtake_a_record_that_is_not_durable() {
         let (early, late) = (Location::new(1, 64), Location::new(1, 128));
         let mut confirms = Confirms::default();
         confirms.push(pending(early, 1));
-        // A transient message waits for nothing itself.
+        // A transient message has no record of its own to wait for.
         confirms.push(pending(Location::ZERO, 2));
         confirms.push(pending(late, 3));
         assert_eq!((confirms.waits_for(), confirms.bytes), (Some(early), 30));
-        // The durable location is where the next record would be: a record at it is not safe.
+        // The durable location is the start of the next record, so a record there is not durable.
         assert!(confirms.pop(early, |_| 0).is_none());
         let mut popped = || confirms.pop(late, |_| 0).map(|p| p.tag);
         assert_eq!([popped(), popped(), popped()], [Some(1), Some(2), None]);
@@ -169,9 +173,10 @@ mod tests {
         assert_eq!((confirms.waits_for(), confirms.bytes), (None, 0));
     }
 
-    /// A hundred publishers without confirms could have 800 MiB on their way, and leaders changed all the time.
+    /// Without a shared limit, 100 publishers without confirms could have 800 MiB in flight, which
+    /// causes constant leader changes.
     #[test]
-    fn connections_share_what_may_be_on_its_way() {
+    fn connections_split_the_in_flight_limit() {
         let (at, durable) = (Location::new(1, 64), Location::new(1, 128));
         let sharers = Sharers::default();
         let fill = |confirms: &mut Confirms| {
@@ -201,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_direct_reply_waits_for_its_answer_and_no_longer_for_the_journal() {
+    fn direct_reply_waits_for_its_answer_without_polling_the_journal() {
         let at = Location::new(1, 64);
         let tickets = [1, 2].map(|_| Ticket::new(Question::Reply, Arc::default()));
         let replies = tickets.iter().map(|ticket| SentReply {
@@ -218,7 +223,7 @@ mod tests {
         let durable = Location::new(1, 128);
         for ticket in &tickets {
             assert!(confirms.pop(durable, |_| 0).is_none());
-            // The connection would ask for it again and again.
+            // Otherwise the connection would poll the journal in a loop.
             assert_eq!(confirms.waits_for(), None);
             ticket.answer(Answer::Replied(Taken::Yes));
         }
@@ -226,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_sessions_waits_for_all_of_them() {
+    fn batch_waits_for_every_replicated_group() {
         let mut confirms = Confirms::default();
         let sessions = [(3, 7), (4, 2)].map(|(group, number)| InSession {
             group,

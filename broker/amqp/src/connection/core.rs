@@ -1,4 +1,5 @@
-//! What the channels of a connection share: the output, the batch, the confirms, the routes.
+//! State that the channels of a connection share: the output buffer, the publish batch, the pending
+//! confirms and the route cache.
 
 use std::sync::Arc;
 
@@ -18,21 +19,24 @@ use super::confirms::{Confirms, Pending};
 use super::routes::RouteCache;
 use leveret_node::auth::Principal;
 
-/// A method was refused: a channel or a connection exception, by the code.
+/// An AMQP exception: the reason why a method failed. The reply code decides whether the channel or
+/// the whole connection is closed.
 #[derive(Debug, Clone)]
 pub struct Fault {
-    /// The reply code; decides whether it is a soft or a hard error.
+    /// The reply code.
     pub code: ReplyCode,
-    /// The explanation, without the code's name.
+    /// The reply text, without the name of the code.
     pub text: String,
-    /// A soft code that closes the connection all the same.
+    /// Whether the connection is closed. True for hard codes, and for soft codes passed to
+    /// [`Fault::hard`].
     pub hard: bool,
-    /// It is no fault: an answer is awaited, and the method is to be handled again when it is there.
+    /// Set if this is not an error: the method waits for an answer, and its handler runs again when
+    /// the answer arrives.
     pub waits: bool,
 }
 
 impl Fault {
-    /// A fault of this code.
+    /// Creates a channel or connection exception, as `code` requires.
     pub fn new(code: ReplyCode, text: impl Into<String>) -> Fault {
         Fault {
             code,
@@ -42,7 +46,7 @@ impl Fault {
         }
     }
 
-    /// A fault that closes the connection whatever its code.
+    /// Creates a connection exception, even if `code` is a soft one.
     pub fn hard(code: ReplyCode, text: impl Into<String>) -> Fault {
         Fault {
             code,
@@ -52,7 +56,7 @@ impl Fault {
         }
     }
 
-    /// An answer is not there yet.
+    /// Suspends the handler until an answer arrives.
     fn wait() -> Fault {
         Fault {
             code: ReplyCode::InternalError,
@@ -62,13 +66,14 @@ impl Fault {
         }
     }
 
-    /// The answer is of another kind than the question: a bug, or a peer that lies.
+    /// Logs an answer whose type does not match the question, which means a bug or a faulty peer,
+    /// and returns 541 INTERNAL_ERROR.
     pub fn mixed_up(answer: &Answer) -> Fault {
         tracing::error!(?answer, "an answer of the wrong kind");
         Fault::new(ReplyCode::InternalError, "unexpected answer")
     }
 
-    /// 406 PRECONDITION_FAILED.
+    /// Creates a 406 PRECONDITION_FAILED channel exception.
     pub fn precondition(text: impl Into<String>) -> Fault {
         Fault::new(ReplyCode::PreconditionFailed, text)
     }
@@ -86,73 +91,78 @@ impl From<AppendError> for Fault {
     }
 }
 
-/// Bytes that the journal has taken and not written at which publishers without confirms are paced.
+/// Unwritten journal bytes at which publishers without confirms are paced to the disk.
 const PACE_BYTES: u64 = 2 << 20;
 
-/// A reply that must not leave before the journal is durable up to a place. The input waits meanwhile.
+/// Replies that must not be sent until a journal record is durable. The connection processes no
+/// input in the meantime.
 #[derive(Debug)]
 pub struct Hold {
-    /// The record to wait for.
+    /// The journal record to wait for.
     pub at: Location,
-    /// The frames to send then.
+    /// The encoded frames to send once the record is durable.
     pub reply: Vec<u8>,
 }
 
-/// See the module.
+/// State that the channels of one connection share. The connection passes it to every channel
+/// handler.
 #[derive(Debug)]
 pub struct Core {
-    /// The node.
+    /// The node that serves the connection.
     pub node: Arc<Node>,
-    /// Where others put things for this connection.
+    /// Receives deliveries and events for this connection from other threads.
     pub outbox: Arc<Outbox>,
-    /// The connection's identity, as owner of exclusive queues.
+    /// The connection's id, which identifies it as the owner of exclusive queues.
     pub id: OwnerId,
-    /// Who is at the other end.
+    /// The authenticated client.
     pub session: Principal,
-    /// Encoded frames that are to be written.
+    /// Encoded frames waiting to be written to the socket.
     pub out: Vec<u8>,
-    /// What was read and is not submitted yet.
+    /// Publishes and settlements that were parsed but not yet submitted.
     pub batch: Batch,
-    /// What waits for the journal.
+    /// Submitted publishes that are not yet durable or committed.
     pub confirms: Confirms,
-    /// Where messages went lately.
+    /// Recent routing results.
     pub routes: RouteCache,
-    /// A reply that waits for the journal.
+    /// Replies that wait for the journal.
     pub hold: Option<Hold>,
-    /// What the method that is being handled has asked for.
+    /// The questions that the current method has asked the node.
     pub asked: Asked,
-    /// Agreed size of a frame, octets with overhead; 0 is no limit.
+    /// The negotiated maximum frame size in bytes, including the frame overhead; 0 means unlimited.
     pub frame_max: u32,
-    /// The time of this turn, milliseconds since 1970.
+    /// The time of the current poll, in milliseconds since the Unix epoch.
     pub now_ms: u64,
-    /// The connection was about to publish something since an alarm began, and is blocked.
+    /// The client has tried to publish since the current alarm began, so the connection is blocked.
     pub published: bool,
-    /// It published faster than consumers take it.
+    /// The connection published faster than consumers receive, and should be throttled.
     pub crowded: bool,
-    /// Queues that the messages of this read have gone to, each as often as it got one. Those for a single queue do not count.
+    /// Fan-out of the current read: the sum of the destination queues of its messages. Messages
+    /// with a single destination are not counted.
     pub places: usize,
-    /// Seconds of the node's uptime in this turn.
+    /// The node's uptime at the current poll, in seconds.
     pub uptime_s: u32,
-    /// Numbers that are added to the node's at the end of the turn.
+    /// Counter increments, added to the node's counters at the end of the poll.
     pub counts: Counts,
-    /// Deliveries taken from the outbox and not encoded yet.
+    /// Deliveries taken from the outbox but not yet encoded.
     pub deliveries: Vec<Delivery>,
-    /// Channels that have counted something in this turn.
+    /// Numbers of the channels whose statistics changed in this poll.
     pub counted: Vec<u16>,
-    /// Publishes that were answered, and not counted yet by their channel: its number, how many, and whether they were confirmed.
+    /// Confirms that were sent but are not yet in their channel's statistics, as (channel, count,
+    /// true for ack or false for nack).
     pub answered: Vec<(u16, u64, bool)>,
-    /// Direct replies that were not taken elsewhere, likewise: the channel, and whether they came back.
+    /// Direct replies that another node did not accept and that are not yet in their channel's
+    /// statistics, as (channel, whether the reply was returned).
     pub missed: Vec<(u16, bool)>,
-    /// What is traced of it, if anything is.
+    /// The tracing state, if the firehose or a message watch applies to this connection.
     pub tap: Option<Box<Tap>>,
-    /// The node's tracing that the tap was made of.
+    /// The node's tracing epoch when `tap` was built.
     tap_epoch: u64,
     events: Vec<Event>,
     generation: u32,
 }
 
 impl Core {
-    /// The shared part of a connection that is about to open its first channel.
+    /// Creates the shared state of a new connection.
     pub fn new(
         node: Arc<Node>,
         outbox: Arc<Outbox>,
@@ -191,7 +201,7 @@ impl Core {
         }
     }
 
-    /// A turn of the task begins: reads the clock.
+    /// Starts a poll: reads the node's clock and picks up changes to tracing.
     pub fn begin_turn(&mut self) {
         self.now_ms = self.node.now_ms();
         self.uptime_s = self.node.uptime_s();
@@ -200,7 +210,8 @@ impl Core {
         }
     }
 
-    /// Makes the tap anew. Also called when the connection is open: before that it has no name.
+    /// Rebuilds `tap` from the node's tracing settings. Also called when the handshake completes,
+    /// because the connection has no name before that.
     #[cold]
     pub fn look_what_is_traced(&mut self) {
         let tracing = self.node.tracing();
@@ -210,18 +221,20 @@ impl Core {
         }
     }
 
-    /// A turn ends: adds what was counted to the node's numbers.
+    /// Ends a poll: adds `counts` to the node's counters.
     pub fn end_turn(&mut self) {
         if self.counts != Counts::default() {
             self.node.counters().add(&mut self.counts);
         }
     }
 
-    /// Asks for something that may not be known at once: `start` answers, or keeps the ticket and answers it later.
+    /// Asks the node a question whose answer may come later. `start` either returns the answer, or
+    /// keeps the pending reply and completes it later. It is not called if an earlier run of the
+    /// handler has asked the same question.
     ///
     /// # Errors
-    /// The answer is not there yet ([`Fault::waits`]): the handler must end, and runs again from its beginning. Or there will be none:
-    /// 541 INTERNAL_ERROR.
+    /// A fault with [`Fault::waits`] set if the answer has not arrived: the handler must return,
+    /// and runs again from its start. 541 INTERNAL_ERROR if no answer will come.
     pub fn ask(
         &mut self,
         question: Question,
@@ -245,8 +258,9 @@ impl Core {
         }
     }
 
-    /// To be called before the metadata are looked at for a client. What was sent after a `-ok` is to see the change, also through a
-    /// node that could not hear of it: such a node waits until it has.
+    /// Waits until the node's metadata is current. Call this before reading metadata for a client:
+    /// a method sent after a `-ok` must see that change, even on a node that was unreachable when
+    /// the change was made.
     ///
     /// # Errors
     /// As [`Core::ask`].
@@ -261,10 +275,10 @@ impl Core {
     #[cold]
     fn ask_for_metadata(&mut self) -> Result<(), Fault> {
         if self.asked.has_looked() {
-            // An earlier run of the handler has looked, and asked for what follows.
+            // An earlier run of the handler has read the metadata and asked a follow-up question.
             return Ok(());
         }
-        // An earlier answer may be too old by now.
+        // An earlier answer may be stale by now.
         self.asked.clear();
         self.ask(Question::Metadata, |node, ticket| {
             node.mirror()?.await_metadata(ticket)
@@ -272,8 +286,12 @@ impl Core {
         Ok(())
     }
 
-    /// To be called before a `-ok` that changes nothing, as the metadata are as the client wants them: since the command `index`, if that is known. It may
-    /// have been another client's, of which not all nodes have heard: what follows through one of them would be routed without it.
+    /// Waits until every node has applied metadata command `index`, or the latest command if
+    /// `index` is `None`.
+    ///
+    /// Call this before a `-ok` that changes nothing because the metadata is already as the client
+    /// wants it. Another client may have made that change a moment ago, and a node that has not
+    /// applied it would route the next publish without it.
     ///
     /// # Errors
     /// As [`Core::ask`].
@@ -293,7 +311,8 @@ impl Core {
         Ok(())
     }
 
-    /// What the other nodes have open of a user and in a virtual host. To be called only if there is a limit.
+    /// Returns the connections and channels that a user and a virtual host have open on other
+    /// nodes. Call this only if a limit is set, because it may take a round trip.
     ///
     /// # Errors
     /// As [`Core::ask`].
@@ -313,7 +332,7 @@ impl Core {
         }
     }
 
-    /// Takes what is in the outbox.
+    /// Takes all deliveries and events from the outbox.
     pub fn take_outbox(&mut self) {
         if self.deliveries.is_empty() && self.events.is_empty() {
             self.outbox.take(&mut self.deliveries, &mut self.events);
@@ -325,12 +344,13 @@ impl Core {
         }
     }
 
-    /// Whether events were taken with the deliveries.
+    /// Whether any event taken from the outbox is still unhandled.
     pub fn has_events(&self) -> bool {
         !self.events.is_empty()
     }
 
-    /// Hands the events over. `urgent`: only those that need not come after what was sent before.
+    /// Moves the unhandled events to `events`. With `urgent`, moves only those that may overtake
+    /// earlier deliveries and replies.
     pub fn take_events(&mut self, events: &mut Vec<Event>, urgent: bool) {
         if urgent {
             events.extend(self.events.extract_if(.., |event| event.is_urgent()));
@@ -339,14 +359,15 @@ impl Core {
         }
     }
 
-    /// The client has cancelled a consumer. That its queue is gone is no news any more, and would hit the next consumer with this handle.
+    /// Drops the cancel notification of a consumer that the client has cancelled itself. It would
+    /// otherwise hit the next consumer that gets the same handle.
     pub fn forget_cancelled(&mut self, of: u64) {
         let is_it =
             |event: &Event| matches!(event, Event::ConsumerCancelled { handle } if *handle == of);
         self.events.retain(|event| !is_it(event));
     }
 
-    /// Deliveries of these bytes have left the outbox: their queues may go on.
+    /// Returns `bytes` of credit to the outbox, and resumes consumers that waited for it.
     pub fn left(&mut self, bytes: usize) {
         if !self.outbox.left(bytes) {
             return;
@@ -356,12 +377,12 @@ impl Core {
         }
     }
 
-    /// Takes the events that do not wait for the output to drain.
+    /// Takes from the outbox the events that must not wait for the output to drain.
     pub fn take_urgent(&mut self) {
         self.outbox.take_urgent(&mut self.events);
     }
 
-    /// A number for the next channel that is opened.
+    /// Returns the generation for the next channel that is opened.
     pub fn next_generation(&mut self) -> u32 {
         self.generation = self.generation.wrapping_add(1);
         self.generation
@@ -372,7 +393,8 @@ impl Core {
         encode::put_method(&mut self.out, channel, &method.into());
     }
 
-    /// Appends a method frame once the journal is durable up to `at`; until then the connection reads nothing.
+    /// Appends a method frame to the output once the journal record at `at` is durable. Until then
+    /// the connection processes no input.
     pub fn send_durably(&mut self, channel: u16, method: Option<Method>, at: Option<Location>) {
         let waits = at.filter(|at| *at >= self.node.durable());
         match (waits, method) {
@@ -384,7 +406,7 @@ impl Core {
                     encode::put_method(&mut reply, channel, &method);
                 }
                 match &mut self.hold {
-                    // Several replies of one turn: the later record is the later place.
+                    // Several replies in one poll wait for the latest of their records.
                     Some(hold) => {
                         hold.at = hold.at.max(at);
                         hold.reply.extend_from_slice(&reply);
@@ -395,7 +417,8 @@ impl Core {
         }
     }
 
-    /// Enqueues a routed message in the batch; `mark`: channel and tag of a publish to be confirmed.
+    /// Adds a routed message to the batch. `mark` is the channel and tag of a publish in confirm
+    /// mode.
     #[inline]
     pub fn enqueue(
         &mut self,
@@ -436,14 +459,14 @@ impl Core {
         }
     }
 
-    /// A message for several queues: one op for each group that owns some of them.
+    /// Adds a message for several queues: one operation for each group that owns any of them.
     fn enqueue_many(
         &mut self,
         queues: &[Arc<QueueInfo>],
         message: &leveret_queue::NewMessage<'_>,
         mark: Option<(u16, u64)>,
     ) {
-        /// Queues named by one op.
+        /// Maximum number of queues in one enqueue operation.
         const QUEUES_MAX: usize = 0x4000;
         self.places += queues.len();
         let mut groups: Vec<GroupId> = queues.iter().map(|q| q.group).collect();
@@ -459,7 +482,7 @@ impl Core {
         }
     }
 
-    /// Submits what is collected for one group, before the rest of the batch: its entry is full.
+    /// Submits a group's full entry ahead of the rest of the batch.
     fn submit_group(&mut self, group: GroupId) {
         let batch = self.batch.group(group);
         let entry = batch.entry.take();
@@ -513,7 +536,8 @@ impl Core {
         }
     }
 
-    /// Submits the batch. Called when a read is parsed, and before whatever must see its effects.
+    /// Submits the batch. Called at the end of a read, and before any method that must see its
+    /// effects.
     pub fn flush(&mut self, generation_of: impl Fn(u16) -> u32) {
         if self.batch.is_empty() {
             return;
@@ -521,7 +545,8 @@ impl Core {
         let sync = !self.batch.confirms.is_empty();
         let mut touched = std::mem::take(&mut self.batch.touched);
         if touched.len() > 1 {
-            // Groups without messages first: a confirm waits for the acknowledgements of its batch too, and for less then.
+            // Submit groups without messages first. A confirm also waits for the acknowledgements
+            // in its batch, and this order shortens that wait.
             touched.sort_by_key(|group| self.batch.submitting(*group).entry.is_some());
         }
         for group in touched.drain(..) {
@@ -578,7 +603,7 @@ impl Core {
         self.confirm_batch(generation_of);
     }
 
-    /// Queues the confirms of the batch, and sends those that need not wait.
+    /// Queues the confirms of the submitted batch.
     fn confirm_batch(&mut self, generation_of: impl Fn(u16) -> u32) {
         let settled = self.batch.settled.take();
         let mut at = self.batch.at.take();
@@ -658,14 +683,15 @@ impl Core {
         }
     }
 
-    /// Sends the confirms whose place is durable; says how many publishes that were. `generation_of`: an open channel's.
+    /// Encodes the confirms of all publishes that have become durable or committed, and returns how
+    /// many were acked. `generation_of` returns the generation of an open channel.
     pub fn send_confirms(&mut self, generation_of: impl Fn(u16) -> u32) -> u64 {
         if self.confirms.is_empty() {
             return 0;
         }
         let durable = self.node.durable();
         let mut confirmed = 0;
-        // Several batches of one channel become one ack: (channel, first, last).
+        // Consecutive batches of one channel share one ack: (channel, first tag, last tag).
         let mut open: Option<(u16, u64, u64)> = None;
         let node = Arc::clone(&self.node);
         let committed = |group| node.session(group).map_or(u64::MAX, |s| s.committed());
@@ -696,7 +722,8 @@ impl Core {
                 }
                 first = tag + 1;
                 if nacks.peek() != Some(&first) {
-                    // Everything before it is settled: RabbitMQ sets `multiple` then, even for a single one.
+                    // All earlier tags are settled. RabbitMQ then sets `multiple`, even for a
+                    // single tag.
                     encode::put_nack(&mut self.out, channel, tag, true);
                 }
             }
@@ -710,7 +737,8 @@ impl Core {
         confirmed
     }
 
-    /// Says how many of them were confirmed.
+    /// Records the acks and nacks of `pending` for the channel's statistics, and returns the number
+    /// of acks.
     fn count_answers(&mut self, pending: &Pending) -> u64 {
         let mut count = |count: u64, ok: bool| match self.answered.last_mut() {
             Some((last, sum, was_ok)) if (*last, *was_ok) == (pending.channel, ok) => *sum += count,
@@ -733,12 +761,13 @@ impl Core {
     }
 }
 
-/// Whether all messages of an entry are to be confirmed.
+/// Whether every message of the entry waits for a confirm.
 fn are_awaited(entry: &EntryBuilder, marks: &[Mark]) -> bool {
     entry.ops() as usize == marks.len()
 }
 
-/// Tags of a channel that queues refused after they were taken by sessions, ascending.
+/// Returns, in ascending order, the tags of the channel that were rejected at submission or at
+/// commit.
 fn refused_in(pending: &Pending) -> Vec<u64> {
     let mut tags = pending.nacks.clone();
     for part in &pending.sessions {

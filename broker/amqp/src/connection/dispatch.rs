@@ -1,4 +1,4 @@
-//! From frames to channels.
+//! Parses input into frames and dispatches them to the handshake, the connection or a channel.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use super::core::Fault;
 use super::{Connection, OUTPUT_BYTES_MAX, PLACES_MAX, Phase};
 use crate::channel::{Channel, Publish};
 
-/// A fault and the method that it is about.
+/// A fault, with the class and method id that caused it.
 struct Failed {
     fault: Fault,
     id: (u16, u16),
@@ -47,8 +47,8 @@ impl From<MethodError> for Failed {
 }
 
 impl Connection {
-    /// Takes bytes from the socket; says how many were used. The rest is to be given again, with more behind it, unless
-    /// the connection must wait or is over (see [`Connection::reading`]).
+    /// Processes bytes from the socket and returns how many were consumed. The caller passes the
+    /// rest again, followed by new bytes, when [`Connection::reading`] allows it.
     pub fn input(&mut self, bytes: &[u8]) -> usize {
         if self.deaf {
             return bytes.len();
@@ -79,8 +79,8 @@ impl Connection {
                 && self.core.asked.is_empty()
                 && is_publish(rest)
             {
-                // The first frame of a publish during an alarm is the last that is looked at until the alarm is over. One that had asked another node
-                // before is finished: deliveries wait for it.
+                // During an alarm, input stops at the first frame of a publish. A publish that is
+                // already waiting for an answer must finish, because deliveries wait for it.
                 self.core.published = true;
                 self.waited = true;
                 break;
@@ -96,7 +96,8 @@ impl Connection {
         used
     }
 
-    /// Parses one frame, or the three of a message; 0: more bytes are needed.
+    /// Handles one frame, or all three frames of a publish. Returns the bytes consumed; 0 if the
+    /// frame is incomplete or its method has to wait.
     #[inline]
     fn frames(&mut self, bytes: &[u8]) -> usize {
         let (frame, size) = match parse_frame(bytes, self.core.frame_max) {
@@ -112,7 +113,7 @@ impl Connection {
         let done = match self.frame(&frame, bytes.get(size..).unwrap_or_default()) {
             Ok(more) => size + more,
             Err(failed) if failed.fault.waits => {
-                // The frame stays, and is handled again when the answer is there.
+                // The frame stays in the input and is handled again when the answer arrives.
                 self.waited = true;
                 return 0;
             }
@@ -127,19 +128,19 @@ impl Connection {
         done
     }
 
-    /// A frame that cannot be told from garbage: nothing behind it can be trusted.
+    /// Closes the connection after a framing error.
     fn refuse_frame(&mut self, fault: Fault) {
         if self.is_open() {
             self.flush();
             self.close(fault, 0, 0);
-            // There is no telling where the next frame begins.
+            // The start of the next frame is unknown.
             self.deaf = true;
         } else {
             self.lost("malformed frame in the handshake");
         }
     }
 
-    /// A fault closes the channel or the connection.
+    /// Closes the channel or the connection, as the fault requires.
     fn fail(&mut self, number: u16, failed: Failed) {
         let (class_id, method_id) = failed.id;
         if failed.fault.hard || number == 0 {
@@ -150,7 +151,7 @@ impl Connection {
         }
     }
 
-    /// Closes a channel with an error; the peer's close-ok is awaited.
+    /// Sends channel.close with an error and waits for close-ok.
     pub(super) fn close_channel(
         &mut self,
         number: u16,
@@ -158,7 +159,7 @@ impl Connection {
         class_id: u16,
         method_id: u16,
     ) {
-        // What came before on the channel counts, and is confirmed.
+        // Earlier publishes on the channel still take effect and are confirmed.
         self.flush();
         let Some(Some(channel)) = self.channels.get_mut(usize::from(number)) else {
             return;
@@ -179,7 +180,8 @@ impl Connection {
         );
     }
 
-    /// One frame; `rest` is what follows it. Answers how many bytes of `rest` were used, too.
+    /// Handles one frame. `rest` is the input after it; returns how many bytes of `rest` were
+    /// consumed as well.
     #[inline]
     fn frame(&mut self, frame: &FrameRef<'_>, rest: &[u8]) -> Result<usize, Failed> {
         if self.phase == Phase::Closing {
@@ -237,7 +239,9 @@ impl Connection {
         Err(Failed::plain(fault))
     }
 
-    /// After channel.close was sent everything is passed over but its answer, or a close that crossed it.
+    /// Handles a frame after the broker has sent channel.close: ignores all but close-ok and the
+    /// client's own channel.close. Returns the extra bytes consumed and whether the channel
+    /// remains.
     fn frame_of_closing(&mut self, frame: &FrameRef<'_>) -> (usize, bool) {
         if frame.kind != FrameKind::Method {
             return (0, true);
@@ -303,7 +307,7 @@ impl Connection {
                 }
             }
             FrameKind::Header | FrameKind::Body => {
-                // Without a method before it, there is none to name.
+                // Content without a preceding basic.publish has no method to report.
                 let expected = channel.expects_content();
                 channel
                     .content_frame(&mut self.core, frame)
@@ -317,7 +321,8 @@ impl Connection {
         }
     }
 
-    /// basic.publish. When header and body are there already, nothing of it is kept in between.
+    /// Handles basic.publish. If header and body are already in the input, the message is published
+    /// straight from there.
     #[inline]
     fn publish(
         &mut self,
@@ -347,7 +352,8 @@ impl Connection {
         Ok(used)
     }
 
-    /// Header and body of a message, if both follow in one frame each.
+    /// Returns the header, the body and their encoded size, if `rest` starts with both in one frame
+    /// each.
     #[inline]
     fn whole_content<'b>(
         &self,
@@ -369,13 +375,13 @@ impl Connection {
         whole.then_some((header, body.payload, size + body_size))
     }
 
-    /// A method off the hot path.
+    /// Handles a channel method other than publish, ack, nack and reject.
     fn channel_method(
         &mut self,
         channel: &mut Channel,
         frame: &FrameRef<'_>,
     ) -> Result<(), Failed> {
-        // Its effects, or its answer, come after all that was sent before it.
+        // The flush below orders the method's effects and reply after all earlier input.
         let method = Method::decode(frame.payload)?;
         let (class_id, method_id) = method.id();
         let id = method::method_id(class_id, method_id);
@@ -414,7 +420,7 @@ impl Connection {
         }
     }
 
-    /// A frame on a number that is not open.
+    /// Handles a frame for a channel that is not open.
     fn frame_without_channel(&mut self, frame: &FrameRef<'_>) -> Result<(), Failed> {
         if frame.kind != FrameKind::Method {
             let text = crate::channel::METHOD_EXPECTED;
@@ -478,7 +484,7 @@ impl Connection {
         Ok(())
     }
 
-    /// A frame on channel 0 of an open connection.
+    /// Handles a frame on channel 0.
     fn connection_frame(&mut self, frame: &FrameRef<'_>) -> Result<(), Failed> {
         if frame.kind != FrameKind::Method {
             if self.phase != Phase::Running {
@@ -505,7 +511,8 @@ impl Connection {
                 let id = method::ConnectionClose::ID;
                 self.close_for_client().map_err(Failed::of(id))
             }
-            // A password is asked for at the login only, so there is nothing to renew, whatever it is (RabbitMQ's internal users).
+            // Passwords are checked only at login, so any secret is accepted, as for RabbitMQ's
+            // internal users.
             Method::ConnectionUpdateSecret(_) => {
                 self.core.send(0, ConnectionUpdateSecretOk {});
                 Ok(())
@@ -520,7 +527,8 @@ impl Connection {
         }
     }
 
-    /// After connection.close was sent only its answer counts, or a close that crossed it.
+    /// Handles a frame after the broker has sent connection.close: ignores all but close-ok and the
+    /// client's own connection.close.
     fn frame_while_closing(&mut self, frame: &FrameRef<'_>) -> Result<(), Failed> {
         if frame.channel != 0 || frame.kind != FrameKind::Method {
             return Ok(());
@@ -534,7 +542,8 @@ impl Connection {
     }
 }
 
-/// Whether the next frame is a basic.publish or content, as far as can be seen: what was begun before an alarm must not grow during it.
+/// Whether the input starts with basic.publish or a content frame. Content counts because a message
+/// begun before an alarm must not grow during it.
 fn is_publish(bytes: &[u8]) -> bool {
     let id = BasicPublish::ID.to_be_bytes();
     match bytes.first() {
@@ -544,7 +553,8 @@ fn is_publish(bytes: &[u8]) -> bool {
     }
 }
 
-/// A method that cannot be decoded; one without ids is no method at all to RabbitMQ.
+/// Maps a method decoding error. Like RabbitMQ, treats a payload too short for the method ids as an
+/// unknown frame.
 fn too_short(frame: &FrameRef<'_>, error: MethodError) -> Failed {
     match error {
         MethodError::TooShort => {

@@ -1,7 +1,8 @@
 //! The handshake: protocol header, start, SASL, tune, open (AMQP 0-9-1 section 2.2.4).
 //!
-//! Like RabbitMQ, most errors in here are answered with the end of the stream: a client that is not who it should be learns
-//! nothing. What a client must be told is told: a refused login (if it asked to be told) and a refused virtual host.
+//! As in RabbitMQ, most errors close the socket without a reply, so that an unauthenticated client
+//! learns nothing. The exceptions are a refused virtual host, and a refused login if the client
+//! announced `authentication_failure_close`.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,33 +22,35 @@ use leveret_topology::{INTERNAL_USER, Name, Topology};
 use super::core::Fault;
 use super::{Connection, Phase};
 
-/// Who is at the other end, as far as the socket knows.
+/// What the transport knows about the client.
 #[derive(Debug, Clone)]
 pub struct Peer {
-    /// The client's address; the one that a PROXY header claims, if there was one.
+    /// The client's address, or the address in the PROXY header if there was one.
     pub peer: SocketAddr,
-    /// Our address.
+    /// The broker's address.
     pub local: SocketAddr,
-    /// TLS is spoken.
+    /// The connection uses TLS.
     pub tls: bool,
-    /// The name in the client's certificate, for EXTERNAL.
+    /// The name in the client's certificate, for SASL EXTERNAL.
     pub certificate_name: Option<String>,
-    /// It is this broker itself, for a shovel: it needs no password.
+    /// The client is one of this broker's shovels and needs no password.
     pub trusted: bool,
-    /// It comes from within the process, without a socket: it does not count as a login, and has PLAIN whatever the configuration allows.
+    /// The connection is in-process and has no socket. It is not counted as a login, and is offered
+    /// PLAIN whatever the configuration says.
     pub within: bool,
-    /// It is for a request of the HTTP API: no alarm holds up what that publishes, as in RabbitMQ, and a drained node does it.
+    /// The connection serves an HTTP API request. As in RabbitMQ, alarms do not block its
+    /// publishes, and a drained node accepts it.
     pub for_http: bool,
 }
 
 impl Peer {
-    /// As RabbitMQ names connections.
+    /// The connection's name, in RabbitMQ's format.
     pub fn name(&self) -> String {
         format!("{} -> {}", self.peer, self.local)
     }
 }
 
-/// What the handshake has learnt.
+/// What the handshake has learned about the client so far.
 #[derive(Debug)]
 pub struct Handshake {
     peer: Peer,
@@ -59,7 +62,7 @@ pub struct Handshake {
 }
 
 impl Handshake {
-    /// Nothing yet.
+    /// Starts a handshake with `peer`.
     pub fn new(peer: Peer) -> Handshake {
         Handshake {
             peer,
@@ -71,12 +74,12 @@ impl Handshake {
         }
     }
 
-    /// The other end.
+    /// The client's transport details.
     pub fn peer(&self) -> &Peer {
         &self.peer
     }
 
-    /// Counts a login of this user.
+    /// Records a login attempt, unless the connection is in-process.
     fn tried(&self, node: &Node, user: &str, ok: bool) {
         if !self.peer.within {
             let from = self.peer.peer.ip();
@@ -92,7 +95,7 @@ impl Handshake {
     }
 }
 
-/// The session of a connection that has none yet.
+/// The placeholder principal of a connection before its handshake completes.
 pub(super) fn nobody() -> Principal {
     Principal {
         user: Name::default(),
@@ -110,7 +113,7 @@ fn longstr(text: &str) -> FieldValue {
 }
 
 impl Connection {
-    /// The first eight bytes; 0: more are needed.
+    /// Handles the eight-byte protocol header. Returns the bytes consumed; 0 if it is incomplete.
     pub(super) fn protocol_header(&mut self, bytes: &[u8]) -> usize {
         match parse_protocol_header(bytes) {
             Ok(None) => 0,
@@ -145,7 +148,8 @@ impl Connection {
         let mut properties = FieldTable::default();
         properties.insert("capabilities", FieldValue::Table(capabilities));
         properties.insert("cluster_name", longstr(&self.core.node.cluster_name()));
-        // Clients go by these two: of an unknown product Celery expects another meaning of basic.qos, and leaves workers idle.
+        // Clients choose their behaviour by product and version. For an unknown product Celery
+        // assumes other basic.qos semantics and leaves workers idle.
         properties.insert("product", longstr("RabbitMQ"));
         properties.insert("version", longstr(leveret_topology::RABBITMQ_VERSION));
         let own = concat!("Leveret ", env!("CARGO_PKG_VERSION"));
@@ -166,7 +170,8 @@ impl Connection {
         self.core.send(0, start);
     }
 
-    /// What may be used here. Like RabbitMQ, EXTERNAL is offered over TLS, and refused later if there is no certificate.
+    /// The SASL mechanisms to offer. As in RabbitMQ, EXTERNAL is offered on every TLS connection
+    /// and refused later if there is no client certificate.
     fn mechanisms(&self) -> impl Iterator<Item = Mechanism> + '_ {
         let tls = self.handshake.as_ref().is_some_and(|h| h.peer.tls);
         let configured = self.core.node.config().access.mechanisms.as_slice();
@@ -183,10 +188,10 @@ impl Connection {
         self.handshake.as_ref().is_some_and(|h| h.peer.trusted)
     }
 
-    /// A method on channel 0 before the connection is open.
+    /// Handles a method on channel 0 during the handshake.
     ///
     /// # Errors
-    /// An answer is awaited; whatever else is wrong is dealt with here.
+    /// Only a fault that waits for an answer. All other errors are handled here.
     pub(super) fn handshake_method(&mut self, method: Method) -> Result<(), Fault> {
         match (self.phase, method) {
             (Phase::Start, Method::ConnectionStartOk(m)) => self.start_ok(&m),
@@ -235,12 +240,12 @@ impl Connection {
         }
     }
 
-    /// None of the mechanisms here has a second step.
+    /// No supported mechanism has a second step.
     fn secure_ok(&mut self, _: &ConnectionSecureOk) {
         self.lost("unexpected connection.secure-ok");
     }
 
-    /// User and password of a SASL response; the password is none with EXTERNAL.
+    /// Extracts user and password from a SASL response. EXTERNAL has no password.
     fn credentials(
         &self,
         mechanism: Mechanism,
@@ -248,7 +253,7 @@ impl Connection {
     ) -> Result<(String, Option<Vec<u8>>), Malformed> {
         let utf8 = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).map_err(|_| Malformed::Refuse);
         match mechanism {
-            // RFC 4616: an authorisation identity may stand before the first zero.
+            // RFC 4616: an authorisation identity may precede the first zero byte.
             Mechanism::Plain => {
                 let mut parts = response.splitn(3, |b| *b == 0);
                 let (_, user, password) = (parts.next(), parts.next(), parts.next());
@@ -260,7 +265,7 @@ impl Connection {
                 }
                 Ok((utf8(user)?, Some(password.to_vec())))
             }
-            // A field table without its length (AMQP 0-8's own mechanism).
+            // A field table without its length prefix, as defined by AMQP 0-8.
             Mechanism::AmqPlain => {
                 let table = decode_table(response).map_err(|_| Malformed::Silent)?;
                 let field = |name: &str| table.get(name).and_then(FieldValue::as_longstr);
@@ -299,7 +304,7 @@ impl Connection {
         let impersonator = topology
             .user(&user)
             .is_some_and(|u| u.has_tag("impersonator"));
-        // What a shovel moves was published by others.
+        // A shovel forwards messages that other users published.
         let impersonator = impersonator || trusted;
         drop(topology);
         let loopback_only = node.config().access.loopback_users.contains(&user);
@@ -325,7 +330,8 @@ impl Connection {
         self.phase = Phase::Tune;
     }
 
-    /// Verifies a password that came over a socket, unless too many were guessed from there.
+    /// Verifies a password. For a socket connection, fails without checking if its address has
+    /// tried too many passwords.
     fn authenticate(&self, topology: &Topology, user: &str, password: &[u8]) -> Result<(), String> {
         let verify = || topology.authenticate(user, password).map(|_| ());
         let peer = self.handshake.as_deref().map(Handshake::peer);
@@ -342,7 +348,8 @@ impl Connection {
         })
     }
 
-    /// 403, if the client wants to be told (RabbitMQ extension, authentication_failure_close).
+    /// Refuses a login: with 403 if the client announced `authentication_failure_close` (RabbitMQ
+    /// extension), otherwise by closing the socket.
     fn refuse_login(&mut self, mechanism: Mechanism, user: &str, why: &str) {
         tracing::warn!(
             connection = self.log_name(),
@@ -375,7 +382,7 @@ impl Connection {
         self.phase = Phase::Closing;
     }
 
-    /// Both sides' limits; the lower one holds, and the client may not go over what was offered.
+    /// Handles connection.tune-ok. The client may lower the offered limits but not exceed them.
     fn tune_ok(&mut self, m: &ConnectionTuneOk) {
         let limits = &self.core.node.config().limits;
         let within = |asked: u32, offered: u32| offered == 0 || (asked != 0 && asked <= offered);
@@ -434,7 +441,8 @@ impl Connection {
             outbox: Arc::clone(&self.core.outbox),
         });
         let node = Arc::clone(&self.core.node);
-        // One guard for both checks: asking for a second one waits behind a writer that waits for the first.
+        // Use one read guard for both checks. A second guard could deadlock behind a writer that
+        // waits for the first.
         let topology = node.topology();
         let admitted = topology.check_vhost_access(&user, &vhost).and_then(|()| {
             node.connections().insert(Arc::clone(&info), |here| {
@@ -479,10 +487,10 @@ impl Connection {
     }
 }
 
-/// What is wrong with a SASL response, and how RabbitMQ answers it.
+/// How to respond to a malformed SASL response, following RabbitMQ.
 enum Malformed {
-    /// With the end of the stream.
+    /// Close the socket.
     Silent,
-    /// Like a wrong password.
+    /// Respond as to a wrong password.
     Refuse,
 }

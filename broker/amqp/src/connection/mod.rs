@@ -1,8 +1,9 @@
-//! A connection: the state machine between a socket and the node (AMQP 0-9-1 section 2.2.4).
+//! The state machine of an AMQP connection (AMQP 0-9-1 section 2.2.4).
 //!
-//! [`Connection`] takes bytes and gives bytes: the server's task reads the socket, calls [`Connection::input`], asks for what came
-//! from elsewhere ([`Connection::turn`]), and writes [`Connection::output`]. There is no socket and no clock in here but the
-//! node's; time-outs are answers to [`Connection::tick`].
+//! [`Connection`] has no socket. The server's task passes the bytes that it reads to
+//! [`Connection::input`], polls for deliveries, events and confirms, and writes
+//! [`Connection::output`] to the socket. Time comes from the node's clock, and the task calls
+//! [`Connection::tick`] to enforce consumer timeouts.
 
 pub mod batch;
 pub mod confirms;
@@ -32,50 +33,52 @@ use crate::channel::Channel;
 
 pub use handshake::Peer;
 
-/// Bytes of unwritten output at which the socket is not read any more.
+/// Unwritten output bytes at which the broker stops reading from the socket.
 pub const OUTPUT_BYTES_MAX: usize = 4 << 20;
-/// Bytes of unwritten output at which deliveries wait: enough for one write.
+/// Unwritten output bytes at which deliveries wait: enough for one write.
 const DELIVER_BYTES_MAX: usize = 128 << 10;
-/// Places of one read's messages in queues at which the rest waits for the next turn: some milliseconds of work. A read has two thousand small messages, and a
-/// fanout exchange may have ten thousand queues.
+/// Fan-out of one read at which the remaining input waits for the next poll: a few milliseconds of
+/// work. A read can hold 2,000 small messages, and a fanout exchange can have 10,000 queues.
 const PLACES_MAX: usize = 16 * 1024;
 
-/// A text of the wire as a name.
+/// Converts a short string from the wire to a name, replacing invalid UTF-8.
 pub fn name(text: &ShortStr) -> Name {
     Name::from(text.to_string_lossy().as_ref())
 }
 
-/// Where a connection is in its life.
+/// The lifecycle state of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// The protocol header is awaited.
+    /// Waiting for the protocol header.
     Header,
-    /// connection.start-ok is awaited.
+    /// Waiting for connection.start-ok.
     Start,
-    /// connection.tune-ok is awaited.
+    /// Waiting for connection.tune-ok.
     Tune,
-    /// connection.open is awaited.
+    /// Waiting for connection.open.
     Open,
-    /// Open.
+    /// The handshake is complete.
     Running,
-    /// connection.close was sent; its close-ok is awaited and nothing else counts.
+    /// The broker has sent connection.close and ignores all input until close-ok.
     Closing,
-    /// Over: write what is left, then hang up.
+    /// The task writes the remaining output and closes the socket.
     Closed,
 }
 
-/// What the server's task should do next.
+/// Whether the server's task should read from the socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reading {
     /// Read the socket.
     Yes,
-    /// Do not read: output, the journal or an alarm holds the connection back.
+    /// Backpressure: the connection waits for output to drain, a commit, an answer or the end of an
+    /// alarm.
     No,
-    /// It is over: write the output and hang up.
+    /// The connection has ended: write the remaining output and close the socket.
     Over,
 }
 
-/// See the module.
+/// One client connection: turns input bytes into calls on the node, and deliveries and replies into
+/// output bytes.
 #[derive(Debug)]
 pub struct Connection {
     phase: Phase,
@@ -86,19 +89,19 @@ pub struct Connection {
     heartbeat_s: u16,
     handshake: Option<Box<handshake::Handshake>>,
     info: Option<Arc<ConnectionInfo>>,
-    /// Why publishers have to wait, while an alarm is on.
+    /// The reason for the current resource alarm, if there is one.
     blocked: Option<String>,
     told_blocked: bool,
     asked_for: leveret_storage::Location,
     checked_s: u32,
-    /// The input cannot be followed any more: it is read and thrown away.
+    /// Frame boundaries are lost, so all further input is discarded.
     deaf: bool,
-    /// Input was left over because the connection had to wait.
+    /// Input was left unprocessed because the connection had to wait.
     waited: bool,
 }
 
 impl Connection {
-    /// A socket was accepted.
+    /// Creates the state machine for an accepted socket.
     pub fn new(node: Arc<Node>, peer: Peer) -> Connection {
         let id = node.new_owner();
         let outbox = Arc::new(Outbox::default());
@@ -122,32 +125,34 @@ impl Connection {
         }
     }
 
-    /// Where others put things for it.
+    /// The outbox through which other threads pass deliveries and events to this connection.
     pub fn outbox(&self) -> &Arc<Outbox> {
         &self.core.outbox
     }
 
-    /// Bytes to be written to the socket.
+    /// The bytes to write to the socket. The caller removes those that it has written.
     pub fn output(&mut self) -> &mut Vec<u8> {
         &mut self.core.out
     }
 
-    /// Whether input was left over because a reply waited for the journal, or because of too much output or work. Asked once.
+    /// Whether input was left unprocessed because of a pending reply, an alarm, or too much output
+    /// or work. Clears the flag.
     pub fn take_waited(&mut self) -> bool {
         std::mem::take(&mut self.waited)
     }
 
-    /// Whether it published faster than consumers take it, and should rest. Asked once.
+    /// Whether the client publishes faster than consumers receive, and should be throttled. Clears
+    /// the flag.
     pub fn take_crowded(&mut self) -> bool {
         std::mem::take(&mut self.core.crowded)
     }
 
-    /// Agreed heartbeat in seconds, 0 for none.
+    /// The negotiated heartbeat in seconds; 0 means disabled.
     pub fn heartbeat_s(&self) -> u16 {
         self.heartbeat_s
     }
 
-    /// The handshake is done.
+    /// Whether the handshake is over.
     pub fn is_open(&self) -> bool {
         !matches!(
             self.phase,
@@ -155,33 +160,35 @@ impl Connection {
         )
     }
 
-    /// It is over, but for what is still to be written.
+    /// Whether the connection has ended. Output may remain to be written.
     pub fn is_closed(&self) -> bool {
         self.phase == Phase::Closed
     }
 
-    /// It waits for the peer's close-ok, or for it to hang up.
+    /// Whether the broker has sent connection.close and waits for close-ok or a disconnect.
     pub fn is_closing(&self) -> bool {
         self.phase == Phase::Closing
     }
 
-    /// The client has closed it, and is answered once its exclusive queues are gone.
+    /// Whether the client has sent connection.close and waits for its exclusive queues to be
+    /// deleted.
     pub fn is_leaving(&self) -> bool {
         self.phase == Phase::Running && self.info.is_none()
     }
 
-    /// An alarm keeps it from publishing.
+    /// Whether a resource alarm blocks the client from publishing.
     pub fn is_blocked(&self) -> bool {
         self.blocked.is_some() && self.core.published && self.phase == Phase::Running
     }
 
-    /// An alarm keeps it from publishing, and it does nothing else.
+    /// Whether the connection is blocked by an alarm and has no consumers or unacknowledged
+    /// deliveries.
     pub fn only_waits(&self) -> bool {
         let mut channels = self.channels.iter().flatten();
         self.is_blocked() && !channels.any(|channel| channel.holds_any())
     }
 
-    /// How its publishes go on, at this moment.
+    /// The flow-control state that the management API reports.
     fn flow(&self) -> Flow {
         let held_back = self.core.confirms.is_full() || self.core.out.len() >= OUTPUT_BYTES_MAX;
         match self.blocked {
@@ -192,7 +199,8 @@ impl Connection {
         }
     }
 
-    /// Tells what went over the socket until now: bytes and reads, bytes and writes. Nobody asks before the connection is open.
+    /// Publishes the socket totals for the management API: (bytes, reads) received and (bytes,
+    /// writes) sent. Does nothing until the connection is open.
     #[inline]
     pub fn set_traffic(&self, received: (u64, u64), sent: (u64, u64)) {
         if let Some(info) = &self.info {
@@ -201,14 +209,15 @@ impl Connection {
         }
     }
 
-    /// The peer has hung up, and what it sent before is still worked on. Who wants its exclusive queues is to wait for them.
+    /// Records that the peer has disconnected while its remaining input is still being processed. A
+    /// client that wants one of its exclusive queues then waits for the queue to be deleted.
     pub fn set_hung_up(&self) {
         if let Some(info) = &self.info {
             info.hung_up.store(true, Ordering::Relaxed);
         }
     }
 
-    /// A reply waits for the journal, or a method for an answer from elsewhere.
+    /// Whether a reply waits for the journal, or a method waits for an answer from the node.
     #[inline]
     fn is_held(&self) -> bool {
         self.core.hold.is_some() || self.core.asked.waits()
@@ -221,7 +230,7 @@ impl Connection {
         } else if self.is_held()
             || self.core.out.len() >= OUTPUT_BYTES_MAX
             || self.core.confirms.is_full()
-            // A method that has its answer is finished: deliveries wait for it.
+            // A method that has its answer must finish, because deliveries wait for it.
             || (self.is_blocked() || self.core.outbox.is_crowded()) && self.core.asked.is_empty()
         {
             Reading::No
@@ -230,7 +239,8 @@ impl Connection {
         }
     }
 
-    /// The opening of each channel, 0 if it is not open: nothing is sent to one after channel.close.
+    /// Returns a lookup of each channel's generation. It yields 0 for a channel that is not open,
+    /// because nothing may be sent after channel.close.
     fn generations(channels: &[Option<Box<Channel>>]) -> impl Fn(u16) -> u32 + '_ {
         |number| {
             channels
@@ -241,13 +251,13 @@ impl Connection {
         }
     }
 
-    /// Submits what was read; called at the end of a read.
+    /// Submits the batch and sends the confirms that are ready. Called at the end of a read.
     fn flush(&mut self) {
         self.core.flush(Self::generations(&self.channels));
         self.settle_up();
     }
 
-    /// Sends what the journal has made safe.
+    /// Sends the confirms and held replies that have become durable or committed.
     fn settle_up(&mut self) {
         let confirmed = self.core.send_confirms(Self::generations(&self.channels));
         self.core.counts.messages_confirmed += confirmed;
@@ -281,7 +291,7 @@ impl Connection {
         }
     }
 
-    /// A turn ends: what was counted is added up.
+    /// Ends a poll: publishes the statistics of the channels and the connection.
     fn end_turn(&mut self) {
         for number in self.core.counted.drain(..) {
             if let Some(Some(channel)) = self.channels.get_mut(usize::from(number)) {
@@ -291,22 +301,24 @@ impl Connection {
         self.core.end_turn();
     }
 
-    /// Takes what came from elsewhere: deliveries, events, the journal's progress. Called on every turn of the task, after input.
+    /// Handles deliveries, events and commit progress. The task calls this on every poll, after the
+    /// input.
     pub fn turn(&mut self) {
         self.core.begin_turn();
         self.settle_up();
-        // What a method waits for may change what a delivery is for: a consumer is there once its consume-ok is.
+        // Deliveries wait for a suspended method, which can change their target: a consumer exists
+        // only once its consume-ok is sent.
         if self.phase == Phase::Running
             && self.core.out.len() < DELIVER_BYTES_MAX
             && self.core.asked.is_empty()
         {
             self.deliver();
             if self.core.tap.is_some() {
-                // What the firehose says of deliveries.
+                // Submit the firehose messages for these deliveries.
                 self.flush();
             }
         } else {
-            // A peer that does not read must not keep the connection from being closed.
+            // A peer that does not read must not prevent its connection from being closed.
             self.core.take_urgent();
         }
         if self.core.has_events() {
@@ -316,7 +328,7 @@ impl Connection {
         self.end_turn();
     }
 
-    /// Asks to be woken when the journal reaches what is waited for.
+    /// Registers a wakeup for the earliest journal record that a confirm or a held reply waits for.
     fn await_journal(&mut self) {
         loop {
             let hold = self.core.hold.as_ref().map(|hold| hold.at);
@@ -336,13 +348,15 @@ impl Connection {
         }
     }
 
-    /// Encodes deliveries until the output is worth a write; the rest has its turn when that has left. So the output stays in the
-    /// processor's cache and in memory that it already has, however much waits.
+    /// Encodes deliveries until the output is large enough for one write; the rest follow after
+    /// that write. The output therefore stays in the CPU cache and in its allocation, however long
+    /// the backlog is.
     fn deliver(&mut self) {
         if !self.core.deliveries.is_empty() {
             self.deliver_taken();
         }
-        // At once: what was left may have been for a channel that is closed, and then nothing is written that would bring the task back.
+        // Refill at once. The leftovers may all have been for a closed channel, and then no write
+        // would wake the task again.
         if self.core.deliveries.is_empty() {
             self.core.take_outbox();
             self.deliver_taken();
@@ -379,14 +393,15 @@ impl Connection {
         if channel.generation() as u16 != opening || channel.is_closing() {
             return;
         }
-        // It is copied into frames.
+        // Encoding copies the body, which can take long for a large one.
         aside(delivery.message.body_len() as usize, || {
             channel.deliver_any(&mut self.core, index, delivery);
         });
     }
 
     fn take_events(&mut self) {
-        // A cancelled consumer is told after the answer to the method that cancelled it, and after its deliveries.
+        // A cancel notification follows the reply to the method that caused it, and the consumer's
+        // deliveries.
         let mut events = Vec::new();
         let held = self.is_held() || !self.core.deliveries.is_empty();
         self.core.take_events(&mut events, held);
@@ -406,7 +421,7 @@ impl Connection {
                         channel.report(confirms.of(number, channel.generation()))
                     };
                     let channels = open.map(report).collect();
-                    // Nobody waits for it any more, if it fails.
+                    // The send fails only if the requester has stopped waiting.
                     let _ = asker.send((self.core.id, channels));
                 }
             }
@@ -423,7 +438,7 @@ impl Connection {
         }
     }
 
-    /// An alarm began or ended (RabbitMQ extension, connection.blocked).
+    /// Handles the start (`Some`) or end (`None`) of a resource alarm.
     fn set_blocked(&mut self, reason: Option<String>) {
         if self.core.session.ignores_alarms {
             return;
@@ -438,8 +453,9 @@ impl Connection {
         }
     }
 
-    /// Tells the client of an alarm, once. As in RabbitMQ only those are told, and not read any more, that publish while it is on: the acknowledgements of
-    /// the others make room.
+    /// Sends connection.blocked (RabbitMQ extension), once per alarm. As in RabbitMQ, only
+    /// connections that publish during the alarm are blocked: the acknowledgements of the others
+    /// free resources.
     fn tell_blocked(&mut self) {
         if !self.is_blocked() || self.told_blocked || !self.core.session.blocked_notify {
             return;
@@ -451,7 +467,7 @@ impl Connection {
         }
     }
 
-    /// Once a second: whether a consumer has kept a delivery for too long.
+    /// Closes channels that have exceeded the consumer timeout. Checks at most once a second.
     pub fn tick(&mut self) {
         let now_s = self.core.node.uptime_s();
         if now_s == self.checked_s || self.phase != Phase::Running {
@@ -459,7 +475,7 @@ impl Connection {
         }
         self.checked_s = now_s;
         let node = Arc::clone(&self.core.node);
-        // What the queue says goes before the configuration, also if it is more (RabbitMQ 3.12).
+        // The queue's setting overrides the configuration, even if it is longer (RabbitMQ 3.12).
         let timeout_of = |queue| {
             let topology = node.topology();
             let queue = topology.queue_by_id(QueueId(queue));
@@ -482,7 +498,7 @@ impl Connection {
         }
     }
 
-    /// How logs name it.
+    /// The connection's name in log lines.
     pub fn log_name(&self) -> String {
         match (&self.info, &self.handshake) {
             (Some(info), _) => info.name.clone(),
@@ -491,7 +507,7 @@ impl Connection {
         }
     }
 
-    /// Ends the connection with an error; the peer's close-ok is awaited.
+    /// Sends connection.close with an error and waits for close-ok.
     fn close(&mut self, fault: Fault, class_id: u16, method_id: u16) {
         if matches!(self.phase, Phase::Closing | Phase::Closed) {
             return;
@@ -513,22 +529,25 @@ impl Connection {
         self.phase = Phase::Closing;
     }
 
-    /// Gives back what the connection has: channels, consumers, exclusive queues. The output stays.
+    /// Releases the connection's channels, consumers and exclusive queues. Keeps the unwritten
+    /// output.
     pub fn release(&mut self) {
-        // Of a cluster: it may be the declare of one more queue.
+        // A proposal in flight may declare one more exclusive queue.
         let proposed = self.core.asked.before(Question::Proposal);
         if self.release_all_but_queues() {
             self.core.node.close_owner(self.core.id, proposed);
         }
     }
 
-    /// Gives back channels and consumers; says whether exclusive queues are left to be given back.
+    /// Releases channels and consumers. Returns whether the connection was open, and so may own
+    /// exclusive queues.
     fn release_all_but_queues(&mut self) -> bool {
         self.core.hold = None;
         self.core.asked.clear();
         self.core.now_ms = self.core.node.now_ms();
         self.core.outbox.close();
-        // First no consumer is left, so that nothing that returns is delivered to another one of this connection.
+        // Pause all consumers first, so that requeued messages do not go to another consumer of
+        // this connection.
         for channel in self.channels.iter_mut().flatten() {
             channel.release_consumers(&mut self.core);
         }
@@ -551,8 +570,8 @@ impl Connection {
         info.is_some()
     }
 
-    /// connection.close of the client: its exclusive queues are gone everywhere before it is answered, unless the node is in a minority
-    /// ([`Connection::leave_minority`]).
+    /// Handles the client's connection.close. Sends close-ok once its exclusive queues are deleted
+    /// on every node, or earlier if the node has no quorum.
     fn close_for_client(&mut self) -> Result<(), Fault> {
         if !self.core.asked.before(Question::Proposal) {
             self.flush();
@@ -567,8 +586,9 @@ impl Connection {
         Ok(())
     }
 
-    /// Answers a client that waits for the end of its exclusive queues, if this node hears no majority: that is proposed, and needs nobody
-    /// who waits. Says whether it did.
+    /// Sends close-ok to a client that waits for the deletion of its exclusive queues while the
+    /// node has no quorum. The deletion is already proposed and completes without the client.
+    /// Returns whether close-ok was sent.
     pub fn leave_minority(&mut self) -> bool {
         let mirror = self.core.node.mirror();
         if !self.is_leaving() || !mirror.is_some_and(|mirror| mirror.is_cut_off()) {
@@ -588,7 +608,8 @@ impl Connection {
         }
     }
 
-    /// The peer has hung up, or was silent for too long.
+    /// Ends the connection without a close handshake, for example after a disconnect or missed
+    /// heartbeats.
     pub fn lost(&mut self, why: &str) {
         if self.phase == Phase::Running {
             tracing::info!(connection = self.log_name(), "{why}");

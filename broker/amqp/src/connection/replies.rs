@@ -1,6 +1,8 @@
-//! Direct replies to consumers on other nodes, in confirm mode: their confirms wait for what those nodes say.
+//! Direct replies, published in confirm mode, whose consumer is on another node.
 //!
-//! The connection goes on meanwhile. A reply that was not taken comes back before its confirm, or is refused.
+//! The confirm waits for that node's answer while the connection keeps processing input. A reply
+//! that is not accepted is returned ahead of its confirm if it is mandatory. Otherwise it is
+//! nacked, unless its consumer is gone.
 
 use std::sync::Arc;
 
@@ -12,25 +14,26 @@ use super::confirms::Pending;
 use super::core::Core;
 use crate::channel::put_return;
 
-/// What a reply counts at least of the bytes that a connection may have unconfirmed: so few connections cannot use up the questions
-/// that a node may have open.
+/// Minimum bytes that a reply counts against the in-flight limit, so that a few connections cannot
+/// use up the requests that a node may have outstanding.
 const REPLY_BYTES_MIN: usize = 4 << 10;
 
-/// A reply that is on its way.
+/// A direct reply in flight to another node.
 #[derive(Debug)]
 pub struct SentReply {
     /// The publisher's channel.
     pub channel: u16,
-    /// The tag of its confirm.
+    /// The confirm tag of the publish.
     pub tag: u64,
-    /// What comes back if it is not taken: a mandatory one.
+    /// The message to return if it is not accepted; set only for a mandatory publish.
     pub mandatory: Option<Message>,
-    /// Its consumer's node was asked with this.
+    /// Completed with the answer of the consumer's node.
     pub ticket: Arc<Ticket>,
 }
 
 impl Core {
-    /// Sends a reply to the node `home`. Its confirm, which is noted already, waits for the answer.
+    /// Sends a reply to node `home`. The caller has recorded its confirm, which waits for that
+    /// node's answer.
     pub fn send_reply(
         &mut self,
         home: u64,
@@ -52,7 +55,8 @@ impl Core {
         });
     }
 
-    /// All replies of a batch are answered: those that were not taken come back, or are refused.
+    /// Returns or nacks the replies of `pending` that were not accepted. All of them have been
+    /// answered.
     pub(super) fn settle_replies(&mut self, pending: &mut Pending) {
         for reply in pending.replies.drain(..) {
             let taken = match reply.ticket.get() {

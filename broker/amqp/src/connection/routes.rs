@@ -1,23 +1,25 @@
-//! Where messages went lately: a cache of routes, valid for one version of the topology.
+//! A per-connection cache of routing results, valid for one version of the topology.
 
 use leveret_node::Route;
 use rustc_hash::FxHashMap;
 
-/// Routes kept by one connection at most. Those that came first stay, so that a connection that goes round more queues finds some of them.
+/// Maximum number of cached routes. A full cache evicts nothing, so a connection that cycles
+/// through more routes still gets some hits.
 const ROUTES_MAX: usize = 16 * 1024;
-/// Queues of a route that is kept.
+/// Maximum number of queues in a cached route.
 const QUEUES_MAX: usize = 1024;
-/// Queues of all routes that are kept, together: with their keys they have some 3 MiB.
+/// Maximum number of queues in all cached routes together: about 3 MiB with their keys.
 const PLACES_MAX: usize = 64 * 1024;
 
-/// See the module. A key is the exchange's name, its length before it, and the routing key.
+/// Maps an exchange and a routing key to a route. A key is the length of the exchange name, the
+/// name, and the routing key.
 #[derive(Debug, Default)]
 pub struct RouteCache {
     version: u64,
     last_key: Vec<u8>,
     last: Option<Route>,
     routes: FxHashMap<Box<[u8]>, Route>,
-    /// Queues of all of them.
+    /// The number of queues in all cached routes.
     places: usize,
 }
 
@@ -39,7 +41,7 @@ impl RouteCache {
             && rest.ends_with(routing_key)
     }
 
-    /// The route, if it is known and nothing has changed since.
+    /// Returns the cached route, unless the topology version has changed.
     #[inline]
     pub fn get(&mut self, version: u64, exchange: &[u8], routing_key: &[u8]) -> Option<Route> {
         if version != self.version {
@@ -61,7 +63,8 @@ impl RouteCache {
         route
     }
 
-    /// Takes the route that was got or put last back, for a next message to the same place: so none of them counts a reference.
+    /// Takes back the route of the last `get` or `put`, so that consecutive messages with the same
+    /// key do not touch its reference count.
     #[inline]
     pub fn give_back(&mut self, route: Route) {
         if !self.last_key.is_empty() {
@@ -69,7 +72,7 @@ impl RouteCache {
         }
     }
 
-    /// Keeps a route that was found under `version`.
+    /// Caches a route that was computed under topology version `version`.
     pub fn put(&mut self, version: u64, exchange: &[u8], routing_key: &[u8], route: Route) {
         if route.len() > QUEUES_MAX {
             return;
@@ -86,7 +89,7 @@ impl RouteCache {
         self.last = None;
     }
 
-    /// Forgets everything.
+    /// Empties the cache.
     pub fn clear(&mut self) {
         self.last_key.clear();
         self.last = None;
@@ -114,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_keys_do_not_run_into_each_other() {
+    fn exchange_name_and_routing_key_do_not_collide() {
         let mut cache = RouteCache::default();
         let (one, other, third) = (route(), route(), route());
         cache.put(1, b"ab", b"c", one.clone());
@@ -123,7 +126,7 @@ mod tests {
         let mut before = None;
         for _ in 0..2 {
             assert!(is(cache.get(1, b"ab", b"c"), &one));
-            // It is there again, also if it was not given back.
+            // The route stays cached even if the caller does not give it back.
             before = before.or_else(|| cache.get(1, b"ab", b"c"));
             cache.give_back(before.clone().expect("a route"));
             assert!(is(cache.get(1, b"ab", b"c"), &one));
@@ -136,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_the_topology_or_of_permissions_forgets_everything() {
+    fn new_topology_version_empties_the_cache() {
         let mut cache = RouteCache::default();
         cache.put(1, b"x", b"k", route());
         assert!(cache.get(2, b"x", b"k").is_none());
@@ -144,13 +147,13 @@ mod tests {
         let now = route();
         cache.put(2, b"x", b"k", now.clone());
         assert!(is(cache.get(2, b"x", b"k"), &now));
-        // A route that was found before the change, and kept after it, is not served either.
+        // A route computed before the change but stored after it is not served either.
         cache.put(1, b"x", b"k", route());
         assert!(cache.get(2, b"x", b"k").is_none());
     }
 
     #[test]
-    fn it_stays_small() {
+    fn cache_size_is_bounded() {
         let mut cache = RouteCache::default();
         for key in 0..3 * ROUTES_MAX as u32 {
             cache.put(1, b"x", &key.to_be_bytes(), route());

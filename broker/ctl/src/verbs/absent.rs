@@ -1,8 +1,8 @@
-//! Verbs that RabbitMQ's tools have and these have not: who calls one is told why, and what there is instead.
+//! RabbitMQ commands that Leveret does not implement, each with the reason or an alternative.
 
 use super::super::tools::Tool;
 
-/// Each with the tool that has it in RabbitMQ.
+/// RabbitMQ's tool, the command, and the explanation to print.
 const ABSENT: &[(Tool, &str, &str)] = &[
     (Tool::Ctl, "eval", ERLANG),
     (Tool::Ctl, "eval_file", ERLANG),
@@ -69,7 +69,8 @@ const ABSENT: &[(Tool, &str, &str)] = &[
 const ERLANG: &str = "it is about Erlang's run-time system, which is not here";
 const PLAIN: &str = "settings are not encrypted here: keep their file readable for its owner alone";
 
-/// Why a tool has not got a verb that RabbitMQ's of this name has. `leveret ctl` stands for all of them.
+/// Explains why `tool` lacks a command that its RabbitMQ namesake has. `leveret ctl` covers every
+/// tool.
 pub fn why(tool: Tool, name: &str) -> Option<&'static str> {
     let is_meant = |of: Tool| of == tool || tool == Tool::Leveret;
     let found = ABSENT
@@ -83,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_absent_is_not_there() {
+    fn unsupported_commands_are_explained_and_not_in_the_table() {
         for (tool, name, _) in ABSENT {
             assert!(super::super::find(name).is_none(), "{name}");
             assert!(why(*tool, name).is_some() && why(Tool::Leveret, name).is_some());

@@ -1,4 +1,4 @@
-//! Health checks, and what a node tells of itself.
+//! Command table for health checks and node diagnostics.
 
 use super::super::args::{Switch, Takes, switch};
 use super::{Verb, verb, with};
@@ -22,7 +22,7 @@ const EXPIRY: &[Switch] = &[
     switch("unit", None, Takes::Text),
 ];
 
-/// See the module.
+/// The commands, in help order.
 pub const VERBS: &[Verb] = &[
     verb(
         "server_version",

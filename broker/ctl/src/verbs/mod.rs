@@ -1,4 +1,6 @@
-//! The verbs: how each is called. What is said before a result is in `banner`, what lists can show in `columns`.
+//! The command table: each command's name, arguments, switches and help text.
+//!
+//! Banners are in `banner`, and the columns of lists are in `columns`.
 
 pub mod absent;
 mod diagnostics;
@@ -8,36 +10,36 @@ mod tracing;
 
 use super::args::Switch;
 
-/// A verb.
+/// The definition of a CLI command.
 #[derive(Debug)]
 pub struct Verb {
-    /// Its name.
+    /// The command name.
     pub name: &'static str,
     /// What follows the name in its usage line.
     pub usage: &'static str,
-    /// Fewest arguments.
+    /// Minimum number of arguments.
     pub args_min: usize,
-    /// Most arguments.
+    /// Maximum number of arguments.
     pub args_max: usize,
-    /// Switches beside the global ones.
+    /// Switches in addition to the global ones.
     pub switches: &'static [Switch],
     /// One line of help.
     pub about: &'static str,
 }
 
 impl Verb {
-    /// Whether an argument is a password: then the arguments are not repeated in messages.
+    /// Whether an argument is a password. Error messages then do not echo the arguments.
     pub fn is_secret(&self) -> bool {
         PASSWORD_VERBS.contains(&self.name)
     }
 
-    /// Whether a password that is not among the arguments is read from standard input.
+    /// Whether `args` arguments omit only the password, which is then read from standard input.
     pub fn takes_password(&self, args: usize) -> bool {
         self.is_secret() && args + 1 == self.args_max
     }
 }
 
-/// Verbs whose last argument is a password.
+/// Commands whose last argument is a password.
 pub(crate) const PASSWORD_VERBS: &[&str] = &[
     "add_user",
     "change_password",
@@ -65,10 +67,10 @@ const fn with(verb: Verb, switches: &'static [Switch]) -> Verb {
     Verb { switches, ..verb }
 }
 
-/// As many arguments as there are.
+/// No limit on the number of arguments.
 const ANY: usize = usize::MAX;
 
-/// All verbs, in the order of the help.
+/// All commands, in help order.
 pub fn all() -> impl Iterator<Item = &'static Verb> {
     let tables = [
         table::VERBS,
@@ -79,12 +81,12 @@ pub fn all() -> impl Iterator<Item = &'static Verb> {
     tables.into_iter().flatten()
 }
 
-/// The verb of this name.
+/// Looks up a command by name.
 pub fn find(name: &str) -> Option<&'static Verb> {
     all().find(|verb| verb.name == name)
 }
 
-/// The verb, of those for which `has` holds, that somebody who wrote `name` most likely meant.
+/// Suggests the command closest to a mistyped `name`, among those that `has` accepts.
 pub fn nearest(name: &str, has: impl Fn(&str) -> bool) -> Option<&'static str> {
     all()
         .filter(|verb| has(verb.name))
@@ -94,7 +96,7 @@ pub fn nearest(name: &str, has: impl Fn(&str) -> bool) -> Option<&'static str> {
         .map(|(_, nearest)| nearest)
 }
 
-/// Letters to put in, leave out or change to make one word of the other.
+/// The Levenshtein distance between two words.
 fn distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
@@ -114,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_there_once() {
+    fn command_names_are_unique() {
         for (at, verb) in all().enumerate() {
             assert!(
                 all().skip(at + 1).all(|v| v.name != verb.name),
@@ -125,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slip_of_the_finger_is_understood() {
+    fn typo_suggests_nearest_command() {
         assert_eq!(nearest("list_userz", |_| true), Some("list_users"));
         assert_eq!(nearest("list_userz", |name| name == "ping"), None);
         assert_eq!(nearest("add_vhots", |_| true), Some("add_vhost"));

@@ -1,4 +1,4 @@
-//! Starting, stopping, upgrades, members of queues, plugins.
+//! Command table for lifecycle, upgrades, queue replicas, shovels and plugins.
 
 use super::super::args::{Switch, Takes, switch};
 use super::{ANY, Verb, verb, with};
@@ -27,7 +27,7 @@ const PLUGINS: &[Switch] = &[
     switch("all", None, Takes::Nothing),
 ];
 
-/// See the module.
+/// The commands, in help order.
 pub const VERBS: &[Verb] = &[
     with(
         verb(

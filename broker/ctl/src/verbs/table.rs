@@ -1,4 +1,5 @@
-//! Users, permissions, policies, lists, the cluster: what `rabbitmqctl` has above all.
+//! Command table for the core of `rabbitmqctl`: users, permissions, policies, lists and the
+//! cluster.
 
 use super::super::args::{Switch, Takes, switch};
 use super::{ANY, Verb, verb, with};
@@ -40,7 +41,7 @@ const DEFINITIONS: &[Switch] = &[
     switch("skip-if-unchanged", None, Takes::Nothing),
 ];
 const STATUS: &[Switch] = &[switch("unit", None, Takes::Text)];
-/// Every node keeps its data on its disk, whatever is said.
+/// Accepted and ignored: every node is a disc node.
 const JOIN: &[Switch] = &[
     switch("disc", None, Takes::Nothing),
     switch("ram", None, Takes::Nothing),
@@ -52,7 +53,7 @@ const SHUTDOWN: &[Switch] = &[
     switch("no-wait", None, Takes::Nothing),
 ];
 
-/// See the module.
+/// The commands, in help order.
 pub const VERBS: &[Verb] = &[
     verb(
         "help",

@@ -1,4 +1,4 @@
-//! Tracing: the firehose of RabbitMQ, and the way of single messages.
+//! Command table for RabbitMQ's firehose, message tracing and logging.
 
 use super::super::args::{Switch, Takes, switch};
 use super::{Verb, verb, with};
@@ -11,7 +11,7 @@ const TRACE: &[Switch] = &[
     switch("record", None, Takes::Nothing),
 ];
 
-/// See the module.
+/// The commands, in help order.
 pub const VERBS: &[Verb] = &[
     verb(
         "trace_on",

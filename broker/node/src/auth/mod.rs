@@ -2,21 +2,21 @@
 
 use leveret_topology::Name;
 
-/// Who is at the other end, once the handshake is over.
+/// The authenticated client of a connection, and the capabilities that it announced.
 #[derive(Debug, Clone)]
 pub struct Principal {
     /// The user.
     pub user: Name,
     /// The virtual host.
     pub vhost: Name,
-    /// The user may publish under another name.
+    /// The user may set the `user_id` property to another user's name.
     pub impersonator: bool,
-    /// The client understands basic.cancel from the server.
+    /// The client accepts basic.cancel from the server.
     pub cancel_notify: bool,
-    /// The client understands connection.blocked.
+    /// The client accepts connection.blocked.
     pub blocked_notify: bool,
-    /// No alarm keeps it from publishing.
+    /// Resource alarms do not block the client's publishes.
     pub ignores_alarms: bool,
-    /// For the topic permissions' `{client_id}`.
+    /// The value of `{client_id}` in topic permissions.
     pub client_id: Option<String>,
 }

@@ -1,6 +1,8 @@
-//! Members that lack much of a group's log: a majority that needs one of them waits until it has that.
+//! Tracks members that lag far behind in a group's log. A quorum that needs such a member stalls
+//! until it has caught up.
 //!
-//! Only the group's leader knows. It tells all, so that no node is stopped in whose place such a member would have to vote.
+//! Only the group's leader knows the lag. It broadcasts it, so that no node is drained whose vote a
+//! lagging member would have to replace.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -13,17 +15,17 @@ use parking_lot::Mutex;
 use super::Mirror;
 use crate::cluster::rpc::frames::kind;
 
-/// What a leader said counts for so long.
+/// How long a leader's report stays valid.
 const SAID: Duration = Duration::from_secs(1);
 
 type Member = (GroupId, MemberId);
 
-/// What leaders said, and when.
+/// When each member was last reported as lagging.
 #[derive(Default)]
 pub(crate) struct Behind(Mutex<BTreeMap<Member, Instant>>);
 
 impl Behind {
-    /// A group's leader said it of a member.
+    /// Records a leader's report that a member lags.
     pub(crate) fn heard(&self, member: Member) {
         let mut said = self.0.lock();
         said.retain(|_, at| at.elapsed() < SAID);
@@ -37,12 +39,13 @@ impl Behind {
 }
 
 impl Mirror {
-    /// Whether a member lacks much of a group's log, as its leader says.
+    /// Whether the group's leader recently reported that a member lags.
     pub(crate) fn is_behind(&self, group: GroupId, member: MemberId) -> bool {
         self.behind.has((group, member))
     }
 
-    /// Tells all who is there, and lacks much of what this node leads. `before`: who did at the last look.
+    /// Broadcasts the reachable voters that lag in the groups that this node leads. `before` holds
+    /// those that lagged at the previous call.
     pub(crate) fn tell_behind(&self, before: &mut BTreeSet<Member>) {
         let up = self.up_nodes();
         let mut now = BTreeSet::new();
@@ -58,7 +61,8 @@ impl Mirror {
             let behind = membership.voter_ids().filter(lacks);
             now.extend(behind.map(|member| (raft.group(), member)));
         }
-        // Whoever has just been elected does not know yet what the others have.
+        // Require two observations in a row: a new leader does not know its followers' progress
+        // yet.
         for (group, member) in now.intersection(before) {
             self.behind.heard((*group, *member));
             self.broadcast(kind::IS_BEHIND, *group, &member.to_le_bytes());
@@ -72,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_said_of_a_member_is_forgotten() {
+    fn lag_report_expires() {
         let behind = Behind::default();
         behind.heard((256, 1));
         assert!(behind.has((256, 1)) && !behind.has((257, 1)));

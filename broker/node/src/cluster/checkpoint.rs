@@ -1,4 +1,4 @@
-//! Checkpoints of all groups, and what may leave the journal after them.
+//! Checkpoints all groups and reclaims the journal segments that they make obsolete.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,15 +8,17 @@ use leveret_cluster::reclaim::{LIVE_SHARE, Live, ReclaimError, to_empty};
 
 use super::Mirror;
 
-/// Groups of which a checkpoint is written at one time. Each waits for several syncs, which the disk does together.
+/// Number of groups checkpointed concurrently. Each waits for several fsyncs, which the disk can
+/// batch.
 const AT_ONCE: usize = 6;
 
 impl Mirror {
-    /// One round of checkpoints of all groups; then segments go that neither a log nor a live message needs, and at most about so many bytes of messages
-    /// move out of those that are mostly dead. Answers how many segments went. Not to be called on a thread of the runtime.
+    /// Checkpoints all groups, then removes the segments that no log and no live message needs.
+    /// Relocates up to about `relocate_bytes_max` bytes of messages out of mostly dead segments.
+    /// Returns the number of segments removed. Blocks: do not call on a runtime thread.
     ///
     /// # Errors
-    /// The text says which group has no checkpoint, or which segment stays.
+    /// Returns an error if a checkpoint fails or a segment cannot be removed.
     pub fn reclaim(&self, relocate_bytes_max: u64) -> Result<usize, String> {
         let (Some(runtime), Some(node), Some(metadata)) =
             (self.runtime.get(), self.node(), self.metadata.get())
@@ -26,7 +28,8 @@ impl Mirror {
         if self.generations.any_between() {
             return Ok(0);
         }
-        // Before and after: what a checkpoint was made of lies between.
+        // Collect the live segments before and after the checkpoints: the checkpointed state lies
+        // between the two.
         let mut before = BTreeMap::new();
         for mirrored in &self.groups {
             mirrored.group.live(&mut before);
@@ -35,14 +38,15 @@ impl Mirror {
         let rafts = self.groups.iter().filter_map(|m| m.raft.get());
         let rafts: Vec<_> = std::iter::once(Arc::clone(metadata)).chain(rafts).collect();
         let covered = stream::iter(&rafts).map(|raft| async move {
-            // Before the checkpoint, which says where replay begins: what is purged later keeps its segments until the next round.
+            // Purge first, because the checkpoint fixes where replay begins. Entries purged later
+            // keep their segments until the next round.
             raft.purge().await?;
             raft.checkpoint().await
         });
         let covered: Vec<_> = runtime.block_on(covered.buffered(AT_ONCE).collect());
         for (raft, covered) in rafts.iter().zip(covered) {
             let covered = match covered {
-                // It is another one by now.
+                // The group is being recreated, so this Raft instance is obsolete.
                 Err(_) if self.generations.any_between() => return Ok(0),
                 covered => covered.map_err(|e| format!("group {}: {e}", raft.group()))?,
             };
@@ -54,7 +58,8 @@ impl Mirror {
             mirrored.group.live(&mut live);
         }
         if self.generations.any_between() {
-            // Until its new checkpoint is there, a group needs the record that says that the log before is dropped.
+            // Until its new checkpoint exists, a recreated group needs the record that drops its
+            // old log.
             return Ok(0);
         }
         let journal = node.store().journal();
@@ -81,7 +86,8 @@ impl Mirror {
         Ok(removed)
     }
 
-    /// Moves what lives in segments that are mostly dead to the journal's end; the next round removes them.
+    /// Copies the live messages of mostly dead segments to the end of the journal. The next round
+    /// removes the segments.
     pub(crate) fn relocate(&self, segments: &[u32], bytes_max: u64) -> Result<(), ReclaimError> {
         let mut left = bytes_max;
         let mut last = None;
@@ -94,7 +100,7 @@ impl Mirror {
             last = last.max(at);
         }
         if let (Some(last), Some(node)) = (last, self.node()) {
-            // A checkpoint that knows the new places must not outlive them.
+            // The copies must be durable before a checkpoint refers to their locations.
             node.store().journal().wait_durable(last)?;
         }
         Ok(())

@@ -1,9 +1,10 @@
-//! How this node's clock stands to those of the others.
+//! Estimates the offset between this node's clock and each peer's.
 //!
-//! A message's age counts from when its client's node took it, and entries have that time by that node's clock. The group's leader may hear of it much
-//! later: the session had no leader, or the leader's process stood still while the batch lay in its socket. So it has to know by how much
-//! the two clocks differ, and before the batch comes: each node asks the others for their clocks all the time, and before it tells one of them who leads
-//! what, as the answer comes before all that a session sends then.
+//! A message's age counts from when the publisher's node received it, and its entry has that time
+//! by that node's clock. The leader may see it much later, if the session had no leader or the
+//! leader's process was paused. So the leader must know the offset before the batch arrives. Each
+//! node polls its peers' clocks, and also asks just before it announces its leaderships to a peer:
+//! the response then precedes everything that the peer's sessions send.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,26 +16,29 @@ use parking_lot::Mutex;
 use super::Mirror;
 use crate::cluster::rpc::Matter;
 
-/// An answer that took longer says little of when the other clock was read: this process may have stood still.
+/// A slower response says little about when the peer read its clock: this process may have been
+/// paused.
 const PROMPT_MS: u64 = 500;
-/// Clocks that differ by so much are an operator's matter: with another leader its clock counts for what waits already.
+/// Offsets from this size on are logged. After a leader change, queued messages expire by the new
+/// leader's clock.
 const FAR_MS: u64 = 2_000;
-/// How often that is said of a node.
+/// Minimum interval between two warnings about the same peer.
 const TELL_MS: u64 = 600_000;
 
 struct Known {
     incarnation: u64,
     ahead_ms: i64,
-    /// When it was said that the clocks differ.
+    /// When the offset was last logged.
     said_ms: Option<u64>,
 }
 
-/// See the module. Times are milliseconds; each process has a clock of its own, which does not go back.
+/// Clock offsets by peer, in milliseconds. Each process has its own monotonic clock.
 #[derive(Default)]
 pub(crate) struct Clocks(Mutex<BTreeMap<u64, Known>>);
 
 impl Clocks {
-    /// A process that was asked at `asked_ms` has answered with its clock. Answers how far this node's is ahead, if an operator is to know.
+    /// Records the clock of a process that was asked at `asked_ms`. Returns how far this node's
+    /// clock is ahead if that should be logged.
     fn told(&self, whose: SessionId, clock_ms: u64, asked_ms: u64, now_ms: u64) -> Option<i64> {
         let mut known = self.0.lock();
         let last = known.get(&whose.node);
@@ -43,7 +47,7 @@ impl Clocks {
         if last.is_some() && !is_prompt {
             return None;
         }
-        // As if the answer had taken no time: so no message counts as older than it is.
+        // Assume that the response took no time, so that no message counts as older than it is.
         let ahead_ms = now_ms.wrapping_sub(clock_ms).cast_signed();
         let said_ms = last.and_then(|k| k.said_ms);
         let is_said = said_ms.is_some_and(|at| now_ms.saturating_sub(at) < TELL_MS);
@@ -57,7 +61,7 @@ impl Clocks {
         says.then_some(ahead_ms)
     }
 
-    /// How far this node's clock is ahead of a process's.
+    /// How far this node's clock is ahead of that of the process `of`.
     fn ahead_ms(&self, of: SessionId) -> Option<i64> {
         let known = self.0.lock();
         let known = known.get(&of.node)?;
@@ -66,7 +70,7 @@ impl Clocks {
 }
 
 impl Mirror {
-    /// How far this node's clock is ahead of that of a session's process; `None`: not known.
+    /// How far this node's clock is ahead of that of a session's process; `None` if unknown.
     pub(crate) fn ahead_ms(&self, of: SessionId) -> Option<i64> {
         match of == self.session {
             true => Some(0),
@@ -74,13 +78,13 @@ impl Mirror {
         }
     }
 
-    /// What this node says to another that asks for its clock: `clock u64, incarnation u64`.
+    /// Encodes the response to a clock request: `clock u64, boot u64`.
     pub(crate) fn own_clock(&self) -> Vec<u8> {
         let words = [self.now_ms(), self.session.incarnation];
         words.into_iter().flat_map(u64::to_le_bytes).collect()
     }
 
-    /// Asks another node for its clock.
+    /// Asks a peer for its clock and records the offset.
     pub(crate) fn ask_clock(self: &Arc<Self>, node: u64) {
         let (mirror, asked_ms) = (Arc::clone(self), self.now_ms());
         let told = move |answer: Option<Bytes>| {
@@ -120,25 +124,25 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_lay_in_the_socket_says_nothing_of_a_clock_that_is_known() {
+    fn delayed_response_does_not_change_known_offset() {
         let clocks = Clocks::default();
         assert_eq!(clocks.ahead_ms(process(1)), None);
         clocks.told(process(1), 7_000, 10_000, 10_002);
         assert_eq!(clocks.ahead_ms(process(1)), Some(3_002));
-        // This process was stopped.
+        // This process was paused.
         clocks.told(process(1), 7_200, 10_200, 25_000);
         assert_eq!(clocks.ahead_ms(process(1)), Some(3_002));
-        // The other machine was.
+        // The peer's machine was suspended.
         clocks.told(process(1), 17_000, 25_100, 25_101);
         assert_eq!(clocks.ahead_ms(process(1)), Some(8_101));
     }
 
     #[test]
-    fn clocks_that_differ_are_told_of_now_and_then() {
+    fn clock_skew_warning_is_rate_limited() {
         let clocks = Clocks::default();
         let told = |clock_ms, asked_ms, now_ms| clocks.told(process(1), clock_ms, asked_ms, now_ms);
         assert_eq!(told(9_000, 10_000, 10_001), None);
-        // The answer lay in the socket.
+        // The response was delayed in the socket.
         assert_eq!(told(10_000, 11_000, 19_000), None);
         assert_eq!(told(15_000, 20_000, 20_001), Some(5_001));
         assert_eq!(told(15_200, 20_200, 20_201), None);
@@ -148,11 +152,11 @@ mod tests {
     }
 
     #[test]
-    fn another_process_has_another_clock() {
+    fn offset_is_reset_when_peer_restarts() {
         let clocks = Clocks::default();
         clocks.told(process(1), 7_000, 10_000, 10_002);
         assert_eq!(clocks.ahead_ms(process(2)), None);
-        // Better than nothing.
+        // A slow response is used if nothing is known about the process.
         clocks.told(process(2), 12_000, 10_500, 11_500);
         assert_eq!(clocks.ahead_ms(process(2)), Some(-500));
         assert_eq!(clocks.ahead_ms(process(1)), None);

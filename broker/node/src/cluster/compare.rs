@@ -1,9 +1,10 @@
-//! Whether all mirrors are equal at the same index: what `check_mirrors` asks.
+//! `check_mirrors`: verifies that all replicas of each group are equal at the same log index.
 //!
-//! The node that is asked makes a check of the next number and asks every node for it. Each node proposes it in the groups that it leads,
-//! waits until its own mirrors have applied it, and answers what they noted (`mirror::noted`). So all digests of a group are of one index, however
-//! many entries are on their way, and nothing stands still for it. A group whose members have not all noted the same entry (a leader went, a
-//! mirror was given a snapshot) is asked again with the next number, until the time is up.
+//! The coordinating node numbers a check and sends it to every node. Each node proposes the check
+//! in the groups that it leads, waits until its own replicas have applied it, and returns the
+//! digests that they recorded. All digests of a group thus refer to one index, however many entries
+//! are in flight, and no group pauses. If the members recorded different entries (after a leader
+//! change or a snapshot), the group is checked again under the next number until the timeout.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,23 +20,23 @@ use serde::{Deserialize, Serialize};
 use super::Mirror;
 use crate::cluster::rpc::Matter;
 
-/// How long the first check is waited for; each later one twice as long as the one before.
+/// Timeout of the first round. It doubles with each further round.
 const FIRST: Duration = Duration::from_secs(4);
-/// Between two looks at what this node's mirrors have applied.
+/// Poll interval while the local replicas apply a check.
 const LOOK: Duration = Duration::from_millis(10);
-/// How much longer than a node waits its answer is waited for.
+/// Extra time allowed for a peer's response, beyond the time that the peer itself waits.
 const ANSWER: Duration = Duration::from_secs(1);
-/// A node waits no longer for its own mirrors, whatever it is asked.
+/// Upper limit on how long a node waits for its replicas, whatever the request says.
 const PATIENCE_MAX: Duration = Duration::from_secs(60);
 
-/// See `mirror::noted`.
+/// This node's check counter and its recent metadata digests.
 #[derive(Debug, Default)]
 pub struct Compared {
     last: AtomicU64,
     metadata: Mutex<Noted>,
 }
 
-/// A question to a node.
+/// A request to run one check on the given groups.
 #[derive(Debug, Serialize, Deserialize)]
 struct Question {
     id: CheckId,
@@ -43,37 +44,37 @@ struct Question {
     within_ms: u64,
 }
 
-/// What a node's mirrors noted, by group.
+/// The digests that a node's replicas recorded, by group.
 type Answer = BTreeMap<GroupId, Seen>;
 
-/// What is known of one mirror.
+/// The result of a check for one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mirrors {
-    /// What it was.
+    /// The replica applied the check and recorded this digest.
     Seen(Seen),
-    /// Its node has answered; the mirror has not applied the check in time.
+    /// The node responded, but the replica did not apply the check in time.
     Behind,
-    /// Its node has not answered, or is not there.
+    /// The node did not respond or is unreachable.
     Silent,
 }
 
-/// One group.
+/// The result of a check for one group.
 #[derive(Clone, Debug)]
 pub struct GroupCheck {
-    /// Its number.
+    /// The group's id.
     pub group: GroupId,
-    /// Its members' nodes, and what is known of each.
+    /// The result for each member, by node id.
     pub members: BTreeMap<u64, Mirrors>,
 }
 
-/// What came of a group's comparison.
+/// The outcome of comparing a group's replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// All members were equal at one index.
     Equal,
     /// Two members differed at one index.
     Different,
-    /// Not all members were seen at one index; those that were are equal.
+    /// Not all members reported the same index, and no difference was found among those that did.
     Unknown,
 }
 
@@ -97,7 +98,7 @@ impl GroupCheck {
         })
     }
 
-    /// What came of it.
+    /// Compares the members' digests.
     pub fn verdict(&self) -> Verdict {
         let mut at: BTreeMap<u64, &str> = BTreeMap::new();
         for seen in self.seen() {
@@ -113,7 +114,7 @@ impl GroupCheck {
 }
 
 impl Mirror {
-    /// This node's metadata come to a check.
+    /// Records the metadata digest when the metadata group applies a check.
     pub(crate) fn note(&self, id: CheckId, look: impl FnOnce() -> Seen) {
         self.compared.metadata.lock().note(id, look);
     }
@@ -126,7 +127,7 @@ impl Mirror {
         }
     }
 
-    /// Proposes a check to a group that this node leads, once in an era.
+    /// Proposes a check to a group that this node leads, at most once per era.
     fn propose_check(&self, group: GroupId, id: CheckId, before: Option<Leader>) -> Option<Leader> {
         let leader = self.own_leader(group).filter(|now| Some(*now) != before)?;
         if group != METADATA_GROUP {
@@ -137,7 +138,7 @@ impl Mirror {
         Some(leader)
     }
 
-    /// What this node's mirrors noted at a check, for those groups where they did so in time.
+    /// Runs a check on this node. Returns the digests of the replicas that applied it in time.
     fn answer_check(&self, question: &Question) -> Answer {
         let within = Duration::from_millis(question.within_ms).min(PATIENCE_MAX);
         let until = Instant::now() + within;
@@ -165,13 +166,13 @@ impl Mirror {
         }
     }
 
-    /// Answers another node's question; `None`: it cannot be read.
+    /// Handles a peer's check request. Returns `None` if it is malformed.
     pub(crate) fn answer_question(&self, body: &[u8]) -> Option<Vec<u8>> {
         let question = serde_json::from_slice(body).ok()?;
         serde_json::to_vec(&self.answer_check(&question)).ok()
     }
 
-    /// Who is in a group, as this node knows.
+    /// The nodes in a group's membership, as this node knows it.
     fn members_of(&self, group: GroupId) -> BTreeSet<u64> {
         let raft = match self.mirrored(group) {
             Some(mirrored) => mirrored.raft.get(),
@@ -183,7 +184,8 @@ impl Mirror {
         })
     }
 
-    /// Compares the mirrors of all groups, for about so long at most. Not to be called on a thread that serves connections.
+    /// Compares the replicas of all groups, for about the given time at most. Blocks: do not call
+    /// on a thread that serves connections.
     pub fn compare(&self, patience: Duration) -> Vec<GroupCheck> {
         let until = Instant::now() + patience;
         let queues = self.groups().iter().map(|m| m.group.id());
@@ -197,7 +199,7 @@ impl Mirror {
             open.retain(|group| {
                 let members = self.members_of(*group);
                 let check = GroupCheck::of(*group, &members, &answers);
-                // Nobody waits for a node that is not there.
+                // Do not wait for an unreachable node.
                 let awaited = check.members.iter().any(|(node, member)| match member {
                     Mirrors::Seen(_) => false,
                     Mirrors::Behind => true,
@@ -215,7 +217,7 @@ impl Mirror {
         }
     }
 
-    /// Asks all nodes for the next check, and this one.
+    /// Runs the next check on all nodes, including this one.
     fn ask_check(&self, groups: &[GroupId], within: Duration) -> BTreeMap<u64, Answer> {
         let number = self.compared.last.fetch_add(1, Ordering::AcqRel) + 1;
         let question = Question {
@@ -256,20 +258,20 @@ mod tests {
             (*node, seen.map(|seen| (256, seen)).into_iter().collect())
         });
         let mut answers: BTreeMap<u64, Answer> = answers.collect();
-        // What is not of a member does not count.
+        // A response from a non-member is ignored.
         answers.insert(99, Answer::new());
         GroupCheck::of(256, &nodes, &answers).verdict()
     }
 
     #[test]
-    fn equal_is_what_all_were_at_one_index() {
+    fn verdict_is_equal_only_if_all_digests_match_at_one_index() {
         let (a, b) = (Some((7, "a")), Some((7, "b")));
         assert_eq!(check(&[(1, a), (2, a), (3, a)]), Verdict::Equal);
         assert_eq!(check(&[(1, a), (2, a), (3, b)]), Verdict::Different);
         assert_eq!(check(&[(1, a), (2, b), (3, None)]), Verdict::Different);
         assert_eq!(check(&[(1, a), (2, a), (3, None)]), Verdict::Unknown);
         assert_eq!(check(&[]), Verdict::Unknown);
-        // Two leaders proposed the check, and one mirror saw the second entry only.
+        // Two leaders proposed the check, and one replica saw only the second entry.
         let later = Some((9, "c"));
         assert_eq!(check(&[(1, a), (2, a), (3, later)]), Verdict::Unknown);
         let differs = [(1, later), (2, a), (3, Some((9, "d")))];
@@ -277,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_answer_and_who_is_behind_are_told_apart() {
+    fn unresponsive_node_is_distinguished_from_lagging_replica() {
         let members = BTreeSet::from([1, 2]);
         let answers = BTreeMap::from([(1, Answer::new())]);
         let check = GroupCheck::of(256, &members, &answers);

@@ -1,39 +1,47 @@
-//! A disk that takes nothing any more, or has no room for the metadata, while the others go on without it.
+//! Stops the node if its disk stalls, or has no space for the metadata, while the rest of the
+//! cluster makes progress.
 //!
-//! What it does not take waits in memory, until the memory alarm blocks publishers on all nodes. And whoever hears of a new leader has to write that down before it
-//! goes on: of group 0 it would apply nothing, and changes of the metadata wait for every node that is heard. So the process ends, as it does after a
-//! write that failed.
+//! Unwritten data piles up in memory until the memory alarm blocks publishers on all nodes. A
+//! member must also persist a new leader's term before it continues, so this node would apply no
+//! metadata, and metadata changes wait for every reachable node. The process therefore exits, as it
+//! does after a failed write.
 //!
-//! It is the same with a disk that has no room for the checkpoint of a snapshot of the metadata: group 0 applies nothing before that is written.
+//! The same holds if the disk has no space to checkpoint a metadata snapshot: the metadata group
+//! applies nothing until that is written.
 
 use leveret_storage::Location;
 
 use super::Mirror;
 
-/// Milliseconds between two looks.
+/// Interval between two checks.
 const LOOK_MS: u64 = 250;
-/// Looks in a row at which nothing has become durable. A process that was stopped did not look.
+/// Consecutive checks without progress after which the node stops. Counting checks instead of time
+/// excludes periods in which the process was paused.
 const LOOKS_MAX: u32 = 80;
 
-/// How long a disk has taken nothing that waits for it.
+/// Counts for how long the disk has made no progress on pending writes.
 #[derive(Default)]
 pub(crate) struct Standstill {
     durable: Location,
     looks: u32,
-    /// What was committed in the middle of that time. If nothing comes after it, the others' disks may stand still, too.
+    /// The commit count halfway through the stall. If it has not grown since, the peers' disks may
+    /// be stalled too.
     committed: u64,
-    /// Looks in a row at which the metadata waited for room.
+    /// Consecutive checks at which the metadata group waited for free space.
     full: u32,
 }
 
 impl Standstill {
-    /// `waits`: for room for the metadata, and the others can do without this node.
+    /// Records one check, and returns whether the wait for free space has lasted too long. `waits`:
+    /// the metadata group waits for space, and the peers are a majority without this node.
     fn is_full(&mut self, waits: bool) -> bool {
         self.full = if waits { self.full + 1 } else { 0 };
         self.full >= LOOKS_MAX
     }
 
-    /// `end`: of what waits. `committed`: entries, of all groups together. `rest`: looks that may pass before anything is synced for which nobody waits.
+    /// Records one check, and returns whether the disk has stalled for too long. `end` is the end
+    /// of the pending writes and `committed` the sum over all groups. `rest` is the number of
+    /// checks in one background sync interval, during which no progress is expected.
     fn is_over(&mut self, durable: Location, end: Location, committed: u64, rest: u32) -> bool {
         let stands = durable < end && durable == self.durable;
         self.durable = durable;
@@ -46,7 +54,7 @@ impl Standstill {
 }
 
 impl Mirror {
-    /// To be called every quarter of a second.
+    /// Runs one check. Call every 250 ms.
     pub(crate) fn watch_disk(&self, standstill: &mut Standstill) {
         let Some(node) = self.node() else { return };
         let journal = node.store().journal();
@@ -65,7 +73,7 @@ impl Mirror {
         }
     }
 
-    /// Whether the nodes that are heard are a majority without this one.
+    /// Whether the connected peers are a majority without this node.
     fn is_dispensable(&self) -> bool {
         let (voters, mut others) = (self.voters(), self.up_nodes());
         others.remove(&self.id);
@@ -78,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_metadata_may_wait_for_room_for_a_while() {
+    fn full_disk_is_tolerated_until_timeout() {
         let mut disk = Standstill::default();
         assert!(!(1..LOOKS_MAX).any(|_| disk.is_full(true)));
         assert!(!disk.is_full(false));
@@ -87,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_stands_still_if_others_go_on_without_it() {
+    fn stall_is_fatal_only_if_peers_make_progress() {
         let mut disk = Standstill::default();
         let mut looks = |count: u32, durable: fn(u32) -> u32, end, committed: fn(u32) -> u64| {
             (0..count).any(|look| {
@@ -95,10 +103,10 @@ mod tests {
                 disk.is_over(durable, end, committed(look), 1)
             })
         };
-        // There is nothing to be written, or the disk is slow.
+        // The disk is idle, then merely slow.
         assert!(!looks(1000, |_| 64, 64, u64::from));
         assert!(!looks(1000, |look| 128 + look / 70, 4096, u64::from));
-        // All nodes have one disk, and that is away.
+        // All nodes share one disk, and it has stalled.
         assert!(!looks(1000, |_| 1024, 4096, |_| 9));
         assert!(looks(1, |_| 1024, 4096, |_| 10));
         assert!(!looks(1 + LOOKS_MAX, |_| 2048, 4096, u64::from));

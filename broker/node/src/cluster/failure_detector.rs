@@ -1,5 +1,5 @@
-//! Which nodes are there, as this node hears them, and what follows when one is not: for those who wait, for what its connections hold,
-//! and for its place in the metadata.
+//! Tracks which peers are reachable and reacts when one is not: fails the requests that wait for
+//! it, requeues the messages that its connections hold, and marks it down in the metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,60 +21,64 @@ use crate::cluster::rpc::frames::kind;
 use crate::membership::generations::Word;
 use crate::metadata::lease::{Past, is_given_up, is_unheard};
 
-/// How long to wait for what has to be there soon.
+/// Poll interval for conditions that should hold soon.
 pub(crate) const LOOK: Duration = Duration::from_millis(50);
-/// How long another node has to hear more nodes than this one before leaderships go to it.
+/// How long a peer must reach more nodes than this one before leaderships are transferred to it.
 const REACH: Duration = Duration::from_millis(300);
-/// In what a node says to hear: of a node that it reaches through a third one.
+/// Flag on a node id in a reachability report: the node is reached through a relay.
 const THROUGH_ANOTHER: u64 = 1 << 63;
-/// How often nodes are asked who leads what nobody seems to lead.
+/// Interval of the slower checks: unknown leaders, lagging members, lost logs and the disk.
 const ASK: Duration = Duration::from_millis(250);
-/// How often the others are asked whether this node may go on routing; each time that it looks if it may not.
+/// Interval between renewals of the metadata lease. An expired lease is polled on every tick.
 const ASK_FENCE: Duration = Duration::from_millis(200);
-/// How often leaderships are compared.
+/// Interval between checks of the leader balance.
 const SPREAD: Duration = Duration::from_secs(1);
-/// A node that cannot be heard for so long counts as down: the exclusive queues of its connections go.
+/// A node that is unreachable for this long is marked down, which deletes the exclusive queues of
+/// its connections.
 const AWAY: Duration = Duration::from_secs(10);
-/// How long a command about a node that is down may take before it is proposed again.
+/// Retry interval for a `NodeDown` command.
 const AGAIN: Duration = Duration::from_secs(2);
-/// A node that could not read a message which another one lacks is handed no leadership for so long.
+/// How long a node declines leaderships after it failed to read a message that a follower needs.
 const UNREADABLE: Duration = Duration::from_secs(600);
-/// A node without a majority for so long is cut off: others may lead what it led. It keeps its clients at least so long.
+/// A node without a majority for this long is cut off: peers may lead what it led. It keeps its
+/// clients for at least this long.
 const GRACE: Duration = Duration::from_millis(2000);
-// Clients that are sent away go elsewhere. What they wanted must not lie in a socket by then, and arrive when the network is whole again.
+// Disconnected clients move to other nodes. By then their requests must not still be in a socket,
+// from where they would arrive once the partition heals.
 const _: () =
     assert!(ASK_FENCE.as_millis() + CONNECTION_ENDS_AFTER.as_millis() < GRACE.as_millis());
-/// What clients are told when the others have counted this node as down.
+/// The close reason that clients get when the cluster has marked this node down.
 const TOLD_DOWN: &str =
     "broker forced connection closure with reason 'the cluster counted this node as down'";
 
-/// Nodes that cannot be heard, as the leader of group 0 sees them.
+/// The failure detector's state between ticks.
 #[derive(Default)]
 pub(crate) struct Away {
     since: BTreeMap<u64, Instant>,
-    /// When it was said last.
+    /// When `NodeDown` was last proposed for each node.
     told: BTreeMap<u64, Instant>,
-    /// What their connections held has returned.
+    /// Nodes whose consumers and unacked messages were released.
     released: BTreeSet<u64>,
-    /// Nodes that may be reached through a third one.
+    /// Relay selection for unreachable nodes.
     detours: Detours,
-    /// A node that hears more, and since when.
+    /// A peer that reaches more nodes than this one, and since when.
     better: Option<(u64, Instant)>,
 }
 
 impl Mirror {
-    /// How long this node has known to be without a majority; zero if it has one. What its process slept through does not count.
+    /// How long this node has known that it lacks a majority; zero if it has one. Time for which
+    /// the process was paused before it noticed does not count.
     pub fn without_majority(&self) -> Duration {
         let since = *self.minority.lock();
         since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// Whether this node has been without a majority for so long that others may lead what it led.
+    /// Whether this node has lacked a majority for so long that peers may lead what it led.
     pub fn is_cut_off(&self) -> bool {
         self.without_majority() >= GRACE
     }
 
-    /// The nodes that this one hears, itself among them.
+    /// This node and the reachable peers to which it has a `session` connection.
     pub fn up_nodes(&self) -> BTreeSet<u64> {
         let mut up = self.living();
         if let Some(peers) = self.peers.get() {
@@ -83,7 +87,8 @@ impl Mirror {
         up
     }
 
-    /// The nodes whose claims are awaited: also those to which a connection has just broken, as they dial again.
+    /// This node and the reachable peers, including those that are about to reconnect. A new leader
+    /// waits for these nodes to reattach their consumers.
     pub(crate) fn living(&self) -> BTreeSet<u64> {
         let mut living = BTreeSet::from([self.id]);
         if let Some(peers) = self.peers.get() {
@@ -93,7 +98,7 @@ impl Mirror {
         living
     }
 
-    /// Follows what is known of the other nodes.
+    /// Reacts to peers that come up, time out or exit.
     pub(crate) async fn follow_peers(self: Arc<Self>) {
         let Some(peers) = self.peers.get().cloned() else {
             return;
@@ -103,9 +108,9 @@ impl Mirror {
             match events.next().await {
                 PeerEvent::Up { node, .. } => {
                     tracing::info!(peer = node, "node is up");
-                    // It serves again: answers wait for it, as soon as it says how far it is.
+                    // The peer serves clients again, so metadata changes must wait for it.
                     self.proposals.other_applied(node, 0);
-                    // It may be the one that a majority lacked.
+                    // This peer may complete the majority that an election needs.
                     self.succeed_silent();
                 }
                 PeerEvent::Silent { node, .. } => {
@@ -123,7 +128,7 @@ impl Mirror {
         }
     }
 
-    /// Nobody waits for a node any more, but for changes of the metadata if another node hears it.
+    /// Stops waiting for a lost node. Metadata changes still wait for it if it may hold a lease.
     pub(crate) fn lost(&self, node: u64) {
         if is_given_up(self, node) {
             self.proposals.other_gone(node);
@@ -140,8 +145,9 @@ impl Mirror {
         self.proposals.not_led_by(node);
     }
 
-    /// The last frame of a node's `session` connection was taken. If the node was lost before, what was still on its way has made it somebody
-    /// to wait for again: changes of the metadata would wait for it until it is back, and its consumers would hold messages.
+    /// Handles the end of a peer's inbound `session` connection. If the peer was already lost, its
+    /// late frames may have registered it again. Repeat the cleanup, or metadata changes would wait
+    /// for its return and its consumers would keep their messages.
     pub(crate) fn heard_out(&self, node: u64) {
         self.answers_lost(node);
         let state = self.peers.get().map(|peers| peers.state(node).0);
@@ -151,8 +157,8 @@ impl Mirror {
         }
     }
 
-    /// What connections of nodes hold that cannot be heard returns. Not while this node hears no majority: whoever leads by then gives
-    /// the same to others.
+    /// Releases the consumers and unacked messages of unreachable nodes. Call only with a majority:
+    /// otherwise a new leader may deliver the same messages to other consumers.
     pub(crate) fn release_lost(&self, away: &mut Away) {
         let Some(peers) = self.peers.get() else {
             return;
@@ -169,7 +175,7 @@ impl Mirror {
         }
     }
 
-    /// What connections of a node hold returns.
+    /// Releases the consumers and unacked messages of a node's connections.
     pub(crate) fn release(&self, node: u64) {
         let now_ms = self.now_ms();
         for mirrored in &self.groups {
@@ -177,7 +183,7 @@ impl Mirror {
         }
     }
 
-    /// This node and those that it hears are most of the voters.
+    /// Whether this node and its connected peers are a majority of the voters.
     fn hears_majority(&self) -> bool {
         self.are_majority(&self.up_nodes())
     }
@@ -187,14 +193,16 @@ impl Mirror {
         nodes.intersection(&voters).count() * 2 > voters.len()
     }
 
-    /// The leader of group 0 says which nodes are down: those whose process is over at once, silent ones after a while. One that is cut off says nothing: it
-    /// leads no more, and what it proposes comes to the next leader when it is back.
+    /// On the metadata leader, proposes `NodeDown`: at once for an exited node, after a timeout for
+    /// an unreachable one. A leader without a majority proposes nothing, because the command would
+    /// reach the next leader after the partition heals.
     pub(crate) fn tell_down(&self, away: &mut Away) {
         let (Some(peers), Some(node)) = (self.peers.get(), self.node()) else {
             return;
         };
         if self.without_majority() >= FENCE {
-            // That nobody is heard is this node's fault, or everybody's: when they are back, one is heard a moment before the other.
+            // The fault lies with this node or with the whole network. Restart the timeouts,
+            // because peers do not all return at the same moment.
             away.since.clear();
         }
         let may_tell = self.metadata_leader().is_some() && self.hears_majority();
@@ -228,7 +236,8 @@ impl Mirror {
         }
     }
 
-    /// The others have counted this node as down while it lived: its connections' exclusive queues are gone, and so they go too.
+    /// Handles the cluster marking this running node down. The exclusive queues of its connections
+    /// are gone, so it closes the connections and announces itself again.
     pub fn told_down(&self) {
         let (Some(node), Some(runtime)) = (self.node(), self.runtime.get()) else {
             return;
@@ -239,7 +248,7 @@ impl Mirror {
             node: self.id,
             name: node.name().into(),
             incarnation: self.session.incarnation,
-            // As before.
+            // A zero disk id and an empty address keep the recorded values.
             disk: 0,
             address: "".into(),
             epoch: self.generations.epoch(),
@@ -248,10 +257,11 @@ impl Mirror {
         runtime.spawn(async move { node.propose_quietly(&up) });
     }
 
-    /// The metadata came as a whole: what was in the commands between is to be noticed all the same.
+    /// Handles a metadata snapshot by making up for the side effects of the commands that it
+    /// skipped.
     pub(crate) fn metadata_replaced(&self) {
         for mirrored in &self.groups {
-            // Its queues may be others: it begins anew with those that there are.
+            // The set of queues may have changed, so the leader starts a new era.
             if mirrored.group.leads() > 0 {
                 mirrored.group.step_down();
             }
@@ -266,7 +276,7 @@ impl Mirror {
         }
     }
 
-    /// What is looked at whatever was told: majorities, timers of groups.
+    /// Runs the periodic checks: lease, majority, group retries, relays, disk and leader balance.
     pub(crate) async fn look(self: Arc<Self>) {
         let mut standstill = Standstill::default();
         let mut spread = Instant::now();
@@ -333,8 +343,9 @@ impl Mirror {
         }
     }
 
-    /// Tells the others whom this node hears, and leaves its leaderships to one that hears more, as it is with a cut between two nodes
-    /// that both reach the third: their clients could not use what the other of them leads.
+    /// Advertises the nodes that this node reaches, and transfers its leaderships to a peer that
+    /// reaches more. If two nodes are partitioned but both reach a third, the clients of one could
+    /// not use the groups that the other leads.
     pub(crate) fn tell_reach(self: &Arc<Self>, away: &mut Away) {
         let Some(peers) = self.peers.get() else {
             return;
@@ -364,9 +375,10 @@ impl Mirror {
         }
     }
 
-    /// Gives away groups of which this node cannot send what another one lacks. It would soon have as many again, if it did not say so.
+    /// Transfers the groups in which this node cannot read a message that a follower needs. The
+    /// node also declines leaderships for a while, or balancing would soon return them.
     async fn leave_unreadable(&self) {
-        // Of one that it leads no more it may have read on for a while.
+        // Ignore groups that this node has stopped leading: a read may have been in flight.
         let mut led = self.groups.iter().filter(|m| m.group.leads() > 0);
         if led.any(|m| m.group.is_unreadable()) {
             *self.unreadable.lock() = Some(Instant::now());
@@ -374,7 +386,7 @@ impl Mirror {
         }
     }
 
-    /// Tells the others which nodes are heard here.
+    /// Advertises to the peers which nodes this node reaches.
     pub(crate) fn say_reach(&self, up: &BTreeSet<u64>) {
         if let Some(peers) = self.peers.get() {
             let words = self.told_of(up).into_iter().flat_map(u64::to_le_bytes);
@@ -382,8 +394,8 @@ impl Mirror {
         }
     }
 
-    /// What they are told of each. While this node starts or ends, or cannot read all of its messages, it says of itself, too, that a third one is between: so
-    /// nobody hands it a leadership, of which it could make nothing.
+    /// Encodes the reachability report. While this node starts, shuts down or cannot read all of
+    /// its messages, it flags its own id as relayed, so that no peer transfers a leadership to it.
     fn told_of(&self, up: &BTreeSet<u64>) -> Vec<u64> {
         let unreadable = *self.unreadable.lock();
         let reads = unreadable.is_none_or(|last| last.elapsed() >= UNREADABLE);
@@ -400,7 +412,7 @@ impl Mirror {
         up.iter().map(word).collect()
     }
 
-    /// Whether a node may be handed leaderships now, by what it says.
+    /// Whether a peer's reachability report says that it accepts leaderships.
     pub(crate) fn may_lead(&self, node: u64) -> bool {
         self.reach_alone(node).contains(&node)
     }
@@ -415,13 +427,13 @@ impl Mirror {
         (0..).map_while(word)
     }
 
-    /// The nodes that another one said to hear.
+    /// The nodes that a peer reports as reachable.
     pub(crate) fn reach(&self, node: u64) -> BTreeSet<u64> {
         let words = self.reach_words(node);
         words.map(|word| word & !THROUGH_ANOTHER).collect()
     }
 
-    /// Those of them that it reaches without a third one.
+    /// The nodes that a peer reports as reachable without a relay.
     pub(crate) fn reach_alone(&self, node: u64) -> BTreeSet<u64> {
         let words = self.reach_words(node);
         words.filter(|word| word & THROUGH_ANOTHER == 0).collect()
@@ -453,12 +465,12 @@ mod tests {
     use leveret_replication::message::Down;
     use leveret_replication::session::Leader;
 
-    /// Node 1, without a node and peers.
+    /// The runtime of node 1, without a `Node` or peers.
     fn mirror() -> Arc<Mirror> {
         mirror_of(1)
     }
 
-    /// The same with so many groups of each kind.
+    /// The runtime of node 1 with the given number of groups per durability class.
     fn mirror_of(kinds: u32) -> Arc<Mirror> {
         let config = JournalConfig {
             segment_size_bytes: 1 << 20,
@@ -494,9 +506,9 @@ mod tests {
         group.lead(beginning, BTreeSet::new);
     }
 
-    /// Nobody is there to take what it leads, and it took two seconds to end.
+    /// No peer can take over its groups, so it must not wait out the two-second transfer timeout.
     #[tokio::test]
-    async fn the_last_node_ends_at_once() {
+    async fn last_node_stops_without_delay() {
         let mirror = mirror();
         lead(&mirror.groups()[0].group);
         let began = Instant::now();
@@ -504,9 +516,9 @@ mod tests {
         assert!(began.elapsed() < Duration::from_secs(1));
     }
 
-    /// Where another node leads, each message wakes that one and this one once more.
+    /// With a remote leader, each message costs an extra wakeup on both nodes.
     #[test]
-    fn a_queue_may_go_where_its_client_is() {
+    fn client_local_placement_prefers_groups_led_here() {
         let mirror = mirror_of(8);
         let places = |client_local| {
             let place = |hash| mirror.place(hash, true, client_local);
@@ -524,7 +536,7 @@ mod tests {
         assert_eq!(places(true).len(), 8, "it has just started");
     }
 
-    /// What a node says first over its `session` connection.
+    /// Sends the first frame of a `session` connection.
     struct Greets;
 
     impl Handler for Greets {
@@ -539,9 +551,10 @@ mod tests {
         }
     }
 
-    /// Nobody hears what a node answers while it has no connection to this one, and a publisher may wait for it.
+    /// Responses that a peer sends without a connection to this node are lost, and a publisher may
+    /// be waiting for one.
     #[tokio::test]
-    async fn nothing_comes_of_questions_from_before_a_nodes_connection() {
+    async fn new_inbound_connection_fails_earlier_requests() {
         let name = |node| NodeName::parse(&format!("n{node}@127.0.0.1")).expect("a name");
         let config = |node| {
             let me = Me {
@@ -573,7 +586,7 @@ mod tests {
                 port,
             },
         };
-        // It is known here, and dialled in vain.
+        // Node 2 is a known peer, but dialling it fails.
         here.set_peers([peer(2, 1)]);
         let (tell, told) = tokio::sync::oneshot::channel();
         let heard = Box::new(move |answer| {
@@ -592,9 +605,10 @@ mod tests {
         here.stop().await;
     }
 
-    /// It had stood still, and answered a question of before: nobody said again who leads, and what this node declared was never answered.
+    /// A paused leader may answer an old query late. A node that followed it would never get its
+    /// declarations answered, because the real leader does not announce itself again.
     #[test]
-    fn nobody_turns_back_to_an_earlier_leader() {
+    fn announcement_of_earlier_leader_is_ignored() {
         let mirror = mirror();
         let leader = |node, term| Leader { node, term, era: 1 };
         let known = |group| match mirror.session(group) {
@@ -611,14 +625,15 @@ mod tests {
         }
     }
 
-    /// All that the later one said was dropped until there was another leader: consumers got nothing, and publishers no confirms.
+    /// If the later leader's frames were dropped, deliveries and confirms would stall until the
+    /// next election.
     #[test]
-    fn who_leads_is_heard_though_an_earlier_leader_was_at_the_same_moment() {
+    fn leader_frames_are_accepted_after_racing_announcements() {
         let mirror = mirror();
         let mirrored = mirror.mirrored(MIRRORED_DURABLE).expect("a group");
         let leader = |node, term| Leader { node, term, era: 1 };
         mirror.led_by(MIRRORED_DURABLE, leader(2, 6), 2);
-        // On another thread, which had looked before that whether it is an earlier one.
+        // Simulates another thread that passed the check for an earlier leader just before.
         *mirrored.via.lock() = Some((leader(3, 5), (3, 0)));
         let session = SessionId {
             node: 2,
@@ -639,9 +654,9 @@ mod tests {
         assert_eq!(mirrored.session.leader(), None);
     }
 
-    /// Its groups had no leader for a second, if it ended then, or until it knew the metadata.
+    /// Its groups would be leaderless for a second after its exit, or until its metadata caught up.
     #[test]
-    fn who_starts_or_ends_is_handed_no_leadership() {
+    fn starting_or_stopping_node_declines_leadership() {
         let mirror = mirror();
         let told = || mirror.told_of(&BTreeSet::from([1, 2]));
         assert_eq!(told(), [1 | THROUGH_ANOTHER, 2]);
@@ -651,16 +666,17 @@ mod tests {
         assert_eq!(told(), [1 | THROUGH_ANOTHER, 2]);
     }
 
-    /// It had the fewest as soon as it had given the group away, and got it back, each second.
+    /// After the transfer it leads the fewest groups, so balancing would return the group every
+    /// second.
     #[tokio::test]
-    async fn who_cannot_send_a_message_is_handed_no_leadership() {
+    async fn node_with_unreadable_message_declines_leadership() {
         let mirror = mirror();
         mirror.set_ready();
         let told = || mirror.told_of(&BTreeSet::from([1]));
         mirror.leave_unreadable().await;
         assert_eq!(told(), [1]);
         let group = &mirror.groups()[0].group;
-        // A bad disk takes its time: by then another one led.
+        // A failing disk is slow: the read error arrives after another node has taken over.
         group.cannot_send("a damaged record");
         mirror.leave_unreadable().await;
         assert_eq!(told(), [1]);
@@ -674,7 +690,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_said_before_its_end_and_is_heard_late_makes_nobody_wait_for_it() {
+    fn late_frame_of_lost_node_does_not_block_metadata_changes() {
         let mirror = mirror();
         let told = Arc::new(Mutex::new(false));
         let tell = Arc::clone(&told);

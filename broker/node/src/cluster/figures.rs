@@ -1,4 +1,4 @@
-//! What a node tells an operator of its groups.
+//! Raft and leader-change statistics that a node reports to operators.
 
 use std::time::Instant;
 
@@ -9,7 +9,7 @@ use leveret_storage::Histogram;
 use super::{Mirror, Mirrored};
 
 impl Mirror {
-    /// Where each group stands, as this node sees it: the number of each, 0 for the metadata.
+    /// The Raft statistics of each group on this node, by group id. The metadata group has id 0.
     pub fn figures(&self) -> Vec<(GroupId, Figures)> {
         let metadata = self
             .metadata
@@ -22,7 +22,8 @@ impl Mirror {
         all.map(|(id, raft)| (id, raft.figures())).collect()
     }
 
-    /// How often leaders of groups of queues changed since this process started, and the pauses in milliseconds, as this node saw them.
+    /// The number of queue group leader changes that this process observed, and a histogram of the
+    /// leaderless periods in milliseconds.
     pub fn changes(&self) -> (u64, Histogram) {
         let mut sum = (0, Histogram::default());
         for (count, pauses) in self.groups.iter().map(|m| m.changes.read()) {
@@ -34,7 +35,7 @@ impl Mirror {
 }
 
 impl Mirrored {
-    /// A node leads no more, if it did.
+    /// Forgets the group's leader if it is `node`.
     pub(crate) fn not_led_by(&self, node: u64) {
         if self.session.not_led_by(node) {
             self.changes.lost(Instant::now());

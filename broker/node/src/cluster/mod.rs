@@ -1,20 +1,9 @@
-//! A node of a cluster: its groups, its peers, and what goes between its sessions and the leaders.
+//! The cluster runtime of a node: its Raft groups, its peers, and the traffic between its sessions
+//! and the group leaders.
 //!
-//! Between nodes everything of this module goes over the `session` connections, each node's over the one that it dialled, so it arrives in
-//! order. A leader announces itself; a session speaks to whoever announced himself last, and begins anew when he does so again.
-//!
-//! - `wires`: how sessions and leaders reach each other, here or on another node.
-//! - `frames`: what goes over the `session` connections.
-//! - `leaders`: who leads what.
-//! - `behind`: members that lack much of a log.
-//! - `spread`: leaderships that go to a node that has fewer.
-//! - `fence`: whether this node may route.
-//! - `clocks`: how far the clocks of the others are from this one's.
-//! - `detours`: nodes that are reached through a third one.
-//! - `standstill`: a disk that takes nothing any more.
-//! - `presence`: which nodes are there, and what follows when one is not.
-//! - `checkpoint`: checkpoints of all groups, and what may leave the journal.
-//! - `figures`: what an operator is told of the groups.
+//! Each node sends this traffic over the `session` connection that it dialled, so frames arrive in
+//! order. A leader announces itself. A session sends to the leader that announced itself last, and
+//! resynchronises when that leader announces itself again.
 
 mod behind;
 mod checkpoint;
@@ -54,87 +43,88 @@ use crate::pending_reply::Orphans;
 pub use crate::cluster::rpc::frames::SessionService;
 use crate::cluster::rpc::wires::Wires;
 
-/// How long the groups may take to end.
+/// Timeout for shutting down the Raft groups.
 const ENDS: Duration = Duration::from_secs(5);
 
-/// One group of queues.
+/// This node's part in one replicated queue group.
 pub struct Mirrored {
-    /// Its state, and what this node does when it leads.
+    /// The replica's state, and the leader logic that runs while this node leads.
     pub group: Arc<MirrorGroup>,
-    /// Its Raft.
+    /// The group's Raft instance.
     pub raft: Slot,
-    /// This node's session with its leader.
+    /// This node's session with the group's leader.
     pub session: Arc<Session>,
-    /// Changes of its leader, as this node saw them.
+    /// Leader changes that this node observed.
     pub(crate) changes: Changes,
-    /// Of whom the session claimed last, and over which connections.
+    /// The leader with which the session last reattached its consumers, and the connections that it
+    /// used.
     pub(crate) via: Mutex<Option<(Leader, Via)>>,
-    /// Until then, in milliseconds since the start, nobody else leads if this node does.
+    /// End of the cached leader lease, in milliseconds since the runtime was created.
     pub(crate) sure_until_ms: AtomicU64,
 }
 
-/// The connection on which a leader spoke, and the one on which it is spoken to; each has a number of its own.
+/// The numbers of the inbound connection from a leader and of the outbound connection to it.
 type Via = (u64, u64);
 
 impl Mirrored {
-    /// This node may not lead any more.
+    /// Clears the cached leader lease.
     pub(crate) fn unsure(&self) {
         self.sure_until_ms.store(0, Ordering::Relaxed);
     }
 }
 
-/// What a node of a cluster has besides what a node alone has.
+/// The cluster runtime: all state that a cluster member has and a standalone node lacks.
 pub struct Mirror {
     pub(crate) node: OnceLock<Weak<Node>>,
     /// This node's id.
     pub(crate) id: u64,
-    /// The process, as others know it.
+    /// This process as peers identify it: node id and boot number.
     pub(crate) session: SessionId,
-    /// Groups of each kind.
+    /// Number of queue groups per durability class.
     pub(crate) kinds: u32,
     pub(crate) groups: Vec<Mirrored>,
     pub(crate) metadata: OnceLock<Arc<NodeGroup>>,
     pub(crate) proposals: Arc<Proposals>,
     pub(crate) peers: OnceLock<Peers>,
-    /// Who comes and goes.
+    /// State of membership changes.
     pub(crate) membership: Membership,
-    /// Epochs and generations of logs that do not wait for the disk.
+    /// Log epochs and group generations of the transient groups.
     pub generations: Generations,
-    /// The term in which this node leads group 0 and takes commands; 0 otherwise.
+    /// The term in which this node leads the metadata group and accepts commands; 0 otherwise.
     pub(crate) leads_metadata: AtomicU64,
     pub(crate) applied: AtomicU64,
-    /// When it was noticed that no majority of the nodes can be heard; `None`: one can.
+    /// When this node noticed that it cannot reach a majority; `None` while it can.
     pub(crate) minority: Mutex<Option<Instant>>,
     pub(crate) stalled: AtomicBool,
-    /// Whether this node may route.
+    /// The lease that allows this node to route by its own metadata.
     pub(crate) fence: crate::metadata::lease::Fence,
-    /// The others' clocks.
+    /// Clock offsets to the peers.
     pub(crate) clocks: clocks::Clocks,
-    /// Members that lack much of a group's log.
+    /// Members that lag far behind in a group's log.
     pub(crate) behind: behind::Behind,
-    /// Nodes that take leaderships, or not.
+    /// The outcome of recent leadership transfers, per target node.
     pub(crate) takers: Mutex<leadership::spread::Takers>,
-    /// Consumers of this node that nobody has taken.
+    /// Consumers of this node that were attached but that no channel took over.
     pub(crate) orphans: Arc<Orphans>,
-    /// Nodes that were heard after they were lost.
+    /// Nodes whose frames were still being processed after they were declared lost.
     pub(crate) heard_late: Mutex<BTreeSet<u64>>,
     pub(crate) runtime: OnceLock<tokio::runtime::Handle>,
-    /// What others were asked.
+    /// Requests to peers that await a response.
     pub(crate) remote: Remote,
-    /// Comparisons of mirrors that were asked of this node, and what its metadata were at the last ones.
+    /// State of `check_mirrors`: the check counter and the recent metadata digests.
     pub(crate) compared: Compared,
-    /// The metadata here is what the cluster had when this process joined it.
+    /// The local metadata has caught up with what the cluster had when this process joined.
     pub(crate) ready: AtomicBool,
-    /// A command of the metadata was refused while this node led group 0.
+    /// Raft refused a metadata command while this node led the metadata group.
     pub(crate) refused: Arc<AtomicBool>,
-    /// This process is about to end: it gives its leaderships away.
+    /// This process is shutting down and is transferring its leaderships.
     pub(crate) ends: AtomicBool,
-    /// When it last could not read a message that another node lacks.
+    /// When this node last failed to read a message that a follower needs.
     pub(crate) unreadable: Mutex<Option<Instant>>,
-    /// The groups are being ended.
+    /// The Raft groups are being shut down.
     pub(crate) stopping: AtomicBool,
     pub(crate) started: Instant,
-    /// Numbers of `session` connections, and the present ones to other nodes.
+    /// Counter that numbers the `session` connections. `outbound` has the current number per peer.
     pub(crate) connections: AtomicU64,
     pub(crate) outbound: Mutex<BTreeMap<u64, u64>>,
 }
@@ -146,7 +136,8 @@ impl std::fmt::Debug for Mirror {
 }
 
 impl Mirror {
-    /// What a node of a cluster has, before it has peers and before its groups run.
+    /// Creates the runtime without peers or running groups. `incarnation` is the boot number and
+    /// `kinds` the number of queue groups per durability class.
     pub fn new(
         id: u64,
         incarnation: u64,
@@ -217,30 +208,31 @@ impl Mirror {
             connections: AtomicU64::new(0),
             outbound: Mutex::default(),
         });
-        // Set once, here.
+        // Cannot fail: this is the only place that sets it.
         let _ = wires.0.set(Arc::downgrade(&mirror));
         mirror
     }
 
-    /// Groups of queues of each kind.
+    /// Number of queue groups per durability class.
     pub(crate) fn queue_groups(&self) -> u8 {
         u8::try_from(self.kinds).unwrap_or(u8::MAX)
     }
 
-    /// The node and its peers are there.
+    /// Attaches the node and its peer connections.
     pub fn begin(&self, node: &Arc<Node>, peers: Peers) {
-        // Once, by the start.
+        // Cannot fail: startup calls this once.
         let _ = self.node.set(Arc::downgrade(node));
         let _ = self.peers.set(peers);
         let _ = self.runtime.set(tokio::runtime::Handle::current());
     }
 
-    /// Group 0 runs.
+    /// Registers the running metadata group.
     pub fn set_metadata(&self, raft: Arc<NodeGroup>) {
         let _ = self.metadata.set(raft);
     }
 
-    /// All groups run: follows who leads and who is there.
+    /// Spawns the background tasks that track leaders, peers and membership. Call once all groups
+    /// run.
     pub fn follow(self: &Arc<Self>) {
         for at in 0..self.groups.len() {
             tokio::spawn(Arc::clone(self).follow_role(at));
@@ -252,7 +244,8 @@ impl Mirror {
         tokio::spawn(Arc::clone(self).tell_those_alone());
     }
 
-    /// The metadata here is what the cluster had when this process joined it: groups may lead.
+    /// Records that the local metadata has caught up with the cluster. Only then may this node lead
+    /// queue groups.
     pub fn set_ready(&self) {
         self.ready.store(true, Ordering::Release);
     }
@@ -282,12 +275,12 @@ impl Mirror {
         self.id
     }
 
-    /// This process, as groups know it.
+    /// This process as the groups identify it: node id and boot number.
     pub fn session_id(&self) -> SessionId {
         self.session
     }
 
-    /// A group of queues.
+    /// The queue group with this id.
     #[inline]
     pub fn mirrored(&self, group: GroupId) -> Option<&Mirrored> {
         let at = match group.checked_sub(MIRRORED_TRANSIENT) {
@@ -297,7 +290,7 @@ impl Mirror {
         self.groups.get(at as usize)
     }
 
-    /// All groups of queues.
+    /// All queue groups, the durable ones first.
     pub fn groups(&self) -> &[Mirrored] {
         &self.groups
     }
@@ -308,7 +301,8 @@ impl Mirror {
         self.mirrored(group).map(|m| &m.session)
     }
 
-    /// The group of a new queue: by its name, of the kind for what is durable or of the other. `client_local`: of those that this node leads.
+    /// Chooses the group of a new queue from the hash of its name, within its durability class.
+    /// With `client_local`, prefers the groups that this node leads.
     pub fn place(&self, hash: u64, durable: bool, client_local: bool) -> GroupId {
         let first = if durable {
             MIRRORED_DURABLE
@@ -319,7 +313,8 @@ impl Mirror {
         if client_local {
             let groups = (first..first + kinds).filter_map(|group| self.mirrored(group));
             let (own, others): (Vec<_>, Vec<_>) = groups.partition(|m| m.group.leads() > 0);
-            // One that has just started leads few: all that its clients declare would stay in these.
+            // A node that has just started leads few groups, and all queues of its clients would
+            // stay in those few. Prefer local groups only if this node has its share.
             let mut led: BTreeMap<u64, usize> = BTreeMap::new();
             for leader in others.iter().filter_map(|m| m.session.leader()) {
                 *led.entry(leader.node).or_default() += 1;
@@ -333,23 +328,23 @@ impl Mirror {
         first + (hash % u64::from(kinds)) as GroupId
     }
 
-    /// Where consumers go that were attached and that nobody has taken.
+    /// Collects consumers that were attached but that no channel took over.
     pub fn orphans(&self) -> &Arc<Orphans> {
         &self.orphans
     }
 
-    /// This node's changes of the metadata.
+    /// This node's pending metadata commands.
     pub fn proposals(&self) -> &Proposals {
         &self.proposals
     }
 
-    /// Whether all groups have a leader that this node has heard of.
+    /// Whether this node knows a leader for every group.
     pub fn is_led(&self) -> bool {
         let led = |m: &Mirrored| m.session.leader().is_some();
         self.proposals.leader().is_some() && self.groups.iter().all(led)
     }
 
-    /// A new life of a node has begun.
+    /// Tells all queue groups that a node has started with a new boot number.
     pub fn node_up(&self, life: SessionId) {
         let now_ms = self.now_ms();
         for mirrored in &self.groups {
@@ -357,20 +352,22 @@ impl Mirror {
         }
     }
 
-    /// All clients are sent away, as this node is cut off.
+    /// Tells all sessions that the clients were disconnected because this node is cut off.
     pub fn clients_left(&self) {
         for mirrored in &self.groups {
             mirrored.session.clients_left();
         }
     }
 
-    /// Ends the groups and the connections to the other nodes, after leaderships were handed over.
+    /// Transfers this node's leaderships, then shuts down the groups and the peer connections.
     pub async fn stop(&self) {
-        // Or who has more by then would hand one back.
+        // Advertise the shutdown first, or a peer that now leads more groups would transfer one
+        // back.
         self.ends.store(true, Ordering::Release);
         self.say_reach(&self.up_nodes());
         self.hand_over(|_| true).await;
-        // Until others lead what this node led, its sessions would only see it vanish. If there are none, what it has proposed is to be in its log.
+        // Wait until peers have taken over, so that sessions do not just see their leader vanish.
+        // Without peers, wait until this node's proposals are in its log.
         let until = Instant::now() + Duration::from_secs(2);
         let is_awaited = |m: &Mirrored| {
             m.group.leads() > 0 && (self.up_nodes().len() > 1 || !m.group.is_quiet())
@@ -387,20 +384,20 @@ impl Mirror {
                 metadata.shutdown().await;
             }
         };
-        // They do not while the disk takes nothing, and the others are not to wait for this node.
+        // The groups do not stop while the disk is stalled, and peers must not wait for this node.
         let _ = tokio::time::timeout(ENDS, ended).await;
         if let Some(peers) = self.peers.get() {
             peers.stop().await;
         }
     }
 
-    /// Members of a group of which all these nodes are voters.
+    /// The initial member ids of a group in which all of these nodes vote.
     pub fn members(nodes: &[u64]) -> BTreeSet<u64> {
         nodes.iter().map(|node| member_id(*node, 0)).collect()
     }
 }
 
-/// That a node is up, for tests.
+/// Builds a `NodeUp` command for tests.
 #[cfg(test)]
 pub(crate) fn node_up(node: u64, epoch: u16) -> leveret_topology::Command {
     leveret_topology::Command::NodeUp(leveret_topology::NodeUp {

@@ -1,30 +1,32 @@
-//! When the network between two nodes is broken, and a third one hears both: they reach each other through it.
+//! Chooses a relay when the network between two nodes is broken and a third node reaches both.
 //!
-//! To everything else it is as if the network were whole, but for leaderships: none goes to a node that reaches others only like that.
+//! Relaying is transparent to the rest of the node, with one exception: no leadership is
+//! transferred to a node that needs a relay to reach a peer.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::Mirror;
 
-/// How long a node has to be out of reach while another one hears it, before it is reached through that one: a node that hangs, or begins, is not
-/// heard or lost by all at the same moment.
+/// How long a node must be unreachable from here, yet reachable from a peer, before a relay is
+/// used. Nodes do not all notice at the same moment that a peer hangs or starts.
 const PATIENCE: Duration = Duration::from_millis(700);
-/// How long a connection through a third node may take before another one is tried.
+/// Timeout for connecting through one relay before the next is tried.
 const TRY: Duration = Duration::from_secs(2);
 
-/// Nodes that are out of reach.
+/// Relay selection state for each unreachable node.
 #[derive(Default)]
 pub(crate) struct Detours(BTreeMap<u64, OutOfReach>);
 
 struct OutOfReach {
-    /// Not before.
+    /// Earliest time of the next attempt.
     next: Instant,
     tries: usize,
 }
 
 impl Detours {
-    /// Through which of `thirds` a node is to be reached from now on; `None`: as before.
+    /// Returns the candidate through which `node` should be reached from now on; `None` keeps the
+    /// current route.
     fn of(
         &mut self,
         node: u64,
@@ -55,7 +57,7 @@ impl Detours {
 }
 
 impl Mirror {
-    /// Has a node that cannot be reached be reached through one that hears it.
+    /// Routes each unreachable node through a peer that reaches it directly.
     pub(crate) fn find_detours(&self, detours: &mut Detours) {
         let Some(peers) = self.peers.get() else {
             return;
@@ -79,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_after_the_other_is_tried_until_the_node_is_reached() {
+    fn relays_are_tried_in_turn_until_node_is_reachable() {
         let mut detours = Detours::default();
         let begin = Instant::now();
         let mut at = |ms: u64, is_up: bool, thirds: &[u64]| {
@@ -88,7 +90,7 @@ mod tests {
         };
         assert_eq!(at(0, false, &[2, 3]), None);
         assert_eq!(at(600, false, &[2, 3]), None);
-        // Nobody hears it: it hung, and one of the others is the first to hear it again.
+        // No peer reaches it: it hung, and a peer is the first to see it again.
         assert_eq!(at(1000, false, &[]), None);
         assert_eq!(at(1100, false, &[2]), None);
         assert_eq!(at(1700, false, &[2, 3]), Some(2));

@@ -1,4 +1,4 @@
-//! Starting a node of a cluster: its peers, its groups, and the wait until it may serve.
+//! Starts a cluster member: connects its peers, starts its groups, and waits until it may serve.
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock, Weak};
@@ -31,41 +31,42 @@ use crate::membership::{ClusterHost, Places, force_standalone, generations};
 use crate::metadata::replicated::MetadataMachine;
 use crate::{Node, Presence, StartError, StartReport};
 
-/// Where nodes listen for each other if nothing is said: RabbitMQ's port for it.
+/// The default inter-node port, the same as RabbitMQ's.
 pub(crate) const PORT_DEFAULT: u16 = 25672;
-/// How long a start waits between two looks.
+/// Poll interval during startup.
 const LOOK: Duration = Duration::from_millis(20);
-/// How long the first founder may take to make what every new cluster has. It looks for leaders before that.
+/// How long the first initial member has to create the default user and virtual host. It waits for
+/// leaders before it does so.
 const FIRST_CONTENT: Duration = Duration::from_secs(10);
 
-/// Who is in the cluster at the start.
+/// The cluster's members at startup.
 #[derive(Debug, Clone)]
 pub struct Members {
-    /// Ids of all nodes, this one among them.
+    /// The ids of all nodes, including this one.
     pub nodes: Vec<u64>,
-    /// The groups are to be made: the cluster is new.
+    /// The cluster is new, and this node must initialise the groups.
     pub new: bool,
 }
 
-/// What peers are told to call; made before they are, as they need it.
+/// The handlers of peer connections. They are created first, because `Peers` needs them.
 #[derive(Default)]
 pub struct Services {
-    /// Of `raft` and `stream` connections.
+    /// Handles `raft` and `stream` connections.
     pub raft: Arc<RaftService>,
-    /// Of `session` connections.
+    /// Handles `session` connections.
     pub session: Arc<SessionService>,
 }
 
-/// Where the founders of the cluster listen for each other, by the configuration.
+/// The inter-node addresses of the initial members in the configuration.
 ///
 /// # Errors
-/// Something is no node.
+/// Returns an error if an entry is not a valid node address.
 pub fn founders(config: &Config) -> Result<Vec<NodeAddress>, String> {
     let parse = |text: &String| NodeAddress::parse(text, PORT_DEFAULT).map_err(|e| e.to_string());
     config.cluster.nodes.iter().map(parse).collect()
 }
 
-/// The port where the node of this name listens for the others, by the configuration.
+/// The inter-node port of the named node according to the configuration.
 pub fn port_between_nodes(config: &Config, name: &str) -> u16 {
     if let Some(listen) = &config.cluster.listen {
         return listen.port;
@@ -75,10 +76,11 @@ pub fn port_between_nodes(config: &Config, name: &str) -> u16 {
     own.map_or(PORT_DEFAULT, |address| address.port)
 }
 
-/// Another boot id than the system's, for tests: a node that is started with another one than before takes it that the machine lost power.
+/// Overrides the system's boot id, for tests. A node that starts with a different boot id assumes
+/// that the machine lost power.
 const BOOT_ID_VARIABLE: &str = "LEVERET_BOOT_ID";
 
-/// The boot id of this machine: new whenever it starts. Empty if the system does not tell.
+/// The machine's boot id, which changes with every reboot. Empty if the system provides none.
 fn boot_id() -> Vec<u8> {
     if let Some(told) = std::env::var_os(BOOT_ID_VARIABLE) {
         return told.into_encoded_bytes();
@@ -87,7 +89,8 @@ fn boot_id() -> Vec<u8> {
     told.trim_ascii().to_vec()
 }
 
-/// TLS between nodes, if it is configured, with the certificates that are in the files at any time. On a runtime.
+/// Loads the inter-node TLS configuration, if any, and spawns the task that reloads its
+/// certificates. Call on a runtime.
 pub(crate) fn tls_between_nodes(config: &Config) -> Result<Option<Arc<Tls>>, String> {
     let tls = &config.cluster.tls;
     match (&tls.ca_file, &tls.cert_file, &tls.key_file) {
@@ -109,7 +112,7 @@ pub(crate) fn tls_between_nodes(config: &Config) -> Result<Option<Arc<Tls>>, Str
     }
 }
 
-/// Takes connections of other nodes: on every interface and `port`, if the configuration does not say where.
+/// Listens for peers on the configured address, or else on `port` of all interfaces.
 pub(crate) async fn listen_for_nodes(
     config: &Config,
     peers: &Peers,
@@ -119,7 +122,7 @@ pub(crate) async fn listen_for_nodes(
         host: ListenHost::All,
         port,
     });
-    // Buffers are for clients.
+    // The configured buffer sizes apply to client connections only.
     let options = TcpOptions {
         send_buffer_bytes: None,
         receive_buffer_bytes: None,
@@ -132,8 +135,8 @@ pub(crate) async fn listen_for_nodes(
     Ok(())
 }
 
-/// New connections get the certificates that are in the files: these are looked at every `interval`, and read on
-/// SIGHUP. A connection outlives the certificate that it began with: an old one would be noticed by the first break.
+/// Reloads the certificates when their files change, checked every `interval`, and on SIGHUP. Only
+/// new connections use them, so an expired certificate would show only at the next reconnect.
 async fn keep_certificates(tls: Weak<Tls>, interval: Duration) {
     use tokio::signal::unix::{SignalKind, signal};
     let Ok(mut hangup) = signal(SignalKind::hangup()) else {
@@ -157,7 +160,7 @@ async fn keep_certificates(tls: Weak<Tls>, interval: Duration) {
             }
             Ok(Some(Err(error))) => {
                 let error = error.to_string();
-                // They are tried again with each look.
+                // Every check retries, so log a repeated error only on SIGHUP.
                 if always || failed.as_ref() != Some(&error) {
                     tracing::error!(%error, "the certificates between nodes stay as they were");
                 }
@@ -175,7 +178,8 @@ fn ran_alone(data_dir: &Path) -> String {
     )
 }
 
-/// Why the store of a node of a cluster is not opened. What a node alone has written is not understood there, and is no damage.
+/// Explains why a member's store did not open. A standalone node's data cannot be replayed in
+/// cluster mode, and must not be reported as damaged.
 fn not_opened(data_dir: &Path, error: &StartError) -> String {
     let is_strange = matches!(
         error,
@@ -183,14 +187,14 @@ fn not_opened(data_dir: &Path, error: &StartError) -> String {
             OpenError::Restore { .. } | OpenError::Journal(JournalError::Replay { .. })
         )
     );
-    // One that began in a cluster has an identity before anything else.
+    // A cluster member writes its identity before anything else.
     match Identity::read(&RealDisk, &data_dir.join("cluster")) {
         Ok(None) if is_strange => ran_alone(data_dir),
         _ => error.to_string(),
     }
 }
 
-/// What a start has before it knows its place.
+/// The inputs for bootstrapping or joining a cluster.
 pub struct Member {
     node: Arc<Node>,
     fresh: bool,
@@ -259,7 +263,7 @@ impl Member {
             false => configured.clone(),
         };
         let name = NodeName::parse(node.name()).map_err(|e| e.to_string())?;
-        // A node that is not in the list joins those that are.
+        // A node that is not in the list joins the listed nodes.
         let own = founders.iter().find(|address| address.name == name);
         let own = own.cloned().unwrap_or_else(|| NodeAddress {
             host: name.host().trim_matches(['[', ']']).to_owned(),
@@ -284,7 +288,8 @@ impl Member {
             return Err(ran_alone(&node.config().node.data_dir));
         }
         if identity.phase == Phase::Candidate && recovered.has_raft(METADATA_GROUP) {
-            // It would get a place, and could not take it: others would wait for it before they come or go.
+            // The node would be admitted but could not take part, which would block later
+            // membership changes.
             return Err(format!(
                 "{}: the file `identity` is missing, which says whose data these are: put it back, or start with an empty folder",
                 dir.display()
@@ -345,7 +350,7 @@ impl Member {
             .map_err(|e| e.to_string())?;
         let (Founded::TakePart(identity) | Founded::Initialise(identity, _)) = founded;
         peers.set_me(me(&identity));
-        // Founders are numbered from 1 in the order of their names.
+        // Initial members are numbered from 1 in the order of their names.
         let numbered = (1..).zip(names.names()).filter_map(|(node, name)| {
             let address = founders.iter().find(|a| a.name == *name)?.clone();
             Some(Peer {
@@ -359,10 +364,12 @@ impl Member {
         let known = known.unwrap_or_else(|| numbered.collect());
         let members = Members {
             nodes: known.iter().map(|peer| peer.node).collect(),
-            // Later everybody has a log, or learns it.
+            // Only node 1 of a new cluster initialises the groups. All others have a log or
+            // replicate it.
             new: identity.node == 1 && identity.phase == Phase::Planned,
         };
-        // From here on only an orderly end says that nothing was lost: what can fail before has not.
+        // From here on, only a clean shutdown shows that nothing was lost. So this comes after the
+        // earlier steps that can fail.
         let found =
             (MIRRORED_TRANSIENT..GROUPS_END).filter_map(|group| recovered.raft_member(group));
         let found = found.map(epoch_of).max();
@@ -384,7 +391,7 @@ impl Member {
         let mirror = Mirror::new(identity.node, boot, kinds, node.bodies());
         node.set_mirror(Arc::clone(&mirror));
         node.set_waiting(Some("it waits for a majority of the cluster".to_owned()));
-        // Once, here.
+        // Cannot fail: this is the only place that sets them.
         let _ = services.session.0.set(Arc::clone(&mirror));
         let _ = host.mirror.set(Arc::clone(&mirror));
         let places = Places {
@@ -408,7 +415,8 @@ impl Member {
         }
         mirror.set_ready();
         see_leaders(&mirror).await;
-        // Clients of this node, and operators, are to find it too.
+        // The default user and virtual host must exist before this node serves clients and
+        // operators.
         let first = members.new
             || (identity.phase == Phase::Planned
                 && misses_first_content(&node, FIRST_CONTENT).await);
@@ -421,10 +429,10 @@ impl Member {
     }
 }
 
-/// Starts the groups, and everything that follows them.
+/// Starts the metadata group and the queue groups, and initialises them in a new cluster.
 ///
 /// # Errors
-/// The text says which group cannot be started.
+/// Returns an error if a group cannot be started.
 pub async fn start(
     node: &Arc<Node>,
     peers: Peers,
@@ -458,7 +466,7 @@ pub async fn start(
     for mirrored in mirror.groups() {
         let id = mirrored.group.id();
         let found = recovered.take_raft(id);
-        // The metadata here may be behind the log.
+        // The local metadata may be older than the group's log.
         let begun = found.index.member().map_or(0, generation_of);
         let known = generations::generation(&node.topology(), id);
         let me = mirror.own_member(id, begun.max(known));
@@ -467,7 +475,8 @@ pub async fn start(
             .await?;
     }
     if members.new {
-        // A group that has a log already refuses: this start is not its first.
+        // A group that already has a log refuses, which only means that this is not its first
+        // start.
         let _ = metadata.initialize(first.clone()).await;
         for mirrored in mirror.groups() {
             if let Some(raft) = mirrored.raft.get() {
@@ -478,7 +487,7 @@ pub async fn start(
     Ok(())
 }
 
-/// After which this node gives another one up.
+/// The configured failure-detection timeout.
 pub(crate) fn silence(config: &Config) -> Silence {
     Silence::from_millis(config.cluster.silence_ms)
 }
@@ -491,10 +500,11 @@ pub(crate) fn config_of(node: &Node, group: leveret_cluster::GroupId, me: u64) -
     }
 }
 
-/// Says that this node is there, and waits until the metadata is as the cluster has it. `known`: the members, as this node knows them.
+/// Proposes `NodeUp` and waits until it is applied here, which means that the local metadata has
+/// caught up. `known` lists the members that this node knows.
 ///
 /// # Errors
-/// The cluster does not want it: the text says why.
+/// Returns an error if the cluster refuses the node or has removed it.
 pub async fn join_in(
     node: &Arc<Node>,
     identity: &Identity,
@@ -504,7 +514,7 @@ pub async fn join_in(
     let Some(mirror) = node.mirror().cloned() else {
         return Ok(());
     };
-    // Whoever is new may be the first of all.
+    // Any initial member may be the first to come up, so each one sends the full list.
     let founders = known.iter().filter(|_| identity.phase == Phase::Planned);
     let founders = founders.map(|peer| (peer.node, peer.address.name.as_str().into()));
     let up = Command::NodeUp(NodeUp {
@@ -517,7 +527,7 @@ pub async fn join_in(
         founders: founders.collect(),
     });
     let refused = Arc::new(parking_lot::Mutex::new(None));
-    // A command of this process that comes back was behind everything that was committed before.
+    // Once this command is applied here, so is everything that was committed before it.
     let say = || {
         let (proposals, told) = (mirror.proposals(), Arc::clone(&refused));
         proposals.propose(&up, Box::new(move |result| *told.lock() = result.err()));
@@ -535,7 +545,8 @@ pub async fn join_in(
         }
         let refusal = refused.lock().take();
         match refusal {
-            // The metadata came as a whole, and what came of it is not in them.
+            // A snapshot replaced the metadata, and the command's outcome is unknown. Propose it
+            // again.
             Some(refusal) if refusal.reply_code == ReplyCode::InternalError => say(),
             Some(refusal) => {
                 let reason = refusal.text;
@@ -555,7 +566,8 @@ pub async fn join_in(
     Ok(())
 }
 
-/// Waits a while for leaders of all groups: a client that comes then need not wait for an election.
+/// Waits up to 5 s for all groups to have a leader, so that the first clients need not wait for an
+/// election.
 async fn see_leaders(mirror: &Mirror) {
     let patience = tokio::time::Instant::now() + Duration::from_secs(5);
     while tokio::time::Instant::now() < patience {
@@ -571,7 +583,8 @@ async fn see_leaders(mirror: &Mirror) {
     }
 }
 
-/// Waits for what the first founder makes for all. Answers whether it has not come: that one has ended, and another one is to make it.
+/// Waits for the first initial member to create the default user and virtual host. Returns `true`
+/// on timeout: that member has failed, and this node must create them.
 async fn misses_first_content(node: &Node, patience: Duration) -> bool {
     let until = tokio::time::Instant::now() + patience;
     while node.lacks_first_content() {
@@ -587,10 +600,10 @@ async fn misses_first_content(node: &Node, patience: Duration) -> bool {
 mod tests {
     use super::*;
 
-    /// The first one was killed, and nobody could log in; or a user was added through another node before the first one looked, and there was never a
-    /// virtual host.
+    /// Otherwise nobody can log in if the first member is killed, and no virtual host is created if
+    /// a user is added through another node before the first member checks.
     #[tokio::test]
-    async fn a_founder_makes_what_the_first_one_does_not() {
+    async fn initial_member_detects_missing_default_definitions() {
         let dir = tempfile::tempdir().expect("a folder");
         let config = |name: &str| {
             let mut config = Config::default();
@@ -604,7 +617,7 @@ mod tests {
     }
 
     #[test]
-    fn the_data_of_a_node_alone_are_named_and_not_called_damaged() {
+    fn standalone_data_is_reported_as_such_not_as_damaged() {
         let dir = tempfile::tempdir().expect("a folder");
         let mut config = Config::default();
         config.node.data_dir = dir.path().to_owned();

@@ -1,8 +1,11 @@
-//! `force_standalone_boot`: the last resort when a majority of the cluster's nodes is lost for good. What this node has becomes a cluster of its own.
+//! `force_standalone_boot`: the last resort when a majority of the nodes is lost for good. This
+//! node becomes a new one-node cluster with the data that it has.
 //!
-//! The uuid of the new cluster is noted in the file `cluster/alone` of the data, and the process begins anew. A start that finds the file makes the
-//! node the only member of every group, takes the new uuid into its identity, and removes the other nodes from the metadata before it lets
-//! anybody in; then the file goes. Each step is done once, or again without harm, so a crash at any point goes on from there.
+//! The command writes the new cluster's uuid to `cluster/alone` in the data directory, and the
+//! process restarts. A start that finds the file makes the node the only member of every group,
+//! stores the uuid in its identity, and removes the other nodes from the metadata before it accepts
+//! clients. Then it deletes the file. Every step is idempotent, so recovery resumes after a crash
+//! at any point.
 
 use std::io;
 use std::path::Path;
@@ -23,19 +26,21 @@ use crate::cluster::rpc::Matter;
 
 const FILE: &str = "alone";
 const FILE_BYTES: usize = 33;
-/// For a command of the metadata that only this node has to take.
+/// Timeout for a metadata command that only this node has to commit.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// How long a node has to be without a majority: after a start, or when links break for a moment, it is without one as well.
+/// How long the node must have lacked a majority. It also lacks one briefly after a start or a
+/// broken connection.
 const SURE: Duration = Duration::from_secs(5);
-/// Between two tries.
+/// Retry interval for a refused command.
 const LOOK: Duration = Duration::from_millis(100);
-/// For another member's answer to the question what it is.
+/// Timeout for asking another member which cluster it belongs to.
 const ASK: Duration = Duration::from_secs(2);
 
-/// Notes that this node is to begin anew as a cluster of its own. Not to be called on a thread of the runtime.
+/// Records that this node is to restart as a one-node cluster. Blocks: do not call on a runtime
+/// thread.
 ///
 /// # Errors
-/// The text says why it must not.
+/// Returns the reason why that is unsafe or could not be recorded.
 pub fn prepare(node: &Node) -> Result<(), String> {
     let Some(mirror) = node.mirror() else {
         if super::replaced::withdraw(&node.config().node.data_dir)? {
@@ -67,7 +72,8 @@ pub fn prepare(node: &Node) -> Result<(), String> {
             "this node has not got everything of its cluster yet: use another one".to_owned(),
         );
     }
-    // Some groups may have gone on without it. One that started without the others may not know it yet, as its metadata are not applied.
+    // Some groups may have moved on without a leaving node. A node that started without its peers
+    // may not know that it is leaving, because its metadata is not applied.
     if leaves(node, mirror) && mirror.up_nodes().len() > 1 {
         return Err("this node was being removed from its cluster: use another one".to_owned());
     }
@@ -83,15 +89,16 @@ pub fn prepare(node: &Node) -> Result<(), String> {
     })
 }
 
-/// Tells the others that this node goes on alone: while it begins anew they could not ask it. Answers who was told so too; then this one does not. Of two
-/// at the same moment one at least hears of the other.
+/// Tells the peers that this node is being forced standalone, since they cannot ask it while it
+/// restarts. Returns the name of a peer that got the same command, in which case this node backs
+/// off. Of two simultaneous attempts, at least one sees the other.
 fn tell_others(mirror: &Mirror) -> Option<String> {
     let own = mirror.id();
     mirror.membership.alone.lock().insert(own);
     let answers = mirror.ask_others(Matter::Alone, &[]);
     let mut alone = mirror.membership.alone.lock();
     for (node, answer) in answers {
-        // Of who does not answer counts what it said before.
+        // A peer that does not respond keeps its earlier state.
         match answer[..] {
             [1] => alone.insert(node),
             _ => alone.remove(&node),
@@ -105,7 +112,8 @@ fn tell_others(mirror: &Mirror) -> Option<String> {
     other.map(|node| mirror.name_of(node))
 }
 
-/// Another member that is the only one of a new cluster by now, if one answers so: clients would be served by two.
+/// The name of a member that has already formed a new cluster, if one says so. Clients must not be
+/// served by two clusters.
 fn gone_on_alone(node: &Node, mirror: &Mirror) -> Option<String> {
     let (runtime, connections) = (mirror.runtime()?, mirror.peers()?);
     let own = connections.me().cluster;
@@ -124,7 +132,8 @@ fn gone_on_alone(node: &Node, mirror: &Mirror) -> Option<String> {
     gone_on.into_iter().flatten().next()
 }
 
-/// Whether there is a log of the metadata and of every group that waits for the disk. The others are made anew when they are not there.
+/// Whether this node has the log of the metadata group and of every durable group. Missing
+/// transient groups are recreated.
 fn has_all(mirror: &Mirror) -> bool {
     let durable = |group: &u32| is_durable(*group);
     let wanted = 1 + mirror
@@ -139,11 +148,11 @@ fn has_all(mirror: &Mirror) -> bool {
     logs.count() == wanted
 }
 
-/// Makes this node the only member of its groups, if that was asked for and is not done yet. Answers whether the others are to be removed from the
-/// metadata, with [`forget_others`]. Before anything of another node is heard.
+/// Makes this node the only member of its groups if that was requested and is not done yet. Returns
+/// whether the caller must then call [`forget_others`]. Call before any peer is connected.
 ///
 /// # Errors
-/// The text says what could not be read or written.
+/// Returns an error if a file cannot be read or written, or if the node is not a cluster member.
 pub fn begin(
     disk: &dyn Disk,
     dir: &Path,
@@ -173,21 +182,21 @@ pub fn begin(
     Ok(true)
 }
 
-/// Whether this node is to be removed, as far as its metadata go.
+/// Whether the local metadata lists this node as leaving.
 fn leaves(node: &Node, mirror: &Mirror) -> bool {
     let topology = node.topology();
     let own = topology.node(mirror.id());
     own.is_some_and(|info| info.state == NodeState::Leaving)
 }
 
-/// Removes all other nodes from the metadata; then it is done.
+/// Removes all other nodes from the metadata, then deletes the marker file.
 ///
 /// # Errors
-/// The text says why not: the next start tries again.
+/// Returns the reason for the failure. The next start tries again.
 pub async fn forget_others(mirror: &Mirror, disk: &dyn Disk, dir: &Path) -> Result<(), String> {
     let node = mirror.node().ok_or("the node stops")?;
     if leaves(&node, mirror) {
-        // The last one stays, whatever was wanted.
+        // The last node stays even if its removal was requested.
         let keep = Command::KeepNode(ChangeNode { node: mirror.id() });
         let kept = mirror.propose(&keep, PATIENCE).await;
         kept.map_err(|refusal| refusal.text)?;
@@ -195,7 +204,7 @@ pub async fn forget_others(mirror: &Mirror, disk: &dyn Disk, dir: &Path) -> Resu
     let next = || {
         let topology = node.topology();
         let stays = |info: &&NodeInfo| info.id != mirror.id() && info.state != NodeState::Leaving;
-        // Those that were joining first: one change is under way at a time, and theirs would never end.
+        // Remove joining nodes first: changes run one at a time, and their join would never finish.
         let first = topology
             .nodes()
             .filter(stays)
@@ -205,7 +214,8 @@ pub async fn forget_others(mirror: &Mirror, disk: &dyn Disk, dir: &Path) -> Resu
     let until = Instant::now() + PATIENCE;
     while let Some(other) = next() {
         let forget = Command::ForgetNode(ChangeNode { node: other });
-        // If this node was only joining, it is a member in a moment, now that all groups have it.
+        // Retry: if this node was still joining, it becomes a member shortly, now that all groups
+        // have it.
         if let Err(refusal) = mirror.propose(&forget, PATIENCE).await {
             if Instant::now() >= until {
                 return Err(refusal.text);
@@ -218,7 +228,8 @@ pub async fn forget_others(mirror: &Mirror, disk: &dyn Disk, dir: &Path) -> Resu
         .map_err(|e| format!("{}: {e}", dir.display()))
 }
 
-/// The uuid, as hexadecimal digits and a line end: the whole is written and renamed, so it needs no checksum of its own.
+/// Writes the uuid as hexadecimal digits and a newline. The file is replaced atomically, so it
+/// needs no checksum.
 fn write(disk: &dyn Disk, dir: &Path, cluster: &ClusterId) -> io::Result<()> {
     let text = format!("{:032x}\n", u128::from_be_bytes(*cluster));
     small::replace(disk, &dir.join(FILE), text.as_bytes())
@@ -250,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_new_cluster_is_noted() {
+    fn marker_file_round_trips_and_rejects_damage() {
         let (disk, dir) = (SimDisk::new(), Path::new("d"));
         disk.create_dir_all(dir).expect("no fault");
         assert!(read(&disk, dir).expect("no fault").is_none());

@@ -1,17 +1,21 @@
-//! Logs that a power cut took: nodes that take part again under the next epoch, and groups that are formed anew.
+//! Recovers transient groups from logs lost in a power cut, with log epochs and group generations.
 //!
-//! A group of queues that are not durable counts what is written, so a machine that starts again may lack some of what its node has
-//! acknowledged ([`leveret_cluster::power`]). The node says its epoch when it comes up; the group's leader takes the new member in as a
-//! learner, and lets it vote in the place of the old one ([`super::membership`]).
+//! A transient group acknowledges entries without an fsync, so a rebooted machine may lack entries
+//! that it acknowledged ([`leveret_cluster::power`]). Such a node announces a new log epoch. The
+//! group's leader adds it as a learner under a new member id, then promotes it in place of the old
+//! member.
 //!
-//! If a majority has lost the log, nothing can be committed any more. Each node that does not vote in a group as far as its own log goes says so to
-//! all, and so does a leader that a majority follows. When those that have something of a group are no majority and nobody leads it for `FORM`, the
-//! leader of group 0 proposes the group's next generation: empty, with first
-//! members that the command names. Whoever applies that stops the old member, drops its log for good and starts the new one. So no two halves can
-//! form it: the metadata's log is the judge, and once a majority has applied the command the old generation has no majority.
+//! If a majority has lost the log, the group cannot commit anything. Each node that is not a voter
+//! according to its own log broadcasts that, and a leader with a majority broadcasts that it leads.
+//! When the nodes that have the log are no majority and the group has had no leader for `FORM`, the
+//! metadata leader proposes the next generation: an empty group whose initial members the command
+//! names. Each node that applies it stops the old member, drops its log for good and starts the new
+//! member. Split brain is impossible: the metadata log decides, and once a majority has applied the
+//! command the old generation has no majority.
 //!
-//! In a later generation terms are later ([`lasting_term`]), messages have numbers that no earlier one gave, and a session that the
-//! group does not know goes on where it is: sessions on live nodes notice nothing but a leader without their messages.
+//! A later generation has higher terms ([`lasting_term`]) and message numbers that no earlier one
+//! used, and it lets an unknown session continue at its current position. Sessions on surviving
+//! nodes only see a new leader that lacks their messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -36,35 +40,36 @@ use crate::Node;
 use crate::cluster::{Mirror, Mirrored};
 use crate::metadata::replicated::QueueMachine;
 
-/// How long a majority of the nodes has to be without a group's log, and without a leader of it, before the group is formed anew. It outlasts some
-/// elections, and so grows with the lease.
+/// How long a group must be leaderless, with a majority lacking its log, before it is recreated.
+/// This must outlast several elections, so it is scaled with the lease.
 const FORM: Duration = Duration::from_secs(5);
-/// What a node said of a group counts for so long.
+/// How long a node's report about a group stays valid.
 const SAID: Duration = Duration::from_secs(2);
-/// A generation that was proposed and has not come is proposed again.
+/// Retry interval for proposing a generation.
 const AGAIN: Duration = Duration::from_secs(3);
-/// How long the tasks of a group that was stopped may take to end.
+/// Timeout for the tasks of a stopped group to finish.
 const END: Duration = Duration::from_secs(30);
-/// Between two looks at them.
+/// Poll interval while those tasks finish.
 const LOOK: Duration = Duration::from_millis(5);
 
-/// The Raft of a group: another one for each generation, none between two.
+/// Holds a group's current Raft instance. Each generation has its own, and there is none between
+/// two generations.
 #[derive(Default)]
 pub struct Slot(RwLock<Option<Arc<NodeGroup>>>);
 
 impl Slot {
-    /// The one that runs.
+    /// The running instance.
     pub fn get(&self) -> Option<Arc<NodeGroup>> {
         self.0.read().clone()
     }
 
-    /// Whether that one runs, and not one of another generation.
+    /// Whether `raft` is the running instance, rather than that of another generation.
     pub fn is(&self, raft: &Arc<NodeGroup>) -> bool {
         let now = self.0.read();
         now.as_ref().is_some_and(|now| Arc::ptr_eq(now, raft))
     }
 
-    /// This one runs from now on.
+    /// Makes `raft` the running instance.
     pub fn set(&self, raft: Arc<NodeGroup>) {
         *self.0.write() = Some(raft);
     }
@@ -74,34 +79,34 @@ impl Slot {
     }
 }
 
-/// What a node said of a generation of a group, and when.
+/// A node's report about a group: its content, the generation and the time of receipt.
 type Said = (Word, u32, Instant);
 
-/// What nodes say of a group.
+/// What a node reports about a transient group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Word {
-    /// That they have nothing of its log that counts.
+    /// The node has no usable log of the group.
     Nothing,
-    /// That they lead it, and that a majority follows.
+    /// The node leads the group, and a majority follows it.
     Led,
 }
 
-/// What nodes say of groups that a majority may have lost.
+/// Collects the nodes' reports and decides when a group must be recreated.
 #[derive(Default)]
 pub struct Losses {
     said: BTreeMap<(GroupId, u64), Said>,
-    /// Since when a majority has nothing of a group.
+    /// Per group, since when a majority has lacked its log.
     since: BTreeMap<GroupId, Instant>,
 }
 
 impl Losses {
-    /// A node said something of a generation of a group.
+    /// Records a node's report about one generation of a group.
     pub fn heard(&mut self, group: GroupId, node: u64, of: (u32, Word), now: Instant) {
         let (generation, word) = of;
         self.said.insert((group, node), (word, generation, now));
     }
 
-    /// Somebody says that it has nothing of a group.
+    /// Whether any node recently reported that it lacks the group's log.
     pub fn any(&self, group: GroupId, now: Instant) -> bool {
         let mut said = self.said.range((group, 0)..=(group, u64::MAX));
         said.any(|(_, (word, _, at))| {
@@ -109,8 +114,9 @@ impl Losses {
         })
     }
 
-    /// The next generation of a group, if there has to be one: those of the nodes that have something of the present one are no majority, of all or
-    /// of those that stay, and nobody has led it for `FORM`. `leads`: who asks leads group 0.
+    /// Returns the command that recreates a group, if one is due. That requires that the nodes with
+    /// the log are no majority, either of all nodes or of those that stay, and that the group has
+    /// had no leader for `FORM`. `leads`: the caller leads the metadata group.
     pub fn form(
         &mut self,
         topology: &Topology,
@@ -120,7 +126,7 @@ impl Losses {
         now: Instant,
     ) -> Option<FormGroup> {
         let current = generation(topology, group);
-        // One that joins and has lost its logs since may have voted before.
+        // A joining node that has lost its logs may have voted before, so it counts.
         let counts = |n: &&NodeInfo| n.state != NodeState::Joining || n.epoch > 0;
         let nodes: Vec<&NodeInfo> = topology.nodes().filter(counts).collect();
         let say = |n: &NodeInfo, word: Word| {
@@ -129,17 +135,18 @@ impl Losses {
                 *what == word && *of == current && now.saturating_duration_since(*at) < SAID
             })
         };
-        // What is to go and is not there does not come back.
+        // A leaving node that is down will not return.
         let lacks =
             |n: &&&NodeInfo| say(n, Word::Nothing) || (n.state == NodeState::Leaving && !n.up);
-        // Also of half of them: members that are no more count as long as nobody can take them out.
+        // Exactly half is too many as well: lost members count as voters until a majority removes
+        // them.
         let too_many = |nodes: &[&NodeInfo]| {
             let lost = nodes.iter().filter(lacks).count();
             lost > 0 && lost * 2 >= nodes.len()
         };
         let stays = |n: &&NodeInfo| n.state != NodeState::Leaving;
         let stay: Vec<&NodeInfo> = nodes.iter().copied().filter(stays).collect();
-        // A change that takes one out needs a majority of either.
+        // Removing a member needs a majority of both the old and the new configuration.
         let too_many = too_many(&nodes) || too_many(&stay);
         let led = nodes.iter().any(|n| say(n, Word::Led));
         if led || !too_many || !leads || current >= GENERATION_MAX {
@@ -162,7 +169,7 @@ impl Losses {
     }
 }
 
-/// See the module.
+/// This node's log epoch, and its state for recreating transient groups.
 #[derive(Default)]
 pub struct Generations {
     power: OnceLock<Power>,
@@ -171,27 +178,28 @@ pub struct Generations {
     proposed: Mutex<BTreeMap<GroupId, Instant>>,
     /// Groups that are between two generations.
     switching: Mutex<BTreeSet<GroupId>>,
-    /// How many: while there are any, no segment of the journal goes.
+    /// Number of groups that are being recreated. No journal segment is removed while it is
+    /// nonzero.
     between: AtomicU32,
 }
 
 impl Generations {
-    /// Once, at the start.
+    /// Sets the power-loss record. Called once at startup.
     pub fn begin(&self, power: Power) {
         let _ = self.power.set(power);
     }
 
-    /// What groups reach other nodes with; once, at the start.
+    /// Sets the network that recreated groups use. Called once at startup.
     pub fn connect(&self, network: Network, service: Arc<RaftService>) {
         let _ = self.network.set((network, service));
     }
 
-    /// The epoch of this node's logs that do not wait for the disk.
+    /// The log epoch of this node's transient groups.
     pub fn epoch(&self) -> u16 {
         self.power.get().map_or(0, Power::epoch)
     }
 
-    /// Everything that this process wrote is synced, and it writes no more.
+    /// Records a clean shutdown. Call after the last write of this process is synced.
     pub fn end_clean(&self) {
         if let Some(power) = self.power.get()
             && let Err(error) = power.end_clean()
@@ -200,29 +208,29 @@ impl Generations {
         }
     }
 
-    /// A group is between two generations.
+    /// Whether any group is between two generations.
     pub fn any_between(&self) -> bool {
         self.between.load(Ordering::Acquire) > 0
     }
 
-    /// Somebody says that it has nothing of a group.
+    /// Whether any node recently reported that it lacks the group's log.
     fn lacks(&self, group: GroupId) -> bool {
         self.losses.lock().any(group, Instant::now())
     }
 
-    /// A node said something of a generation of a group.
+    /// Records a node's report about one generation of a group.
     pub fn heard(&self, group: GroupId, node: u64, generation: u32, word: Word) {
         let mut losses = self.losses.lock();
         losses.heard(group, node, (generation, word), Instant::now());
     }
 }
 
-/// The generation that the metadata here know of a group.
+/// A group's generation according to the local metadata.
 pub fn generation(topology: &Topology, group: GroupId) -> u32 {
     topology.formed(group).map_or(0, |formed| formed.generation)
 }
 
-/// Which member a node is in a group.
+/// A node's member id in a group.
 pub fn member(topology: &Topology, group: GroupId, node: &NodeInfo) -> MemberId {
     match group == METADATA_GROUP || is_durable(group) {
         true => member_of(0, node.id, 0),
@@ -230,7 +238,8 @@ pub fn member(topology: &Topology, group: GroupId, node: &NodeInfo) -> MemberId 
     }
 }
 
-/// This node has nothing of the group's log that counts: it learns, or has not even begun, or is only about to vote.
+/// Whether this node has no usable log of the group: it is uninitialised, a learner, or not yet a
+/// voter in every configuration.
 pub fn has_nothing<R: AsyncRuntime, M: Machine>(raft: &RaftGroup<R, M>) -> bool {
     let membership = raft.membership();
     let configs = membership.get_joint_config();
@@ -243,7 +252,7 @@ fn transient(mirror: &Mirror) -> impl Iterator<Item = &Mirrored> {
 }
 
 impl Mirror {
-    /// Which member this node is in a group, in a generation of it.
+    /// This node's member id in the given generation of a group.
     pub fn own_member(&self, group: GroupId, generation: u32) -> MemberId {
         match group == METADATA_GROUP || is_durable(group) {
             true => member_of(0, self.id(), 0),
@@ -251,12 +260,12 @@ impl Mirror {
         }
     }
 
-    /// Says of which groups this node has nothing and which it leads, and, as the leader of group 0, forms anew what a majority has
-    /// nothing of.
+    /// Reports the transient groups whose log this node lacks and those that it leads. On the
+    /// metadata leader, also recreates the groups that a majority has lost.
     pub(crate) fn keep_generations(self: &Arc<Self>, tell: impl Fn(GroupId, u32, Word)) {
         let Some(node) = self.node() else { return };
         if !self.ready.load(Ordering::Acquire) {
-            // The metadata here may be those of before.
+            // The local metadata may be stale.
             return;
         }
         for mirrored in transient(self) {
@@ -267,7 +276,7 @@ impl Mirror {
             let leads = matches!(raft.role(), Role::Leading { .. } | Role::Elected { .. });
             let word = match has_nothing(&raft) {
                 true => Some(Word::Nothing),
-                // Only if somebody wonders.
+                // Report leadership only if some node lacks the log.
                 false => (leads && self.generations.lacks(group) && self.is_sure(mirrored))
                     .then_some(Word::Led),
             };
@@ -299,12 +308,12 @@ impl Mirror {
             generation = command.generation,
             "a majority of the nodes lost the log of a group in a power cut: it is formed anew, without messages"
         );
-        // Said late, it would empty a group that lives again.
+        // Never resend it: a late command would empty a group that has recovered.
         let form = Command::FormGroup(command);
         self.proposals().propose_once(&form, Box::new(|_| ()));
     }
 
-    /// Starts what the metadata have formed anew.
+    /// Starts the new generation of each group that the metadata has recreated.
     pub(crate) fn follow_generations(self: &Arc<Self>) {
         let Some(node) = self.node() else { return };
         for (at, mirrored) in self.groups().iter().enumerate() {
@@ -337,7 +346,8 @@ impl Mirror {
         }
     }
 
-    /// Everybody whom the command names says the same; who has a log already refuses.
+    /// Initialises a recreated group. All named members do so with the same set, and Raft refuses
+    /// if the member already has a log.
     async fn initialise(&self, at: usize, members: BTreeSet<MemberId>) {
         let raft = self.groups().get(at).and_then(|m| m.raft.get());
         if let Some(raft) = raft.filter(|raft| members.contains(&raft.member())) {
@@ -345,7 +355,7 @@ impl Mirror {
         }
     }
 
-    /// Ends the group's generation here, and begins a later one.
+    /// Stops the group's current generation on this node and starts a later one.
     async fn switch(&self, node: &Arc<Node>, at: usize, generation: u32) -> Result<(), String> {
         let mirrored = self.groups().get(at).ok_or("no such group")?;
         let (network, service) = self.generations.network.get().ok_or("the node starts")?;
@@ -366,7 +376,7 @@ impl Mirror {
             }
             tokio::time::sleep(LOOK).await;
         }
-        // Not before: nothing may be applied or appended behind it.
+        // Drop the log only now: nothing may be applied or appended after the drop.
         old.log().drop_log().map_err(|e| e.to_string())?;
         drop(old);
         mirrored.group.begin_anew(generation);
@@ -382,7 +392,7 @@ impl Mirror {
         .await
     }
 
-    /// Starts this node's member of a group of queues.
+    /// Starts this node's member of a queue group.
     pub(crate) async fn run_group(
         &self,
         node: &Arc<Node>,
@@ -413,7 +423,7 @@ impl Mirror {
         .await
         .map_err(|e| e.to_string())?;
         if !staged.is_empty() {
-            // Before anybody can offer a snapshot.
+            // Load the staged messages before a leader can offer a snapshot.
             let state = Arc::clone(&mirrored.group);
             tokio::task::spawn_blocking(move || {
                 leveret_replication::transfer::take_up(&state, &staged)
@@ -427,7 +437,7 @@ impl Mirror {
     }
 }
 
-/// A term of a group's Raft, as sessions and leaders compare it with those of other generations.
+/// Converts a Raft term to one that is ordered across generations, as sessions and leaders use it.
 pub fn lasting(raft: &NodeGroup, term: u64) -> u64 {
     lasting_term(generation_of(raft.member()), term)
 }
@@ -451,7 +461,8 @@ mod tests {
         topology
     }
 
-    /// What is formed when so many of `nodes` say all the time that they have nothing, and one perhaps that it leads.
+    /// The command proposed when `nothing` of `nodes` keep reporting a lost log and, with `led`,
+    /// one reports that it leads.
     fn formed(nodes: u64, nothing: u64, led: bool, more: &[Command]) -> Option<FormGroup> {
         let (topology, start) = (topology(nodes, more), Instant::now());
         let mut losses = Losses::default();
@@ -475,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_is_formed_anew_if_those_that_have_it_are_no_majority() {
+    fn group_is_recreated_when_no_majority_has_its_log() {
         let (nothing, all) = (0..=5, 1..=5);
         for (nodes, lost) in all.flat_map(|n| nothing.clone().map(move |l| (n, l))) {
             if lost > nodes {
@@ -493,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn those_that_come_or_go_count_as_far_as_they_may_vote() {
+    fn joining_and_leaving_nodes_count_only_if_they_may_vote() {
         let forget = |node| Command::ForgetNode(ChangeNode { node });
         let down = |node| {
             let incarnation = 1;
@@ -506,13 +517,13 @@ mod tests {
             disk: 9,
         });
         let formed = |nodes, more: &[Command]| formed(nodes, 1, false, more).is_some();
-        // A node whose disk is gone cannot say so; it counts once it is to go.
+        // A node whose disk is gone cannot report it. It counts as lost once it is being removed.
         assert!(!formed(4, &[down(4)]));
         assert!(formed(4, &[down(4), forget(4)]));
-        // A change that takes one out cannot be committed without half of those that stay.
+        // A removal cannot commit if half of the remaining nodes lack the log.
         assert!(formed(3, &[forget(3)]));
         assert!(!formed(4, &[forget(4)]));
-        // Whoever joins counts if it may have voted before it lost its logs.
+        // A joining node counts only if it may have voted before it lost its logs.
         assert!(formed(2, std::slice::from_ref(&admit)));
         assert!(!formed(2, &[admit, up(9, 1)]));
     }

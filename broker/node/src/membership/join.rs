@@ -1,8 +1,9 @@
-//! `join_cluster`: a node that runs alone and has nothing becomes a node of a cluster.
+//! `join_cluster`: turns an empty standalone node into a cluster member.
 //!
-//! The member to ask is noted in the file `cluster/join` of the data, and the process begins anew: with that file a node without a list of nodes
-//! is one of a cluster, and that member is its list. What the node had alone, which is nothing but what every new node has, is removed
-//! before its first start so. A node whose disk was lost is told its members ([`super::replaced`]), a line each.
+//! The command writes the member to contact to `cluster/join` in the data directory, and the
+//! process restarts. With that file, a node without configured peers starts in cluster mode and
+//! uses the file as its peer list. Its standalone data, which holds only the defaults, is removed
+//! before that first start. A node that lost its disk gets all members in the file, one per line.
 
 use std::io;
 use std::path::Path;
@@ -22,22 +23,23 @@ use crate::Node;
 use crate::cluster::start::PORT_DEFAULT;
 
 const FILE: &str = "join";
-/// For the member's answer.
+/// Timeout for the member's response.
 const ASK: Duration = Duration::from_secs(5);
 
-/// What came of it.
+/// The result of [`prepare`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Prepared {
-    /// It may join the cluster of this member, once its clients are gone: [`begin`].
+    /// The node may join this member's cluster. Disconnect the clients, then call [`begin`].
     Member(NodeAddress),
-    /// The two are in one cluster already.
+    /// The two nodes are already in the same cluster.
     AlreadyMember,
 }
 
-/// Whether this node can join the cluster of `target`, `name@host` or `name@host:port`. Not to be called on a thread of the runtime.
+/// Checks that this node can join the cluster of `target`, given as `name@host` or
+/// `name@host:port`. Blocks: do not call on a runtime thread.
 ///
 /// # Errors
-/// The text says why it cannot.
+/// Returns the reason why it cannot.
 pub fn prepare(node: &Node, target: &str) -> Result<Prepared, String> {
     let mut target = NodeAddress::parse(target, PORT_DEFAULT).map_err(|e| e.to_string())?;
     if let Some(mirror) = node.mirror() {
@@ -76,44 +78,45 @@ pub fn prepare(node: &Node, target: &str) -> Result<Prepared, String> {
     Ok(Prepared::Member(target))
 }
 
-/// Notes that this node is to join the cluster of a member: the process has to begin anew then. Its clients are gone, so that nothing comes to what
-/// it has any more.
+/// Records that this node is to join a member's cluster; the process must then restart. Call after
+/// the clients are disconnected, so that the node stays empty.
 ///
 /// # Errors
-/// The text says why it cannot.
+/// Returns an error if the node is not empty or the file cannot be written.
 pub fn begin(node: &Node, member: NodeAddress) -> Result<(), String> {
     check_empty(node)?;
     note(&node.config().node.data_dir, &[member])
 }
 
-/// Notes that the node with these data, which has none yet, is to look for its cluster where these members are.
+/// Records the members that the empty node in `data_dir` is to contact at its next start.
 ///
 /// # Errors
-/// The text says what could not be written.
+/// Returns an error if the file cannot be written.
 pub(crate) fn note(data_dir: &Path, members: &[NodeAddress]) -> Result<(), String> {
     let dir = data_dir.join("cluster");
     write(&RealDisk, &dir, members).map_err(|e| format!("{}: {e}", dir.display()))
 }
 
-/// Whether this node has its place in a cluster, as its data say; also before it has found the others.
+/// Whether this node's data says that it belongs to a cluster, even if it has not reached its peers
+/// yet.
 ///
 /// # Errors
-/// The text says what could not be read.
+/// Returns an error if the identity file cannot be read.
 pub fn has_place(node: &Node) -> Result<bool, String> {
     has_place_in(&node.config().node.data_dir)
 }
 
-/// The same of the node with these data.
+/// Whether the data in `data_dir` belongs to a cluster member.
 ///
 /// # Errors
-/// The text says what could not be read.
+/// Returns an error if the identity file cannot be read.
 pub fn has_place_in(data_dir: &Path) -> Result<bool, String> {
     let dir = data_dir.join("cluster");
     let identity = Identity::read(&RealDisk, &dir).map_err(|e| e.to_string())?;
     Ok(identity.is_some_and(|identity| identity.phase != Phase::Candidate))
 }
 
-/// Whether nobody has made anything on this node.
+/// Fails if the node has queues, or more than one user or virtual host.
 fn check_empty(node: &Node) -> Result<(), String> {
     let topology = node.topology();
     let what = if topology.queues().next().is_some() {
@@ -130,7 +133,7 @@ fn check_empty(node: &Node) -> Result<(), String> {
     ))
 }
 
-/// The names of the members that a member knows.
+/// Asks `target` for the member names of its cluster, and checks that it can admit a node.
 fn ask(node: &Node, target: &NodeAddress) -> Result<Vec<String>, String> {
     let cookie = match &node.config().cluster.cookie_file {
         Some(path) => Cookie::load(path).map_err(|e| e.to_string())?,
@@ -164,7 +167,8 @@ fn ask(node: &Node, target: &NodeAddress) -> Result<Vec<String>, String> {
             target.name
         ));
     };
-    // This node would send its clients away, and wait there for as long as the majority is gone.
+    // Otherwise this node would disconnect its clients and wait for as long as the cluster lacks a
+    // majority.
     admits.map_err(|e| format!("{}: {e}", target.name))?;
     Ok(members.iter().map(|m| m.name.to_string()).collect())
 }
@@ -190,11 +194,11 @@ fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<NodeAddress>> {
         .map_err(|_: BadName| damaged())
 }
 
-/// The members that this node was told to look for its cluster at, if the configuration has no list of nodes. What the node had alone is removed,
-/// if it was never one of a cluster.
+/// Returns the members recorded in the join file, unless the configuration lists nodes. Removes the
+/// node's standalone data if it has no cluster identity yet.
 ///
 /// # Errors
-/// The text says what could not be read or removed.
+/// Returns an error if a file cannot be read or removed.
 pub fn apply(config: &Config) -> Result<Vec<NodeAddress>, String> {
     if !config.cluster.nodes.is_empty() {
         return Ok(Vec::new());
@@ -219,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whom_to_join_is_kept_whole() {
+    fn join_file_is_written_atomically() {
         let dir = Path::new("d/cluster");
         let members = ["a@[::1]:7", "b@h:8"];
         let members = members.map(|text| NodeAddress::parse(text, 1).expect("an address"));

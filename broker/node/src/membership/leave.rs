@@ -1,8 +1,10 @@
-//! A node that leaves its cluster by itself, for `reset`: all that it has is to go, but only once the others do without it.
+//! Removes this node from its cluster for `reset`. Its data may be deleted only once the cluster
+//! has let it go.
 //!
-//! It is gone when a member says that it was forgotten, which is committed then. Whatever else happens, it takes back what it asked for: the
-//! command that lets it stay goes behind the one that removes it, in the same session, so that no leader can do the one without the other. A
-//! process that dies in between cannot take anything back. The cluster may forget the node then, and its data stay.
+//! The node has left when a member reports it as forgotten, which means that the removal is
+//! committed. In every other case the node withdraws its request. `KeepNode` follows `ForgetNode`
+//! in the same session, so no leader can apply one without the other. A process that dies between
+//! the two cannot withdraw: the cluster may then forget the node, and its data stays.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -12,17 +14,18 @@ use leveret_topology::{ChangeNode, Command, NodeState};
 use crate::Node;
 use crate::cluster::Mirror;
 
-/// Between two questions whether the others have let it go.
+/// Interval between polls of whether the cluster has removed this node.
 const LOOK: Duration = Duration::from_millis(100);
-/// For the answer that it stays.
+/// Timeout for the `KeepNode` command.
 const STAY: Duration = Duration::from_secs(5);
 
 impl Mirror {
-    /// Has the cluster forget this node, and waits until it has; done at once if there are no others. Until the caller has seen to the data,
-    /// the node goes on. Not to be called on a thread of the runtime.
+    /// Asks the cluster to forget this node and waits until it has. Returns at once if there are no
+    /// other nodes. The node keeps running until the caller has dealt with its data. Blocks: do not
+    /// call on a runtime thread.
     ///
     /// # Errors
-    /// The node is a member as before, and the text says why.
+    /// Returns the reason why the node is still a member.
     pub fn leave(&self, patience: Duration) -> Result<(), String> {
         let node = self.node().ok_or("the node stops")?;
         let until = Instant::now() + patience;
@@ -32,7 +35,7 @@ impl Mirror {
             return Ok(());
         }
         self.membership.leaves.store(false, Ordering::SeqCst);
-        // It may have gone at the last moment.
+        // The removal may have completed at the last moment.
         match self.was_forgotten() {
             true => Ok(()),
             false => left,
@@ -42,7 +45,7 @@ impl Mirror {
     fn go(&self, node: &Node, until: Instant) -> Result<(), String> {
         let stays = |state| state == NodeState::Member;
         loop {
-            // Others that are about to go do not count as those that stay.
+            // Wait for a peer that stays. Peers that are leaving too do not count.
             while !self.has_others(node, stays) {
                 if !self.has_others(node, |_| true) {
                     return Ok(());
@@ -55,7 +58,7 @@ impl Mirror {
                 return Ok(());
             };
             let left = self.stay(&why);
-            // It was refused as the last one, if all others left at the same time.
+            // If all peers left at the same time, this node was refused as the last one; try again.
             if left.is_ok() || self.has_others(node, stays) || Instant::now() >= until {
                 return left;
             }
@@ -68,7 +71,8 @@ impl Mirror {
         others.any(|info| counts(info.state))
     }
 
-    /// Waits a moment, if there is a reason to wait on.
+    /// Sleeps for one poll interval. Fails on shutdown, on loss of the majority, or at the
+    /// deadline.
     fn wait_on(&self, node: &Node, until: Instant) -> Result<(), String> {
         if node.stop().ends() {
             return Err("the node was told to stop".to_owned());
@@ -85,12 +89,12 @@ impl Mirror {
         Ok(())
     }
 
-    /// Proposes that this node is to go, and waits until it is gone.
+    /// Proposes this node's removal and waits until it is complete.
     fn ask_to_go(&self, node: &Node, forget: &Command, until: Instant) -> Result<(), String> {
         let runtime = self.runtime().ok_or("the node starts")?;
         let (tell, told) = std::sync::mpsc::channel();
         let told_once = move |result: Result<_, leveret_topology::Refusal>| {
-            // Whoever asked may have given up.
+            // The caller may have timed out.
             let _ = tell.send(result.map(drop));
         };
         self.proposals().propose(forget, Box::new(told_once));
@@ -101,7 +105,7 @@ impl Mirror {
             if self.was_forgotten() {
                 return Ok(());
             }
-            // Who is in no group any more hears nothing of what is committed.
+            // A node that is out of all groups sees no more commits, so it must ask.
             runtime.block_on(self.ask_whether_forgotten());
             if self.was_forgotten() {
                 return Ok(());
@@ -110,7 +114,8 @@ impl Mirror {
         }
     }
 
-    /// Takes it back; that is an error as well, for the reason `why`, unless the node is gone by now.
+    /// Withdraws the removal. Returns an error with the reason `why`, unless the node has been
+    /// removed in the meantime.
     fn stay(&self, why: &str) -> Result<(), String> {
         let runtime = self.runtime().ok_or("the node starts")?;
         let keep = Command::KeepNode(ChangeNode { node: self.id() });

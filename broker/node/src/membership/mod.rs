@@ -1,12 +1,15 @@
-//! Nodes that come and go: who is let in, what each group's members are to be, and where the others are.
+//! Cluster membership: admitting and removing nodes, the target members of each group, and peer
+//! addresses.
 //!
-//! What is wanted is in the metadata: a node is joining, a member, or leaving ([`NodeState`]). One of them is under way at a time,
-//! those that join before those that leave; each group's leader takes the steps of its own group towards it
-//! ([`leveret_cluster::raft::reconcile`]), and the leader of group 0 says in the metadata when all groups are there. Whoever leads next goes
-//! on from what the metadata and the groups say, so nothing is lost with a leader.
+//! The metadata holds the desired state: a node is joining, a member, or leaving. One change runs
+//! at a time, joins before removals. Each group's leader moves its own group towards the target
+//! ([`leveret_cluster::raft::reconcile`]), and the metadata leader commits the end of the change
+//! once all groups have reached it. A new leader resumes from the metadata and the groups'
+//! configurations, so a leader change loses nothing.
 //!
-//! The other nodes' addresses are those of the metadata, where each says its own; they are kept in a file too, for the next start
-//! ([`leveret_cluster::address_book`]). What this node's own configuration says of a name is tried first.
+//! Each node publishes its own address in the metadata. The addresses are also saved to a file for
+//! the next start ([`leveret_cluster::address_book`]). An address in this node's configuration is
+//! tried first.
 
 pub mod force_standalone;
 pub mod generations;
@@ -47,25 +50,25 @@ use super::cluster::Mirror;
 use crate::membership::generations::member;
 use crate::{Node, Presence, lives_up};
 
-/// How often the groups are compared with what is wanted, if nobody says that something changed.
+/// Interval at which the groups are reconciled when no change is signalled.
 const LOOK: Duration = Duration::from_millis(250);
-/// A command that was proposed and has not come is proposed again.
+/// Retry interval for the command that ends a membership change.
 const AGAIN: Duration = Duration::from_secs(3);
-/// A list of members that could not be written is written again.
+/// Retry interval for writing the address book.
 const WRITE_AGAIN: Duration = Duration::from_secs(10);
-/// Between two questions whether this node was forgotten.
+/// Interval at which a node without a majority asks whether it was removed.
 const ASK: Duration = Duration::from_secs(2);
-/// How long a joiner waits for its place to be committed.
+/// Timeout for committing a joining node's admission.
 const ADMIT: Duration = Duration::from_secs(20);
-/// Nothing is tried in a group for this long after a leadership was handed over, or a step could not be taken.
+/// Pause in a group after a leadership transfer or a failed step.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Ids end here: the identity of a connection has so many bits for its node's.
+/// The highest node id. A connection id has 16 bits for its node.
 const NODE_MAX: u64 = u16::MAX as u64;
 
-/// What a node says when it finds that it was removed.
+/// The error with which a node stops when it learns that it was removed.
 pub const FORGOTTEN: &str = "this node was removed from the cluster (forget_cluster_node): it may join again with an empty data folder";
 
-/// What is proposed for the nodes at most once in a while.
+/// The last membership command proposed, kept to rate-limit retries.
 #[derive(Default)]
 struct Proposed(Mutex<Option<(Command, Instant)>>);
 
@@ -81,49 +84,49 @@ impl Proposed {
     }
 }
 
-/// Where this node keeps what it knows of the others.
+/// The sources of peer addresses, and where the address book is stored.
 pub struct Places {
-    /// The real one, or a test's.
+    /// The disk that holds the address book.
     pub disk: Arc<dyn Disk>,
-    /// The folder `cluster` of the data.
+    /// The `cluster` folder of the data directory.
     pub dir: PathBuf,
-    /// What the configuration says of nodes.
+    /// The node addresses in the configuration.
     pub configured: Vec<NodeAddress>,
-    /// The members as this node knew them at its start.
+    /// The members that this node knew at startup.
     pub known: Vec<Peer>,
 }
 
-/// See the module.
+/// This node's state for membership changes.
 #[derive(Default)]
 pub struct Membership {
     places: OnceLock<Places>,
     identity: OnceLock<Identity>,
     changed: Notify,
-    /// Groups of which a change is under way.
+    /// Groups with a reconciliation step in flight.
     busy: Mutex<BTreeSet<GroupId>>,
     proposed: Proposed,
     forgotten: AtomicBool,
-    /// This node leaves by itself, and goes on for a moment when it is forgotten.
+    /// This node is leaving at its own request, so it does not stop as soon as it is forgotten.
     pub(crate) leaves: AtomicBool,
     /// This node is drained.
     pub(crate) drained: AtomicBool,
-    /// Nodes that were told to go on alone, as they said; this one too.
+    /// The nodes, possibly including this one, that are known to have been forced standalone.
     pub(crate) alone: Mutex<BTreeSet<u64>>,
 }
 
 impl Membership {
-    /// Once, at the start.
+    /// Sets the address sources and this node's identity. Called once at startup.
     pub fn begin(&self, places: Places, identity: Identity) {
         let _ = self.places.set(places);
         let _ = self.identity.set(identity);
     }
 
-    /// The nodes in the metadata may be others.
+    /// Wakes the membership driver because the nodes in the metadata may have changed.
     pub fn changed(&self) {
         self.changed.notify_one();
     }
 
-    /// The members, by the metadata and by what was known before; where they are by this node's own list, if it has them.
+    /// The known members. An address in this node's configuration overrides the advertised one.
     pub(crate) fn peers(&self, topology: &Topology) -> Vec<Peer> {
         let mut peers = self.known(topology);
         self.look_up(&mut peers);
@@ -140,7 +143,7 @@ impl Membership {
         }
     }
 
-    /// Has these nodes for peers: where the own list has them, or else where they said that they are.
+    /// Sets the peers to dial. Configured addresses are tried first, then advertised ones.
     pub(crate) fn connect(&self, connections: &Peers, known: &[Peer]) {
         let mut listed = known.to_vec();
         self.look_up(&mut listed);
@@ -148,7 +151,7 @@ impl Membership {
         connections.set_peers(known.iter().cloned());
     }
 
-    /// The members, where each said that it is.
+    /// The members from the metadata and the address book, with their advertised addresses.
     fn known(&self, topology: &Topology) -> Vec<Peer> {
         let Some(places) = self.places.get() else {
             return Vec::new();
@@ -179,13 +182,13 @@ impl Membership {
     }
 }
 
-/// The change that is under way.
+/// The node whose join or removal is in progress.
 pub fn current(topology: &Topology) -> Option<&NodeInfo> {
     let first = |state| topology.nodes().find(|node| node.state == state);
     first(NodeState::Joining).or_else(|| first(NodeState::Leaving))
 }
 
-/// What the members of a group that has these are to be.
+/// The target membership of a group whose current members are `present`.
 pub fn wanted(topology: &Topology, group: GroupId, present: impl Iterator<Item = u64>) -> Wanted {
     let current = current(topology).map(|node| node.id);
     let votes = |node: &&NodeInfo| match node.state {
@@ -195,7 +198,7 @@ pub fn wanted(topology: &Topology, group: GroupId, present: impl Iterator<Item =
     };
     let goes = |id: &u64| {
         let node = node_of(*id);
-        // It lost its log, and comes as another member.
+        // A node that lost its log returns under a higher member id, and the old id is removed.
         let known = topology.node(node);
         topology.forgotten_node(node).is_some()
             || known.is_some_and(|n| member(topology, group, n) > *id)
@@ -214,15 +217,17 @@ pub fn wanted(topology: &Topology, group: GroupId, present: impl Iterator<Item =
     }
 }
 
-/// A node that is to join and has no part in group 0 yet. It learns the metadata before its turn: changes of them wait for every node that is heard.
+/// A joining node that is not in the metadata group yet. It becomes a learner there before its join
+/// starts, because metadata changes wait for every reachable node.
 fn next_learner(topology: &Topology, present: &Members) -> Option<MemberId> {
     let joining = topology.nodes().filter(|n| n.state == NodeState::Joining);
     let mut members = joining.map(|n| member(topology, METADATA_GROUP, n));
     members.find(|member| present.get_node(member).is_none())
 }
 
-/// Whether a node is to lead nothing: it is drained, is to go, or waits for its turn to join. The last two may be in some groups and not in others,
-/// and could not tell as the leader of group 0 how far those are.
+/// Whether a node must not lead: it is drained, leaving, or queued to join. A leaving or queued
+/// node may be in only some groups, so as metadata leader it could not see the progress of the
+/// others.
 pub fn leads_nothing(topology: &Topology, node: u64) -> bool {
     topology.node(node).is_some_and(|info| match info.state {
         _ if info.maintenance => true,
@@ -232,8 +237,9 @@ pub fn leads_nothing(topology: &Topology, node: u64) -> bool {
     })
 }
 
-/// Whether a node that is to go has its part in group 0 for now: one of the groups of `queues` has not let it go, or it is not known here whether it has.
-/// Changes of the metadata wait for every node that is heard, and would do so until then.
+/// Whether a leaving node must stay in the metadata group for now, because a queue group still has
+/// it or that group's membership is unknown here. Metadata changes wait for every reachable node,
+/// and would stall if it left earlier.
 fn keeps_metadata(
     topology: &Topology,
     node: u64,
@@ -247,7 +253,8 @@ fn keeps_metadata(
     topology.node(node).is_some_and(leaves) && queues.any(has)
 }
 
-/// The end of the change that is under way, if all groups have it: each with its members, unless a change of them is not committed.
+/// The command that ends the current change, once all groups have completed it. Each group comes
+/// with its committed membership, or `None` while a change is uncommitted.
 pub fn finished(
     topology: &Topology,
     groups: impl Iterator<Item = (GroupId, Option<Members>)>,
@@ -278,7 +285,7 @@ pub fn finished(
 }
 
 impl Mirror {
-    /// The nodes whose votes count in group 0; none before this node has heard of them.
+    /// The voters of the metadata group; empty until this node knows them.
     pub fn voters(&self) -> BTreeSet<u64> {
         let metadata = self.metadata.get();
         metadata.map_or_else(BTreeSet::new, |raft| {
@@ -286,13 +293,13 @@ impl Mirror {
         })
     }
 
-    /// All groups that run here.
+    /// The Raft instances that run on this node, the metadata group first.
     pub fn rafts(&self) -> impl Iterator<Item = Arc<NodeGroup>> {
         let queues = self.groups().iter().filter_map(|m| m.raft.get());
         self.metadata.get().cloned().into_iter().chain(queues)
     }
 
-    /// Why nothing can be changed now, if this node does not hear a majority.
+    /// Describes the missing voters if this node cannot reach a majority; `None` if it can.
     pub fn minority(&self) -> Option<String> {
         let (up, voters) = (self.up_nodes(), self.voters());
         let heard = voters.intersection(&up).count();
@@ -310,7 +317,7 @@ impl Mirror {
         ))
     }
 
-    /// What a node is called, for people.
+    /// A node's name for messages, or `node <id>` if it is unknown.
     pub fn name_of(&self, id: u64) -> String {
         let node = self.node();
         let known = node
@@ -319,7 +326,8 @@ impl Mirror {
         known.unwrap_or_else(|| format!("node {id}"))
     }
 
-    /// The nodes in the metadata may be others.
+    /// Notifies the queue groups and the membership driver that the nodes in the metadata may have
+    /// changed.
     pub fn nodes_changed(&self) {
         if let Some(node) = self.node() {
             let up = lives_up(&node.topology());
@@ -330,7 +338,8 @@ impl Mirror {
         self.membership.changed();
     }
 
-    /// Follows the metadata: who the peers are, and what the groups' members are to be.
+    /// The membership driver: keeps the peer list, the address book and each group's members in
+    /// line with the metadata.
     pub async fn keep_members(self: Arc<Self>) {
         let mut told: Option<Vec<Peer>> = None;
         let mut written: Option<Vec<Peer>> = None;
@@ -385,7 +394,8 @@ impl Mirror {
             if !peers.iter().any(|p| p.node == peer.node) {
                 tracing::info!(peer = peer.node, name = %peer.address.name, "node was removed from the cluster");
                 self.lost(peer.node);
-                // It is not one of those any more whose silence is looked at.
+                // The failure detector does not watch a removed node, so release its consumers
+                // here.
                 self.release(peer.node);
             }
         }
@@ -407,7 +417,8 @@ impl Mirror {
         }
     }
 
-    /// Nobody answers: perhaps because they know this node no more.
+    /// Asks the known members whether this node was removed, which would explain why none is
+    /// reachable.
     pub(crate) async fn ask_whether_forgotten(&self) {
         let (Some(peers), Some(identity), Some(places), Some(node)) = (
             self.peers.get(),
@@ -426,7 +437,7 @@ impl Mirror {
     }
 
     fn is_forgotten(&self) {
-        // In one order with `leave`, which looks at them the other way round.
+        // `SeqCst` pairs with `leave`, which accesses the two flags in the opposite order.
         if !self.membership.forgotten.swap(true, Ordering::SeqCst)
             && !self.membership.leaves.load(Ordering::SeqCst)
         {
@@ -434,7 +445,7 @@ impl Mirror {
         }
     }
 
-    /// The node stops: its cluster does not know it any more.
+    /// Stops this node because it was removed from its cluster.
     pub fn end_forgotten(&self) {
         if let Some(node) = self.node() {
             tracing::error!("{FORGOTTEN}");
@@ -447,7 +458,7 @@ impl Mirror {
         self.membership.forgotten.load(Ordering::SeqCst)
     }
 
-    /// Takes the next step in each group that this node leads.
+    /// Takes the next reconciliation step in each group that this node leads.
     fn drive(self: &Arc<Self>) {
         let Some(node) = self.node() else { return };
         let up = self.up_nodes();
@@ -502,7 +513,8 @@ impl Mirror {
         }
     }
 
-    /// What the leader of group 0 has to say: the change that is under way is done in all groups.
+    /// On the metadata leader, the command that ends the current change once all groups have
+    /// completed it.
     fn finished(&self, topology: &Topology) -> Option<Command> {
         if self.leads_metadata.load(Ordering::Acquire) == 0 {
             return None;
@@ -514,11 +526,11 @@ impl Mirror {
         )
     }
 
-    /// Proposes a command of the metadata, and waits for what becomes of it.
+    /// Proposes a metadata command and waits for its outcome, up to the given timeout.
     pub async fn propose(&self, command: &Command, patience: Duration) -> Result<Outcome, Refusal> {
         let (tell, told) = oneshot::channel();
         let told_once = move |result| {
-            // Whoever asked may have given up.
+            // The caller may have timed out.
             let _ = tell.send(result);
         };
         self.proposals().propose(command, Box::new(told_once));
@@ -528,7 +540,7 @@ impl Mirror {
         }
     }
 
-    /// Lets a node in: it is in the metadata when this ends.
+    /// Admits a joining node. On success the node is in the metadata.
     pub async fn admit(&self, joiner: Joiner) -> Result<Joined, String> {
         if !self.ready.load(Ordering::Acquire) {
             return Err("the member that was asked is not there yet itself".into());
@@ -536,7 +548,8 @@ impl Mirror {
         if let Some(reason) = self.minority() {
             return Err(reason);
         }
-        // The last one is about to forget the cluster: whoever joined now would be alone in it.
+        // If this is the last member, it is about to delete the cluster, and the joining node would
+        // be left alone in it.
         if self.membership.leaves.load(Ordering::SeqCst) {
             return Err("the member that was asked leaves itself".into());
         }
@@ -591,17 +604,17 @@ impl Mirror {
         Ok(joined)
     }
 
-    /// The node that is called so.
+    /// The node with this name.
     pub fn node_named(&self, name: &str) -> Option<NodeInfo> {
         let node = self.node()?;
         let topology = node.topology();
         topology.nodes().find(|n| n.name == name).cloned()
     }
 
-    /// Whether the others are a majority without a node.
+    /// Checks that the remaining voters have a reachable majority without node `id`.
     ///
     /// # Errors
-    /// The text says who is missing.
+    /// Returns an error that names the missing nodes.
     pub(crate) fn may_go(&self, id: u64, name: &str) -> Result<(), String> {
         if let Some(reason) = self.minority() {
             return Err(reason);
@@ -620,10 +633,11 @@ impl Mirror {
         Ok(())
     }
 
-    /// Removes a node for good, and waits until no group has it. Not to be called on a thread of the runtime.
+    /// Removes a node for good and waits until no group has it. Blocks: do not call on a runtime
+    /// thread.
     ///
     /// # Errors
-    /// The text says why not, or what is waited for.
+    /// Returns the reason for a refusal, or what the removal still waits for at the timeout.
     pub fn forget(&self, name: &str, patience: Duration) -> Result<(), String> {
         let node = self.node().ok_or("the node stops")?;
         let known = self.node_named(name);
@@ -654,15 +668,16 @@ impl Mirror {
     }
 }
 
-/// What a node of a cluster says to others that want to join, before and after it is a member itself.
+/// Answers bootstrap and join requests from other nodes, before and after this node is a member
+/// itself.
 pub struct ClusterHost {
-    /// There is a log of group 0 here.
+    /// Whether this node has a log of the metadata group.
     pub initialised: bool,
-    /// For the address book.
+    /// The disk that holds the address book.
     pub disk: Arc<dyn Disk>,
-    /// The folder `cluster` of the data.
+    /// The `cluster` folder of the data directory.
     pub dir: PathBuf,
-    /// Once this node has its place.
+    /// The cluster runtime, set once this node has its id.
     pub mirror: OnceLock<Arc<Mirror>>,
     /// This node.
     pub node: Weak<Node>,
@@ -697,7 +712,7 @@ impl Host for ClusterHost {
     }
 
     fn admits(&self) -> Result<(), String> {
-        // One that has just started hears the others in a moment.
+        // Refuse only when cut off: a node that has just started will reach its peers shortly.
         let cut_off = self.mirror.get().filter(|mirror| mirror.is_cut_off());
         match cut_off.and_then(|mirror| mirror.minority()) {
             Some(reason) => Err(reason),
@@ -775,7 +790,7 @@ mod tests {
     }
 
     #[test]
-    fn one_node_comes_or_goes_at_a_time_and_those_that_come_first() {
+    fn changes_run_one_at_a_time_with_joins_first() {
         let change = |node| ChangeNode { node };
         let mut commands = vec![up(1, 0), up(2, 0), up(3, 0), admit(4), admit(5)];
         commands.push(Command::ForgetNode(change(2)));
@@ -787,12 +802,12 @@ mod tests {
         commands.push(Command::NodeJoined(change(5)));
         assert_eq!(of(&topology(&commands), &all), (vec![1, 4, 5], vec![2]));
         commands.push(Command::NodeRemoved(change(2)));
-        // A group that still has one that was removed lets it go.
+        // A group that still has a removed node drops it.
         assert_eq!(of(&topology(&commands), &all), (vec![1, 4, 5], vec![2, 3]));
     }
 
     #[test]
-    fn who_waits_for_its_turn_to_join_learns_the_metadata() {
+    fn node_queued_to_join_becomes_metadata_learner() {
         let topology = topology(&[up(1, 0), up(2, 0), up(3, 0), admit(4), admit(5)]);
         let next = |learners: &[u64]| {
             let voters = [1, 2, 3].map(|node| member_id(node, 0)).into();
@@ -805,7 +820,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_to_go_has_the_metadata_until_no_other_group_has_it() {
+    fn leaving_node_leaves_metadata_group_last() {
         let forget = Command::ForgetNode(ChangeNode { node: 3 });
         let topology = topology(&[up(1, 0), up(2, 0), up(3, 0), forget]);
         let of = |nodes: &[u64]| {
@@ -816,14 +831,14 @@ mod tests {
             |node, queues: Vec<Members>| keeps_metadata(&topology, node, queues.into_iter());
         assert!(keeps(3, vec![of(&[1, 2]), of(&[1, 2, 3])]));
         assert!(!keeps(3, vec![of(&[1, 2]), of(&[1, 2])]));
-        // This node has nothing of that group yet, and does not know.
+        // This node has no log of that group yet, so its membership is unknown.
         assert!(keeps(3, vec![of(&[1, 2]), Members::default()]));
-        // It was removed already.
+        // Node 4 is already removed.
         assert!(!keeps(4, vec![of(&[1, 2, 4])]));
     }
 
     #[test]
-    fn who_lost_its_logs_comes_as_another_member_where_nobody_waits_for_the_disk() {
+    fn node_with_lost_log_rejoins_transient_groups_under_new_member_id() {
         let mut commands = vec![up(1, 0), up(2, 0), up(3, 1)];
         let present = [1, 2, 3].map(|node| member_id(node, 0));
         let of = |commands: &[Command], group: GroupId, present: &[u64]| {
@@ -839,7 +854,7 @@ mod tests {
             let all = (present.to_vec(), vec![]);
             assert_eq!(of(&commands, group, &present), all);
         }
-        // In another generation everybody is another member.
+        // In a new generation, every node has a new member id.
         commands.push(Command::FormGroup(FormGroup {
             group: MIRRORED_TRANSIENT,
             generation: 1,
@@ -851,9 +866,10 @@ mod tests {
         assert_eq!(of(&commands, MIRRORED_TRANSIENT + 1, &present), both);
     }
 
-    /// Seed 958 of the simulated cluster: it was out of one group, led group 0, and waited for a node that joined in the other to do so.
+    /// Simulation seed 958. A leaving node that leads the metadata group would wait forever to see
+    /// a join complete in a group that it has left.
     #[test]
-    fn who_is_to_go_leads_nothing_also_while_another_joins() {
+    fn leaving_node_must_not_lead_while_another_joins() {
         let mut commands = vec![up(1, 0), up(2, 0), up(3, 0)];
         commands.push(Command::ForgetNode(ChangeNode { node: 2 }));
         commands.push(admit(4));
@@ -864,9 +880,10 @@ mod tests {
         assert_eq!(leads, [1, 3, 4]);
     }
 
-    /// Seed 665: it voted in group 0 when another one's turn came before its own, led it, and waited for news of a group that it was not in.
+    /// Simulation seed 665. A queued node that leads the metadata group would wait forever for the
+    /// progress of a group that it is not in.
     #[test]
-    fn who_waits_for_its_turn_to_join_leads_nothing() {
+    fn node_queued_to_join_must_not_lead() {
         let mut commands = vec![up(1, 0), up(2, 0), up(3, 0), admit(4), admit(5)];
         assert!(!leads_nothing(&topology(&commands), 4) && leads_nothing(&topology(&commands), 5));
         commands.push(Command::NodeJoined(ChangeNode { node: 4 }));
@@ -874,7 +891,7 @@ mod tests {
     }
 
     #[test]
-    fn a_founder_that_never_came_up_votes_until_it_is_forgotten() {
+    fn initial_member_that_never_started_votes_until_forgotten() {
         let Command::NodeUp(mut first) = up(1, 0) else {
             unreachable!("it says that it is up");
         };

@@ -1,8 +1,9 @@
-//! A member that lost its disk and has no list of founders runs alone, under the member's name. The other members tell it. `docs/cluster.md`
-//! section 4.
+//! Detects a member that lost its disk and, having no configured peers, started standalone under
+//! the member's name. The other members find and notify it.
 //!
-//! One that has no data yet goes to look for its cluster, as the wiped disk of a founder does ([`super::join`]). One that has served clients
-//! notes it in the file `cluster/replaced`, and from then on serves nobody: what they left on this disk is an operator's to give up.
+//! A notified node that has no data yet goes on to look for its cluster, like an initial member
+//! with a wiped disk. A node that has already served clients writes `cluster/replaced` and refuses
+//! clients from then on: only an operator may discard what they stored on this disk.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -26,21 +27,23 @@ use crate::cluster::start::{PORT_DEFAULT, listen_for_nodes, tls_between_nodes};
 use crate::{Node, default_name};
 
 const FILE: &str = "replaced";
-/// How long a node without data waits for a word. It is more than [`LOOK`] and the time that members wait for another one that is silent.
+/// How long a node without data waits for a notice. This exceeds the members' probe interval plus
+/// their timeout for an unreachable node.
 const PATIENCE: Duration = Duration::from_secs(4);
-/// How often members ask who runs alone.
+/// Interval at which members probe for absent peers that run standalone.
 const LOOK: Duration = Duration::from_secs(1);
-/// For a command without effect.
+/// Timeout for the no-op command that confirms a majority.
 const PROPOSE: Duration = Duration::from_secs(2);
 
-/// A node that runs alone, for other nodes.
+/// The inter-node listener of a standalone node.
 struct Listening {
     peers: Peers,
     alone: Arc<Alone>,
 }
 
 impl Listening {
-    /// Nothing if the node has no cookie: no cluster can have had it. Whatever else is missing is told, and no reason not to serve.
+    /// Starts the listener. Returns `None` if the node has no cookie, since it cannot have been a
+    /// member. Other failures are logged and do not keep the node from serving.
     async fn start(config: &Config, commands: Option<Commands>) -> Option<Listening> {
         let cookie = config.cluster.cookie_file.as_deref()?;
         match Self::listen(config, cookie, commands).await {
@@ -74,8 +77,9 @@ impl Listening {
     }
 }
 
-/// Of a node that serves alone: waits until a member that hears a majority says that this node has replaced one. For ever where no cluster can
-/// have had it. Operators elsewhere who have the cookie may command the node meanwhile.
+/// On a standalone node, waits until a member with a majority reports that this node has replaced a
+/// member. Never returns if the node cannot have been one. Meanwhile the listener accepts commands
+/// from remote operators who have the cookie.
 pub async fn told(node: &Arc<Node>) -> Replaced {
     let commanded = Arc::downgrade(node);
     let commands: Commands =
@@ -86,10 +90,11 @@ pub async fn told(node: &Arc<Node>) -> Replaced {
     }
 }
 
-/// Whether a cluster can have had this node, though neither its data nor its configuration say so: it has a cookie, and nothing else.
+/// Whether this node may be a member that lost its disk: it has a cookie, but no data and no
+/// configured peers.
 ///
 /// # Errors
-/// The text names what could not be read.
+/// Returns an error if the data directory cannot be read.
 pub fn may_be_missed(config: &Config) -> Result<bool, String> {
     let cluster = &config.cluster;
     if cluster.cookie_file.is_none() || !cluster.nodes.is_empty() {
@@ -98,16 +103,17 @@ pub fn may_be_missed(config: &Config) -> Result<bool, String> {
     reset::has_store(&config.node.data_dir).map(|has| !has)
 }
 
-/// A node that is about to make its first data waits whether it is missed somewhere. Then it is to look for that cluster.
+/// Before a node creates its first data, waits briefly for a cluster to report it as a member. If
+/// one does, records the members to contact.
 ///
 /// # Errors
-/// It cannot be noted.
+/// Returns an error if the join file cannot be written.
 pub async fn look_around(config: &Config) -> Result<(), String> {
     let Some(listening) = Listening::start(config, None).await else {
         return Ok(());
     };
     let word = tokio::time::timeout(PATIENCE, listening.alone.replaced(false)).await;
-    // Whoever is to listen next finds the address free.
+    // Free the address for the next listener.
     listening.peers.stop().await;
     let Ok(word) = word else {
         return Ok(());
@@ -116,10 +122,10 @@ pub async fn look_around(config: &Config) -> Result<(), String> {
     join::note(&config.node.data_dir, &word.members)
 }
 
-/// Notes that this node is to serve nobody; durable when this returns.
+/// Durably records that this node must refuse clients.
 ///
 /// # Errors
-/// The text says what could not be written.
+/// Returns an error if the marker file cannot be written.
 pub fn note(node: &Node, word: &Replaced) -> Result<(), String> {
     let dir = node.config().node.data_dir.join("cluster");
     let names: Vec<&str> = word.members.iter().map(|m| m.name.as_str()).collect();
@@ -129,10 +135,10 @@ pub fn note(node: &Node, word: &Replaced) -> Result<(), String> {
         .map_err(|e| format!("{}: {e}", dir.display()))
 }
 
-/// Why this node is to serve nobody, if it is not to.
+/// The reason why this node must refuse clients, if it is marked as replaced.
 ///
 /// # Errors
-/// The text says what could not be read.
+/// Returns an error if the marker file cannot be read.
 pub fn refusal(node: &Node) -> Result<Option<String>, String> {
     let path = node.config().node.data_dir.join("cluster").join(FILE);
     let noted = small::read(&RealDisk, &path, 1 << 17);
@@ -149,10 +155,10 @@ pub fn refusal(node: &Node) -> Result<Option<String>, String> {
     )))
 }
 
-/// Lets a node serve again that was not to, with what it has; answers whether it was such a one.
+/// Removes the marker, so that the node serves its own data again. Returns whether there was one.
 ///
 /// # Errors
-/// The text says what could not be removed.
+/// Returns an error if the marker file cannot be removed.
 pub fn withdraw(data_dir: &Path) -> Result<bool, String> {
     let dir = data_dir.join("cluster");
     match RealDisk.remove(&dir.join(FILE)) {
@@ -164,7 +170,7 @@ pub fn withdraw(data_dir: &Path) -> Result<bool, String> {
 }
 
 impl Mirror {
-    /// Asks those members that are not heard whether they run alone, again and again, and tells them what they are.
+    /// Periodically probes the unreachable members, and notifies those that run standalone.
     pub(crate) async fn tell_those_alone(self: Arc<Self>) {
         loop {
             tokio::time::sleep(LOOK).await;
@@ -185,13 +191,14 @@ impl Mirror {
         let Some(incarnation) = alone::who_is_alone(connections, &peer.address).await else {
             return;
         };
-        // It may have been let go before it got that disk, and this node not have heard of it.
+        // Commit a no-op first: the member may have been removed before it got that disk, and the
+        // local metadata may be stale.
         let sure = self.minority().is_none() && self.propose(&nothing(), PROPOSE).await.is_ok();
         let Some(node) = self.node() else { return };
         let state = node.topology().node(peer.node).map(|info| info.state);
         let stays = match state {
             Some(state) => state != NodeState::Leaving,
-            // A start without a majority has only the list of members.
+            // A node that started without a majority has only its address book.
             None => !sure,
         };
         let leaves = self.membership.leaves.load(Ordering::SeqCst) || self.was_forgotten();
@@ -210,7 +217,7 @@ impl Mirror {
                 "a node with another disk ran alone under this member's name, and was told: leveret ctl forget_cluster_node {name} lets it in as a new one"
             ),
             Ok(()) => {}
-            // It is asked again.
+            // The next probe retries.
             Err(error) => tracing::debug!(%name, %error, "a node that runs alone was not told"),
         }
     }

@@ -1,12 +1,14 @@
-//! What `reset` and `force_reset` leave behind: a node without data, as one that was just installed.
+//! Deletes a node's data for `reset` and `force_reset`, leaving it as if newly installed.
 //!
-//! The file `reset` of the data says that all of it is to go. It is written when nothing can come in between any more: the cluster has let
-//! the node go, or is not asked. The process begins anew then; a start that finds the file removes what a node writes, and the file last, so
-//! a crash at any point goes on from there. That happens under the lock of the journal, before anything is read: another process that has these
-//! data keeps them.
+//! The marker file `reset` in the data directory orders the deletion. It is written once the reset
+//! cannot fail any more: the cluster has removed the node, or is not consulted. The process then
+//! restarts. A start that finds the marker deletes the node's files and the marker last, so the
+//! deletion resumes after a crash. It runs under the journal's lock before anything is read, so
+//! data that another process uses is never deleted.
 //!
-//! Only files go whose names are those of a node's own, in the folders where it has them. So there is no way out of the data by a link, the
-//! folders may be mount points, and what an operator keeps beside them stays: configuration, cookie, logs, traces.
+//! Only files with the node's own names, in the node's own folders, are deleted. Symbolic links are
+//! not followed, the folders may be mount points, and an operator's files stay: configuration,
+//! cookie, logs, traces.
 
 use std::io;
 use std::path::Path;
@@ -14,20 +16,20 @@ use std::path::Path;
 use leveret_storage::disk::{DirLock, Disk, RealDisk, small};
 
 const FILE: &str = "reset";
-/// What is in it: somebody else may have a file of this name.
+/// The marker's content, which distinguishes it from an unrelated file of the same name.
 const ORDER: &[u8] = b"leveret: all data of this node are to go\n";
-/// Its lock is that of all data.
+/// The journal folder. Its lock guards the whole data directory.
 const JOURNAL: &str = "journal";
-/// What is beside a small file that a crash kept from being replaced.
+/// Suffix of the temporary file that a crash during an atomic replace leaves behind.
 const UNFINISHED: &str = "-new";
 
-/// A folder, and which files in it are the node's.
+/// A folder, and a test for which files in it belong to the node.
 struct Part {
     folder: &'static str,
     is_own: fn(&str) -> bool,
 }
 
-/// What a node alone has.
+/// The files that every node has.
 const STORE: &[Part] = &[
     Part {
         folder: JOURNAL,
@@ -45,7 +47,7 @@ const STORE: &[Part] = &[
         },
     },
 ];
-/// What one of a cluster has besides.
+/// The additional files of a cluster member.
 const CLUSTER: &[Part] = &[Part {
     folder: "cluster",
     is_own: |name| {
@@ -61,10 +63,10 @@ fn is_segment(name: &str) -> bool {
     name.ends_with(".journal") || name.starts_with("spare-")
 }
 
-/// Why the data could not be removed as a whole; to be asked before the cluster is.
+/// Checks that the data can be deleted completely. Call before leaving the cluster.
 ///
 /// # Errors
-/// The text names a folder that is a link to another one.
+/// Returns an error if a data folder is a symbolic link or cannot be inspected.
 pub fn check(dir: &Path) -> Result<(), String> {
     for part in STORE.iter().chain(CLUSTER) {
         let path = dir.join(part.folder);
@@ -84,10 +86,10 @@ pub fn check(dir: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// Notes that all of these data are to go; durable when this returns.
+/// Durably writes the marker that makes the next start delete the data.
 ///
 /// # Errors
-/// The system's.
+/// Returns the I/O error if the marker cannot be written.
 pub fn order(dir: &Path) -> io::Result<()> {
     small::replace(&RealDisk, &dir.join(FILE), ORDER)
 }
@@ -106,16 +108,16 @@ fn is_ordered(dir: &Path) -> Result<bool, String> {
     Ok(found == ORDER)
 }
 
-/// Removes what a node has, if that was ordered; answers whether it was.
+/// Deletes the node's data if the marker exists. Returns whether it did.
 ///
 /// # Errors
-/// The text says what could not be removed, or that another process has the data.
+/// Returns an error if a file cannot be removed or another process uses the data.
 pub fn apply(dir: &Path) -> Result<bool, String> {
     if !is_ordered(dir)? {
         return Ok(false);
     }
     let _lock = lock(dir)?;
-    // Who had the lock may have done it.
+    // The previous holder of the lock may have finished the reset.
     if !is_ordered(dir)? {
         return Ok(false);
     }
@@ -131,10 +133,10 @@ pub fn apply(dir: &Path) -> Result<bool, String> {
     Ok(true)
 }
 
-/// Whether there are data of a node.
+/// Whether `dir` contains a node's data.
 ///
 /// # Errors
-/// The text names a folder that cannot be read.
+/// Returns an error if a folder cannot be read.
 pub fn has_store(dir: &Path) -> Result<bool, String> {
     for part in STORE {
         let path = dir.join(part.folder);
@@ -153,20 +155,20 @@ pub fn has_store(dir: &Path) -> Result<bool, String> {
     Ok(false)
 }
 
-/// Removes what a node has that runs alone, but not what it knows of a cluster.
+/// Deletes the journal, paging files and checkpoints, but keeps the `cluster` folder.
 ///
 /// # Errors
-/// As of [`apply`].
+/// Returns an error if a file cannot be removed or another process uses the data.
 pub(crate) fn remove_store(dir: &Path) -> Result<(), String> {
     let _lock = lock(dir)?;
     check(dir)?;
     remove(dir, STORE)
 }
 
-/// Refuses data that another process uses. What else is wrong with them is told when they are opened.
+/// Checks that no other process uses the data. Other problems are reported when the data is opened.
 ///
 /// # Errors
-/// The text names them.
+/// Returns an error that names the directory if it is locked.
 pub fn is_free(dir: &Path) -> Result<(), String> {
     match RealDisk.lock(&dir.join(JOURNAL)) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(in_use(dir)),
@@ -178,7 +180,7 @@ fn in_use(dir: &Path) -> String {
     format!("{}: another process uses it", dir.display())
 }
 
-/// The lock that a journal holds while it is open.
+/// Takes the lock that an open journal holds.
 fn lock(dir: &Path) -> Result<Box<dyn DirLock>, String> {
     let journal = dir.join(JOURNAL);
     let locked = RealDisk
@@ -203,7 +205,8 @@ fn remove(dir: &Path, parts: &[Part]) -> Result<(), String> {
     Ok(())
 }
 
-/// The folder stays: it may be a mount point, and have what is not the node's.
+/// Deletes the node's files in `folder`. The folder stays: it may be a mount point or hold other
+/// files.
 fn remove_own(folder: &Path, is_own: fn(&str) -> bool) -> io::Result<()> {
     let mut own = Vec::new();
     for entry in std::fs::read_dir(folder)? {
@@ -214,10 +217,10 @@ fn remove_own(folder: &Path, is_own: fn(&str) -> bool) -> io::Result<()> {
         }
     }
     for path in own {
-        // Of a link, the link.
+        // For a symbolic link, this removes the link and not its target.
         std::fs::remove_file(path)?;
     }
-    // Or a power cut would bring some of them back, without the file that says that they are to go.
+    // Without the sync, a power cut could restore some files after the marker is gone.
     RealDisk.sync_dir(folder)
 }
 
@@ -265,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_wrote_goes_once_and_nothing_else() {
+    fn reset_deletes_only_node_files_and_only_once() {
         let dir = tempfile::tempdir().expect("a folder");
         let dir = dir.path();
         fill(dir);
@@ -288,12 +291,12 @@ mod tests {
     }
 
     #[test]
-    fn a_start_goes_on_where_another_one_ended() {
+    fn interrupted_reset_resumes_at_next_start() {
         let outer = tempfile::tempdir().expect("a folder");
         let (dir, aside) = (outer.path().join("data"), outer.path().join("aside"));
         fill(&dir);
         order(&dir).expect("written");
-        // The last folder that is emptied cannot be read, so this start ends half way.
+        // The last folder cannot be read, so this start fails halfway.
         let last = dir.join(CLUSTER[0].folder);
         fs::rename(&last, &aside).expect("moved");
         fs::write(&last, "no folder").expect("written");
@@ -307,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn data_that_another_process_uses_stay() {
+    fn data_locked_by_another_process_is_kept() {
         let dir = tempfile::tempdir().expect("a folder");
         let dir = dir.path();
         fill(dir);
@@ -320,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn links_are_not_followed_but_for_the_data_themselves() {
+    fn symlinks_are_not_followed_except_for_data_directory() {
         use std::os::unix::fs::symlink;
         let outer = tempfile::tempdir().expect("a folder");
         let (dir, other) = (outer.path().join("data"), outer.path().join("other"));
@@ -329,7 +332,7 @@ mod tests {
         let inside = dir.join("journal/0000000009.journal");
         symlink(other.join(OWN[0]), &inside).expect("a link");
         symlink(&other, dir.join("journal/folder.journal")).expect("a link");
-        // The data are a link: what is in them goes, and the link stays.
+        // The data directory is a link: its content is deleted and the link stays.
         let link = outer.path().join("link");
         symlink(&dir, &link).expect("a link");
         order(&link).expect("written");
@@ -337,7 +340,7 @@ mod tests {
         assert!(link.is_symlink() && !inside.is_symlink());
         assert_eq!(there(&dir, OWN), 0);
         assert_eq!(there(&other, OWN), OWN.len());
-        // One of the folders is: that is told, before anything is done.
+        // A folder inside is a link: that is reported before anything is deleted.
         fs::rename(other.join("checkpoints"), outer.path().join("c")).expect("moved");
         symlink(outer.path().join("c"), other.join("checkpoints")).expect("a link");
         assert!(check(&other).is_err_and(|why| why.contains("symbolic link")));

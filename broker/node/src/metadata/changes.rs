@@ -1,4 +1,4 @@
-//! Changes of leaders, as this node's clients live through them: how many there were, and how long nobody was known to lead.
+//! Counts leader changes and leaderless periods as this node's clients experience them.
 
 use std::time::{Duration, Instant};
 
@@ -7,14 +7,15 @@ use parking_lot::Mutex;
 
 #[derive(Default)]
 struct State {
-    /// Who led last: node and term.
+    /// Node and term of the last leader.
     leader: Option<(u64, u64)>,
-    /// Since then nobody is known to lead.
+    /// Since when no leader is known.
     alone: Option<Instant>,
     count: u64,
 }
 
-/// Those of one group. A leader that begins anew after a broken connection is no change.
+/// The leader changes of one group. A leader that announces itself again after a broken connection
+/// does not count as a change.
 #[derive(Default)]
 pub struct Changes {
     state: Mutex<State>,
@@ -23,12 +24,12 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// The leader is lost.
+    /// Records that the leader was lost.
     pub fn lost(&self, now: Instant) {
         self.state.lock().alone.get_or_insert(now);
     }
 
-    /// A node leads, in this term.
+    /// Records that `node` leads in `term`.
     pub fn led(&self, node: u64, term: u64, now: Instant) {
         let mut state = self.state.lock();
         let alone = state.alone.take();
@@ -42,7 +43,7 @@ impl Changes {
         self.pauses_ms.record(ms);
     }
 
-    /// How many there were, and their pauses in milliseconds.
+    /// The number of changes, and a histogram of the leaderless periods in milliseconds.
     pub fn read(&self) -> (u64, Histogram) {
         (self.state.lock().count, self.pauses_ms.read())
     }
@@ -53,11 +54,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_counts_once_and_its_pause_is_from_the_loss_on() {
+    fn change_counts_once_and_pause_starts_at_first_loss() {
         let changes = Changes::default();
         let at = |base: Instant, ms| base + Duration::from_millis(ms);
         let base = Instant::now();
-        // The first leader is no change, nor is one that begins anew.
+        // Neither the first leader nor a repeated announcement is a change.
         changes.led(1, 3, base);
         changes.lost(at(base, 10));
         changes.led(1, 3, at(base, 20));
@@ -67,7 +68,7 @@ mod tests {
         changes.led(2, 4, at(base, 300));
         let (count, pauses) = changes.read();
         assert_eq!((count, pauses.count(), pauses.sum), (1, 1, 200));
-        // Handed over: nobody was without a leader.
+        // A leadership transfer has no leaderless period.
         changes.led(3, 5, at(base, 900));
         let (count, pauses) = changes.read();
         assert_eq!((count, pauses.count(), pauses.sum), (2, 2, 200));

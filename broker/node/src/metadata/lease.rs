@@ -1,14 +1,22 @@
-//! Whether this node may say where a message goes.
+//! The metadata lease: the time for which this node may route messages by its own metadata.
 //!
-//! Who changes the metadata waits for every node that he hears, but not for one that counts as silent. That one must not route by what
-//! it knew before. So a node routes for [`FENCE`] after it has asked the others, if a majority has answered and its metadata are as far as theirs; and once that time is over only after the
-//! leader of group 0 has said how far the metadata are, and they are that far here; it is asked when all others wait for this node again. It is a time and no flag: a process that was stopped
-//! finds it over before it reads what its clients have sent meanwhile.
+//! A metadata change waits for every reachable node, but not for an unreachable one, which
+//! therefore must not route by stale metadata. The lease lasts `FENCE` from the moment this node
+//! polled its peers:
 //!
-//! With a cut between two nodes that both reach a third, both route. What one of them changes is answered once the other has heard of it from the third, or
-//! finds its time over ([`Past`]).
+//! - While the lease is valid, it is renewed once a majority has responded and the local metadata
+//!   has reached their indexes.
+//! - Once it has expired, all reachable peers must first count this node in again. Then the
+//!   metadata leader must report its index, and the local metadata must reach it.
 //!
-//! What a fence goes by is its node's [`Sight`]; the simulated cluster has another one.
+//! The lease is a deadline, not a flag, so a paused process finds it expired before it reads what
+//! its clients sent in the meantime.
+//!
+//! If two nodes are partitioned from each other but both reach a third, both route. A change made
+//! on one is acknowledged once the other has learned it through the third, or once the other's
+//! lease must have expired ([`Past`]).
+//!
+//! The lease reads all its inputs from a [`ClusterView`], which the simulation also implements.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -23,58 +31,59 @@ use crate::cluster::Mirror;
 use crate::cluster::rpc::Matter;
 use crate::pending_reply::{Answer, Ticket};
 
-/// Answers of a leader that this node has not come up to yet.
+/// Maximum number of stored responses whose index the local metadata has not reached yet.
 const BEHIND_MAX: usize = 64;
 
-/// What a node knows of the others, and of the metadata.
+/// A node's view of its peers and of the metadata, as the lease needs it.
 pub trait Sight {
-    /// The node.
+    /// This node's id.
     fn id(&self) -> u64;
 
-    /// Its clock: milliseconds, which never stand still or go back.
+    /// This node's monotonic clock in milliseconds. It keeps running while the process is paused.
     fn now_ms(&self) -> u64;
 
-    /// The other nodes.
+    /// The ids of all peers.
     fn others(&self) -> Vec<u64>;
 
-    /// How another node is.
+    /// The failure detector's state for a peer.
     fn state(&self, node: u64) -> PeerState;
 
-    /// Which process of another node was heard last.
+    /// The boot number last seen from a peer.
     fn boot(&self, node: u64) -> Option<u64>;
 
-    /// Whether it has heard another node lately.
+    /// Whether a peer is currently reachable.
     fn hears(&self, node: u64) -> bool {
         self.state(node) == PeerState::Up
     }
 
-    /// The nodes that another one says to hear.
+    /// The nodes that a peer reports as reachable.
     fn reach(&self, node: u64) -> BTreeSet<u64>;
 
-    /// The nodes whose votes count in group 0.
+    /// The voters of the metadata group.
     fn voters(&self) -> BTreeSet<u64>;
 
-    /// How many milliseconds ago it asked a majority that has answered, if it leads group 0 and nobody else can.
+    /// Milliseconds since this node sent the last heartbeat that a majority acknowledged. `None`
+    /// unless it leads the metadata group with a valid leader lease.
     fn led_since(&self) -> Option<u64>;
 
-    /// Index of the last command of the metadata that it has applied.
+    /// Index of the last metadata command applied on this node.
     fn index(&self) -> &AtomicU64;
 
-    /// Its changes of the metadata.
+    /// This node's pending metadata commands.
     fn proposals(&self) -> &Proposals;
 }
 
-/// What a node answers to another that asks how far the metadata are.
+/// A node's response to a poll of its metadata progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Told {
-    /// Index of the last command that it has applied.
+    /// Index of the last metadata command that the node has applied.
     pub index: u64,
-    /// It leads group 0, and nobody else can.
+    /// The node leads the metadata group with a valid leader lease.
     pub leads: bool,
 }
 
 impl Told {
-    /// What this node says to `from`. From now on changes wait for that one.
+    /// Builds this node's response to `from`. From now on, metadata changes wait for `from`.
     pub fn to(from: u64, sight: &impl Sight) -> Told {
         sight.proposals().other_applied(from, 0);
         Told {
@@ -84,15 +93,15 @@ impl Told {
     }
 }
 
-/// A question to the others.
+/// One round of polling the peers.
 #[derive(Clone, Copy, Debug)]
 pub struct Asking {
     asked_ms: u64,
-    /// The leader's answer is enough.
+    /// Whether the leader's response to this round may restore an expired lease.
     counts: bool,
 }
 
-/// How far a node said to be, and when it was asked.
+/// The index that a peer reported, and when it was polled.
 #[derive(Clone, Copy)]
 struct HowFar {
     node: u64,
@@ -102,23 +111,23 @@ struct HowFar {
 
 #[derive(Default)]
 struct Inner {
-    /// When each node was asked what it has answered last.
+    /// Per peer, the send time of the latest poll that it answered.
     answered: BTreeMap<u64, u64>,
-    /// The same of answers that the metadata here have come up to.
+    /// Per peer, the send time of the latest poll whose reported index is applied here.
     reached: BTreeMap<u64, u64>,
-    /// Answers that they have not come up to yet.
+    /// Responses whose index is not applied here yet.
     ahead: VecDeque<HowFar>,
-    /// When group 0's leader was asked, and how far the metadata were: further than here.
+    /// Poll time and index of the metadata leader's responses that are not applied here yet.
     behind: VecDeque<(u64, u64)>,
     waiting: Vec<Arc<Ticket>>,
-    /// So many make it look for those whose connections have ended.
+    /// Length of `waiting` at which the entries of closed connections are removed.
     waiting_max: usize,
 }
 
-/// At least so many tickets wait before it looks.
+/// Minimum number of waiting replies before those of closed connections are removed.
 const WAITING_SWEEP_MIN: usize = 1024;
 
-/// See the module. All times are those of [`Sight::now_ms`].
+/// The metadata lease of one node. All times are those of [`ClusterView::now_ms`].
 #[derive(Default)]
 pub struct Fence {
     until_ms: AtomicU64,
@@ -126,14 +135,15 @@ pub struct Fence {
 }
 
 impl Fence {
-    /// Whether the node may route.
+    /// Whether the lease is valid, so that the node may route.
     #[inline]
     pub fn is_open(&self, now_ms: u64) -> bool {
         now_ms < self.until_ms.load(Ordering::Acquire)
     }
 
-    /// Whether all these nodes, which are those that are up, know that this one is there, so that changes wait for it: it may route, or they have
-    /// answered since it might not. Only then what the leader says next is enough.
+    /// Whether metadata changes on all reachable peers (`up`) wait for this node: the lease is
+    /// valid, or each has answered a poll sent after it expired. Only then may the leader's next
+    /// response restore the lease.
     fn is_waited_for(&self, up: &[u64], now_ms: u64) -> bool {
         let until_ms = self.until_ms.load(Ordering::Acquire);
         let inner = self.inner.lock();
@@ -141,7 +151,7 @@ impl Fence {
         now_ms < until_ms || up.iter().all(since)
     }
 
-    /// A node has answered what it was asked at `asked_ms`. As long as this node may route, a majority's answers are enough.
+    /// Records a peer's response. Responses from a majority renew a lease that is still valid.
     fn answered(
         &self,
         (own, voters): (u64, &BTreeSet<u64>),
@@ -177,10 +187,10 @@ impl Fence {
         }
     }
 
-    /// The leader of group 0 was asked at `asked_ms`, and had the metadata up to `index`.
+    /// Records that the metadata leader, polled at `asked_ms`, had applied up to `index`.
     fn led(&self, asked_ms: u64, index: u64, applied: &AtomicU64) {
         let mut inner = self.inner.lock();
-        // Under the lock: what is applied from now on is told after this.
+        // Read under the lock, so that any later apply sees the entry pushed here.
         if applied.load(Ordering::Acquire) < index {
             if inner.behind.len() >= BEHIND_MAX {
                 inner.behind.pop_front();
@@ -190,7 +200,7 @@ impl Fence {
         self.open(inner, asked_ms);
     }
 
-    /// Begins to ask the others, which have to be asked then: the nodes are in the answer.
+    /// Starts a round of polling. The caller must send the poll to the returned peers.
     pub fn ask(&self, sight: &impl Sight) -> (Asking, Vec<u64>) {
         let asked_ms = sight.now_ms();
         let mut up = sight.others();
@@ -203,11 +213,12 @@ impl Fence {
         (Asking { asked_ms, counts }, up)
     }
 
-    /// A node has answered.
+    /// Records a peer's response to the round `asking`.
     pub fn heard(&self, sight: &impl Sight, asking: Asking, node: u64, told: Told) {
         let Asking { asked_ms, counts } = asking;
         let Told { index, leads } = told;
-        // One that was silent for a while, and is waited for again, says how far it is when it has applied something: that may be long.
+        // A peer that was unreachable reports its index only when it next applies a command, which
+        // may take long. Take the index from this response instead.
         sight.proposals().other_applied(node, index);
         let said = HowFar {
             node,
@@ -222,7 +233,7 @@ impl Fence {
         }
     }
 
-    /// The metadata here have come up to an index.
+    /// Records that the local metadata is applied up to `index`.
     pub fn applied(&self, index: u64) {
         let mut inner = self.inner.lock();
         let mut reached = None;
@@ -246,19 +257,21 @@ impl Fence {
         self.open_from(asked_ms);
         let waiting = std::mem::take(&mut inner.waiting);
         drop(inner);
-        // Whoever finds the time over again asks again.
+        // A connection that finds the lease expired again waits again.
         for ticket in waiting {
             ticket.answer(Answer::Ended);
         }
     }
 
-    /// Answers the ticket once the node may route: at once, or later.
+    /// Returns an answer at once if the lease is valid. Otherwise completes the pending reply when
+    /// the lease is restored.
     pub fn wait(&self, now_ms: u64, ticket: &Arc<Ticket>) -> Option<Answer> {
         let mut inner = self.inner.lock();
         if self.is_open(now_ms) {
             return Some(Answer::Ended);
         }
-        // Not each time: when the node is cut off all connections come, one after the other.
+        // Do not sweep on every call: when the node is cut off, all connections arrive here in
+        // turn.
         if inner.waiting.len() >= inner.waiting_max {
             inner.waiting.retain(|other| Arc::strong_count(other) > 1);
             inner.waiting_max = WAITING_SWEEP_MIN.max(2 * inner.waiting.len());
@@ -268,7 +281,7 @@ impl Fence {
     }
 }
 
-/// The nodes that one does not hear, and another does: they may route.
+/// The nodes that this node cannot reach but a reachable peer can. They may still hold a lease.
 fn unheard(sight: &impl Sight) -> BTreeSet<u64> {
     let others = sight.others().into_iter();
     let (up, away): (Vec<u64>, Vec<u64>) = others.partition(|node| sight.hears(*node));
@@ -276,31 +289,36 @@ fn unheard(sight: &impl Sight) -> BTreeSet<u64> {
     away.into_iter().filter(heard).collect()
 }
 
-/// Whether another node hears one that this one does not: answers still wait for it, and it is not down.
+/// Whether `node` is unreachable from here but reachable from a peer. Metadata changes still wait
+/// for it, and it is not marked down.
 pub fn is_unheard(sight: &impl Sight, node: u64) -> bool {
     unheard(sight).contains(&node)
 }
 
-/// Whether answers wait for a node no more, as soon as it is lost. One that is silent is left to [`Past`].
+/// Whether metadata changes may stop waiting for a lost node at once. A node that only timed out is
+/// left to [`Past`].
 pub fn is_given_up(sight: &impl Sight, node: u64) -> bool {
     sight.state(node) != PeerState::Silent && !is_unheard(sight, node)
 }
 
-/// A node's process, and whom it says to hear.
+/// A peer's boot number and the nodes that it reports as reachable.
 type Reach = (Option<u64>, BTreeSet<u64>);
 
-/// What all nodes that are heard had applied, and when.
+/// History of the index applied on all reachable nodes. It determines when metadata changes may
+/// stop waiting for an unreachable node.
 #[derive(Default)]
 pub struct Past {
     applied: VecDeque<(u64, u64)>,
-    /// Of the nodes that are heard.
+    /// The last report of each reachable peer.
     reach: BTreeMap<u64, Reach>,
-    /// When a process had ended that heard these nodes. What it had answered them lets them route for [`FENCE`].
+    /// Per node, when a process that reached it exited. That process's last response may keep the
+    /// node's lease valid for `FENCE`.
     left: BTreeMap<u64, u64>,
 }
 
 impl Past {
-    /// Those that are not heard, and that only a process has heard which ended within the last [`FENCE`].
+    /// The unreachable nodes that were reachable from a process which exited within the last
+    /// `FENCE`.
     fn left(&mut self, sight: &impl Sight, now_ms: u64) -> Vec<u64> {
         let others = sight.others();
         let heard = others.iter().copied().filter(|node| sight.hears(*node));
@@ -321,11 +339,13 @@ impl Past {
         others.into_iter().filter(may_route).collect()
     }
 
-    /// What all that are heard have applied for [`FENCE`], the unheard ones have applied too, or may not route. To be called often.
+    /// Advances the applied index assumed for unreachable nodes. Once all reachable nodes have had
+    /// an index for `FENCE`, the others have it too or have lost their lease. Call frequently.
     pub fn count_unheard(&mut self, sight: &impl Sight) {
         let (mut nodes, now_ms) = (unheard(sight), sight.now_ms());
         nodes.extend(self.left(sight, now_ms));
-        // Whatever became of the others: what they said may have come after they were given up.
+        // Stop waiting for all other nodes: a late frame may have registered one again after it was
+        // given up.
         let counts = |node| nodes.contains(&node) || sight.hears(node);
         sight.proposals().only_others(counts);
         if nodes.is_empty() {
@@ -397,19 +417,20 @@ impl Sight for Mirror {
 }
 
 impl Mirror {
-    /// Whether the metadata here are as the cluster has them, so that a message may be routed by them.
+    /// Whether the metadata lease is valid, so that messages may be routed by the local metadata.
     #[inline]
     pub fn knows_metadata(&self, now_ms: u64) -> bool {
         self.fence.is_open(now_ms)
     }
 
-    /// Answers the ticket once [`Mirror::knows_metadata`] is true again.
+    /// Returns an answer at once if the metadata lease is valid. Otherwise completes the pending
+    /// reply when the lease is restored.
     pub fn await_metadata(&self, ticket: &Arc<Ticket>) -> Option<Answer> {
         self.fence.wait(self.now_ms(), ticket)
     }
 
-    /// What this node says to another that asks how far the metadata are: `index u64, leads u8, memory u8, disk u8`, the last two its
-    /// alarms: who did not hear it for a while has forgotten them.
+    /// Encodes the response to a lease poll: `index u64, leads u8, memory u8, disk u8`. The last
+    /// two are this node's alarms, which a peer clears while it cannot reach this node.
     pub(crate) fn how_far(&self, from: u64) -> Vec<u8> {
         let told = Told::to(from, self);
         let mut out = told.index.to_le_bytes().to_vec();
@@ -421,7 +442,7 @@ impl Mirror {
         out
     }
 
-    /// Asks the others, so that this node may go on routing.
+    /// Polls the peers to renew the metadata lease.
     pub(crate) fn keep_fence(self: &Arc<Self>) {
         let (asking, nodes) = self.fence.ask(&**self);
         for node in nodes {
@@ -466,7 +487,7 @@ mod tests {
         BTreeSet::from([1, 2, 3])
     }
 
-    /// As far as the metadata here are.
+    /// A response with the index that the local metadata has.
     fn said(node: u64, asked_ms: u64) -> HowFar {
         let index = 7;
         HowFar {
@@ -477,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_keeps_it_open_and_only_the_leader_opens_it() {
+    fn majority_renews_lease_but_only_leader_restores_it() {
         let (fence, applied) = (Fence::default(), AtomicU64::new(7));
         let voters = voters();
         let me = (1, &voters);
@@ -488,7 +509,7 @@ mod tests {
         assert!(!fence.is_open(10_000 + FENCE_MS));
         fence.answered(me, said(2, 10_500), 7, 10_501);
         assert!(fence.is_open(10_499 + FENCE_MS));
-        // The process was stopped: an answer that it finds when it goes on is not enough, however many there are.
+        // The process was paused. No number of follower responses restores the expired lease.
         let later = 20_000;
         fence.answered(me, said(2, 10_600), 7, later);
         assert!(!fence.is_waited_for(&[2, 3], later));
@@ -499,7 +520,7 @@ mod tests {
     }
 
     #[test]
-    fn one_node_of_five_is_no_majority() {
+    fn one_peer_of_five_nodes_does_not_renew_lease() {
         let fence = Fence::default();
         let voters: BTreeSet<u64> = (1..=5).collect();
         let me = (1, &voters);
@@ -510,9 +531,9 @@ mod tests {
         assert!(fence.is_open(10_399 + FENCE_MS) && !fence.is_open(10_400 + FENCE_MS));
     }
 
-    /// Only one other node is heard; what it has learnt from the third must be here, too.
+    /// Only one peer is reachable. What it learned from the third node must be applied here too.
     #[test]
-    fn who_is_behind_the_others_does_not_go_on() {
+    fn lease_is_not_renewed_until_peer_index_is_applied() {
         let fence = Fence::default();
         let voters = voters();
         let me = (1, &voters);
@@ -528,7 +549,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_leader_has_must_be_here_first() {
+    fn lease_is_not_restored_until_leader_index_is_applied() {
         let (fence, applied) = (Fence::default(), AtomicU64::new(7));
         let ticket = Ticket::new(Question::Metadata, Arc::default());
         assert!(fence.wait(10_000, &ticket).is_none());
@@ -541,7 +562,7 @@ mod tests {
     }
 
     #[test]
-    fn tickets_of_connections_that_have_ended_go() {
+    fn pending_replies_of_closed_connections_are_swept() {
         let fence = Fence::default();
         let ticket = || Ticket::new(Question::Metadata, Arc::default());
         let open: Vec<_> = (0..3000).map(|_| ticket()).collect();
@@ -555,7 +576,7 @@ mod tests {
         assert!(open.iter().all(|waits| waits.is_answered()));
     }
 
-    /// Node 1, which does not reach node 3; node 2 does.
+    /// The view of node 1, which cannot reach node 3. Node 2 can.
     struct Seen {
         now_ms: u64,
         second: PeerState,
@@ -614,9 +635,10 @@ mod tests {
         }
     }
 
-    /// Seed 2007 of the simulated cluster. What the one that ended had answered last lets the third node route for a while.
+    /// Simulation seed 2007. The last response of the exited node keeps the third node's lease
+    /// valid for a while.
     #[test]
-    fn a_node_is_waited_for_while_it_may_route_by_the_word_of_one_that_has_ended() {
+    fn changes_wait_for_lease_granted_by_exited_node() {
         let session = SessionId {
             node: 1,
             incarnation: 1,

@@ -1,11 +1,15 @@
-//! Group 0: the metadata.
+//! The metadata of a standalone node, journaled as group 0.
 //!
-//! A command is applied and journaled under the metadata lock; one that concerns something that survives a restart is
-//! answered when its record is durable. Commands about transient things are journaled too, without waiting, because later ones may
-//! depend on them; a start-up drops what they made and leaves a mark, so that the next replay does the same at the same place.
-//! Queue machines follow under the same lock, so that they change in the order of the commands.
+//! A command is applied and journaled under the metadata lock. Queue machines are updated under the
+//! same lock, so they change in command order. A command on durable objects is answered once its
+//! record is durable.
 //!
-//! A record's payload: `1 u8, index u64 LE, command` (JSON of the topology crate), or `2 u8`: the node was started.
+//! Commands on transient objects are journaled too, without an fsync, because later commands may
+//! depend on them. Startup drops transient objects and journals a restart marker, so that the next
+//! replay drops them at the same point.
+//!
+//! A record's payload is `1 u8, index u64 LE, command` (the topology crate's JSON), or `2 u8` for
+//! the restart marker.
 
 pub(crate) mod changes;
 pub mod lease;
@@ -34,7 +38,7 @@ use crate::pending_reply::{Answer, Ticket};
 const COMMAND: u8 = 1;
 const RESTARTED: u8 = 2;
 
-/// See the module.
+/// The local metadata log and the next command index. Its mutex is the metadata lock.
 #[derive(Debug)]
 pub struct Metadata {
     log: GroupLog,
@@ -42,7 +46,7 @@ pub struct Metadata {
 }
 
 impl Metadata {
-    /// After recovery: `next_index` is above every index that was used.
+    /// Resumes after recovery. `next_index` must be above every index used so far.
     pub fn new(log: GroupLog, next_index: u64) -> Metadata {
         Metadata {
             log,
@@ -50,7 +54,7 @@ impl Metadata {
         }
     }
 
-    /// Marks a start-up: whatever was transient is gone.
+    /// Journals the restart marker, at which replay drops all transient objects.
     pub fn log_restart(&mut self) -> Result<Location, Refusal> {
         self.log
             .append(Bytes::from_static(&[RESTARTED]), true)
@@ -72,8 +76,9 @@ fn internal(error: impl std::fmt::Display) -> Refusal {
     Refusal::new(ReplyCode::InternalError, error.to_string())
 }
 
-/// What a client is told if nobody knows here what came of its command, or its node counted as down meanwhile: to come again. Of an internal error OpenStack's
-/// services tell their callers.
+/// Maps an internal error to 320 CONNECTION_FORCED, so that the client reconnects and retries. The
+/// error arises when a command's outcome is unknown or this node was marked down meanwhile.
+/// OpenStack services would pass a 541 on to their callers.
 fn passing(refusal: Refusal) -> Refusal {
     match refusal.reply_code {
         ReplyCode::InternalError => Refusal::new(ReplyCode::ConnectionForced, refusal.text),
@@ -81,12 +86,12 @@ fn passing(refusal: Refusal) -> Refusal {
     }
 }
 
-/// The metadata as it is replayed.
+/// The metadata while recovery replays it.
 #[derive(Debug, Default)]
 pub(crate) struct Replayed {
-    /// The state so far.
+    /// The topology replayed so far.
     pub topology: Topology,
-    /// Above every index seen.
+    /// One more than the highest command index seen.
     pub next_index: u64,
 }
 
@@ -101,7 +106,7 @@ impl Replayed {
         Ok(())
     }
 
-    /// Applies a record.
+    /// Applies one journal record.
     pub fn replay(&mut self, record: &Record) -> Result<Option<Outcome>, ReplayError> {
         let (kind, rest) = record
             .payload
@@ -126,7 +131,7 @@ impl Replayed {
     }
 }
 
-/// What the queue machine acts on, of a queue's record.
+/// Converts a queue's metadata into the settings of its state machine.
 pub(crate) fn settings(queue: &QueueInfo) -> Settings {
     let s = &queue.settings;
     let is_stream = queue.kind == QueueType::Stream;
@@ -157,25 +162,25 @@ pub(crate) fn settings(queue: &QueueInfo) -> Settings {
     }
 }
 
-/// How long a policy's pattern may take for all names of its virtual host.
+/// Time limit for matching a policy's pattern against all names in its virtual host.
 const PATTERN_PATIENCE: Duration = Duration::from_secs(1);
 
-/// What the metadata say of a group.
+/// The metadata that a replicated group's new leader starts from.
 #[derive(Debug)]
 pub struct Known {
-    /// Index of the last command that is applied here.
+    /// Index of the last metadata command applied on this node.
     pub index: u64,
-    /// The group's queues.
+    /// The group's queues and their settings.
     pub queues: Vec<(u64, Settings)>,
-    /// Where it was formed anew; 0: it was not.
+    /// Metadata index at which the group was last recreated, or 0 if it never was.
     pub formed: u64,
-    /// The present life of each node that was ever there.
+    /// The current session id (node and boot number) of every node in the metadata.
     pub lives: Vec<SessionId>,
-    /// Those of them that do not count as down.
+    /// The subset of `lives` whose nodes are not marked down.
     pub up: Vec<SessionId>,
 }
 
-/// The present lives of nodes that do not count as down.
+/// The current session ids of the nodes that are not marked down.
 pub(crate) fn lives_up(topology: &Topology) -> Vec<SessionId> {
     let up = topology.nodes().filter(|node| node.up);
     up.map(life).collect()
@@ -189,15 +194,17 @@ fn life(node: &NodeInfo) -> SessionId {
 }
 
 impl Node {
-    /// Applies a command. The location, if there is one, must be durable before anyone is told.
+    /// Applies a command on a standalone node. A returned location must be durable before the
+    /// client is answered.
     ///
     /// # Errors
-    /// The refusal of the metadata machine; nothing has changed.
+    /// Returns the topology's refusal. Nothing has changed then.
     pub fn propose(&self, command: &Command) -> Result<(Outcome, Option<Location>), Refusal> {
         self.propose_if(command, || Ok(()))
     }
 
-    /// [`Node::propose`], unless `holds` refuses when nobody can find a queue any more without finding what becomes of it.
+    /// Like [`Node::propose`], but first calls `holds` under the topology's write lock, where no
+    /// connection can look a queue up. An error from `holds` cancels the command.
     pub(crate) fn propose_if(
         &self,
         command: &Command,
@@ -214,7 +221,8 @@ impl Node {
         if outcome.changed {
             self.set_version(&topology);
         }
-        // A new queue is found once it takes messages.
+        // Keep the topology locked until new queues have their machines, so that no publish is
+        // routed to them earlier.
         let hidden = (!outcome.queues_created.is_empty()).then_some(topology);
         let mut at = None;
         if outcome.changed {
@@ -230,10 +238,11 @@ impl Node {
         Ok((outcome, at))
     }
 
-    /// [`Node::propose`] for a connection that may have to wait.
+    /// Proposes a client's command. The answer may come later, through `ticket`.
     pub fn propose_for(&self, command: &Command, ticket: &Arc<Ticket>) -> Option<Answer> {
         let Some(mirror) = self.mirror() else {
-            // What deletes something, or has to be, may have the end of the journal.
+            // The journal's last reserve is kept for deletes and other commands that cannot be
+            // refused.
             let makes = matches!(
                 command,
                 Command::DeclareExchange(_) | Command::DeclareQueue(_) | Command::Bind(_)
@@ -244,23 +253,25 @@ impl Node {
             };
             return Some(Answer::Proposed(proposed));
         };
-        // A client that has gone may have used elsewhere what it was about to delete. That it has gone is said however late.
+        // A disconnected client's command is not proposed again: the client may by now use, through
+        // another node, what it wanted to delete. Only the close of its connection is proposed
+        // however late.
         let is_end = matches!(command, Command::CloseConnection(_));
         let asker = Arc::downgrade(ticket);
         let ticket = Arc::clone(ticket);
         let told = move |result: Result<Outcome, Refusal>| {
-            // It is on a majority's disks by then.
+            // The command is durable on a majority, so there is no location to wait for.
             let proposed = result.map(|outcome| (outcome, None));
             ticket.answer(Answer::Proposed(proposed.map_err(passing)));
         };
-        // The other one is in `told`.
+        // The completion callback holds one reference; any other is the connection's.
         let wanted = move || is_end || asker.strong_count() > 1;
         let proposals = mirror.proposals();
         proposals.propose_while(command, Box::new(wanted), Box::new(told));
         None
     }
 
-    /// Proposes what nobody waits for.
+    /// Proposes a command without waiting for its outcome.
     pub fn propose_quietly(&self, command: &Command) {
         let failed = |error: Refusal| tracing::debug!(%error, "a command was refused");
         match self.mirror() {
@@ -274,10 +285,11 @@ impl Node {
         }
     }
 
-    /// Proposes, and waits for what becomes of it. Not to be called on a thread that serves connections.
+    /// Proposes a command and blocks until its outcome is known. Runtime threads must not call it.
     ///
     /// # Errors
-    /// The refusal of the metadata machine; no majority is there, or none has answered for a minute.
+    /// Returns the topology's refusal, or an internal error if there is no majority or none answers
+    /// within a minute.
     pub fn propose_and_wait(
         &self,
         command: &Command,
@@ -292,7 +304,7 @@ impl Node {
         };
         let is_alone = || self.settled.load(Ordering::Acquire) && mirror.is_cut_off();
         if is_alone() {
-            // It may be back, and not noticed yet.
+            // The majority may be back without the failure detector having noticed yet.
             std::thread::sleep(LOOK);
         }
         if is_alone() {
@@ -300,10 +312,11 @@ impl Node {
         }
         let (tell, told) = std::sync::mpsc::channel();
         let told_once = move |result| {
-            // Whoever asked may have given up.
+            // The caller may have timed out.
             let _ = tell.send(result);
         };
-        // Whoever is told that there is no majority goes elsewhere, as a client does.
+        // Stop proposing once this call returns: a caller that is refused for lack of a majority
+        // tries another node, as a client does.
         let asker = Arc::new(());
         let waits = Arc::downgrade(&asker);
         let wanted = move || waits.strong_count() > 0;
@@ -319,17 +332,18 @@ impl Node {
         Err(internal(text))
     }
 
-    /// Looks for a policy's pattern in the names that there are, as every node will while it lets nobody else at the metadata.
+    /// Times a policy's pattern against the existing names. Every node will do the same matching
+    /// under the metadata lock, so a slow pattern is refused beforehand.
     ///
     /// # Errors
-    /// It takes longer than `patience`.
+    /// Refuses with 406 if matching exceeds the time limit.
     fn try_pattern(&self, set: &SetPolicy, patience: Duration) -> Result<(), Refusal> {
         let (queues, exchanges) = match self.topology().vhost(&set.vhost) {
             Some(vhost) => (vhost.queues(), vhost.exchanges()),
             None => return Ok(()),
         };
         let Ok(pattern) = Pattern::new(&set.pattern) else {
-            // The metadata say what is wrong with it.
+            // The topology reports the syntax error when the command is applied.
             return Ok(());
         };
         let until = Instant::now() + patience;
@@ -344,7 +358,7 @@ impl Node {
         Ok(())
     }
 
-    /// Applies a committed command of the cluster.
+    /// Applies a committed command of the replicated metadata log.
     pub fn apply_command(&self, index: u64, numbered: &Numbered) {
         let mut after = After::default();
         let now_ms = self.now_ms();
@@ -372,37 +386,39 @@ impl Node {
         }
     }
 
-    /// Takes over the metadata of a checkpoint or of another node.
-    /// `index`: of the last command in it.
+    /// Replaces the topology with that of a checkpoint or a peer's snapshot. `index` is the last
+    /// command that it includes.
     pub fn replace_topology(&self, index: u64, topology: Topology) {
         let mut metadata = self.metadata.lock();
         metadata.next_index = index + 1;
         let mut place = self.topology.write();
         *place = topology;
         self.latest.store(index, Ordering::Release);
-        // Whatever was cached before is void.
+        // Invalidate every cached route and permission.
         self.version_epoch.fetch_add(1 << 40, Ordering::AcqRel);
         self.set_version(&place);
     }
 
-    /// Grows with every command of the metadata that is applied here.
+    /// The index that the next metadata command will have at least. It increases with every command
+    /// applied here.
     pub fn metadata_index(&self) -> u64 {
         self.metadata.lock().next_index
     }
 
-    /// Index of the last command of the cluster's metadata that whoever looks at them now sees.
+    /// Index of the last replicated metadata command that is visible in the topology.
     pub fn latest_command(&self) -> u64 {
         self.latest.load(Ordering::Acquire)
     }
 
-    /// The metadata is applied up to an index.
+    /// Tells the cluster runtime that the metadata log is applied up to `index`.
     pub fn metadata_applied(&self, index: u64) {
         if let Some(mirror) = self.mirror() {
             mirror.metadata_applied(index);
         }
     }
 
-    /// Has `lead` called with what the metadata say of a group, before anything of it changes.
+    /// Calls `lead` with a group's metadata, under the metadata lock so that it cannot change
+    /// meanwhile.
     pub fn lead_group<R>(&self, group: GroupId, lead: impl FnOnce(Known) -> R) -> R {
         let metadata = self.metadata.lock();
         let topology = self.topology();
@@ -418,11 +434,11 @@ impl Node {
         lead(known)
     }
 
-    /// Applies the first content of an empty store: all of it is there after a crash, or none, so that the next start finds the
-    /// store empty again. It makes no queues.
+    /// Applies the default content of an empty store as one atomic journal unit. After a crash the
+    /// store has all of it or is still empty. The commands must not create queues.
     ///
     /// # Errors
-    /// The refusal of the metadata machine.
+    /// Returns the topology's refusal.
     pub(crate) fn propose_first(&self, commands: &[Command]) -> Result<(), Refusal> {
         let mut metadata = self.metadata.lock();
         let mut topology = self.topology.write();
@@ -443,14 +459,14 @@ impl Node {
     }
 
     pub(crate) fn set_version(&self, topology: &Topology) {
-        // Both only grow, so their sum changes when either does.
+        // Each term only increases, so the sum changes whenever one of them does.
         let epoch = self.version_epoch.load(Ordering::Acquire);
         let version = epoch + topology.version() + topology.access_version();
         self.version.store(version, Ordering::Release);
         self.tracing().follow(topology);
     }
 
-    /// Makes, changes and removes queue machines as the metadata did.
+    /// Creates, updates and removes queue machines to match a metadata change.
     fn follow(&self, outcome: &Outcome, after: &mut After, now_ms: u64) {
         for queue in &outcome.queues_created {
             self.counters.add(&mut super::Counts {
@@ -492,7 +508,7 @@ impl Node {
         self.mirror()?.mirrored(group)
     }
 
-    /// Tells connections what concerns them of a change.
+    /// Closes the connections of a deleted virtual host or user.
     fn tell_connections(&self, outcome: &Outcome) {
         if let Some(vhost) = &outcome.vhost_deleted {
             self.connections.close_where(
@@ -506,7 +522,7 @@ impl Node {
         }
     }
 
-    /// The group of a new queue. `by_client`: a client of this node declares it.
+    /// Chooses the group for a new queue. `by_client` says that a client of this node declares it.
     pub fn place(&self, vhost: &str, name: &str, durable: bool, by_client: bool) -> GroupId {
         use std::hash::Hasher;
         let mut hasher = FxHasher::default();
@@ -514,7 +530,7 @@ impl Node {
         hasher.write_u8(0);
         hasher.write(name.as_bytes());
         let groups = self.groups.len().max(1) as u64;
-        // The upper half: the lower bits of this hash are weak.
+        // Use the upper half, because FxHash's low bits are weak.
         let hash = hasher.finish() >> 32;
         match self.mirror() {
             Some(mirror) => {
@@ -555,14 +571,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_whose_command_has_an_unknown_fate_comes_again() {
+    fn unknown_command_outcome_makes_the_client_reconnect() {
         let code = |code| passing(Refusal::new(code, "")).reply_code;
         assert_eq!(code(ReplyCode::InternalError), ReplyCode::ConnectionForced);
         assert_eq!(code(ReplyCode::NotFound), ReplyCode::NotFound);
     }
 
     #[test]
-    fn a_pattern_that_takes_too_long_is_no_policys() {
+    fn slow_policy_pattern_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let mut config = leveret_config::Config::default();
         config.node.data_dir = dir.path().to_owned();

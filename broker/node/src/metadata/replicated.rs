@@ -1,4 +1,5 @@
-//! The state machines of the groups, as `leveret-cluster` drives them.
+//! The Raft state machines of the metadata group and of the queue groups, as `leveret-cluster`
+//! drives them.
 
 use std::any::Any;
 use std::io;
@@ -16,39 +17,41 @@ use leveret_topology::{Command, Refusal, Topology};
 
 use crate::Node;
 
-/// Who has the metadata that group 0 changes, and acts on them: a node of a cluster, or what stands for one in the simulated cluster.
+/// Owns the replicated metadata and reacts to its changes. A cluster node implements it, and so
+/// does the simulation.
 pub trait Keeper: Send + Sync + 'static {
-    /// The process, once it has its place in the cluster.
+    /// This process's node id and boot number, once it has joined the cluster.
     fn life(&self) -> Option<SessionId>;
 
-    /// The metadata, as a checkpoint has them.
+    /// The metadata, encoded for a checkpoint.
     fn encoded(&self) -> Vec<u8>;
 
-    /// Applies a committed command, and tells who proposed it.
+    /// Applies a committed command and notifies its proposer.
     fn take_command(&self, index: u64, numbered: &Numbered);
 
-    /// A committed command of this session cannot be read here: tells who proposed it.
+    /// Notifies the proposer that its committed command cannot be decoded.
     fn refuse_command(&self, index: u64, session: SessionId, number: u64, error: String);
 
-    /// Whether a node was removed.
+    /// Whether a node was removed from the cluster.
     fn has_removed(&self, node: u64) -> bool;
 
-    /// Everything up to an index is applied.
+    /// Called when all entries up to `index` are applied.
     fn come_to(&self, index: u64);
 
-    /// Has these metadata instead, of a checkpoint or of another member. They are as of `index`; `sessions`: the commands that are in them.
+    /// Replaces the metadata with that of a checkpoint or snapshot taken at `index`. `sessions`
+    /// says which commands it includes.
     fn take_over(&self, index: u64, topology: Topology, sessions: &Applied);
 
-    /// The others have counted this process as down.
+    /// Called when the cluster has marked this process down.
     fn told_down(&self);
 
-    /// A new life of a node has begun.
+    /// Called when a node has started with a new boot number.
     fn node_begun(&self, life: SessionId);
 
-    /// Something of the nodes may be different.
+    /// Called when the list of nodes or their states may have changed.
     fn nodes_changed(&self);
 
-    /// A check is applied: `look` says what the metadata are.
+    /// Called when a `check_mirrors` entry is applied. The closure computes the metadata digest.
     fn checked(&self, _id: CheckId, _look: &dyn Fn() -> Seen) {}
 }
 
@@ -83,7 +86,8 @@ impl Keeper for Node {
     fn take_over(&self, index: u64, topology: Topology, sessions: &Applied) {
         self.replace_topology(index, topology);
         if let Some(mirror) = self.mirror() {
-            // Before what waits for a queue goes on: a snapshot makes none, and who leads would not find it.
+            // This must precede waking the requests that wait for a queue: a snapshot creates no
+            // queues in the groups, so the current leader would not find them.
             mirror.metadata_replaced();
             mirror.metadata_applied(index);
             mirror.nodes_changed();
@@ -117,7 +121,8 @@ impl Keeper for Node {
     }
 }
 
-/// Group 0: the metadata. Its state is its keeper's topology; what is here is what only group 0 has.
+/// The state machine of the metadata group. The host owns the topology; this type adds command
+/// deduplication and the applied index.
 pub struct MetadataMachine {
     keeper: Weak<dyn Keeper>,
     sessions: Applied,
@@ -126,7 +131,7 @@ pub struct MetadataMachine {
 }
 
 impl MetadataMachine {
-    /// Of a keeper without metadata.
+    /// Creates the machine for a host whose metadata is still empty.
     pub fn new<K: Keeper>(keeper: &Arc<K>) -> MetadataMachine {
         let keeper: Weak<K> = Arc::downgrade(keeper);
         MetadataMachine {
@@ -145,7 +150,7 @@ impl MetadataMachine {
         out
     }
 
-    /// Applies a command, and what follows from it for nodes and their sessions.
+    /// Applies a command and its side effects on nodes and their sessions.
     fn take_command(&mut self, keeper: &dyn Keeper, numbered: &Numbered) {
         keeper.take_command(self.index, numbered);
         if let Command::NodeDown(down) = &numbered.command {
@@ -165,7 +170,7 @@ impl MetadataMachine {
             self.sessions.forget_before(life);
             keeper.node_begun(life);
         }
-        // One that stays after all goes on with its numbers.
+        // A node whose removal was withdrawn keeps its command numbers.
         if let Command::NodeRemoved(removed) = &numbered.command
             && keeper.has_removed(removed.node)
         {
@@ -208,14 +213,15 @@ impl Machine for MetadataMachine {
                 tracing::error!(index = self.index, "passed over in the metadata's log");
                 continue;
             };
-            // The numbers of a node that was removed are forgotten: it would count anew.
+            // Skip commands of removed nodes: their numbers are forgotten, so a duplicate would be
+            // applied again.
             if keeper.has_removed(session.node) || !self.sessions.take(session, number) {
                 continue;
             }
             match Numbered::decode(&entry.data) {
                 Ok(numbered) => self.take_command(&*keeper, &numbered),
                 Err(error) => {
-                    // Its number is used up: what its session has proposed behind it counts.
+                    // The number is consumed, so the session's later commands still apply.
                     tracing::error!(index = self.index, %error, "passed over in the metadata's log");
                     keeper.refuse_command(self.index, session, number, error);
                 }
@@ -248,10 +254,10 @@ impl Machine for MetadataMachine {
     }
 }
 
-/// Milliseconds since 1970, as the node counts them.
+/// The node's clock, in milliseconds since the Unix epoch.
 pub type NowMs = Box<dyn Fn() -> u64 + Send + Sync>;
 
-/// A group of mirrored queues.
+/// The state machine of a replicated queue group.
 pub struct QueueMachine {
     group: Arc<MirrorGroup>,
     now_ms: NowMs,
@@ -260,7 +266,7 @@ pub struct QueueMachine {
 }
 
 impl QueueMachine {
-    /// Of this mirror, in this generation of its group.
+    /// Creates the machine for a replica in the given generation of its group.
     pub fn new(group: Arc<MirrorGroup>, now_ms: NowMs, generation: u32) -> QueueMachine {
         QueueMachine {
             group,
@@ -277,7 +283,8 @@ impl Machine for QueueMachine {
         for entry in entries {
             let location = Location(entry.location.to_u64());
             if !entry.follows {
-                // Something was truncated between the entry before and this one: no run goes on across.
+                // The log was truncated between the previous entry and this one. No run of messages
+                // may span the gap.
                 self.barrier = location;
             }
             let index = entry.log_id.index;
@@ -328,7 +335,7 @@ mod tests {
     use crate::pending_reply::{Question, Ticket};
     use leveret_replication::leader::Beginning;
 
-    /// The metadata, and the numbers that were applied of each node's session.
+    /// A host that records the node and number of each applied or refused command.
     #[derive(Default)]
     struct Kept {
         topology: Mutex<Topology>,
@@ -370,7 +377,7 @@ mod tests {
         fn nodes_changed(&self) {}
     }
 
-    /// What comes of these commands, with node and number.
+    /// Applies commands, each given with its node and number.
     fn applied(commands: &[(u64, u64, Command)]) -> Arc<Kept> {
         let kept = Arc::new(Kept::default());
         let mut machine = MetadataMachine::new(&kept);
@@ -390,13 +397,13 @@ mod tests {
         kept
     }
 
-    /// Which of them are applied.
+    /// The node and number of each command that was applied.
     fn taken(commands: &[(u64, u64, Command)]) -> Vec<(u64, u64)> {
         applied(commands).taken.lock().clone()
     }
 
     #[test]
-    fn what_cannot_be_read_is_refused_and_holds_nothing_up() {
+    fn undecodable_command_is_refused_and_later_ones_apply() {
         let value = (0..126).fold(serde_json::json!(1), |inner, _| serde_json::json!([inner]));
         let deep = SetGlobalParameter {
             name: "n".into(),
@@ -412,16 +419,17 @@ mod tests {
         assert_eq!(*kept.refused.lock(), [(1, 2)]);
     }
 
-    /// Seed 1345 of the simulated cluster: nothing that it declared was answered any more.
+    /// Simulation seed 1345. If its numbers were forgotten, none of its declarations would be
+    /// answered.
     #[test]
-    fn a_node_that_stays_after_all_is_still_heard() {
+    fn commands_apply_after_removal_is_withdrawn() {
         let change = ChangeNode { node: 2 };
         let commands = [
             (1, 1, up(1, 0)),
             (2, 1, up(2, 0)),
             (1, 2, Command::ForgetNode(change.clone())),
             (2, 2, Command::KeepNode(change.clone())),
-            // Its leader had not heard of that.
+            // The metadata leader had not seen the withdrawal yet.
             (1, 3, Command::NodeRemoved(change.clone())),
             (2, 3, Command::NodeJoined(change)),
         ];
@@ -429,9 +437,9 @@ mod tests {
         assert_eq!(taken(&commands), all.collect::<Vec<_>>());
     }
 
-    /// Seed 2421 of the simulated cluster.
+    /// Simulation seed 2421.
     #[test]
-    fn what_a_node_sends_again_that_was_removed_does_not_count() {
+    fn resent_command_of_removed_node_is_ignored() {
         let change = ChangeNode { node: 2 };
         let commands = [
             (1, 1, up(1, 0)),
@@ -444,9 +452,10 @@ mod tests {
         assert_eq!(taken(&commands), [(1, 1), (2, 1), (1, 2), (1, 3), (1, 4)]);
     }
 
-    /// The leader had heard that there is one, and did not find it: messages to it were confirmed and lost.
+    /// Otherwise the leader believes that the queue exists but cannot find it, and messages to it
+    /// are confirmed and lost.
     #[test]
-    fn who_waits_for_a_queue_that_comes_with_a_snapshot_waits_for_the_next_leader() {
+    fn request_for_queue_from_snapshot_waits_for_next_era() {
         let dir = tempfile::tempdir().expect("a folder");
         let mut config = leveret_config::Config::default();
         config.node.data_dir = dir.path().to_path_buf();

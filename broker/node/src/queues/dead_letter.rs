@@ -1,5 +1,6 @@
-//! Dead-lettering (RabbitMQ extension): a message that was rejected, expired, dropped or returned too often goes to the
-//! dead-letter exchange of its queue, with the story of its deaths in the header `x-death`.
+//! Dead-lettering (a RabbitMQ extension). A message that was rejected, expired, dropped or
+//! redelivered too often is published to its queue's dead-letter exchange, with its history in the
+//! `x-death` header.
 
 use std::sync::{Arc, Weak};
 
@@ -15,17 +16,17 @@ use parking_lot::Mutex;
 use crate::{After, Attributes, Counts, Node};
 
 impl Node {
-    /// Publishes a dead letter to its targets, then settles it at its source.
+    /// Publishes a local queue's dead letter to its targets, then settles it at its source.
     pub(crate) fn dead_letter(&self, dead: DeadLetter, now_ms: u64) -> After {
         let source = self.topology().queue_by_id(QueueId(dead.queue)).cloned();
-        // Without its queue there is nothing to settle, and RabbitMQ does not dead-letter what is deleted.
+        // A deleted queue has nothing to settle, and RabbitMQ does not dead-letter its messages.
         let Some(source) = source else {
             return After::default();
         };
         let (journal, bytes) = (self.store.journal(), dead.message.encoded_len() as u64);
         let is_kept = dead.held && dead.message.is_persistent();
         let (missed, mut after) = match is_kept && !journal.has_room(bytes) {
-            // It stays where it is until the disk has room, and is tried again.
+            // The message stays in its source queue and is retried when the disk has space.
             true => (Some(dead.done.clone()), After::default()),
             false => self.publish_dead(&source, &dead, now_ms),
         };
@@ -40,8 +41,8 @@ impl Node {
         after
     }
 
-    /// The dead letter as entries for its targets: one for each group that owns some of them; one for each target if it has to arrive, so that it is known
-    /// who refused it.
+    /// Routes a dead letter and builds one entry per target group. An at-least-once dead letter
+    /// gets one entry per target queue, so that a refusal identifies the queue.
     fn dead_entries(&self, source: &QueueInfo, dead: &DeadLetter, now_ms: u64) -> Vec<DeadEntry> {
         let Some(exchange) = source.settings.dead_letter_exchange.clone() else {
             return Vec::new();
@@ -58,15 +59,15 @@ impl Node {
         };
         add_death(&mut headers, source, dead, now_ms);
         if source.settings.dead_letter_routing_key.is_some() {
-            // The keys of CC are told in x-death; the message goes by the new one alone.
+            // `x-death` records the CC keys. The message is routed by the new key only.
             headers.remove("CC");
         }
         let mut edit = PropertiesEdit::new(raw).headers(&headers);
-        // It must not expire at once in the next queue, too.
+        // Otherwise the message could expire again at once in the target queue.
         edit = edit.remove(Property::Expiration);
         let properties = edit.to_bytes();
         let key_refs: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
-        // As RabbitMQ, by the headers that the dead letter has, its deaths among them.
+        // As in RabbitMQ, routing sees the updated headers, including `x-death`.
         let properties_ref = PropertiesRef::new(&properties);
         let attributes = Attributes::new(&properties_ref);
         let mut queues = self.route_own(&source.vhost, &exchange, &key_refs, &attributes);
@@ -124,7 +125,7 @@ impl Node {
         self.counters().add(&mut counts);
     }
 
-    /// Tells who watches the message where it goes.
+    /// Records the dead letter's targets for message tracing.
     fn note_dead(
         &self,
         source: &QueueInfo,
@@ -152,7 +153,8 @@ impl Node {
         tracing.record(now_ms, Ids::of(&PropertiesRef::new(properties)), what);
     }
 
-    /// `Some`: the letter has to arrive and did not, but for these queues.
+    /// Submits a dead letter to local groups. Returns `Some` with the queues that accepted it if it
+    /// is at-least-once and missed a target or had none.
     fn publish_dead(
         &self,
         source: &QueueInfo,
@@ -187,7 +189,8 @@ impl Node {
         (missed.then_some(done), after)
     }
 
-    /// Publishes a dead letter of a mirrored queue; its source settles it once all its targets have it committed.
+    /// Publishes a replicated queue's dead letter. The source settles it once every target has
+    /// committed it.
     pub fn dead_letter_mirrored(self: &Arc<Self>, group: u32, mut dead: DeadLetter) {
         let now_ms = self.now_ms();
         let source = self.topology().queue_by_id(QueueId(dead.queue)).cloned();
@@ -226,26 +229,26 @@ impl Node {
     }
 }
 
-/// What goes to the targets of a dead letter, or to one of them.
+/// A dead letter's entry for one target group, or for one target queue.
 struct DeadEntry {
     group: u32,
-    /// The only target, if the letter has to arrive.
+    /// The single target queue of an at-least-once dead letter; otherwise 0.
     queue: u64,
-    /// `None`: it has it already.
+    /// `None` if the target accepted the message in an earlier attempt.
     entry: Option<EntryBuilder>,
 }
 
-/// A [`DeadEntry`] under way.
+/// A [`DeadEntry`] in flight.
 struct Sent {
     group: u32,
     queue: u64,
-    /// The session's number.
+    /// The number that the session gave the submission.
     number: u64,
-    /// Who refused it, if the letter has to arrive.
+    /// Collects the target's refusal of an at-least-once dead letter.
     refused: Option<Refused>,
 }
 
-/// A dead letter that its targets have not all committed.
+/// A replicated dead letter that waits for its targets to commit.
 struct DeadLetterWay {
     node: Weak<Node>,
     group: u32,
@@ -253,9 +256,9 @@ struct DeadLetterWay {
     seq: u64,
     reason: DeadReason,
     sure: bool,
-    /// The sessions keep this, and the message, for as long as it is not committed.
+    /// Accounts for the message's memory while sessions hold it uncommitted.
     _share: Share,
-    /// Nothing once it is done.
+    /// `None` until all entries are submitted, and again after completion.
     targets: Mutex<Option<Vec<Sent>>>,
 }
 
@@ -286,13 +289,13 @@ impl Notify for DeadLetterWay {
         if missed {
             group.dead_refused(queue, seq, done, now_ms);
         } else if !group.dead_lettered(queue, seq, self.reason, now_ms) {
-            // Another node leads by now.
+            // This node is not the leader any more, so the settlement goes through the session.
             mirrored.session.dead_lettered(queue, seq, self.reason);
         }
     }
 }
 
-/// The message's routing key and those of its header CC.
+/// The message's routing key, followed by the keys in its `CC` header.
 fn original_keys(routing_key: &[u8], headers: &FieldTable) -> Vec<Vec<u8>> {
     let mut keys = vec![routing_key.to_vec()];
     let cc = headers
@@ -318,8 +321,8 @@ fn deaths(headers: &FieldTable) -> &[FieldValue] {
         .unwrap_or_default()
 }
 
-/// RabbitMQ's rule against endless circling: a message does not go where it has died already, unless a client rejected it
-/// since then.
+/// RabbitMQ's cycle detection: a message is not routed to a queue that it has already been
+/// dead-lettered from, unless a client has rejected it since.
 fn is_cycle(headers: &FieldTable, queue: &[u8]) -> bool {
     for death in deaths(headers) {
         let FieldValue::Table(death) = death else {
@@ -335,7 +338,8 @@ fn is_cycle(headers: &FieldTable, queue: &[u8]) -> bool {
     false
 }
 
-/// Adds a death to `x-death`: one entry for each queue and reason, the latest first, counted.
+/// Records a death in `x-death`, which has one counted entry per queue and reason, most recent
+/// first.
 fn add_death(headers: &mut FieldTable, source: &QueueInfo, dead: &DeadLetter, now_ms: u64) {
     let (exchange, routing_key, raw, _) = dead.message.content();
     let queue = source.name.as_bytes();
@@ -374,7 +378,7 @@ fn add_death(headers: &mut FieldTable, source: &QueueInfo, dead: &DeadLetter, no
         }
     };
     entries.insert(0, FieldValue::Table(entry));
-    // Something else under the name is replaced, and then the first death is not known.
+    // An `x-death` that is not an array is replaced. The first death is unknown in that case.
     let first = headers
         .get("x-death")
         .is_none_or(|value| value.as_array().is_some());

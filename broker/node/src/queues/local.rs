@@ -1,7 +1,8 @@
-//! A group of local queues: one lock, one log, one machine.
+//! A local queue group: one lock, one log and one queue state machine.
 //!
-//! `submit` is the hot path: admit, log, apply, log what apply settled, all under the group's lock; what is left to do
-//! (dead letters, consumers of other groups, unused queues) is handed to the caller for after the lock.
+//! `submit` is the hot path. Under the group's lock it admits an entry, logs it, applies it and
+//! logs the settlements that the apply caused. Follow-up work (dead letters, consumers of other
+//! groups, unused queues) is returned to the caller, which runs it after the lock is released.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -25,27 +26,27 @@ use super::transaction::{Committed, Part};
 
 use leveret_queue::{PEEK_BYTES_MAX, SettleRange};
 
-/// What is left to do once the group's lock is free.
+/// Follow-up work that must run after the group's lock is released.
 #[derive(Debug, Default)]
 pub struct After {
-    /// To be routed to dead-letter exchanges.
+    /// Messages to route to dead-letter exchanges.
     pub dead: Vec<DeadLetter>,
-    /// Queues to be deleted if they are still unused.
+    /// Queues to delete if they are still unused.
     pub unused: Vec<QueueId>,
-    /// Consumers to be resumed.
+    /// Consumers to resume.
     pub wakes: Vec<Waiter>,
-    /// The group's next timer is now earlier than it was.
+    /// The group's next timer moved earlier.
     pub timer: bool,
 }
 
 impl After {
-    /// Nothing is left to do.
+    /// Whether there is no follow-up work.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.dead.is_empty() && self.unused.is_empty() && self.wakes.is_empty() && !self.timer
     }
 
-    /// Adds what another call left.
+    /// Adds the follow-up work of another call.
     pub fn merge(&mut self, other: After) {
         self.dead.extend(other.dead);
         self.unused.extend(other.unused);
@@ -54,16 +55,16 @@ impl After {
     }
 }
 
-/// What became of a submitted entry.
+/// The result of submitting an entry to a local group.
 #[derive(Debug, Default)]
 pub struct Submitted {
-    /// The record to wait for; `None`: no message was journaled.
+    /// The journal record to wait for, or `None` if no message was journaled.
     pub location: Option<leveret_storage::Location>,
-    /// The record of what was settled. It lies before that of the messages.
+    /// The journal record of the settlements. It precedes the record of the messages.
     pub settled: Option<leveret_storage::Location>,
-    /// Ops that a queue refused.
+    /// Indexes of the entry's operations that a queue refused.
     pub refused: Vec<u32>,
-    /// A queue's consumers do not keep up.
+    /// A target queue is congested: its consumers lag behind.
     pub crowded: bool,
 }
 
@@ -73,7 +74,7 @@ struct State {
     effects: Effects,
 }
 
-/// See the module.
+/// A group of unreplicated queues that share one lock and one log.
 pub struct QueueGroup {
     id: GroupId,
     state: Mutex<State>,
@@ -90,8 +91,8 @@ impl std::fmt::Debug for QueueGroup {
 }
 
 impl QueueGroup {
-    /// A group with its machine as recovery left it.
-    /// `effects`: what recovery left to be done; the first [`QueueGroup::tick`] hands it out.
+    /// Creates a group from a recovered machine. `effects` is the work that recovery left; the
+    /// first [`QueueGroup::tick`] returns it.
     pub fn new(
         machine: Machine,
         id: GroupId,
@@ -116,23 +117,24 @@ impl QueueGroup {
         }
     }
 
-    /// Its number.
+    /// The group's id.
     pub fn id(&self) -> GroupId {
         self.id
     }
 
-    /// When [`QueueGroup::tick`] is due; `u64::MAX` if it is not.
+    /// The time at which [`QueueGroup::tick`] is due, or `u64::MAX` without a timer.
     pub fn next_timer_ms(&self) -> u64 {
         self.next_timer_ms.load(Ordering::Relaxed)
     }
 
-    /// Logs what was settled so far.
+    /// Appends the pending settlements to the log and returns the last record's location.
     fn log_settles(state: &mut State) -> Option<leveret_storage::Location> {
         let mut last = None;
         for entry in state.effects.take_journal() {
             let entry = entry.finish(None).to_bytes();
             if !state.log.journal().has_last_room(entry.len() as u64) {
-                // The next checkpoint has it. A crash before that brings back what was settled.
+                // The disk is full. The next checkpoint records the settlement; a crash before then
+                // brings the messages back.
                 continue;
             }
             let logged = state.log.append(entry, false);
@@ -143,7 +145,7 @@ impl QueueGroup {
         last
     }
 
-    /// Logs what the machine settled by itself, and takes what is left to do.
+    /// Logs the settlements that the machine made itself, unlocks, and returns the follow-up work.
     fn finish(&self, mut guard: MutexGuard<'_, State>) -> After {
         let state = &mut *guard;
         Self::log_settles(state);
@@ -172,7 +174,7 @@ impl QueueGroup {
         after
     }
 
-    /// Tells who watches what an entry has brought.
+    /// Reports an applied entry to message tracing.
     fn note(&self, entry: Option<Arc<EntryBuf>>, now_ms: u64) {
         if let Some(entry) = entry {
             self.tracing.entry(self.id, None, &entry, now_ms);
@@ -186,15 +188,16 @@ impl QueueGroup {
         (result, self.finish(guard))
     }
 
-    /// Whether something in an entry is to be journaled.
+    /// Whether any part of `entry` would be journaled.
     pub(crate) fn keeps(&self, entry: &EntryBuilder) -> bool {
         self.state.lock().machine.keeps(entry)
     }
 
-    /// Publishes and settles: see the module. `sync`: somebody waits for durability.
+    /// Applies `settles`, then admits, logs and applies `entry`. `sync` requests an fsync because a
+    /// client waits for durability.
     ///
     /// # Errors
-    /// The journal is poisoned: nothing of the entry was applied.
+    /// Returns an error if the journal is poisoned. The entry was not applied.
     pub fn submit(
         &self,
         entry: Option<EntryBuilder>,
@@ -210,7 +213,8 @@ impl QueueGroup {
             Self::settle(state, &self.store, range, now_ms);
         }
         if !settles.is_empty() {
-            // Before the messages: a publisher's confirm says that its earlier acknowledgements are on disk too.
+            // Settlements are logged first, so that a publisher confirm also covers the client's
+            // earlier acks.
             submitted.settled = Self::log_settles(state);
         }
         if let Some(mut entry) = entry {
@@ -230,7 +234,7 @@ impl QueueGroup {
             submitted.crowded = std::mem::take(&mut state.effects.crowded);
             watched = self.tracing.watches().then_some(entry);
         }
-        // Before what it says of messages that have left again.
+        // Trace the enqueues before `finish` traces the messages that have already left.
         self.note(watched, now_ms);
         Ok((submitted, self.finish(guard)))
     }
@@ -246,7 +250,8 @@ impl QueueGroup {
             .machine
             .apply(entry, location, now_ms, store, &mut state.effects);
         if let Err(error) = applied {
-            // The builder wrote it a moment ago: memory is damaged, or there is a bug. Either way: stop.
+            // The entry was built a moment ago, so this is memory corruption or a bug. Stop the
+            // node.
             store.failed(&leveret_queue::StoreError(error.to_string()));
         }
     }
@@ -257,17 +262,18 @@ impl QueueGroup {
         machine.settle(queue, &[range], how, now_ms, store, effects);
     }
 
-    /// Commits a transaction over several groups, given in ascending order of their numbers.
+    /// Commits a transaction across groups. `parts` must be in ascending order of group id.
     ///
     /// # Errors
-    /// The journal is poisoned; nothing was applied.
+    /// Returns an error if the journal is poisoned. No publish was applied.
     pub(crate) fn commit(
         parts: Vec<(&QueueGroup, Part)>,
         journal: &Journal,
         now_ms: u64,
     ) -> Result<(Committed, After), AppendError> {
         let mut committed = Committed::default();
-        // What is only settled may wait for the next checkpoint, as without a transaction.
+        // On a full disk, a transaction that only settles is left to the next checkpoint, like
+        // settlements outside a transaction.
         let publishes = parts.iter().any(|(_, part)| part.entry.is_some());
         let is_logged = publishes || journal.has_last_room(0);
         let mut records = Vec::new();
@@ -284,7 +290,7 @@ impl QueueGroup {
                     .machine
                     .admit(&mut entry, now_ms, &*group.store, &mut state.effects);
             committed.refused |= !outcome.refused.is_empty();
-            // The settles belong to the unit, too.
+            // The settlements are part of the same atomic journal unit.
             for settled in state.effects.take_journal().filter(|_| is_logged) {
                 let settled = settled.finish(None).to_bytes();
                 records.push((group.id, state.log.take_index(), settled));
@@ -309,24 +315,24 @@ impl QueueGroup {
         Ok((committed, after))
     }
 
-    /// Puts a consumer under its channel's window.
+    /// Subjects a consumer to its channel's shared prefetch window.
     pub fn share_window(&self, id: QueueId, slot: ConsumerSlot, limiter: &Arc<Limiter>) {
         self.state.lock().machine.share_window(id, slot, limiter);
     }
 
-    /// Makes a queue.
+    /// Creates a queue.
     pub fn create(&self, id: QueueId, settings: Settings, now_ms: u64) -> After {
         self.with(|machine, _, _| machine.create(id, settings, now_ms))
             .1
     }
 
-    /// Takes over changed settings.
+    /// Applies changed queue settings.
     pub fn update(&self, id: QueueId, settings: Settings, now_ms: u64) -> After {
         self.with(|machine, _, _| machine.update(id, settings, now_ms))
             .1
     }
 
-    /// Removes a queue; answers how many messages were waiting in it.
+    /// Removes a queue and returns how many ready messages it held.
     pub fn remove(&self, id: QueueId) -> (u64, After) {
         let (removed, mut after) = self.with(|machine, store, _| machine.remove(id, store));
         let Some(removed) = removed else {
@@ -336,37 +342,38 @@ impl QueueGroup {
         (removed.depth.ready, after)
     }
 
-    /// Attaches a consumer. `None`: an exclusive consumer is in the way, or the queue is gone. Deliveries begin with
-    /// [`QueueGroup::run`].
+    /// Attaches a consumer. Returns `None` if exclusivity forbids it or the queue is gone.
+    /// Deliveries start with [`QueueGroup::run`].
     pub fn consume(&self, id: QueueId, spec: ConsumerSpec, now_ms: u64) -> Option<ConsumerSlot> {
         self.state.lock().machine.consume(id, spec, now_ms)
     }
 
-    /// Delivers what waits.
+    /// Delivers a queue's ready messages to its consumers.
     pub fn run(&self, id: QueueId, now_ms: u64) -> After {
         self.with(|machine, store, effects| machine.run(id, now_ms, store, effects))
             .1
     }
 
-    /// basic.cancel.
+    /// Cancels a consumer (`basic.cancel`).
     pub fn cancel(&self, id: QueueId, slot: ConsumerSlot, now_ms: u64) -> After {
         self.with(|machine, store, effects| machine.cancel(id, slot, now_ms, store, effects))
             .1
     }
 
-    /// A consumer's channel is about to go.
+    /// Stops deliveries to a consumer whose channel is closing.
     pub fn silence(&self, id: QueueId, slot: ConsumerSlot, now_ms: u64) -> After {
         self.with(|machine, store, effects| machine.silence(id, slot, now_ms, store, effects))
             .1
     }
 
-    /// A consumer's channel is gone.
+    /// Removes a consumer whose channel has closed, and requeues its unacknowledged messages.
     pub fn release(&self, id: QueueId, slot: ConsumerSlot, now_ms: u64) -> After {
         self.with(|machine, store, effects| machine.release(id, slot, now_ms, store, effects))
             .1
     }
 
-    /// basic.get. `Break`: the answer; `Continue`: very much has expired before it, and this is to be called again.
+    /// Fetches one message (`basic.get`). `Break` carries the result. `Continue` means that the
+    /// call used up its budget on expired messages and must be repeated.
     pub fn get(
         &self,
         id: QueueId,
@@ -382,48 +389,48 @@ impl QueueGroup {
         })
     }
 
-    /// queue.purge.
+    /// Removes a queue's ready messages and returns their number.
     pub fn purge(&self, id: QueueId, now_ms: u64) -> (u64, After) {
         self.with(|machine, store, effects| machine.purge(id, now_ms, store, effects))
     }
 
-    /// A declare was seen.
+    /// Restarts a queue's `x-expires` timer after a declare.
     pub fn touch(&self, id: QueueId, now_ms: u64) {
         self.state.lock().machine.touch(id, now_ms);
     }
 
-    /// A consumer may go on.
+    /// Resumes deliveries to a consumer that was waiting.
     pub fn resume(&self, waiter: Waiter, now_ms: u64) -> After {
         self.with(|machine, store, effects| machine.resume(waiter, now_ms, store, effects))
             .1
     }
 
-    /// A dead letter is at its targets.
+    /// Settles a dead letter that has reached its target queues.
     pub fn dead_lettered(&self, id: QueueId, seq: Seq, reason: DeadReason, now_ms: u64) -> After {
         self.with(|m, store, effects| m.dead_lettered(id, seq, reason, now_ms, store, effects))
             .1
     }
 
-    /// A dead letter that has to arrive did not, but for the queues `done`.
+    /// Records that an at-least-once dead letter reached only the queues in `done`.
     pub fn dead_refused(&self, id: QueueId, seq: Seq, done: Vec<QueueId>, now_ms: u64) -> After {
         self.with(|m, store, effects| m.dead_refused(id, seq, done, now_ms, store, effects))
             .1
     }
 
-    /// Timers that are due.
+    /// Runs the timers that are due.
     pub fn tick(&self, now_ms: u64) -> After {
-        /// Queues handled before others get the lock.
+        /// The maximum number of queues handled per lock acquisition.
         const TIMERS_MAX: usize = 256;
         self.with(|machine, store, effects| machine.tick(now_ms, TIMERS_MAX, store, effects))
             .1
     }
 
-    /// A look at one queue.
+    /// The stats snapshot of one queue.
     pub fn view(&self, id: QueueId) -> Option<QueueView> {
         self.state.lock().machine.queue(id).map(|q| q.view())
     }
 
-    /// A look at messages that wait, without the first `skip`.
+    /// Reads ready messages without removing them, skipping the first `skip`.
     pub fn peek(
         &self,
         id: QueueId,
@@ -445,7 +452,7 @@ impl QueueGroup {
         all
     }
 
-    /// Ready messages and consumers of a queue, for queue.declare-ok.
+    /// The numbers of ready messages and consumers of a queue, for `queue.declare-ok`.
     pub fn counts(&self, id: QueueId) -> (u64, u32) {
         self.state.lock().machine.queue(id).map_or((0, 0), |q| {
             let depth = q.depth();
@@ -453,12 +460,12 @@ impl QueueGroup {
         })
     }
 
-    /// Whether a queue that was to be deleted for being unused still is.
+    /// Whether a queue that was reported as unused is still unused.
     pub fn is_still_unused(&self, id: QueueId) -> bool {
         self.state.lock().machine.is_still_unused(id)
     }
 
-    /// A look at all queues.
+    /// The stats snapshots of all queues.
     pub fn views(&self) -> Vec<QueueView> {
         self.state
             .lock()
@@ -468,16 +475,17 @@ impl QueueGroup {
             .collect()
     }
 
-    /// Writes out anew some of what waits in these segments of the pager, which ascend, so that they can go.
+    /// Rewrites some of the bodies in the given pager segments, so that the segments can be
+    /// removed. `segments` is sorted in ascending order.
     pub fn page_anew(&self, segments: &[u32]) {
-        /// A few milliseconds of the group's time.
+        /// Keeps the group locked for a few milliseconds at most.
         const BYTES: usize = 1 << 20;
         let leaves = |location| self.store.is_paged_in(segments, location);
         let mut state = self.state.lock();
         state.machine.page_anew(&leaves, BYTES, &*self.store);
     }
 
-    /// Lets go of entries that few messages keep in memory.
+    /// Releases entry buffers that only a few messages keep in memory.
     pub fn unpin(&self) {
         let mut queues: Vec<QueueId> = {
             let state = self.state.lock();
@@ -528,7 +536,7 @@ impl Reclaim for QueueGroup {
     }
 }
 
-/// Replays a record into a machine.
+/// Replays a journal record into a machine during recovery.
 pub(crate) fn replay(
     machine: &mut Machine,
     record: &Record,

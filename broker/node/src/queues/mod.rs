@@ -1,4 +1,4 @@
-//! Queues as connections use them: found by name, consumed from, asked.
+//! Queue operations for connections: lookup, routing, consuming and statistics.
 
 pub(crate) mod dead_letter;
 pub(crate) mod local;
@@ -25,14 +25,15 @@ use crate::cluster::Mirror;
 use crate::cluster::rpc::Matter;
 use crate::pending_reply::{Answer, Question, Ticket};
 
-/// The queues that a message goes to.
+/// The queues that a message is routed to.
 pub type Route = Arc<[Arc<QueueInfo>]>;
 
 impl Node {
-    /// A queue to consume from: it exists, the user may read it, and nobody else owns it.
+    /// Looks up a queue to consume from. It must exist, be readable by the user, and not be
+    /// exclusive to another connection.
     ///
     /// # Errors
-    /// 403, 404 or 405 as RabbitMQ has them.
+    /// Refuses with 403, 404 or 405, as RabbitMQ does.
     pub fn queue_to_consume(
         &self,
         session: &Principal,
@@ -48,10 +49,10 @@ impl Node {
         Ok(queue.clone())
     }
 
-    /// The queues of a publish, and whether the route may be kept.
+    /// Routes a publish. Returns the target queues and whether the route may be cached.
     ///
     /// # Errors
-    /// 403 or 404 as RabbitMQ has them.
+    /// Refuses with 403 or 404, as RabbitMQ does.
     pub fn route(
         &self,
         session: &Principal,
@@ -85,7 +86,7 @@ impl Node {
         Ok((queues.into(), stable))
     }
 
-    /// The queues of a message that the broker itself publishes; none if there is no such exchange.
+    /// Routes a message that the broker itself publishes. A missing exchange yields no queues.
     pub fn route_own(
         &self,
         vhost: &str,
@@ -104,7 +105,7 @@ impl Node {
         queues
     }
 
-    /// Attaches a consumer; deliveries begin with [`Node::run`].
+    /// Attaches a consumer. Deliveries start with [`Node::run`].
     pub fn attach(
         &self,
         queue: &QueueInfo,
@@ -123,7 +124,7 @@ impl Node {
         Some(Answer::Attached(slot))
     }
 
-    /// Delivers what waits.
+    /// Delivers a local queue's ready messages to its consumers.
     pub fn run(&self, queue: &QueueInfo, now_ms: u64) {
         if let Some(group) = self.group(queue.group) {
             let after = group.run(queue.id.0, now_ms);
@@ -131,7 +132,7 @@ impl Node {
         }
     }
 
-    /// A consumer's channel is about to go ([`Node::release`]): it gets nothing more.
+    /// Stops deliveries to a consumer whose channel is closing. [`Node::release`] follows.
     pub fn silence(&self, queue: &QueueInfo, slot: ConsumerSlot, now_ms: u64) {
         if let Some(session) = self.session(queue.group) {
             session.silence(slot);
@@ -141,7 +142,7 @@ impl Node {
         }
     }
 
-    /// basic.cancel. The answer comes when all that was delivered is here.
+    /// Cancels a consumer (`basic.cancel`). Answers once all its deliveries have reached this node.
     pub fn cancel_for(
         &self,
         queue: &QueueInfo,
@@ -160,7 +161,7 @@ impl Node {
         Some(Answer::Ended)
     }
 
-    /// Takes back what a consumer of a closed channel holds.
+    /// Requeues the unacknowledged messages of a consumer whose channel has closed.
     pub fn release(&self, group: u32, queue: u64, slot: ConsumerSlot, now_ms: u64) {
         if let Some(session) = self.session(group) {
             return session.release(slot);
@@ -171,7 +172,7 @@ impl Node {
         }
     }
 
-    /// Puts a consumer under its channel's window.
+    /// Subjects a consumer to its channel's shared prefetch window.
     pub fn share_window(&self, queue: &QueueInfo, slot: ConsumerSlot, limiter: &Arc<Limiter>) {
         if let Some(session) = self.session(queue.group) {
             session.share_window(slot, limiter);
@@ -180,7 +181,7 @@ impl Node {
         }
     }
 
-    /// basic.get.
+    /// Fetches one message (`basic.get`).
     pub fn get(
         &self,
         queue: &QueueInfo,
@@ -202,7 +203,7 @@ impl Node {
         };
         let got = match get(now_ms) {
             ControlFlow::Break(got) => got,
-            // For seconds, if there are millions.
+            // Dropping millions of expired messages can take seconds.
             ControlFlow::Continue(()) => aside(LONG_BYTES, || {
                 loop {
                     if let ControlFlow::Break(got) = get(self.now_ms()) {
@@ -214,7 +215,7 @@ impl Node {
         Some(Answer::Got(got))
     }
 
-    /// queue.purge: how many messages went.
+    /// Purges a local queue and returns the number of removed messages.
     pub fn purge(&self, queue: &QueueInfo, now_ms: u64) -> u64 {
         let Some(group) = self.group(queue.group) else {
             return 0;
@@ -224,7 +225,7 @@ impl Node {
         purged
     }
 
-    /// [`Node::purge`] for a connection that may have to wait.
+    /// Purges a queue (`queue.purge`). The answer may come later, through `ticket`.
     pub fn purge_for(
         &self,
         queue: &QueueInfo,
@@ -238,7 +239,8 @@ impl Node {
         Some(Answer::Purged(self.purge(queue, now_ms)))
     }
 
-    /// [`Node::counts`] for a connection that may have to wait. `touch`: it declares the queue, which restarts `x-expires`.
+    /// Asks for a queue's ready messages and consumers. The answer may come later, through
+    /// `ticket`. `touch` marks a declare, which restarts the `x-expires` timer.
     pub fn counts_for(
         &self,
         queue: &QueueInfo,
@@ -257,8 +259,11 @@ impl Node {
         Some(Answer::Counts(ready, consumers))
     }
 
-    /// Deletes a queue of a cluster if it is empty, or unused: its leader decides, and has it deleted. The answer is that of a purge once it is
-    /// gone, or messages and consumers: it stays.
+    /// Deletes a replicated queue if it is empty or unused. The group's leader checks the condition
+    /// and proposes the delete.
+    ///
+    /// The answer is `Purged` once the queue is deleted, or `Counts` if the condition does not
+    /// hold.
     pub fn delete_for(
         &self,
         queue: &QueueInfo,
@@ -271,23 +276,24 @@ impl Node {
         None
     }
 
-    /// Ready messages and consumers.
+    /// The numbers of ready messages and consumers of a local queue.
     pub fn counts(&self, queue: &QueueInfo) -> (u64, u32) {
         self.group(queue.group)
             .map_or((0, 0), |group| group.counts(queue.id.0))
     }
 
-    /// A look at all queues that this node serves: in a cluster, that it leads.
+    /// Stats snapshots of the queues that this node serves. In a cluster these are the queues that
+    /// it leads.
     pub fn views(&self) -> Vec<QueueView> {
         let local = self.groups.iter().flat_map(|group| group.views());
-        // What a node in a minority still leads, others may lead by now.
+        // A node in a minority may have been replaced as leader without knowing it.
         let mirror = self.mirror().filter(|mirror| !mirror.is_cut_off());
         let led = mirror.map(|mirror| mirror.groups()).into_iter();
         let led = led.flatten().flat_map(|mirrored| mirrored.group.views());
         local.chain(led).collect()
     }
 
-    /// A look at the queues of the whole cluster. Not to be called on a thread that serves connections.
+    /// Stats snapshots of all queues of the cluster. Blocks, so runtime threads must not call it.
     pub fn views_everywhere(&self) -> Vec<QueueView> {
         let mut views = self.views();
         if let Some(mirror) = self.mirror() {
@@ -298,7 +304,8 @@ impl Node {
         views
     }
 
-    /// A look at one queue; `None`: whoever leads it does not answer. Not to be called on a thread that serves connections.
+    /// The stats snapshot of one queue, or `None` if its leader does not answer. Blocks, so runtime
+    /// threads must not call it.
     pub fn view_everywhere(&self, queue: &QueueInfo) -> Option<QueueView> {
         let id = queue.id.0;
         if self.session(queue.group).is_none() {
@@ -314,7 +321,8 @@ impl Node {
         decode_views(&answer).pop()
     }
 
-    /// A queue that this node leads, for another node that asked for `queue u64, group u32`; as [`Node::encode_views`].
+    /// Answers a peer's request (`queue u64, group u32`) for the stats of a queue that this node
+    /// leads, in the format of [`Node::encode_views`].
     pub fn encode_view(&self, asked: &[u8]) -> Option<Vec<u8>> {
         let (id, group) = asked.split_first_chunk::<8>()?;
         let group = u32::from_le_bytes(group.try_into().ok()?);
@@ -324,14 +332,15 @@ impl Node {
         Some(words.flat_map(u64::to_le_bytes).collect())
     }
 
-    /// [`Node::views`] for another node: each as 20 words, little-endian.
+    /// Encodes [`Node::views`] for a peer: 20 little-endian `u64` words per queue.
     pub fn encode_views(&self) -> Vec<u8> {
         let views = self.views();
         let words = views.iter().flat_map(words_of);
         words.flat_map(u64::to_le_bytes).collect()
     }
 
-    /// A look at messages that wait in a queue that this node serves, without the first `skip`; `None`: it does not. Nothing changes.
+    /// Reads ready messages without removing them, skipping the first `skip`. Returns `None` if
+    /// this node does not serve the queue.
     pub fn peek(
         &self,
         group: u32,
@@ -349,14 +358,15 @@ impl Node {
         }
     }
 
-    /// The id of the node that leads a mirrored group. `None`: nobody does at the moment, or this node is in a minority and cannot tell.
+    /// The id of the node that leads a replicated group. `None` if there is no leader, or if this
+    /// node is in a minority and cannot know.
     pub fn leader_id(&self, group: GroupId) -> Option<u64> {
         let leader = self.session(group)?.leader()?;
         let cut_off = self.mirror()?.is_cut_off();
         (!cut_off).then_some(leader.node)
     }
 
-    /// The name of the node that leads a queue; `None`: as [`Node::leader_id`].
+    /// The name of the node that leads a queue. `None` in the same cases as [`Node::leader_id`].
     pub fn leader_of(&self, queue: &QueueInfo) -> Option<String> {
         if self.session(queue.group).is_none() {
             return Some(self.name().to_owned());
@@ -366,7 +376,7 @@ impl Node {
         topology.node(leader).map(|node| node.name.to_string())
     }
 
-    /// The names of the nodes that have a queue, and of those among them that are there.
+    /// The names of the nodes that hold a replica of a queue, and of those among them that are up.
     pub fn members_of(&self, _queue: &QueueInfo) -> (Vec<String>, Vec<String>) {
         let topology = self.topology();
         if self.mirror().is_none() {
@@ -378,7 +388,8 @@ impl Node {
         (all, up)
     }
 
-    /// Asks a queue's leader and waits. Not to be called on a thread that serves connections. `None`: no answer came.
+    /// Starts a request and blocks until its answer arrives. Returns `None` on timeout. Runtime
+    /// threads must not call it.
     fn wait_for(
         &self,
         question: Question,
@@ -397,7 +408,7 @@ impl Node {
         ticket.get()
     }
 
-    /// [`Node::counts`] for a caller that can wait, in a cluster too.
+    /// The numbers of ready messages and consumers of any queue. Blocks.
     pub fn counts_and_wait(&self, queue: &QueueInfo) -> Option<(u64, u32)> {
         let now_ms = self.now_ms();
         match self.wait_for(Question::Counts, |ticket| {
@@ -408,7 +419,7 @@ impl Node {
         }
     }
 
-    /// [`Node::delete_for`] for a caller that can wait.
+    /// The blocking form of [`Node::delete_for`].
     pub fn delete_and_wait(
         &self,
         queue: &QueueInfo,
@@ -420,7 +431,7 @@ impl Node {
         })
     }
 
-    /// [`Node::purge`] for a caller that can wait, in a cluster too.
+    /// Purges any queue and returns the number of removed messages. Blocks.
     pub fn purge_and_wait(&self, queue: &QueueInfo) -> Option<u64> {
         let now_ms = self.now_ms();
         match self.wait_for(Question::Purge, |ticket| {
@@ -431,18 +442,22 @@ impl Node {
         }
     }
 
-    /// A declare was seen: restarts `x-expires`. Whoever holds the topology meanwhile keeps the queue from going before.
+    /// Restarts the `x-expires` timer of a local queue after a declare. A caller that holds the
+    /// topology lock keeps the queue from expiring first.
     pub fn touch(&self, queue: &QueueInfo, now_ms: u64) {
         if let Some(group) = self.group(queue.group) {
             group.touch(queue.id.0, now_ms);
         }
     }
 
-    /// Deletes a queue of a node alone if `check` lets it go with these messages and consumers: nothing comes between. Answers how many messages
-    /// went, and what must be durable before anyone is told.
+    /// Deletes a local queue if `check` accepts its numbers of ready messages and consumers. The
+    /// check and the delete are atomic.
+    ///
+    /// Returns the number of deleted messages and the location that must be durable before the
+    /// client is answered.
     ///
     /// # Errors
-    /// What `check` says, or the metadata machine.
+    /// Returns the refusal of `check` or of the topology.
     pub fn delete_if(
         &self,
         queue: &QueueInfo,
@@ -460,7 +475,7 @@ impl Node {
         Ok((messages, at))
     }
 
-    /// Deletes a queue that lost its last consumer or expired, if that is still so.
+    /// Deletes a local queue that lost its last consumer or expired, if it is still unused.
     pub fn delete_unused(&self, id: u64) {
         let Some((queue, command)) = self.delete_of(id) else {
             return;
@@ -477,7 +492,8 @@ impl Node {
         }
     }
 
-    /// The same for a queue of a mirrored group that this node leads, or one that a client has deleted: what would use it meanwhile waits.
+    /// Proposes the delete of a replicated queue that this node leads, because it is unused or a
+    /// client deleted it conditionally. The group defers requests for the queue meanwhile.
     pub fn delete_unused_mirrored(self: &Arc<Self>, mirror: &Mirror, group: GroupId, id: u64) {
         let Some(mirrored) = mirror.mirrored(group) else {
             return;
@@ -501,11 +517,13 @@ impl Node {
             }
             node.left(state, id);
         };
-        // If this node is cut off before it is heard, another one leads the group, and the queue is used.
+        // Never proposed again: if this node is cut off first, a new leader may have put the queue
+        // back in use.
         mirror.proposals().propose_once(&command, Box::new(told));
     }
 
-    /// Tells a group that the delete of a queue is answered, and has it tried again in a while if the group wants that.
+    /// Reports the end of a delete proposal to the group, and schedules a retry if the group asks
+    /// for one.
     fn left(&self, group: Arc<MirrorGroup>, id: u64) {
         if !group.left(id, self.now_ms())
             && let Some(runtime) = self.mirror().and_then(|mirror| mirror.runtime())
@@ -528,16 +546,16 @@ impl Node {
     }
 }
 
-/// After so long the delete of a queue is proposed again that has to go, and has not.
+/// Delay before the delete of a queue that still has to go is proposed again.
 const DELETE_AGAIN: Duration = Duration::from_millis(100);
-/// Words of a [`QueueView`] between nodes.
+/// The number of `u64` words in an encoded [`QueueView`].
 const VIEW_WORDS: usize = 20;
-/// How long a queue's leader may take to answer for it.
+/// Timeout for a leader's answer to a request for one queue's stats.
 const VIEW_PATIENCE: Duration = Duration::from_secs(5);
 
 fn words_of(view: &QueueView) -> [u64; VIEW_WORDS] {
     let (depth, counters) = (&view.depth, &view.counters);
-    // Times and handles are below the largest number.
+    // No timestamp or consumer handle reaches `u64::MAX`.
     let or_none = |value: Option<u64>| value.unwrap_or(u64::MAX);
     [
         view.id,
@@ -614,7 +632,7 @@ fn view_of(words: &[u64; VIEW_WORDS]) -> QueueView {
     }
 }
 
-/// What [`Node::encode_views`] wrote; bytes that are no whole view count for nothing.
+/// Decodes the output of `encode_views`. Trailing bytes that are not a whole view are ignored.
 fn decode_views(bytes: &[u8]) -> Vec<QueueView> {
     let views = bytes.chunks_exact(8 * VIEW_WORDS);
     let view = |bytes: &[u8]| {
@@ -632,7 +650,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_view_is_what_it_was() {
+    fn queue_view_survives_encode_and_decode() {
         let words: [u64; VIEW_WORDS] = std::array::from_fn(|at| at as u64 + 1);
         let mut words = words.to_vec();
         for none in [false, true] {

@@ -1,4 +1,5 @@
-//! Class tx: entries of several groups that take effect together.
+//! Transactions (the AMQP `tx` class): publishes and settlements in several groups that are
+//! committed together.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -14,7 +15,7 @@ use crate::Node;
 use crate::pending_reply::{Answer, Ticket};
 use crate::queues::local::QueueGroup;
 
-/// What a transaction does in one group.
+/// The part of a transaction that belongs to one group.
 #[derive(Debug, Default)]
 pub(crate) struct Part {
     pub entry: Option<EntryBuilder>,
@@ -28,7 +29,8 @@ pub struct Transaction {
 }
 
 impl Transaction {
-    /// Adds a routed message. `false`: the transaction names more queues than one entry can.
+    /// Adds a routed message. Returns `false` if the transaction would address more queues than one
+    /// entry can hold.
     #[must_use]
     pub fn publish(&mut self, queues: &[Arc<QueueInfo>], message: &NewMessage<'_>) -> bool {
         let mut groups: Vec<GroupId> = queues.iter().map(|q| q.group).collect();
@@ -48,7 +50,7 @@ impl Transaction {
         true
     }
 
-    /// Adds a settled delivery.
+    /// Adds the settlement of a range of deliveries.
     pub fn settle(&mut self, group: GroupId, queue: u64, how: Settle, range: UnackedRange) {
         self.parts
             .entry(group)
@@ -57,8 +59,9 @@ impl Transaction {
             .push(SettleRange { queue, how, range });
     }
 
-    /// Takes out what it settles, if it publishes in other groups: that is to be done once the messages are there. Should this process end in between,
-    /// something comes twice and nothing is lost.
+    /// Removes and returns the settlements if the transaction publishes and spans several groups.
+    /// They are submitted after the publishes have committed, so a crash in between causes a
+    /// duplicate and never a loss.
     fn take_settles(&mut self) -> Vec<(GroupId, Vec<SettleRange>)> {
         let publishes = self.parts.values().any(|part| part.entry.is_some());
         if self.parts.len() < 2 || !publishes {
@@ -69,13 +72,13 @@ impl Transaction {
         settles.filter(|(_, settles)| !settles.is_empty()).collect()
     }
 
-    /// Bytes of what it publishes.
+    /// The total size of the published entries.
     fn bytes(&self) -> u64 {
         let entries = self.parts.values().filter_map(|part| part.entry.as_ref());
         entries.map(|entry| entry.len() as u64).sum()
     }
 
-    /// Its messages come now: RabbitMQ counts their age from the commit on.
+    /// Sets the enqueue time of all messages. RabbitMQ counts their age from the commit.
     fn date(&mut self, now_ms: u64) {
         for entry in self.parts.values_mut().filter_map(|p| p.entry.as_mut()) {
             entry.date(now_ms);
@@ -83,21 +86,21 @@ impl Transaction {
     }
 }
 
-/// What became of a transaction.
+/// The result of a commit.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Committed {
-    /// Must be durable before the client is told.
+    /// The location that must be durable before the client is answered.
     pub at: Option<Location>,
-    /// A full queue refused some of the messages; the rest is committed.
+    /// A full queue refused some of the messages. The rest is committed.
     pub refused: bool,
 }
 
 impl Node {
-    /// Commits: all groups concerned are locked in ascending order, their records follow each other in the journal as one
-    /// unit, then all is applied.
+    /// Commits to local groups atomically: locks the groups in ascending order, appends their
+    /// records to the journal as one unit, then applies them.
     ///
     /// # Errors
-    /// The journal is poisoned; nothing was applied.
+    /// Returns an error if the journal is poisoned. No publish was applied.
     pub fn commit(&self, transaction: Transaction, now_ms: u64) -> Result<Committed, AppendError> {
         let mut parts = Vec::new();
         for (id, part) in transaction.parts {
@@ -110,8 +113,11 @@ impl Node {
         Ok(committed)
     }
 
-    /// [`Node::commit`] for a connection that may have to wait. In a cluster each group takes what is published there as a whole, then what is settled, and the
-    /// answer comes when all of them have it: a node that dies before may leave some with their parts and others without, as in RabbitMQ.
+    /// Commits a client's transaction. The answer may come later, through `ticket`.
+    ///
+    /// In a cluster the commit is atomic per group only. Publishes go first, then settlements, and
+    /// the answer comes when all groups have committed. As in RabbitMQ, a node that dies earlier
+    /// can leave the transaction applied in some groups and not in others.
     pub fn commit_for(
         self: &Arc<Self>,
         mut transaction: Transaction,
@@ -151,15 +157,16 @@ impl Node {
     }
 }
 
-/// A transaction that not all of its groups have committed.
+/// A replicated transaction that waits for its groups to commit.
 struct CommitWay {
     node: Weak<Node>,
     ticket: Arc<Ticket>,
-    /// Itself, to be told of what comes second.
+    /// A reference to itself, to be notified when the deferred settlements commit.
     way: Weak<CommitWay>,
-    /// What is done when all `parts` are committed, and belongs to them from then on.
+    /// Settlements that are submitted, and added to `parts`, once all publishes have committed.
     settles: Mutex<Vec<(GroupId, Vec<SettleRange>)>>,
-    /// Groups, the session's numbers there, and what was refused; nothing once it is done.
+    /// For each submission: its group, its session number and its refusals. `None` until all are
+    /// submitted, and again after completion.
     parts: Mutex<Option<Vec<(GroupId, u64, Refused)>>>,
 }
 
@@ -203,7 +210,7 @@ mod tests {
 
     use super::*;
 
-    /// Groups whose settles come second.
+    /// The groups whose settlements are deferred until the publishes have committed.
     fn second(publishes: &[GroupId], settles: &[GroupId]) -> Vec<GroupId> {
         let mut transaction = Transaction::default();
         for group in publishes {
@@ -222,12 +229,12 @@ mod tests {
         taken.map(|(group, _)| group).collect()
     }
 
-    /// The client's node ended: a message was acknowledged, and what was made of it was nowhere.
+    /// Otherwise a node crash could acknowledge a message and lose what was published for it.
     #[test]
-    fn a_message_goes_once_what_is_made_of_it_is_there() {
+    fn settlements_wait_for_publishes_in_other_groups() {
         assert_eq!(second(&[512], &[256]), [256]);
         assert_eq!(second(&[256, 512], &[256]), [256]);
-        // One group does it all at once.
+        // A single group commits both atomically.
         assert!(second(&[256], &[256]).is_empty());
         assert!(second(&[], &[256, 512]).is_empty());
     }

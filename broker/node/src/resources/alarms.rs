@@ -1,4 +1,5 @@
-//! Alarms: too little memory or disk blocks publishers (RabbitMQ extension, connection.blocked), never consumers.
+//! Resource alarms. Low memory or disk space blocks publishers (RabbitMQ's `connection.blocked`
+//! extension) and never consumers.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,12 +7,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use leveret_config::{Limit, ResourcesConfig};
 use parking_lot::{Mutex, MutexGuard};
 
-/// Where alarms begin: as configured, until an operator says otherwise.
+/// Alarm thresholds. They start as configured, and an operator can change them at run time.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Limits {
-    /// Memory of the process above which publishers are blocked.
+    /// Process memory above which publishers are blocked.
     pub memory: Limit,
-    /// Free disk space under which publishers are blocked.
+    /// Free disk space below which publishers are blocked.
     pub disk: Limit,
     machine_bytes: u64,
 }
@@ -28,22 +29,22 @@ impl Limits {
     }
 }
 
-/// The alarms that are on.
+/// The state of all alarms that affect this node.
 #[derive(Debug)]
 pub struct Alarms {
     memory: AtomicBool,
     disk: AtomicBool,
     minority: AtomicBool,
-    /// Alarms of other nodes, which block publishers here too: (memory, disk).
+    /// (memory, disk) alarms of other nodes by node id. They block publishers here too.
     others: Mutex<BTreeMap<u64, (bool, bool)>>,
-    /// There are some.
+    /// `others` is not empty.
     elsewhere: AtomicBool,
     limits: Mutex<Limits>,
     turn: Mutex<()>,
 }
 
 impl Alarms {
-    /// None is on. `machine_bytes`: the memory that relative limits are relative to.
+    /// Creates the state with no alarm raised. Relative limits are fractions of `machine_bytes`.
     pub fn new(resources: &ResourcesConfig, machine_bytes: u64) -> Alarms {
         Alarms {
             memory: AtomicBool::new(false),
@@ -60,13 +61,14 @@ impl Alarms {
         }
     }
 
-    /// Held by who looks at the disk, from the question to the alarm. One that hangs does not answer: no thread of the runtime may wait for
-    /// this.
+    /// Serializes disk checks, from the free-space query to the alarm update. The query blocks on a
+    /// stalled disk, so runtime threads must not take this lock.
     pub(crate) fn turn(&self) -> MutexGuard<'_, ()> {
         self.turn.lock()
     }
 
-    /// The limits, held while alarms are told: two at a time could tell connections in the wrong order.
+    /// Locks the limits. The lock is also held while alarm changes are broadcast, so that
+    /// connections receive them in order.
     pub(crate) fn limits(&self) -> MutexGuard<'_, Limits> {
         self.limits.lock()
     }
@@ -80,7 +82,7 @@ impl Alarms {
             || self.elsewhere.load(Ordering::Acquire)
     }
 
-    /// Sets another node's alarms; says whether they changed.
+    /// Sets another node's alarms. Returns whether they changed.
     pub fn set_of(&self, node: u64, memory: bool, disk: bool) -> bool {
         let mut others = self.others.lock();
         let before = match memory || disk {
@@ -91,7 +93,7 @@ impl Alarms {
         before.unwrap_or_default() != (memory, disk)
     }
 
-    /// Other nodes that have alarms: (node, memory, disk).
+    /// The other nodes that have an alarm, as (node, memory, disk).
     pub fn others(&self) -> Vec<(u64, bool, bool)> {
         let others = self.others.lock();
         others
@@ -100,27 +102,27 @@ impl Alarms {
             .collect()
     }
 
-    /// Sets whether the node hears no majority of its cluster; says whether that changed.
+    /// Sets whether this node is cut off from the cluster's majority. Returns whether that changed.
     pub fn set_minority(&self, minority: bool) -> bool {
         self.minority.swap(minority, Ordering::AcqRel) != minority
     }
 
-    /// The node hears no majority of its cluster.
+    /// Whether this node is cut off from the cluster's majority.
     pub fn minority(&self) -> bool {
         self.minority.load(Ordering::Acquire)
     }
 
-    /// Memory of this node is above the watermark.
+    /// Whether this node's memory use is above the high watermark.
     pub fn memory(&self) -> bool {
         self.memory.load(Ordering::Acquire)
     }
 
-    /// Free disk space of this node is below the limit.
+    /// Whether this node's free disk space is below the limit.
     pub fn disk(&self) -> bool {
         self.disk.load(Ordering::Acquire)
     }
 
-    /// Sets both; says whether anything changed.
+    /// Sets this node's memory and disk alarms. Returns whether either changed.
     pub fn set(&self, memory: bool, disk: bool) -> bool {
         let before = (
             self.memory.swap(memory, Ordering::AcqRel),
@@ -129,7 +131,7 @@ impl Alarms {
         before != (memory, disk)
     }
 
-    /// RabbitMQ's reason in connection.blocked; `None`: nothing is on.
+    /// The reason for `connection.blocked` in RabbitMQ's words, or `None` without an alarm.
     pub fn reason(&self) -> Option<String> {
         let others = self.others();
         let disk = self.disk() || others.iter().any(|(_, _, disk)| *disk);
@@ -152,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn alarms_of_all_nodes_count_and_each_clears_its_own() {
+    fn alarms_of_other_nodes_block_and_clear_independently() {
         let alarms = Alarms::new(&ResourcesConfig::default(), 1 << 30);
         assert!(alarms.set_of(2, true, false));
         assert!(!alarms.set_of(2, true, false));

@@ -1,4 +1,4 @@
-//! What runs beside the connections: timers, checkpoints and reclaim, alarms, memory.
+//! Background work: timers, checkpoints and reclaim, and resource alarms.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,7 +14,8 @@ use parking_lot::{Condvar, Mutex};
 use crate::outbox::Event;
 use crate::{Limits, Node};
 
-/// The threads for maintenance and for alarms.
+/// The background threads: one for checkpoints and reclaim, one each for the memory and disk
+/// alarms.
 pub struct Maintenance {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
@@ -28,7 +29,7 @@ struct Shared {
 }
 
 impl Shared {
-    /// Waits, unless the threads are to end.
+    /// Sleeps for `time`, or until the threads are stopped.
     fn rest(&self, time: Duration) {
         let mut guard = self.lock.lock();
         if !self.stop.load(Ordering::Acquire) {
@@ -37,7 +38,7 @@ impl Shared {
     }
 
     fn end(&self) {
-        // Nobody is between a look at it and the wait for the bell.
+        // Set under the lock, so that no thread is between its check of `stop` and its wait.
         let guard = self.lock.lock();
         self.stop.store(true, Ordering::Release);
         drop(guard);
@@ -51,27 +52,28 @@ impl std::fmt::Debug for Maintenance {
     }
 }
 
-/// Journal bytes after which a round is worth while, whatever the interval.
+/// Journal bytes after which a checkpoint round runs, regardless of the interval.
 const ROUND_BYTES: u64 = 256 << 20;
-/// Journal bytes after which it is if rounds are cheap: a segment's, so that the writer gets segments back instead of fresh ones, on which syncs
-/// take longer.
+/// The lower threshold that applies while rounds are cheap. It is one segment, so that the writer
+/// gets recycled segments, on which fsync is faster than on new ones.
 const CHEAP_ROUND_BYTES: u64 = 64 << 20;
-/// A round is cheap when the time since the last one is so many times what that took.
+/// Rounds count as cheap once the time since the last one is this many times its duration.
 const ROUND_REST: u32 = 8;
-/// A round that comes before its time moves one byte of messages for so many that were written since the last one: it is for the writer's sake.
+/// A round that runs before its interval relocates at most one byte for this many bytes written
+/// since the last round. Its purpose is only to free segments for the writer.
 const RELOCATE_SHARE: u64 = 2;
-/// Between rounds while the disk is full.
+/// The interval between rounds while disk space is low.
 const URGENT: Duration = Duration::from_secs(1);
-/// How often the thread looks.
+/// The poll interval of the maintenance thread.
 const LOOK: Duration = Duration::from_millis(250);
-/// How seldom alarms are looked at, at most.
+/// The upper bound on the interval between alarm checks.
 const ALARMS: Duration = Duration::from_secs(10);
 
 impl Maintenance {
     /// Starts the threads.
     ///
     /// # Errors
-    /// The system has no thread left.
+    /// Returns an error if a thread cannot be spawned.
     pub fn start(node: Arc<Node>) -> std::io::Result<Maintenance> {
         let mut started = Maintenance {
             shared: Arc::default(),
@@ -101,7 +103,7 @@ impl Maintenance {
         Ok(())
     }
 
-    /// Ends the threads.
+    /// Stops the threads and waits for them.
     pub fn stop(&mut self) {
         self.shared.end();
         for thread in self.threads.drain(..) {
@@ -116,8 +118,8 @@ impl Drop for Maintenance {
     }
 }
 
-/// Looks at memory or at the disk. Not between rounds of checkpoints, nor one after the other: while the disk stalls these wait for it, and
-/// memory fills.
+/// Runs one alarm check periodically. Memory and disk each have their own thread: a stalled disk
+/// blocks checkpoints and the disk check, and memory fills meanwhile.
 fn watch(node: &Node, look: fn(&Node), shared: &Shared) {
     let interval = Duration::from_millis(node.config().resources.monitor_interval_ms);
     while !shared.stop.load(Ordering::Acquire) {
@@ -138,7 +140,8 @@ struct Keeper {
 impl Keeper {
     fn new(node: Arc<Node>) -> Self {
         let last_end = node.store().journal().end();
-        // The journal may take the rest of a disk between two looks.
+        // Also check at every new segment, because the journal can fill the disk between two
+        // periodic checks.
         let weak = Arc::downgrade(&node);
         node.store().journal().on_segment(move || {
             if let Some(node) = weak.upgrade() {
@@ -172,21 +175,23 @@ impl Keeper {
         }
     }
 
-    /// A round of checkpoints when enough was written, or enough time went by since something was.
+    /// Runs a checkpoint round if enough bytes were written, or if the interval has passed since a
+    /// write.
     fn reclaim(&mut self) {
         let journal = self.node.store().journal();
         let end = journal.end();
         let is_new = end != self.last_end;
         let is_disk_short = self.node.alarms().disk() || journal.is_starved();
-        // Publishers that are blocked write nothing. By now there may be room for a checkpoint that found none, and what kept segments may be over: a
-        // snapshot on its way to a mirror.
+        // Without new writes, run only if disk space is low or the last round failed. Blocked
+        // publishers write nothing, but a failed checkpoint may fit by now, and a snapshot transfer
+        // that pinned segments may have ended.
         if !is_new && !is_disk_short && !self.last_failed {
             return;
         }
         let bytes = journal.stats().append_bytes;
         let mut interval = Duration::from_millis(self.node.config().journal.checkpoint_interval_ms);
         if is_disk_short && is_new {
-            // Publishers wait for the room that a round may make.
+            // Publishers are waiting for the space that a round may free.
             interval = interval.min(URGENT);
         }
         let rested = self.last_round.elapsed();
@@ -220,14 +225,14 @@ impl Keeper {
         }
         self.last_round = Instant::now();
         self.last_took = self.last_round - begun;
-        // What the round itself wrote is no reason for another one.
+        // The round's own writes do not count towards the next one.
         self.last_bytes = self.node.store().journal().stats().append_bytes;
     }
 }
 
 impl Node {
-    /// Removes segments of the pager that nothing is in, and takes some of what others have out that are mostly empty: a queue that nobody reads has
-    /// a message in each.
+    /// Removes empty pager segments and compacts part of the sparse ones. A queue without consumers
+    /// can keep one message in every segment.
     pub fn trim_pager(&self) {
         self.bodies.trim_pager();
         let sparse = self.bodies.sparse_pages();
@@ -238,12 +243,13 @@ impl Node {
         }
     }
 
-    /// Where alarms begin.
+    /// The current alarm thresholds.
     pub fn limits(&self) -> Limits {
         *self.alarms.limits()
     }
 
-    /// Moves the memory at which publishers are blocked, until the node stops. 0 blocks them, as in RabbitMQ.
+    /// Changes the memory alarm threshold until the node stops. As in RabbitMQ, 0 blocks all
+    /// publishers.
     pub fn set_memory_high_watermark(&self, limit: Limit) {
         self.alarms.limits().memory = limit;
         let resources = &self.config.resources;
@@ -255,24 +261,24 @@ impl Node {
         self.check_memory();
     }
 
-    /// Moves the free disk space at which publishers are blocked, until the node stops.
+    /// Changes the disk alarm threshold until the node stops.
     pub fn set_disk_free_limit(&self, limit: Limit) {
         self.alarms.limits().disk = limit;
         self.check_disk();
     }
 
-    /// Sets or clears the alarm of memory by what is used now.
+    /// Raises or clears the memory alarm according to current use.
     fn check_memory(&self) {
         let used = process_memory().anonymous_bytes;
         self.set_alarms(|limits| (used > limits.memory_bytes(), self.alarms.disk()));
     }
 
-    /// Sets or clears the alarm of the disk by what is free now. A disk that hangs does not answer.
+    /// Raises or clears the disk alarm according to current free space. Blocks on a stalled disk.
     fn check_disk(&self) {
         let _turn = self.alarms.turn();
         let limit_bytes = self.limits().disk_bytes();
         let disk = self.is_disk_short(limit_bytes) && {
-            // What is kept for reuse is room, too.
+            // Spare segments that are kept for reuse can be freed first.
             for journal in [self.store.journal(), self.store.pager()] {
                 if let Err(error) = journal.remove_spares() {
                     tracing::warn!(%error, "spare segments were not removed");
@@ -286,7 +292,8 @@ impl Node {
     fn is_disk_short(&self, limit_bytes: u64) -> bool {
         let journal = self.store.journal();
         match journal.space() {
-            // A limit of 0 turns the alarm off. Otherwise less room than a segment needs is too little, whatever the limit.
+            // A limit of 0 disables the alarm. With any other limit, space for less than one
+            // segment raises it too.
             Ok(space) => {
                 let starved = limit_bytes > 0 && journal.is_starved();
                 starved || space.available_bytes < limit_bytes
@@ -295,22 +302,24 @@ impl Node {
         }
     }
 
-    /// Writes a checkpoint of every group and removes what nobody needs any more.
+    /// Checkpoints the metadata and every local group, and removes the segments that are not
+    /// needed.
     ///
     /// # Errors
-    /// The system's.
+    /// Returns the I/O error that ended the round.
     pub fn checkpoint(&self) -> Result<reclaim::Round, reclaim::ReclaimError> {
         self.reclaim(RELOCATE_BYTES_MAX)
     }
 
-    /// As [`Self::checkpoint`], but moves no more than about so many bytes of messages.
+    /// Like [`Self::checkpoint`], but relocates at most about `relocate_bytes_max` bytes of
+    /// messages.
     fn reclaim(&self, relocate_bytes_max: u64) -> Result<reclaim::Round, reclaim::ReclaimError> {
         let mut groups: Vec<&dyn Reclaim> = vec![self];
         groups.extend(self.groups.iter().map(|g| &**g as &dyn Reclaim));
         reclaim::round(&self.store, &groups, relocate_bytes_max)
     }
 
-    /// Blocks publishers while this node hears no majority of its cluster: others do not wait for it any more.
+    /// Blocks publishers while this node is cut off from the majority, which carries on without it.
     pub fn set_minority(&self, minority: bool) {
         let limits = self.alarms.limits();
         if self.alarms.set_minority(minority) {
@@ -319,7 +328,7 @@ impl Node {
         drop(limits);
     }
 
-    /// Sets or clears this node's alarms, of memory and disk, and tells all connections if anything changed.
+    /// Sets this node's (memory, disk) alarms, and notifies connections and peers of a change.
     fn set_alarms(&self, now: impl FnOnce(&Limits) -> (bool, bool)) {
         let limits = self.alarms.limits();
         let (memory, disk) = now(&limits);
@@ -332,7 +341,8 @@ impl Node {
         drop(limits);
     }
 
-    /// Another node of the cluster has told its alarms, or is gone with them. As in RabbitMQ they block publishers everywhere.
+    /// Records a peer's alarms, or clears them when the peer is gone. As in RabbitMQ, an alarm on
+    /// one node blocks publishers on all.
     pub fn set_alarms_of(&self, node: u64, memory: bool, disk: bool) {
         let limits = self.alarms.limits();
         if self.alarms.set_of(node, memory, disk) {
@@ -343,7 +353,8 @@ impl Node {
 
     fn tell_alarms(&self) {
         let reason = self.alarms.reason();
-        // Before it has heard a majority for the first time it takes no publishers, and says what it waits for.
+        // A starting node that has not reached a majority yet has no publishers, and reports
+        // separately what it waits for.
         let only_starts = self.waiting().is_some() && !self.alarms.memory() && !self.alarms.disk();
         match &reason {
             Some(reason) if only_starts => tracing::debug!(%reason, "no publishers yet"),
@@ -353,7 +364,7 @@ impl Node {
         self.connections.tell(|| Event::Blocked(reason.clone()));
     }
 
-    /// Does what timers are due for, for as long as the node runs.
+    /// Runs the queue groups' timers until the node stops.
     pub async fn run_timers(self: Arc<Self>) {
         loop {
             let now_ms = self.now_ms();
@@ -371,7 +382,7 @@ impl Node {
                 }
                 next = next.min(mirrored.group.next_timer_ms());
             }
-            // A rung bell is remembered, so a timer that was set meanwhile is not missed.
+            // `Notify` stores a permit, so a timer that was set since the scan is not missed.
             let wait = next.saturating_sub(self.now_ms()).min(60_000);
             if wait == 0 {
                 tokio::task::yield_now().await;
@@ -386,16 +397,16 @@ impl Node {
     }
 }
 
-/// Memory of the process; 0 where the system does not tell.
+/// The memory use of this process. A value that the system does not report is 0.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ProcessMemory {
-    /// Memory that no file backs: what the system cannot take back by itself.
+    /// Resident memory that no file backs, which the kernel cannot reclaim.
     pub anonymous_bytes: u64,
-    /// That and what is mapped of files.
+    /// All resident memory, including mapped files.
     pub resident_bytes: u64,
 }
 
-/// What the process uses now.
+/// Reads the current memory use of this process.
 pub fn process_memory() -> ProcessMemory {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let bytes = |name: &str| -> Option<u64> {
@@ -409,7 +420,7 @@ pub fn process_memory() -> ProcessMemory {
     }
 }
 
-/// Memory of the machine, or of a control group that the process is in if that has less.
+/// The host's memory, or the lowest cgroup limit on this process if that is less.
 pub fn machine_memory_bytes() -> u64 {
     let read = |path: &Path| std::fs::read_to_string(path).ok();
     let total = read(Path::new("/proc/meminfo")).and_then(|text| {
@@ -422,13 +433,13 @@ pub fn machine_memory_bytes() -> u64 {
     });
     let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
     let limits = memory_limits(&groups).into_iter();
-    // Without a limit there is a word, or a number that is larger than any memory.
+    // An unlimited cgroup reports `max`, or a number larger than any memory.
     let limits = limits.filter_map(|file| read(&file)?.trim().parse::<u64>().ok());
     limits.fold(total.unwrap_or(4 << 30), u64::min)
 }
 
-/// Files that may limit the memory of the control groups in `/proc/self/cgroup`, or of those around them. In a container the groups may have other names than
-/// the process sees: then its limit is that of the root.
+/// The memory limit files of the cgroups in `/proc/self/cgroup` and of their ancestors. In a
+/// container the listed paths may not exist; the root's file then holds the limit.
 fn memory_limits(groups: &str) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for line in groups.lines() {
@@ -438,7 +449,7 @@ fn memory_limits(groups: &str) -> Vec<PathBuf> {
         };
         let (root, file) = match controllers {
             "" => ("/sys/fs/cgroup", "memory.max"),
-            // Version 1.
+            // cgroup v1.
             "memory" => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"),
             _ => continue,
         };
@@ -453,7 +464,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_is_limited_by_any_group_around_the_process() {
+    fn memory_limits_include_ancestor_cgroups() {
         let groups = "5:cpu:/x\n4:memory:/docker/1\n0::/system.slice/leveret.service\n";
         let files = memory_limits(groups);
         let expected = [

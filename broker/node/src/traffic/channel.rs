@@ -1,8 +1,9 @@
-//! What goes through a channel, in numbers: all together, by exchange and by queue.
+//! A channel's message statistics: in total, per exchange and per queue.
 //!
-//! A channel counts in plain fields. What goes the way of the one before costs a comparison and an addition, another way a look-up in a small table.
-//! At the end of a turn ([`Flow::settle`]) all is added up, and only then is anything touched that others read ([`FlowTotals`]) or write
-//! ([`ExchangeFlow`]).
+//! A channel counts in plain fields. A message with the same route or queue as the previous one
+//! costs a comparison and an addition; any other costs a lookup in a small table. Counters that
+//! other threads read ([`FlowTotals`]) or write ([`ExchangeFlow`]) are updated per run of messages
+//! and at the end of a poll.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,15 +17,17 @@ use rustc_hash::FxHashMap;
 
 use crate::{ExchangeFlow, Node, Route};
 
-/// Exchanges, and queues, that a channel's numbers are told by; further ones are in the totals only.
+/// Maximum number of exchanges, and of queues, with their own statistics per channel. Further ones
+/// count only in the totals.
 const TOLD_MAX: usize = 256;
-/// Queues of an exchange that a channel counts for, one after another, before it adds them up.
+/// Number of single-queue runs that a channel buffers before it adds them to the exchange's
+/// statistics.
 const SINGLE_MAX: usize = 1024;
 const STATS: usize = MessageStats::NAMES.len();
-/// What is told of a channel's publishes to an exchange.
+/// The counters kept per channel and exchange.
 const OF_EXCHANGE: [&str; 4] = ["publish", "confirm", "drop_unroutable", "return_unroutable"];
 
-/// Numbers that a connection alone adds to, and others read: what they are, and what they were.
+/// Counters with their history. Only one connection writes them; any thread may read them.
 #[derive(Debug)]
 pub struct Tally<const N: usize> {
     values: [AtomicU64; N],
@@ -41,7 +44,7 @@ impl<const N: usize> Default for Tally<N> {
 }
 
 impl<const N: usize> Tally<N> {
-    /// In line, so that nothing is left of what is known to be 0.
+    /// Always inlined, so that additions of a constant 0 are compiled away.
     #[inline(always)]
     fn add(&self, values: [u64; N]) {
         for (place, value) in self.values.iter().zip(values) {
@@ -60,7 +63,7 @@ impl<const N: usize> Tally<N> {
         self.series.lock().look(look, self.values());
     }
 
-    /// The numbers that are not 0, by their names.
+    /// Returns the non-zero counters by name.
     fn named(&self, names: &[&'static str], window: Option<Window>) -> Numbers {
         let (values, series) = (self.values(), self.series.lock());
         let names = names.iter().zip(values).enumerate();
@@ -72,13 +75,13 @@ impl<const N: usize> Tally<N> {
 }
 
 impl Tally<STATS> {
-    /// The numbers that are not 0.
+    /// Returns the non-zero counters by name.
     pub fn numbers(&self, window: Option<Window>) -> Numbers {
         self.named(MessageStats::NAMES, window)
     }
 }
 
-/// What a channel published to an exchange, and what became of it.
+/// The statistics of a channel's publishes to one exchange.
 #[derive(Debug)]
 pub struct ToExchange {
     exchange: Arc<ExchangeFlow>,
@@ -91,32 +94,32 @@ impl ToExchange {
         self.exchange.name()
     }
 
-    /// The numbers that are not 0.
+    /// Returns the non-zero counters by name.
     pub fn numbers(&self, window: Option<Window>) -> Numbers {
         self.tally.named(&OF_EXCHANGE, window)
     }
 }
 
-/// What a channel did with the messages of a queue.
+/// The statistics of a channel's deliveries from one queue.
 #[derive(Debug)]
 pub struct OfQueue {
     /// The queue.
     pub queue: Arc<QueueInfo>,
-    /// How many.
+    /// The counters.
     pub tally: Tally<STATS>,
 }
 
-/// The numbers of a channel, for whoever looks without asking it.
+/// A channel's statistics, readable without involving its connection.
 #[derive(Debug, Default)]
 pub struct FlowTotals {
-    /// All together.
+    /// The totals over all exchanges and queues.
     pub all: Tally<STATS>,
     exchanges: Mutex<Vec<Arc<ToExchange>>>,
     queues: Mutex<Vec<Arc<OfQueue>>>,
 }
 
 impl FlowTotals {
-    /// Looks how much it became.
+    /// Records a sample of every counter in its history.
     pub fn look(&self, look: &mut Look) {
         self.all.look(look);
         for exchange in self.exchanges.lock().iter() {
@@ -127,34 +130,34 @@ impl FlowTotals {
         }
     }
 
-    /// All together, without how it grew.
+    /// The current totals, without history.
     pub fn stats(&self) -> MessageStats {
         MessageStats::of(self.all.values())
     }
 
-    /// By exchange.
+    /// The statistics per exchange.
     pub fn exchanges(&self) -> Vec<Arc<ToExchange>> {
         self.exchanges.lock().clone()
     }
 
-    /// By queue.
+    /// The statistics per queue.
     pub fn queues(&self) -> Vec<Arc<OfQueue>> {
         self.queues.lock().clone()
     }
 }
 
-/// What was published to an exchange, one message after another.
+/// Consecutive publishes to one exchange.
 #[derive(Debug)]
 struct Publishes {
     exchange: Arc<ExchangeFlow>,
-    /// `None`: there are too many exchanges.
+    /// The per-exchange statistics; `None` if the channel has too many exchanges.
     told: Option<Arc<ToExchange>>,
-    /// The way of the last one, and how many took it in turn.
+    /// The route of the last publish; `run` counts the consecutive publishes that took it.
     route: Route,
     run: u64,
-    /// Those before that, since they were added up, as what follows.
+    /// Publishes of earlier runs since the last flush.
     count: u64,
-    /// Those of them that went to one queue: to which, and how many in turn.
+    /// The earlier runs that went to a single queue, as (queue, count).
     single: Vec<(QueueId, u64)>,
 }
 
@@ -181,48 +184,50 @@ impl Publishes {
     }
 }
 
-/// What was done with the messages of a queue, one after another.
+/// Consecutive deliveries and acknowledgements of one queue.
 #[derive(Debug, Default)]
 struct Deliveries {
     queue: QueueId,
-    /// `None`: there are too many queues.
+    /// The per-queue statistics; `None` if the channel has too many queues.
     told: Option<Arc<OfQueue>>,
-    /// Since they were added up.
+    /// This counter and the following ones cover the time since the last flush.
     delivered: u64,
     delivered_no_ack: u64,
     redelivered: u64,
     acked: u64,
 }
 
-/// See the module.
+/// Collects a channel's message statistics. Each counting method returns whether it made the first
+/// change since the last flush.
 #[derive(Debug, Default)]
 pub struct Flow {
-    /// Since the end of the last turn, but for what is in `publishes` and `deliveries`.
+    /// Counts since the last flush, apart from those still in `publishes` and `deliveries`.
     stats: MessageStats,
     totals: Arc<FlowTotals>,
     publishes: Option<Publishes>,
     deliveries: Option<Deliveries>,
-    /// In confirm mode: to which exchanges went what is not answered yet, in the order of the tags. `None` for an exchange: there are too many.
+    /// In confirm mode, the exchanges of the unconfirmed publishes in tag order, as (exchange,
+    /// count). The exchange is `None` if it has no statistics of its own.
     unconfirmed: Option<VecDeque<(Option<Arc<ToExchange>>, u64)>>,
     exchanges: FxHashMap<Box<[u8]>, Arc<ToExchange>>,
     queues: FxHashMap<QueueId, Arc<OfQueue>>,
-    /// Something was counted since the end of the last turn.
+    /// Something was counted since the last flush.
     dirty: bool,
 }
 
 impl Flow {
-    /// The totals.
+    /// The statistics that other threads read.
     pub fn totals(&self) -> &Arc<FlowTotals> {
         &self.totals
     }
 
-    /// Marks that there is something to add up; says whether it is the first since the last turn.
+    /// Marks the statistics as changed, and returns whether they were unchanged before.
     #[inline]
     fn mark(&mut self) -> bool {
         !std::mem::replace(&mut self.dirty, true)
     }
 
-    /// A publish that takes this way. Says whether it is the first thing since the last turn, as the others do.
+    /// Counts a publish with this route.
     #[inline]
     pub fn published(&mut self, node: &Node, vhost: &str, exchange: &[u8], route: &Route) -> bool {
         match &mut self.publishes {
@@ -251,7 +256,7 @@ impl Flow {
         let mut told = known.filter(|told| !told.exchange.is_gone()).cloned();
         let flow = match &told {
             Some(told) => Arc::clone(&told.exchange),
-            // Its first publish, or the exchange was deleted and declared again.
+            // This is the first publish to the exchange, or it was deleted and redeclared.
             None => node.exchange_flows().of(vhost, exchange),
         };
         if told.is_none() && (is_known || self.exchanges.len() < TOLD_MAX) {
@@ -300,14 +305,15 @@ impl Flow {
         }
     }
 
-    /// The channel is in confirm mode from now on.
+    /// Records that the channel has entered confirm mode.
     pub fn select_confirms(&mut self) {
-        // What was published before is not confirmed.
+        // Earlier publishes get no confirm.
         self.end_publishes();
         self.unconfirmed.get_or_insert_default();
     }
 
-    /// The next publishes were answered: so many, in the order in which they came. `confirmed`: by an ack.
+    /// Counts the confirms of the oldest `count` unconfirmed publishes: acks if `confirmed`,
+    /// otherwise nacks.
     pub fn answered(&mut self, count: u64, confirmed: bool) -> bool {
         self.end_publishes();
         self.stats.confirm += if confirmed { count } else { 0 };
@@ -329,7 +335,7 @@ impl Flow {
         self.mark()
     }
 
-    /// No queue took the last publish.
+    /// Counts the last publish as unroutable.
     pub fn unroutable(&mut self, returned: bool) -> bool {
         if let Some(told) = self.publishes.as_ref().and_then(|last| last.told.as_ref()) {
             let returned = u64::from(returned);
@@ -371,7 +377,7 @@ impl Flow {
         });
     }
 
-    /// A delivery.
+    /// Counts a delivery.
     #[inline]
     pub fn delivered(&mut self, queue: &Arc<QueueInfo>, no_ack: bool, redelivered: bool) -> bool {
         let last = self.of_queue(queue);
@@ -381,7 +387,7 @@ impl Flow {
         self.mark()
     }
 
-    /// A message that was fetched.
+    /// Counts a basic.get that returned a message.
     pub fn got(&mut self, queue: &Arc<QueueInfo>, no_ack: bool, redelivered: bool) -> bool {
         let one = MessageStats {
             deliver_get: 1,
@@ -393,7 +399,7 @@ impl Flow {
         self.fetched(queue, one)
     }
 
-    /// A fetch from an empty queue.
+    /// Counts a basic.get on an empty queue.
     pub fn got_nothing(&mut self, queue: &Arc<QueueInfo>) -> bool {
         let one = MessageStats {
             get_empty: 1,
@@ -410,7 +416,7 @@ impl Flow {
         self.mark()
     }
 
-    /// A message of a queue was acknowledged.
+    /// Counts an acknowledgement.
     #[inline]
     pub fn acked(&mut self, queue: QueueId) -> bool {
         match &mut self.deliveries {
@@ -451,7 +457,7 @@ impl Flow {
         }
     }
 
-    /// A queue is gone: its numbers go, so that there is room for those of others.
+    /// Drops the statistics of a deleted queue, which frees an entry for another queue.
     pub fn forget_queue(&mut self, queue: QueueId) {
         if self
             .deliveries
@@ -469,7 +475,7 @@ impl Flow {
         }
     }
 
-    /// A turn ends: everything is added up.
+    /// Adds the buffered counts to the shared statistics. Called at the end of a poll.
     pub fn settle(&mut self) {
         if std::mem::take(&mut self.dirty) {
             self.end_publishes();

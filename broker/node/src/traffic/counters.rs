@@ -1,26 +1,27 @@
-//! What the node has done, in numbers.
+//! The node's event counters.
 //!
-//! A connection counts in plain fields ([`Counts`]) and adds them to the node's atomics once a turn, so that the hot path
-//! touches no shared memory for them.
+//! A connection counts in plain fields ([`Counts`]) and adds them to the node's atomics once per
+//! poll, so counting touches no shared memory on the hot path.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// Numbers of one connection since they were last added to the node's.
+        /// Plain counter values: a connection's since it last added them to the node's, or a
+        /// snapshot of the node's.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         pub struct Counts {
             $($(#[$doc])* pub $name: u64,)*
         }
 
-        /// The node's numbers since its start.
+        /// The node's counters since startup.
         #[derive(Debug, Default)]
         pub struct Counters {
             $($name: AtomicU64,)*
         }
 
         impl Counters {
-            /// Adds a connection's numbers and sets them back.
+            /// Adds a connection's counts and resets them to zero.
             pub fn add(&self, counts: &mut Counts) {
                 $(if counts.$name > 0 {
                     self.$name.fetch_add(counts.$name, Ordering::Relaxed);
@@ -28,7 +29,7 @@ macro_rules! counters {
                 })*
             }
 
-            /// All numbers now.
+            /// Reads all counters.
             pub fn read(&self) -> Counts {
                 Counts { $($name: self.$name.load(Ordering::Relaxed),)* }
             }
@@ -39,57 +40,57 @@ macro_rules! counters {
 counters! {
     /// Messages published.
     messages_received,
-    /// Of these, on channels in confirm mode.
+    /// Messages published on channels in confirm mode.
     messages_received_confirm,
     /// Publishes confirmed.
     messages_confirmed,
-    /// Messages routed to queues, once for each of them.
+    /// Messages routed, counted once per target queue.
     messages_routed,
-    /// Messages that no queue took, dropped.
+    /// Unroutable messages that were dropped.
     messages_unroutable_dropped,
-    /// Messages that no queue took, returned.
+    /// Unroutable messages that were returned.
     messages_unroutable_returned,
-    /// Deliveries without acknowledgement.
+    /// Deliveries in automatic acknowledgement mode.
     messages_delivered_auto_ack,
-    /// Deliveries with acknowledgement.
+    /// Deliveries in manual acknowledgement mode.
     messages_delivered_manual_ack,
-    /// basic.get without acknowledgement.
+    /// Messages fetched by `basic.get` in automatic acknowledgement mode.
     messages_got_auto_ack,
-    /// basic.get with acknowledgement.
+    /// Messages fetched by `basic.get` in manual acknowledgement mode.
     messages_got_manual_ack,
-    /// basic.get on an empty queue.
+    /// Calls of `basic.get` on an empty queue.
     messages_get_empty,
     /// Deliveries of messages that may have been delivered before.
     messages_redelivered,
     /// Messages acknowledged.
     messages_acknowledged,
-    /// Bytes of the bodies that were published.
+    /// Total bytes of published bodies.
     published_bytes,
-    /// Bodies of at most 100 bytes, and so on, each without those before it.
+    /// Bodies of up to 100 bytes. The size buckets are not cumulative.
     published_100,
-    /// Of at most 1 kB.
+    /// Bodies over 100 bytes and up to 1 kB.
     published_1k,
-    /// Of at most 10 kB.
+    /// Bodies over 1 kB and up to 10 kB.
     published_10k,
-    /// Of at most 100 kB.
+    /// Bodies over 10 kB and up to 100 kB.
     published_100k,
-    /// Of at most 1 MB.
+    /// Bodies over 100 kB and up to 1 MB.
     published_1m,
-    /// Of at most 10 MB.
+    /// Bodies over 1 MB and up to 10 MB.
     published_10m,
-    /// Of at most 50 MB.
+    /// Bodies over 10 MB and up to 50 MB.
     published_50m,
-    /// Of at most 100 MB.
+    /// Bodies over 50 MB and up to 100 MB.
     published_100m,
-    /// Larger ones.
+    /// Bodies over 100 MB.
     published_more,
     /// Messages that were dead-lettered because they were rejected.
     dead_lettered_rejected,
-    /// Because they expired.
+    /// Messages that were dead-lettered because they expired.
     dead_lettered_expired,
-    /// Because of a length limit.
+    /// Messages that were dead-lettered because of a length limit.
     dead_lettered_maxlen,
-    /// Because they came back too often.
+    /// Messages that were dead-lettered because of the delivery limit.
     dead_lettered_delivery_limit,
     /// Connections opened.
     connections_opened,
@@ -99,7 +100,7 @@ counters! {
     channels_opened,
     /// Channels closed.
     channels_closed,
-    /// Queues declared (also when they were there).
+    /// Queue declares, including those of existing queues.
     queues_declared,
     /// Queues created.
     queues_created,
@@ -108,7 +109,7 @@ counters! {
 }
 
 impl Counts {
-    /// A publish, and to how many queues it was routed.
+    /// Counts a publish that was routed to `queues` queues.
     #[inline]
     pub fn received(&mut self, confirm: bool, queues: usize) {
         self.messages_received += 1;
@@ -116,7 +117,7 @@ impl Counts {
         self.messages_received_confirm += u64::from(confirm);
     }
 
-    /// The body of a publish.
+    /// Counts the body size of a publish.
     #[inline]
     pub fn sized(&mut self, bytes: usize) {
         self.published_bytes += bytes as u64;
@@ -134,7 +135,7 @@ impl Counts {
         *bucket += 1;
     }
 
-    /// Upper bounds in bytes of the sizes that are told apart, and how many bodies fell below each and not below the one before.
+    /// The body size histogram, as (upper bound in bytes, count). The counts are not cumulative.
     pub fn sizes(&self) -> [(f64, u64); 9] {
         [
             (100.0, self.published_100),
@@ -149,7 +150,7 @@ impl Counts {
         ]
     }
 
-    /// A publish that no queue takes.
+    /// Counts an unroutable publish.
     pub fn unroutable(&mut self, returned: bool) {
         if returned {
             self.messages_unroutable_returned += 1;
@@ -158,7 +159,7 @@ impl Counts {
         }
     }
 
-    /// A delivery.
+    /// Counts a delivery.
     #[inline]
     pub fn delivered(&mut self, no_ack: bool, redelivered: bool) {
         if no_ack {
@@ -169,7 +170,7 @@ impl Counts {
         self.messages_redelivered += u64::from(redelivered);
     }
 
-    /// A message fetched by basic.get.
+    /// Counts a message fetched by `basic.get`.
     pub fn got(&mut self, no_ack: bool, redelivered: bool) {
         if no_ack {
             self.messages_got_auto_ack += 1;
@@ -179,7 +180,7 @@ impl Counts {
         self.messages_redelivered += u64::from(redelivered);
     }
 
-    /// basic.get on an empty queue.
+    /// Counts a `basic.get` on an empty queue.
     pub fn get_empty(&mut self) {
         self.messages_get_empty += 1;
     }

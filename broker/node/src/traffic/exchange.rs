@@ -1,7 +1,7 @@
-//! What goes through each exchange of this node, in numbers, and from it to each queue.
+//! Message counters for each exchange on this node, in total and per target queue.
 //!
-//! Channels add what they published at the end of a turn. An exchange that is not used is not known here; one that is deleted is
-//! forgotten at the next look.
+//! Channels add their counts at the end of each poll. An exchange gets an entry on first use, and a
+//! deleted exchange loses it at the next sample.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,30 +12,31 @@ use leveret_topology::{Name, QueueInfo, Topology};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
-/// Queues that an exchange's numbers are told by; further ones are in the totals only.
+/// The maximum number of queues with their own counter per exchange. Further queues count only in
+/// the totals.
 const QUEUES_MAX: usize = 4096;
-/// Queues of a route that are told by themselves: of a fanout to more only the total is.
+/// A route to more queues than this counts only in the totals.
 const ROUTE_MAX: usize = 256;
-/// Exchanges that are known at a time.
+/// The maximum number of tracked exchanges.
 const EXCHANGES_MAX: usize = 16 * 1024;
 
-/// What went to a queue.
+/// The messages that one exchange routed to one queue.
 #[derive(Debug, Default)]
 struct ToQueue {
     count: u64,
     series: Series<1>,
 }
 
-/// See the module.
+/// The message counters of one exchange.
 #[derive(Debug)]
 pub struct ExchangeFlow {
     vhost: Name,
     name: Box<[u8]>,
-    /// The exchange was deleted: nobody looks at this any more.
+    /// The exchange was deleted, and these counters are not reported any more.
     gone: AtomicBool,
     incoming: AtomicU64,
     outgoing: AtomicU64,
-    /// Both of them over time.
+    /// Samples of `incoming` and `outgoing`.
     series: Mutex<Series<2>>,
     queues: Mutex<FxHashMap<QueueId, ToQueue>>,
 }
@@ -46,17 +47,17 @@ impl ExchangeFlow {
         &self.name
     }
 
-    /// Whether it was deleted. One that is there again has other numbers.
+    /// Whether the exchange was deleted. A redeclared exchange gets new counters.
     pub fn is_gone(&self) -> bool {
         self.gone.load(Ordering::Relaxed)
     }
 
-    /// So many messages were published to it.
+    /// Counts messages published to the exchange.
     pub fn add(&self, count: u64) {
         self.incoming.fetch_add(count, Ordering::Relaxed);
     }
 
-    /// These queues got so many messages, each of which went nowhere else.
+    /// Counts messages that were each routed to a single queue, given as (queue, count).
     pub fn add_single(&self, queues: &[(QueueId, u64)]) {
         if !queues.is_empty() {
             let count = queues.iter().map(|(_, count)| count).sum();
@@ -65,7 +66,7 @@ impl ExchangeFlow {
         }
     }
 
-    /// Each of these queues got so many messages.
+    /// Counts `count` messages that were routed to all of `queues`.
     pub fn add_several(&self, count: u64, queues: &[Arc<QueueInfo>]) {
         let out = count.saturating_mul(queues.len() as u64);
         self.outgoing.fetch_add(out, Ordering::Relaxed);
@@ -105,7 +106,7 @@ impl ExchangeFlow {
         }
     }
 
-    /// The numbers, with those of the queues that are wanted.
+    /// Reports the totals, and the counters of the queues that `wants` selects.
     fn report(&self, wants: impl Fn(u64) -> bool, window: Option<Window>) -> ExchangeReport {
         let [incoming, outgoing] = self.totals();
         let series = self.series.lock();
@@ -122,15 +123,15 @@ impl ExchangeFlow {
     }
 }
 
-/// By virtual host and name.
+/// Exchange counters by virtual host and exchange name.
 type Known = FxHashMap<(Name, Box<[u8]>), Arc<ExchangeFlow>>;
 
-/// The exchanges that were used.
+/// The counters of all exchanges that were published to on this node.
 #[derive(Debug, Default)]
 pub struct ExchangeFlows(Mutex<Known>);
 
 impl ExchangeFlows {
-    /// An exchange's.
+    /// Returns an exchange's counters, creating them on first use.
     pub fn of(&self, vhost: &str, name: &[u8]) -> Arc<ExchangeFlow> {
         let mut known = self.0.lock();
         let key = (Name::from(vhost), Box::from(name));
@@ -152,7 +153,7 @@ impl ExchangeFlows {
         flow
     }
 
-    /// Looks how much it became, and forgets what is not there any more.
+    /// Samples all counters, and drops those of deleted exchanges and queues.
     pub fn look(&self, look: &mut Look, topology: &Topology) {
         let mut known = self.0.lock();
         known.retain(|(vhost, name), flow| {
@@ -171,7 +172,7 @@ impl ExchangeFlows {
         }
     }
 
-    /// The numbers of those that are asked for.
+    /// Reports the counters of the exchanges that `which` selects.
     pub fn reports(&self, which: &Exchanges, window: Option<Window>) -> Vec<ExchangeReport> {
         let known: Vec<_> = self.0.lock().values().cloned().collect();
         let known = known.iter();

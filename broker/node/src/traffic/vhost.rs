@@ -1,7 +1,7 @@
-//! What went through each virtual host on this node: bytes of its connections, and what became of publishes on their channels.
+//! Traffic counters for each virtual host on this node: connection bytes and publish outcomes.
 //!
-//! Connections and channels count for themselves. When they end, their virtual host keeps their numbers, so that these never shrink while
-//! there is one.
+//! Connections and channels keep their own counters. When one closes, its totals move to its
+//! virtual host, so the sums never decrease while the virtual host exists.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use rustc_hash::FxHashMap;
 
 use crate::ConnectionInfo;
 
-/// In this order: bytes received and sent, publishes that were confirmed, dropped as unroutable, and returned.
+/// Bytes received, bytes sent, and publishes confirmed, dropped as unroutable and returned.
 type Numbers = [u64; 5];
 
-/// Those of a channel.
+/// A channel's counters.
 pub fn of_channel(stats: &MessageStats) -> Numbers {
     let MessageStats {
         confirm,
@@ -25,7 +25,7 @@ pub fn of_channel(stats: &MessageStats) -> Numbers {
     [0, 0, confirm, drop_unroutable, return_unroutable]
 }
 
-/// Those of a connection and its open channels.
+/// The counters of a connection and its open channels.
 pub fn of_connection(connection: &ConnectionInfo) -> Numbers {
     let [received, sent] = connection.traffic.bytes();
     let mut sum = [received, sent, 0, 0, 0];
@@ -43,23 +43,23 @@ fn add(sum: &mut Numbers, more: Numbers) {
 
 #[derive(Debug, Default)]
 struct VhostFlow {
-    /// Of what has ended.
+    /// The totals of closed connections and channels.
     ended: Numbers,
-    /// All of it over time.
+    /// Samples of the sums over closed and open ones.
     series: Series<5>,
 }
 
-/// Virtual hosts that had a connection.
+/// The counters of every virtual host that has had a connection.
 #[derive(Debug, Default)]
 pub struct VhostFlows(FxHashMap<Name, VhostFlow>);
 
 impl VhostFlows {
-    /// Keeps the numbers of what ends.
+    /// Adds the totals of a closing connection or channel.
     pub fn keep(&mut self, vhost: &Name, numbers: Numbers) {
         add(&mut self.0.entry(vhost.clone()).or_default().ended, numbers);
     }
 
-    /// With those of open connections.
+    /// Each virtual host's current sums, including the `open` connections.
     fn now(&mut self, open: &[Arc<ConnectionInfo>]) -> Vec<(&Name, &mut VhostFlow, Numbers)> {
         let mut sums: FxHashMap<Name, Numbers> = FxHashMap::default();
         for connection in open {
@@ -77,7 +77,7 @@ impl VhostFlows {
         all.collect()
     }
 
-    /// Looks how much it became, and forgets virtual hosts that are not there any more.
+    /// Samples all counters, and drops those of deleted virtual hosts.
     pub fn look(&mut self, look: &mut Look, open: &[Arc<ConnectionInfo>], topology: &Topology) {
         self.0.retain(|vhost, _| topology.vhost(vhost).is_some());
         for (_, flow, numbers) in self.now(open) {
@@ -85,7 +85,7 @@ impl VhostFlows {
         }
     }
 
-    /// What there is to tell, with the bytes at the times of one window and the messages at those of another.
+    /// Reports all counters, with separate sample windows for bytes and messages.
     pub fn reports(
         &mut self,
         open: &[Arc<ConnectionInfo>],

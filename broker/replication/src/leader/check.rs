@@ -1,4 +1,4 @@
-//! Checks: entries at which every mirror of the group notes its digest.
+//! The group's part in `check_mirrors`: proposing a check entry and reading the resulting digest.
 
 use leveret_queue::entry::BatchBuilder;
 
@@ -8,8 +8,10 @@ use crate::digests::{CheckId, Seen};
 use crate::session::Leader;
 
 impl MirrorGroup {
-    /// Proposes a check, if this node leads and the group has room for it; answers in which era. It is not to be proposed again in
-    /// the same one.
+    /// Proposes a check entry and returns the leader that proposed it. The caller must not propose
+    /// the same check twice in one term and era.
+    ///
+    /// Returns `None` if this node does not lead or has too many proposals in flight.
     pub fn propose_check(&self, id: CheckId, now_ms: u64) -> Option<Leader> {
         let mut guard = self.state.lock();
         let leading = guard.leading.as_mut()?;
@@ -28,7 +30,7 @@ impl MirrorGroup {
         Some(self.leader_of(reign))
     }
 
-    /// What this mirror was when it applied a check, if it did not long ago.
+    /// Returns this replica's digest at a check, if the check was applied recently.
     pub fn noted(&self, id: CheckId) -> Option<Seen> {
         self.state.lock().noted.get(id).cloned()
     }

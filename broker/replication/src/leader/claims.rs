@@ -1,4 +1,7 @@
-//! What sessions say: in which order it is taken, and what waits.
+//! Intake of session messages at the leader: reattach, ordering, and holding messages back.
+//!
+//! A new leader delivers nothing until every reachable node has reattached or a timeout expires.
+//! Otherwise it could deliver a message that a consumer on another node still holds.
 
 use std::sync::atomic::Ordering;
 
@@ -12,7 +15,7 @@ use crate::message::{Down, SessionId, Up};
 use crate::session::Leader;
 
 impl MirrorGroup {
-    /// Takes what a session of another node or of this one wants of `leader`.
+    /// Handles a message that a local or remote session addressed to `leader`.
     pub fn receive(&self, session: SessionId, leader: Leader, up: Up, now_ms: u64) {
         let bytes = match &up {
             Up::Batch { entry, .. } => entry.len(),
@@ -23,7 +26,7 @@ impl MirrorGroup {
             if let Up::Batch { entry, .. } = &mut up
                 && bytes >= LONG_BYTES
             {
-                // The leader's own, before others have to wait for the lock.
+                // Copy a large entry here, so that the copy is not made under the group lock.
                 *entry = entry.to_vec().into();
             }
             self.receive_here(session, leader, up, now_ms);
@@ -39,7 +42,7 @@ impl MirrorGroup {
         };
         let Some(leading) = state.leading.as_mut().filter(|l| l.reign == reign) else {
             drop(guard);
-            // Void for who has heard of another leader meanwhile.
+            // The session ignores this reply if it already follows another leader.
             self.surroundings
                 .tell(session, self.id, leader, Down::NotLeading);
             return;
@@ -51,8 +54,11 @@ impl MirrorGroup {
         self.finish(guard, now_ms);
     }
 
-    /// Handles what a session says, or holds it back with all that follows until the metadata have what it names. `false`: this
-    /// leader has to begin anew.
+    /// Handles a session's message, or holds it back together with all that follow it.
+    ///
+    /// A message is held back while it names a queue that the local metadata lacks, or publishes to
+    /// a queue with a pending `if-empty` delete. Returns `false` if the leader must step down and
+    /// start a new era.
     pub(super) fn take(
         &self,
         leading: &mut Leading,
@@ -62,22 +68,24 @@ impl MirrorGroup {
         now_ms: u64,
     ) -> bool {
         if leading.is_over(session) {
-            // Sent before its process ended: what was applied of it is not known here any more.
+            // The sender has restarted since, and the replica may have forgotten which of its
+            // batches were applied.
             return true;
         }
         let is_claim = matches!(up, Up::Claim { .. });
         if is_claim {
-            // Its link broke and came back; what it said before it says again.
+            // A known session reattaches after a reconnect, and resends everything outstanding.
             let known = leading.peers.get(&session);
             if known.is_some_and(|peer| !peer.consumers.is_empty()) {
-                // Nobody else gets what its consumers hold, or takes their place: it is about to claim them.
+                // Releasing its consumers would hand their unacked messages or their active role to
+                // others. A new era lets every session reattach first.
                 tracing::info!(group = self.id, ?session, "claims again; beginning anew");
                 return false;
             }
             let is_known = known.is_some();
             self.release_all(leading, session, now_ms);
             if is_known {
-                // It is about to say what it has, and what it was asked to have.
+                // The reattach lists its consumers, including those still attaching.
                 leading.away.remove(&session);
             }
         }
@@ -89,7 +97,8 @@ impl MirrorGroup {
             Some(_) => {}
             None if is_claim => {}
             None => {
-                // It could not be heard for a while, and what it held went back: it has to begin anew.
+                // The session was dropped as unreachable and its unacked messages were requeued. It
+                // must reattach.
                 self.tell(leading, session, Down::NotLeading);
                 return true;
             }
@@ -101,7 +110,7 @@ impl MirrorGroup {
         }
         if self.names_unknown(&up) {
             self.waits.store(true, Ordering::SeqCst);
-            // Again: the metadata may have come between.
+            // Check again: the metadata may have advanced before the flag was set.
             if self.names_unknown(&up) {
                 let peer = leading.peers.entry(session).or_default();
                 peer.held_back.push_back(up);
@@ -110,13 +119,15 @@ impl MirrorGroup {
         }
         let is_request = !matches!(up, Up::Claim { .. } | Up::Batch { .. });
         self.handle(leading, replica, session, up, now_ms);
-        // What it has settled must not be given to anybody: its batches are awaited too.
+        // A reattach is complete only when the resent batches have arrived. Until then the leader
+        // could redeliver messages that those batches settle.
         let complete = leading.peers.get_mut(&session);
         let Some(peer) = complete.filter(|peer| peer.received >= peer.last) else {
             return true;
         };
         peer.asked = peer.asked.saturating_sub(u32::from(is_request));
-        // So are its requests: a queue that a client is about to consume from would count as unused.
+        // The resent requests must arrive too, or a queue that a client is about to consume from
+        // would count as unused.
         let has_asked = peer.asked == 0;
         let is_new = has_asked && !std::mem::replace(&mut peer.has_claimed, true);
         if let Some(claims) = peer.claims.take() {
@@ -132,7 +143,7 @@ impl MirrorGroup {
         true
     }
 
-    /// A node has claimed, or will not.
+    /// Stops waiting for a node that has reattached or is unreachable.
     pub(super) fn await_no_more(
         &self,
         leading: &mut Leading,
@@ -146,7 +157,8 @@ impl MirrorGroup {
         self.go_if_ready(leading, replica, now_ms);
     }
 
-    /// Takes what was held back, as far as it need not wait any more. `false`: this leader has to begin anew.
+    /// Retries the held-back messages of all sessions. Returns `false` if the leader must step down
+    /// and start a new era.
     pub(super) fn go_on(&self, leading: &mut Leading, replica: &Replica, now_ms: u64) -> bool {
         let sessions: Vec<SessionId> = leading
             .peers
@@ -166,7 +178,8 @@ impl MirrorGroup {
         true
     }
 
-    /// Whether something names a queue that the metadata here does not have yet: its id is the index of the command that made it.
+    /// Whether the message names a queue that the local metadata does not have yet. A queue's id is
+    /// the index of the metadata command that created it.
     pub(super) fn names_unknown(&self, up: &Up) -> bool {
         let known = self.metadata.load(Ordering::SeqCst);
         match up {

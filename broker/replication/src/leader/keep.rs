@@ -1,4 +1,5 @@
-//! What the group keeps on this node: where its messages are, checkpoints.
+//! The group's stored state on this node: read-only views, journal compaction, checkpoints and
+//! generations.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -15,7 +16,7 @@ use crate::staging::{Staging, decode_records};
 use crate::{BodyStore, Relocate};
 
 impl MirrorGroup {
-    /// A look at its queues, if this node leads.
+    /// Returns stats for all queues of the group, or nothing if this node does not lead.
     pub fn views(&self) -> Vec<QueueView> {
         let state = self.state.lock();
         let machine = state.leading.as_ref().map(|leading| &leading.machine);
@@ -23,14 +24,15 @@ impl MirrorGroup {
         queues.map(|queue| queue.view()).collect()
     }
 
-    /// A look at one of its queues, if this node leads.
+    /// Returns stats for one queue, if this node leads.
     pub fn view(&self, queue: QueueId) -> Option<QueueView> {
         let state = self.state.lock();
         let machine = &state.leading.as_ref()?.machine;
         machine.queue(queue).map(|queue| queue.view())
     }
 
-    /// A look at messages that wait, without the first `skip`, if this node leads.
+    /// Reads up to `count` ready messages after the first `skip`, without removing them. Returns
+    /// `None` if this node does not lead or the queue is unknown.
     pub fn peek(
         &self,
         queue: QueueId,
@@ -43,7 +45,8 @@ impl MirrorGroup {
         Some(queue.peek(skip, count, PEEK_BYTES_MAX, &*self.store))
     }
 
-    /// Adds up what lives in which segment of the journal, snapshots on their way to other mirrors included: about as many bytes.
+    /// Adds the group's live messages and their estimated bytes to `out`, by journal segment.
+    /// Includes snapshots that are being sent and staged messages.
     pub fn live(&self, out: &mut BTreeMap<u32, Live>) {
         let mut state = self.state.lock();
         state.lent.retain(|lent| lent.strong_count() > 0);
@@ -57,16 +60,18 @@ impl MirrorGroup {
         self.staging.live(out);
     }
 
-    /// What came of snapshots that were not installed.
+    /// Messages received from snapshots that are not installed.
     pub(crate) fn staging(&self) -> &Staging {
         &self.staging
     }
 
-    /// Appends what lives in these segments again, at most about `bytes_max` bytes; the journal forgets nothing of it before the next
-    /// checkpoint knows the new places. Answers how many bytes it wrote, and the last record's place.
+    /// Rewrites the live messages in `segments` at the end of the journal, up to about `bytes_max`
+    /// bytes. The journal keeps the old copies until a checkpoint has the new locations.
+    ///
+    /// Returns the bytes written and the location of the last record.
     ///
     /// # Errors
-    /// A segment cannot be read, or the journal is poisoned.
+    /// Returns an error if a segment cannot be read or the journal is poisoned.
     pub fn relocate(
         &self,
         segments: &[u32],
@@ -97,7 +102,8 @@ impl MirrorGroup {
             let mut guard = self.state.lock();
             let state = &mut *guard;
             for (queue, seq) in &moved {
-                // Each record is its own barrier: nothing is known of what lies before it.
+                // Each record is its own barrier, because nothing is known about the records before
+                // it.
                 state.replica.relocated(*queue, *seq, location, location);
             }
             if let Some(leading) = state.leading.as_mut() {
@@ -108,7 +114,8 @@ impl MirrorGroup {
         Ok((written, last))
     }
 
-    /// Lets go of batches that few messages keep in memory, if this node leads. They are read again when they are wanted.
+    /// Frees batch buffers that only a few messages keep in memory, if this node leads. Those
+    /// messages are read from disk when they are needed.
     pub fn unpin(&self) {
         let mut queues: Vec<QueueId> = match &self.state.lock().leading {
             Some(leading) => leading.machine.queues().map(|q| q.id()).collect(),
@@ -121,7 +128,8 @@ impl MirrorGroup {
         }
     }
 
-    /// A message that another mirror lacks cannot be read here. The others have it: one of them is to lead the group, and to send it.
+    /// Records that a message needed for a snapshot cannot be read from this node's disk. Another
+    /// replica should take over the leadership and send it.
     pub fn cannot_send(&self, error: &str) {
         if !self.unreadable.swap(true, Ordering::AcqRel) {
             tracing::error!(
@@ -132,18 +140,19 @@ impl MirrorGroup {
         }
     }
 
-    /// Whether somebody else is to lead, as [`MirrorGroup::cannot_send`] has it.
+    /// Whether this node failed to read a message for a snapshot, and should hand over the
+    /// leadership.
     pub fn is_unreadable(&self) -> bool {
         self.unreadable.load(Ordering::Acquire)
     }
 
-    /// Where its messages are.
+    /// The store that holds the group's message bodies.
     pub fn store(&self) -> &Arc<BodyStore> {
         &self.store
     }
 
-    /// The bytes of a checkpoint: where the records are that a snapshot which is not there yet has brought (`Staging::encode_records`,
-    /// nothing if there are none), `reserved u64`, then the replica's.
+    /// Encodes a checkpoint: the locations of staged records (`Staging::encode_records`, empty if
+    /// there are none), `reserved u64`, then the replica.
     pub fn checkpoint(&self) -> Vec<u8> {
         let state = self.state.lock();
         let mut out = self.staging.encode_records();
@@ -152,10 +161,10 @@ impl MirrorGroup {
         out
     }
 
-    /// Begins as [`MirrorGroup::checkpoint`] left it.
+    /// Restores the replica from the output of [`MirrorGroup::checkpoint`].
     ///
     /// # Errors
-    /// The bytes are no checkpoint.
+    /// Returns an error if the bytes are not a valid checkpoint.
     pub fn restore(&self, bytes: &[u8]) -> std::io::Result<()> {
         let (_, bytes) = decode_records(bytes)?;
         let rest = bytes
@@ -168,7 +177,7 @@ impl MirrorGroup {
         Ok(())
     }
 
-    /// Takes another mirror's state.
+    /// Steps down and replaces the replica with one received in a snapshot.
     pub fn replace(&self, replica: Replica) {
         self.step_down();
         let mut state = self.state.lock();
@@ -176,15 +185,17 @@ impl MirrorGroup {
         state.replica = replica;
     }
 
-    /// Messages get numbers that no earlier generation of the group gave: clients may still hold those.
+    /// Sets the group's generation. Each generation has its own range of sequence numbers, because
+    /// clients may still hold messages of an earlier one.
     pub fn in_generation(&self, generation: u32) {
-        /// Numbers that a generation has for a queue.
+        /// Each generation has 2^40 sequence numbers per queue.
         const BITS: u32 = 40;
         let first = u64::from(generation) << BITS | 1;
         self.first.store(first, Ordering::Release);
     }
 
-    /// The group is formed anew: there is nothing in it. Nothing of the earlier generation is applied any more.
+    /// Recreates the group empty in a new generation. No entry of the previous generation is
+    /// applied afterwards.
     pub fn begin_anew(&self, generation: u32) {
         self.step_down();
         let mut state = self.state.lock();
@@ -195,12 +206,14 @@ impl MirrorGroup {
         self.in_generation(generation);
     }
 
-    /// Whether it was formed anew, so that sessions may be further than it knows.
+    /// Whether the group was recreated, in which case a session's batch numbers may be ahead of the
+    /// replica's.
     pub(super) fn was_formed_anew(&self) -> bool {
         self.first.load(Ordering::Acquire) > 1
     }
 
-    /// The replica as it is. Until it is dropped, the segments stay that its messages are in.
+    /// Returns a copy of the replica. The journal keeps the segments that it refers to until the
+    /// copy is dropped.
     pub fn lend(&self) -> Arc<Replica> {
         let mut state = self.state.lock();
         let lent = Arc::new(state.replica.clone());

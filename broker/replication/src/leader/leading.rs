@@ -1,4 +1,4 @@
-//! What a group has only while it leads.
+//! The state that exists only while this node leads the group. Each era starts with a new one.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,78 +19,86 @@ use super::{Done, Reign, SETTLES_HELD_BYTES, SETTLES_HELD_MS};
 use crate::BodyStore;
 use crate::message::{Attach, Claim, ConsumerKey, Down, SessionId, SettleSeqs, Up};
 
-/// A session, as the leader knows it.
+/// The leader's state for one session.
 #[derive(Default)]
 pub(super) struct Peer {
-    /// Number of the last batch that was taken.
+    /// Number of the last batch accepted.
     pub(super) received: u64,
-    /// Number of the last batch that belongs to its claim.
+    /// Number of the last batch that the session resends as part of its reattach.
     pub(super) last: u64,
-    /// Its claim, until that batch has come: what it has settled or given back is not its consumers' to get before.
+    /// The consumers to reattach once batch `last` has arrived. Attached earlier, they could
+    /// receive messages that the resent batches settle or requeue.
     pub(super) claims: Option<Vec<Claim>>,
-    /// Requests that belong to its claim and have not come.
+    /// Resent requests of the reattach that have not arrived yet.
     pub(super) asked: u32,
-    /// What it claims is its own again: all its consumers are known here, and those that it is about to have.
+    /// The reattach is complete: the leader knows all consumers of the session, including those
+    /// still attaching.
     pub(super) has_claimed: bool,
     pub(super) consumers: FxHashMap<ConsumerKey, Attached>,
-    /// What waits until the metadata here has a queue that the first of it names, or until one is gone that it would fill.
+    /// Messages blocked behind the first one, which either names a queue that the local metadata
+    /// lacks or publishes to a queue with a pending `if-empty` delete.
     pub(super) held_back: VecDeque<Up>,
-    /// Number of the last batch with messages in it.
+    /// Number of the last batch that contained publishes.
     pub(super) published: u64,
-    /// What is to see the messages that came before it: done when the batch of that number is applied.
+    /// Requests that must see the session's earlier publishes, each with the number of the batch
+    /// that must be applied first.
     pub(super) late: VecDeque<(u64, Up)>,
 }
 
-/// A batch of a session.
+/// A batch received from a session.
 pub(super) struct Batch {
     pub(super) number: u64,
-    /// It was applied before.
+    /// The replica has already applied this batch.
     pub(super) repeated: bool,
     pub(super) settles: Vec<SettleSeqs>,
     pub(super) entry: Bytes,
 }
 
-/// What waits until something is committed.
+/// An action to take after a commit.
 pub(super) enum Then {
     Tell(Down),
-    /// A request, which is done then.
+    /// Run this request.
     Do(Up),
 }
 
-/// What only the leader has.
+/// The leader's state for one era.
 pub(super) struct Leading {
     pub(super) reign: Reign,
     pub(super) machine: Machine,
     pub(super) effects: Effects,
     pub(super) peers: FxHashMap<SessionId, Peer>,
-    /// What is to be proposed next.
+    /// The Raft entry that is being filled.
     pub(super) batch: BatchBuilder,
-    /// When the batch is to be proposed: at once (0) if somebody waits for what is in it. `u64::MAX`: there is none.
+    /// When to propose `batch`: 0 (at once) if a client waits for it, `u64::MAX` if it is empty.
     pub(super) due_ms: u64,
     pub(super) proposals: usize,
-    /// What is told or done when what is in the batch is committed.
+    /// Actions to take when `batch` is committed.
     pub(super) thens: Vec<(SessionId, Then)>,
-    /// That of batches that were proposed, each with how many entries are applied before.
+    /// Actions that wait for proposed entries, each with the number of entries still to be applied.
     pub(super) committing: Vec<(usize, SessionId, Then)>,
-    /// An entry of this era was applied: nobody else leads, or has led since the era began.
+    /// An entry of this era has been applied, which proves that no other node has led since the era
+    /// began.
     pub(super) proven: bool,
-    /// Nodes whose claims are awaited.
+    /// Nodes that must reattach before delivery resumes.
     pub(super) awaited: FxHashSet<u64>,
-    /// Until when they are; later, when it goes on with what is deferred.
+    /// Deadline for the nodes in `awaited` to reattach their consumers. Once delivery has resumed,
+    /// the time at which `deferred` requests run again.
     pub(super) until_ms: u64,
-    /// The present life of each node, as far as it is known here.
+    /// The latest known boot number of each node.
     pub(super) lives: FxHashMap<u64, u64>,
-    /// Those of them that do not count as down.
+    /// The current sessions of the nodes that are not marked down.
     pub(super) up: FxHashSet<SessionId>,
-    /// Queues of which sessions had consumers when they could not be heard any more, until they claim again.
+    /// For each dropped session, the queues that it consumed from. Kept until it reattaches or its
+    /// node is marked down.
     pub(super) away: FxHashMap<SessionId, FxHashSet<QueueId>>,
-    /// What came before the machine was allowed to deliver, and what would take too long in one go.
+    /// Requests that arrived before delivery resumed, or that would hold the lock too long in one
+    /// run.
     pub(super) deferred: Vec<(SessionId, Up)>,
-    /// Queues whose delete is proposed: what would use them waits until that is answered, or a declare would be answered for a queue that
-    /// is about to go.
+    /// Queues with a pending delete. Requests that use one wait for the outcome, so that a declare
+    /// does not succeed for a queue that is about to disappear.
     pub(super) leaving: FxHashMap<QueueId, Leaving>,
 }
-/// The queue whose waiting messages a request is about.
+/// The queue whose ready messages a request reads, if any.
 pub(super) fn looks_at(up: &Up) -> Option<QueueId> {
     match up {
         Up::Get { queue, .. }
@@ -101,7 +109,7 @@ pub(super) fn looks_at(up: &Up) -> Option<QueueId> {
     }
 }
 
-/// The queue that a request uses, so that it is not unused any more.
+/// The queue that a request would keep from counting as unused, if any.
 fn uses(up: &Up) -> Option<QueueId> {
     match up {
         Up::Attach { attach, .. } => Some(attach.queue),
@@ -110,7 +118,7 @@ fn uses(up: &Up) -> Option<QueueId> {
 }
 
 impl Leading {
-    /// What waits because its queue is about to go; `None`: it does.
+    /// Parks a request whose queue has a pending delete. Returns the request if it can run now.
     pub(super) fn unless_leaving(&mut self, session: SessionId, up: Up) -> Option<Up> {
         let queue = uses(&up).filter(|_| !self.leaving.is_empty());
         match queue.and_then(|queue| self.leaving.get_mut(&queue)) {
@@ -122,29 +130,29 @@ impl Leading {
         }
     }
 
-    /// Goes on with a request in a moment: others get the group first.
+    /// Postpones a request by 1 ms, so that other threads get the group lock first.
     pub(super) fn defer(&mut self, session: SessionId, up: Up, now_ms: u64) {
         self.deferred.push((session, up));
         self.until_ms = now_ms + 1;
     }
 
-    /// Whether there is a batch that should wait no longer for more to come.
+    /// Whether `batch` is non-empty and has reached its size limit or its deadline.
     pub(super) fn is_due(&self, now_ms: u64) -> bool {
         let full = self.batch.len() >= SETTLES_HELD_BYTES;
         !self.batch.is_empty() && (full || self.due_ms <= now_ms)
     }
 
-    /// Somebody waits for what is in the batch.
+    /// Makes `batch` due at once, because a client waits for it.
     pub(super) fn hurry(&mut self) {
         self.due_ms = 0;
     }
 
-    /// Nobody waits for what was put into the batch, but it is not to be late.
+    /// Makes `batch` due within [`SETTLES_HELD_MS`], for content that no client waits for.
     pub(super) fn hold(&mut self, now_ms: u64) {
         self.due_ms = self.due_ms.min(now_ms + SETTLES_HELD_MS);
     }
 
-    /// The batch, as it is to be proposed.
+    /// Finishes `batch` and returns the action that proposes it.
     pub(super) fn take_batch(&mut self, gauge: &Arc<MemoryGauge>) -> Done {
         self.proposals += 1;
         self.due_ms = u64::MAX;
@@ -153,7 +161,7 @@ impl Leading {
         Done::Propose(self.reign.term, batch.finish(Some(Arc::clone(gauge))))
     }
 
-    /// What is to follow waits for all that is proposed by now.
+    /// Makes the actions queued for `batch` wait for all entries proposed so far.
     pub(super) fn await_commit(&mut self) {
         let entries = self.proposals;
         let thens = self.thens.drain(..);
@@ -161,7 +169,7 @@ impl Leading {
             .extend(thens.map(|(session, then)| (entries, session, then)));
     }
 
-    /// An entry that was proposed here is applied: what follows now.
+    /// Counts one proposed entry as applied, and returns the actions that are now due.
     pub(super) fn committed(&mut self) -> Vec<(SessionId, Then)> {
         self.proposals = self.proposals.saturating_sub(1);
         for (entries, ..) in &mut self.committing {
@@ -173,19 +181,20 @@ impl Leading {
         due.map(|(_, session, then)| (session, then)).collect()
     }
 
-    /// A life of a node has begun.
+    /// Records a node's boot number, unless a later one is known.
     pub(super) fn begins(&mut self, life: SessionId) {
         let known = self.lives.entry(life.node).or_default();
         *known = life.incarnation.max(*known);
     }
 
-    /// Whether another life of its node has begun since.
+    /// Whether the session's node has restarted since the session began.
     pub(super) fn is_over(&self, session: SessionId) -> bool {
         let known = self.lives.get(&session.node);
         known.is_some_and(|known| session.incarnation < *known)
     }
 
-    /// Whether a request of a session has to wait for what the session has published before: until the number that is answered is applied.
+    /// Returns the number of the batch that must be applied before a request runs, if any, so that
+    /// a session reads its own publishes.
     pub(super) fn is_early(&self, replica: &Replica, session: SessionId, up: &Up) -> Option<u64> {
         let queue = looks_at(up)?;
         let peer = self.peers.get(&session)?;
@@ -196,7 +205,7 @@ impl Leading {
         (admitted > 0 || !peer.late.is_empty()).then_some(peer.published)
     }
 
-    /// Requests whose messages are applied now.
+    /// Removes and returns the requests whose preceding publishes are now applied.
     pub(super) fn take_late(&mut self, replica: &Replica) -> Vec<(SessionId, Up)> {
         let mut ready = Vec::new();
         for (session, peer) in &mut self.peers {
@@ -239,16 +248,18 @@ impl Leading {
         );
     }
 
-    /// Whether a consumer is the first of a queue that goes with its last one, and the next leader would not know yet that there was one.
+    /// Records that an auto-delete queue has a consumer. Returns `true` if this is its first one,
+    /// which must be committed so that the next leader knows of it.
     pub(super) fn is_first_use(&mut self, attach: &Attach) -> bool {
         let queue = self.machine.queue(attach.queue);
         let is_single = queue.is_some_and(|q| q.settings().single_active_consumer);
-        // A queue with a single active consumer refuses exclusive ones.
+        // A queue with a single active consumer refuses exclusive consumers.
         let consumes = !(attach.passive || attach.exclusive && is_single);
         consumes && self.machine.note_use(attach.queue, &mut self.effects)
     }
 
-    /// Attaches a consumer; `None`: an exclusive one is in the way, or the queue is gone.
+    /// Attaches a consumer. Returns `None` if it conflicts with an exclusive consumer or the queue
+    /// is deleted.
     pub(super) fn attach(
         &mut self,
         session: SessionId,
@@ -273,7 +284,7 @@ impl Leading {
             priority: attach.priority,
             prefetch: attach.prefetch,
             limiter: attach.shared.then(|| granted(&link)),
-            // One that was cancelled holds what it has, as one for basic.get does.
+            // A cancelled consumer only holds messages, like the passive one behind `basic.get`.
             passive: attach.passive || attach.cancelled,
             start: attach.start,
         };
@@ -294,7 +305,8 @@ impl Leading {
         Some(slot)
     }
 
-    /// Whether a queue may have consumers that are not known here: of a node that has not claimed (again), and does not count as down.
+    /// Whether a queue may have consumers unknown to this leader, on a node that has neither
+    /// reattached nor been marked down.
     pub(super) fn may_be_consumed(&self, queue: QueueId) -> bool {
         let is_unknown = |life: &SessionId| {
             let has_claimed = self.peers.get(life).is_some_and(|peer| peer.has_claimed);
@@ -304,14 +316,16 @@ impl Leading {
         !self.awaited.is_empty() || self.up.iter().any(is_unknown)
     }
 
-    /// More is known of who consumes: queues that go with their last consumer may have lost it.
+    /// Looks again for auto-delete queues that have lost their last consumer. Called when the
+    /// leader learns more about which consumers exist.
     pub(super) fn look_for_left(&mut self) {
         if !self.machine.is_armed() {
             self.machine.left(&mut self.effects);
         }
     }
 
-    /// The ops of an entry, all of them, if one of its queues may refuse something.
+    /// Returns the indexes of all ops in an entry if one of its queues can refuse publishes, and
+    /// none otherwise.
     pub(super) fn may_refuse(&self, entry: &Bytes) -> Vec<u32> {
         let refuses = |queue| {
             let queue = self.machine.queue(queue);
@@ -327,7 +341,7 @@ impl Leading {
     }
 }
 
-/// Sessions of lives of a node before this one say nothing any more.
+/// Adds ops to `batch` that forget the sessions of a node's earlier boots.
 pub(super) fn forget_before(replica: &Replica, batch: &mut BatchBuilder, life: SessionId) {
     for (session, _) in replica.sessions() {
         if session.node == life.node && session.incarnation < life.incarnation {

@@ -1,8 +1,10 @@
-//! Queues that are about to go: their delete is proposed, and what would use them waits until it is answered.
+//! Pending deletes: queues whose deletion is proposed to the metadata group. Requests that use such
+//! a queue wait for the outcome.
 //!
-//! Some expired or lost their last consumer. Others a client deletes if they are empty or unused: the leader that looks has them deleted
-//! too, so that nothing comes between the look and the delete. What it has found is committed in the group's log before the delete is proposed:
-//! should another node lead before that is through, it lets nobody use the queue either.
+//! A queue gets here when it expires, when it loses its last consumer, or when a client deletes it
+//! with `if-empty` or `if-unused`. The leader both checks the condition and requests the delete, so
+//! nothing can come between the two. It first commits its decision to the group's log, so that a
+//! leader elected in the meantime blocks the queue too.
 
 use leveret_queue::entry::EntryReader;
 use leveret_queue::{EntryBuf, QueueId, QueueRef};
@@ -12,35 +14,36 @@ use super::leading::Leading;
 use super::link::Done;
 use crate::message::{Down, SessionId, Up};
 
-/// A client's question, by its session and its number there.
+/// A client's request, as (session, request id).
 type Asker = (SessionId, u64);
 
-/// Why a queue is about to go.
+/// The reason for a pending delete, and its progress.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Cause {
-    /// It expired, or lost its last consumer.
+    /// The queue expired or lost its last consumer.
     #[default]
     Unused,
-    /// A client wants it, and it may; the group's log is yet to say so.
+    /// A client's conditional delete passed its check, and the decision is not committed yet.
     Granted,
-    /// The log says so.
+    /// The decision is committed in the group's log.
     Committed,
 }
 
-/// A queue that is about to go.
+/// The pending delete of one queue.
 #[derive(Default)]
 pub(super) struct Leaving {
     cause: Cause,
-    /// What would use it.
+    /// Requests that use the queue and wait for the outcome.
     pub(super) waiting: Vec<(SessionId, Up)>,
-    /// Who has asked for the delete, and how many messages go.
+    /// The request to reply to, and the message count for the reply.
     asked: Option<(Asker, u64)>,
-    /// It goes as it is empty: messages for it wait too, with all that their sessions say after them.
+    /// The delete is `if-empty`, so publishes to the queue wait too, with everything that their
+    /// sessions send afterwards.
     is_empty: bool,
 }
 
 impl Leaving {
-    /// One of which an earlier leader has said so.
+    /// A pending delete that a previous leader wrote to the log.
     pub(super) fn inherited(is_empty: bool) -> Leaving {
         Leaving {
             cause: Cause::Granted,
@@ -50,14 +53,15 @@ impl Leaving {
     }
 }
 
-/// Messages and consumers of a queue. What is on its way to a majority is as good as there.
+/// Returns a queue's message and consumer counts. Publishes that await their commit count as
+/// messages.
 fn content(queue: &QueueRef<'_>) -> (u64, u32) {
     let depth = queue.depth();
     (depth.ready + queue.admitted(), depth.consumers)
 }
 
 impl Leading {
-    /// Whether there are messages in it for a queue that goes as it is empty.
+    /// Whether the message publishes to a queue with a pending `if-empty` delete.
     pub(super) fn fills_leaving(&self, up: &Up) -> bool {
         let Up::Batch { entry, .. } = up else {
             return false;
@@ -72,7 +76,8 @@ impl Leading {
 }
 
 impl MirrorGroup {
-    /// queue.delete of a client: put into the log, or answered with what is in the way.
+    /// Handles a conditional `queue.delete`: writes the decision to the log, or replies with the
+    /// counts that prevent it.
     pub(super) fn delete(
         &self,
         leading: &mut Leading,
@@ -88,7 +93,8 @@ impl MirrorGroup {
         };
         let messages = queue.depth().ready;
         let (ready, consumers) = content(&queue);
-        // Those of a node that cannot be heard are there until it counts as down, and who leads since then does not know them.
+        // Consumers on an unreachable node count until the node is marked down, although a new
+        // leader does not know them.
         let consumers = consumers.max(u32::from(leading.may_be_consumed(id)));
         if if_empty && ready > 0 || if_unused && consumers > 0 {
             let down = Down::Counts {
@@ -111,7 +117,7 @@ impl MirrorGroup {
         leading.hurry();
     }
 
-    /// The group's log says that a queue goes: its delete is proposed.
+    /// Asks the host to delete a queue, now that the decision is committed.
     pub(super) fn leave(&self, leading: &mut Leading, id: QueueId) {
         if let Some(leaving) = leading.leaving.get_mut(&id)
             && leaving.cause == Cause::Granted
@@ -121,7 +127,8 @@ impl MirrorGroup {
         }
     }
 
-    /// Whether a queue is to be deleted still: a client has asked for it, or it is unused.
+    /// Whether a queue should still be deleted: a client's delete is committed, or the queue is
+    /// unused.
     pub fn is_to_go(&self, id: QueueId) -> bool {
         let is_asked = {
             let state = self.state.lock();
@@ -131,7 +138,8 @@ impl MirrorGroup {
         is_asked || self.is_unused(id)
     }
 
-    /// The delete of a queue came to nothing, as another node leads the metadata since: it goes if this one leads the group still.
+    /// Asks the host again to delete a queue, after a change of the metadata leader dropped the
+    /// proposal. Does nothing if this node has stopped leading the group.
     pub fn leave_again(&self, id: QueueId) {
         let state = self.state.lock();
         let leaving = state.leading.as_ref().and_then(|l| l.leaving.get(&id));
@@ -142,9 +150,12 @@ impl MirrorGroup {
         self.pump();
     }
 
-    /// The delete of a queue is answered ([`super::Surroundings::unused`]): who has asked hears it, and what waited goes on. One that was merely unused
-    /// may be there still. `false`: one that a client was granted is, and has to go all the same, as another proposal may be under way, of this leader
-    /// or of the last: [`MirrorGroup::leave_again`] is to be called in a while.
+    /// Finishes a delete requested through `GroupHost::unused`: replies to the client and resumes
+    /// the requests that waited. A queue that was only unused may still exist.
+    ///
+    /// Returns `false` if a queue still exists although a client's delete was accepted. It must be
+    /// deleted all the same, because a proposal of this or the previous leader may be in flight.
+    /// The caller must then call [`MirrorGroup::leave_again`] after a delay.
     pub fn left(&self, id: QueueId, now_ms: u64) -> bool {
         let mut guard = self.state.lock();
         let state = &mut *guard;

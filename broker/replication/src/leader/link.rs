@@ -1,4 +1,5 @@
-//! A consumer of a session, as the machine delivers to it, and the way out of the group's lock.
+//! The queue machine's link to a session's consumer, and the queue of actions that run outside the
+//! group lock.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use parking_lot::Mutex;
 use super::Reign;
 use crate::message::{ConsumerKey, Down, Item, SessionId};
 
-/// What left the lock and is to be done.
+/// A side effect that is decided under the group lock and performed outside it.
 pub(super) enum Done {
     Tell(Reign, SessionId, Down),
     Deliver(Staged),
@@ -21,7 +22,7 @@ pub(super) enum Done {
 }
 
 impl Done {
-    /// Whether it is something that a session is told.
+    /// Whether the action sends something to `session`.
     pub(super) fn is_for(&self, session: SessionId) -> bool {
         match self {
             Done::Tell(_, to, _) => *to == session,
@@ -33,11 +34,11 @@ impl Done {
 
 pub(super) type Outgoing = Arc<Mutex<Out>>;
 
-/// What left the lock, in order.
+/// The pending actions, in order.
 #[derive(Default)]
 pub(super) struct Out {
     done: VecDeque<Done>,
-    /// Parts of deliveries that are open.
+    /// The number of delivery runs that can still be appended to.
     open: usize,
 }
 
@@ -56,7 +57,8 @@ impl std::ops::DerefMut for Out {
 }
 
 impl Out {
-    /// The group's lock is about to be released: deliveries may go.
+    /// Closes all open delivery runs, so that they can be sent. Called before the group lock is
+    /// released.
     pub(super) fn close_deliveries(&mut self) {
         for done in self.done.iter_mut().rev() {
             if self.open == 0 {
@@ -71,11 +73,13 @@ impl Out {
         self.open = 0;
     }
 
-    /// The part that a queue's deliveries to a session belong to. What a queue gives in one go lies together, a part for each session.
+    /// Finds the open delivery run for a link's queue and session. The runs of one dispatch of a
+    /// queue are adjacent, one per session.
     fn part(&mut self, of: &PeerLink) -> Option<&mut Staged> {
         let parts = self.done.iter_mut().rev().map_while(|done| match done {
             Done::Deliver(part) if part.is_open && part.queue == of.queue => Some(Some(part)),
-            // Asked in the middle, and no harm if its answer comes later.
+            // A request for prefetch slots may lie between the runs. Deliveries can safely overtake
+            // it.
             Done::Tell(_, _, Down::Wanted { .. }) => Some(None),
             _ => None,
         });
@@ -84,9 +88,10 @@ impl Out {
     }
 }
 
-/// Deliveries of one queue to one session, by their turns: a connection with several consumers gets them in the queue's order.
+/// A run of deliveries from one queue to one session. It is sorted by dispatch order before it is
+/// sent, so that a connection with several consumers sees the queue's order.
 pub(super) struct Staged {
-    /// More of the same turns may come: whoever added it has the group's lock still.
+    /// The thread that created the run still holds the group lock and may append to it.
     pub(super) is_open: bool,
     pub(super) reign: Reign,
     pub(super) session: SessionId,
@@ -95,7 +100,7 @@ pub(super) struct Staged {
 }
 
 impl Staged {
-    /// What goes to the session, in messages of about a mebibyte.
+    /// Converts the run into messages of about 1 MiB each.
     pub(super) fn messages(self) -> impl Iterator<Item = Down> {
         const BYTES_MAX: usize = 1 << 20;
         let mut items = self.items;
@@ -115,7 +120,7 @@ impl Staged {
     }
 }
 
-/// A session's consumer, as the machine sees it.
+/// The [`Link`] through which the queue machine delivers to a session's consumer.
 pub(super) struct PeerLink {
     pub(super) reign: Reign,
     pub(super) session: SessionId,
@@ -162,7 +167,7 @@ impl Link for PeerLink {
     }
 
     fn wait_room(&self, waiter: Waiter) -> bool {
-        // Credit comes under the group's lock, as this call does.
+        // Credit is added under the group lock, which the caller holds, so no wakeup is lost.
         if self.room() > 0 {
             return false;
         }
@@ -181,7 +186,7 @@ impl Link for PeerLink {
 }
 
 impl PeerLink {
-    /// It takes nothing more.
+    /// Withdraws all credit, so that the consumer gets no more deliveries.
     pub(super) fn close(&self) {
         self.credit.store(i64::MIN / 2, Ordering::Release);
     }
@@ -198,7 +203,7 @@ pub(super) struct Attached {
     pub(super) link: Arc<PeerLink>,
 }
 
-/// A window that asks the consumer's session for places.
+/// Creates a prefetch limiter that asks the consumer's session for slots.
 pub(super) fn granted(link: &Arc<PeerLink>) -> Arc<Limiter> {
     let asker = Arc::downgrade(link);
     Arc::new(Limiter::granted(Box::new(move || {

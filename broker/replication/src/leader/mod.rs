@@ -1,13 +1,23 @@
-//! A group on one of its mirrors: the replica, and, while this node leads, the machine.
+//! One queue group on one node: its replica and, while the node leads, its queue machine.
 //!
-//! Called by Raft (committed entries, leadership), by sessions (what connections want) and by the node (metadata, timers).
-//! Everything happens under the group's lock; what it leads to outside (answers to sessions, dead letters, unused queues, a proposal)
-//! leaves the lock first, in order.
+//! [`MirrorGroup`] is called by Raft (committed entries, leadership), by sessions (publishes,
+//! settles, requests) and by the node (metadata, timers). All state changes happen under the group
+//! lock. Side effects (replies, deliveries, dead letters, deletes, proposals) are queued under the
+//! lock and passed to the [`GroupHost`] outside it, in order.
 //!
-//! Invariants: a batch of a session is admitted once and in the order of its numbers; what a session is told to be committed has
-//! been applied here; a machine exists only between [`MirrorGroup::lead`] and [`MirrorGroup::step_down`], for one era of one term;
-//! an era begins when nothing that an earlier one proposed is on its way; a session that names a queue which the metadata here does
-//! not have yet waits with everything behind that.
+//! An *era* is one lifetime of the leader state. A leader steps down and starts a new era within
+//! its Raft term when Raft has dropped one of its proposals, or when a session with consumers
+//! reconnects. Every message between a session and a leader names the term and the era, and is
+//! ignored in any other.
+//!
+//! # Invariants
+//! - A session's batches are admitted once each, in the order of their numbers.
+//! - A batch is reported as committed only after this node has applied it.
+//! - The queue machine exists only between [`MirrorGroup::lead`] and [`MirrorGroup::step_down`],
+//!   for one era of one term.
+//! - An era starts only when no proposal of an earlier era is in flight.
+//! - A message that names a queue missing from the local metadata waits, and so does everything
+//!   that its session sends afterwards.
 
 mod check;
 mod claims;
@@ -40,89 +50,94 @@ use super::staging::Staging;
 use crate::BodyStore;
 use crate::digests::Noted;
 
-/// Proposals under way at most; what comes meanwhile is gathered into the next.
+/// Limit on proposals in flight. Batches that arrive meanwhile are merged into the next proposal.
 const PROPOSALS_MAX: usize = 4;
-/// Milliseconds that settles wait for a message to share an entry with: nobody waits for an acknowledgement to be committed, and an
-/// entry costs each mirror an fsync.
+/// How long settles wait for a publish to share a Raft entry with, in milliseconds. No client waits
+/// for an ack to commit, and each entry costs every replica an fsync.
 pub const SETTLES_HELD_MS: u64 = 5;
-/// Bytes of settles that do not wait.
+/// Size at which an entry of settles is proposed without further waiting, in bytes.
 pub const SETTLES_HELD_BYTES: usize = 64 << 10;
-/// A batch is not gathered any further past this many bytes.
+/// Size at which an entry is proposed regardless of the limit on proposals in flight, in bytes.
 const BATCH_BYTES_MAX: usize = 1 << 20;
-/// How long a new leader waits for the sessions of nodes that are up; those that are silent are not. It does not grow with the silence.
+/// How long a new leader waits for reachable nodes to reattach, in milliseconds. It does not wait
+/// for unreachable nodes. Independent of the failure-detection timeout.
 pub const CLAIMS_WAIT_MS: u64 = 2000;
-/// What one thread does of what left the lock before another one goes on: while many use the group, there is always more.
+/// Actions that one thread performs before it hands over to another task. In a busy group the queue
+/// of actions never runs empty.
 const DONE_MAX: u32 = 256;
 
-/// What a group needs of its surroundings.
+/// The services that a group needs from its node.
 pub trait Surroundings: Send + Sync {
-    /// Proposes an entry to Raft, in the order of the calls; it is applied here, or the node stops leading.
+    /// Proposes an entry to Raft, preserving call order. Either this node applies the entry, or it
+    /// stops leading.
     fn propose(&self, group: GroupId, term: u64, payload: Bytes);
-    /// Tells a session, in the order of the calls.
+    /// Sends a message to a session, preserving call order.
     fn tell(&self, to: SessionId, group: GroupId, from: Leader, down: Down);
-    /// A message is to be dead-lettered.
+    /// Routes a dead letter to its target queues.
     fn dead_letter(&self, group: GroupId, dead: DeadLetter);
-    /// A queue is to be deleted if [`MirrorGroup::is_to_go`] still says so; then [`MirrorGroup::left`] is to be called, whatever came of it.
+    /// Deletes a queue if [`MirrorGroup::is_to_go`] still returns `true`. The host must then call
+    /// [`MirrorGroup::left`], whatever the outcome.
     fn unused(&self, group: GroupId, queue: QueueId);
-    /// Whether a majority follows this leader at this moment: nobody else can lead then.
+    /// Whether the leader lease is valid, so that no other node can be leading.
     fn is_sure(&self, group: GroupId) -> bool;
-    /// How far this node's clock is ahead of that of a session's process; `None`: not known.
+    /// How far this node's clock is ahead of the session's, in milliseconds; `None` if unknown.
     fn ahead_ms(&self, _of: SessionId) -> Option<i64> {
         None
     }
-    /// The group's next timer has moved.
+    /// Schedules [`MirrorGroup::tick`] for `at_ms`, which is earlier than the previous deadline.
     fn timer(&self, group: GroupId, at_ms: u64);
-    /// Has [`MirrorGroup::pump`] called soon, on another turn. `false`: nobody can, and who asks goes on himself.
+    /// Asks another task to call [`MirrorGroup::pump`] soon. Returns `false` if there is none, in
+    /// which case the caller continues itself.
     fn relieve(&self, _group: GroupId) -> bool {
         false
     }
-    /// A committed entry is about to be applied on this node; whoever watches messages wants to know.
+    /// Called before this node applies a committed entry, for message tracing.
     fn applied(&self, _group: GroupId, _index: u64, _payload: &Bytes, _now_ms: u64) {}
 }
 
-/// One leadership of this node: Raft's term, and which beginning in it.
+/// One period of leadership on this node: a Raft term and an era.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Reign {
     term: u64,
     era: u64,
 }
 
-/// What a leader begins with.
+/// The inputs of [`MirrorGroup::lead`].
 #[derive(Debug)]
 pub struct Beginning {
-    /// Raft's term.
+    /// The Raft term.
     pub term: u64,
-    /// What the metadata here has in this group.
+    /// The group's queues according to the local metadata.
     pub queues: Vec<(QueueId, Settings)>,
-    /// The metadata's index.
+    /// The applied index of the local metadata.
     pub metadata: u64,
-    /// Where the metadata say that the group was formed anew; 0: it was not.
+    /// The metadata index at which the group was last recreated, or 0 if it never was.
     pub formed: u64,
-    /// Nodes and the present life of each, as the metadata has them.
+    /// The current session of each node, according to the metadata.
     pub lives: Vec<SessionId>,
-    /// Those of them that do not count as down.
+    /// The sessions in `lives` whose nodes are not marked down.
     pub up: Vec<SessionId>,
-    /// The journal's end.
+    /// The end of the journal.
     pub end: Location,
-    /// Milliseconds since 1970.
+    /// The current time, in milliseconds since the Unix epoch.
     pub now_ms: u64,
 }
 
 struct State {
     replica: Replica,
-    /// What it was at the last checks.
+    /// The replica's digests at the most recent checks.
     noted: Noted,
     leading: Option<Box<Leading>>,
-    /// What is on its way to other mirrors.
+    /// Copies of the replica that snapshot transfers still use.
     lent: Vec<Weak<Replica>>,
 }
 
-/// See the module.
+/// This node's member of a queue group: always a replica, and at times the leader.
 pub struct MirrorGroup {
     id: GroupId,
     node: u64,
     state: Mutex<State>,
-    /// Taken under the lock of `state`.
+    /// Lock order: `state` first.
     refusals: Mutex<Refusals>,
     out: Outgoing,
     pumping: Mutex<()>,
@@ -132,19 +147,19 @@ pub struct MirrorGroup {
     next_timer_ms: AtomicU64,
     term: AtomicU64,
     era: AtomicU64,
-    /// Proposals that Raft has and has not answered.
+    /// Proposals passed to Raft that have not completed.
     in_flight: AtomicU64,
-    /// Index up to which the metadata's queues are known here.
+    /// The metadata index up to which this group knows all queues.
     metadata: AtomicU64,
-    /// A session waits for a queue.
+    /// A session's messages are held back until the metadata advances.
     waits: AtomicBool,
-    /// Deliveries, dead letters, and what is unused wait until a majority is heard.
+    /// Deliveries, dead letters and deletes are blocked until the leader lease is valid again.
     unsure: AtomicBool,
-    /// A message that another mirror lacks cannot be read here.
+    /// A message needed for a snapshot could not be read from the local disk.
     unreadable: AtomicBool,
-    /// What came of snapshots that were not installed.
+    /// Messages received from snapshots that are not installed.
     staging: Staging,
-    /// The first number of a message in this generation of the group.
+    /// The first sequence number of the group's current generation.
     first: AtomicU64,
 }
 
@@ -155,7 +170,7 @@ impl std::fmt::Debug for MirrorGroup {
 }
 
 impl MirrorGroup {
-    /// A mirror of a group, as its checkpoint has it. `node`: this node's id.
+    /// Creates a follower from a replica, usually that of a checkpoint. `node` is this node's id.
     pub fn new(
         id: GroupId,
         node: u64,
@@ -191,17 +206,17 @@ impl MirrorGroup {
         }
     }
 
-    /// Its number.
+    /// The group's id.
     pub fn id(&self) -> GroupId {
         self.id
     }
 
-    /// The term in which this node leads; 0 if it does not.
+    /// The term in which this node leads, or 0 if it does not lead.
     pub fn leads(&self) -> u64 {
         self.term.load(Ordering::Acquire)
     }
 
-    /// This node as the leader, if it leads.
+    /// This node's id, term and era, if it leads.
     pub fn leader(&self) -> Option<Leader> {
         let state = self.state.lock();
         let reign = state.leading.as_ref()?.reign;
@@ -216,22 +231,23 @@ impl MirrorGroup {
         }
     }
 
-    /// Whether everything that this node proposed to the group was answered: only then may it begin to lead.
+    /// Whether no proposal of this node is in flight. A new era may start only then.
     pub fn is_quiet(&self) -> bool {
         self.in_flight.load(Ordering::Acquire) == 0
     }
 
-    /// Raft has answered a proposal: it is applied, or it never will be in this term.
+    /// Records that Raft has completed a proposal: it is applied, or it will not be in this term.
     pub fn proposal_ended(&self) {
         self.in_flight.fetch_sub(1, Ordering::AcqRel);
     }
 
-    /// When [`MirrorGroup::tick`] is due; `u64::MAX` if it is not.
+    /// When [`MirrorGroup::tick`] is next due, or `u64::MAX` if no timer is set.
     pub fn next_timer_ms(&self) -> u64 {
         self.next_timer_ms.load(Ordering::Relaxed)
     }
 
-    /// Takes what the machine did by itself, proposes what there is, and lets everything out that is to leave the lock.
+    /// Ends a critical section: collects the queue machine's effects, proposes the entry if it is
+    /// due, sets the timer, unlocks, and performs the queued actions.
     fn finish(&self, mut guard: MutexGuard<'_, State>, now_ms: u64) {
         if let Some(leading) = guard.leading.as_mut() {
             self.collect(leading, now_ms);
@@ -291,14 +307,15 @@ impl MirrorGroup {
         }
     }
 
-    /// Looks again whether what waits for a majority may go.
+    /// Retries the actions that are blocked on the leader lease.
     pub fn retry(&self) {
         if self.unsure.load(Ordering::Acquire) {
             self.pump();
         }
     }
 
-    /// Does what left the lock, in order: whoever comes while somebody else is at it leaves his to him.
+    /// Performs the queued actions in order. Returns at once if another thread is doing so, since
+    /// that thread also picks up the new ones.
     pub fn pump(&self) {
         let is_open = |done: &Done| matches!(done, Done::Deliver(staged) if staged.is_open);
         loop {
@@ -326,14 +343,16 @@ impl MirrorGroup {
                         let is_sure = self.surroundings.is_sure(self.id);
                         self.unsure.store(!is_sure, Ordering::Release);
                         if !is_sure {
-                            // Another may have given the same to somebody else, have sent it as a dead letter, have a consumer of the queue, or more of
-                            // the stream. It goes when a majority is heard, or never.
+                            // Without the lease another leader may exist. It may have delivered or
+                            // dead-lettered the same message, or have a consumer on the queue or a
+                            // longer stream. The action runs when the lease is renewed, or never.
                             return;
                         }
                     }
                     let next = out.pop_front();
                     if let Some(Done::Propose(..)) = next {
-                        // Under the lock: who clears what is left knows what is not.
+                        // Count under the lock, so that a proposal is always either in the queue,
+                        // where a step-down discards it, or in `in_flight`.
                         self.in_flight.fetch_add(1, Ordering::AcqRel);
                     }
                     next
@@ -359,11 +378,11 @@ impl MirrorGroup {
                 left -= 1;
             }
             drop(pumping);
-            // Something may have come between the last look and the unlock.
+            // An action may have been queued between the last check and the unlock.
             if self.out.lock().front().is_none_or(is_open) {
                 return;
             }
-            // Who does it may hold the metadata's lock, for which all declares wait.
+            // Hand over: this thread may hold the metadata lock, which blocks all declares.
             if left == 0 && self.surroundings.relieve(self.id) {
                 return;
             }

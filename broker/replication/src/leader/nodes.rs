@@ -1,4 +1,4 @@
-//! What the node says: metadata, timers, nodes that come and go.
+//! Calls from the node: metadata changes, timers, and nodes that start or fail.
 
 use std::sync::atomic::Ordering;
 
@@ -9,11 +9,12 @@ use super::leading::{Leading, forget_before};
 use crate::message::{Down, SessionId};
 
 impl MirrorGroup {
-    /// The metadata has a new queue.
+    /// Adds a queue that was created in the metadata.
     pub fn create(&self, id: QueueId, settings: Settings, now_ms: u64) {
         let mut guard = self.state.lock();
         if guard.replica.queue(id).is_some() && guard.leading.is_some() {
-            // An earlier leader has served it already. This one begins anew, with what the replica has of it.
+            // A previous leader has already served this queue. Start a new era, which loads the
+            // queue from the replica.
             drop(guard);
             return self.step_down();
         }
@@ -23,7 +24,7 @@ impl MirrorGroup {
         self.finish(guard, now_ms);
     }
 
-    /// A queue's settings have changed.
+    /// Applies a queue's changed settings.
     pub fn update(&self, id: QueueId, settings: Settings, now_ms: u64) {
         let mut guard = self.state.lock();
         if let Some(leading) = guard.leading.as_mut() {
@@ -32,7 +33,7 @@ impl MirrorGroup {
         self.finish(guard, now_ms);
     }
 
-    /// The metadata has the queue no more.
+    /// Removes a queue that was deleted from the metadata.
     pub fn remove(&self, id: QueueId) {
         let mut guard = self.state.lock();
         let state = &mut *guard;
@@ -42,7 +43,8 @@ impl MirrorGroup {
                 peer.consumers.retain(|_, c| c.queue != id);
             }
             if gone.is_some() || state.replica.queue(id).is_some() {
-                // What was settled or admitted before is applied before, or to nothing.
+                // Collect first, so that the queue's earlier settles and publishes precede the
+                // removal in the log.
                 self.collect(leading, 0);
                 leading.batch.remove(id);
                 leading.hurry();
@@ -51,16 +53,17 @@ impl MirrorGroup {
         self.finish(guard, 0);
     }
 
-    /// Whether a queue has no consumers; `false` if this node cannot tell.
+    /// Whether a queue is unused. Returns `false` if this node cannot tell.
     pub fn is_unused(&self, id: QueueId) -> bool {
         let state = self.state.lock();
         let leading = state.leading.as_ref().filter(|l| !l.machine.is_armed());
         leading.is_some_and(|l| l.machine.is_unused(id) && !l.may_be_consumed(id))
     }
 
-    /// Timers that are due, and claims that are not awaited any longer.
+    /// Runs due timers and deferred requests, and resumes delivery if the reattach timeout has
+    /// expired.
     pub fn tick(&self, now_ms: u64) {
-        /// Queues handled before others get the lock.
+        /// Limit on queues handled per call, so that other threads get the lock.
         const TIMERS_MAX: usize = 256;
         let mut guard = self.state.lock();
         let state = &mut *guard;
@@ -75,7 +78,7 @@ impl MirrorGroup {
         self.finish(guard, now_ms);
     }
 
-    /// The metadata here has everything up to an index: who waited for a queue goes on.
+    /// Records the metadata's applied index, and resumes the sessions that waited for a new queue.
     pub fn metadata_applied(&self, index: u64, now_ms: u64) {
         self.metadata.fetch_max(index, Ordering::SeqCst);
         if !self.waits.load(Ordering::SeqCst) {
@@ -93,7 +96,8 @@ impl MirrorGroup {
         self.finish(guard, now_ms);
     }
 
-    /// A new life of a node has begun: what its earlier ones held returns, and what was applied of them need not be known any more.
+    /// Handles a node's restart: requeues what its earlier sessions held, and forgets their batch
+    /// numbers.
     pub fn node_up(&self, life: SessionId, now_ms: u64) {
         let mut guard = self.state.lock();
         let state = &mut *guard;
@@ -108,7 +112,8 @@ impl MirrorGroup {
         self.finish(guard, now_ms);
     }
 
-    /// The lives of nodes that do not count as down are these: what others had is unused without them.
+    /// Sets the sessions whose nodes are not marked down. Queues that only other sessions consumed
+    /// from become unused.
     pub fn nodes_up(&self, up: Vec<SessionId>, now_ms: u64) {
         let mut guard = self.state.lock();
         if let Some(leading) = guard.leading.as_mut() {
@@ -120,7 +125,7 @@ impl MirrorGroup {
         self.finish(guard, now_ms);
     }
 
-    /// A node cannot be heard: nobody waits for its claims.
+    /// Stops waiting for an unreachable node to reattach.
     pub fn not_awaited(&self, node: u64, now_ms: u64) {
         let mut guard = self.state.lock();
         let state = &mut *guard;
@@ -130,14 +135,17 @@ impl MirrorGroup {
         self.finish(guard, now_ms);
     }
 
-    /// A node cannot be heard, and a majority can: what its connections hold returns. Queues that go when they are unused stay until it
-    /// counts as down ([`MirrorGroup::nodes_up`]), or has claimed again.
+    /// Drops the sessions of a node that is unreachable while a majority is reachable, and requeues
+    /// their unacked messages.
+    ///
+    /// Its auto-delete and expiring queues stay until the node is marked down
+    /// ([`MirrorGroup::nodes_up`]) or has reattached.
     pub fn node_down(&self, node: u64, now_ms: u64) {
         let mut guard = self.state.lock();
         if let Some(leading) = guard.leading.as_mut() {
             let released = self.release_where(leading, now_ms, |session| session.node == node);
             for session in released {
-                // Once it is heard again it has to begin anew.
+                // The session must reattach when the node is reachable again.
                 self.tell(leading, session, Down::NotLeading);
             }
         }
@@ -158,14 +166,14 @@ impl MirrorGroup {
     }
 
     pub(super) fn release_all(&self, leading: &mut Leading, session: SessionId, now_ms: u64) {
-        // Nobody is there for the answers, and what a consumer got would be held by nobody.
+        // Drop its pending requests: replies have no receiver, and a delivery would have no holder.
         leading.deferred.retain(|(who, _)| *who != session);
         leading.thens.retain(|(who, _)| *who != session);
         leading.committing.retain(|(_, who, _)| *who != session);
         for leaving in leading.leaving.values_mut() {
             leaving.waiting.retain(|(who, _)| *who != session);
         }
-        // What waits until a majority is heard would come after others have got the same.
+        // Deliveries blocked on the lease would arrive after other consumers got the same messages.
         self.out.lock().retain(|done| !done.is_for(session));
         let Some(peer) = leading.peers.remove(&session) else {
             return;
@@ -174,7 +182,8 @@ impl MirrorGroup {
             let queues = peer.consumers.values().map(|c| c.queue).collect();
             leading.away.insert(session, queues);
         }
-        // What one of them leaves is not for the next, which goes too.
+        // Close all links first, so that one consumer's requeued messages do not go to another of
+        // the same session.
         for going in peer.consumers.values() {
             going.link.close();
         }

@@ -1,7 +1,8 @@
-//! What queues refused (`reject-publish`) of batches that are applied: a session whose leader went before it said so hears it from
-//! the next one.
+//! Remembers which publishes of applied batches a queue refused (`reject-publish`).
 //!
-//! Every mirror reads it off the entries that it applies. What it got as a checkpoint or a snapshot does not say it.
+//! If a leader fails before it reports a batch, the next leader reports it from this record. Every
+//! replica builds the record from the entries that it applies. Checkpoints and snapshots do not
+//! contain it.
 
 use std::collections::VecDeque;
 
@@ -9,27 +10,29 @@ use leveret_queue::entry::{EntryReader, Part};
 use leveret_queue::{Applied, PartOutcome, Replica, SessionId};
 use rustc_hash::FxHashMap;
 
-/// Refused messages that are remembered of a session; it has heard of earlier ones long ago.
+/// Limit on refused publishes remembered per session. The session has long since been told of older
+/// ones.
 const MESSAGES_MAX: usize = 1 << 16;
 
-/// Ops that were refused, by number of their batch.
+/// Refused publishes, as (batch number, op indexes).
 pub(super) type ByBatch = Vec<(u64, Vec<u32>)>;
 
 #[derive(Debug, Default)]
 struct Known {
-    /// Nothing is known of batches up to this number.
+    /// Refusals are unknown for batches up to and including this number.
     until: u64,
-    /// Numbers of batches, and the ops that were refused.
+    /// Refused publishes, as (batch number, op indexes), in ascending order.
     refused: VecDeque<(u64, Vec<u32>)>,
     messages: usize,
 }
 
-/// See the module.
+/// The recently refused publishes of each session.
 #[derive(Debug, Default)]
 pub(super) struct Refusals(FxHashMap<SessionId, Known>);
 
 impl Refusals {
-    /// Begins with what a checkpoint had: how far the sessions were.
+    /// Starts from a checkpoint or snapshot. The refusals of the batches that it covers are
+    /// unknown.
     pub(super) fn behind(replica: &Replica) -> Refusals {
         let known = |(session, until)| {
             let known = Known {
@@ -41,7 +44,7 @@ impl Refusals {
         Refusals(replica.sessions().map(known).collect())
     }
 
-    /// Remembers what was refused of an entry that is applied, and answers it.
+    /// Records the refused publishes of an applied entry, and returns them by session.
     pub(super) fn note(&mut self, applied: &Applied) -> FxHashMap<SessionId, ByBatch> {
         let mut noted: FxHashMap<SessionId, ByBatch> = FxHashMap::default();
         for (part, outcome) in &applied.parts {
@@ -67,7 +70,7 @@ impl Refusals {
         noted
     }
 
-    /// The ops that were refused of a batch that is applied; `None`: it is not known.
+    /// Returns the refused ops of an applied batch, or `None` if they are unknown.
     pub(super) fn of(&self, session: SessionId, number: u64) -> Option<Vec<u32>> {
         let Some(known) = self.0.get(&session) else {
             return Some(Vec::new());

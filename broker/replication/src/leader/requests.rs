@@ -1,4 +1,4 @@
-//! What is done for a session.
+//! Executes a session's batches and requests on the queue machine.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,8 +12,11 @@ use super::{BATCH_BYTES_MAX, MirrorGroup};
 use crate::message::{Claim, Down, Item, SessionId, Up};
 
 impl MirrorGroup {
-    /// A dead letter that this node sent as the leader is at its targets. `false`: it leads no more. It need not be the era in which that began: what this one
-    /// has not sent again is settled.
+    /// Settles a dead letter in its source queue, now that it is committed in its targets. Returns
+    /// `false` if this node does not lead.
+    ///
+    /// The dead letter may have been sent in an earlier era. It is settled unless the current era
+    /// has sent it again.
     pub fn dead_lettered(&self, queue: QueueId, seq: Seq, reason: DeadReason, now_ms: u64) -> bool {
         let mut guard = self.state.lock();
         let Some(leading) = guard.leading.as_mut() else {
@@ -25,7 +28,8 @@ impl MirrorGroup {
         true
     }
 
-    /// A dead letter that has to arrive, and that this node sent as the leader, did not, but for the queues `done`. Another leader finds it in its queue.
+    /// Reports that an at-least-once dead letter reached only the target queues in `done`. If this
+    /// node has stopped leading, the next leader finds the message in its source queue.
     pub fn dead_refused(&self, queue: QueueId, seq: Seq, done: Vec<QueueId>, now_ms: u64) {
         let mut guard = self.state.lock();
         if let Some(leading) = guard.leading.as_mut() {
@@ -52,7 +56,7 @@ impl MirrorGroup {
             } => {
                 let before = next.saturating_sub(1);
                 if self.was_formed_anew() && before > 0 && replica.last_number(session) == 0 {
-                    // What came before was lost with the log of the generation before.
+                    // The session's earlier batches were lost with the previous generation's log.
                     leading.batch.begin(session, before);
                     leading.hurry();
                 }
@@ -79,13 +83,14 @@ impl MirrorGroup {
                 };
                 self.batch(leading, session, batch, now_ms);
             }
-            // What follows looks at what waits: not before it is known what is held.
+            // The remaining requests depend on which messages are ready, which is unknown until the
+            // sessions have reattached.
             up if leading.machine.is_armed()
                 && !matches!(up, Up::Credit { .. } | Up::Release { .. }) =>
             {
                 leading.deferred.push((session, up));
             }
-            // What a session published before, it sees.
+            // A session reads its own publishes.
             up if let Some(number) = leading.is_early(replica, session, &up) => {
                 if let Some(peer) = leading.peers.get_mut(&session) {
                     peer.late.push_back((number, up));
@@ -95,7 +100,7 @@ impl MirrorGroup {
         }
     }
 
-    /// Does what is no part of the log by itself.
+    /// Executes any message other than a reattach or a batch.
     pub(super) fn request(&self, leading: &mut Leading, session: SessionId, up: Up, now_ms: u64) {
         let store = &*self.store;
         let Some(up) = leading.unless_leaving(session, up) else {
@@ -103,7 +108,8 @@ impl MirrorGroup {
         };
         match up {
             Up::Claim { .. } | Up::Batch { .. } => {}
-            // If its node and this one go at once, the queue has to go, too.
+            // Commit the first use before attaching, so that an auto-delete queue is deleted even
+            // if the consumer's node and this one fail together.
             Up::Attach { ref attach, .. } if leading.is_first_use(attach) => {
                 self.when_committed(leading, session, Then::Do(up), now_ms);
             }
@@ -204,7 +210,7 @@ impl MirrorGroup {
                     peer.consumers.get(&key).map(|c| c.slot)
                 });
                 let got = match held {
-                    // Its holder is gone, and so is whoever asked.
+                    // The holder is released, so the channel that asked is closed.
                     Some(None) => None,
                     held => leading.machine.get(
                         queue,
@@ -239,14 +245,15 @@ impl MirrorGroup {
                 let down = Down::Got { request, got };
                 match is_known {
                     true => self.tell(leading, session, down),
-                    // Whoever leads next would not know that somebody has it.
+                    // Wait for the commit, or the next leader would not mark the message as
+                    // redelivered.
                     false => self.when_committed(leading, session, Then::Tell(down), now_ms),
                 }
             }
             Up::Purge { request, queue } => {
                 let effects = &mut leading.effects;
                 let messages = leading.machine.purge(queue, now_ms, store, effects);
-                // Not before the messages are gone for whoever leads next.
+                // Reply after the commit, so that a failover cannot bring the messages back.
                 let down = Down::Purged { request, messages };
                 self.when_committed(leading, session, Then::Tell(down), now_ms);
             }
@@ -288,7 +295,7 @@ impl MirrorGroup {
         }
     }
 
-    /// Goes on with what took too long ([`Leading::defer`]), until something does again.
+    /// Runs deferred requests ([`Leading::defer`]) in order, until one is deferred again.
     pub(super) fn go_on_with_deferred(&self, leading: &mut Leading, now_ms: u64) {
         if leading.machine.is_armed() {
             return;
@@ -307,7 +314,7 @@ impl MirrorGroup {
         self.out.lock().push_back(done);
     }
 
-    /// Once everything is committed that the machine has done so far.
+    /// Runs `then` once everything that the queue machine has done so far is committed.
     fn when_committed(&self, leading: &mut Leading, session: SessionId, then: Then, now_ms: u64) {
         leading.hurry();
         self.collect(leading, now_ms);
@@ -321,7 +328,7 @@ impl MirrorGroup {
         }
     }
 
-    /// What was waited for is committed.
+    /// Runs an action whose commit has happened.
     pub(super) fn follow(
         &self,
         leading: &mut Leading,
@@ -350,7 +357,7 @@ impl MirrorGroup {
                 self.tell(leading, session, Down::Cancelled { key });
                 continue;
             };
-            // Where the log was lost that had it.
+            // Record the use again, in case the log that had it was lost.
             leading.is_first_use(&attach);
             let got = leading.machine.claim(
                 queue,
@@ -360,14 +367,15 @@ impl MirrorGroup {
                 &*self.store,
                 &mut leading.effects,
             );
-            // Both sides count what is held from 1 on; where the machine has left something out, the session is told.
+            // Both sides number the unacked messages from 1. The session needs the numbers only if
+            // some messages could not be restored.
             if got.contains(&None) {
                 let numbers = got.iter().map(|n| n.unwrap_or(0)).collect();
                 self.tell(leading, session, Down::Claimed { key, numbers });
             }
         }
         if !leading.machine.is_armed() {
-            // It comes late: what waits goes to its consumers from now on.
+            // The session reattached after delivery resumed, so dispatch to its consumers now.
             for queue in queues {
                 leading
                     .machine
@@ -393,13 +401,14 @@ impl MirrorGroup {
             return;
         };
         if number != peer.received + 1 {
-            // Out of order: the link between has lost something, and the session will begin anew.
+            // A reconnect lost an earlier batch. The session will reattach and resend.
             return;
         }
         peer.received = number;
         if repeated {
             let known = self.refusals.lock().of(session, number);
-            // It was applied before this mirror began. If there can be something, none of it counts as safe.
+            // Unknown if the batch predates this replica's checkpoint or snapshot. If any of its
+            // queues can refuse publishes, report all of them as refused.
             let ops = known.unwrap_or_else(|| leading.may_refuse(&entry));
             let refused = match ops.is_empty() {
                 true => Vec::new(),
@@ -435,7 +444,7 @@ impl MirrorGroup {
         {
             peer.published = number;
         }
-        // What is refused the entry says too: the session hears it once that is applied.
+        // The entry records which publishes were refused. The session is told when it is applied.
         let effects = &mut leading.effects;
         leading
             .machine

@@ -1,4 +1,4 @@
-//! Raft: what is committed, and when this node leads.
+//! Calls from Raft: applying committed entries, becoming leader and stepping down.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,10 +19,13 @@ use crate::message::{Down, SessionId};
 use crate::session::Leader;
 
 impl MirrorGroup {
-    /// A committed entry, by its term and index. `location`: its record in this node's journal; `barrier`: see [`leveret_queue::Replica::apply`].
+    /// Applies a committed entry to the replica and, if this node leads, to the queue machine.
+    ///
+    /// `location` is the entry's record in the local journal. For `barrier`, see
+    /// [`leveret_queue::Replica::apply`].
     ///
     /// # Errors
-    /// The entry is malformed: the group cannot go on, here or anywhere.
+    /// Returns an error if the entry is malformed. It is then malformed on every replica.
     pub fn apply(
         &self,
         (term, index): (u64, u64),
@@ -43,7 +46,7 @@ impl MirrorGroup {
             }
         }
         if state.leading.as_ref().is_some_and(|l| l.reign.term < term) {
-            // Somebody else led, and this node has not heard of it yet.
+            // The entry is from a later term, so another node has been elected.
             drop(guard);
             self.step_down();
             return Ok(());
@@ -74,14 +77,16 @@ impl MirrorGroup {
                 self.go_if_ready(leading, &state.replica, now_ms);
             }
             if applied.has_gap() {
-                // A batch before it was refused by Raft: everything that is not committed comes again, in order.
+                // Raft dropped an earlier proposal. In a new era the sessions resend all
+                // uncommitted batches in order.
                 tracing::warn!(group = self.id, index, "a batch was lost; beginning anew");
                 self.finish(guard, now_ms);
                 self.step_down();
                 return Ok(());
             }
             for (session, up) in leading.take_late(&state.replica) {
-                // Not by way of `handle`: it would wait for what was published since, too, and for ever if its node goes on publishing.
+                // Bypass `handle`, which would also wait for later publishes, and forever if the
+                // node keeps publishing.
                 self.request(leading, session, up, now_ms);
             }
         }
@@ -89,15 +94,16 @@ impl MirrorGroup {
         Ok(())
     }
 
-    /// Tells each session which of its batches came with an entry, and what was refused of them.
+    /// Tells each session which of its batches an entry committed, and which publishes were
+    /// refused.
     fn tell_committed(
         &self,
         reign: Reign,
         applied: &Applied,
         mut refused: FxHashMap<SessionId, ByBatch>,
     ) {
-        // An entry has few sessions, and batches of each that follow each other. One that was applied before counts as it did then: its answer
-        // was given, or comes when the session sends it again.
+        // An entry has few sessions, each with consecutive batches. Duplicates are left out: they
+        // have been reported, or will be when the session resends them.
         let mut rows: FxHashMap<SessionId, (u64, u64)> = FxHashMap::default();
         for (part, outcome) in &applied.parts {
             if let Part::Entry {
@@ -121,11 +127,15 @@ impl MirrorGroup {
         self.out.lock().extend(told);
     }
 
-    /// This node leads from now on: everything that was committed before is applied, and what an earlier era proposed is answered
-    /// ([`MirrorGroup::is_quiet`]). Under the metadata's lock, so that no queue comes or goes meanwhile.
+    /// Starts a new era with this node as the leader.
     ///
-    /// `heard`: the nodes that are heard, whose sessions' claims are awaited. Asked under the group's lock: a node that is lost before is not among them, and
-    /// one that is lost later is let go by [`MirrorGroup::not_awaited`].
+    /// Everything committed earlier must be applied, and no proposal may be in flight
+    /// ([`MirrorGroup::is_quiet`]). The caller holds the metadata lock, so that no queue is created
+    /// or deleted meanwhile.
+    ///
+    /// `heard` returns the reachable nodes, which must reattach before delivery resumes. It is
+    /// called under the group lock, so a failed node is either missing from it or removed later by
+    /// [`MirrorGroup::not_awaited`].
     pub fn lead(&self, beginning: Beginning, heard: impl FnOnce() -> BTreeSet<u64>) -> Leader {
         let Beginning {
             term,
@@ -145,8 +155,8 @@ impl MirrorGroup {
         machine.number_from(self.first.load(Ordering::Acquire));
         machine.used_below(formed);
         let mut batch = BatchBuilder::default();
-        // Queues that were deleted while nobody could say so here. A queue's id is the index of the command that made it: one that is not
-        // applied here yet is not known yet.
+        // Remove queues that were deleted while no leader could log it. A queue's id is the index
+        // of the command that created it, so an id above `metadata` is new, not deleted.
         for (queue, _) in state.replica.queues() {
             if queue <= metadata && !known.contains(&queue) {
                 batch.remove(queue);
@@ -161,7 +171,8 @@ impl MirrorGroup {
         let era = self.era.fetch_add(1, Ordering::AcqRel) + 1;
         let reign = Reign { term, era };
         self.term.store(term, Ordering::Release);
-        // Whoever needs to know that it leads proposes: Raft's role may be that of before a long stop.
+        // Always propose a first entry: only its commit proves the leadership, since Raft's role
+        // may be stale after a long pause.
         let payload = batch.finish(Some(Arc::clone(&self.gauge)));
         self.out.lock().push_back(Done::Propose(term, payload));
         let leaving = state.replica.leaving().filter(|(id, _)| known.contains(id));
@@ -191,7 +202,8 @@ impl MirrorGroup {
         self.leader_of(reign)
     }
 
-    /// Another node leads, or none: sessions will say to the next what they need.
+    /// Discards the leader state and all queued actions. Sessions resend what is outstanding to the
+    /// next leader.
     pub fn step_down(&self) {
         let mut state = self.state.lock();
         self.term.store(0, Ordering::Release);

@@ -1,4 +1,4 @@
-//! Bytes of the parts of a message.
+//! Little-endian writer and bounds-checked reader for the fields of session messages.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ impl Put<'_> {
         self
     }
 
-    /// Counts come from vectors that were bounded when they were made.
+    /// Writes a length. Every collection is bounded where it is built, so it fits into a `u32`.
     pub(super) fn count(&mut self, n: usize) -> &mut Self {
         self.u32(u32::try_from(n).unwrap_or(u32::MAX))
     }
@@ -41,7 +41,8 @@ impl Put<'_> {
         self.standing(a.before).start(a.start);
     }
 
-    /// A kind and a number, which most have no use for.
+    /// Writes a stream offset as a kind byte and a number, which is 0 for kinds without an
+    /// argument.
     fn start(&mut self, start: Option<Start>) {
         let (kind, number) = match start {
             None => (0, 0),
@@ -55,7 +56,7 @@ impl Put<'_> {
         self.u8(kind).u64(number);
     }
 
-    /// `arrival << 1 | active`. Arrivals are counted from 1: 0 is none.
+    /// Writes `arrival << 1 | active`. Arrivals count from 1, so 0 encodes `None`.
     pub(super) fn standing(&mut self, standing: Option<Standing>) -> &mut Self {
         self.u64(standing.map_or(0, |s| s.arrival << 1 | u64::from(s.active)))
     }
@@ -83,7 +84,7 @@ impl Put<'_> {
 pub(super) struct Take<'a> {
     pub(super) bytes: &'a Bytes,
     pub(super) at: usize,
-    /// The same bytes, as the home of the messages in them.
+    /// `bytes` as the shared buffer that decoded messages point into. Created on first use.
     pub(super) entry: Option<Arc<EntryBuf>>,
 }
 
@@ -115,7 +116,8 @@ impl Take<'_> {
         Ok(u64::from_le_bytes(self.array()?))
     }
 
-    /// A count of things of at least `size` bytes, which must all be there.
+    /// Reads an element count, and checks that the input has at least `size` bytes left per
+    /// element.
     pub(super) fn count(&mut self, size: usize) -> Result<usize, Malformed> {
         let at = self.at;
         let n = self.u32()? as usize;
@@ -244,7 +246,7 @@ pub(super) fn reason(number: u8) -> Option<DeadReason> {
         .find(|r| *r as u8 == number)
 }
 
-/// Bytes of an [`Attach`].
+/// Encoded size of an [`Attach`], in bytes.
 pub(super) const ATTACH: usize = 46;
-/// Bytes of an [`Item`] without its message.
+/// Encoded size of an [`Item`] without its message, in bytes.
 pub(super) const ITEM: usize = 25;

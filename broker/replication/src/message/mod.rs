@@ -1,7 +1,13 @@
-//! What a session and a group's leader say to each other, and how that looks between nodes.
+//! The protocol between a session and the leader of its queue group.
 //!
-//! A session speaks to one leader at a time, in order ([`Up`]); the leader answers in order ([`Down`]). On one node the values are
-//! handed over as they are; between nodes they are encoded here: little-endian, every count checked against the bytes that are there.
+//! A session sends [`ToLeader`] messages to one leader at a time, and the leader sends
+//! [`FromLeader`] messages back. Both directions preserve order. Within one node the values are
+//! passed as they are. Between nodes they are encoded little-endian, and the decoder checks every
+//! count against the remaining input.
+//!
+//! A message in a queue has a *sequence number*, which is the same on all replicas. A delivery has
+//! a *delivery number*, which the leader counts per consumer and which restarts at 1 on every
+//! reattach.
 
 mod codec;
 #[cfg(test)]
@@ -14,176 +20,186 @@ use leveret_queue::{DeadReason, Message, QueueId, Seq, Standing, Start};
 
 use leveret_queue::Settle;
 
-/// A consumer's key in its session.
+/// Identifies a consumer within its session.
 pub type ConsumerKey = u64;
 
-/// Settles by sequence number.
+/// Acks, rejects or requeues messages of one queue by sequence number.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SettleSeqs {
-    /// The queue.
+    /// The queue that the messages are in.
     pub queue: QueueId,
-    /// Who holds them; `None`: nobody of this session any more.
+    /// The consumer that holds the messages, or `None` if the session has released it.
     pub consumer: Option<ConsumerKey>,
-    /// How.
+    /// Whether to ack, drop or requeue the messages.
     pub how: Settle,
-    /// (the leader's number of the first, its sequence number, how many follow each other in both).
+    /// Ranges of (first delivery number, first sequence number, count). Both numbers are
+    /// consecutive within a range.
     pub items: Vec<(u64, Seq, u32)>,
 }
 
-/// What a consumer asks for.
+/// A consumer's parameters, as sent to the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Attach {
-    /// Its key.
+    /// The consumer's key in its session.
     pub key: ConsumerKey,
-    /// The queue.
+    /// The queue to consume from.
     pub queue: QueueId,
-    /// Deliveries are settled as they leave.
+    /// The client does not acknowledge deliveries.
     pub no_ack: bool,
-    /// It refuses others.
+    /// The consumer is exclusive.
     pub exclusive: bool,
-    /// It stands for basic.get only.
+    /// The consumer gets no deliveries. It only holds messages fetched with `basic.get`.
     pub passive: bool,
-    /// It was cancelled and only holds what it has.
+    /// The consumer is cancelled and only holds its unacked messages.
     pub cancelled: bool,
-    /// `x-priority`.
+    /// The consumer's `x-priority`.
     pub priority: i32,
-    /// Unacknowledged messages at most; 0 means unlimited.
+    /// Limit on unacked messages; 0 means unlimited.
     pub prefetch: u32,
-    /// Its channel's consumers share a window: it gets a delivery only for a place that was granted to it ([`Up::Grant`]).
+    /// The channel has a shared prefetch window, so each delivery needs a slot from
+    /// [`ToLeader::Grant`].
     pub shared: bool,
-    /// What an earlier leader said of it; `None` for a new one.
+    /// The single-active-consumer state that the previous leader reported; `None` for a new
+    /// consumer.
     pub before: Option<Standing>,
-    /// Bytes of deliveries that it takes now.
+    /// Initial credit: the bytes of deliveries that the leader may send.
     pub credit: u32,
-    /// Where it begins to read a stream, or goes on; `None` for other queues.
+    /// The offset at which a stream consumer starts or resumes; `None` for other queue types.
     pub start: Option<Start>,
 }
 
-/// A consumer that a session had when the leader changed.
+/// An existing consumer that its session reattaches to a new leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Claim {
-    /// What it asked for.
+    /// The consumer's parameters.
     pub attach: Attach,
-    /// What it holds, in the order of its numbers: numbers 1 and up from now on.
+    /// Sequence numbers of its unacked messages, in delivery order. They get the delivery numbers
+    /// 1, 2, and so on.
     pub held: Vec<Seq>,
 }
 
-/// From a session to the leader.
+/// A message from a session to the leader.
+///
+/// Variants with a `request` field expect a reply that carries the same id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Up {
-    /// The session begins with this leader; its first batch will be `next`.
+    /// Reattach: the first message that a session sends to a leader.
+    ///
+    /// The uncommitted batches `next..=last` follow it, and then `asked` pending requests.
     Claim {
         /// Number of the first batch that is not known to be committed.
         next: u64,
-        /// Number of the last batch that comes right behind this; below `next`: none.
+        /// Number of the last resent batch. Less than `next` if no batch is resent.
         last: u64,
-        /// Open requests that come behind those batches.
+        /// Number of pending requests that follow the resent batches.
         asked: u32,
-        /// Its consumers.
+        /// The session's consumers and their unacked messages.
         claims: Vec<Claim>,
     },
-    /// To be applied once.
+    /// Publishes and settles, to be committed and applied exactly once.
     Batch {
-        /// Its number in the session.
+        /// The batch's number. A session numbers its batches consecutively from 1.
         number: u64,
-        /// Settles.
+        /// Acks, rejects and requeues.
         settles: Vec<SettleSeqs>,
-        /// An entry without sequence numbers; empty: none.
+        /// The published messages, as a queue entry without sequence numbers. Empty if there are
+        /// none.
         entry: Bytes,
     },
-    /// A new consumer.
+    /// Attaches a new consumer. The reply is [`FromLeader::Attached`] or [`FromLeader::Ended`].
     Attach {
-        /// Named by the answer.
+        /// The request id.
         request: u64,
-        /// What it asks for.
+        /// The consumer's parameters.
         attach: Attach,
     },
-    /// basic.cancel: it keeps what it holds.
+    /// `basic.cancel`. The consumer keeps its unacked messages. The reply is [`FromLeader::Ended`].
     Cancel {
-        /// Named by the answer; 0: its channel is about to go, and its release follows.
+        /// The request id, or 0 if the channel is closing and [`ToLeader::Release`] follows.
         request: u64,
-        /// Which.
+        /// The consumer to cancel.
         key: ConsumerKey,
     },
-    /// Its channel is gone: what it holds returns.
+    /// Removes a consumer and requeues its unacked messages, as when its channel closes.
     Release {
-        /// Which.
+        /// The consumer to remove.
         key: ConsumerKey,
     },
-    /// It takes more bytes of deliveries.
+    /// Allows the leader to send a consumer more bytes of deliveries.
     Credit {
-        /// Which.
+        /// The consumer that gets the credit.
         key: ConsumerKey,
-        /// How many more.
+        /// The bytes to add to its credit.
         bytes: u32,
     },
-    /// Places in its channel's window, for as many deliveries.
+    /// Grants slots of a channel's shared prefetch window. Each slot allows one delivery.
     Grant {
-        /// Whose.
+        /// The consumer that gets the slots.
         key: ConsumerKey,
-        /// How many; 0: there is none, and more is said when there is.
+        /// The number of slots. 0 means that none is free; another grant follows when one is.
         places: u32,
     },
-    /// Its channel's consumers share a window from now on.
+    /// Puts an existing consumer under its channel's shared prefetch window.
     Share {
-        /// Whose.
+        /// The consumer concerned.
         key: ConsumerKey,
     },
-    /// basic.get.
+    /// `basic.get`. The reply is [`FromLeader::Got`].
     Get {
-        /// Named by the answer.
+        /// The request id.
         request: u64,
-        /// From where.
+        /// The queue to fetch from.
         queue: QueueId,
-        /// Who holds it; `None`: nobody has to acknowledge it.
+        /// The passive consumer that is to hold the message; `None` if nothing will acknowledge it.
         holder: Option<ConsumerKey>,
     },
-    /// queue.purge.
+    /// `queue.purge`. The reply is [`FromLeader::Purged`].
     Purge {
-        /// Named by the answer.
+        /// The request id.
         request: u64,
-        /// Which.
+        /// The queue to purge.
         queue: QueueId,
     },
-    /// Messages and consumers of a queue.
+    /// Asks for a queue's message and consumer counts. The reply is [`FromLeader::Counts`].
     Counts {
-        /// Named by the answer.
+        /// The request id.
         request: u64,
-        /// Which.
+        /// The queue to count.
         queue: QueueId,
-        /// It is declared: restarts `x-expires`.
+        /// The request comes from `queue.declare`, so it restarts the `x-expires` timer.
         touch: bool,
     },
-    /// queue.delete on a condition. Answered by [`Down::Purged`] once the queue is gone, or by [`Down::Counts`]: it stays.
+    /// Conditional `queue.delete`. The reply is [`FromLeader::Purged`] once the queue is deleted,
+    /// or [`FromLeader::Counts`] if a condition fails.
     Delete {
-        /// Named by the answer.
+        /// The request id.
         request: u64,
-        /// Which.
+        /// The queue to delete.
         queue: QueueId,
-        /// Only if no message waits in it.
+        /// Delete only if the queue has no ready messages.
         if_empty: bool,
-        /// Only if it has no consumer.
+        /// Delete only if the queue has no consumers.
         if_unused: bool,
     },
-    /// A dead letter is safe at its targets.
+    /// Reports that a dead letter is committed in its target queues.
     DeadLettered {
-        /// The queue that it leaves.
+        /// The source queue.
         queue: QueueId,
-        /// Its number there.
+        /// The message's sequence number in the source queue.
         seq: Seq,
-        /// Why it left.
+        /// The reason for dead-lettering.
         reason: DeadReason,
     },
-    /// Messages of a stream that a client has acknowledged: their places in its window are free. Not a batch, as nothing of it is to outlive this leader:
-    /// the next one hears what is held.
+    /// Acks stream messages, which frees their prefetch slots. This is not a batch because it need
+    /// not survive a failover: the reattach tells the next leader what is unacked.
     Read {
-        /// Which, and whose.
+        /// The consumer and the acked messages.
         settle: SettleSeqs,
     },
 }
 
 impl Up {
-    /// Gives a question another number, which its answer will name.
+    /// Replaces the request id. Does nothing if the message is not a request.
     pub fn ask_as(&mut self, number: u64) {
         match self {
             Up::Attach { request, .. }
@@ -204,18 +220,18 @@ impl Up {
     }
 }
 
-/// A message on its way to a session's consumer.
+/// A message delivered to a session.
 #[derive(Debug, Clone)]
 pub struct Item {
-    /// The leader's number for it, 0 if it needs no acknowledgement.
+    /// The delivery number, or 0 if the message needs no acknowledgement.
     pub number: u64,
-    /// Its number in the queue.
+    /// The message's sequence number in its queue.
     pub seq: Seq,
-    /// It may have been delivered before.
+    /// The message may have been delivered before.
     pub redelivered: bool,
-    /// Times it came back, if the queue counts them.
+    /// How often the message was requeued, if the queue counts that.
     pub delivery_count: Option<u32>,
-    /// The message itself.
+    /// The message's routing data, properties and body.
     pub message: Message,
 }
 
@@ -226,96 +242,105 @@ impl PartialEq for Item {
     }
 }
 
-/// From the leader to a session.
+/// A message from the leader to a session.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Down {
-    /// These batches are committed and applied. It says nothing of those before: their answer may be lost.
+    /// The batches `first..=last` are committed and applied.
+    ///
+    /// This implies nothing about earlier batches: the message that reported them, and their
+    /// refused publishes, may have been lost.
     Committed {
-        /// Number of the first.
+        /// Number of the first batch.
         first: u64,
-        /// Number of the last.
+        /// Number of the last batch.
         last: u64,
-        /// Ops that a queue refused, by batch.
+        /// Publishes that a queue refused (`reject-publish`), as (batch number, op indexes).
         refused: Vec<(u64, Vec<u32>)>,
     },
-    /// A claimed consumer holds less than it claimed: some went elsewhere.
+    /// A reattached consumer has lost some of its unacked messages, for example to another
+    /// consumer.
     Claimed {
-        /// Which.
+        /// The reattached consumer.
         key: ConsumerKey,
-        /// The leader's number of each message that was claimed, in that order; 0: it is not the consumer's any more.
+        /// The new delivery number of each message in [`Claim::held`], in the same order; 0 for a
+        /// message that the consumer has lost.
         numbers: Vec<u64>,
     },
-    /// Answer to [`Up::Attach`].
+    /// Reply to [`ToLeader::Attach`].
     Attached {
-        /// Whose.
+        /// The request id.
         request: u64,
-        /// Otherwise an exclusive one is in the way.
+        /// Whether the consumer is attached. `false` means a conflict with an exclusive consumer.
         done: bool,
-        /// The number with which it goes on; `None`: its queue is no stream.
+        /// The offset at which a stream consumer starts; `None` for other queue types.
         next: Option<Seq>,
     },
-    /// What it is among the consumers of its queue.
+    /// Updates a consumer's single-active-consumer state.
     Stands {
-        /// Which.
+        /// The consumer concerned.
         key: ConsumerKey,
-        /// For the next leader; `None`: the queue has no single active consumer.
+        /// The state to pass to the next leader; `None` if the queue does not use single active
+        /// consumer.
         standing: Option<Standing>,
     },
-    /// It has something to get, and no place for it in its channel's window.
+    /// Asks for [`ToLeader::Grant`]: the queue has messages for a consumer that has no prefetch
+    /// slot.
     Wanted {
-        /// Whose.
+        /// The consumer that needs slots.
         key: ConsumerKey,
     },
-    /// Granted places that it had no use for.
+    /// Returns granted prefetch slots that the leader could not use.
     Unused {
-        /// Whose.
+        /// The consumer that the slots were granted to.
         key: ConsumerKey,
-        /// How many.
+        /// The number of slots returned.
         places: u32,
     },
-    /// Deliveries of a queue, in its order.
+    /// Deliveries from one queue, in queue order.
     Deliver {
-        /// To whom, and what.
+        /// Each delivery with its consumer.
         items: Vec<(ConsumerKey, Item)>,
     },
-    /// The queue is gone.
+    /// The leader has cancelled a consumer: its queue is deleted, or it could not be reattached.
     Cancelled {
-        /// Whose.
+        /// The cancelled consumer.
         key: ConsumerKey,
     },
-    /// Answer to [`Up::Cancel`]: nothing is delivered to it after this. To [`Up::Attach`]: the queue is gone.
+    /// Reply to [`ToLeader::Cancel`], after which the consumer gets no deliveries. Also the reply
+    /// to [`ToLeader::Attach`] if the queue is deleted.
     Ended {
-        /// Whose.
+        /// The request id.
         request: u64,
     },
-    /// Answer to [`Up::Get`].
+    /// Reply to [`ToLeader::Get`].
     Got {
-        /// Whose.
+        /// The request id.
         request: u64,
-        /// The message, and how many wait behind it.
+        /// The message and the number of ready messages left; `None` if the queue is empty.
         got: Option<(Item, u64)>,
     },
-    /// Answer to [`Up::Purge`], or to [`Up::Delete`].
+    /// Reply to [`ToLeader::Purge`], or to a [`ToLeader::Delete`] that succeeded.
     Purged {
-        /// Whose.
+        /// The request id.
         request: u64,
-        /// How many messages went.
+        /// The number of messages removed.
         messages: u64,
     },
-    /// Answer to [`Up::Counts`], or to [`Up::Delete`].
+    /// Reply to [`ToLeader::Counts`], or to a [`ToLeader::Delete`] whose condition failed.
     Counts {
-        /// Whose.
+        /// The request id.
         request: u64,
-        /// Messages that wait.
+        /// The number of ready messages.
         ready: u64,
-        /// Consumers.
+        /// The number of consumers.
         consumers: u32,
     },
-    /// It does not lead (any more): the session is to look for another.
+    /// The node does not lead in this term and era, or has dropped the session. The session must
+    /// look up the leader and reattach.
     NotLeading,
 }
 
-/// Bytes that are no message of this protocol.
+/// A decoding error, with the byte offset at which it occurred.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("malformed session message at byte {0}")]
 pub struct Malformed(pub usize);

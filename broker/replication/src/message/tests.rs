@@ -1,4 +1,4 @@
-//! Messages are what they were behind the wire.
+//! Encoding and decoding of session messages.
 
 use bytes::Bytes;
 use leveret_queue::{DeadReason, Message, Standing, Start};
@@ -39,7 +39,7 @@ fn attach() -> Attach {
     }
 }
 
-/// In place of what [`attach`] has.
+/// The stream offsets that [`attach`] does not cover.
 fn starts() -> Vec<Option<Start>> {
     vec![
         None,
@@ -195,7 +195,7 @@ fn bytes_of(up: &Up) -> Bytes {
 }
 
 #[test]
-fn what_was_encoded_is_decoded() {
+fn every_message_round_trips() {
     let with_start = |start| Up::Attach {
         request: 1,
         attach: Attach { start, ..attach() },
@@ -214,11 +214,11 @@ fn what_was_encoded_is_decoded() {
 }
 
 #[test]
-fn cut_and_damaged_bytes_are_refused_or_something_else_but_never_trusted() {
+fn truncated_input_is_rejected_and_corrupt_input_does_not_panic() {
     for up in ups() {
         let whole = bytes_of(&up);
         for end in 0..whole.len() {
-            // A batch's entry has no length of its own: the frame has.
+            // A batch's entry extends to the end of the frame, so a truncated batch can decode.
             if let Ok(other) = Up::decode(&whole.slice(..end)) {
                 assert!(matches!(other, Up::Batch { .. }), "{other:?}");
             }
@@ -244,7 +244,7 @@ fn cut_and_damaged_bytes_are_refused_or_something_else_but_never_trusted() {
 }
 
 #[test]
-fn a_count_without_its_items_allocates_nothing() {
+fn count_beyond_the_input_is_rejected_before_allocating() {
     let mut out = vec![4];
     out.extend_from_slice(&u32::MAX.to_le_bytes());
     assert_eq!(Down::decode(&Bytes::from(out)), Err(Malformed(1)));

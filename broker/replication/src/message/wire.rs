@@ -1,4 +1,4 @@
-//! How messages look between nodes.
+//! The wire format of session messages: a kind byte, then the variant's fields.
 
 use bytes::Bytes;
 
@@ -6,7 +6,8 @@ use super::codec::{ATTACH, ITEM, Put, Take, reason};
 use super::{Claim, Down, Malformed, Up};
 
 impl Up {
-    /// Appends its bytes. A batch's entry comes last and is answered instead of copied.
+    /// Appends the encoded message to `out`. A batch's entry is returned instead of copied, and the
+    /// caller must send it directly after `out`.
     #[must_use]
     pub fn encode(&self, out: &mut Vec<u8>) -> Option<Bytes> {
         let mut put = Put(out);
@@ -95,10 +96,10 @@ impl Up {
         None
     }
 
-    /// Decodes what [`Up::encode`] wrote.
+    /// Decodes the output of [`ToLeader::encode`].
     ///
     /// # Errors
-    /// An unknown kind, or lengths that do not add up.
+    /// Returns an error if the kind is unknown, a field is invalid or the lengths do not add up.
     pub fn decode(bytes: &Bytes) -> Result<Up, Malformed> {
         let mut take = Take {
             bytes,
@@ -184,7 +185,7 @@ impl Up {
 }
 
 impl Down {
-    /// Appends its bytes.
+    /// Appends the encoded message to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let mut put = Put(out);
         match self {
@@ -212,13 +213,13 @@ impl Down {
                 done,
                 next,
             } => {
-                // Numbers begin with 1.
+                // Sequence numbers start at 1, so 0 encodes `None`.
                 put.u8(3).u64(*request).u8(u8::from(*done));
                 put.u64(next.unwrap_or(0));
             }
             Down::Deliver { items } => {
                 let bytes = items.iter().map(|(_, item)| item.message.encoded_len());
-                // At once: growing by doubling copies the bodies again.
+                // Reserve once: growing by doubling would copy the bodies again.
                 put.0
                     .reserve(bytes.sum::<usize>() + (8 + ITEM) * items.len());
                 put.u8(4).count(items.len());
@@ -265,10 +266,10 @@ impl Down {
         }
     }
 
-    /// Decodes what [`Down::encode`] wrote.
+    /// Decodes the output of [`FromLeader::encode`].
     ///
     /// # Errors
-    /// An unknown kind, or lengths that do not add up.
+    /// Returns an error if the kind is unknown, a field is invalid or the lengths do not add up.
     pub fn decode(bytes: &Bytes) -> Result<Down, Malformed> {
         let mut take = Take {
             bytes,

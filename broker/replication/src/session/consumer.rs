@@ -1,25 +1,25 @@
-//! A consumer, as its session knows it: what it holds, and the places that it takes.
+//! A session's state for one consumer: unacked messages, credit and prefetch slots.
 
 use leveret_queue::{ConsumerSpec, QueueId, Seq, Standing, Start, Tags};
 
 use super::CONSUMER_CREDIT_BYTES;
 use crate::message::{Attach, ConsumerKey};
 
-/// A message that a consumer of this session holds.
+/// An unacked message.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Held {
-    /// The leader's number; 0 when the message went elsewhere.
+    /// The leader's delivery number, or 0 if the consumer lost the message in a reattach.
     pub(super) number: u64,
     pub(super) seq: Seq,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
-    /// The leader has not answered.
+    /// The leader has not replied to the attach request yet.
     Attaching,
-    /// It gets deliveries.
+    /// The consumer receives deliveries.
     Attached,
-    /// It only holds.
+    /// The consumer only holds its unacked messages.
     Cancelled,
 }
 
@@ -30,21 +30,21 @@ pub(super) struct Consumer {
     pub(super) spec: ConsumerSpec,
     pub(super) cancel_on_failover: bool,
     pub(super) state: State,
-    /// By the numbers that the connection knows them by.
+    /// Unacked messages, by the numbers that the connection uses. These survive a failover.
     pub(super) held: Tags<Held>,
-    /// Bytes that were delivered and for which no new credit was given yet.
+    /// Delivered bytes that have not been returned to the leader as credit.
     pub(super) owed: u32,
-    /// Messages whose acknowledgements were to leave a little later, and are not known to be committed.
+    /// The number of acks that were sent with a delay and are not known to be committed.
     pub(super) later: usize,
-    /// Number of the last batch with some of them.
+    /// Number of the last batch with delayed acks.
     pub(super) later_in: u64,
-    /// Places of its channel's window that the leader has for it.
+    /// Slots of the channel's shared prefetch window that the leader holds for this consumer.
     pub(super) granted: u32,
-    /// The leader has something for it and waits for a place.
+    /// The leader has messages for this consumer and waits for a prefetch slot.
     pub(super) wanted: bool,
-    /// What the leader says of it, for the next one.
+    /// The single-active-consumer state from the leader, kept for the next reattach.
     pub(super) standing: Option<Standing>,
-    /// The leader's number for the next delivery of a stream.
+    /// The delivery number that a stream consumer expects next.
     pub(super) next: u64,
 }
 
@@ -53,7 +53,7 @@ impl Consumer {
         self.held.add(Held { number, seq })
     }
 
-    /// Places of its channel's window that it takes.
+    /// The slots of the channel's shared prefetch window that this consumer occupies.
     pub(super) fn places(&self) -> u32 {
         u32::try_from(self.held.len()).unwrap_or(u32::MAX) + self.granted
     }
@@ -75,15 +75,17 @@ impl Consumer {
         }
     }
 
-    /// Whether a delivery follows the last one. One of a stream that went with a link comes again behind the last message that was had, once the leader has
-    /// heard the claim. Until then he goes on behind what is missing.
+    /// Whether to accept a delivery. A stream consumer accepts only the next delivery number.
+    ///
+    /// After a reconnect has lost stream deliveries, the leader keeps sending later ones until it
+    /// gets the reattach. It then resumes after the last message that the consumer received.
     pub(super) fn follows(&mut self, number: u64) -> bool {
         let follows = self.spec.start.is_none() || number == self.next;
         self.next += u64::from(follows);
         follows
     }
 
-    /// It has had a message of its stream: whoever leads next begins behind it.
+    /// Records a stream consumer's position, so that the next leader resumes after `seq`.
     pub(super) fn read(&mut self, seq: Seq) {
         if let Some(start) = &mut self.spec.start {
             *start = Start::After(seq);

@@ -1,4 +1,4 @@
-//! What a leader says.
+//! Handles messages from the leader: commits, replies and deliveries.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,11 +13,11 @@ use super::state::{Batch, Inner, note_arrival, same};
 use super::{CREDIT_PART_BYTES, Leader, Session};
 use crate::message::{ConsumerKey, Down, Item, Up};
 
-/// Connections for which deliveries gather: of a stream thousands get the same message, and to look through all of them for each would take longer than all
-/// else.
+/// Limit on connections for which deliveries are batched at a time. Thousands of stream consumers
+/// can get the same message, and a linear search through all of them would dominate.
 const LINKS_MAX: usize = 16;
 
-/// Passes on what has gathered.
+/// Hands the batched deliveries to their connections.
 fn pass_on(links: &mut Vec<(Arc<dyn Link>, Vec<Delivery>)>) {
     for (link, mut deliveries) in links.drain(..) {
         link.deliver(&mut deliveries);
@@ -25,7 +25,7 @@ fn pass_on(links: &mut Vec<(Arc<dyn Link>, Vec<Delivery>)>) {
 }
 
 impl Session {
-    /// Takes what a leader said. Of another than the present one it is void.
+    /// Handles a message from a leader. Ignores it unless `from` is the current leader.
     pub fn receive(&self, from: Leader, down: Down) {
         let mut inner = self.inner.lock();
         if inner.leader != Some(from) {
@@ -37,7 +37,8 @@ impl Session {
                 last,
                 refused,
             } => {
-                // The answer to one before it went with a link: the claim over the next one brings both.
+                // Ignore a report that skips a batch. The earlier report was lost in a reconnect,
+                // and the reattach brings both again.
                 let is_next = |batch: &Batch| batch.number >= first;
                 if inner.uncommitted.front().is_none_or(is_next) {
                     return self.commit(inner, last, refused);
@@ -45,7 +46,8 @@ impl Session {
             }
             Down::Claimed { key, numbers } => {
                 if let Some(consumer) = inner.consumer(key) {
-                    // What was settled since is not there any more; the claim gave numbers from 1 on.
+                    // The reattach numbered the unacked messages from 1. Some may have been settled
+                    // since.
                     for held in consumer.held.iter_mut() {
                         let at = held.number.checked_sub(1).map(|at| at as usize);
                         if let Some(number) = at.and_then(|at| numbers.get(at)) {
@@ -66,7 +68,8 @@ impl Session {
                     inner.grant(self.group, key);
                 }
                 if inner.consumer(key).is_some_and(|c| c.wanted) {
-                    // What waits for it is for others.
+                    // No slot is free. Say so, so that the leader offers the messages to other
+                    // consumers.
                     inner.send(Up::Grant { key, places: 0 });
                 }
             }
@@ -79,12 +82,13 @@ impl Session {
                 }
             }
             Down::Cancelled { key } => {
-                // Its queue is gone, and what it held with it.
+                // The consumer's unacked messages are gone with its queue.
                 if let Some(gone) = inner.remove(key)
                     && gone.state == State::Attached
                     && !gone.spec.passive
                 {
-                    // Under the lock: once its client cancels it, nothing more may come for it.
+                    // Under the lock, so that nothing reaches the consumer after its client cancels
+                    // it.
                     gone.spec.link.cancelled(gone.spec.handle);
                 }
             }
@@ -154,7 +158,7 @@ impl Session {
                 Some(_) | None => {}
             }
         }
-        // Never backwards, and never past what was sent.
+        // The committed number never decreases and never exceeds the last batch sent.
         let known = number.min(inner.last);
         self.committed.fetch_max(known, Ordering::AcqRel);
         drop(inner);
@@ -175,7 +179,7 @@ impl Session {
             inner.remove(key);
             return open.ticket.complete(QueueReply::Attached(None));
         }
-        // A connection that ended meanwhile has forgotten its question.
+        // The session holds the only reference, so the connection that asked has closed.
         if Arc::strong_count(&open.ticket) == 1 {
             inner.remove(key);
             inner.send(Up::Release { key });
@@ -184,7 +188,8 @@ impl Session {
         if let Some(consumer) = inner.consumer(key) {
             consumer.state = State::Attached;
             if let Some(next) = next {
-                // What comes before the first delivery is not to be missed, should the leader go before that.
+                // Record the start offset, so that a failover before the first delivery skips
+                // nothing.
                 consumer.read(next.saturating_sub(1));
             }
             let slot = ConsumerSlot::from_key(key);
@@ -229,13 +234,13 @@ impl Session {
         mut inner: MutexGuard<'a, Inner>,
         items: Vec<(ConsumerKey, Item)>,
     ) {
-        // What consumers of one connection get is in the queue's order.
+        // Batch by connection, so that the consumers of one connection see the queue's order.
         let mut links: Vec<(Arc<dyn Link>, Vec<Delivery>)> = Vec::new();
         let mut owing: Vec<ConsumerKey> = Vec::new();
         let mut arrived = Vec::new();
         for (key, item) in items {
-            // One that is not attached yet would have it before its client hears that, and the next leader is not told of what it holds: it was
-            // under way when the link broke over which the answer came.
+            // Skip consumers that are still attaching: the reply was lost in a reconnect. The
+            // delivery would precede `consume-ok`, and a reattach would not report it.
             let attached = |c: &&mut Consumer| c.state != State::Attaching;
             let Some(consumer) = inner.consumer(key).filter(attached) else {
                 continue;
@@ -258,7 +263,8 @@ impl Session {
                 if let Some(limiter) = &consumer.spec.limiter {
                     match consumer.granted.checked_sub(1) {
                         Some(rest) => consumer.granted = rest,
-                        // It was on its way when the window began to hold.
+                        // The delivery was in flight when the shared window was set, so it has no
+                        // slot yet.
                         None => limiter.occupy(1),
                     }
                 }
@@ -276,7 +282,8 @@ impl Session {
             match links.iter_mut().find(|(known, _)| Arc::ptr_eq(known, link)) {
                 Some((_, deliveries)) => deliveries.push(delivery),
                 None => {
-                    // Under the lock, so that deliveries reach the connection in the order in which they were held.
+                    // Deliver under the lock, so that the connection gets messages in the order of
+                    // their numbers.
                     if links.len() >= LINKS_MAX {
                         pass_on(&mut links);
                     }

@@ -1,4 +1,4 @@
-//! Another leader: what it is told.
+//! Leader changes: reattaching consumers, and resending uncommitted batches and pending requests.
 
 use leveret_queue::{Seq, Settle};
 use parking_lot::MutexGuard;
@@ -10,12 +10,13 @@ use super::{CONSUMER_CREDIT_BYTES, Leader, Session};
 use crate::message::{Claim, ConsumerKey, Up};
 
 impl Session {
-    /// Somebody leads, or nobody is known to: what is not committed, and what is held, is told to the new one.
+    /// Sets the group's leader, or `None` if it is unknown, and reattaches to a new one. Ignores a
+    /// leader older than the last one followed.
     pub fn lead_by(&self, leader: Option<Leader>) {
         self.follow(self.inner.lock(), leader);
     }
 
-    /// A node leads no more. `false`: somebody else does by now, or nobody was known to.
+    /// Clears the leader if it is on `node`. Returns whether it was.
     pub fn not_led_by(&self, node: u64) -> bool {
         let inner = self.inner.lock();
         let has_led = inner.leader.is_some_and(|leader| leader.node == node);
@@ -32,7 +33,8 @@ impl Session {
         let reign = |leader: Leader| (leader.term, leader.era);
         let last = inner.followed.map(reign);
         if leader.is_some_and(|next| Some(reign(next)) < last) {
-            // Two have announced themselves at the same moment. Should the earlier one not know yet that he leads no more, he goes without a word.
+            // Two announcements crossed. The older leader steps down without notifying the session,
+            // so following it would stall the session.
             return;
         }
         inner.forget_unheard();
@@ -42,7 +44,7 @@ impl Session {
         let Some(next) = leader else {
             return self.pump(inner);
         };
-        // One that begins anew after its link broke is no failover.
+        // A new era on the same node and in the same term is not a failover.
         let before = inner.followed.replace(next);
         let failover = before.is_some_and(|l| (l.node, l.term) != (next.node, next.term));
         let mut claims = Vec::new();
@@ -58,7 +60,7 @@ impl Session {
                 continue;
             };
             if failover && consumer.cancel_on_failover && consumer.state == State::Attached {
-                // RabbitMQ extension: what it holds goes back, marked redelivered.
+                // `x-cancel-on-ha-failover`: its unacked messages are requeued as redelivered.
                 consumer.spec.link.cancelled(consumer.spec.handle);
                 if let Some(limiter) = &consumer.spec.limiter {
                     limiter.release(consumer.places());
@@ -81,7 +83,8 @@ impl Session {
                 }
             }
             consumer.next = number + 1;
-            // What is held back of this leader's credit, and given later: no more than there is.
+            // The reattach withholds `owed` from the initial credit and returns it later, so it
+            // must not exceed that credit.
             consumer.owed = consumer.owed.min(CONSUMER_CREDIT_BYTES);
             let attach = consumer.attach(key);
             claims.push(Claim { attach, held });
@@ -104,8 +107,9 @@ impl Session {
             claims,
         });
         let mut resent: Vec<Up> = inner.uncommitted.iter().map(Batch::up).collect();
-        // Asked anew, under new numbers: the same leader may have answered the first asking, and that may come yet. It would be taken for the
-        // second one's answer, and a message that this one brings would be nobody's.
+        // Resend requests under new ids. The same leader's reply to the first attempt may still
+        // arrive. It would be taken for the reply to the second, and a message in the real reply
+        // would have no holder.
         for mut open in std::mem::take(&mut inner.requests).into_values() {
             inner.last_request += 1;
             let request = inner.last_request;

@@ -1,12 +1,20 @@
-//! A node's end of what its connections do with the queues of one group.
+//! The client side of a queue group: one *session* per node and group.
 //!
-//! Owned by the node, called by connections (submit, attach, settle, ...) and by whoever hears from the group's leader
-//! ([`Session::receive`], [`Session::lead_by`]). It numbers what must be applied once and keeps it until the leader says that it is
-//! committed; it knows what its consumers hold, so that a new leader can be told. It knows nothing of Raft.
+//! All connections of a node use a group's queues through its [`Session`], whether the leader is
+//! local or remote. A session is identified by its node id and boot number, so it lasts as long as
+//! the process. It knows nothing of Raft. Connections call `submit`, `attach`, `get` and the like;
+//! the node calls [`Session::receive`] and [`Session::lead_by`].
 //!
-//! Invariants: numbers go to a leader in order and without gaps; a consumer's held messages have ascending numbers, the
-//! connection's own, which never change, while the leader's numbers begin anew with each leader. What needs no acknowledgement from
-//! a client is settled by the session when it has arrived: neither lost on the way nor given again, whoever leads next.
+//! Publishes and settles travel in numbered *batches*, which the session keeps until the leader
+//! reports them committed. When the leader changes, the session *reattaches*: it reports its
+//! consumers and their unacked messages, and resends its uncommitted batches and pending requests.
+//!
+//! # Invariants
+//! - Batches go to a leader in the order of their numbers, without gaps.
+//! - A connection knows a consumer's unacked messages by ascending numbers that never change. The
+//!   leader's delivery numbers restart with every reattach.
+//! - The session itself acks a no-ack delivery when it arrives, so a failover neither loses it in
+//!   transit nor delivers it again.
 
 mod consumer;
 mod hear;
@@ -31,44 +39,51 @@ use self::consumer::{Consumer, State};
 use self::state::{Batch, Inner};
 use super::message::{SessionId, Up};
 
-/// Bytes of deliveries that one consumer may have under way from its leader.
+/// Limit on the bytes of deliveries in flight from the leader to one consumer.
 pub const CONSUMER_CREDIT_BYTES: u32 = 256 << 10;
-/// New credit is given in parts of at least so much: for each delivery it would wake the leader's node once more.
+/// The smallest amount of credit returned at a time. Returning it per delivery would wake the
+/// leader's node each time.
 const CREDIT_PART_BYTES: u32 = CONSUMER_CREDIT_BYTES / 8;
-/// What one thread sends before another one goes on: while many have something, there is always more.
+/// Messages that one thread sends before it hands over to another task. In a busy session the send
+/// queue never runs empty.
 const SENDS_MAX: u32 = 64;
 
-/// Ops of a batch that queues refused; filled when it is committed.
+/// Receives the indexes of a batch's refused publishes when the batch is committed.
 pub type Refused = Arc<Mutex<Vec<u32>>>;
 
-/// Who leads a group, and since when. Deliveries and answers of another term or era are void.
+/// Identifies one period of a group's leadership. Sessions ignore messages from any other term or
+/// era.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Leader {
-    /// The node.
+    /// The leader's node id.
     pub node: u64,
-    /// Raft's term.
+    /// The Raft term.
     pub term: u64,
-    /// A leader that begins anew within its term has the next era.
+    /// The era, which rises whenever the node resets its leader state, even within a term.
     pub era: u64,
 }
 
-/// How a session reaches its leader. Messages arrive in the order of the calls, or the leader is soon another one.
+/// Carries a session's messages to its leader. Messages arrive in call order; after a loss, the
+/// session is soon told to reattach.
 pub trait Transport: Send + Sync {
-    /// Sends, or drops what cannot be sent: a session begins anew with its next leader.
+    /// Sends a message, or drops it if the leader is unreachable. The next reattach resends what
+    /// matters.
     fn send(&self, to: Leader, group: GroupId, from: SessionId, up: Up);
-    /// The same, of what the leader can do without for some milliseconds. What is sent next does not overtake it.
+    /// Like `send`, but may delay the message by a few milliseconds. Later messages do not overtake
+    /// it.
     fn send_later(&self, to: Leader, group: GroupId, from: SessionId, up: Up) {
         self.send(to, group, from, up);
     }
-    /// Consumers of this node that waited for a place in their channel's window may go on.
+    /// Resumes local consumers that waited for a slot in their channel's shared prefetch window.
     fn wake(&self, waiters: Vec<Waiter>);
-    /// Has [`Session::go_on`] called soon, on another turn. `false`: nobody can, and who asks goes on himself.
+    /// Asks another task to call [`Session::go_on`] soon. Returns `false` if there is none, in
+    /// which case the caller continues itself.
     fn relieve(&self, _group: GroupId) -> bool {
         false
     }
 }
 
-/// See the module.
+/// A node's session with the leader of one queue group, shared by all of the node's connections.
 pub struct Session {
     id: SessionId,
     group: GroupId,
@@ -84,7 +99,7 @@ impl std::fmt::Debug for Session {
 }
 
 impl Session {
-    /// A session without a leader.
+    /// Creates a session that has no leader yet.
     pub fn new(id: SessionId, group: GroupId, transport: Arc<dyn Transport>) -> Session {
         Session {
             id,
@@ -95,23 +110,23 @@ impl Session {
         }
     }
 
-    /// Batches up to this number are committed.
+    /// The number up to which all batches are committed.
     #[inline]
     pub fn committed(&self) -> u64 {
         self.committed.load(Ordering::Acquire)
     }
 
-    /// Who leads, as far as the session knows.
+    /// The current leader, if one is known.
     pub fn leader(&self) -> Option<Leader> {
         self.inner.lock().leader
     }
 
-    /// Who was followed last, also if nobody is known to lead now.
+    /// The most recent leader, even if none is known now.
     pub fn followed(&self) -> Option<Leader> {
         self.inner.lock().followed
     }
 
-    /// Sends what is to be sent, in order: one thread at a time.
+    /// Unlocks and sends the queued messages in order. Only one thread sends at a time.
     fn pump<'a>(&'a self, mut inner: MutexGuard<'a, Inner>) {
         let wakes = std::mem::take(&mut inner.wakes);
         if inner.pumping {
@@ -131,7 +146,8 @@ impl Session {
             }
             sent += 1;
             inner = self.inner.lock();
-            // Who sends serves a client, another node or the group's log, which would wait for as long as others are busy.
+            // Hand over: this thread serves a client, a peer or the group's log, which would starve
+            // while other threads keep submitting.
             if sent.is_multiple_of(SENDS_MAX)
                 && !inner.up.is_empty()
                 && self.transport.relieve(self.group)
@@ -146,13 +162,15 @@ impl Session {
         }
     }
 
-    /// Sends what another thread has left ([`Transport::relieve`]).
+    /// Sends the messages that another thread left after [`Transport::relieve`].
     pub fn go_on(&self) {
         self.pump(self.inner.lock());
     }
 
-    /// Publishes and settles. The batch is safe once [`Session::committed`] has reached the number that is answered (0: there was nothing in
-    /// it); `who` is woken then, and `refused` has the ops that a queue refused.
+    /// Submits publishes and settles as one batch. Returns its number, or 0 if it is empty.
+    ///
+    /// The batch is committed once [`Session::committed`] reaches that number. `refused` then holds
+    /// the publishes that a queue refused, and `who` is notified.
     pub fn submit(
         &self,
         entry: Option<EntryBuilder>,
@@ -163,7 +181,11 @@ impl Session {
         self.submit_batch(entry, settles, who, refused, false, false)
     }
 
-    /// [`Session::submit`], for a client. `is_awaited`: it waits for the confirms of all that is published, or for those of messages that came with these settles.
+    /// Like [`Session::submit`], on behalf of a client.
+    ///
+    /// `is_awaited` means that the client waits for confirms: of all messages in `entry`, or of
+    /// messages that it sent together with these settles. Otherwise a batch of only acks may be
+    /// sent with a short delay.
     pub fn submit_as(
         &self,
         entry: Option<EntryBuilder>,
@@ -175,7 +197,7 @@ impl Session {
         self.submit_batch(entry, settles, who, refused, is_awaited, !is_awaited)
     }
 
-    /// `may_wait`: nobody waits for settles that come alone.
+    /// `may_wait` allows a batch without publishes to be sent with a short delay.
     fn submit_batch(
         &self,
         entry: Option<EntryBuilder>,
@@ -213,20 +235,24 @@ impl Session {
         number
     }
 
-    /// This node's clients were sent away, and publish elsewhere what was not confirmed. What they have published here comes once there is a leader, which may
-    /// be hours later: not what they waited for.
+    /// Adjusts the uncommitted batches after this node has disconnected its clients.
+    ///
+    /// Those clients republish unconfirmed messages on another node, while the batches here commit
+    /// when a leader is back, possibly hours later. Publishes whose confirms a closed connection
+    /// waited for are dropped. All others are marked as possible duplicates.
     pub fn clients_left(&self) {
         let mut inner = self.inner.lock();
         for batch in &mut inner.uncommitted {
             match batch.is_unheard() {
-                // Its number is awaited. Should an earlier leader have had it committed, that one counts.
+                // Keep the empty batch, since numbers must have no gaps. If a previous leader
+                // committed the original, the original counts.
                 true => batch.entry = Bytes::new(),
                 false => batch.may_be_again(),
             }
         }
     }
 
-    /// Attaches a consumer; the ticket is answered with its slot.
+    /// Attaches a consumer. The reply carries its slot.
     pub fn attach(
         &self,
         queue: QueueId,
@@ -268,7 +294,7 @@ impl Session {
         self.pump(inner);
     }
 
-    /// basic.cancel: the ticket is answered when everything that was delivered to it is here.
+    /// `basic.cancel`. The reply comes after all deliveries to the consumer have arrived.
     pub fn cancel(&self, slot: ConsumerSlot, ticket: &Arc<impl Reply>) {
         let mut inner = self.inner.lock();
         let key = slot.key();
@@ -281,9 +307,9 @@ impl Session {
         self.pump(inner);
     }
 
-    /// The consumer's channel is about to go ([`Session::release`]): it gets nothing more.
+    /// Stops deliveries to a consumer whose channel is closing. [`Session::release`] follows.
     pub fn silence(&self, slot: ConsumerSlot) {
-        /// Its answer is nobody's.
+        /// Request id 0 matches no pending request, so the reply is ignored.
         const REQUEST: u64 = 0;
         let mut inner = self.inner.lock();
         let key = slot.key();
@@ -299,7 +325,7 @@ impl Session {
         self.pump(inner);
     }
 
-    /// The consumer's channel is gone: what it holds returns to the queue.
+    /// Removes a consumer whose channel has closed, and requeues its unacked messages.
     pub fn release(&self, slot: ConsumerSlot) {
         let mut inner = self.inner.lock();
         let key = slot.key();
@@ -309,7 +335,8 @@ impl Session {
         self.pump(inner);
     }
 
-    /// basic.get.
+    /// `basic.get`. `holder` is the passive consumer that is to hold the message until it is
+    /// settled.
     pub fn get(&self, queue: QueueId, holder: Option<ConsumerSlot>, ticket: &Arc<impl Reply>) {
         self.ask(ticket, |request| Up::Get {
             request,
@@ -318,12 +345,13 @@ impl Session {
         });
     }
 
-    /// queue.purge.
+    /// `queue.purge`. The reply carries the number of messages removed.
     pub fn purge(&self, queue: QueueId, ticket: &Arc<impl Reply>) {
         self.ask(ticket, |request| Up::Purge { request, queue });
     }
 
-    /// Messages and consumers. `touch`: the queue is declared.
+    /// Asks for a queue's message and consumer counts. `touch` restarts its `x-expires` timer, as a
+    /// declare does.
     pub fn counts(&self, queue: QueueId, touch: bool, ticket: &Arc<impl Reply>) {
         self.ask(ticket, |request| Up::Counts {
             request,
@@ -332,8 +360,8 @@ impl Session {
         });
     }
 
-    /// queue.delete if the queue is empty, or unused: its leader decides. The answer is as that of a purge once it is gone; messages and
-    /// consumers: it stays.
+    /// Conditional `queue.delete`, decided by the leader. The reply is that of a purge once the
+    /// queue is deleted, or the queue's counts if a condition fails.
     pub fn delete(
         &self,
         queue: QueueId,
@@ -355,14 +383,14 @@ impl Session {
         self.pump(inner);
     }
 
-    /// A dead letter of one of the group's queues is safe at its targets.
+    /// Reports that a dead letter from one of the group's queues is committed in its targets.
     pub fn dead_lettered(&self, queue: QueueId, seq: Seq, reason: DeadReason) {
         let mut inner = self.inner.lock();
         inner.send(Up::DeadLettered { queue, seq, reason });
         self.pump(inner);
     }
 
-    /// A consumer's connection has room again.
+    /// Returns credit and grants prefetch slots for a consumer that can take deliveries again.
     pub fn resume(&self, slot: ConsumerSlot) {
         let mut inner = self.inner.lock();
         let key = slot.key();
@@ -376,7 +404,7 @@ impl Session {
         self.pump(inner);
     }
 
-    /// A consumer comes under its channel's window.
+    /// Puts a consumer under its channel's shared prefetch window.
     pub fn share_window(&self, slot: ConsumerSlot, limiter: &Arc<Limiter>) {
         let mut inner = self.inner.lock();
         let key = slot.key();
@@ -390,7 +418,8 @@ impl Session {
         self.pump(inner);
     }
 
-    /// A consumer, for listings; `None` if there is none any more.
+    /// Describes a consumer for listings. Returns `None` unless it is attached and receives
+    /// deliveries.
     pub fn consumer_view(&self, slot: ConsumerSlot) -> Option<ConsumerView> {
         let mut inner = self.inner.lock();
         let consumer = inner.consumer(slot.key())?;

@@ -1,4 +1,5 @@
-//! What a session keeps until a leader has committed or answered it.
+//! The state behind a session's lock: uncommitted batches, pending requests, consumers and the send
+//! queue.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -21,22 +22,23 @@ pub(super) struct Batch {
     pub(super) number: u64,
     pub(super) settles: Vec<SettleSeqs>,
     pub(super) entry: Bytes,
-    /// Its messages are marked as such that may have come before.
+    /// The batch's messages are marked as possible duplicates.
     pub(super) again: bool,
-    /// Its client waits for the confirms of all its messages.
+    /// The client waits for the confirms of all messages in the batch.
     pub(super) is_awaited: bool,
     pub(super) who: Option<Arc<dyn Notify>>,
     pub(super) refused: Option<Refused>,
 }
 
 impl Batch {
-    /// Whether the connection is over that was to confirm its messages: nobody can be told any more that they are safe.
+    /// Whether the connection that waited to confirm this batch has closed.
     pub(super) fn is_unheard(&self) -> bool {
         let refused = self.refused.as_ref();
         self.is_awaited && refused.is_some_and(|refused| Arc::strong_count(refused) == 1)
     }
 
-    /// Marks its messages: who published them does so again elsewhere.
+    /// Marks the batch's messages as possible duplicates, because their publisher may republish
+    /// them on another node.
     pub(super) fn may_be_again(&mut self) {
         if std::mem::replace(&mut self.again, true) || self.entry.is_empty() {
             return;
@@ -47,7 +49,8 @@ impl Batch {
         }
     }
 
-    /// Whoever gave a message back and got it again holds it: the next leader is not to take it from him.
+    /// Removes from the batch's requeues the messages that the same consumer has since received
+    /// again. The next leader would otherwise take them from the consumer.
     pub(super) fn keep_what_came_again(&mut self, held: &FxHashSet<(ConsumerKey, Seq)>) {
         for settle in &mut self.settles {
             let Some(key) = settle.consumer.filter(|_| settle.how == Settle::Requeue) else {
@@ -80,7 +83,7 @@ impl Batch {
     }
 }
 
-/// A request without an answer.
+/// A request that awaits its reply.
 #[derive(Debug)]
 pub(super) struct Open {
     pub(super) up: Up,
@@ -90,28 +93,29 @@ pub(super) struct Open {
 #[derive(Default)]
 pub(super) struct Inner {
     pub(super) leader: Option<Leader>,
-    /// The last leader that there was.
+    /// The most recent leader, kept while `leader` is `None`.
     pub(super) followed: Option<Leader>,
-    /// Number of the last batch.
+    /// Number of the last batch submitted.
     pub(super) last: u64,
     pub(super) uncommitted: VecDeque<Batch>,
     pub(super) consumers: Vec<Option<Consumer>>,
     pub(super) generation: u32,
     pub(super) requests: BTreeMap<u64, Open>,
-    /// So many of them make it look for those that nobody waits for.
+    /// The number of pending requests that triggers the next sweep for abandoned ones.
     pub(super) requests_max: usize,
     pub(super) last_request: u64,
-    /// What is to be sent, and whether it may leave a little later.
+    /// The send queue. The flag allows a message to be delayed.
     pub(super) up: VecDeque<(Leader, Up, bool)>,
     pub(super) pumping: bool,
-    /// Who waits for places that came free.
+    /// Consumers to wake, outside the lock, because prefetch slots were freed.
     pub(super) wakes: Vec<Waiter>,
 }
 
-/// Open requests from which on a session looks for those that nobody waits for: without a leader none is answered.
+/// The lowest number of pending requests that triggers a sweep for abandoned ones. They pile up
+/// while there is no leader.
 const REQUESTS_SWEEP_MIN: usize = 1024;
 
-/// Adds a message to ranges of a consumer's: its number there, its number in the queue, how many.
+/// Appends a message to a list of (delivery number, sequence number, count) ranges.
 fn add(items: &mut Vec<(u64, Seq, u32)>, Held { number, seq }: Held) {
     match items.last_mut() {
         Some((first, first_seq, n))
@@ -123,7 +127,7 @@ fn add(items: &mut Vec<(u64, Seq, u32)>, Held { number, seq }: Held) {
     }
 }
 
-/// Notes that a message has arrived at a consumer whose client does not acknowledge it.
+/// Adds an ack for a message that has arrived at a no-ack consumer.
 pub(super) fn note_arrival(
     settles: &mut Vec<SettleSeqs>,
     queue: QueueId,
@@ -163,7 +167,7 @@ impl Inner {
         Some(gone)
     }
 
-    /// Places of a channel's window are free.
+    /// Frees slots of a channel's shared prefetch window.
     pub(super) fn free(&mut self, limiter: &Option<Arc<Limiter>>, places: u32) {
         if let Some(limiter) = limiter.as_ref().filter(|_| places > 0) {
             limiter.release(places);
@@ -171,7 +175,7 @@ impl Inner {
         }
     }
 
-    /// The leader that had places is gone.
+    /// Frees the prefetch slots that were granted to the previous leader.
     pub(super) fn take_grants_back(&mut self) {
         for consumer in self.consumers.iter_mut().flatten() {
             consumer.wanted = false;
@@ -183,7 +187,7 @@ impl Inner {
         }
     }
 
-    /// Gives the leader places for a consumer, if it waits for some and there are any.
+    /// Grants the leader free prefetch slots for a consumer, if the leader has asked for some.
     pub(super) fn grant(&mut self, group: GroupId, key: ConsumerKey) {
         let Some(consumer) = self.consumer(key).filter(|c| c.wanted) else {
             return;
@@ -204,7 +208,7 @@ impl Inner {
         }
     }
 
-    /// A consumer that was cancelled is kept only for what it holds.
+    /// Releases a cancelled consumer once it has no unacked messages.
     pub(super) fn release_if_empty(&mut self, key: ConsumerKey) {
         let empty = self
             .consumer(key)
@@ -225,9 +229,10 @@ impl Inner {
         }
     }
 
-    /// Whether the leader can do without these for a moment: it has much more to give to their consumers before it needs them.
+    /// Whether these settles can be delayed: they are all acks, and their consumers' prefetch
+    /// windows are far from full.
     pub(super) fn may_wait(&mut self, settles: &[SettleSeqs]) -> bool {
-        /// Part of a consumer's window that is held, or settled and perhaps not known to the leader.
+        /// Unacked messages and delayed acks may fill at most 1/8 of a consumer's window.
         const SHARE: usize = 8;
         let next = self.last + 1;
         let unsure = self.uncommitted.front().map_or(next, |batch| batch.number);
@@ -251,7 +256,8 @@ impl Inner {
         })
     }
 
-    /// Sends a batch under the next number, which is answered, and keeps it until it is committed.
+    /// Numbers a batch, queues it for sending and keeps it until it is committed. Returns its
+    /// number.
     pub(super) fn submit(&mut self, mut batch: Batch, may_wait: bool) -> u64 {
         self.last += 1;
         batch.number = self.last;
@@ -260,7 +266,7 @@ impl Inner {
         self.last
     }
 
-    /// Settles what has arrived at consumers whose clients acknowledge nothing.
+    /// Submits the acks for deliveries that have arrived at no-ack consumers.
     pub(super) fn settle_arrived(&mut self, settles: Vec<SettleSeqs>) {
         if !settles.is_empty() {
             let batch = Batch {
@@ -272,13 +278,15 @@ impl Inner {
                 who: None,
                 refused: None,
             };
-            // Their consumers have no windows.
+            // No-ack consumers have no prefetch window, so the acks can be delayed.
             self.submit(batch, true);
         }
     }
 
-    /// Forgets what connections have asked that are gone. Not while somebody leads: a consumer that he has still to attach could not be released yet, and
-    /// would hold messages for nobody. He answers, and what nobody waits for goes then.
+    /// Drops the pending requests of closed connections.
+    ///
+    /// Must not run while a leader is working on them: a consumer that it has yet to attach could
+    /// not be released, and would hold messages forever. In that case the reply cleans up.
     pub(super) fn forget_unheard(&mut self) {
         let mut unheard = Vec::new();
         self.requests.retain(|_, open| {
@@ -304,8 +312,8 @@ impl Inner {
         self.requests.insert(self.last_request, Open { up, ticket });
     }
 
-    /// Settles by sequence number what a connection settles by its own numbers.
-    /// Adds consumers to `emptied` that were kept for these alone.
+    /// Translates a connection's settles into the leader's delivery and sequence numbers. Adds
+    /// cancelled consumers that now hold nothing to `emptied`.
     pub(super) fn resolve(
         &mut self,
         ranges: &[SettleRange],

@@ -1,4 +1,4 @@
-//! A session with a leader that says what a test wants.
+//! Tests of a session against a scripted leader.
 
 use std::sync::{OnceLock, Weak};
 
@@ -58,7 +58,7 @@ impl Reply for Slot {
     }
 }
 
-/// What was sent, and who was woken.
+/// A transport that records sent messages and woken consumers.
 #[derive(Default)]
 struct Sent {
     ups: Mutex<Vec<Up>>,
@@ -82,7 +82,7 @@ impl Transport for Sent {
 }
 
 impl Sent {
-    /// Number of the last question.
+    /// The id of the last request sent.
     fn asked(&self) -> u64 {
         let sent = self.ups.lock();
         let number = |up: &Up| match up {
@@ -93,7 +93,7 @@ impl Sent {
     }
 }
 
-/// A session without a leader, and what it sends.
+/// A session without a leader, and its transport.
 fn unled() -> (Session, Arc<Sent>) {
     let sent = Arc::new(Sent::default());
     let me = SessionId {
@@ -109,15 +109,15 @@ fn led() -> (Session, Arc<Sent>) {
     (session, sent)
 }
 
-/// The link to the leader broke and is there again.
+/// Simulates a reconnect to the same leader.
 fn link_breaks(session: &Session) {
     session.lead_by(None);
     session.lead_by(Some(LEADER));
 }
 
-/// Another one announces himself just as the last one is lost.
+/// A new leader can announce itself just as the previous one is reported lost.
 #[test]
-fn a_node_that_is_lost_takes_no_other_ones_leadership_along() {
+fn losing_a_node_clears_the_leader_only_if_it_led() {
     let (session, _) = led();
     assert!(!session.not_led_by(LEADER.node + 1));
     assert_eq!(session.leader(), Some(LEADER));
@@ -125,7 +125,7 @@ fn a_node_that_is_lost_takes_no_other_ones_leadership_along() {
     assert_eq!(session.leader(), None);
 }
 
-/// A consumer whose connection has no room.
+/// A consumer whose connection cannot take any deliveries.
 fn spec(limiter: Option<Arc<Limiter>>) -> ConsumerSpec {
     ConsumerSpec {
         limiter,
@@ -133,7 +133,7 @@ fn spec(limiter: Option<Arc<Limiter>>) -> ConsumerSpec {
     }
 }
 
-/// The answer to the last question.
+/// A successful reply to the last attach request.
 fn attached(sent: &Sent, next: Option<Seq>) -> Down {
     Down::Attached {
         request: sent.asked(),
@@ -174,7 +174,7 @@ fn message(bytes: u32) -> Message {
     EntryBuilder::single(&with_body(&[&new])).expect("a message")
 }
 
-/// The leader gives a consumer a message: the number of the delivery, and that of the message.
+/// Delivers a message of `bytes` bytes with the given delivery and sequence numbers.
 fn delivers(session: &Session, slot: ConsumerSlot, (number, seq): (u64, Seq), bytes: u32) {
     let item = Item {
         number,
@@ -202,9 +202,9 @@ fn entry() -> EntryBuilder {
     entry
 }
 
-/// Its node was cut off for an hour, and came back with messages that had been published again elsewhere.
+/// A node can return from a long partition with messages that were republished elsewhere.
 #[test]
-fn what_clients_publish_elsewhere_is_marked_when_it_comes_after_all() {
+fn publishes_of_disconnected_clients_are_resent_as_possible_duplicates() {
     let (session, sent) = led();
     session.submit(Some(entry()), &[], None, None);
     let is_marked = || {
@@ -226,9 +226,9 @@ fn what_clients_publish_elsewhere_is_marked_when_it_comes_after_all() {
     assert!(is_marked());
 }
 
-/// Else an RPC cast is done again when its node is back.
+/// Otherwise an RPC cast would run a second time when the node returns.
 #[test]
-fn what_a_client_waited_for_that_was_sent_away_does_not_come_later() {
+fn awaited_publishes_of_disconnected_clients_are_dropped() {
     let (session, sent) = led();
     let refused = Refused::default();
     session.submit_as(Some(entry()), &[], None, Some(&refused), true);
@@ -239,7 +239,7 @@ fn what_a_client_waited_for_that_was_sent_away_does_not_come_later() {
             other => panic!("{other:?}"),
         }
     };
-    // Its connection is there, and could confirm it yet.
+    // The connection is still open and could confirm the publish.
     session.clients_left();
     link_breaks(&session);
     assert_eq!(has_message(), (1, true));
@@ -249,9 +249,9 @@ fn what_a_client_waited_for_that_was_sent_away_does_not_come_later() {
     assert_eq!(has_message(), (1, false));
 }
 
-/// Its consumers got nothing, and its publishers no confirms, until there was another leader.
+/// Following a stale leader would stall deliveries and confirms until the next election.
 #[test]
-fn an_earlier_leader_is_not_followed_again() {
+fn stale_leader_is_ignored() {
     let (session, _) = led();
     let next = Leader {
         node: 3,
@@ -268,9 +268,9 @@ fn an_earlier_leader_is_not_followed_again() {
     assert_eq!(session.leader(), Some(next));
 }
 
-/// Clients come, wait for a while, and come again.
+/// Without a leader, clients time out, reconnect and ask again.
 #[test]
-fn what_nobody_waits_for_any_more_is_not_asked() {
+fn abandoned_requests_are_swept_and_not_sent() {
     const MANY: usize = 5000;
     let (session, sent) = unled();
     let waits = Slot::new();
@@ -288,7 +288,7 @@ fn what_nobody_waits_for_any_more_is_not_asked() {
 }
 
 #[test]
-fn an_answer_to_what_was_asked_before_the_link_broke_is_nobodys() {
+fn reply_to_a_request_from_before_a_reconnect_is_ignored() {
     let (session, sent) = led();
     let ticket = Slot::new();
     session.get(QUEUE, None, &ticket);
@@ -302,7 +302,7 @@ fn an_answer_to_what_was_asked_before_the_link_broke_is_nobodys() {
 }
 
 #[test]
-fn a_message_above_its_credit_gives_a_consumer_no_more_with_the_next_leader() {
+fn oversized_delivery_does_not_inflate_credit_after_reattach() {
     let (session, sent) = led();
     let slot = consumes(&session, &sent, None);
     delivers(&session, slot, (1, 1), 2 * CONSUMER_CREDIT_BYTES);
@@ -318,9 +318,9 @@ fn a_message_above_its_credit_gives_a_consumer_no_more_with_the_next_leader() {
     assert_eq!(given, CONSUMER_CREDIT_BYTES);
 }
 
-/// With each of them it would wake the leader's node, which has the next one to commit.
+/// Credit per message would wake the leader's node while it commits the next one.
 #[test]
-fn credit_for_small_messages_is_given_together() {
+fn credit_for_small_messages_is_batched() {
     const BYTES: u32 = CREDIT_PART_BYTES / 4;
     let (session, sent) = led();
     let link = Arc::new(Unlimited);
@@ -338,7 +338,7 @@ fn credit_for_small_messages_is_given_together() {
 }
 
 #[test]
-fn a_cancelled_consumer_goes_also_if_what_it_held_went_elsewhere() {
+fn cancelled_consumer_is_released_after_settling_a_lost_message() {
     let (session, sent) = led();
     let slot = consumes(&session, &sent, None);
     let key = slot.key();
@@ -351,9 +351,9 @@ fn a_cancelled_consumer_goes_also_if_what_it_held_went_elsewhere() {
     assert_eq!(sent.ups.lock().last(), Some(&Up::Release { key }));
 }
 
-/// The next leader would begin with what comes then, or with the stream's first message again.
+/// Otherwise the next leader would skip messages, or restart at the stream's beginning.
 #[test]
-fn who_reads_a_stream_claims_behind_what_it_had() {
+fn stream_consumer_reattaches_after_its_last_message() {
     let (session, sent) = led();
     let ticket = Slot::new();
     let spec = ConsumerSpec {
@@ -379,16 +379,16 @@ fn who_reads_a_stream_claims_behind_what_it_had() {
     };
     delivers(&session, slot, (1, 9), 10);
     assert_eq!(claimed(), [Some(Start::After(9))]);
-    // Message 10 went with the link, and the leader has not heard the claim yet.
+    // Message 10 was lost in the reconnect, and the leader has not got the reattach yet.
     delivers(&session, slot, (3, 11), 10);
     assert_eq!(claimed(), [Some(Start::After(9))]);
-    // An acknowledgement is nothing for the log.
+    // A stream ack does not go into the log.
     assert_eq!(session.submit(None, &[ack(slot, 1)], None, None), 0);
     assert!(matches!(sent.ups.lock().last(), Some(Up::Read { .. })));
 }
 
 #[test]
-fn who_is_asked_for_places_and_has_none_says_so() {
+fn full_prefetch_window_grants_zero_slots() {
     let (session, sent) = led();
     let window = Arc::new(Limiter::new(1));
     let keys = [(); 2].map(|()| consumes(&session, &sent, Some(Arc::clone(&window))).key());
@@ -400,7 +400,7 @@ fn who_is_asked_for_places_and_has_none_says_so() {
 }
 
 #[test]
-fn places_of_who_gets_nothing_for_them_are_for_those_that_wait() {
+fn unusable_prefetch_slots_go_to_waiting_consumers() {
     for queue_is_gone in [true, false] {
         let (session, sent) = led();
         let window = Arc::new(Limiter::new(1));
@@ -424,10 +424,10 @@ fn places_of_who_gets_nothing_for_them_are_for_those_that_wait() {
     }
 }
 
-/// The leader would wake for each, and has nothing to give before the next message comes. A narrow window it has to know to be open, and a wide one before
-/// all of it is acknowledged without its knowing.
+/// Each ack sent at once wakes the leader, which has nothing to deliver until the next publish. But
+/// the leader must learn of acks at once for a small window, and before a large one fills.
 #[test]
-fn acknowledgements_leave_later_unless_the_window_gets_narrow() {
+fn acks_are_delayed_unless_the_prefetch_window_fills() {
     for (prefetch, later) in [(0, 4), (100, 4), (16, 3), (2, 0)] {
         let (session, sent) = led();
         let spec = ConsumerSpec {
@@ -454,7 +454,7 @@ fn acknowledgements_leave_later_unless_the_window_gets_narrow() {
     }
 }
 
-/// Whenever something is sent another thread submits something, until so much was sent.
+/// `Busy` submits a new batch on every send, as a concurrent thread would, up to this many sends.
 const BUSY_SENDS: u64 = 1000;
 
 #[derive(Default)]
@@ -479,9 +479,9 @@ impl Transport for Busy {
     }
 }
 
-/// On many cores one client of a busy group, or another node, was served no more until all others rested.
+/// Otherwise one thread would send for all others, and starve its own client or peer.
 #[test]
-fn who_sends_for_others_is_relieved() {
+fn sending_thread_hands_over_after_its_limit() {
     let busy = Arc::new(Busy::default());
     let me = SessionId {
         node: 2,

@@ -12,7 +12,7 @@ use super::{Result, arg, expect_vhost, propose, rows};
 
 const PERMISSIONS: [&str; 3] = ["configure", "write", "read"];
 
-/// Both must be there, in the words of the commands that change permissions.
+/// Checks that the user and the virtual host exist, with the errors of the permission commands.
 fn expect_both(node: &Node, user: &str, vhost: &str) -> Result<(Name, Name)> {
     let topology = node.topology();
     if topology.user(user).is_none() {

@@ -1,4 +1,5 @@
-//! Whether the node serves: `stop_app`, `start_app`, `drain`, `revive`, and who asks whether it does.
+//! Commands that change or query the serving state: `stop_app`, `start_app`, `drain`, `revive`,
+//! `is_running` and related ones.
 
 use std::time::{Duration, Instant};
 
@@ -8,16 +9,16 @@ use serde_json::json;
 
 use super::{Result, node as this_node, patience_of};
 
-/// How long clients may take to go, groups to find other leaders, and listeners to open again.
+/// Timeout for clients to disconnect, leadership to move, or listeners to reopen.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How often it is looked.
+/// Interval between checks of the awaited condition.
 const LOOK: Duration = Duration::from_millis(20);
 
 fn refused(reason: impl AsRef<str>) -> Failure {
     Failure::new(exit::UNAVAILABLE, reason)
 }
 
-/// Waits until `done`; false: it is not.
+/// Polls until `done` holds. Returns false on timeout.
 fn until(done: impl Fn() -> bool) -> bool {
     let end = Instant::now() + PATIENCE;
     while !done() {
@@ -39,11 +40,12 @@ fn clients_go(node: &Node) -> Result<()> {
     }
 }
 
-/// `drain`: the node may be stopped then.
+/// `drain`: on success the node is safe to stop.
 pub fn drain(node: &Node, request: &Request) -> Result {
     let text = match node.mirror() {
         Some(mirror) => {
-            // Who was told that it takes too long does not expect the node to go later.
+            // Give up before the client does: after a timeout the operator does not expect a late
+            // drain.
             let patience = patience_of(request).unwrap_or(2 * PATIENCE);
             mirror.drain(patience.min(2 * PATIENCE)).map_err(refused)?;
             "it serves no clients and leads nothing, and is safe to stop"
@@ -58,7 +60,7 @@ pub fn drain(node: &Node, request: &Request) -> Result {
     Ok(Output::Message(text).into())
 }
 
-/// `revive`, `start_app`: it serves again.
+/// `revive` and `start_app`: the node serves clients again.
 pub fn revive(node: &Node) -> Result {
     if let Some(mirror) = node.mirror()
         && mirror.is_drained()
@@ -66,7 +68,8 @@ pub fn revive(node: &Node) -> Result {
         mirror.revive().map_err(refused)?;
     }
     node.away().set(Presence::Here);
-    // A node that hears no majority serves once it does; one that looks for its cluster is waited for.
+    // Do not wait for a node in a minority: it serves once it reaches a majority. Do wait for a
+    // node that is still looking for its cluster.
     let is_away = || {
         let mirror = node.mirror().filter(|_| node.waiting().is_none());
         mirror.is_some_and(|mirror| mirror.minority().is_some())
@@ -80,7 +83,7 @@ pub fn revive(node: &Node) -> Result {
     }
 }
 
-/// `suspend_listeners`: who is connected stays, and nobody else comes.
+/// `suspend_listeners`: refuses new connections and keeps the open ones.
 pub fn suspend(node: &Node) -> Result {
     node.away().suspend(true);
     match until(|| !node.away().is_listening()) {
@@ -89,7 +92,7 @@ pub fn suspend(node: &Node) -> Result {
     }
 }
 
-/// `resume_listeners`. A node that serves nobody for another reason goes on so.
+/// `resume_listeners`. A node that is drained, stopped or in a minority still does not listen.
 pub fn resume(node: &Node) -> Result {
     node.away().suspend(false);
     let serves_nobody = || {
@@ -103,7 +106,7 @@ pub fn resume(node: &Node) -> Result {
     }
 }
 
-/// `stop_app`: it is as if stopped, and its process goes on.
+/// `stop_app`: disconnects clients and gives up leadership, but keeps the process running.
 pub fn stop(node: &Node) -> Result {
     node.away().set(Presence::Stopped);
     if let Some(mirror) = node.mirror() {
@@ -118,15 +121,15 @@ pub fn start(node: &Node) -> Result {
     revive(node)
 }
 
-/// It has found its place, hears a majority of its cluster, and nobody has stopped it. RabbitMQ's application stops in a minority
-/// (`pause_minority`), so that its health checks fail.
+/// Whether the node has started, reaches a majority and is not stopped. Under `pause_minority`
+/// RabbitMQ stops its application in a minority, so its health checks fail there too.
 fn runs(node: &Node) -> bool {
     node.waiting().is_none()
         && !node.alarms().minority()
         && node.away().presence() != Presence::Stopped
 }
 
-/// `is_running`: the answer is no failure.
+/// `is_running`: succeeds whatever the answer is.
 pub fn is_running(node: &Node) -> Result {
     let (name, runs) = (node.name(), runs(node));
     let text = match runs {
@@ -138,7 +141,7 @@ pub fn is_running(node: &Node) -> Result {
     Ok(Output::Report { text, value }.into())
 }
 
-/// `is_booting`: the answer is no failure.
+/// `is_booting`: succeeds whatever the answer is.
 pub fn is_booting(node: &Node) -> Result {
     let stopped = node.away().presence() == Presence::Stopped;
     let (name, boots) = (node.name(), node.waiting().is_some() && !stopped);
@@ -167,7 +170,7 @@ pub fn check_running(node: &Node) -> Result {
     Err(refused(text).with_value(value))
 }
 
-/// `node_health_check`: it runs, and has no alarms.
+/// `node_health_check`: passes if the node is running and there are no alarms.
 pub fn health_check(node: &Node) -> Result {
     check_running(node)?;
     if let Some((name, resource)) = this_node::alarms(node).first() {
@@ -177,7 +180,7 @@ pub fn health_check(node: &Node) -> Result {
     Ok(Output::Message("Health check passed".to_owned()).into())
 }
 
-/// `wait`, once its process is there: done when it runs; the client asks again.
+/// `wait`: succeeds once the node is running. The client polls.
 pub fn waited_for(node: &Node) -> Result {
     match runs(node) {
         true => Ok(Output::Done.into()),

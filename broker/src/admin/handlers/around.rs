@@ -1,4 +1,5 @@
-//! What a node sees around it: how it was called, other nodes, names of machines, the cookie, ciphers.
+//! Diagnostics of the node's environment: command line, configured peers, host names, cookie hash
+//! and cipher suites.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -15,7 +16,7 @@ fn lines(all: &[String]) -> String {
     all.iter().map(|line| format!("{line}\n")).collect()
 }
 
-/// A word of a command line, without what nobody else must know.
+/// Masks the value of a secret setting in a command line word.
 fn shown(word: &str) -> String {
     let setting = word.strip_prefix("--set=").unwrap_or(word);
     match setting.split_once('=') {
@@ -36,7 +37,7 @@ pub fn arguments() -> Result {
     .into())
 }
 
-/// `discover_peers`: the nodes that the settings name.
+/// `discover_peers`: the nodes listed in the configuration.
 pub fn peers(node: &Node) -> Result {
     let named = &node.config().cluster.nodes;
     if named.is_empty() {
@@ -50,7 +51,7 @@ pub fn peers(node: &Node) -> Result {
     .into())
 }
 
-/// `erlang_cookie_hash`: the same on all nodes that have the same cookie, and RabbitMQ's of it.
+/// `erlang_cookie_hash`: the hash that RabbitMQ would print for the same cookie.
 pub fn cookie_hash(node: &Node) -> Result {
     let file = node.config().cluster.cookie_file.as_deref();
     let file = file.ok_or_else(|| {
@@ -64,7 +65,7 @@ pub fn cookie_hash(node: &Node) -> Result {
     Ok(Output::Report { text, value }.into())
 }
 
-/// A cipher suite as OpenSSL has it: `ECDHE-RSA-AES256-GCM-SHA384`.
+/// Converts an IANA cipher suite name to OpenSSL's, such as `ECDHE-RSA-AES256-GCM-SHA384`.
 fn openssl(name: &str) -> String {
     if let Some(rest) = name.strip_prefix("TLS13_") {
         return format!("TLS_{rest}");
@@ -77,7 +78,7 @@ fn openssl(name: &str) -> String {
     name.replace('_', "-")
 }
 
-/// `cipher_suites`: those of TLS 1.3 and 1.2, whether settings allow them or not.
+/// `cipher_suites`: all built-in TLS 1.3 and 1.2 suites, including those that settings disable.
 pub fn cipher_suites() -> Result {
     let provider = ring::default_provider();
     let suites = provider.cipher_suites.iter();

@@ -1,4 +1,5 @@
-//! Health checks, with RabbitMQ's words: what is wrong makes an exit code, and in JSON an object with the reason.
+//! Health checks in RabbitMQ's wording. A failed check has a non-zero exit code and a JSON object
+//! with the reason.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::time::Duration;
@@ -10,22 +11,23 @@ use serde_json::{Value, json};
 
 use super::{Result, arg, node as this_node};
 
-/// How long a port may take to accept.
+/// Timeout for connecting to one of the node's own listeners.
 const CONNECT: Duration = Duration::from_secs(10);
 
-/// It is well: `text` for people, for programs `ok`.
+/// A passed check: `text`, or `{"result": "ok"}` in JSON.
 pub(super) fn passed(text: String) -> Result {
     let text = format!("{text}\n");
     let value = json!({"result": "ok"});
     Ok(Output::Report { text, value }.into())
 }
 
-/// It is not: `text` for people, for programs `value`.
+/// A failed check: `text`, or `value` in JSON.
 pub(super) fn failed(text: impl AsRef<str>, value: Value) -> Failure {
     Failure::new(exit::UNAVAILABLE, text).with_value(value)
 }
 
-/// `check_if_node_is_quorum_critical`, and the same of mirrors: each queue is on all nodes.
+/// `check_if_node_is_quorum_critical` and `check_if_node_is_mirror_sync_critical`. They are the
+/// same check, because every node has a replica of every queue.
 pub fn critical(node: &Node) -> Result {
     let name = node.name();
     let alone = |text: String| {
@@ -66,10 +68,11 @@ pub fn critical(node: &Node) -> Result {
     }
 }
 
-/// Queues that a failed check names; it concerns all of them.
+/// Maximum queues listed by a failed quorum check. The failure applies to all queues.
 const NAMED_MAX: usize = 100;
 
-/// `await_online_quorum_plus_one`: done if the node can be spared; the client asks again.
+/// `await_online_quorum_plus_one`: succeeds if the node can stop without costing a quorum. The
+/// client polls.
 pub fn await_spare(node: &Node) -> Result {
     let Some(mirror) = node.mirror().filter(|mirror| mirror.voters().len() > 1) else {
         let text = "Target node seems to be the only one in a single node cluster, the command does not apply\n";
@@ -84,7 +87,7 @@ pub fn await_spare(node: &Node) -> Result {
     }
 }
 
-/// Alarms as lines: of this node only, or of all.
+/// Formats alarms, one per line.
 fn lines(alarms: &[(String, &'static str)]) -> String {
     let line = |(name, resource): &(String, &str)| match *resource {
         "memory" => format!("Memory alarm on node {name}"),
@@ -127,7 +130,7 @@ pub fn all_alarms(node: &Node) -> Result {
     check(node, &this_node::alarms(node), "alarms", none)
 }
 
-/// `alarms`: that there are some is no failure.
+/// `alarms`: succeeds even if alarms are raised.
 pub fn alarms(node: &Node) -> Result {
     let on = this_node::alarms(node);
     let text = match on.is_empty() {
@@ -156,7 +159,7 @@ fn joined<T: ToString>(all: &[T]) -> String {
     all.join(", ")
 }
 
-/// Where a listener is reached from the machine itself.
+/// The address to connect to for a local listener: a wildcard address becomes loopback.
 fn reached(address: SocketAddr) -> SocketAddr {
     let ip = match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
@@ -213,7 +216,7 @@ pub fn port(node: &Node, request: &Request) -> Result {
     Err(Failure::plain(exit::UNAVAILABLE, text).with_value(value))
 }
 
-/// `check_protocol_listener PROTOCOL`, by RabbitMQ's names and the ones that people use.
+/// `check_protocol_listener PROTOCOL`: accepts RabbitMQ's protocol names and their common aliases.
 pub fn protocol(node: &Node, request: &Request) -> Result {
     let (name, asked) = (node.name(), arg(request, 0)?);
     let meant = checks::protocol_meant(asked);
@@ -232,7 +235,8 @@ pub fn protocol(node: &Node, request: &Request) -> Result {
     Err(failed(text, value))
 }
 
-/// `check_virtual_hosts`: a virtual host is there on all nodes or on none, and one whose queues nobody leads cannot be used.
+/// `check_virtual_hosts`: a virtual host exists on all nodes or on none. It counts as down while
+/// queues have no leader.
 pub fn virtual_hosts(node: &Node) -> Result {
     let name = node.name();
     let mut down: Vec<String> = Vec::new();
@@ -253,12 +257,12 @@ pub fn virtual_hosts(node: &Node) -> Result {
     ))
 }
 
-/// `check_any_deprecated_features_are_used`.
+/// `check_if_any_deprecated_features_are_used`.
 pub fn deprecated() -> Result {
     passed("Cluster reported no deprecated features in use".to_owned())
 }
 
-/// `check_certificate_expiration --within N --unit UNIT`: four weeks if it is not said.
+/// `check_certificate_expiration --within N --unit UNIT`. The default period is four weeks.
 pub fn certificates(node: &Node, request: &Request) -> Result {
     let name = node.name();
     let unit = request.option("unit").unwrap_or("weeks");

@@ -1,6 +1,6 @@
-//! The nodes of the cluster: who is there, who goes.
+//! Cluster membership commands and `cluster_status`.
 //!
-//! Names and fields are rabbitmqctl's. What a node alone answers is the same for one node.
+//! Names and fields follow rabbitmqctl. A standalone node reports a cluster of one.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use serde_json::{Map, Value, json};
 
 use super::{Handled, Result, app, arg, node as this_node};
 
-/// How long a node may take to leave all groups; the client waits longer.
+/// Timeout for removing a node from all groups. The client's timeout is longer.
 const FORGET: Duration = Duration::from_secs(120);
 
 fn refused(reason: impl AsRef<str>) -> Failure {
@@ -43,7 +43,7 @@ pub fn forget(node: &Node, request: &Request) -> Result {
     Ok(Output::Done.into())
 }
 
-/// `join_cluster NODE`: the process begins anew as a node of that cluster.
+/// `join_cluster NODE`: restarts the process as a member of that node's cluster.
 pub fn join(node: &Node, request: &Request) -> Result {
     let member = match join::prepare(node, arg(request, 0)?).map_err(refused)? {
         Prepared::Member(member) => member,
@@ -65,7 +65,7 @@ pub fn join(node: &Node, request: &Request) -> Result {
     })
 }
 
-/// `force_standalone_boot`: the process begins anew as a cluster of its own.
+/// `force_standalone_boot`: restarts the process as a cluster of one.
 pub fn stand_alone(node: &Node) -> Result {
     force_standalone::prepare(node).map_err(refused)?;
     node.stop().begin_anew(Presence::Here);
@@ -75,7 +75,7 @@ pub fn stand_alone(node: &Node) -> Result {
     })
 }
 
-/// `await_online_nodes N`: done if there are as many; the client asks again.
+/// `await_online_nodes N`: succeeds if at least N nodes are online. The client polls.
 pub fn await_online_nodes(node: &Node, request: &Request) -> Result {
     let wanted: usize = match arg(request, 0)?.parse() {
         Ok(wanted) if wanted > 0 => wanted,
@@ -102,7 +102,7 @@ struct OneNode {
     maintenance: bool,
 }
 
-/// All nodes, this one among them.
+/// All nodes, including this one.
 fn nodes(node: &Node) -> Vec<OneNode> {
     let Some(mirror) = node.mirror() else {
         return vec![OneNode {
@@ -118,7 +118,7 @@ fn nodes(node: &Node) -> Vec<OneNode> {
     let one = |info: &leveret_topology::NodeInfo| OneNode {
         id: info.id,
         name: info.name.to_string(),
-        // What this node hears counts; one that has not said that it serves does not.
+        // A node is running if this node can reach it and the metadata marks it as up.
         running: up.contains(&info.id) && info.up,
         state: info.state,
         maintenance: info.maintenance,
@@ -126,17 +126,17 @@ fn nodes(node: &Node) -> Vec<OneNode> {
     topology.nodes().map(one).collect()
 }
 
-/// A group, as this node knows it.
+/// This node's view of a Raft group.
 struct OneGroup {
     number: u32,
     kind: &'static str,
     leader: Option<u64>,
     term: u64,
     generation: u32,
-    /// Index of the first entry of the log here, and behind the last.
+    /// The range of entry indexes in the local log.
     log: std::ops::Range<u64>,
     members: Vec<OneMember>,
-    /// Its voters change: a majority of those before and of those after has to be there.
+    /// The group is in joint consensus: it needs a majority of both the old and the new voters.
     changes: bool,
 }
 
@@ -144,11 +144,11 @@ struct OneMember {
     node: u64,
     epoch: u16,
     votes: bool,
-    /// Entries behind the leader; only the leader knows.
+    /// Entries behind the leader. Known only on the leader.
     lag: Option<u64>,
 }
 
-/// What a group's entries wait for, by its number.
+/// The class of a group: metadata, durable or transient.
 pub fn kind_of(group: GroupId) -> &'static str {
     match group {
         METADATA_GROUP => "metadata",
@@ -226,7 +226,7 @@ pub fn status(node: &Node) -> Result {
         Some(mirror) => mirror.rafts().map(|raft| group(mirror, &raft)).collect(),
         None => Vec::new(),
     };
-    // Whom this node should hear, and does not.
+    // Nodes that the metadata marks as up but that this node cannot reach.
     let lost: Vec<String> = match node.mirror() {
         Some(mirror) => {
             let up = mirror.up_nodes();
@@ -240,7 +240,7 @@ pub fn status(node: &Node) -> Result {
         None => Vec::new(),
     };
     let minority = node.mirror().and_then(|mirror| mirror.minority());
-    // Of those that answer.
+    // A node that does not answer has an empty report.
     let reports = crate::management::everywhere::nodes(node);
 
     let mut text = format!("Basics\n\nCluster name: {cluster}\n\n");
@@ -351,7 +351,7 @@ pub fn status(node: &Node) -> Result {
 }
 
 impl OneNode {
-    /// It said that it is there, and nobody has seen it end.
+    /// Whether the node announced itself as up and has not been marked down since.
     fn running_in_metadata(&self, node: &Node) -> bool {
         node.topology().node(self.id).is_some_and(|info| info.up)
     }

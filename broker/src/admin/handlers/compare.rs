@@ -1,4 +1,4 @@
-//! `check_mirrors`: whether all nodes have the same of every queue and of the metadata.
+//! `check_mirrors`: compares the digests of all replicas of the queues and the metadata.
 
 use std::time::Duration;
 
@@ -11,11 +11,11 @@ use serde_json::{Value, json};
 use super::cluster::kind_of;
 use super::{Result, patience_of};
 
-/// How long mirrors are waited for that have not come so far, if the command line does not say.
+/// How long to wait for lagging replicas if `--timeout` is absent.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// The longest wait that anybody can ask for.
+/// Upper bound on the wait for lagging replicas.
 const PATIENCE_MAX: Duration = Duration::from_secs(3600);
-/// Digits of a digest that people are shown.
+/// Digest digits shown in the text output.
 const DIGITS: usize = 16;
 
 /// `check_mirrors`.

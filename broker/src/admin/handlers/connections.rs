@@ -47,7 +47,7 @@ pub fn list(node: &Node, request: &Request) -> Result {
     )
 }
 
-/// As a client gave them: they are kept as JSON.
+/// Formats client properties, which the node stores as JSON, as an AMQP table.
 fn client_properties(given: &str) -> Value {
     let fields = serde_json::from_str(given).unwrap_or_default();
     let table = leveret_topology::arguments_from_json(&fields).unwrap_or_default();
@@ -82,7 +82,7 @@ pub fn list_channels(node: &Node, request: &Request) -> Result {
     })
 }
 
-/// A consumer, as its channel and as its queue see it.
+/// A consumer's state from its channel and from its queue.
 struct Row<'a> {
     connection: &'a ConnectionInfo,
     channel: &'a ChannelReport,
@@ -102,7 +102,7 @@ pub fn list_consumers(node: &Node, request: &Request) -> Result {
             continue;
         }
         for channel in channels {
-            // One that the queue does not have any more has just been cancelled.
+            // Skip a consumer that is missing from its queue: it has just been cancelled.
             rows.extend(channel.consumers.iter().filter_map(|consumer| {
                 let key = (consumer.queue.id.0, consumer.slot.key());
                 let view = match node.session(consumer.queue.group) {
@@ -158,7 +158,7 @@ pub fn close(node: &Node, request: &Request) -> Result {
 
 pub fn close_all(node: &Node, request: &Request) -> Result {
     let limit = request.option("limit").and_then(|n| n.parse().ok());
-    // 0 is RabbitMQ's word for all.
+    // As in RabbitMQ, 0 means no limit.
     let limit = limit.filter(|n| *n > 0).unwrap_or(usize::MAX);
     let everywhere = request.flag("global");
     let wanted = node

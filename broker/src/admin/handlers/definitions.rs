@@ -1,4 +1,4 @@
-//! Definitions as a whole.
+//! `export_definitions` and `import_definitions`.
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
@@ -6,7 +6,7 @@ use leveret_topology::hide_exported;
 
 use super::{Handled, Result};
 
-/// Passwords in the URIs of parameters are in it only with `--secrets`.
+/// Exports the definitions. Passwords in parameter URIs are included only with `--secrets`.
 pub fn export(node: &Node, request: &Request) -> Result {
     let exported = node
         .topology()
@@ -19,7 +19,7 @@ pub fn export(node: &Node, request: &Request) -> Result {
     Ok(Output::Report { text, value }.into())
 }
 
-/// What was imported before something is refused stays.
+/// Imports definitions. The import is not atomic: items before a rejected one stay.
 pub fn import(node: &Node, request: &Request) -> Result {
     let definitions = request.option("definitions").unwrap_or_default();
     let imported = node

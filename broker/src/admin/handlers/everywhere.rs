@@ -1,4 +1,5 @@
-//! Verbs about connections, and members of groups: each node does them for its own, and what they show is put together.
+//! Cluster-wide commands: each node runs them on its own connections or replicas, and the receiving
+//! node merges the outputs.
 
 use leveret_ctl::protocol::{Output, Request};
 use leveret_node::cluster::Mirror;
@@ -6,10 +7,10 @@ use leveret_node::cluster::rpc::Matter;
 
 use super::{Handled, Result};
 
-/// What [`super::connections::close_all`] says, around the number.
+/// The text before and after the count in the output of `close_all_connections`.
 const CLOSED: (&str, &str) = ("Closed ", " connections");
 
-/// Whether a verb concerns what each node has for itself.
+/// Whether the command runs on every node.
 pub fn concerns(verb: &str) -> bool {
     matches!(
         verb,
@@ -23,8 +24,8 @@ pub fn concerns(verb: &str) -> bool {
     )
 }
 
-/// Adds to what this node has done and shows what the others do and show. Those that do not answer are left out, as those that are down
-/// are.
+/// Runs the command on the other nodes and merges their outputs into `own`. Nodes that are down or
+/// do not answer are omitted.
 pub fn gather(mirror: &Mirror, request: &Request, own: Handled) -> Result {
     let mut request = request.clone();
     let mut output = own.output;
@@ -32,7 +33,7 @@ pub fn gather(mirror: &Mirror, request: &Request, own: Handled) -> Result {
         && let Ok(wanted @ 1..) = limit.parse::<usize>()
     {
         match wanted - closed(&output).min(wanted) {
-            // 0 would mean all.
+            // The limit is used up. Forwarding 0 would mean "all".
             0 => return Ok(output.into()),
             left => *limit = left.to_string(),
         }
@@ -76,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_come_together_and_numbers_are_added() {
+    fn merge_appends_rows_and_sums_counts() {
         let rows = |rows: &[&str]| Output::Rows {
             columns: vec!["name".to_owned()],
             rows: rows.iter().map(|name| vec![json!(name)]).collect(),

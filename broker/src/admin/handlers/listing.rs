@@ -1,4 +1,4 @@
-//! Lists of queues, exchanges and bindings; how a row is made of what its columns ask for.
+//! Lists of queues, exchanges and bindings, and the column selection that all lists use.
 
 use std::collections::HashMap;
 
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::Result;
 
-/// A table of `items` with the columns that are asked for; `value` gives a cell.
+/// Builds a table of `items` with the requested columns. `value` computes one cell.
 pub(super) fn pick<T>(
     request: &Request,
     items: impl IntoIterator<Item = T>,
@@ -28,13 +28,13 @@ pub(super) fn pick<T>(
     Ok(Output::Rows { columns, rows }.into())
 }
 
-/// How a connection is called where RabbitMQ has the pid of an Erlang process; a channel by its number, 0 is the connection.
+/// The identifier shown in place of an Erlang pid. Channel 0 stands for the connection itself.
 pub(super) fn pid(node: &Node, connection: OwnerId, channel: u16) -> String {
     let (high, low) = ((connection.0 >> 64) as u64, connection.0 as u64);
     format!("<{}.{high}.{low}.{channel}>", node.name())
 }
 
-/// The connection that [`pid`] calls so.
+/// Parses the connection out of an identifier made by [`pid`].
 pub(super) fn connection_of(pid: &str) -> Option<OwnerId> {
     let mut parts = pid.strip_prefix('<')?.strip_suffix('>')?.rsplitn(4, '.');
     let _channel: u16 = parts.next()?.parse().ok()?;
@@ -44,7 +44,7 @@ pub(super) fn connection_of(pid: &str) -> Option<OwnerId> {
     Some(OwnerId(u128::from(high) << 64 | u128::from(low)))
 }
 
-/// Arguments: as Erlang terms without types in a table, with types in JSON.
+/// A cell for an AMQP table: untyped Erlang terms in text output, typed fields in JSON.
 pub(super) fn arguments(table: &FieldTable) -> Value {
     cell(term_of_table(table), typed_table(table))
 }
@@ -133,13 +133,13 @@ pub fn queues(node: &Node, request: &Request) -> Result {
     drop(topology);
     let [local, online, offline] = ["local", "online", "offline"].map(|name| request.flag(name));
     if local || online != offline {
-        // A queue is where its leader is.
+        // A queue counts as local to its leader's node.
         queues.retain(|queue| match node.leader_of(queue) {
             Some(leader) => online || local && leader == node.name(),
             None => offline,
         });
     }
-    // One look at a group instead of one for each of its queues.
+    // Fetch one stats snapshot per group instead of one per queue.
     let views: HashMap<QueueId, QueueView> = node
         .views_everywhere()
         .into_iter()
@@ -176,11 +176,11 @@ fn queue_cell(
     column: &str,
 ) -> Value {
     if view.is_none() && FROM_THE_LEADER.contains(&column) {
-        // Nobody who leads it answers: nothing, as with a queue of RabbitMQ's that is down.
+        // No leader answered. RabbitMQ also prints an empty cell for a queue that is down.
         return json!("");
     }
     let depth = view.map(|view| view.depth).unwrap_or_default();
-    // Of the bodies that wait, those in memory; their sizes are taken to be alike.
+    // Ready messages whose body is in memory. Their bytes are estimated from the mean body size.
     let hot = view.map_or(0, |view| view.hot_messages).min(depth.ready);
     let hot_bytes = (u128::from(depth.ready_bytes) * u128::from(hot))
         .checked_div(u128::from(depth.ready))
@@ -224,7 +224,7 @@ fn queue_cell(
         "leader" => json!(node.leader_of(queue).unwrap_or_default()),
         "members" => json!(node.members_of(queue).0),
         "online" => json!(node.members_of(queue).1),
-        // One that is being made has no view yet either, for a moment.
+        // Use the leader, not the stats: a queue that is being created briefly has no stats either.
         "state" => json!(match node.leader_of(queue) {
             Some(_) => "running",
             None => "down",
@@ -233,7 +233,7 @@ fn queue_cell(
     }
 }
 
-/// `list_unresponsive_queues`: those that nobody leads.
+/// `list_unresponsive_queues`: the queues without a leader.
 pub fn unresponsive(node: &Node, request: &Request) -> Result {
     let mut queues = node
         .topology()
@@ -263,7 +263,7 @@ pub fn exchanges(node: &Node, request: &Request) -> Result {
     })
 }
 
-/// A binding, also one by which the default exchange has every queue.
+/// A row of `list_bindings`: an explicit binding or an implicit one of the default exchange.
 struct Row {
     source: String,
     kind: &'static str,
@@ -315,7 +315,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pid_names_its_connection() {
+    fn pid_parses_to_its_connection() {
         let id = OwnerId(7 << 64 | 12);
         assert_eq!(connection_of("<leveret@a.b.7.12.0>"), Some(id));
         assert_eq!(connection_of("<leveret@a.b.7.12.3>"), Some(id));
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn arguments_look_as_rabbitmqs() {
+    fn arguments_are_formatted_as_in_rabbitmq() {
         let table: FieldTable = [
             ("x-max-length", FieldValue::Int(100)),
             ("a", FieldValue::from("b")),

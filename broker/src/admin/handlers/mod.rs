@@ -1,6 +1,8 @@
-//! The verbs, done. Called on a blocking thread; each answers what to show, and what must be durable before it is shown.
+//! Command handlers. Each runs on a blocking thread and returns its output and the journal position
+//! that must be durable before the reply.
 //!
-//! The words of refusals and their codes are rabbitmqctl's of RabbitMQ 3.10.8, oddities included: tools match on them.
+//! Error texts and exit codes are those of rabbitmqctl 3.10.8, oddities included, because tools
+//! match on them.
 
 mod access;
 mod app;
@@ -38,14 +40,14 @@ use leveret_storage::Location;
 use leveret_topology::{Command, Refusal, Topology};
 use serde_json::{Map, Value};
 
-/// What a verb comes to.
+/// The result of a successful command.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Handled {
-    /// To be shown.
+    /// The output for the client.
     pub output: Output,
-    /// What must be durable first.
+    /// The journal record that must be durable before the reply is sent.
     pub durable: Option<Location>,
-    /// The node is to stop.
+    /// Whether the node stops after the reply.
     pub stop: bool,
 }
 
@@ -61,17 +63,18 @@ impl From<Output> for Handled {
 
 type Result<T = Handled> = std::result::Result<T, Failure>;
 
-/// How long a command may take for its client to hear what came of it; `None`: the command line does not say.
+/// The time within which the node must answer to beat the client's `--timeout`, or `None` if that
+/// switch is absent.
 fn patience_of(request: &Request) -> Option<Duration> {
-    /// How much earlier than the client gives up it gets its answer, in seconds.
+    /// Seconds reserved for the reply to reach the client.
     const EARLIER_S: u64 = 2;
     let told = request.option("timeout")?.parse().ok();
-    // With 0 the client waits as if nothing was said.
+    // The client treats 0 as absent.
     let told = told.filter(|seconds: &u64| *seconds > 0)?;
     Some(Duration::from_secs(told.saturating_sub(EARLIER_S).max(1)))
 }
 
-/// What a node does that does not serve yet.
+/// Commands that work before the node has started to serve.
 const WHILE_WAITING: &[&str] = &[
     "ping",
     "stop",
@@ -100,17 +103,17 @@ const WHILE_WAITING: &[&str] = &[
     "list_feature_flags",
 ];
 
-/// Does what a request asks for, on all nodes of the cluster where that concerns all.
+/// Runs a command. A cluster-wide command also runs on the other nodes.
 ///
 /// # Errors
-/// What the client shows, and its exit code.
+/// Returns the client's error message and exit code.
 pub fn handle(node: &Node, request: &Request) -> Result {
     if request.verb == "stream_status" {
         let mut of_group = request.clone();
         "quorum_status".clone_into(&mut of_group.verb);
         return Ok(replicas::as_stream(handle(node, &of_group)?.output).into());
     }
-    // What this node has of its cluster is there to be seen while it waits for the others.
+    // `cluster_status` shows the local view even while the node waits for its peers.
     let seen = request.verb == "cluster_status" && node.mirror().is_some();
     if let Some(why) = node.waiting()
         && !seen
@@ -143,10 +146,10 @@ pub fn handle(node: &Node, request: &Request) -> Result {
     }
 }
 
-/// Does what a request asks for, of what this node itself has.
+/// Runs a command on this node only.
 ///
 /// # Errors
-/// What the client shows, and its exit code.
+/// Returns the client's error message and exit code.
 pub fn handle_here(node: &Node, request: &Request) -> Result {
     match request.verb.as_str() {
         "add_user" => users::add(node, request),
@@ -318,12 +321,12 @@ pub fn handle_here(node: &Node, request: &Request) -> Result {
     }
 }
 
-/// Applies a command, and answers nothing but when it is durable.
+/// Applies a metadata command. The result has no output, only the position to make durable.
 fn propose(node: &Node, command: Command) -> Result {
     propose_or(node, command, refused)
 }
 
-/// The same, with refusals in other words.
+/// Like [`propose`], with a custom conversion of refusals.
 fn propose_or(node: &Node, command: Command, refused: impl FnOnce(Refusal) -> Failure) -> Result {
     let (_, durable) = node.propose_and_wait(&command).map_err(refused)?;
     Ok(Handled {
@@ -332,7 +335,7 @@ fn propose_or(node: &Node, command: Command, refused: impl FnOnce(Refusal) -> Fa
     })
 }
 
-/// A refusal of the metadata machine, as rabbitmqctl shows most of them.
+/// Converts a metadata refusal to rabbitmqctl's usual error form.
 fn refused(refusal: Refusal) -> Failure {
     let code = match refusal.reply_code {
         ReplyCode::InternalError => exit::SOFTWARE,
@@ -341,7 +344,7 @@ fn refused(refusal: Refusal) -> Failure {
     Failure::new(code, refusal.text)
 }
 
-/// The virtual host of a request must be there, in the words of most lists and of policies.
+/// Looks up a virtual host. The error has the wording of most list and policy commands.
 fn expect_vhost<'a>(topology: &'a Topology, name: &str) -> Result<&'a leveret_topology::VHost> {
     let missing = || {
         let text = format!("Virtual host '{name}' does not exist");
@@ -350,7 +353,7 @@ fn expect_vhost<'a>(topology: &'a Topology, name: &str) -> Result<&'a leveret_to
     topology.vhost(name).ok_or_else(missing)
 }
 
-/// JSON from the command line.
+/// Parses a JSON argument.
 fn json(text: &str) -> Result<Value> {
     serde_json::from_str(text).map_err(|_| {
         let text = "JSON decoding error. Reason: badarg";
@@ -358,7 +361,7 @@ fn json(text: &str) -> Result<Value> {
     })
 }
 
-/// A JSON object from the command line; `otherwise` is what is wrong with anything else.
+/// Parses a JSON object argument. `otherwise` is the error text for any other JSON value.
 fn json_object(text: &str, otherwise: &str) -> Result<Map<String, Value>> {
     match json(text)? {
         Value::Object(fields) => Ok(fields),
@@ -369,7 +372,7 @@ fn json_object(text: &str, otherwise: &str) -> Result<Map<String, Value>> {
     }
 }
 
-/// A table with all of its columns.
+/// A table with fixed columns.
 fn rows(columns: &[&str], rows: Vec<Vec<Value>>) -> Result {
     let columns = columns.iter().map(|c| (*c).to_owned()).collect();
     Ok(Output::Rows { columns, rows }.into())

@@ -1,4 +1,4 @@
-//! The node itself: limits, status, feature flags.
+//! Commands on the node itself: `status`, resource limits, log level and feature flags.
 
 use std::fmt::Write;
 
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::listing::pick;
 use super::{Result, arg};
 
-/// RabbitMQ's feature flags, of 3.8 to 3.13: all of them are on. Name and what it stands for.
+/// Names and descriptions of RabbitMQ's feature flags from 3.8 to 3.13. All are enabled.
 pub const FEATURE_FLAGS: &[(&str, &str)] = &[
     (
         "classic_mirrored_queue_version",
@@ -95,7 +95,7 @@ pub fn enable_feature_flag(node: &Node, request: &Request) -> Result {
     Err(Failure::new(exit::USAGE, text))
 }
 
-/// Takes effect at once, and until the node stops: it is not written anywhere.
+/// Sets an alarm threshold. It applies at once and is not persisted across a restart.
 pub fn set_limit(node: &Node, request: &Request) -> Result {
     match thresholds::read(request) {
         Some(Ok(Threshold::Memory(limit))) => node.set_memory_high_watermark(limit),
@@ -106,7 +106,7 @@ pub fn set_limit(node: &Node, request: &Request) -> Result {
     Ok(Output::Done.into())
 }
 
-/// The alarms of all nodes: a node's name and what it lacks.
+/// The alarms of all nodes, as node name and resource.
 pub fn alarms(node: &Node) -> Vec<(String, &'static str)> {
     let alarms = node.alarms();
     let own = [(node.name().to_owned(), alarms.memory(), alarms.disk())];
@@ -126,7 +126,7 @@ pub fn alarms(node: &Node) -> Vec<(String, &'static str)> {
     on
 }
 
-/// What nodes lack, each once.
+/// The resources with an alarm on any node, without duplicates.
 fn resources(node: &Node) -> Vec<&'static str> {
     let on = alarms(node);
     let lacks = |resource: &&str| on.iter().any(|(_, what)| what == resource);
@@ -150,12 +150,12 @@ pub fn alarms_value(node: &Node) -> Value {
     alarms(node).iter().map(one).collect()
 }
 
-/// What this node listens on.
+/// This node's open listeners.
 pub fn listeners(node: &Node) -> Vec<ListenerReport> {
     crate::management::own_report(node).listeners
 }
 
-/// Interface, port and purpose, as RabbitMQ says them.
+/// A listener's interface, port and purpose, in RabbitMQ's wording.
 fn told(listener: &ListenerReport) -> (String, u16, &'static str) {
     let interface = match listener.address.ip() {
         std::net::IpAddr::V6(ip) => format!("[{ip}]"),
@@ -174,7 +174,7 @@ fn told(listener: &ListenerReport) -> (String, u16, &'static str) {
     (interface, listener.address.port(), purpose)
 }
 
-/// The listeners of the node of this name.
+/// The named node's listeners as JSON.
 pub fn listeners_value(name: &str, listeners: &[ListenerReport]) -> Value {
     let one = |l: &ListenerReport| {
         let (interface, port, purpose) = told(l);
@@ -191,7 +191,7 @@ fn limit_value(limit: Limit) -> Value {
     }
 }
 
-/// Gigabytes, as `status` shows them.
+/// Formats bytes as gigabytes for `status`.
 fn gigabytes(bytes: u64) -> String {
     format!("{} gb", (bytes as f64 / 1e5).round() / 1e4)
 }
@@ -203,7 +203,7 @@ fn section(out: &mut String, title: &str, body: &str) {
 
 /// `set_log_level LEVEL`.
 pub fn set_log_level(request: &Request) -> Result {
-    /// Those that RabbitMQ takes here.
+    /// The levels that RabbitMQ's command accepts.
     const LEVELS: [&str; 6] = ["debug", "info", "warning", "error", "critical", "none"];
     let word = arg(request, 0)?;
     let level = LogLevel::from_name(word).filter(|_| LEVELS.contains(&word));
@@ -216,7 +216,7 @@ pub fn set_log_level(request: &Request) -> Result {
     Ok(Output::Done.into())
 }
 
-/// `restart_vhost`: one that is there runs.
+/// `restart_vhost`: a no-op, because an existing virtual host is always running.
 pub fn restart_vhost(node: &Node, request: &Request) -> Result {
     let (vhost, name) = (request.vhost(), node.name());
     if node.topology().vhost(vhost).is_none() {
@@ -329,7 +329,7 @@ pub fn status(node: &Node) -> Result {
     Ok(Output::Report { text, value }.into())
 }
 
-/// Listeners, one a line, as `status` and `listeners` show them.
+/// Formats listeners for `status` and `listeners`, one per line.
 pub fn listener_lines(listeners: &[ListenerReport]) -> String {
     let line = |l: &ListenerReport| {
         let (interface, port, purpose) = told(l);
@@ -339,7 +339,7 @@ pub fn listener_lines(listeners: &[ListenerReport]) -> String {
     listeners.iter().map(line).collect()
 }
 
-/// The listeners of the node of this name, one a line, as `cluster_status` shows them.
+/// Formats the named node's listeners for `cluster_status`.
 pub fn listeners_text(name: &str, listeners: &[ListenerReport]) -> Vec<String> {
     let line = |l: &ListenerReport| {
         let (interface, port, purpose) = told(l);
@@ -351,7 +351,7 @@ pub fn listeners_text(name: &str, listeners: &[ListenerReport]) -> Vec<String> {
     listeners.iter().map(line).collect()
 }
 
-/// The feature flags: name and what each stands for.
+/// The name and description of each feature flag.
 pub fn flags() -> impl Iterator<Item = (&'static str, &'static str)> {
     FEATURE_FLAGS.iter().copied()
 }

@@ -1,4 +1,4 @@
-//! Runtime parameters, of virtual hosts and global.
+//! Runtime parameters, per virtual host and global.
 
 use leveret_ctl::protocol::{Failure, Request, exit};
 use leveret_node::Node;
@@ -36,7 +36,7 @@ pub fn set(node: &Node, request: &Request) -> Result {
         value: json(arg(request, 2)?)?,
     };
     let command = Command::SetParameter(set);
-    // Whoever has the socket may do everything.
+    // A CLI caller has full access, so no user's permissions are checked.
     crate::shovels::check(node, &command, None).map_err(refused)?;
     propose(node, command)
 }
@@ -49,11 +49,11 @@ pub fn clear(node: &Node, request: &Request) -> Result {
         component: Name::from(component),
         name: Name::from(arg(request, 1)?),
     };
-    // A component that does not exist has no parameters.
+    // An unknown component gets the same error as an unknown parameter.
     propose_or(node, Command::ClearParameter(clear), |_| no_parameter())
 }
 
-/// A value as a text; `report`, which is passed on, asks for it without passwords.
+/// Formats a parameter value. `report` sets `without-passwords`, because reports get shared.
 fn shown(request: &Request, value: &Value) -> String {
     let mut value = value.clone();
     if request.flag("without-passwords") {

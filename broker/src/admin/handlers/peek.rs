@@ -1,4 +1,5 @@
-//! `peek QUEUE POSITION`: a message that waits, which stays as it is. RabbitMQ's works for quorum queues only.
+//! `peek QUEUE POSITION`: shows a ready message without consuming it. RabbitMQ supports this only
+//! for quorum queues.
 
 use leveret_ctl::format::{Format, Style, render};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
@@ -12,7 +13,7 @@ use crate::management::everywhere;
 /// Bytes of the body that are shown, as in RabbitMQ.
 const BODY_BYTES_MAX: usize = 64;
 
-/// The lines of RabbitMQ's table: properties, where it came from, body, headers.
+/// The rows of RabbitMQ's table: properties, routing keys, exchange, body and headers.
 fn lines(message: &Value) -> Vec<(String, Value)> {
     let mut lines = Vec::new();
     let mut headers = Vec::new();

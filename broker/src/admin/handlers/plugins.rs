@@ -1,4 +1,5 @@
-//! What RabbitMQ has as plugins. Here it is built in: on as long as settings do not turn it off, and nothing else can be added.
+//! `rabbitmq-plugins` commands. The supported plugins are built in and enabled unless settings
+//! disable them. No others can be added.
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
@@ -8,13 +9,13 @@ use serde_json::{Value, json};
 use super::{Result, arg};
 use leveret_ctl::offline::{BUILT_IN, known_plugins};
 
-/// Those that are on.
+/// The enabled plugins.
 pub fn on(node: &Node) -> Vec<&'static str> {
     let on = BUILT_IN.iter().filter(|name| is_on(node, name));
     on.copied().collect()
 }
 
-/// Whether one is on: what is served over HTTP, if somebody listens for it.
+/// Whether a built-in plugin is enabled. An HTTP plugin is enabled if it has a listener.
 fn is_on(node: &Node, name: &str) -> bool {
     let serves = |plain: &str| {
         let listeners = node.http_listeners();
@@ -108,7 +109,7 @@ pub fn is_enabled(node: &Node, request: &Request) -> Result {
     Err(Failure::new(exit::UNAVAILABLE, text).with_value(value))
 }
 
-/// `enable NAME...`: built in and on, or refused.
+/// `enable NAME...`: succeeds only if the plugins are built in and already enabled.
 pub fn enable(node: &Node, request: &Request) -> Result {
     arg(request, 0)?;
     known_plugins(request)?;
@@ -131,7 +132,7 @@ pub fn enable(node: &Node, request: &Request) -> Result {
     ))
 }
 
-/// `disable NAME...`: what is not on, or not there, is not turned off again.
+/// `disable NAME...`: succeeds only if the plugins are already disabled or unknown.
 pub fn disable(node: &Node, request: &Request) -> Result {
     arg(request, 0)?;
     let is_there = |name: &&String| BUILT_IN.contains(&name.as_str()) && is_on(node, name);
@@ -146,7 +147,7 @@ pub fn disable(node: &Node, request: &Request) -> Result {
     }
 }
 
-/// `set NAME...`: those on and no others. What is built in besides stays on.
+/// `set NAME...`: like `enable`. Unlike in RabbitMQ, the other plugins stay enabled.
 pub fn set(node: &Node, request: &Request) -> Result {
     match request.args.is_empty() {
         false => enable(node, request),

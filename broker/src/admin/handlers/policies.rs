@@ -81,7 +81,7 @@ pub fn list(node: &Node, request: &Request, operator: bool) -> Result {
     rows(&COLUMNS, all.map(|policy| row(vhost, policy)).collect())
 }
 
-/// The policies that ask for mirrors, of all virtual hosts.
+/// The policies of all virtual hosts that set `ha-mode`.
 fn mirroring(topology: &Topology, operator: bool) -> Vec<(&VHost, &Policy)> {
     let all = topology.vhosts().flat_map(|vhost| {
         let policies = of_vhost(vhost, operator).into_iter();
@@ -91,7 +91,7 @@ fn mirroring(topology: &Topology, operator: bool) -> Vec<(&VHost, &Policy)> {
     all.filter(|(_, policy)| asks(policy)).collect()
 }
 
-/// `list_policies_with_classic_queue_mirroring`, and the same of operator policies.
+/// `list_policies_with_classic_queue_mirroring` and its operator policy variant.
 pub fn list_mirroring(node: &Node, operator: bool) -> Result {
     let topology = node.topology();
     let all = mirroring(&topology, operator).into_iter();
@@ -99,7 +99,8 @@ pub fn list_mirroring(node: &Node, operator: bool) -> Result {
     rows(&COLUMNS, all.collect())
 }
 
-/// `check_if_cluster_has_classic_queue_mirroring_policy`: they are to be gone before a change to RabbitMQ 4; here they may stay.
+/// `check_if_cluster_has_classic_queue_mirroring_policy`. Such policies must be removed before a
+/// move to RabbitMQ 4. Leveret tolerates them.
 pub fn check_mirroring(node: &Node) -> Result {
     let topology = node.topology();
     let (policies, operators) = (mirroring(&topology, false), mirroring(&topology, true));
@@ -129,7 +130,7 @@ pub fn check_mirroring(node: &Node) -> Result {
     Err(failed(lines.collect::<Vec<_>>().join("\n"), value))
 }
 
-/// Keys of mirrored classic queues: they change nothing here, where every queue is mirrored.
+/// Policy keys of classic queue mirroring. They have no effect, because every queue is replicated.
 const MIRRORING: &[&str] = &[
     "ha-mode",
     "ha-params",
@@ -139,7 +140,7 @@ const MIRRORING: &[&str] = &[
     "ha-promote-on-failure",
 ];
 
-/// `remove_classic_queue_mirroring_from_policies`: a policy that has nothing else goes as a whole.
+/// `remove_classic_queue_mirroring_from_policies`. A policy with no other keys is deleted.
 pub fn remove_mirroring(node: &Node) -> Result {
     let mut changes = Vec::new();
     {

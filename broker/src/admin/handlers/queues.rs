@@ -28,7 +28,7 @@ pub fn delete(node: &Node, request: &Request) -> Result {
         });
     }
     if if_empty || if_unused {
-        // The leader of a mirrored queue decides and deletes, so that nothing comes between.
+        // The queue's leader checks the condition and deletes in one step, to avoid a race.
         return match node.delete_and_wait(&queue, if_empty, if_unused) {
             Some(Answer::Purged(messages)) => Ok(deleted(messages).into()),
             Some(Answer::Counts(ready, consumers)) => {
@@ -71,7 +71,7 @@ pub fn purge(node: &Node, request: &Request) -> Result {
     }
 }
 
-/// The queue has no leader that answers.
+/// The failure for a queue without a reachable leader.
 fn no_answer() -> Failure {
     Failure::new(exit::TEMPORARY, "the queue's leader does not answer")
 }

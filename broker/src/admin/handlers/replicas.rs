@@ -1,4 +1,5 @@
-//! Members of queues. Every node of a cluster has every queue, so there is little to do, and it is said truly what was not done.
+//! Commands on queue replicas. Every node has a replica of every queue, so most of them change
+//! nothing and say so.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +17,7 @@ fn refused(reason: impl AsRef<str>) -> Failure {
     Failure::new(exit::UNAVAILABLE, reason)
 }
 
-/// The group of the queue that is named.
+/// The group of the queue named by the first argument.
 fn group_of(node: &Node, request: &Request) -> Result<u32> {
     let topology = node.topology();
     let queue = topology.queue(request.vhost(), arg(request, 0)?);
@@ -24,8 +25,8 @@ fn group_of(node: &Node, request: &Request) -> Result<u32> {
     Ok(queue.group)
 }
 
-/// `sync_queue`, `cancel_sync_queue`, `reclaim_quorum_memory`: the queue must be there. Mirrors have what was confirmed at any time, and the
-/// journal gives back what nobody needs by itself.
+/// `sync_queue`, `cancel_sync_queue` and `reclaim_quorum_memory` only check that the queue exists.
+/// Replicas always hold the confirmed messages, and the journal reclaims space automatically.
 pub fn sync(node: &Node, request: &Request) -> Result {
     group_of(node, request)?;
     Ok(Output::Done.into())
@@ -40,8 +41,8 @@ const COLUMNS: [&str; 6] = [
     "Term",
 ];
 
-/// `quorum_status QUEUE`: what this node knows of itself as a member of the queue's group. `everywhere` puts all of them together, and
-/// [`complete`] adds those that did not answer.
+/// `quorum_status QUEUE`: this node's row. The caller merges the rows of all nodes, and
+/// [`complete`] adds the members that did not answer.
 pub fn status(node: &Node, request: &Request) -> Result {
     let group = group_of(node, request)?;
     let raft = node
@@ -49,7 +50,7 @@ pub fn status(node: &Node, request: &Request) -> Result {
         .and_then(|mirror| mirror.mirrored(group))
         .and_then(|mirrored| mirrored.raft.get());
     let Some(raft) = raft else {
-        // A node alone: its queues are in no group.
+        // The queues of a standalone node belong to no Raft group.
         let row = vec![
             json!(node.name()),
             json!("leader"),
@@ -78,7 +79,7 @@ pub fn status(node: &Node, request: &Request) -> Result {
     rows(&COLUMNS, vec![row])
 }
 
-/// The same with those members that did not answer.
+/// Adds a `noproc` row for each member that did not answer `quorum_status`.
 pub fn complete(node: &Node, request: &Request, output: Output) -> Output {
     let raft = group_of(node, request).ok().and_then(|group| {
         let mirrored = node.mirror()?.mirrored(group)?;
@@ -101,7 +102,8 @@ pub fn complete(node: &Node, request: &Request, output: Output) -> Output {
     Output::Rows { columns, rows }
 }
 
-/// The same as `rabbitmq-streams stream_status` has it. Offsets are indexes of the group's log.
+/// Converts `quorum_status` output to that of `stream_status`. Offsets are indexes of the group's
+/// log.
 pub fn as_stream(output: Output) -> Output {
     let Output::Rows { rows, .. } = output else {
         return output;
@@ -124,10 +126,10 @@ pub fn as_stream(output: Output) -> Output {
     }
 }
 
-/// How long leaderships may take to be spread: they go on by themselves after that.
+/// How long `rebalance` waits for leadership transfers. Balancing continues in the background.
 const SPREAD: Duration = Duration::from_secs(10);
 
-/// `rebalance KIND`: a group has queues of all kinds, so all are spread.
+/// `rebalance KIND`: balances all groups, because a group holds queues of every type.
 pub fn rebalance(node: &Node, request: &Request) -> Result {
     let kind = arg(request, 0)?;
     if !matches!(kind, "all" | "classic" | "quorum" | "stream") {
@@ -136,7 +138,7 @@ pub fn rebalance(node: &Node, request: &Request) -> Result {
         )));
     }
     let spread = node.mirror().map(|mirror| mirror.spread_all(SPREAD));
-    // Without a majority nobody goes on with it.
+    // Without a majority, balancing cannot continue in the background.
     if let Some(reason) = node.mirror().and_then(|mirror| mirror.minority()) {
         return Err(refused(reason));
     }
@@ -167,14 +169,14 @@ pub fn rebalance(node: &Node, request: &Request) -> Result {
     Ok(Output::Report { text, value }.into())
 }
 
-/// As RabbitMQ has them.
+/// The columns of `rebalance`, as in RabbitMQ.
 const LED: [&str; 3] = [
     "Node name",
     "Number of quorum queues",
     "Number of replicated classic queues",
 ];
 
-/// How many queues each node leads: quorum queues and others.
+/// The number of quorum queues and of other queues that each node leads.
 fn led(node: &Node) -> BTreeMap<String, [usize; 2]> {
     let topology = node.topology();
     let names = topology.nodes().map(|info| (info.id, &*info.name));
@@ -197,7 +199,7 @@ fn led(node: &Node) -> BTreeMap<String, [usize; 2]> {
     led
 }
 
-/// Whether a node of this name has all queues.
+/// Whether the named node is a voter, and so has a replica of every queue.
 fn is_member(node: &Node, name: &str) -> bool {
     match node.mirror() {
         Some(mirror) => mirror
@@ -247,7 +249,7 @@ pub fn shrink(node: &Node, request: &Request) -> Result {
     let name = arg(request, 0)?;
     match is_member(node, name) {
         true => not_removed(name),
-        // One that was forgotten is in no group any more: that is what was asked for.
+        // A forgotten node is in no group, which is what `shrink` asks for.
         false => Ok(Output::Message(format!("Node {name} has no queues of this cluster")).into()),
     }
 }

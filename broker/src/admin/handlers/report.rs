@@ -1,4 +1,4 @@
-//! What the node tells of itself: version, memory, settings, environment, log.
+//! Node diagnostics: version, memory, settings, environment variables and log.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
@@ -18,7 +18,7 @@ pub fn version() -> Result {
     Ok(Output::Report { text, value }.into())
 }
 
-/// `memory_breakdown`: each part with its bytes, the largest first. Together they are what is resident.
+/// The node's memory by category in bytes, largest first. The sum is the resident size.
 fn parts(node: &Node) -> Vec<(&'static str, u64)> {
     let memory = process_memory();
     let bodies = u64::try_from(node.bodies().gauge().bytes()).unwrap_or(0);
@@ -64,7 +64,7 @@ pub fn memory(node: &Node, request: &Request) -> Result {
     Ok(Output::Report { text, value }.into())
 }
 
-/// Whether a setting or variable of this name holds what nobody else must know.
+/// Whether a setting or variable of this name holds a secret.
 pub(super) fn is_secret(name: &str) -> bool {
     let name = name.to_lowercase();
     ["pass", "secret", "cookie", "credential", "token"]
@@ -72,7 +72,7 @@ pub(super) fn is_secret(name: &str) -> bool {
         .any(|word| name.contains(word) && !name.ends_with("_file"))
 }
 
-/// `environment`: every setting that was given, and the defaults of the others.
+/// `environment`: the effective value of every setting, with secrets masked.
 pub fn environment(node: &Node) -> Result {
     let mut all: Vec<(String, String)> = node.config().effective();
     for (name, value) in &mut all {
@@ -92,7 +92,7 @@ pub fn environment(node: &Node) -> Result {
     Ok(Output::Report { text, value }.into())
 }
 
-/// `os_env`: the variables that concern the node.
+/// `os_env`: the `RABBITMQ_` and `LEVERET_` variables, with secrets masked.
 pub fn variables(node: &Node) -> Result {
     let mut all: Vec<(String, String)> = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
@@ -114,7 +114,7 @@ pub fn variables(node: &Node) -> Result {
     Ok(Output::Report { text, value }.into())
 }
 
-/// The file that the node logs to, if it does.
+/// The node's log file, if it has one.
 fn log_file(node: &Node) -> Option<PathBuf> {
     let log = &node.config().log;
     let file = log.file.as_ref()?;
@@ -132,9 +132,9 @@ fn expect_log_file(node: &Node) -> Result<PathBuf> {
     })
 }
 
-/// Lines that `log_tail` shows if it is not told how many.
+/// Default line count of `log_tail`.
 const TAIL_LINES: usize = 50;
-/// Most of a log that is looked at for them.
+/// Maximum bytes of the log that one request reads.
 const TAIL_BYTES_MAX: u64 = 1 << 20;
 
 /// `log_tail`: the last lines of the log.
@@ -153,7 +153,8 @@ pub fn log_tail(node: &Node, request: &Request) -> Result {
     Ok(Output::Report { text, value }.into())
 }
 
-/// `log_tail_stream`: what came to the log behind the byte `after`, in whole lines, and where they end. Without `after` only where it ends.
+/// `log_tail_stream`: the complete lines after byte offset `after`, and the next offset. Without
+/// `after` it returns only the offset of the log's end.
 pub fn log_after(node: &Node, request: &Request) -> Result {
     let path = expect_log_file(node)?;
     let after = request.option("after").and_then(|after| after.parse().ok());
@@ -168,7 +169,7 @@ pub fn log_after(node: &Node, request: &Request) -> Result {
 fn lines_after(path: &Path, after: Option<u64>) -> std::io::Result<(String, u64)> {
     let mut file = File::open(path)?;
     let end = file.metadata()?.len();
-    // One that is shorter than it was began anew.
+    // A file shorter than the offset was rotated or truncated.
     let from = match after {
         None => end,
         Some(after) if after > end => 0,
@@ -177,7 +178,7 @@ fn lines_after(path: &Path, after: Option<u64>) -> std::io::Result<(String, u64)
     file.seek(SeekFrom::Start(from))?;
     let mut piece = Vec::new();
     file.take(TAIL_BYTES_MAX).read_to_end(&mut piece)?;
-    // A line that is not complete yet comes with the next piece, unless it fills one.
+    // Leave an incomplete line for the next poll, unless it fills the whole buffer.
     if (piece.len() as u64) < TAIL_BYTES_MAX || piece.contains(&b'\n') {
         let whole = piece.iter().rposition(|byte| *byte == b'\n');
         piece.truncate(whole.map_or(0, |at| at + 1));
@@ -198,7 +199,7 @@ fn tail(path: &Path, lines: usize) -> std::io::Result<String> {
     Ok(end[end.len() - length..].to_owned())
 }
 
-/// Where the log goes.
+/// The log's destinations: the file and the console.
 pub fn log_places(node: &Node) -> Vec<String> {
     let log = &node.config().log;
     let file = log_file(node).map(|path| path.display().to_string());
@@ -227,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_end_of_a_log_has_whole_lines() {
+    fn tail_returns_last_lines_within_the_byte_limit() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("log");
         std::fs::write(&path, "one\ntwo\nthree\n").expect("writes");
@@ -240,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_to_a_log_is_read_in_whole_lines() {
+    fn log_stream_returns_only_complete_lines() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("log");
         let write = |text: &str| std::fs::write(&path, text).expect("writes");
@@ -250,7 +251,7 @@ mod tests {
         write("one\ntwo\nthr");
         assert_eq!(after(Some(4)), ("two\n".to_owned(), 8));
         assert_eq!(after(Some(8)), (String::new(), 8));
-        // It was emptied.
+        // The log was truncated.
         write("new\n");
         assert_eq!(after(Some(8)), ("new\n".to_owned(), 4));
         let long = "x".repeat(3 << 20);
@@ -259,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_are_known_by_their_names() {
+    fn secrets_are_recognized_by_name() {
         for (name, secret) in [
             ("default_pass", true),
             ("RABBITMQ_DEFAULT_PASS", true),

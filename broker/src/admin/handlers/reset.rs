@@ -1,4 +1,4 @@
-//! `reset`, `force_reset`: the node forgets all that it has, and its process begins anew.
+//! `reset` and `force_reset`: the node deletes all its data and restarts.
 
 use std::time::Duration;
 
@@ -8,17 +8,18 @@ use leveret_node::{Node, Presence};
 
 use super::{Handled, Result};
 
-/// How long the cluster may take to let the node go.
+/// Timeout for the cluster to remove this node.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 fn refused(reason: impl AsRef<str>) -> Failure {
     Failure::new(exit::UNAVAILABLE, reason)
 }
 
-/// If it is `polite`, the cluster has to let the node go first: nothing of it is lost before that.
+/// Resets the node. For `reset`, as opposed to `force_reset`, the cluster must remove the node
+/// before any data is deleted.
 pub fn reset(node: &Node, polite: bool) -> Result {
     if node.waiting().is_none() && node.away().presence() != Presence::Stopped {
-        // RabbitMQ's words and code.
+        // RabbitMQ's wording and exit code.
         let text = "Error: this command requires the 'rabbit' app to be stopped on the target node. Stop it with 'rabbitmqctl stop_app'.";
         return Err(Failure::plain(exit::USAGE, text));
     }
@@ -42,7 +43,7 @@ pub fn reset(node: &Node, polite: bool) -> Result {
     })
 }
 
-/// Has the cluster forget this node, if it is one of a cluster.
+/// Asks the cluster to remove this node, if it is a member.
 fn leave(node: &Node) -> Result<()> {
     let Some(why) = node.waiting() else {
         return match node.mirror() {
@@ -50,7 +51,7 @@ fn leave(node: &Node) -> Result<()> {
             None => Ok(()),
         };
     };
-    // One that looks for its first cluster has nothing to leave.
+    // A node that has never joined a cluster has nothing to leave.
     match join::has_place(node).map_err(refused)? {
         false => Ok(()),
         true => Err(refused(format!(

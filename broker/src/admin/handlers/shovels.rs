@@ -1,4 +1,4 @@
-//! Shovels: how they are, in the words of RabbitMQ's plugin.
+//! Shovel commands, in the wording of RabbitMQ's shovel plugin.
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
@@ -21,7 +21,7 @@ const COLUMNS: &[&str] = &[
     "node",
 ];
 
-/// Those of all nodes: RabbitMQ shows those of one.
+/// `shovel_status`: lists the shovels of all nodes. RabbitMQ lists those of one node.
 pub fn status(node: &Node) -> Result {
     let mut all = everywhere::shovels(node);
     all.sort_unstable_by(|a, b| (&a.vhost, &a.name).cmp(&(&b.vhost, &b.name)));

@@ -1,4 +1,4 @@
-//! What the node has to speak TLS with.
+//! TLS diagnostics: `certificates` and `tls_versions`.
 
 use std::fs::File;
 use std::io::Read;
@@ -12,9 +12,10 @@ use super::Result;
 use super::node::{listener_lines, listeners_value};
 use crate::management::{listeners, tls_files};
 
-/// The certificates of a PEM file, and nothing else that may be in it: a key, most likely. `None`: it cannot be read.
+/// Extracts the certificates of a PEM file and drops the rest, which may be a private key. Returns
+/// `None` if the file is unreadable.
 fn certificates_in(path: &Path) -> Option<String> {
-    /// A file of all authorities of a system has a fifth of it.
+    /// About five times the size of a system CA bundle.
     const FILE_BYTES_MAX: u64 = 1 << 20;
     let mut text = String::new();
     let file = File::open(path).ok()?;
@@ -32,7 +33,7 @@ fn certificates_in(path: &Path) -> Option<String> {
     Some(certificates)
 }
 
-/// `certificates`: of each listener that speaks TLS, with its authorities.
+/// `certificates`: the certificate and CA bundle of each TLS listener.
 pub fn certificates(node: &Node) -> Result {
     let (mut text, mut all) = (String::new(), Vec::new());
     let files = tls_files(node);
@@ -59,7 +60,7 @@ pub fn certificates(node: &Node) -> Result {
     Ok(Output::Report { text, value }.into())
 }
 
-/// `tls_versions`: what is built in, whether settings allow it or not.
+/// `tls_versions`: all built-in versions, including those that settings disable.
 pub fn versions() -> Result {
     let versions = ["tlsv1.3", "tlsv1.2"];
     let text = versions.map(|version| format!("{version}\n")).concat();
@@ -72,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_not_shown() {
+    fn private_keys_are_not_shown() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("pem");
         let one = "-----BEGIN CERTIFICATE-----\nAA==\n-----END CERTIFICATE-----\n";

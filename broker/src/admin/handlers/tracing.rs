@@ -1,4 +1,4 @@
-//! The firehose, and the way of messages.
+//! Commands for the firehose (`trace_on`, `trace_off`) and for message tracing (`trace`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,7 +31,7 @@ pub fn switch(node: &Node, request: &Request, on: bool) -> Result {
     })
 }
 
-/// What a request watches.
+/// The message filter and watch duration of a request.
 fn asked(node: &Node, request: &Request) -> Result<Asked> {
     let vhost = request.vhost();
     expect_vhost(&node.topology(), vhost)?;
@@ -52,7 +52,7 @@ fn asked(node: &Node, request: &Request) -> Result<Asked> {
     })
 }
 
-/// Watches, and tells what all nodes have seen since the numbers that the request has.
+/// `trace`: renews the watch and returns each node's events after its sequence number in `after`.
 pub fn look(node: &Node, request: &Request) -> Result {
     let asked = asked(node, request)?;
     let after = request.option("after").unwrap_or("{}");

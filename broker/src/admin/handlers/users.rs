@@ -30,7 +30,7 @@ fn no_user(name: &str) -> Failure {
     Failure::new(exit::NO_USER, format!("User \"{name}\" does not exist"))
 }
 
-/// RabbitMQ's own words where the command line does not know the error.
+/// The raw Erlang term that rabbitmqctl prints where a command has no message for this error.
 pub(super) fn no_such_user(name: &str) -> Failure {
     Failure::new(exit::UNAVAILABLE, format!("{{:no_such_user, \"{name}\"}}"))
 }
@@ -131,14 +131,14 @@ fn replace_limits(node: &Node, user: &str, limits: Map<String, Value>) -> Result
         limits,
     };
     propose_or(node, Command::SetUserLimits(set), |refusal| {
-        // Without the frame that policies and parameters have.
+        // Strip the "Validation failed" header, which only policies and parameters print.
         let text = refusal.text.trim_start_matches("Validation failed\n\n");
         let text = text.trim_end().to_owned();
         refused(leveret_topology::Refusal { text, ..refusal })
     })
 }
 
-/// New limits are added to those there are.
+/// `set_user_limits`: merges the new limits into the existing ones.
 pub fn set_limits(node: &Node, request: &Request) -> Result {
     let name = arg(request, 0)?;
     let user = user(node, name, no_such_user)?;
@@ -175,7 +175,7 @@ pub fn list_limits(node: &Node, request: &Request) -> Result {
     Ok(Output::Message(text(&user)).into())
 }
 
-/// `list_node_auth_attempt_stats [--by-source]`: logins to this node, by what they came over.
+/// `list_node_auth_attempt_stats [--by-source]`: this node's login attempts by protocol.
 pub fn attempts(node: &Node, request: &Request) -> Result {
     let by_source = request.flag("by-source");
     let source: &[&str] = match by_source {

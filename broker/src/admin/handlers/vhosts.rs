@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use super::listing::pick;
 use super::{Result, arg, expect_vhost, json_object, propose, propose_or, refused, rows};
 
-/// One that is there stays as it is, unless something is said of it.
+/// `add_vhost`: an existing virtual host keeps every attribute that the request does not set.
 pub fn add(node: &Node, request: &Request) -> Result {
     let name = arg(request, 0)?;
     let mut put = match node.topology().vhost(name) {
@@ -35,7 +35,7 @@ pub fn add(node: &Node, request: &Request) -> Result {
     propose(node, Command::PutVhost(put))
 }
 
-/// `update_vhost_metadata`: what is said of one that is there.
+/// `update_vhost_metadata`: like `add_vhost`, but the virtual host must exist.
 pub fn update(node: &Node, request: &Request) -> Result {
     let options = ["description", "tags", "default-queue-type"];
     if !options.into_iter().any(|name| request.flag(name)) {
@@ -51,7 +51,7 @@ pub fn delete(node: &Node, request: &Request) -> Result {
     let name = Name::from(name);
     let delete = Command::DeleteVhost(DeleteVhost { name });
     propose_or(node, delete, |refusal| match refusal.reply_code {
-        // It is protected.
+        // Deletion protection is enabled.
         ReplyCode::PreconditionFailed => Failure::new(exit::DATA_ERROR, refusal.text),
         _ => refused(refusal),
     })
@@ -66,7 +66,7 @@ pub fn set_tags(node: &Node, request: &Request) -> Result {
     propose(node, Command::PutVhost(put))
 }
 
-/// `enable_vhost_deletion_protection`, and `disable_...` if not `on`.
+/// `enable_vhost_deletion_protection` if `on`, otherwise `disable_vhost_deletion_protection`.
 pub fn protect(node: &Node, request: &Request, on: bool) -> Result {
     let put = PutVhost {
         protected_from_deletion: Some(on),

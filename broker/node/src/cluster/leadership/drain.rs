@@ -1,7 +1,9 @@
-//! Draining a node before it is stopped: it sends its clients away and leads nothing, and all others know it.
+//! Drains a node before it is stopped: the node disconnects its clients and transfers its
+//! leaderships.
 //!
-//! That it is drained is in the metadata, so nobody hands it a leadership, until it is started again or told to serve. It still has the
-//! groups' logs and votes: what is drained counts for a majority.
+//! The drained state is in the metadata, so no peer transfers a leadership to the node until it
+//! restarts or is revived. A drained node keeps its logs and its votes, and counts towards a
+//! majority.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,9 +19,10 @@ use crate::cluster::Mirror;
 use crate::membership::generations::member;
 use crate::membership::leads_nothing;
 
-/// How often it is looked whether everything is handed over.
+/// Poll interval while a drain is in progress.
 const LOOK: Duration = Duration::from_millis(50);
-/// After so long all know that a node which has just come back lacks much: leaders look every quarter of a second, and say it after the second look.
+/// Time after which all nodes know that a returning node lags. Leaders check every 250 ms and
+/// report after the second check.
 const TOLD: Duration = Duration::from_millis(800);
 
 impl Mirror {
@@ -28,30 +31,32 @@ impl Mirror {
         self.membership.drained.load(Ordering::Acquire)
     }
 
-    /// Whether a node is drained, as the metadata have it.
+    /// Whether the metadata lists a node as drained.
     pub fn is_drained_node(&self, id: u64) -> bool {
         let node = self.node();
         node.is_some_and(|n| n.topology().node(id).is_some_and(|info| info.maintenance))
     }
 
-    /// See [`leads_nothing`].
+    /// Whether a node must not lead, because it is drained, leaving or queued to join.
     pub(crate) fn leads_nothing(&self, id: u64) -> bool {
         let node = self.node();
         node.is_some_and(|n| leads_nothing(&n.topology(), id))
     }
 
-    /// Groups that this node leads.
+    /// The number of groups that this node leads.
     pub fn leaderships(&self) -> usize {
         let leads = |role| matches!(role, Role::Leading { .. } | Role::Elected { .. });
         self.rafts().filter(|raft| leads(raft.role())).count()
     }
 
-    /// Why there would be no majority without this node; `None`: there would be one.
+    /// Explains why the cluster would lose its majority without this node; `None` if it would keep
+    /// it.
     pub fn critical(&self) -> Option<String> {
         self.critical_if(true)
     }
 
-    /// As [`Mirror::critical`], after a moment in which it is heard of those who lack much. Not to be called on a thread of the runtime.
+    /// Like [`Self::critical`], but first waits for reports of lagging members. Blocks: do not call
+    /// on a runtime thread.
     pub fn critical_for_sure(&self) -> Option<String> {
         self.critical_within(TOLD)
     }
@@ -67,14 +72,16 @@ impl Mirror {
         }
     }
 
-    /// `are_away`: members that lack much of a log do not count. A majority with them stands still until they have it.
+    /// With `are_away`, lagging members do not count: a quorum that needs them stalls until they
+    /// have caught up.
     fn critical_if(&self, are_away: bool) -> Option<String> {
         if let Some(reason) = self.minority() {
             return Some(reason);
         }
         let node = self.node()?;
         let up = self.up_nodes();
-        // One that lost a log with its power votes in the group when it has it again, as another member.
+        // A node that lost a log in a power cut votes again only after it has resynced, under a new
+        // member id.
         let there = |raft: &NodeGroup| -> BTreeSet<MemberId> {
             let topology = node.topology();
             let others = topology
@@ -86,7 +93,8 @@ impl Mirror {
                 .filter(|member| !is_away(member))
                 .collect()
         };
-        // Of a group whose members change, a majority of those before has to be there as well (Raft, section 6).
+        // During a membership change, the old configuration needs a majority too (Raft paper,
+        // section 6).
         let (voters, missing) = self.rafts().find_map(|raft| {
             let (membership, there) = (raft.membership(), there(&raft));
             let short = |voters: &&BTreeSet<MemberId>| {
@@ -112,17 +120,19 @@ impl Mirror {
         ))
     }
 
-    /// Sends clients away, hands over what this node leads, and waits until that is done. Not to be called on a thread of the runtime.
+    /// Disconnects the clients, transfers this node's leaderships, and waits until both are done.
+    /// Blocks: do not call on a runtime thread.
     ///
     /// # Errors
-    /// The text says why the node must not be stopped now.
+    /// Returns the reason why the node must not be stopped now.
     pub fn drain(&self, patience: Duration) -> Result<(), String> {
-        // Nobody goes on without the only node, nor takes what it leads.
+        // A one-node cluster has no majority to preserve and no peer to take over.
         let is_only = self.voters().len() == 1;
         let begun = Instant::now();
         let told = TOLD.min(patience / 4);
         while !is_only && let Some(reason) = self.critical_within(told) {
-            // Who has just come back gets what it missed, and is waited for. Half of the time is for what follows.
+            // Wait for a returning node to catch up, but leave half of the timeout for the drain
+            // itself.
             if self.critical_if(false).is_some() || begun.elapsed() >= patience / 2 {
                 return Err(reason);
             }
@@ -130,7 +140,7 @@ impl Mirror {
         }
         let (voters, up) = (self.voters(), self.up_nodes());
         let heard = voters.intersection(&up).copied();
-        // Those that are drained are going to be stopped too.
+        // The metadata group discounts voters that are drained, because they will be stopped too.
         let beside = OtherVoters {
             heard: heard.filter(|id| *id != self.id()).collect(),
             of: voters.len() as u64,
@@ -139,14 +149,15 @@ impl Mirror {
         self.stand_back(patience.saturating_sub(begun.elapsed()), is_only)
     }
 
-    /// As [`Mirror::drain`], for a process that goes on and keeps its votes: whether the others are a majority without it does not matter,
-    /// and what it leads stays with it if nobody can take it.
+    /// Like [`Self::drain`], for a process that keeps running and voting. It does not require a
+    /// majority without this node, and keeps the leaderships that no peer can take.
     ///
     /// # Errors
-    /// The text says what is not done yet.
+    /// Returns a description of what is not done yet.
     pub fn stand_down(&self, patience: Duration) -> Result<(), String> {
         match self.minority() {
-            // Its clients are gone already, and nobody could note that it is away.
+            // The clients are already disconnected, and without a majority nothing can be
+            // committed.
             Some(_) => Ok(()),
             None => {
                 self.set_maintenance(true, None)?;
@@ -155,7 +166,7 @@ impl Mirror {
         }
     }
 
-    /// Waits until this node, which is drained now, has no clients and has handed over what it leads.
+    /// Waits until this drained node has no clients and has transferred its leaderships.
     fn stand_back(&self, patience: Duration, may_lead: bool) -> Result<(), String> {
         let node = self.node().ok_or("the node stops")?;
         let until = Instant::now() + patience;
@@ -174,7 +185,7 @@ impl Mirror {
         }
     }
 
-    /// Whether another node that is there and not drained has a vote.
+    /// Whether another voter is reachable and not drained.
     fn has_takers(&self) -> bool {
         let up = self.up_nodes();
         let voters = self.voters();
@@ -182,10 +193,10 @@ impl Mirror {
         voters.intersection(&up).any(|id| takes(&id))
     }
 
-    /// Serves clients again.
+    /// Clears the drained state, so that the node serves clients again.
     ///
     /// # Errors
-    /// The text says why not.
+    /// Returns an error if this node lacks a majority or the command is refused.
     pub fn revive(&self) -> Result<(), String> {
         match self.minority() {
             Some(reason) => Err(reason),
@@ -204,8 +215,9 @@ impl Mirror {
         proposed.map(drop).map_err(|refusal| refusal.text)
     }
 
-    /// Who is to lead a group after this node: of those that can, the one that lacks the least. One that starts or ends, or is to lead nothing, as it would hand
-    /// the group on, only if there is no other.
+    /// Chooses the next leader of a group: the reachable, nearly current voter with the least lag.
+    /// A node that is starting, stopping or must not lead would pass the group on, so it is the
+    /// last choice.
     pub(crate) fn successor(&self, raft: &NodeGroup, up: &BTreeSet<u64>) -> Option<MemberId> {
         let can = |member: &MemberId| {
             let node = node_of(*member);
@@ -219,7 +231,7 @@ impl Mirror {
         })
     }
 
-    /// Hands each group that this node leads to another one, if that is not drained as well.
+    /// Transfers each group that this node leads, unless the best successor must not lead either.
     pub(crate) async fn give_away(self: &Arc<Self>) {
         let up = self.up_nodes();
         for raft in self.rafts() {

@@ -1,4 +1,5 @@
-//! Who leads what: this node's own roles, what others announce, and leaderships that go to a node that is fitter.
+//! Tracks who leads each group: follows this node's Raft roles, handles the announcements of peers,
+//! and starts elections and leadership transfers.
 
 mod drain;
 pub(crate) mod spread;
@@ -26,13 +27,13 @@ use crate::cluster::failure_detector::LOOK;
 use crate::cluster::rpc::frames::kind;
 use crate::membership::generations::lasting;
 
-/// How often a member looks at a group that it does not lead. It is told of each change.
+/// How often a non-leader rechecks its role. Role changes also wake it.
 const SELDOM: Duration = Duration::from_secs(1);
-/// How long the answers to an era's last proposals are awaited between two looks.
+/// Poll interval while the last proposals of the previous era are in flight.
 const ANSWERS: Duration = Duration::from_millis(2);
 
 impl Mirror {
-    /// This node as leader of group 0; `None`: it does not lead it.
+    /// This node as leader of the metadata group; `None` if it does not lead it.
     pub(crate) fn metadata_leader(&self) -> Option<Leader> {
         let term = self.leads_metadata.load(Ordering::Acquire);
         (term > 0).then_some(Leader {
@@ -42,7 +43,7 @@ impl Mirror {
         })
     }
 
-    /// This node as leader of a group; `None`: it does not lead it.
+    /// This node as leader of `group`; `None` if it does not lead it.
     pub(crate) fn own_leader(&self, group: GroupId) -> Option<Leader> {
         match self.mirrored(group) {
             Some(mirrored) => mirrored.group.leader(),
@@ -51,8 +52,8 @@ impl Mirror {
         }
     }
 
-    /// Asks who leads the groups of which no leader is known: an announcement may have been lost, or come before the end of an
-    /// earlier one.
+    /// Asks for the leader of each group that has no known leader. An announcement may have been
+    /// lost, or may have arrived before the previous leader was forgotten.
     pub(crate) fn ask_for_leaders(&self) {
         let ask = |group: GroupId| match self.own_leader(group) {
             Some(own) => self.led_by(group, own, 0),
@@ -68,7 +69,7 @@ impl Mirror {
         }
     }
 
-    /// Whether nobody else can lead a group that this node leads.
+    /// Whether this node's leader lease for the group is valid, so that no other node can lead it.
     pub(crate) fn is_sure(&self, mirrored: &Mirrored) -> bool {
         let now_ms = self.started.elapsed().as_millis() as u64;
         if now_ms < mirrored.sure_until_ms.load(Ordering::Relaxed) {
@@ -83,8 +84,11 @@ impl Mirror {
         now_ms < until_ms
     }
 
-    /// Somebody announces that he leads. An earlier leader's announcement may come late, also while the present one cannot be heard: who turned to
-    /// him would stay there, as he goes without a word. The same one again means that something may have been lost.
+    /// Handles a leader's announcement, received on the inbound connection `on` (0 for this node).
+    ///
+    /// An earlier leader's announcement is ignored even while the current leader is unreachable:
+    /// deposed leaders send no notice, so a session would stay with it. A repeated announcement
+    /// means that frames may have been lost, so the session resynchronises.
     pub(crate) fn led_by(&self, group: GroupId, leader: Leader, on: u64) {
         let earlier = |known: Option<Leader>| {
             known.is_some_and(|l| (l.term, l.era) > (leader.term, leader.era))
@@ -106,7 +110,7 @@ impl Mirror {
             let over = Some((leader, (on, to.unwrap_or(0))));
             if std::mem::replace(&mut *via.lock(), over) == over && session.leader() == Some(leader)
             {
-                // It has claimed on these very connections.
+                // The session has already reattached over these same connections.
                 return;
             }
             changes.led(leader.node, leader.term, Instant::now());
@@ -123,8 +127,8 @@ impl Mirror {
         if led != term || Numbered::head(payload.encoded()).is_none() {
             return;
         }
-        // What is not applied is sent again by its session: to the next leader, or when this one announces itself again, as
-        // it does when it was refused for want of a majority.
+        // A session resends unapplied commands to the next leader, or when this leader announces
+        // itself again. It does so after Raft refused a command for lack of a majority.
         let refused = Arc::clone(&self.refused);
         let told = move |result: Result<_, _>| {
             if result.is_err() {
@@ -136,13 +140,13 @@ impl Mirror {
         }
     }
 
-    /// Follows what a group's Raft says of this node's role in it.
+    /// Follows this node's Raft role in the queue group at index `at`, across generations.
     pub(crate) async fn follow_role(self: Arc<Self>, at: usize) {
         let Some(mirrored) = self.groups.get(at) else {
             return;
         };
         loop {
-            // None between two generations.
+            // There is no Raft instance between two generations.
             match mirrored.raft.get() {
                 Some(raft) => self.follow_role_of(mirrored, &raft).await,
                 None => tokio::time::sleep(LOOK).await,
@@ -153,21 +157,22 @@ impl Mirror {
         }
     }
 
-    /// Until the group's Raft ends.
+    /// Starts and stops the leader logic as the role changes, until this Raft instance stops.
     async fn follow_role_of(&self, mirrored: &Mirrored, raft: &Arc<NodeGroup>) {
         use openraft_watch::changed;
         let mut roles = raft.watch_role();
         let mut began = 0;
         loop {
             let role = raft.role();
-            // That who leads has to begin anew is told to nobody.
+            // Nothing signals that a leader must start a new era, so a leader polls.
             let mut again = match role {
                 Role::Leading { .. } => next_line(),
                 _ => tokio::time::Instant::now() + SELDOM,
             };
             match role {
                 _ if !mirrored.raft.is(raft) => return,
-                // Once more in the same term only if a majority answers: each time all sessions send everything again that is not committed.
+                // Start another era in the same term only with a valid leader lease: each new era
+                // makes all sessions resend everything that is not committed.
                 Role::Leading { term, .. }
                     if mirrored.group.leads() != lasting(raft, term)
                         && (began != term || self.is_sure(mirrored))
@@ -194,15 +199,16 @@ impl Mirror {
                 }
                 _ => {}
             }
-            // A group that began to lead too early, or has to begin anew, is looked at again.
+            // The timeout covers a group that was elected before the node was ready, or that needs
+            // a new era.
             if let Ok(false) = tokio::time::timeout_at(again, changed(&mut roles)).await {
                 return tokio::time::sleep(LOOK).await;
             }
         }
     }
 
-    /// A group's Raft has ended: in order, or because something could not be written. Then the node cannot go on, as with a journal
-    /// that has failed.
+    /// Handles a stopped Raft group. Outside a shutdown this means that a write failed, so the node
+    /// stops, as it does when the journal fails.
     pub(crate) fn ended(&self, group: GroupId) {
         if !self.stopping.load(Ordering::Acquire)
             && let Some(node) = self.node()
@@ -267,12 +273,14 @@ impl Mirror {
         }
     }
 
-    /// A leader's process is gone: nobody waits for its lease to run out.
+    /// Starts elections in the groups that an exited node led, without waiting for its leases to
+    /// expire.
     pub(crate) fn end_leases(self: &Arc<Self>, node: u64) {
         self.succeed(node, PeerState::Gone, &self.up_nodes());
     }
 
-    /// What silent nodes lead gets other leaders, if this node hears a majority to elect them: their leases have run out.
+    /// Starts elections in the groups that unreachable nodes lead, if this node reaches a majority.
+    /// Their leases have expired by now.
     pub(crate) fn succeed_silent(self: &Arc<Self>) {
         let Some(peers) = self.peers.get() else {
             return;
@@ -287,7 +295,8 @@ impl Mirror {
         }
     }
 
-    /// Stands for election, in turn with those that are `alive`, in all groups that a node leads which is gone or silent.
+    /// Starts an election in each group that the exited or unreachable `node` leads. The `alive`
+    /// nodes take turns as candidates.
     fn succeed(&self, node: u64, state: PeerState, alive: &BTreeSet<u64>) {
         for raft in self.rafts() {
             let alive = alive.clone();
@@ -320,7 +329,7 @@ impl Mirror {
         }
     }
 
-    /// Gives the leaderships of these groups away.
+    /// Transfers the leadership of the queue groups that `which` selects.
     pub(crate) async fn hand_over(&self, which: fn(&MirrorGroup) -> bool) {
         let up = self.up_nodes();
         for mirrored in &self.groups {
@@ -337,11 +346,11 @@ impl Mirror {
     }
 }
 
-/// Waiting for a change of a watch of openraft's.
+/// Helper for openraft's watch channels.
 mod openraft_watch {
     use openraft::async_runtime::watch::WatchReceiver;
 
-    /// `false`: there will be none.
+    /// Waits for the next change. Returns `false` if the sender was dropped.
     pub async fn changed<W, T>(watch: &mut impl WatchReceiver<W, T>) -> bool
     where
         W: openraft::async_runtime::watch::Watch,

@@ -1,4 +1,5 @@
-//! Leaderships that go to a node that has fewer: one a second by themselves, or one after the other if an operator asks for it.
+//! Balances queue group leaderships across the nodes: one transfer a second in the background, or
+//! back to back on an operator's request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,26 +14,26 @@ use crate::cluster::Mirror;
 use crate::cluster::failure_detector::LOOK;
 use crate::cluster::rpc::Matter;
 
-/// How long a leadership may take to be somebody else's before it is looked again who leads what.
+/// How long an operator's request waits for one transfer before it re-evaluates the balance.
 const HANDED: Duration = Duration::from_secs(1);
-/// How long a node may take to lead what it was handed. By then somebody leads it.
+/// How long the target of a transfer has to become leader. By then the group has some leader.
 const TAKES: Duration = Duration::from_secs(3);
-/// How long a node is handed none after it has not taken one.
+/// Initial backoff for a node that failed to take over a leadership.
 const REST: Duration = Duration::from_secs(10);
-/// The same at most, if that goes on.
+/// Maximum backoff. The backoff doubles with each failure.
 const REST_MAX: Duration = Duration::from_secs(600);
 
-/// What a node has to hand over.
+/// The result of one balancing step on this node.
 pub(crate) enum Share {
-    /// Nothing.
+    /// This node has nothing to transfer.
     Right,
-    /// Something, but not now: somebody is being elected, or who should lead is behind.
+    /// Retry later: an election is in progress, or the target lags.
     Later,
-    /// This group, which is on its way.
+    /// A transfer of this group has started.
     Handed(Arc<NodeGroup>),
 }
 
-/// What came of a request to hand over one leadership.
+/// The one-byte response to a request to transfer one leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 enum Told {
@@ -51,18 +52,20 @@ impl Told {
     }
 }
 
-/// Who takes leaderships, as this node has seen. Whoever is to lead needs all of the log on its disk within half a lease, 0.4 s by default: one with a slow disk does not
-/// stand, and each try leaves a group without a leader for a second or two.
+/// Backoff for nodes that fail to take over leaderships. The target needs the whole log on disk
+/// within half a lease, 0.4 s by default. A node with a slow disk does not start the election, and
+/// each attempt leaves the group leaderless for a second or two.
 #[derive(Default)]
 pub(crate) struct Takers {
-    /// The last one that was handed over: of which group, to whom, and when.
+    /// The last transfer: group, target node and time.
     handed: Option<(GroupId, u64, Instant)>,
-    /// Who has not taken one: until when it is handed none, and how long that is in all.
+    /// Per node that failed a transfer, the end and the length of its backoff.
     resting: BTreeMap<u64, (Instant, Duration)>,
 }
 
 impl Takers {
-    /// A node leads a group. `false`: another one was handed it, and has not taken it, or not yet.
+    /// Records the current leader of a group. Returns `false` if the group's last transfer is still
+    /// pending or has just been found to have failed.
     fn is_led(&mut self, group: GroupId, leader: u64, now: Instant) -> bool {
         let Some((_, to, at)) = self.handed.filter(|(handed, ..)| *handed == group) else {
             return true;
@@ -82,7 +85,8 @@ impl Takers {
         is_taken
     }
 
-    /// A node's process has ended: it may have taken what it was handed, and the next one begins with a clean slate.
+    /// Clears the history of an exited node. It may have completed the transfer, and its next
+    /// process starts without backoff.
     pub(crate) fn forget(&mut self, node: u64) {
         self.handed.take_if(|(_, to, _)| *to == node);
         self.resting.remove(&node);
@@ -95,12 +99,15 @@ impl Takers {
 }
 
 impl Mirror {
-    /// Hands one leadership to a node that has fewer: of the groups of durable queues, of the others, of all. `is_asked`: by somebody who may know that a
-    /// node takes them again.
+    /// Transfers at most one leadership to a node that has fewer. Balances the durable groups, then
+    /// the transient groups, then the total. `is_asked` marks an operator's request, which ignores
+    /// the backoff.
     pub(crate) async fn spread(&self, is_asked: bool) -> Share {
         let (up, voters) = (self.up_nodes(), self.voters());
         let now = Instant::now();
-        // Who leads what, by kind; who is drained, takes nothing, or hears less than this node or some only through another one, gets nothing.
+        // The groups that each eligible node leads, per durability class. A node is not eligible if
+        // it is drained, is backing off, or does not directly reach every node that this one
+        // reaches.
         let mut led: [BTreeMap<u64, Vec<Arc<NodeGroup>>>; 2] = Default::default();
         for node in up.intersection(&voters) {
             let fit = *node == self.id || self.reach_alone(*node).is_superset(&up);
@@ -118,7 +125,7 @@ impl Mirror {
             let leader = match raft.role() {
                 Role::Leading { .. } => self.id,
                 Role::Following { leader, .. } => node_of(leader),
-                // Not while somebody is being elected.
+                // Do not balance during an election.
                 _ => return Share::Later,
             };
             if !self.takers.lock().is_led(raft.group(), leader, now) {
@@ -140,7 +147,8 @@ impl Mirror {
         ] {
             let count = |node: u64| if all { total(node) } else { of(kind, node) };
             let nodes = || kind.keys().copied();
-            // One at a time: who has the most, the first of them.
+            // One node transfers at a time: the one with the most groups, and the lowest id among
+            // equals.
             let most = nodes().max_by_key(|node| (count(*node), std::cmp::Reverse(*node)));
             let Some(fewest) = nodes().min_by_key(|node| count(*node)) else {
                 return Share::Right;
@@ -157,7 +165,7 @@ impl Mirror {
                 .voter_ids()
                 .collect::<Vec<_>>()
                 .into_iter();
-            // A member that is far behind would only make the group wait.
+            // A transfer to a lagging member would only stall the group.
             let Some(to) = members.find(|member| node_of(*member) == fewest) else {
                 return Share::Later;
             };
@@ -178,7 +186,7 @@ impl Mirror {
         Share::Right
     }
 
-    /// The same at once, because somebody asks for it; returns when the leadership is handed over.
+    /// Runs one balancing step for an operator and waits until the transfer completes.
     async fn spread_one(&self) -> Told {
         let raft = match self.spread(true).await {
             Share::Right => return Told::Right,
@@ -195,17 +203,17 @@ impl Mirror {
         Told::Handed
     }
 
-    /// Answers [`Matter::Spread`]. Not to be called on a thread of the runtime.
+    /// Handles [`RequestKind::Spread`]. Blocks: do not call on a runtime thread.
     pub(crate) fn answer_spread(&self) -> Option<Vec<u8>> {
         let told = self.runtime()?.block_on(self.spread_one());
         Some(vec![told as u8])
     }
 
-    /// Has all nodes hand over leaderships, one at a time, until they are spread evenly, and returns how many were handed over. Not to be
-    /// called on a thread of the runtime.
+    /// Makes all nodes transfer leaderships, one at a time, until they are balanced. Returns the
+    /// number of transfers. Blocks: do not call on a runtime thread.
     ///
     /// # Errors
-    /// Why they are not spread evenly yet. The nodes go on by themselves.
+    /// Returns the reason why the leaderships are not balanced yet. Background balancing continues.
     pub fn spread_all(&self, patience: Duration) -> Result<usize, String> {
         let until = Instant::now() + patience;
         let mut handed = 0;
@@ -241,9 +249,9 @@ impl Mirror {
 mod tests {
     use super::*;
 
-    /// Its disk was slow, and a group had no leader most of the time.
+    /// Without backoff, a node with a slow disk keeps a group leaderless most of the time.
     #[test]
-    fn who_takes_no_leadership_is_left_alone_for_longer_each_time() {
+    fn backoff_doubles_after_each_failed_transfer() {
         let mut takers = Takers::default();
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
@@ -262,9 +270,9 @@ mod tests {
         assert!(takers.resting.is_empty());
     }
 
-    /// It was killed a moment after it had taken one, three times, and then led nothing for 80 s.
+    /// A node killed three times just after a transfer would otherwise lead nothing for 80 s.
     #[test]
-    fn what_a_process_has_not_taken_is_not_held_against_the_next() {
+    fn backoff_is_cleared_when_process_exits() {
         let mut takers = Takers::default();
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);

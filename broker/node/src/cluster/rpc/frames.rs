@@ -1,4 +1,4 @@
-//! The frames of `session` connections: what other nodes are told, and what is done with what they say.
+//! Sends and dispatches the frames of `session` connections.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -18,27 +18,27 @@ use super::wires::reign;
 use crate::cluster::{Mirror, rpc};
 use crate::membership::generations::Word;
 
-/// Kinds of frames on `session` connections.
+/// Frame kinds on `session` connections.
 pub(crate) mod kind {
-    /// From a session: `term u64, era u64`, then an [`crate::mirror::message::Up`].
+    /// Session to leader: `term u64, era u64`, then a `ToLeader`.
     pub const UP: u8 = 1;
-    /// To a session: `term u64, era u64, incarnation u64`, then a [`crate::mirror::message::Down`].
+    /// Leader to session: `term u64, era u64, boot u64`, then a `FromLeader`.
     pub const DOWN: u8 = 2;
-    /// A command for the leader of group 0: `term u64`, then its payload.
+    /// A command for the metadata leader: `term u64`, then the payload.
     pub const PROPOSE: u8 = 3;
-    /// The sender has applied the metadata: `index u64`.
+    /// The sender has applied the metadata up to `index u64`.
     pub const APPLIED: u8 = 4;
-    /// The sender leads: `term u64, era u64`.
+    /// The sender leads the group: `term u64, era u64`.
     pub const LEADS: u8 = 5;
-    /// The sender wants to know what the receiver leads.
+    /// Asks the receiver to announce all groups that it leads.
     pub const WHO_LEADS: u8 = 6;
-    /// The sender knows no leader of the group.
+    /// The sender knows no leader of the group; the leader should announce itself.
     pub const WHO_LEADS_IT: u8 = 7;
-    /// The sender has nothing of the group's log that counts: `generation u64`.
+    /// The sender has no usable log of the group: `generation u64`.
     pub const HAS_NOTHING: u8 = 8;
-    /// The sender leads the group, and a majority follows: `generation u64`.
+    /// The sender leads the group and a majority follows it: `generation u64`.
     pub const LEADS_MANY: u8 = 9;
-    /// A member of the group that the sender leads lacks much of its log: `member u64`.
+    /// A member of a group that the sender leads lags far behind: `member u64`.
     pub const IS_BEHIND: u8 = 10;
 }
 
@@ -48,13 +48,13 @@ fn parts(head: Vec<u8>, tail: Option<Bytes>) -> Vec<Bytes> {
     parts
 }
 
-/// Ends a connection that has not taken a frame.
+/// Aborts the connection if it did not accept a frame. Returns whether the frame was accepted.
 fn goes_on(link: &Link, pushed: Result<(), RequestError>) -> bool {
     let Err(error) = pushed else {
         return true;
     };
-    // What is missing now would never be noticed otherwise: both ends begin anew with the next connection.
-    // One that has ended already needs no word.
+    // A dropped frame would go unnoticed, so abort: both ends resynchronise on the next connection.
+    // A connection that is already closed needs no warning.
     if !matches!(error, RequestError::NotConnected) {
         tracing::warn!(peer = link.peer().node, %error, "a session connection is given up");
     }
@@ -76,7 +76,7 @@ impl Mirror {
         }
     }
 
-    /// The same with what may leave a moment later.
+    /// Sends a frame that may be delayed briefly, so that it can share a write with later frames.
     pub(crate) fn push_later(
         &self,
         to: u64,
@@ -91,7 +91,7 @@ impl Mirror {
         }
     }
 
-    /// `false`: the connection has ended, or does now.
+    /// Sends a frame on `link`. Returns `false` if the connection was closed or is aborted now.
     pub(crate) fn push_on(
         &self,
         link: &Link,
@@ -113,7 +113,8 @@ impl Mirror {
         }
     }
 
-    /// This node has applied the metadata up to an index.
+    /// Records that the metadata is applied up to `index`, and notifies the lease, the queue groups
+    /// and the peers.
     pub fn metadata_applied(&self, index: u64) {
         self.applied.fetch_max(index, Ordering::AcqRel);
         self.fence.applied(index);
@@ -124,7 +125,7 @@ impl Mirror {
         self.broadcast(kind::APPLIED, METADATA_GROUP, &index.to_le_bytes());
     }
 
-    /// Index of the last command of the metadata that was applied here.
+    /// Index of the last metadata command applied on this node.
     pub fn applied(&self) -> u64 {
         self.applied.load(Ordering::Acquire)
     }
@@ -133,7 +134,8 @@ impl Mirror {
         self.broadcast(kind::LEADS, group, &reign(leader));
     }
 
-    /// Tells one node everything that this one leads. Before that asks it for its clock, by which the messages are that its sessions send then.
+    /// Announces all of this node's leaderships to one peer. Requests the peer's clock first,
+    /// because the messages that its sessions then send are stamped by that clock.
     pub(crate) fn announce_all(self: &Arc<Self>, to: &Link) {
         self.ask_clock(to.peer().node);
         let tell = |group: GroupId, leader: Option<Leader>| {
@@ -147,7 +149,7 @@ impl Mirror {
         }
     }
 
-    /// Takes a frame of the `session` connection `on` of a node.
+    /// Handles a frame that arrived on the inbound `session` connection numbered `on`.
     pub(crate) fn take(
         self: &Arc<Self>,
         from: SessionId,
@@ -183,7 +185,7 @@ impl Mirror {
             kind::DOWN => {
                 let (term, era, to) = (word(0)?, word(8)?, word(16)?);
                 if to != self.session.incarnation {
-                    // For an earlier life of this process.
+                    // Addressed to an earlier process of this node.
                     return Ok(());
                 }
                 let down = Down::decode(&frame.body.slice(24..)).map_err(|_| "malformed down")?;
@@ -194,9 +196,10 @@ impl Mirror {
                     era,
                 };
                 let via = *mirrored.via.lock();
-                // Another one's, if two have announced themselves at the same moment.
+                // `via` may name another leader if two announced themselves at the same moment.
                 if via.is_some_and(|(whose, (there, _))| whose == leader && there != on) {
-                    // What the leader said before may have gone with the last connection. It is about to announce itself on this one, and says all of it anew.
+                    // Earlier frames may have been lost with the previous connection. The leader is
+                    // about to announce itself on this one and resend everything.
                     return Ok(());
                 }
                 mirrored.session.receive(leader, down);
@@ -243,7 +246,7 @@ impl Mirror {
     }
 }
 
-/// Serves the `session` connections of this node, once it has its place in the cluster.
+/// Serves this node's `session` connections once the cluster runtime is set.
 #[derive(Default)]
 pub struct SessionService(pub OnceLock<Arc<Mirror>>);
 
@@ -251,7 +254,7 @@ impl Handler for SessionService {
     fn serve(self: Arc<Self>, mut inbound: Inbound) -> BoxFuture<'static, ()> {
         let mirror = self.0.get().cloned();
         Box::pin(async move {
-            // Who dials too early dials again.
+            // A peer that connects too early will reconnect.
             let Some(mirror) = mirror else { return };
             let node = inbound.peer().node;
             let session = SessionId {
@@ -268,7 +271,8 @@ impl Handler for SessionService {
                             return mirror.heard_out(node);
                         }
                         if std::mem::take(&mut is_first) {
-                            // What it answered while it had no connection to this node is lost. From here on it has one.
+                            // Responses that the peer sent while it had no connection to this node
+                            // are lost. Fail the requests that still wait for them.
                             mirror.answers_lost(node);
                         }
                     }

@@ -1,8 +1,9 @@
-//! What nodes of a cluster tell and ask each other about what no group keeps: direct replies, alarms, what an operator wants to see.
+//! Requests and notifications between nodes for state that no Raft group holds: direct reply-to
+//! messages, alarms and operator queries.
 //!
-//! Over the `session` connections, as everything between nodes, in the order in which it is sent. A question is answered, or its answer
-//! is `None` once the connection to the other node is gone. Owned by the [`Mirror`]; called by connections (direct replies), by the node
-//! (alarms) and by the command line.
+//! They travel in order over the `session` connections. Every request completes: with a response,
+//! or with `None` once the connection to the peer is lost. The callers are client connections
+//! (direct replies), the node (alarms) and the admin interfaces.
 
 pub(crate) mod frames;
 pub(crate) mod wires;
@@ -24,11 +25,11 @@ use super::Mirror;
 use crate::panic_scope::only_look;
 use crate::{Counts, InUse, Node, Taken};
 
-/// Kinds of frames on `session` connections, besides those of sessions themselves.
+/// Frame kinds of this module on `session` connections.
 pub(crate) mod kind {
-    /// A question: `id u64, matter u8`, then what it is about.
+    /// A request: `id u64, kind u8`, then its body.
     pub const ASK: u8 = 32;
-    /// The answer to one: `id u64, there u8`, then the answer if there is one.
+    /// A response: `id u64, present u8`, then the body if it is present.
     pub const ANSWER: u8 = 33;
     /// The sender's alarms: `memory u8, disk u8`.
     pub const ALARMS: u8 = 34;
@@ -36,49 +37,58 @@ pub(crate) mod kind {
     pub const REPLY: u8 = 35;
 }
 
-/// What a question is about.
+/// The type of a request between nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Matter {
-    /// Whether a consumer of direct replies is there: its token. The answer has one byte, 1 if it is.
+    /// Whether a direct reply-to consumer exists. The body is its token; the response is one byte,
+    /// 1 if it does.
     Reply = 1,
-    /// A verb of the command line, to be done on that node alone: the request in JSON. The answer is the output in JSON.
+    /// Runs a CLI command on that node only. The request and the output are JSON.
     Verb = 2,
-    /// A look at all queues that the node leads.
+    /// Statistics of all queues that the node leads.
     Views = 3,
-    /// What the API of another node asks: `management::everywhere::Ask` in JSON. The answer is JSON as well.
+    /// A query from another node's management API. The request and the response are JSON.
     Report = 4,
-    /// A command line that names that node: the request in JSON, done as if it had come over that node's own socket. The answer is
-    /// [`crate::ctl::protocol::Answer`] in JSON.
+    /// Runs a CLI command addressed to that node, as if it had arrived on the node's own control
+    /// socket. The request and the response are the control protocol's JSON.
     Command = 5,
-    /// A look at one queue that the node leads: `queue u64, group u32`. The answer is as that of [`Matter::Views`].
+    /// Statistics of one queue that the node leads: `queue u64, group u32`. The response has the
+    /// format of [`Self::Views`].
     View = 7,
-    /// What the node's mirrors were at a check: [`super::compare`], in JSON both ways.
+    /// The digests of the node's replicas for `check_mirrors`. The request and the response are
+    /// JSON.
     Check = 6,
-    /// How far the node's metadata are, and whether it leads them, and its alarms: `index u64, leads u8, memory u8, disk u8`.
+    /// A metadata lease poll. The response is the applied index, whether the node leads the
+    /// metadata group, and its alarms: `index u64, leads u8, memory u8, disk u8`.
     HowFar = 8,
-    /// To hand over one leadership, if the node has one too many: [`Mirror::spread_all`].
+    /// Asks the node to transfer one leadership if it has too many.
     Spread = 9,
-    /// The node's clock: `clock u64, incarnation u64`.
+    /// The node's clock. The response is `clock u64, boot u64`.
     Clock = 10,
-    /// A direct reply whose publisher is to hear what becomes of it, as in a frame that nobody answers. The answer has one byte: [`Taken`].
+    /// A direct reply whose publisher needs the outcome. The body is that of a `REPLY` frame; the
+    /// response is one byte, a `Taken`.
     Deliver = 11,
-    /// What the node has open of a user and in a virtual host: their names in JSON. The answer is [`InUse`] in JSON.
+    /// What the node has open for a user and in a virtual host. The body has their names in JSON;
+    /// the response is an `InUse` in JSON.
     InUse = 12,
-    /// Whether a connection is open: its identity, 16 bytes. The answer has one byte, 1 if it is.
+    /// Whether a connection is open. The body is its 16-byte id; the response is one byte, 1 if it
+    /// is.
     Owner = 13,
-    /// That the asker was told to go on alone ([`super::alone`]). The answer has one byte, 1 if this node was told so too.
+    /// Announces that the sender is being forced standalone. The response is one byte, 1 if the
+    /// receiver is too.
     Alone = 14,
 }
 
 impl Matter {
-    /// Whether nobody but an operator waits for the answer.
+    /// Whether only an operator waits for the response.
     fn is_for_operators(self) -> bool {
         let for_clients = matches!(self, Matter::Reply | Matter::Deliver | Matter::Owner);
         !for_clients && !self.is_urgent()
     }
 
-    /// Whether it goes, and is answered, before what publishers have sent. Whoever asks goes on without an answer, or asks again.
+    /// Whether the request and its response overtake queued publishes. The requester continues
+    /// without a response, or retries.
     fn is_urgent(self) -> bool {
         matches!(self, Matter::HowFar | Matter::Clock | Matter::InUse)
     }
@@ -104,30 +114,32 @@ impl Matter {
     }
 }
 
-/// Hears the answer; `None`: the node is gone, or has none.
+/// Callback for a response. It gets `None` if the peer is unreachable or has no response.
 pub type Told = Box<dyn FnOnce(Option<Bytes>) + Send>;
 
-/// Questions that wait for their answers.
+/// Maximum number of requests in flight.
 const OPEN_MAX: usize = 65_536;
-/// Bytes of an answer at most; of what is larger there is none. A frame between nodes takes more.
+/// Maximum size of a response; a larger one is sent as absent. This is below the frame size limit
+/// between nodes.
 const ANSWER_BYTES_MAX: usize = 48 << 20;
-/// How long a question to one node, or a command to all, waits for a node that is heard and does not answer.
+/// Timeout for a request to one node, or a command to all, when a reachable node does not respond.
 pub const PATIENCE: Duration = Duration::from_secs(20);
-/// How long lists wait for it, and what is asked again: others are there to be shown.
+/// Timeout for listings, which can show the other nodes' results, and for requests that are
+/// retried.
 const LIST_PATIENCE: Duration = Duration::from_secs(5);
-/// How long a login waits for it, unless it counts as silent before.
+/// How long a login waits for a peer, unless the failure detector gives the peer up earlier.
 const LOGIN_PATIENCE: Duration = Duration::from_secs(2);
-/// After so long it is looked again whether the exclusive queues of a connection that is over have gone.
+/// Delay before rechecking whether the exclusive queues of a closed connection are deleted.
 const LEFT: Duration = Duration::from_millis(250);
 
 #[derive(Default)]
 struct Inner {
     last: u64,
-    /// Who was asked, and who hears the answer.
+    /// The peer and the callback of each request in flight, by request id.
     open: BTreeMap<u64, (u64, Told)>,
 }
 
-/// See the module.
+/// The requests to peers that await a response.
 #[derive(Default)]
 pub struct Remote(Mutex<Inner>);
 
@@ -164,14 +176,15 @@ impl Remote {
     }
 }
 
-/// A question to all other nodes that is on its way.
+/// A request in flight to all peers.
 pub(crate) struct Asked {
     asked: usize,
     told: std::sync::mpsc::Receiver<(u64, Option<Bytes>)>,
 }
 
 impl Asked {
-    /// The answers that come within `patience`, by node. Not to be called on a thread that serves connections.
+    /// Returns the responses that arrive within the timeout, sorted by node. Blocks: do not call on
+    /// a thread that serves connections.
     pub(crate) fn wait(self, patience: Duration) -> Vec<(u64, Bytes)> {
         let until = Instant::now() + patience;
         let mut answers = Vec::new();
@@ -188,12 +201,12 @@ impl Asked {
 }
 
 impl Mirror {
-    /// Asks another node. `told` hears the answer on whichever thread has it.
+    /// Sends a request to a peer. The callback may run on any thread.
     pub fn ask(&self, node: u64, matter: Matter, body: &[u8], told: Told) {
         self.ask_with(node, matter, body, None, told);
     }
 
-    /// The same, about something long: `tail` follows `body`, and is not copied.
+    /// Sends a request with a large payload: `tail` follows `body` and is not copied.
     fn ask_with(&self, node: u64, matter: Matter, body: &[u8], tail: Option<Bytes>, told: Told) {
         let link = self.peers().and_then(|p| p.link(node, Purpose::Session));
         let Some(link) = link else { return told(None) };
@@ -201,8 +214,8 @@ impl Mirror {
             Ok(id) => id,
             Err(told) => return told(None),
         };
-        // A process that hangs keeps its connections. It is looked at once the question is open: whoever falls silent later is noticed by
-        // `answers_lost`.
+        // A hung process keeps its connections, so check that the peer is reachable. Do so after
+        // registering the request: the failure detector then fails it if the peer times out later.
         let heard = matter.is_urgent() || self.hears(node);
         if !heard
             && matter.is_for_operators()
@@ -215,7 +228,7 @@ impl Mirror {
         bytes.extend_from_slice(body);
         if !matter.is_urgent() {
             let is_sent = self.push_on(&link, kind::ASK, METADATA_GROUP, bytes, tail);
-            // A reply may still get there, but no publisher is held up for it.
+            // A direct reply may still arrive, but its publisher must not wait for it.
             if !(heard && is_sent)
                 && let Some(told) = self.remote().take(node, id)
             {
@@ -231,25 +244,26 @@ impl Mirror {
         }
     }
 
-    /// Whether a node was heard lately.
+    /// Whether a peer is currently reachable.
     fn hears(&self, node: u64) -> bool {
         let state = self.peers().map(|peers| peers.state(node).0);
         state == Some(PeerState::Up)
     }
 
-    /// Whether a node that does not answer may run all the same: it hangs, or cannot be reached.
+    /// Whether a peer may be running even if it does not respond: it may be hung or partitioned.
     pub fn may_run(&self, node: u64) -> bool {
         let state = self.peers().map(|peers| peers.state(node).0);
         matches!(state, Some(PeerState::Up | PeerState::Silent))
     }
 
-    /// Whether a node's process has ended, and the connections of its clients with it.
+    /// Whether a peer's process has exited, which also closed its client connections.
     pub fn has_ended(&self, node: u64) -> bool {
         let state = self.peers().map(|peers| peers.state(node).0);
         state == Some(PeerState::Gone)
     }
 
-    /// Asks all other nodes that are there, and waits for their answers. Not to be called on a thread that serves connections.
+    /// Sends a request to all reachable peers and waits for the responses. Blocks: do not call on a
+    /// thread that serves connections.
     pub fn ask_others(&self, matter: Matter, body: &[u8]) -> Vec<(u64, Bytes)> {
         let patience = match matter {
             Matter::Views | Matter::Report | Matter::Spread => LIST_PATIENCE,
@@ -258,7 +272,7 @@ impl Mirror {
         self.begin_to_ask(matter, body).wait(patience)
     }
 
-    /// Asks all other nodes that are there.
+    /// Sends a request to all reachable peers without waiting.
     pub(crate) fn begin_to_ask(&self, matter: Matter, body: &[u8]) -> Asked {
         let (tell, told) = std::sync::mpsc::channel();
         let mut asked = 0;
@@ -266,7 +280,7 @@ impl Mirror {
             let tell = tell.clone();
             asked += 1;
             let told = move |answer| {
-                // Whoever asked may have given up.
+                // The caller may have timed out.
                 let _ = tell.send((node, answer));
             };
             self.ask(node, matter, body, Box::new(told));
@@ -274,8 +288,8 @@ impl Mirror {
         Asked { asked, told }
     }
 
-    /// Asks another node and waits for its answer, for at most `patience`; `None`: none came. Not to be called on a thread that serves
-    /// connections.
+    /// Sends a request to a peer and waits for the response. Returns `None` on failure or timeout.
+    /// Blocks: do not call on a thread that serves connections.
     pub fn ask_and_wait(
         &self,
         node: u64,
@@ -285,15 +299,15 @@ impl Mirror {
     ) -> Option<Bytes> {
         let (tell, told) = std::sync::mpsc::channel();
         let told_once = move |answer| {
-            // Whoever asked may have given up.
+            // The caller may have timed out.
             let _ = tell.send(answer);
         };
         self.ask(node, matter, body, Box::new(told_once));
         told.recv_timeout(patience).ok().flatten()
     }
 
-    /// Adds up what the other nodes have open of a user and in a virtual host. `told` hears it within two seconds: what a node has that
-    /// does not answer counts for nothing.
+    /// Sums what the peers have open for a user and in a virtual host. The callback runs within two
+    /// seconds; a peer that does not respond counts as zero.
     pub fn in_use_elsewhere(
         &self,
         user: &str,
@@ -309,7 +323,7 @@ impl Mirror {
         for node in others {
             let tell = tell.clone();
             let heard = move |answer: Option<Bytes>| {
-                // It may be too late.
+                // The receiver may have timed out.
                 let _ = tell.send(answer);
             };
             self.ask(node, Matter::InUse, &names, Box::new(heard));
@@ -323,14 +337,15 @@ impl Mirror {
                     sum = sum + answer.unwrap_or_default();
                 }
             };
-            // Those that have answered count all the same.
+            // On timeout, use the responses received so far.
             let _ = tokio::time::timeout(LOGIN_PATIENCE, add_up).await;
             told(sum);
         });
     }
 
-    /// Looks for a connection, on whichever node. `told` hears at once that it is open. If it is over, or its node does not answer, `told` hears that a moment
-    /// later: its exclusive queues are about to go.
+    /// Checks whether a connection is open on any node. The callback gets `true` at once. If the
+    /// connection is closed or its node does not respond, it gets `false` after a short delay, in
+    /// which the connection's exclusive queues should be deleted.
     pub fn find_owner(&self, owner: OwnerId, told: impl FnOnce(bool) + Send + 'static) {
         let Some(runtime) = self.runtime().cloned() else {
             return told(true);
@@ -353,14 +368,15 @@ impl Mirror {
         self.ask(owner.node(), Matter::Owner, &id, Box::new(heard));
     }
 
-    /// Sends a direct reply to the node of its consumer. Nobody hears what becomes of it.
+    /// Sends a direct reply to its consumer's node, without acknowledgement.
     pub fn send_reply(&self, node: u64, token: &str, message: &Message) {
         if let Some((head, body)) = reply_parts(token, message) {
             self.push(node, kind::REPLY, METADATA_GROUP, head, Some(body));
         }
     }
 
-    /// The same; `told` hears whether its consumer has taken it.
+    /// Sends a direct reply to its consumer's node. The callback learns whether the consumer took
+    /// it.
     pub fn deliver_reply(&self, node: u64, token: &str, message: &Message, told: Told) {
         match reply_parts(token, message) {
             Some((head, body)) => self.ask_with(node, Matter::Deliver, &head, Some(body), told),
@@ -368,20 +384,21 @@ impl Mirror {
         }
     }
 
-    /// Tells the others of this node's alarms.
+    /// Broadcasts this node's alarms.
     pub fn tell_alarms(&self, memory: bool, disk: bool) {
         let alarms = [u8::from(memory), u8::from(disk)];
         self.broadcast(kind::ALARMS, METADATA_GROUP, &alarms);
     }
 
-    /// The connection to a node is gone, or the one from it, or that is a new one: nothing comes of what it was asked.
+    /// Fails all requests in flight to a peer. Called when a connection to or from it is lost or
+    /// replaced.
     pub(crate) fn answers_lost(&self, node: u64) {
         for told in self.remote().take_of(node) {
             told(None);
         }
     }
 
-    /// Takes a frame of this module's kinds.
+    /// Handles a request, response, alarm or direct reply frame.
     pub(crate) fn take_remote(&self, from: u64, frame: &Frame) -> Result<(), &'static str> {
         const SHORT: &str = "a frame is too short";
         let body = &frame.body;
@@ -422,7 +439,7 @@ impl Mirror {
         Ok(())
     }
 
-    /// Answers a question; one that takes longer on a thread of its own.
+    /// Handles a request. Slow ones run on the blocking thread pool.
     fn asked(&self, from: u64, id: u64, matter: Option<Matter>, body: Bytes) {
         let (Some(node), Some(runtime)) = (self.node(), self.runtime()) else {
             return;
@@ -445,7 +462,7 @@ impl Mirror {
             return self.answer(from, id, Some(vec![u8::from(too)]));
         }
         if matter == Some(Matter::Deliver) {
-            // Here and now: replies stay in the order in which they came.
+            // Deliver inline, so that replies keep their order.
             let reply = reply_in(&body).ok();
             let taken = reply.map(|(token, message)| node.take_reply(token, message));
             return self.answer(from, id, taken.map(|taken| vec![taken as u8]));
@@ -461,7 +478,7 @@ impl Mirror {
             answer.push(1);
             answer.extend_from_slice(&said);
             let link = self.peers().and_then(|p| p.link(from, Purpose::Session));
-            // Nobody waits for it for long.
+            // A failure is ignored: the requester does not wait long for an urgent response.
             let _ = link.map(|l| l.push(Lane::Urgent, kind::ANSWER, METADATA_GROUP as u16, answer));
             return;
         }
@@ -501,14 +518,15 @@ impl Mirror {
     }
 }
 
-/// A direct reply on its way to another node: `length u8, token`, and the message. `None`: no token is that long.
+/// Encodes a direct reply for another node: `length u8, token`, and the message. Returns `None` if
+/// the token is too long.
 fn reply_parts(token: &str, message: &Message) -> Option<(Vec<u8>, Bytes)> {
     let mut head = vec![u8::try_from(token.len()).ok()?];
     head.extend_from_slice(token.as_bytes());
     Some((head, Bytes::copy_from_slice(message.op_bytes())))
 }
 
-/// Reads it again.
+/// Decodes a direct reply into its token and message.
 fn reply_in(body: &Bytes) -> Result<(&str, Message), &'static str> {
     const SHORT: &str = "a reply is too short";
     let (length, rest) = body.split_first().ok_or(SHORT)?;
@@ -520,7 +538,7 @@ fn reply_in(body: &Bytes) -> Result<(&str, Message), &'static str> {
     Ok((token, message.ok_or("a reply that is no message")?))
 }
 
-/// The answer to [`Matter::InUse`].
+/// Builds the response to [`RequestKind::InUse`].
 fn in_use_here(node: &Node, names: &[u8]) -> Vec<u8> {
     let names = serde_json::from_slice::<(String, String)>(names);
     let in_use = names.map(|(user, vhost)| node.connections().in_use(&user, &vhost));
@@ -534,7 +552,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_counts_once_and_only_from_whom_was_asked() {
+    fn response_is_accepted_once_and_only_from_requested_peer() {
         let remote = Remote::default();
         let heard: Arc<Mutex<Vec<Option<Bytes>>>> = Arc::default();
         let hear = |heard: &Arc<Mutex<Vec<_>>>| -> Told {
@@ -547,7 +565,7 @@ mod tests {
         remote.take(2, first).expect("asked")(Some(Bytes::from_static(b"x")));
         assert!(remote.take(2, first).is_none());
         assert_eq!(*heard.lock(), [Some(Bytes::from_static(b"x"))]);
-        // Who is gone answers nothing any more.
+        // Losing a peer fails its remaining requests.
         assert!(remote.take_of(2).is_empty());
         for told in remote.take_of(3) {
             told(None);

@@ -1,4 +1,5 @@
-//! What sessions, leaders and proposers of the metadata reach each other with: a call if the other is this node, a frame otherwise.
+//! Connects sessions, leaders and metadata proposers: by a direct call on the same node, by a frame
+//! otherwise.
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -15,14 +16,14 @@ use super::frames::kind;
 use crate::cluster::Mirror;
 use crate::membership::generations::lasting;
 
-/// Term and era, as frames begin with.
+/// Encodes a leader's term and era as a frame prefix.
 pub(crate) fn reign(leader: Leader) -> Vec<u8> {
     let mut out = leader.term.to_le_bytes().to_vec();
     out.extend_from_slice(&leader.era.to_le_bytes());
     out
 }
 
-/// Carries what sessions and leaders say, here or to another node.
+/// Implements the replication crate's transport and host traits on top of the cluster runtime.
 pub(crate) struct Wires(pub(crate) OnceLock<Weak<Mirror>>);
 
 impl Wires {
@@ -97,18 +98,20 @@ impl Surroundings for Wires {
         };
         let state = Arc::clone(&mirrored.group);
         if lasting(&raft, raft_term(term)) != term {
-            // Of an earlier generation.
+            // The proposal belongs to an earlier generation.
             return mirrored.group.proposal_ended();
         }
         let refused = raft.propose(raft_term(term), payload, move |result| {
-            // Applied: the state machine has told. Otherwise this node leads no more, which the role says too.
+            // On success the state machine has already reported the entry. An error means that this
+            // node has lost the leadership.
             if result.is_err() && state.leads() == term {
                 state.step_down();
             }
             state.proposal_ended();
         });
         if refused.is_err() {
-            // More in flight than this node ever proposes: it cannot go on in this era.
+            // Raft has more proposals in flight than a leader ever submits. This era cannot
+            // continue.
             tracing::error!(group, "a proposal was not taken");
             mirrored.group.step_down();
             mirrored.group.proposal_ended();
