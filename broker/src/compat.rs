@@ -23,7 +23,7 @@ pub mod connection {
 
     pub mod confirms {
         pub use leveret_amqp::connection::confirms::{Confirms, Pending};
-        pub use leveret_node::Sharers;
+        pub use leveret_node::InFlightBudget as Sharers;
     }
 
     pub mod core {
@@ -69,19 +69,21 @@ pub mod ctl {
 }
 
 pub mod mirror {
-    pub use leveret_node::cluster::Mirror;
-    pub use leveret_node::metadata::replicated::{Keeper, MetadataMachine, QueueMachine};
+    pub use leveret_node::cluster::ClusterNode as Mirror;
+    pub use leveret_node::metadata::replicated::{
+        MetadataHost as Keeper, MetadataMachine, QueueMachine,
+    };
 
     pub mod alone {
         pub use leveret_node::membership::force_standalone::{begin, forget_others, prepare};
     }
 
     pub mod cluster {
-        pub use leveret_node::cluster::{Mirror, Mirrored, SessionService};
+        pub use leveret_node::cluster::{ClusterNode as Mirror, Mirrored, SessionService};
 
         pub mod fence {
             pub use leveret_node::metadata::lease::{
-                Asking, Fence, Past, Sight, Told, is_given_up, is_unheard,
+                Asking, ClusterView as Sight, Fence, Past, Told, is_given_up, is_unheard,
             };
         }
     }
@@ -104,8 +106,8 @@ pub mod mirror {
 
     pub mod lead {
         pub use leveret_replication::leader::{
-            Beginning, CLAIMS_WAIT_MS, MirrorGroup, SETTLES_HELD_BYTES, SETTLES_HELD_MS,
-            Surroundings,
+            Beginning, CLAIMS_WAIT_MS, GroupHost as Surroundings, MirrorGroup, SETTLES_HELD_BYTES,
+            SETTLES_HELD_MS,
         };
     }
 
@@ -117,7 +119,8 @@ pub mod mirror {
 
     pub mod message {
         pub use leveret_replication::message::{
-            Attach, Claim, ConsumerKey, Down, Item, Malformed, SessionId, SettleSeqs, Up,
+            Attach, Claim, ConsumerKey, FromLeader as Down, Item, Malformed, SessionId, SettleSeqs,
+            ToLeader as Up,
         };
     }
 
@@ -128,7 +131,7 @@ pub mod mirror {
     }
 
     pub mod remote {
-        pub use leveret_node::cluster::rpc::{Matter, PATIENCE, Remote, Told};
+        pub use leveret_node::cluster::rpc::{PATIENCE, Remote, RequestKind as Matter, Told};
     }
 
     pub mod replaced {
@@ -158,10 +161,11 @@ pub mod mirror {
 pub mod node {
     pub use leveret_cluster::identity::RESTARTING_COMMANDS as BEGIN_ANEW;
     pub use leveret_node::{
-        After, Alarms, Attributes, Away, Committed, ConnectionInfo, Connections, Counters, Counts,
-        ExchangeFlow, ExchangeFlows, Imported, InUse, Limits, Maintenance, Metadata, Node,
-        Presence, ProcessMemory, QueueGroup, ReplyRoutes, StartError, StartReport, Stop, Submitted,
-        Taken, Traffic, Transaction, Turn, Turns, machine_memory_bytes, process_memory,
+        AdminGuard as Turn, AdminLock as Turns, After, Alarms, Attributes, Committed,
+        ConnectionInfo, Connections, Counters, Counts, ExchangeFlow, ExchangeFlows, Imported,
+        InUse, Limits, Maintenance, Metadata, Node, Presence, ProcessMemory, QueueGroup,
+        ReplyRoutes, ServingState as Away, StartError, StartReport, Stop, Submitted, Taken,
+        Traffic, Transaction, machine_memory_bytes, process_memory,
     };
     pub use leveret_queue::{PEEK_BYTES_MAX, Settle, SettleRange};
     pub use leveret_replication::{BodyStore, Relocate};
@@ -172,7 +176,9 @@ pub mod outbox {
 }
 
 pub mod ticket {
-    pub use leveret_node::pending_reply::{Answer, Asked, Orphans, Proposed, Question, Ticket};
+    pub use leveret_node::pending_reply::{
+        Answer, Asked, Orphans, PendingReply as Ticket, Proposed, Question,
+    };
 }
 
 pub mod trace {

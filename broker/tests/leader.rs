@@ -11,16 +11,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use leveret_cluster::GroupId;
-use leveret_node::pending_reply::{Question, Ticket};
+use leveret_node::pending_reply::{PendingReply, Question};
 use leveret_queue::{
     ConsumerSpec, DeadLetter, Delivery, EntryBuilder, Link, Location, NewMessage, Overflow,
     QueueId, Replica, Seq, SessionId, Settings, Settle, Standing, Start, Waiter,
 };
 use leveret_replication::BodyStore;
 use leveret_replication::leader::{
-    Beginning, MirrorGroup, SETTLES_HELD_BYTES, SETTLES_HELD_MS, Surroundings,
+    Beginning, GroupHost, MirrorGroup, SETTLES_HELD_BYTES, SETTLES_HELD_MS,
 };
-use leveret_replication::message::{Attach, Claim, Down, SettleSeqs, Up};
+use leveret_replication::message::{Attach, Claim, FromLeader, SettleSeqs, ToLeader};
 use leveret_replication::session::{Leader, Refused, Session, Transport};
 use leveret_storage::disk::sim::SimDisk;
 use leveret_storage::{Journal, JournalConfig};
@@ -53,7 +53,7 @@ fn session(node: u64, incarnation: u64) -> SessionId {
 #[derive(Default)]
 struct World {
     proposed: Mutex<Vec<Bytes>>,
-    told: Mutex<Vec<(SessionId, Down)>>,
+    told: Mutex<Vec<(SessionId, FromLeader)>>,
     timer_ms: Mutex<Option<u64>>,
     unused: Mutex<Vec<QueueId>>,
     dead: Mutex<Vec<Seq>>,
@@ -65,12 +65,12 @@ struct World {
     busy: OnceLock<(Weak<MirrorGroup>, Leader)>,
 }
 
-impl Surroundings for World {
+impl GroupHost for World {
     fn propose(&self, _: GroupId, _: u64, payload: Bytes) {
         self.proposed.lock().push(payload);
     }
 
-    fn tell(&self, to: SessionId, _: GroupId, _: Leader, down: Down) {
+    fn tell(&self, to: SessionId, _: GroupId, _: Leader, down: FromLeader) {
         let told = {
             let mut told = self.told.lock();
             told.push((to, down));
@@ -138,7 +138,7 @@ impl Group {
             u64::MAX >> 1,
             Box::new(|error| panic!("{error}")),
         );
-        let surroundings = world.clone() as Arc<dyn Surroundings>;
+        let surroundings = world.clone() as Arc<dyn GroupHost>;
         let replica = Replica::new();
         let group = MirrorGroup::new(256, 1, replica, Arc::new(bodies), surroundings);
         Group {
@@ -252,7 +252,7 @@ impl Group {
         }
     }
 
-    fn hears(&self, from: SessionId, up: Up) {
+    fn hears(&self, from: SessionId, up: ToLeader) {
         self.group.receive(from, self.leader, up, NOW_MS);
     }
 
@@ -272,7 +272,7 @@ impl Group {
     }
 
     fn claims(&self, from: SessionId, last: u64, claims: Vec<Claim>) {
-        let up = Up::Claim {
+        let up = ToLeader::Claim {
             next: 1,
             last,
             asked: 0,
@@ -283,7 +283,7 @@ impl Group {
 
     /// A batch without messages, as one of acknowledgements is.
     fn settles(&self, from: SessionId, number: u64, now_ms: u64) {
-        let up = Up::Batch {
+        let up = ToLeader::Batch {
             number,
             settles: Vec::new(),
             entry: Bytes::new(),
@@ -328,7 +328,7 @@ impl Group {
         let settles = Vec::new();
         self.hears(
             from,
-            Up::Batch {
+            ToLeader::Batch {
                 number,
                 settles,
                 entry,
@@ -340,7 +340,7 @@ impl Group {
     fn delivered(&self) -> Vec<(SessionId, Seq)> {
         let told = std::mem::take(&mut *self.world.told.lock());
         let deliveries = told.into_iter().filter_map(|(to, down)| match down {
-            Down::Deliver { items } => Some((to, items)),
+            FromLeader::Deliver { items } => Some((to, items)),
             _ => None,
         });
         deliveries
@@ -354,7 +354,7 @@ impl Group {
             ..consumer(key)
         };
         let request = key;
-        self.hears(from, Up::Attach { request, attach });
+        self.hears(from, ToLeader::Attach { request, attach });
         self.commit();
     }
 
@@ -404,8 +404,8 @@ fn consumer(key: u64) -> Attach {
     }
 }
 
-fn counts() -> Up {
-    Up::Counts {
+fn counts() -> ToLeader {
+    ToLeader::Counts {
         request: 1,
         queue: QUEUE,
         touch: false,
@@ -441,14 +441,14 @@ fn a_purge_is_answered_when_the_next_leader_would_know_of_it() {
     let purged = || {
         let told = std::mem::take(&mut *group.world.told.lock());
         let counts = told.into_iter().filter_map(|(_, down)| match down {
-            Down::Purged { messages, .. } => Some(messages),
+            FromLeader::Purged { messages, .. } => Some(messages),
             _ => None,
         });
         counts.collect::<Vec<u64>>()
     };
     let purge = |request| {
         let queue = QUEUE;
-        group.hears(own, Up::Purge { request, queue });
+        group.hears(own, ToLeader::Purge { request, queue });
     };
     purge(1);
     assert_eq!(purged(), [0], "nothing is proposed");
@@ -468,7 +468,7 @@ fn the_first_consumer_of_an_auto_delete_queue_is_there_when_the_next_leader_woul
     let attached = || {
         let told = std::mem::take(&mut *group.world.told.lock());
         let answers = told.into_iter().filter_map(|(_, down)| match down {
-            Down::Attached { request, .. } => Some(request),
+            FromLeader::Attached { request, .. } => Some(request),
             _ => None,
         });
         answers.collect::<Vec<u64>>()
@@ -478,7 +478,7 @@ fn the_first_consumer_of_an_auto_delete_queue_is_there_when_the_next_leader_woul
             queue,
             ..consumer(request)
         };
-        group.hears(own, Up::Attach { request, attach });
+        group.hears(own, ToLeader::Attach { request, attach });
     };
     attach(1, SHORT_LIVED);
     attach(2, SHORT_LIVED);
@@ -494,7 +494,7 @@ fn the_first_consumer_of_an_auto_delete_queue_is_there_when_the_next_leader_woul
     let (request, attach) = (1, consumer(1));
     let queue = SHORT_LIVED;
     let attach = Attach { queue, ..attach };
-    group.hears(own, Up::Attach { request, attach });
+    group.hears(own, ToLeader::Attach { request, attach });
     group.group.node_down(own.node, NOW_MS);
     group.commit();
     let view = group.group.view(SHORT_LIVED).expect("it leads");
@@ -512,7 +512,7 @@ fn a_consumer_that_is_refused_is_no_use_of_an_auto_delete_queue() {
             ..consumer(1)
         };
         let request = 1;
-        group.hears(own, Up::Attach { request, attach });
+        group.hears(own, ToLeader::Attach { request, attach });
         group.commit();
         assert_eq!(group.group.lend().was_used(SHORT_SINGLE), !exclusive);
     }
@@ -523,7 +523,7 @@ fn who_looks_at_a_queue_waits_for_what_was_published_before_and_for_nothing_else
     let (group, session) = claimed();
     group.publishes(session, 1);
     let first = std::mem::take(&mut *group.world.proposed.lock());
-    let counts = Up::Counts {
+    let counts = ToLeader::Counts {
         request: 1,
         queue: QUEUE,
         touch: false,
@@ -534,7 +534,7 @@ fn who_looks_at_a_queue_waits_for_what_was_published_before_and_for_nothing_else
     let answers = || {
         let told = std::mem::take(&mut *group.world.told.lock());
         let counts = told.into_iter().filter_map(|(_, down)| match down {
-            Down::Counts { ready, .. } => Some(ready),
+            FromLeader::Counts { ready, .. } => Some(ready),
             _ => None,
         });
         counts.collect::<Vec<_>>()
@@ -556,7 +556,7 @@ fn a_message_is_as_old_as_the_node_of_its_client_knows_it() {
         ..message()
     };
     let (request, attach) = (1, consumer(7));
-    group.hears(session, Up::Attach { request, attach });
+    group.hears(session, ToLeader::Attach { request, attach });
     // The last one can have no consumer but the one that waits, and comes as fast as it can.
     let batch = [
         aged(15_000, 3000),
@@ -571,7 +571,7 @@ fn a_message_is_as_old_as_the_node_of_its_client_knows_it() {
         [(session, 2), (session, 3), (session, 4)]
     );
     // Without a consumer they expire when they would have there.
-    group.hears(session, Up::Cancel { request, key: 7 });
+    group.hears(session, ToLeader::Cancel { request, key: 7 });
     group.publishes_these(&[aged(2000, 3000)], QUEUE, session, 2);
     group.commit();
     assert_eq!(group.messages(), 4);
@@ -621,10 +621,10 @@ fn what_a_process_asked_for_before_it_ended_is_not_done_when_the_leader_goes() {
     let (dead, alive) = (session(2, 1), session(1, 1));
     group.claims(dead, 0, Vec::new());
     let (request, attach) = (1, consumer(7));
-    group.hears(dead, Up::Attach { request, attach });
+    group.hears(dead, ToLeader::Attach { request, attach });
     group.group.node_up(session(2, 2), NOW_MS);
     group.claims(alive, 0, Vec::new());
-    group.hears(alive, Up::Attach { request, attach });
+    group.hears(alive, ToLeader::Attach { request, attach });
     group.publishes(alive, 1);
     group.publishes(alive, 2);
     group.commit();
@@ -669,7 +669,7 @@ fn consumers_that_go_together_leave_each_other_nothing() {
     };
     for key in 7..10 {
         let (request, attach) = (key, closed(key));
-        group.hears(again, Up::Attach { request, attach });
+        group.hears(again, ToLeader::Attach { request, attach });
     }
     group.publishes_to(SINGLE, publisher, 1);
     group.commit();
@@ -698,7 +698,7 @@ fn who_claims_late_gets_nothing_before_what_it_has_settled_is_done() {
     });
     group.hears(
         late,
-        Up::Batch {
+        ToLeader::Batch {
             number: 1,
             settles: settles.to_vec(),
             entry: Bytes::new(),
@@ -711,10 +711,10 @@ fn who_claims_late_gets_nothing_before_what_it_has_settled_is_done() {
 
 /// What a session says to its leader.
 #[derive(Default)]
-struct Line(Mutex<Vec<Up>>);
+struct Line(Mutex<Vec<ToLeader>>);
 
 impl Transport for Line {
-    fn send(&self, _: Leader, _: GroupId, _: SessionId, up: Up) {
+    fn send(&self, _: Leader, _: GroupId, _: SessionId, up: ToLeader) {
         self.0.lock().push(up);
     }
 
@@ -748,7 +748,7 @@ fn consuming(
     id: SessionId,
     client: &Arc<Client>,
     no_ack: bool,
-) -> (Session, Arc<Line>, Arc<Ticket>) {
+) -> (Session, Arc<Line>, Arc<PendingReply>) {
     let line = Arc::new(Line::default());
     let consumes = Session::new(id, 256, line.clone() as Arc<dyn Transport>);
     consumes.lead_by(Some(group.leader));
@@ -756,7 +756,7 @@ fn consuming(
         no_ack,
         ..ConsumerSpec::new(client.clone(), 1)
     };
-    let ticket = Ticket::new(Question::Attach, Arc::default());
+    let ticket = PendingReply::new(Question::Attach, Arc::default());
     consumes.attach(QUEUE, spec, false, &ticket);
     group.hears_all(id, &line);
     (consumes, line, ticket)
@@ -785,7 +785,7 @@ fn what_needs_no_acknowledgement_stays_until_it_has_arrived() {
 fn nothing_is_delivered_while_no_majority_is_heard() {
     let (group, session) = claimed();
     let (request, attach) = (1, consumer(7));
-    group.hears(session, Up::Attach { request, attach });
+    group.hears(session, ToLeader::Attach { request, attach });
     group.world.is_alone.store(true, Ordering::Relaxed);
     group.publishes(session, 1);
     group.commit();
@@ -806,12 +806,12 @@ fn nobody_begins_to_read_while_no_majority_is_heard() {
         start: Some(Start::From(9)),
         ..consumer(7)
     };
-    group.hears(session, Up::Attach { request: 1, attach });
+    group.hears(session, ToLeader::Attach { request: 1, attach });
     group.group.retry();
     let is_told = || {
         let told = group.world.told.lock();
         let mut told = told.iter().map(|(_, down)| down);
-        told.any(|down| matches!(down, Down::Attached { .. }))
+        told.any(|down| matches!(down, FromLeader::Attached { .. }))
     };
     assert!(!is_told());
     group.world.is_alone.store(false, Ordering::Relaxed);
@@ -840,7 +840,7 @@ fn what_uses_an_expired_queue_waits_until_its_delete_is_answered() {
     group.group.tick(NOW_MS + EXPIRES_MS);
     assert_eq!(*group.world.unused.lock(), [EXPIRING]);
     let (request, queue, touch) = (1, EXPIRING, true);
-    let asked = Up::Counts {
+    let asked = ToLeader::Counts {
         request,
         queue,
         touch,
@@ -848,7 +848,7 @@ fn what_uses_an_expired_queue_waits_until_its_delete_is_answered() {
     group.hears(session, asked);
     let answers = || {
         let told = std::mem::take(&mut *group.world.told.lock());
-        let of = |(_, down): &(SessionId, Down)| matches!(down, Down::Counts { .. });
+        let of = |(_, down): &(SessionId, FromLeader)| matches!(down, FromLeader::Counts { .. });
         told.iter().filter(|told| of(told)).count()
     };
     assert_eq!(answers(), 0);
@@ -860,8 +860,8 @@ fn what_uses_an_expired_queue_waits_until_its_delete_is_answered() {
 fn told_of_delete(group: &Group) -> Vec<(bool, u64)> {
     let told = std::mem::take(&mut *group.world.told.lock());
     let answers = told.into_iter().filter_map(|(_, down)| match down {
-        Down::Purged { messages, .. } => Some((true, messages)),
-        Down::Counts {
+        FromLeader::Purged { messages, .. } => Some((true, messages)),
+        FromLeader::Counts {
             ready, consumers, ..
         } => Some((false, ready + u64::from(consumers))),
         _ => None,
@@ -869,8 +869,8 @@ fn told_of_delete(group: &Group) -> Vec<(bool, u64)> {
     answers.collect()
 }
 
-fn delete(queue: QueueId, if_empty: bool) -> Up {
-    Up::Delete {
+fn delete(queue: QueueId, if_empty: bool) -> ToLeader {
+    ToLeader::Delete {
         request: 1,
         queue,
         if_empty,
@@ -941,7 +941,8 @@ fn the_next_leader_knows_that_a_queue_is_being_deleted() {
         group.hears(deletes, delete(QUEUE, if_empty));
         group.commit();
         assert_eq!(group.last_number(publisher), u64::from(!if_empty));
-        let is_confirm = |(_, down): &(SessionId, Down)| matches!(down, Down::Committed { .. });
+        let is_confirm =
+            |(_, down): &(SessionId, FromLeader)| matches!(down, FromLeader::Committed { .. });
         assert!(group.world.told.lock().iter().all(is_confirm));
         group.group.remove(QUEUE);
         group.group.left(QUEUE, NOW_MS);
@@ -996,7 +997,7 @@ fn nobody_consumes_from_a_queue_that_is_being_deleted_as_it_is_unused() {
     group.group.remove(QUEUE);
     group.group.left(QUEUE, NOW_MS);
     let told = std::mem::take(&mut *group.world.told.lock());
-    let is_gone = |down: &Down| matches!(down, Down::Ended { request: 7 });
+    let is_gone = |down: &FromLeader| matches!(down, FromLeader::Ended { request: 7 });
     assert!(told.iter().any(|(_, down)| is_gone(down)), "{told:?}");
     // Another one with a consumer stays.
     group.consumes(other, 8, SINGLE);
@@ -1037,10 +1038,10 @@ fn a_consumer_gets_nothing_before_it_is_attached() {
     group.publishes(publisher, 1);
     group.commit();
     let told = std::mem::take(&mut *group.world.told.lock());
-    let (answers, deliveries): (Vec<Down>, Vec<Down>) = told
+    let (answers, deliveries): (Vec<FromLeader>, Vec<FromLeader>) = told
         .into_iter()
         .filter_map(|(to, down)| (to == id).then_some(down))
-        .partition(|down| matches!(down, Down::Attached { .. }));
+        .partition(|down| matches!(down, FromLeader::Attached { .. }));
     assert_eq!((answers.len(), deliveries.is_empty()), (1, false));
     for down in deliveries {
         consumes.receive(group.leader, down);
@@ -1068,7 +1069,7 @@ fn what_was_refused_under_the_last_leader_is_known_to_the_next() {
     let answers = |group: &Group| {
         let told = std::mem::take(&mut *group.world.told.lock());
         let answer = |(_, down)| match down {
-            Down::Committed { refused, .. } => Some(refused),
+            FromLeader::Committed { refused, .. } => Some(refused),
             _ => None,
         };
         let answers = told.into_iter().filter_map(answer);
@@ -1078,7 +1079,7 @@ fn what_was_refused_under_the_last_leader_is_known_to_the_next() {
     assert_eq!(answers(&group), refused);
     // The next leader would read it back from a journal, which there is none of here.
     let (request, queue) = (1, FULL);
-    group.hears(session, Up::Purge { request, queue });
+    group.hears(session, ToLeader::Purge { request, queue });
     group.commit();
     group.leads(&[2]);
     group.claims(session, 3, Vec::new());
@@ -1182,7 +1183,7 @@ fn a_session_with_two_consumers_gets_what_they_share_in_order() {
     // Their turns are the first's, the other session's, the second's.
     for (of, key) in [(one, 1), (other, 1), (one, 2)] {
         let (request, attach) = (key, consumer(key));
-        group.hears(of, Up::Attach { request, attach });
+        group.hears(of, ToLeader::Attach { request, attach });
     }
     group.delivered();
     group.publishes_many(9, QUEUE, one, 1);
@@ -1207,10 +1208,10 @@ fn workers_that_are_asked_for_places_share_what_waits() {
             ..consumer(1)
         };
         let request = 1;
-        group.hears(worker, Up::Attach { request, attach });
+        group.hears(worker, ToLeader::Attach { request, attach });
     }
     let gets = |(worker, places)| {
-        group.hears(worker, Up::Grant { key: 1, places });
+        group.hears(worker, ToLeader::Grant { key: 1, places });
         let got = group.delivered().into_iter();
         got.map(|(to, seq)| (to.node, seq)).collect::<Vec<_>>()
     };
@@ -1235,11 +1236,11 @@ fn a_session_forgets_who_fetched_from_a_queue_that_is_gone() {
         passive: true,
         ..consumer(1)
     };
-    group.hears(session, Up::Attach { request: 1, attach });
+    group.hears(session, ToLeader::Attach { request: 1, attach });
     group.world.told.lock().clear();
     group.group.remove(QUEUE);
     let told = group.world.told.lock();
-    let gone = |down: &Down| matches!(down, Down::Cancelled { key: 1 });
+    let gone = |down: &FromLeader| matches!(down, FromLeader::Cancelled { key: 1 });
     assert!(told.iter().any(|(_, down)| gone(down)), "{told:?}");
 }
 
@@ -1349,7 +1350,7 @@ fn a_queue_that_somebody_is_about_to_consume_from_is_not_unused() {
     let (id, line) = (session(2, 1), Arc::new(Line::default()));
     let consumes = Session::new(id, 256, line.clone() as Arc<dyn Transport>);
     let spec = ConsumerSpec::new(Arc::new(()), 1);
-    let ticket = Ticket::new(Question::Attach, Arc::default());
+    let ticket = PendingReply::new(Question::Attach, Arc::default());
     consumes.attach(SHORT_LIVED, spec, false, &ticket);
     for _ in 0..2 {
         consumes.lead_by(Some(group.leader));
@@ -1372,7 +1373,7 @@ fn no_queue_is_unused_while_no_majority_is_heard() {
     group.claims(session(1, 1), 0, Vec::new());
     group.consumes(consumes, 7, SHORT_LIVED);
     group.world.is_alone.store(true, Ordering::Relaxed);
-    group.hears(consumes, Up::Release { key: 7 });
+    group.hears(consumes, ToLeader::Release { key: 7 });
     group.group.retry();
     assert!(group.deleted().is_empty());
     group.world.is_alone.store(false, Ordering::Relaxed);
@@ -1409,12 +1410,12 @@ fn who_fetches_from_behind_a_large_expired_backlog_lets_others_have_the_group() 
         let told = std::mem::take(&mut *group.world.told.lock());
         let got = told
             .iter()
-            .filter(|(_, down)| matches!(down, Down::Got { .. }));
+            .filter(|(_, down)| matches!(down, FromLeader::Got { .. }));
         got.count()
     };
     let ready = || group.group.view(DELAY).expect("it leads").depth.ready;
     let late_ms = NOW_MS + TTL_MS;
-    let get = Up::Get {
+    let get = ToLeader::Get {
         request: 7,
         queue: DELAY,
         holder: None,
@@ -1447,8 +1448,8 @@ fn who_is_the_single_active_consumer_by_a_policy_can_claim() {
         let claim = line.0.lock().remove(0);
         let mut sent = Vec::new();
         assert_eq!(claim.encode(&mut sent), None);
-        match Up::decode(&sent.into()) {
-            Ok(Up::Claim { claims, .. }) => claims[0].attach.before,
+        match ToLeader::decode(&sent.into()) {
+            Ok(ToLeader::Claim { claims, .. }) => claims[0].attach.before,
             other => panic!("{other:?}"),
         }
     };
@@ -1480,7 +1481,7 @@ fn who_lost_its_place_as_the_single_active_consumer_hears_of_it() {
     group.claims(back, 0, vec![Claim { attach, held }]);
     let told = std::mem::take(&mut *group.world.told.lock());
     let of_places = told.iter().filter_map(|(to, down)| match down {
-        Down::Stands { standing, .. } => Some((*to, standing.map(|s| s.active))),
+        FromLeader::Stands { standing, .. } => Some((*to, standing.map(|s| s.active))),
         _ => None,
     });
     assert_eq!(of_places.collect::<Vec<_>>(), [(back, Some(false))]);

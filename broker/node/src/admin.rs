@@ -10,7 +10,7 @@ use bytes::Bytes;
 use leveret_topology::{Command, Refusal};
 
 use crate::Node;
-use crate::cluster::rpc::Matter;
+use crate::cluster::rpc::RequestKind;
 
 /// Checks a command of a definitions import before the node proposes it.
 pub type ParameterValidator = fn(&Command) -> Result<(), Refusal>;
@@ -19,7 +19,7 @@ pub type ParameterValidator = fn(&Command) -> Result<(), Refusal>;
 pub trait AdminHandler: Send + Sync {
     /// Answers another member's request of the kind `Verb`, `Report` or `Command`. Returns `None`
     /// if the request is not understood or is refused.
-    fn handle(&self, node: &Node, kind: Matter, request: &[u8]) -> Option<Vec<u8>>;
+    fn handle(&self, node: &Node, kind: RequestKind, request: &[u8]) -> Option<Vec<u8>>;
 
     /// Answers a CLI on another machine that has authenticated with the cookie.
     ///
@@ -40,7 +40,7 @@ impl Node {
     }
 
     /// Passes another member's request to the [`AdminHandler`].
-    pub(crate) fn handle_admin(&self, kind: Matter, request: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) fn handle_admin(&self, kind: RequestKind, request: &[u8]) -> Option<Vec<u8>> {
         self.admin.get()?.handle(self, kind, request)
     }
 }

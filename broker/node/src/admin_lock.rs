@@ -30,21 +30,21 @@ struct UnderWay {
 
 /// Tracks the running admin commands and refuses conflicting ones.
 #[derive(Debug, Default)]
-pub struct Turns(Mutex<UnderWay>);
+pub struct AdminLock(Mutex<UnderWay>);
 
 /// Marks a command as running until it is dropped.
 #[derive(Debug)]
-pub struct Turn<'a> {
-    turns: &'a Turns,
+pub struct AdminGuard<'a> {
+    turns: &'a AdminLock,
     verb: &'static str,
 }
 
-impl Turns {
+impl AdminLock {
     /// Registers a command as running. Returns `None` for a command that conflicts with no other.
     ///
     /// # Errors
     /// Returns a message that names the conflicting command.
-    pub fn take(&self, verb: &str) -> Result<Option<Turn<'_>>, String> {
+    pub fn take(&self, verb: &str) -> Result<Option<AdminGuard<'_>>, String> {
         let mut known = RESTARTING_COMMANDS.iter().chain(BESIDE);
         let Some(verb) = known.find(|known| **known == verb).copied() else {
             return Ok(None);
@@ -56,7 +56,7 @@ impl Turns {
             ));
         }
         under_way.verbs.push(verb);
-        Ok(Some(Turn { turns: self, verb }))
+        Ok(Some(AdminGuard { turns: self, verb }))
     }
 
     /// Whether an exclusive command is running and has not finished.
@@ -70,7 +70,7 @@ impl Turns {
     }
 }
 
-impl Turn<'_> {
+impl AdminGuard<'_> {
     /// Keeps the lock until the process exits or restarts, as this command has requested.
     pub fn is_last(self) {
         self.turns.0.lock().is_last = true;
@@ -78,7 +78,7 @@ impl Turn<'_> {
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for AdminGuard<'_> {
     fn drop(&mut self) {
         let verbs = &mut self.turns.0.lock().verbs;
         if let Some(at) = verbs.iter().position(|verb| *verb == self.verb) {
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn conflicting_commands_are_refused_by_name() {
-        let turns = Turns::default();
+        let turns = AdminLock::default();
         assert!(turns.take("list_queues").expect("no way").is_none());
         let reset = turns.take("reset").expect("the first");
         for verb in RESTARTING_COMMANDS.iter().chain(BESIDE) {

@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 ///
 /// The limit bounds what a new publish, or a consumer reattach after a leader change, has to queue
 /// behind. It also keeps publishers from starving the heartbeats between nodes.
-const UNSAFE_BYTES_MAX: usize = 8 << 20;
+const IN_FLIGHT_BYTES_MAX: usize = 8 << 20;
 
 /// In-flight bytes that every connection may have, however many connections there are.
-const UNSAFE_BYTES_EACH: usize = 64 << 10;
+const IN_FLIGHT_BYTES_EACH: usize = 64 << 10;
 
 /// Counts the node's connections that have at least 64 KiB in flight. These split the node-wide
 /// limit of 8 MiB evenly.
@@ -19,19 +19,19 @@ const UNSAFE_BYTES_EACH: usize = 64 << 10;
 /// A connection keeps the bytes that it already has in flight. While nothing commits, 200
 /// connections can therefore hold six times the limit.
 #[derive(Clone, Debug, Default)]
-pub struct Sharers(Arc<AtomicUsize>);
+pub struct InFlightBudget(Arc<AtomicUsize>);
 
-impl Sharers {
+impl InFlightBudget {
     /// Records that a connection's bytes in flight change from `before` to `now`. Returns whether
     /// the connection has reached its fair share.
     #[inline]
     pub fn update(&self, before: usize, now: usize) -> bool {
-        let shares = now >= UNSAFE_BYTES_EACH;
-        match (before >= UNSAFE_BYTES_EACH, shares) {
+        let shares = now >= IN_FLIGHT_BYTES_EACH;
+        match (before >= IN_FLIGHT_BYTES_EACH, shares) {
             (false, true) => _ = self.0.fetch_add(1, Ordering::Relaxed),
             (true, false) => _ = self.0.fetch_sub(1, Ordering::Relaxed),
             _ => {}
         }
-        shares && now.saturating_mul(self.0.load(Ordering::Relaxed)) >= UNSAFE_BYTES_MAX
+        shares && now.saturating_mul(self.0.load(Ordering::Relaxed)) >= IN_FLIGHT_BYTES_MAX
     }
 }

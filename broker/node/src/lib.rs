@@ -29,10 +29,10 @@ mod serving_state;
 pub mod trace;
 pub mod traffic;
 
-pub use admin_lock::{Turn, Turns};
+pub use admin_lock::{AdminGuard, AdminLock};
 pub use attributes::Attributes;
 pub use connections::{ConnectionInfo, Connections, Traffic};
-pub use in_flight::Sharers;
+pub use in_flight::InFlightBudget;
 pub use in_use::InUse;
 pub use metadata::Metadata;
 pub(crate) use metadata::lives_up;
@@ -49,6 +49,6 @@ pub use resources::maintenance::{
     Maintenance, ProcessMemory, machine_memory_bytes, process_memory,
 };
 pub use serving_state::STOPPED;
-pub use serving_state::{Away, Presence};
+pub use serving_state::{Presence, ServingState};
 pub use traffic::counters::{Counters, Counts};
 pub use traffic::exchange::{ExchangeFlow, ExchangeFlows};

@@ -23,11 +23,11 @@ use tokio::sync::Notify;
 
 use crate::admin::{AdminHandler, ParameterValidator};
 use crate::clock::Clock;
-use crate::cluster::Mirror;
+use crate::cluster::ClusterNode;
 use crate::extensions::Extensions;
 use crate::{
-    After, Alarms, Away, Connections, Counters, ExchangeFlows, Metadata, Presence, QueueGroup,
-    ReplyRoutes, Sharers, Submitted, Turns,
+    AdminLock, After, Alarms, Connections, Counters, ExchangeFlows, InFlightBudget, Metadata,
+    Presence, QueueGroup, ReplyRoutes, ServingState, Submitted,
 };
 use leveret_queue::SettleRange;
 use leveret_replication::BodyStore;
@@ -55,10 +55,10 @@ pub struct Node {
     pub(crate) exchange_flows: ExchangeFlows,
     pub(crate) reply_routes: ReplyRoutes,
     pub(crate) connections: Connections,
-    pub(crate) sharers: Sharers,
+    pub(crate) sharers: InFlightBudget,
     pub(crate) alarms: Alarms,
     /// The cluster runtime. Unset on a standalone node.
-    pub(crate) mirror: OnceLock<Arc<Mirror>>,
+    pub(crate) mirror: OnceLock<Arc<ClusterNode>>,
     /// Cluster startup is complete. From then on a blocking metadata change fails at once without a
     /// majority, instead of waiting for one.
     pub(crate) settled: AtomicBool,
@@ -79,8 +79,8 @@ pub struct Node {
     pub(crate) logins: Logins,
     /// Counts the requests to discard the samples from which rates are computed.
     pub(crate) samples_forgotten: AtomicU64,
-    pub(crate) away: Away,
-    pub(crate) turns: Turns,
+    pub(crate) away: ServingState,
+    pub(crate) turns: AdminLock,
     pub(crate) tracing: Arc<Tracing>,
     /// Notified when a group's next timer moves earlier.
     pub(crate) timer: Notify,
@@ -276,7 +276,7 @@ impl Node {
     }
 
     /// The node-wide budget for published bytes that are not yet durable or committed.
-    pub fn sharers(&self) -> &Sharers {
+    pub fn sharers(&self) -> &InFlightBudget {
         &self.sharers
     }
 
@@ -316,12 +316,12 @@ impl Node {
     }
 
     /// Whether the operator wants this node to serve clients.
-    pub fn away(&self) -> &Away {
+    pub fn away(&self) -> &ServingState {
         &self.away
     }
 
     /// The lock that keeps conflicting admin commands apart.
-    pub fn turns(&self) -> &Turns {
+    pub fn turns(&self) -> &AdminLock {
         &self.turns
     }
 
@@ -366,7 +366,7 @@ impl Node {
     pub fn close_owner_for(
         &self,
         owner: leveret_topology::OwnerId,
-        ticket: &Arc<crate::pending_reply::Ticket>,
+        ticket: &Arc<crate::pending_reply::PendingReply>,
     ) -> Option<crate::pending_reply::Answer> {
         if self.topology().queues_of_owner(owner).is_empty() {
             return Some(crate::pending_reply::Answer::Ended);
@@ -401,7 +401,7 @@ impl Node {
     }
 
     /// The cluster runtime, or `None` on a standalone node.
-    pub fn mirror(&self) -> Option<&Arc<Mirror>> {
+    pub fn mirror(&self) -> Option<&Arc<ClusterNode>> {
         self.mirror.get()
     }
 
@@ -428,7 +428,7 @@ impl Node {
     }
 
     /// Makes this node a cluster member.
-    pub fn set_mirror(&self, mirror: Arc<Mirror>) {
+    pub fn set_mirror(&self, mirror: Arc<ClusterNode>) {
         // Called once, before any client is served.
         let _ = self.mirror.set(mirror);
     }

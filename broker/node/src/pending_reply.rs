@@ -100,7 +100,7 @@ impl Orphans {
 
 /// One request that waits for its answer.
 #[derive(Debug)]
-pub struct Ticket {
+pub struct PendingReply {
     question: Question,
     answer: Mutex<Option<Answer>>,
     outbox: Arc<Outbox>,
@@ -110,7 +110,7 @@ pub struct Ticket {
     orphans: OnceLock<(GroupId, Arc<Orphans>)>,
 }
 
-impl Drop for Ticket {
+impl Drop for PendingReply {
     fn drop(&mut self) {
         // The dropping thread may hold the lock of the consumer's session, so the consumer is only
         // recorded here and released later.
@@ -123,7 +123,7 @@ impl Drop for Ticket {
     }
 }
 
-impl Reply for Ticket {
+impl Reply for PendingReply {
     fn complete(&self, reply: QueueReply) {
         self.answer(match reply {
             QueueReply::Counts(ready, consumers) => Answer::Counts(ready, consumers),
@@ -135,10 +135,10 @@ impl Reply for Ticket {
     }
 }
 
-impl Ticket {
+impl PendingReply {
     /// Creates a request whose answer wakes the connection that owns `outbox`.
-    pub fn new(question: Question, outbox: Arc<Outbox>) -> Arc<Ticket> {
-        Arc::new(Ticket {
+    pub fn new(question: Question, outbox: Arc<Outbox>) -> Arc<PendingReply> {
+        Arc::new(PendingReply {
             question,
             answer: Mutex::default(),
             outbox,
@@ -186,7 +186,7 @@ impl Ticket {
 /// The requests of the method that is being handled, in the order in which it made them.
 #[derive(Debug, Default)]
 pub struct Asked {
-    tickets: Vec<Arc<Ticket>>,
+    tickets: Vec<Arc<PendingReply>>,
     /// The position in `tickets` that the current run of the handler has reached.
     at: usize,
 }
@@ -194,7 +194,7 @@ pub struct Asked {
 impl Asked {
     /// The next request of this kind, if an earlier run made it. Requests that the handler does not
     /// repeat are skipped.
-    pub fn next(&mut self, question: Question) -> Option<Arc<Ticket>> {
+    pub fn next(&mut self, question: Question) -> Option<Arc<PendingReply>> {
         let rest = self.tickets.get(self.at..)?;
         let found = rest.iter().position(|t| t.question == question)?;
         self.at += found + 1;
@@ -214,7 +214,7 @@ impl Asked {
     }
 
     /// Records a new request.
-    pub fn push(&mut self, ticket: Arc<Ticket>) {
+    pub fn push(&mut self, ticket: Arc<PendingReply>) {
         self.tickets.push(ticket);
         self.at = self.tickets.len();
     }
@@ -259,7 +259,7 @@ mod tests {
         let slot = machine.consume(1, spec, 0);
         let orphans = Arc::new(Orphans::default());
         let attached = |answer: Option<ConsumerSlot>| {
-            let ticket = Ticket::new(Question::Attach, Arc::default());
+            let ticket = PendingReply::new(Question::Attach, Arc::default());
             ticket.attaches(300, &orphans);
             ticket.answer(Answer::Attached(answer));
             ticket

@@ -8,9 +8,9 @@ use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
 
 use super::Node;
-use crate::cluster::rpc::Matter;
+use crate::cluster::rpc::RequestKind;
 use crate::outbox::Outbox;
-use crate::pending_reply::{Answer, Ticket};
+use crate::pending_reply::{Answer, PendingReply};
 
 /// A connection with this many undelivered bytes takes no more replies. The limit is needed because
 /// reply publishers get no backpressure.
@@ -91,7 +91,12 @@ impl Node {
     }
 
     /// Asks the peer `home` whether a reply consumer exists.
-    pub fn find_reply_for(&self, home: u64, token: &str, ticket: &Arc<Ticket>) -> Option<Answer> {
+    pub fn find_reply_for(
+        &self,
+        home: u64,
+        token: &str,
+        ticket: &Arc<PendingReply>,
+    ) -> Option<Answer> {
         let Some(mirror) = self.mirror() else {
             return Some(Answer::Found(false));
         };
@@ -100,7 +105,7 @@ impl Node {
             let there = answer.is_some_and(|bytes| bytes[..] == [1]);
             ticket.answer(Answer::Found(there));
         };
-        mirror.ask(home, Matter::Reply, token.as_bytes(), Box::new(told));
+        mirror.ask(home, RequestKind::Reply, token.as_bytes(), Box::new(told));
         None
     }
 
@@ -110,7 +115,7 @@ impl Node {
         home: u64,
         token: &str,
         message: &Message,
-        ticket: &Arc<Ticket>,
+        ticket: &Arc<PendingReply>,
     ) -> Option<Answer> {
         let Some(mirror) = self.mirror().filter(|mirror| !mirror.has_ended(home)) else {
             return Some(Answer::Replied(Taken::Gone));

@@ -22,14 +22,14 @@ pub enum Presence {
 
 /// The requested serving state, which the server watches, and whether the server is listening.
 #[derive(Debug, Default)]
-pub struct Away {
+pub struct ServingState {
     presence: AtomicU8,
     suspended: AtomicBool,
     listening: AtomicBool,
     bell: Notify,
 }
 
-impl Away {
+impl ServingState {
     /// The requested state.
     pub fn presence(&self) -> Presence {
         match self.presence.load(Ordering::Acquire) {

@@ -364,8 +364,8 @@ mod tests {
 
     use super::*;
     use crate::BodyStore;
-    use crate::leader::Surroundings;
-    use crate::message::Down;
+    use crate::leader::GroupHost;
+    use crate::message::FromLeader;
     use crate::session::Leader;
 
     const GROUP: GroupId = 256;
@@ -375,9 +375,9 @@ mod tests {
 
     struct Nobody;
 
-    impl Surroundings for Nobody {
+    impl GroupHost for Nobody {
         fn propose(&self, _: GroupId, _: u64, _: Bytes) {}
-        fn tell(&self, _: SessionId, _: GroupId, _: Leader, _: Down) {}
+        fn tell(&self, _: SessionId, _: GroupId, _: Leader, _: FromLeader) {}
         fn dead_letter(&self, _: GroupId, _: DeadLetter) {}
         fn unused(&self, _: GroupId, _: QueueId) {}
         fn is_sure(&self, _: GroupId) -> bool {

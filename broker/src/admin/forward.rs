@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use leveret_ctl::protocol::{Answer, Failure, Reply, Request, VERSION, exit};
 use leveret_node::Node;
-use leveret_node::cluster::rpc::Matter;
+use leveret_node::cluster::rpc::RequestKind;
 use leveret_storage::Location;
 
 use super::handlers::Handled;
@@ -53,7 +53,7 @@ pub fn passed_on(node: &Node, request: &Request) -> Result<Option<(String, Handl
     let patience = seconds
         .filter(|s| *s > 0)
         .map_or(PATIENCE, Duration::from_secs);
-    let answer = mirror.ask_and_wait(id, Matter::Command, &body, patience);
+    let answer = mirror.ask_and_wait(id, RequestKind::Command, &body, patience);
     let answer = answer.and_then(|bytes| serde_json::from_slice::<Answer>(&bytes).ok());
     match answer {
         Some(Answer::Ok(output)) => Ok(Some((name, output.into()))),

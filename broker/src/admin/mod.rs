@@ -11,7 +11,7 @@ use std::sync::Arc;
 use leveret_ctl::protocol;
 use leveret_node::Node;
 use leveret_node::admin::AdminHandler;
-use leveret_node::cluster::rpc::Matter;
+use leveret_node::cluster::rpc::RequestKind;
 
 pub use forward::{answer_command, answer_remote, is_of_vhost, only_shows};
 pub use handlers::node::FEATURE_FLAGS;
@@ -25,11 +25,11 @@ pub(crate) fn register(node: &Node) {
 struct Admin;
 
 impl AdminHandler for Admin {
-    fn handle(&self, node: &Node, kind: Matter, request: &[u8]) -> Option<Vec<u8>> {
+    fn handle(&self, node: &Node, kind: RequestKind, request: &[u8]) -> Option<Vec<u8>> {
         match kind {
-            Matter::Verb => answer_here(node, request),
-            Matter::Report => crate::management::everywhere::answer_here(node, request),
-            Matter::Command => answer_command(node, request),
+            RequestKind::Verb => answer_here(node, request),
+            RequestKind::Report => crate::management::everywhere::answer_here(node, request),
+            RequestKind::Command => answer_command(node, request),
             _ => None,
         }
     }

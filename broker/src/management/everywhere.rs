@@ -11,7 +11,7 @@ use leveret_management::{
     Window,
 };
 use leveret_node::Node;
-use leveret_node::cluster::rpc::{Matter, PATIENCE};
+use leveret_node::cluster::rpc::{PATIENCE, RequestKind};
 use leveret_node::outbox::Event;
 use leveret_node::trace::Look;
 use leveret_protocol::{BasicProperties, FieldValue};
@@ -114,7 +114,7 @@ pub fn ask_all<T: DeserializeOwned>(node: &Node, ask: &Ask) -> BTreeMap<u64, T> 
     let (Some(mirror), Ok(body)) = (node.mirror(), serde_json::to_vec(ask)) else {
         return BTreeMap::new();
     };
-    let answers = mirror.ask_others(Matter::Report, &body).into_iter();
+    let answers = mirror.ask_others(RequestKind::Report, &body).into_iter();
     let read = |(id, bytes): (u64, bytes::Bytes)| match serde_json::from_slice(&bytes) {
         Ok(answer) => Some((id, answer)),
         Err(error) => {
@@ -136,7 +136,7 @@ fn ask_one<T: DeserializeOwned>(node: &Node, name: &str, ask: &Ask) -> Option<T>
     let mirror = node.mirror()?;
     let found = node.topology().nodes().find(|n| *n.name == *name)?.id;
     let body = serde_json::to_vec(ask).ok()?;
-    let answer = mirror.ask_and_wait(found, Matter::Report, &body, PATIENCE)?;
+    let answer = mirror.ask_and_wait(found, RequestKind::Report, &body, PATIENCE)?;
     serde_json::from_slice(&answer).ok()
 }
 

@@ -11,7 +11,7 @@ use leveret_management::{
     GroupReport, Histogram, ListenerReport, MessageStats, NodeReport, Place, QueueReport, Samples,
     ShovelReport, Window,
 };
-use leveret_node::cluster::Mirror;
+use leveret_node::cluster::ClusterNode;
 use leveret_node::outbox::ChannelReport as Told;
 use leveret_node::{ConnectionInfo, Node, Presence, process_memory};
 use leveret_queue::{ConsumerView, QueueId, QueueView};
@@ -248,7 +248,7 @@ fn histogram(from: &leveret_storage::Histogram, unit: f64) -> Histogram {
     }
 }
 
-fn group(mirror: &Mirror, up: &BTreeSet<u64>, number: u32, figures: &Figures) -> GroupReport {
+fn group(mirror: &ClusterNode, up: &BTreeSet<u64>, number: u32, figures: &Figures) -> GroupReport {
     let voters = figures.voters.len();
     let live = figures.voters.iter().filter(|m| up.contains(&node_of(**m)));
     let leader = figures

@@ -20,7 +20,7 @@ use crate::judge::{Judge, id_of};
 use crate::streams::Readers;
 
 /// Term and era of a leader.
-pub type Reign = (Term, u64);
+pub type LeaderEpoch = (Term, u64);
 
 /// A consumer of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,7 +35,7 @@ pub struct Holder {
 #[derive(Clone, Copy, Debug)]
 pub struct Arrival<'a> {
     /// The leader that gave it.
-    pub from: Reign,
+    pub from: LeaderEpoch,
     /// To whom.
     pub who: Holder,
     /// From where.
@@ -64,7 +64,7 @@ struct Holding {
 /// What clients of a group got.
 #[derive(Default)]
 pub(crate) struct Given {
-    newest: Reign,
+    newest: LeaderEpoch,
     /// How often each node has forfeited, and how often when a message left for a process.
     forfeits: BTreeMap<u64, u64>,
     left: BTreeMap<(u64, SessionId), u64>,
@@ -185,7 +185,7 @@ impl Given {
 
 impl Judge {
     /// A leader begins.
-    pub fn begins(&self, group: GroupId, reign: Reign) {
+    pub fn begins(&self, group: GroupId, reign: LeaderEpoch) {
         self.given(group, |given| {
             given.newest = given.newest.max(reign);
             Ok(())

@@ -12,7 +12,7 @@ use leveret_storage::Location;
 
 use super::batch::InSession;
 use super::replies::SentReply;
-use leveret_node::Sharers;
+use leveret_node::InFlightBudget;
 
 /// The publishes of one channel in one batch, and what their confirms wait for.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ pub struct Pending {
 pub struct Confirms {
     queue: VecDeque<Pending>,
     bytes: usize,
-    sharers: Sharers,
+    sharers: InFlightBudget,
     /// Whether `bytes` had reached the connection's share when it last changed.
     is_full: bool,
 }
@@ -55,7 +55,7 @@ impl Drop for Confirms {
 
 impl Confirms {
     /// Creates an empty queue that draws on the node's in-flight budget.
-    pub fn new(sharers: Sharers) -> Confirms {
+    pub fn new(sharers: InFlightBudget) -> Confirms {
         Confirms {
             queue: VecDeque::new(),
             bytes: 0,
@@ -134,7 +134,7 @@ mod tests {
 
     use super::*;
     use leveret_node::Taken;
-    use leveret_node::pending_reply::{Answer, Question, Ticket};
+    use leveret_node::pending_reply::{Answer, PendingReply, Question};
     use leveret_replication::session::Refused;
 
     fn pending(at: Location, tag: u64) -> Pending {
@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn connections_split_the_in_flight_limit() {
         let (at, durable) = (Location::new(1, 64), Location::new(1, 128));
-        let sharers = Sharers::default();
+        let sharers = InFlightBudget::default();
         let fill = |confirms: &mut Confirms| {
             while !confirms.is_full() {
                 let bytes = 1 << 10;
@@ -208,7 +208,7 @@ mod tests {
     #[test]
     fn direct_reply_waits_for_its_answer_without_polling_the_journal() {
         let at = Location::new(1, 64);
-        let tickets = [1, 2].map(|_| Ticket::new(Question::Reply, Arc::default()));
+        let tickets = [1, 2].map(|_| PendingReply::new(Question::Reply, Arc::default()));
         let replies = tickets.iter().map(|ticket| SentReply {
             channel: 1,
             tag: 1,

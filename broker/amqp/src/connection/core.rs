@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use leveret_cluster::{GroupId, Notify};
 use leveret_node::outbox::{Event, Outbox};
-use leveret_node::pending_reply::{Answer, Asked, Question, Ticket};
+use leveret_node::pending_reply::{Answer, Asked, PendingReply, Question};
 use leveret_node::{Counts, InUse, Node};
 use leveret_protocol::{Method, ReplyCode, encode};
 use leveret_queue::{Delivery, EntryBuilder};
@@ -238,12 +238,12 @@ impl Core {
     pub fn ask(
         &mut self,
         question: Question,
-        start: impl FnOnce(&Node, &Arc<Ticket>) -> Option<Answer>,
+        start: impl FnOnce(&Node, &Arc<PendingReply>) -> Option<Answer>,
     ) -> Result<Answer, Fault> {
         let ticket = match self.asked.next(question) {
             Some(ticket) => ticket,
             None => {
-                let ticket = Ticket::new(question, Arc::clone(&self.outbox));
+                let ticket = PendingReply::new(question, Arc::clone(&self.outbox));
                 if let Some(answer) = start(&self.node, &ticket) {
                     ticket.set(answer);
                 }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use leveret_node::Taken;
-use leveret_node::pending_reply::{Answer, Question, Ticket};
+use leveret_node::pending_reply::{Answer, PendingReply, Question};
 use leveret_queue::Message;
 
 use super::confirms::Pending;
@@ -28,7 +28,7 @@ pub struct SentReply {
     /// The message to return if it is not accepted; set only for a mandatory publish.
     pub mandatory: Option<Message>,
     /// Completed with the answer of the consumer's node.
-    pub ticket: Arc<Ticket>,
+    pub ticket: Arc<PendingReply>,
 }
 
 impl Core {
@@ -42,7 +42,7 @@ impl Core {
         confirm: (u16, u64),
         mandatory: bool,
     ) {
-        let ticket = Ticket::new(Question::Reply, Arc::clone(&self.outbox));
+        let ticket = PendingReply::new(Question::Reply, Arc::clone(&self.outbox));
         if let Some(answer) = self.node.deliver_reply_for(home, token, &message, &ticket) {
             ticket.set(answer);
         }

@@ -12,7 +12,7 @@ use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::types::{MemberId, node_of};
 use parking_lot::Mutex;
 
-use super::Mirror;
+use super::ClusterNode;
 use crate::cluster::rpc::frames::kind;
 
 /// How long a leader's report stays valid.
@@ -38,7 +38,7 @@ impl Behind {
     }
 }
 
-impl Mirror {
+impl ClusterNode {
     /// Whether the group's leader recently reported that a member lags.
     pub(crate) fn is_behind(&self, group: GroupId, member: MemberId) -> bool {
         self.behind.has((group, member))

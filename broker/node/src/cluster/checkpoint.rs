@@ -6,13 +6,13 @@ use std::sync::Arc;
 use futures_util::{StreamExt, stream};
 use leveret_cluster::reclaim::{LIVE_SHARE, Live, ReclaimError, to_empty};
 
-use super::Mirror;
+use super::ClusterNode;
 
 /// Number of groups checkpointed concurrently. Each waits for several fsyncs, which the disk can
 /// batch.
 const AT_ONCE: usize = 6;
 
-impl Mirror {
+impl ClusterNode {
     /// Checkpoints all groups, then removes the segments that no log and no live message needs.
     /// Relocates up to about `relocate_bytes_max` bytes of messages out of mostly dead segments.
     /// Returns the number of segments removed. Blocks: do not call on a runtime thread.

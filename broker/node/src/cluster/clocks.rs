@@ -13,8 +13,8 @@ use bytes::Bytes;
 use leveret_queue::SessionId;
 use parking_lot::Mutex;
 
-use super::Mirror;
-use crate::cluster::rpc::Matter;
+use super::ClusterNode;
+use crate::cluster::rpc::RequestKind;
 
 /// A slower response says little about when the peer read its clock: this process may have been
 /// paused.
@@ -69,7 +69,7 @@ impl Clocks {
     }
 }
 
-impl Mirror {
+impl ClusterNode {
     /// How far this node's clock is ahead of that of a session's process; `None` if unknown.
     pub(crate) fn ahead_ms(&self, of: SessionId) -> Option<i64> {
         match of == self.session {
@@ -108,7 +108,7 @@ impl Mirror {
                 }
             }
         };
-        self.ask(node, Matter::Clock, &[], Box::new(told));
+        self.ask(node, RequestKind::Clock, &[], Box::new(told));
     }
 }
 

@@ -17,8 +17,8 @@ use leveret_replication::session::Leader;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::Mirror;
-use crate::cluster::rpc::Matter;
+use super::ClusterNode;
+use crate::cluster::rpc::RequestKind;
 
 /// Timeout of the first round. It doubles with each further round.
 const FIRST: Duration = Duration::from_secs(4);
@@ -113,7 +113,7 @@ impl GroupCheck {
     }
 }
 
-impl Mirror {
+impl ClusterNode {
     /// Records the metadata digest when the metadata group applies a check.
     pub(crate) fn note(&self, id: CheckId, look: impl FnOnce() -> Seen) {
         self.compared.metadata.lock().note(id, look);
@@ -226,7 +226,7 @@ impl Mirror {
             within_ms: u64::try_from(within.as_millis()).unwrap_or(u64::MAX),
         };
         let body = serde_json::to_vec(&question).unwrap_or_default();
-        let asked = self.begin_to_ask(Matter::Check, &body);
+        let asked = self.begin_to_ask(RequestKind::Check, &body);
         let own = self.answer_check(&question);
         let mut answers = BTreeMap::from([(self.id(), own)]);
         for (node, bytes) in asked.wait(within + ANSWER) {

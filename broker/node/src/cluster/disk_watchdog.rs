@@ -11,7 +11,7 @@
 
 use leveret_storage::Location;
 
-use super::Mirror;
+use super::ClusterNode;
 
 /// Interval between two checks.
 const LOOK_MS: u64 = 250;
@@ -53,7 +53,7 @@ impl Standstill {
     }
 }
 
-impl Mirror {
+impl ClusterNode {
     /// Runs one check. Call every 250 ms.
     pub(crate) fn watch_disk(&self, standstill: &mut Standstill) {
         let Some(node) = self.node() else { return };

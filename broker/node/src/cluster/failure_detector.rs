@@ -14,7 +14,7 @@ use leveret_cluster::wire::hello::Purpose;
 use leveret_replication::leader::MirrorGroup;
 use leveret_topology::{Command, NodeDown, NodeUp};
 
-use super::Mirror;
+use super::ClusterNode;
 use crate::cluster::disk_watchdog::Standstill;
 use crate::cluster::relay::Detours;
 use crate::cluster::rpc::frames::kind;
@@ -65,7 +65,7 @@ pub(crate) struct Away {
     better: Option<(u64, Instant)>,
 }
 
-impl Mirror {
+impl ClusterNode {
     /// How long this node has known that it lacks a majority; zero if it has one. Time for which
     /// the process was paused before it noticed does not count.
     pub fn without_majority(&self) -> Duration {
@@ -462,16 +462,16 @@ mod tests {
     use crate::cluster::SessionService;
     use leveret_replication::BodyStore;
     use leveret_replication::leader::Beginning;
-    use leveret_replication::message::Down;
+    use leveret_replication::message::FromLeader;
     use leveret_replication::session::Leader;
 
     /// The runtime of node 1, without a `Node` or peers.
-    fn mirror() -> Arc<Mirror> {
+    fn mirror() -> Arc<ClusterNode> {
         mirror_of(1)
     }
 
     /// The runtime of node 1 with the given number of groups per durability class.
-    fn mirror_of(kinds: u32) -> Arc<Mirror> {
+    fn mirror_of(kinds: u32) -> Arc<ClusterNode> {
         let config = JournalConfig {
             segment_size_bytes: 1 << 20,
             ..JournalConfig::new(std::path::Path::new("data"))
@@ -489,7 +489,7 @@ mod tests {
             1 << 20,
             Box::new(|error| panic!("{error}")),
         );
-        Mirror::new(1, 5, kinds, &Arc::new(bodies))
+        ClusterNode::new(1, 5, kinds, &Arc::new(bodies))
     }
 
     fn lead(group: &MirrorGroup) {
@@ -646,7 +646,7 @@ mod tests {
         };
         let head = [6, 1, mirror.session_id().incarnation];
         let mut body: Vec<u8> = head.into_iter().flat_map(u64::to_le_bytes).collect();
-        Down::NotLeading.encode(&mut body);
+        FromLeader::NotLeading.encode(&mut body);
         let body = body.into();
         mirror
             .take(session, 2, &Frame { header, body })

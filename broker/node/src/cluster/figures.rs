@@ -6,9 +6,9 @@ use leveret_cluster::raft::figures::Figures;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_storage::Histogram;
 
-use super::{Mirror, Mirrored};
+use super::{ClusterNode, Mirrored};
 
-impl Mirror {
+impl ClusterNode {
     /// The Raft statistics of each group on this node, by group id. The metadata group has id 0.
     pub fn figures(&self) -> Vec<(GroupId, Figures)> {
         let metadata = self

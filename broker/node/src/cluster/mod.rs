@@ -27,7 +27,7 @@ use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::member_id;
 use leveret_cluster::{GroupId, MIRRORED_DURABLE, MIRRORED_TRANSIENT};
 use leveret_queue::SessionId;
-use leveret_replication::leader::{MirrorGroup, Surroundings};
+use leveret_replication::leader::{GroupHost, MirrorGroup};
 use leveret_replication::proposals::{Carrier, Proposals};
 use leveret_replication::session::{Leader, Session, Transport};
 use parking_lot::Mutex;
@@ -74,7 +74,7 @@ impl Mirrored {
 }
 
 /// The cluster runtime: all state that a cluster member has and a standalone node lacks.
-pub struct Mirror {
+pub struct ClusterNode {
     pub(crate) node: OnceLock<Weak<Node>>,
     /// This node's id.
     pub(crate) id: u64,
@@ -129,13 +129,13 @@ pub struct Mirror {
     pub(crate) outbound: Mutex<BTreeMap<u64, u64>>,
 }
 
-impl std::fmt::Debug for Mirror {
+impl std::fmt::Debug for ClusterNode {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Mirror(node {})", self.id)
+        write!(f, "ClusterNode(node {})", self.id)
     }
 }
 
-impl Mirror {
+impl ClusterNode {
     /// Creates the runtime without peers or running groups. `incarnation` is the boot number and
     /// `kinds` the number of queue groups per durability class.
     pub fn new(
@@ -143,7 +143,7 @@ impl Mirror {
         incarnation: u64,
         kinds: u32,
         bodies: &Arc<leveret_replication::BodyStore>,
-    ) -> Arc<Mirror> {
+    ) -> Arc<ClusterNode> {
         let wires = Arc::new(Wires(OnceLock::new()));
         let session = SessionId {
             node: id,
@@ -159,7 +159,7 @@ impl Mirror {
                     id,
                     leveret_queue::Replica::new(),
                     Arc::clone(bodies),
-                    Arc::clone(&wires) as Arc<dyn Surroundings>,
+                    Arc::clone(&wires) as Arc<dyn GroupHost>,
                 )),
                 raft: Slot::default(),
                 changes: Changes::default(),
@@ -172,7 +172,7 @@ impl Mirror {
                 )),
             })
             .collect();
-        let mirror = Arc::new(Mirror {
+        let mirror = Arc::new(ClusterNode {
             node: OnceLock::new(),
             id,
             session,

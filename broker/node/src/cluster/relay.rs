@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::Mirror;
+use super::ClusterNode;
 
 /// How long a node must be unreachable from here, yet reachable from a peer, before a relay is
 /// used. Nodes do not all notice at the same moment that a peer hangs or starts.
@@ -56,7 +56,7 @@ impl Detours {
     }
 }
 
-impl Mirror {
+impl ClusterNode {
     /// Routes each unreachable node through a peer that reaches it directly.
     pub(crate) fn find_detours(&self, detours: &mut Detours) {
         let Some(peers) = self.peers.get() else {

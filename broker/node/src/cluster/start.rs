@@ -26,7 +26,7 @@ use leveret_storage::JournalError;
 use leveret_storage::disk::{Disk, RealDisk};
 use leveret_topology::{Command, NodeUp};
 
-use crate::cluster::{Mirror, SessionService};
+use crate::cluster::{ClusterNode, SessionService};
 use crate::membership::{ClusterHost, Places, force_standalone, generations};
 use crate::metadata::replicated::MetadataMachine;
 use crate::{Node, Presence, StartError, StartReport};
@@ -388,7 +388,7 @@ impl Member {
             );
         }
         let kinds = identity.queue_groups.into();
-        let mirror = Mirror::new(identity.node, boot, kinds, node.bodies());
+        let mirror = ClusterNode::new(identity.node, boot, kinds, node.bodies());
         node.set_mirror(Arc::clone(&mirror));
         node.set_waiting(Some("it waits for a majority of the cluster".to_owned()));
         // Cannot fail: this is the only place that sets them.
@@ -459,7 +459,7 @@ pub async fn start(
     .map_err(|e| e.to_string())?;
     services.raft.add(metadata.clone());
     mirror.set_metadata(Arc::clone(&metadata));
-    let first = Mirror::members(&members.nodes);
+    let first = ClusterNode::members(&members.nodes);
     mirror
         .generations
         .connect(network.clone(), Arc::clone(&services.raft));
@@ -568,7 +568,7 @@ pub async fn join_in(
 
 /// Waits up to 5 s for all groups to have a leader, so that the first clients need not wait for an
 /// election.
-async fn see_leaders(mirror: &Mirror) {
+async fn see_leaders(mirror: &ClusterNode) {
     let patience = tokio::time::Instant::now() + Duration::from_secs(5);
     while tokio::time::Instant::now() < patience {
         let led = |m: &crate::cluster::Mirrored| {

@@ -21,8 +21,8 @@ use leveret_storage::disk::{Disk, RealDisk, small};
 use leveret_topology::{ChangeNode, Command, NodeInfo, NodeState};
 
 use crate::Node;
-use crate::cluster::Mirror;
-use crate::cluster::rpc::Matter;
+use crate::cluster::ClusterNode;
+use crate::cluster::rpc::RequestKind;
 
 const FILE: &str = "alone";
 const FILE_BYTES: usize = 33;
@@ -92,10 +92,10 @@ pub fn prepare(node: &Node) -> Result<(), String> {
 /// Tells the peers that this node is being forced standalone, since they cannot ask it while it
 /// restarts. Returns the name of a peer that got the same command, in which case this node backs
 /// off. Of two simultaneous attempts, at least one sees the other.
-fn tell_others(mirror: &Mirror) -> Option<String> {
+fn tell_others(mirror: &ClusterNode) -> Option<String> {
     let own = mirror.id();
     mirror.membership.alone.lock().insert(own);
-    let answers = mirror.ask_others(Matter::Alone, &[]);
+    let answers = mirror.ask_others(RequestKind::Alone, &[]);
     let mut alone = mirror.membership.alone.lock();
     for (node, answer) in answers {
         // A peer that does not respond keeps its earlier state.
@@ -114,7 +114,7 @@ fn tell_others(mirror: &Mirror) -> Option<String> {
 
 /// The name of a member that has already formed a new cluster, if one says so. Clients must not be
 /// served by two clusters.
-fn gone_on_alone(node: &Node, mirror: &Mirror) -> Option<String> {
+fn gone_on_alone(node: &Node, mirror: &ClusterNode) -> Option<String> {
     let (runtime, connections) = (mirror.runtime()?, mirror.peers()?);
     let own = connections.me().cluster;
     let members = mirror.membership.peers(&node.topology());
@@ -134,7 +134,7 @@ fn gone_on_alone(node: &Node, mirror: &Mirror) -> Option<String> {
 
 /// Whether this node has the log of the metadata group and of every durable group. Missing
 /// transient groups are recreated.
-fn has_all(mirror: &Mirror) -> bool {
+fn has_all(mirror: &ClusterNode) -> bool {
     let durable = |group: &u32| is_durable(*group);
     let wanted = 1 + mirror
         .groups()
@@ -183,7 +183,7 @@ pub fn begin(
 }
 
 /// Whether the local metadata lists this node as leaving.
-fn leaves(node: &Node, mirror: &Mirror) -> bool {
+fn leaves(node: &Node, mirror: &ClusterNode) -> bool {
     let topology = node.topology();
     let own = topology.node(mirror.id());
     own.is_some_and(|info| info.state == NodeState::Leaving)
@@ -193,7 +193,11 @@ fn leaves(node: &Node, mirror: &Mirror) -> bool {
 ///
 /// # Errors
 /// Returns the reason for the failure. The next start tries again.
-pub async fn forget_others(mirror: &Mirror, disk: &dyn Disk, dir: &Path) -> Result<(), String> {
+pub async fn forget_others(
+    mirror: &ClusterNode,
+    disk: &dyn Disk,
+    dir: &Path,
+) -> Result<(), String> {
     let node = mirror.node().ok_or("the node stops")?;
     if leaves(&node, mirror) {
         // The last node stays even if its removal was requested.

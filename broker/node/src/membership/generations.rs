@@ -37,7 +37,7 @@ use openraft::rt::AsyncRuntime;
 use parking_lot::{Mutex, RwLock};
 
 use crate::Node;
-use crate::cluster::{Mirror, Mirrored};
+use crate::cluster::{ClusterNode, Mirrored};
 use crate::metadata::replicated::QueueMachine;
 
 /// How long a group must be leaderless, with a majority lacking its log, before it is recreated.
@@ -246,12 +246,12 @@ pub fn has_nothing<R: AsyncRuntime, M: Machine>(raft: &RaftGroup<R, M>) -> bool 
     configs.is_empty() || !configs.iter().all(|voters| voters.contains(&raft.member()))
 }
 
-fn transient(mirror: &Mirror) -> impl Iterator<Item = &Mirrored> {
+fn transient(mirror: &ClusterNode) -> impl Iterator<Item = &Mirrored> {
     let groups = mirror.groups().iter();
     groups.filter(|mirrored| !is_durable(mirrored.group.id()))
 }
 
-impl Mirror {
+impl ClusterNode {
     /// This node's member id in the given generation of a group.
     pub fn own_member(&self, group: GroupId, generation: u32) -> MemberId {
         match group == METADATA_GROUP || is_durable(group) {

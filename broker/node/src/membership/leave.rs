@@ -12,14 +12,14 @@ use std::time::{Duration, Instant};
 use leveret_topology::{ChangeNode, Command, NodeState};
 
 use crate::Node;
-use crate::cluster::Mirror;
+use crate::cluster::ClusterNode;
 
 /// Interval between polls of whether the cluster has removed this node.
 const LOOK: Duration = Duration::from_millis(100);
 /// Timeout for the `KeepNode` command.
 const STAY: Duration = Duration::from_secs(5);
 
-impl Mirror {
+impl ClusterNode {
     /// Asks the cluster to forget this node and waits until it has. Returns at once if there are no
     /// other nodes. The node keeps running until the caller has dealt with its data. Blocks: do not
     /// call on a runtime thread.

@@ -46,7 +46,7 @@ use leveret_topology::{
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use super::cluster::Mirror;
+use super::cluster::ClusterNode;
 use crate::membership::generations::member;
 use crate::{Node, Presence, lives_up};
 
@@ -284,7 +284,7 @@ pub fn finished(
     })
 }
 
-impl Mirror {
+impl ClusterNode {
     /// The voters of the metadata group; empty until this node knows them.
     pub fn voters(&self) -> BTreeSet<u64> {
         let metadata = self.metadata.get();
@@ -678,7 +678,7 @@ pub struct ClusterHost {
     /// The `cluster` folder of the data directory.
     pub dir: PathBuf,
     /// The cluster runtime, set once this node has its id.
-    pub mirror: OnceLock<Arc<Mirror>>,
+    pub mirror: OnceLock<Arc<ClusterNode>>,
     /// This node.
     pub node: Weak<Node>,
 }

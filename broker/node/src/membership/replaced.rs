@@ -22,7 +22,7 @@ use leveret_storage::disk::{Disk, RealDisk, small};
 use leveret_topology::NodeState;
 
 use super::{join, reset};
-use crate::cluster::Mirror;
+use crate::cluster::ClusterNode;
 use crate::cluster::start::{PORT_DEFAULT, listen_for_nodes, tls_between_nodes};
 use crate::{Node, default_name};
 
@@ -169,7 +169,7 @@ pub fn withdraw(data_dir: &Path) -> Result<bool, String> {
     .map_err(|e| format!("{}: {e}", dir.join(FILE).display()))
 }
 
-impl Mirror {
+impl ClusterNode {
     /// Periodically probes the unreachable members, and notifies those that run standalone.
     pub(crate) async fn tell_those_alone(self: Arc<Self>) {
         loop {

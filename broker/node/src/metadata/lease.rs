@@ -27,15 +27,15 @@ use leveret_cluster::silence::{FENCE, SURE};
 use leveret_replication::proposals::Proposals;
 use parking_lot::Mutex;
 
-use crate::cluster::Mirror;
-use crate::cluster::rpc::Matter;
-use crate::pending_reply::{Answer, Ticket};
+use crate::cluster::ClusterNode;
+use crate::cluster::rpc::RequestKind;
+use crate::pending_reply::{Answer, PendingReply};
 
 /// Maximum number of stored responses whose index the local metadata has not reached yet.
 const BEHIND_MAX: usize = 64;
 
 /// A node's view of its peers and of the metadata, as the lease needs it.
-pub trait Sight {
+pub trait ClusterView {
     /// This node's id.
     fn id(&self) -> u64;
 
@@ -84,7 +84,7 @@ pub struct Told {
 
 impl Told {
     /// Builds this node's response to `from`. From now on, metadata changes wait for `from`.
-    pub fn to(from: u64, sight: &impl Sight) -> Told {
+    pub fn to(from: u64, sight: &impl ClusterView) -> Told {
         sight.proposals().other_applied(from, 0);
         Told {
             index: sight.index().load(Ordering::Acquire),
@@ -119,7 +119,7 @@ struct Inner {
     ahead: VecDeque<HowFar>,
     /// Poll time and index of the metadata leader's responses that are not applied here yet.
     behind: VecDeque<(u64, u64)>,
-    waiting: Vec<Arc<Ticket>>,
+    waiting: Vec<Arc<PendingReply>>,
     /// Length of `waiting` at which the entries of closed connections are removed.
     waiting_max: usize,
 }
@@ -201,7 +201,7 @@ impl Fence {
     }
 
     /// Starts a round of polling. The caller must send the poll to the returned peers.
-    pub fn ask(&self, sight: &impl Sight) -> (Asking, Vec<u64>) {
+    pub fn ask(&self, sight: &impl ClusterView) -> (Asking, Vec<u64>) {
         let asked_ms = sight.now_ms();
         let mut up = sight.others();
         up.retain(|node| sight.hears(*node));
@@ -214,7 +214,7 @@ impl Fence {
     }
 
     /// Records a peer's response to the round `asking`.
-    pub fn heard(&self, sight: &impl Sight, asking: Asking, node: u64, told: Told) {
+    pub fn heard(&self, sight: &impl ClusterView, asking: Asking, node: u64, told: Told) {
         let Asking { asked_ms, counts } = asking;
         let Told { index, leads } = told;
         // A peer that was unreachable reports its index only when it next applies a command, which
@@ -265,7 +265,7 @@ impl Fence {
 
     /// Returns an answer at once if the lease is valid. Otherwise completes the pending reply when
     /// the lease is restored.
-    pub fn wait(&self, now_ms: u64, ticket: &Arc<Ticket>) -> Option<Answer> {
+    pub fn wait(&self, now_ms: u64, ticket: &Arc<PendingReply>) -> Option<Answer> {
         let mut inner = self.inner.lock();
         if self.is_open(now_ms) {
             return Some(Answer::Ended);
@@ -282,7 +282,7 @@ impl Fence {
 }
 
 /// The nodes that this node cannot reach but a reachable peer can. They may still hold a lease.
-fn unheard(sight: &impl Sight) -> BTreeSet<u64> {
+fn unheard(sight: &impl ClusterView) -> BTreeSet<u64> {
     let others = sight.others().into_iter();
     let (up, away): (Vec<u64>, Vec<u64>) = others.partition(|node| sight.hears(*node));
     let heard = |node: &u64| up.iter().any(|other| sight.reach(*other).contains(node));
@@ -291,13 +291,13 @@ fn unheard(sight: &impl Sight) -> BTreeSet<u64> {
 
 /// Whether `node` is unreachable from here but reachable from a peer. Metadata changes still wait
 /// for it, and it is not marked down.
-pub fn is_unheard(sight: &impl Sight, node: u64) -> bool {
+pub fn is_unheard(sight: &impl ClusterView, node: u64) -> bool {
     unheard(sight).contains(&node)
 }
 
 /// Whether metadata changes may stop waiting for a lost node at once. A node that only timed out is
 /// left to [`Past`].
-pub fn is_given_up(sight: &impl Sight, node: u64) -> bool {
+pub fn is_given_up(sight: &impl ClusterView, node: u64) -> bool {
     sight.state(node) != PeerState::Silent && !is_unheard(sight, node)
 }
 
@@ -319,7 +319,7 @@ pub struct Past {
 impl Past {
     /// The unreachable nodes that were reachable from a process which exited within the last
     /// `FENCE`.
-    fn left(&mut self, sight: &impl Sight, now_ms: u64) -> Vec<u64> {
+    fn left(&mut self, sight: &impl ClusterView, now_ms: u64) -> Vec<u64> {
         let others = sight.others();
         let heard = others.iter().copied().filter(|node| sight.hears(*node));
         let reach = heard.map(|node| (node, (sight.boot(node), sight.reach(node))));
@@ -341,7 +341,7 @@ impl Past {
 
     /// Advances the applied index assumed for unreachable nodes. Once all reachable nodes have had
     /// an index for `FENCE`, the others have it too or have lost their lease. Call frequently.
-    pub fn count_unheard(&mut self, sight: &impl Sight) {
+    pub fn count_unheard(&mut self, sight: &impl ClusterView) {
         let (mut nodes, now_ms) = (unheard(sight), sight.now_ms());
         nodes.extend(self.left(sight, now_ms));
         // Stop waiting for all other nodes: a late frame may have registered one again after it was
@@ -368,7 +368,7 @@ impl Past {
     }
 }
 
-impl Sight for Mirror {
+impl ClusterView for ClusterNode {
     fn id(&self) -> u64 {
         self.id
     }
@@ -416,7 +416,7 @@ impl Sight for Mirror {
     }
 }
 
-impl Mirror {
+impl ClusterNode {
     /// Whether the metadata lease is valid, so that messages may be routed by the local metadata.
     #[inline]
     pub fn knows_metadata(&self, now_ms: u64) -> bool {
@@ -425,7 +425,7 @@ impl Mirror {
 
     /// Returns an answer at once if the metadata lease is valid. Otherwise completes the pending
     /// reply when the lease is restored.
-    pub fn await_metadata(&self, ticket: &Arc<Ticket>) -> Option<Answer> {
+    pub fn await_metadata(&self, ticket: &Arc<PendingReply>) -> Option<Answer> {
         self.fence.wait(self.now_ms(), ticket)
     }
 
@@ -453,7 +453,7 @@ impl Mirror {
                     mirror.fence_answered(node, asking, &answer);
                 }
             };
-            self.ask(node, Matter::HowFar, &[], Box::new(told));
+            self.ask(node, RequestKind::HowFar, &[], Box::new(told));
         }
     }
 
@@ -551,7 +551,7 @@ mod tests {
     #[test]
     fn lease_is_not_restored_until_leader_index_is_applied() {
         let (fence, applied) = (Fence::default(), AtomicU64::new(7));
-        let ticket = Ticket::new(Question::Metadata, Arc::default());
+        let ticket = PendingReply::new(Question::Metadata, Arc::default());
         assert!(fence.wait(10_000, &ticket).is_none());
         fence.led(10_000, 9, &applied);
         fence.applied(8);
@@ -564,7 +564,7 @@ mod tests {
     #[test]
     fn pending_replies_of_closed_connections_are_swept() {
         let fence = Fence::default();
-        let ticket = || Ticket::new(Question::Metadata, Arc::default());
+        let ticket = || PendingReply::new(Question::Metadata, Arc::default());
         let open: Vec<_> = (0..3000).map(|_| ticket()).collect();
         for waits in &open {
             assert!(fence.wait(10_000, waits).is_none());
@@ -590,7 +590,7 @@ mod tests {
         fn carry(&self, _: Leader, _: bytes::Bytes) {}
     }
 
-    impl Sight for Seen {
+    impl ClusterView for Seen {
         fn id(&self) -> u64 {
             1
         }

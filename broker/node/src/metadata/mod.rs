@@ -33,7 +33,7 @@ use leveret_topology::{
 use rustc_hash::FxHasher;
 
 use super::{After, Node};
-use crate::pending_reply::{Answer, Ticket};
+use crate::pending_reply::{Answer, PendingReply};
 
 const COMMAND: u8 = 1;
 const RESTARTED: u8 = 2;
@@ -239,7 +239,7 @@ impl Node {
     }
 
     /// Proposes a client's command. The answer may come later, through `ticket`.
-    pub fn propose_for(&self, command: &Command, ticket: &Arc<Ticket>) -> Option<Answer> {
+    pub fn propose_for(&self, command: &Command, ticket: &Arc<PendingReply>) -> Option<Answer> {
         let Some(mirror) = self.mirror() else {
             // The journal's last reserve is kept for deletes and other commands that cannot be
             // refused.

@@ -19,7 +19,7 @@ use crate::Node;
 
 /// Owns the replicated metadata and reacts to its changes. A cluster node implements it, and so
 /// does the simulation.
-pub trait Keeper: Send + Sync + 'static {
+pub trait MetadataHost: Send + Sync + 'static {
     /// This process's node id and boot number, once it has joined the cluster.
     fn life(&self) -> Option<SessionId>;
 
@@ -55,7 +55,7 @@ pub trait Keeper: Send + Sync + 'static {
     fn checked(&self, _id: CheckId, _look: &dyn Fn() -> Seen) {}
 }
 
-impl Keeper for Node {
+impl MetadataHost for Node {
     fn life(&self) -> Option<SessionId> {
         self.mirror().map(|mirror| mirror.session_id())
     }
@@ -124,7 +124,7 @@ impl Keeper for Node {
 /// The state machine of the metadata group. The host owns the topology; this type adds command
 /// deduplication and the applied index.
 pub struct MetadataMachine {
-    keeper: Weak<dyn Keeper>,
+    keeper: Weak<dyn MetadataHost>,
     sessions: Applied,
     /// The last index that was applied.
     index: u64,
@@ -132,7 +132,7 @@ pub struct MetadataMachine {
 
 impl MetadataMachine {
     /// Creates the machine for a host whose metadata is still empty.
-    pub fn new<K: Keeper>(keeper: &Arc<K>) -> MetadataMachine {
+    pub fn new<K: MetadataHost>(keeper: &Arc<K>) -> MetadataMachine {
         let keeper: Weak<K> = Arc::downgrade(keeper);
         MetadataMachine {
             keeper,
@@ -151,7 +151,7 @@ impl MetadataMachine {
     }
 
     /// Applies a command and its side effects on nodes and their sessions.
-    fn take_command(&mut self, keeper: &dyn Keeper, numbered: &Numbered) {
+    fn take_command(&mut self, keeper: &dyn MetadataHost, numbered: &Numbered) {
         keeper.take_command(self.index, numbered);
         if let Command::NodeDown(down) = &numbered.command {
             let over = SessionId {
@@ -330,9 +330,9 @@ mod tests {
     use parking_lot::Mutex;
 
     use super::*;
-    use crate::cluster::Mirror;
+    use crate::cluster::ClusterNode;
     use crate::cluster::node_up as up;
-    use crate::pending_reply::{Question, Ticket};
+    use crate::pending_reply::{PendingReply, Question};
     use leveret_replication::leader::Beginning;
 
     /// A host that records the node and number of each applied or refused command.
@@ -343,7 +343,7 @@ mod tests {
         refused: Mutex<Vec<(u64, u64)>>,
     }
 
-    impl Keeper for Kept {
+    impl MetadataHost for Kept {
         fn life(&self) -> Option<SessionId> {
             None
         }
@@ -460,7 +460,7 @@ mod tests {
         let mut config = leveret_config::Config::default();
         config.node.data_dir = dir.path().to_path_buf();
         let (node, _) = Node::start(config, 1 << 30).expect("the node starts");
-        let mirror = Mirror::new(1, 5, 1, node.bodies());
+        let mirror = ClusterNode::new(1, 5, 1, node.bodies());
         node.set_mirror(Arc::clone(&mirror));
         let mirrored = &mirror.groups()[0];
         let beginning = Beginning {
@@ -481,7 +481,7 @@ mod tests {
         applied.expect("a well-formed entry");
         mirrored.session.lead_by(Some(leader));
         let spec = ConsumerSpec::new(Arc::new(()), 1);
-        let ticket = Ticket::new(Question::Attach, Arc::default());
+        let ticket = PendingReply::new(Question::Attach, Arc::default());
         mirrored.session.attach(7, spec, false, &ticket);
         node.take_over(9, Topology::default(), &Applied::default());
         assert!(!ticket.is_answered(), "{:?}", ticket.get());

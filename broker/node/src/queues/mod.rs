@@ -21,9 +21,9 @@ use leveret_topology::{
 
 use super::{Attributes, Node};
 use crate::auth::Principal;
-use crate::cluster::Mirror;
-use crate::cluster::rpc::Matter;
-use crate::pending_reply::{Answer, Question, Ticket};
+use crate::cluster::ClusterNode;
+use crate::cluster::rpc::RequestKind;
+use crate::pending_reply::{Answer, PendingReply, Question};
 
 /// The queues that a message is routed to.
 pub type Route = Arc<[Arc<QueueInfo>]>;
@@ -112,7 +112,7 @@ impl Node {
         spec: ConsumerSpec,
         now_ms: u64,
         cancel_on_failover: bool,
-        ticket: &Arc<Ticket>,
+        ticket: &Arc<PendingReply>,
     ) -> Option<Answer> {
         if let (Some(session), Some(mirror)) = (self.session(queue.group), self.mirror()) {
             ticket.attaches(queue.group, mirror.orphans());
@@ -148,7 +148,7 @@ impl Node {
         queue: &QueueInfo,
         slot: ConsumerSlot,
         now_ms: u64,
-        ticket: &Arc<Ticket>,
+        ticket: &Arc<PendingReply>,
     ) -> Option<Answer> {
         if let Some(session) = self.session(queue.group) {
             session.cancel(slot, ticket);
@@ -187,7 +187,7 @@ impl Node {
         queue: &QueueInfo,
         holder: Option<ConsumerSlot>,
         now_ms: u64,
-        ticket: &Arc<Ticket>,
+        ticket: &Arc<PendingReply>,
     ) -> Option<Answer> {
         if let Some(session) = self.session(queue.group) {
             session.get(queue.id.0, holder, ticket);
@@ -230,7 +230,7 @@ impl Node {
         &self,
         queue: &QueueInfo,
         now_ms: u64,
-        ticket: &Arc<Ticket>,
+        ticket: &Arc<PendingReply>,
     ) -> Option<Answer> {
         if let Some(session) = self.session(queue.group) {
             session.purge(queue.id.0, ticket);
@@ -246,7 +246,7 @@ impl Node {
         queue: &QueueInfo,
         touch: bool,
         now_ms: u64,
-        ticket: &Arc<Ticket>,
+        ticket: &Arc<PendingReply>,
     ) -> Option<Answer> {
         if let Some(session) = self.session(queue.group) {
             session.counts(queue.id.0, touch, ticket);
@@ -269,7 +269,7 @@ impl Node {
         queue: &QueueInfo,
         if_empty: bool,
         if_unused: bool,
-        ticket: &Arc<Ticket>,
+        ticket: &Arc<PendingReply>,
     ) -> Option<Answer> {
         let session = self.session(queue.group)?;
         session.delete(queue.id.0, if_empty, if_unused, ticket);
@@ -297,7 +297,7 @@ impl Node {
     pub fn views_everywhere(&self) -> Vec<QueueView> {
         let mut views = self.views();
         if let Some(mirror) = self.mirror() {
-            for (_, bytes) in mirror.ask_others(Matter::Views, &[]) {
+            for (_, bytes) in mirror.ask_others(RequestKind::Views, &[]) {
                 views.extend(decode_views(&bytes));
             }
         }
@@ -317,7 +317,7 @@ impl Node {
         }
         let mut asked = id.to_le_bytes().to_vec();
         asked.extend_from_slice(&queue.group.to_le_bytes());
-        let answer = mirror.ask_and_wait(leader, Matter::View, &asked, VIEW_PATIENCE)?;
+        let answer = mirror.ask_and_wait(leader, RequestKind::View, &asked, VIEW_PATIENCE)?;
         decode_views(&answer).pop()
     }
 
@@ -393,11 +393,11 @@ impl Node {
     fn wait_for(
         &self,
         question: Question,
-        start: impl FnOnce(&Arc<Ticket>) -> Option<Answer>,
+        start: impl FnOnce(&Arc<PendingReply>) -> Option<Answer>,
     ) -> Option<Answer> {
         const PATIENCE: Duration = Duration::from_secs(20);
         const LOOK: Duration = Duration::from_millis(5);
-        let ticket = Ticket::new(question, Arc::default());
+        let ticket = PendingReply::new(question, Arc::default());
         let until = Instant::now() + PATIENCE;
         if let Some(answer) = start(&ticket) {
             return Some(answer);
@@ -494,7 +494,7 @@ impl Node {
 
     /// Proposes the delete of a replicated queue that this node leads, because it is unused or a
     /// client deleted it conditionally. The group defers requests for the queue meanwhile.
-    pub fn delete_unused_mirrored(self: &Arc<Self>, mirror: &Mirror, group: GroupId, id: u64) {
+    pub fn delete_unused_mirrored(self: &Arc<Self>, mirror: &ClusterNode, group: GroupId, id: u64) {
         let Some(mirrored) = mirror.mirrored(group) else {
             return;
         };

@@ -12,7 +12,7 @@ use leveret_topology::QueueInfo;
 use parking_lot::Mutex;
 
 use crate::Node;
-use crate::pending_reply::{Answer, Ticket};
+use crate::pending_reply::{Answer, PendingReply};
 use crate::queues::local::QueueGroup;
 
 /// The part of a transaction that belongs to one group.
@@ -122,7 +122,7 @@ impl Node {
         self: &Arc<Self>,
         mut transaction: Transaction,
         now_ms: u64,
-        ticket: &Arc<Ticket>,
+        ticket: &Arc<PendingReply>,
     ) -> Option<Answer> {
         transaction.date(now_ms);
         if self.mirror().is_none() {
@@ -160,7 +160,7 @@ impl Node {
 /// A replicated transaction that waits for its groups to commit.
 struct CommitWay {
     node: Weak<Node>,
-    ticket: Arc<Ticket>,
+    ticket: Arc<PendingReply>,
     /// A reference to itself, to be notified when the deferred settlements commit.
     way: Weak<CommitWay>,
     /// Settlements that are submitted, and added to `parts`, once all publishes have committed.

@@ -86,7 +86,7 @@ impl Maintenance {
         started.spawn("disk", move |shared| {
             watch(&second, Node::check_disk, shared)
         })?;
-        started.spawn("maintenance", move |shared| Keeper::new(node).run(shared))?;
+        started.spawn("maintenance", move |shared| Worker::new(node).run(shared))?;
         Ok(started)
     }
 
@@ -128,7 +128,7 @@ fn watch(node: &Node, look: fn(&Node), shared: &Shared) {
     }
 }
 
-struct Keeper {
+struct Worker {
     node: Arc<Node>,
     last_round: Instant,
     last_took: Duration,
@@ -137,7 +137,7 @@ struct Keeper {
     last_failed: bool,
 }
 
-impl Keeper {
+impl Worker {
     fn new(node: Arc<Node>) -> Self {
         let last_end = node.store().journal().end();
         // Also check at every new segment, because the journal can fill the disk between two
@@ -148,7 +148,7 @@ impl Keeper {
                 node.check_disk();
             }
         });
-        Keeper {
+        Worker {
             node,
             last_round: Instant::now(),
             last_took: Duration::ZERO,

@@ -9,21 +9,21 @@ use leveret_queue::entry::EntryReader;
 use leveret_queue::{EntryBuf, Replica};
 
 use super::leading::Leading;
-use super::{MirrorGroup, Reign};
+use super::{LeaderEpoch, MirrorGroup};
 use crate::blocking::{LONG_BYTES, aside};
-use crate::message::{Down, SessionId, Up};
+use crate::message::{FromLeader, SessionId, ToLeader};
 use crate::session::Leader;
 
 impl MirrorGroup {
     /// Handles a message that a local or remote session addressed to `leader`.
-    pub fn receive(&self, session: SessionId, leader: Leader, up: Up, now_ms: u64) {
+    pub fn receive(&self, session: SessionId, leader: Leader, up: ToLeader, now_ms: u64) {
         let bytes = match &up {
-            Up::Batch { entry, .. } => entry.len(),
+            ToLeader::Batch { entry, .. } => entry.len(),
             _ => 0,
         };
         aside(bytes, || {
             let mut up = up;
-            if let Up::Batch { entry, .. } = &mut up
+            if let ToLeader::Batch { entry, .. } = &mut up
                 && bytes >= LONG_BYTES
             {
                 // Copy a large entry here, so that the copy is not made under the group lock.
@@ -33,10 +33,10 @@ impl MirrorGroup {
         });
     }
 
-    fn receive_here(&self, session: SessionId, leader: Leader, up: Up, now_ms: u64) {
+    fn receive_here(&self, session: SessionId, leader: Leader, up: ToLeader, now_ms: u64) {
         let mut guard = self.state.lock();
         let state = &mut *guard;
-        let reign = Reign {
+        let reign = LeaderEpoch {
             term: leader.term,
             era: leader.era,
         };
@@ -44,7 +44,7 @@ impl MirrorGroup {
             drop(guard);
             // The session ignores this reply if it already follows another leader.
             self.surroundings
-                .tell(session, self.id, leader, Down::NotLeading);
+                .tell(session, self.id, leader, FromLeader::NotLeading);
             return;
         };
         if !self.take(leading, &state.replica, session, up, now_ms) {
@@ -64,7 +64,7 @@ impl MirrorGroup {
         leading: &mut Leading,
         replica: &Replica,
         session: SessionId,
-        up: Up,
+        up: ToLeader,
         now_ms: u64,
     ) -> bool {
         if leading.is_over(session) {
@@ -72,7 +72,7 @@ impl MirrorGroup {
             // batches were applied.
             return true;
         }
-        let is_claim = matches!(up, Up::Claim { .. });
+        let is_claim = matches!(up, ToLeader::Claim { .. });
         if is_claim {
             // A known session reattaches after a reconnect, and resends everything outstanding.
             let known = leading.peers.get(&session);
@@ -99,7 +99,7 @@ impl MirrorGroup {
             None => {
                 // The session was dropped as unreachable and its unacked messages were requeued. It
                 // must reattach.
-                self.tell(leading, session, Down::NotLeading);
+                self.tell(leading, session, FromLeader::NotLeading);
                 return true;
             }
         }
@@ -117,7 +117,7 @@ impl MirrorGroup {
                 return true;
             }
         }
-        let is_request = !matches!(up, Up::Claim { .. } | Up::Batch { .. });
+        let is_request = !matches!(up, ToLeader::Claim { .. } | ToLeader::Batch { .. });
         self.handle(leading, replica, session, up, now_ms);
         // A reattach is complete only when the resent batches have arrived. Until then the leader
         // could redeliver messages that those batches settle.
@@ -180,28 +180,28 @@ impl MirrorGroup {
 
     /// Whether the message names a queue that the local metadata does not have yet. A queue's id is
     /// the index of the metadata command that created it.
-    pub(super) fn names_unknown(&self, up: &Up) -> bool {
+    pub(super) fn names_unknown(&self, up: &ToLeader) -> bool {
         let known = self.metadata.load(Ordering::SeqCst);
         match up {
-            Up::Claim { claims, .. } => claims.iter().any(|claim| claim.attach.queue > known),
-            Up::Batch { entry, settles, .. } => {
+            ToLeader::Claim { claims, .. } => claims.iter().any(|claim| claim.attach.queue > known),
+            ToLeader::Batch { entry, settles, .. } => {
                 settles.iter().any(|settle| settle.queue > known)
                     || (!entry.is_empty()
                         && EntryReader::new(&EntryBuf::shared(entry.clone()))
                             .is_ok_and(|r| r.queues().any(|(id, _)| id > known)))
             }
-            Up::Attach { attach, .. } => attach.queue > known,
-            Up::Get { queue, .. }
-            | Up::Purge { queue, .. }
-            | Up::Counts { queue, .. }
-            | Up::Delete { queue, .. }
-            | Up::DeadLettered { queue, .. } => *queue > known,
-            Up::Cancel { .. }
-            | Up::Release { .. }
-            | Up::Credit { .. }
-            | Up::Grant { .. }
-            | Up::Share { .. }
-            | Up::Read { .. } => false,
+            ToLeader::Attach { attach, .. } => attach.queue > known,
+            ToLeader::Get { queue, .. }
+            | ToLeader::Purge { queue, .. }
+            | ToLeader::Counts { queue, .. }
+            | ToLeader::Delete { queue, .. }
+            | ToLeader::DeadLettered { queue, .. } => *queue > known,
+            ToLeader::Cancel { .. }
+            | ToLeader::Release { .. }
+            | ToLeader::Credit { .. }
+            | ToLeader::Grant { .. }
+            | ToLeader::Share { .. }
+            | ToLeader::Read { .. } => false,
         }
     }
 

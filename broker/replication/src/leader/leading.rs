@@ -15,9 +15,9 @@ use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::leaving::Leaving;
 use super::link::{Attached, Outgoing, PeerLink, granted};
-use super::{Done, Reign, SETTLES_HELD_BYTES, SETTLES_HELD_MS};
+use super::{Done, LeaderEpoch, SETTLES_HELD_BYTES, SETTLES_HELD_MS};
 use crate::BodyStore;
-use crate::message::{Attach, Claim, ConsumerKey, Down, SessionId, SettleSeqs, Up};
+use crate::message::{Attach, Claim, ConsumerKey, FromLeader, SessionId, SettleSeqs, ToLeader};
 
 /// The leader's state for one session.
 #[derive(Default)]
@@ -37,12 +37,12 @@ pub(super) struct Peer {
     pub(super) consumers: FxHashMap<ConsumerKey, Attached>,
     /// Messages blocked behind the first one, which either names a queue that the local metadata
     /// lacks or publishes to a queue with a pending `if-empty` delete.
-    pub(super) held_back: VecDeque<Up>,
+    pub(super) held_back: VecDeque<ToLeader>,
     /// Number of the last batch that contained publishes.
     pub(super) published: u64,
     /// Requests that must see the session's earlier publishes, each with the number of the batch
     /// that must be applied first.
-    pub(super) late: VecDeque<(u64, Up)>,
+    pub(super) late: VecDeque<(u64, ToLeader)>,
 }
 
 /// A batch received from a session.
@@ -56,14 +56,14 @@ pub(super) struct Batch {
 
 /// An action to take after a commit.
 pub(super) enum Then {
-    Tell(Down),
+    Tell(FromLeader),
     /// Run this request.
-    Do(Up),
+    Do(ToLeader),
 }
 
 /// The leader's state for one era.
 pub(super) struct Leading {
-    pub(super) reign: Reign,
+    pub(super) reign: LeaderEpoch,
     pub(super) machine: Machine,
     pub(super) effects: Effects,
     pub(super) peers: FxHashMap<SessionId, Peer>,
@@ -93,33 +93,33 @@ pub(super) struct Leading {
     pub(super) away: FxHashMap<SessionId, FxHashSet<QueueId>>,
     /// Requests that arrived before delivery resumed, or that would hold the lock too long in one
     /// run.
-    pub(super) deferred: Vec<(SessionId, Up)>,
+    pub(super) deferred: Vec<(SessionId, ToLeader)>,
     /// Queues with a pending delete. Requests that use one wait for the outcome, so that a declare
     /// does not succeed for a queue that is about to disappear.
     pub(super) leaving: FxHashMap<QueueId, Leaving>,
 }
 /// The queue whose ready messages a request reads, if any.
-pub(super) fn looks_at(up: &Up) -> Option<QueueId> {
+pub(super) fn looks_at(up: &ToLeader) -> Option<QueueId> {
     match up {
-        Up::Get { queue, .. }
-        | Up::Purge { queue, .. }
-        | Up::Counts { queue, .. }
-        | Up::Delete { queue, .. } => Some(*queue),
+        ToLeader::Get { queue, .. }
+        | ToLeader::Purge { queue, .. }
+        | ToLeader::Counts { queue, .. }
+        | ToLeader::Delete { queue, .. } => Some(*queue),
         _ => None,
     }
 }
 
 /// The queue that a request would keep from counting as unused, if any.
-fn uses(up: &Up) -> Option<QueueId> {
+fn uses(up: &ToLeader) -> Option<QueueId> {
     match up {
-        Up::Attach { attach, .. } => Some(attach.queue),
+        ToLeader::Attach { attach, .. } => Some(attach.queue),
         up => looks_at(up),
     }
 }
 
 impl Leading {
     /// Parks a request whose queue has a pending delete. Returns the request if it can run now.
-    pub(super) fn unless_leaving(&mut self, session: SessionId, up: Up) -> Option<Up> {
+    pub(super) fn unless_leaving(&mut self, session: SessionId, up: ToLeader) -> Option<ToLeader> {
         let queue = uses(&up).filter(|_| !self.leaving.is_empty());
         match queue.and_then(|queue| self.leaving.get_mut(&queue)) {
             Some(leaving) => {
@@ -131,7 +131,7 @@ impl Leading {
     }
 
     /// Postpones a request by 1 ms, so that other threads get the group lock first.
-    pub(super) fn defer(&mut self, session: SessionId, up: Up, now_ms: u64) {
+    pub(super) fn defer(&mut self, session: SessionId, up: ToLeader, now_ms: u64) {
         self.deferred.push((session, up));
         self.until_ms = now_ms + 1;
     }
@@ -195,7 +195,12 @@ impl Leading {
 
     /// Returns the number of the batch that must be applied before a request runs, if any, so that
     /// a session reads its own publishes.
-    pub(super) fn is_early(&self, replica: &Replica, session: SessionId, up: &Up) -> Option<u64> {
+    pub(super) fn is_early(
+        &self,
+        replica: &Replica,
+        session: SessionId,
+        up: &ToLeader,
+    ) -> Option<u64> {
         let queue = looks_at(up)?;
         let peer = self.peers.get(&session)?;
         if peer.published <= replica.last_number(session) {
@@ -206,7 +211,7 @@ impl Leading {
     }
 
     /// Removes and returns the requests whose preceding publishes are now applied.
-    pub(super) fn take_late(&mut self, replica: &Replica) -> Vec<(SessionId, Up)> {
+    pub(super) fn take_late(&mut self, replica: &Replica) -> Vec<(SessionId, ToLeader)> {
         let mut ready = Vec::new();
         for (session, peer) in &mut self.peers {
             let applied = replica.last_number(*session);

@@ -12,7 +12,7 @@ use leveret_queue::{EntryBuf, QueueId, QueueRef};
 use super::MirrorGroup;
 use super::leading::Leading;
 use super::link::Done;
-use crate::message::{Down, SessionId, Up};
+use crate::message::{FromLeader, SessionId, ToLeader};
 
 /// A client's request, as (session, request id).
 type Asker = (SessionId, u64);
@@ -34,7 +34,7 @@ enum Cause {
 pub(super) struct Leaving {
     cause: Cause,
     /// Requests that use the queue and wait for the outcome.
-    pub(super) waiting: Vec<(SessionId, Up)>,
+    pub(super) waiting: Vec<(SessionId, ToLeader)>,
     /// The request to reply to, and the message count for the reply.
     asked: Option<(Asker, u64)>,
     /// The delete is `if-empty`, so publishes to the queue wait too, with everything that their
@@ -62,8 +62,8 @@ fn content(queue: &QueueRef<'_>) -> (u64, u32) {
 
 impl Leading {
     /// Whether the message publishes to a queue with a pending `if-empty` delete.
-    pub(super) fn fills_leaving(&self, up: &Up) -> bool {
-        let Up::Batch { entry, .. } = up else {
+    pub(super) fn fills_leaving(&self, up: &ToLeader) -> bool {
+        let ToLeader::Batch { entry, .. } = up else {
             return false;
         };
         if self.leaving.is_empty() || entry.is_empty() {
@@ -89,7 +89,7 @@ impl MirrorGroup {
         let (session, request) = asker;
         let Some(queue) = leading.machine.queue(id) else {
             let messages = 0;
-            return self.tell(leading, session, Down::Purged { request, messages });
+            return self.tell(leading, session, FromLeader::Purged { request, messages });
         };
         let messages = queue.depth().ready;
         let (ready, consumers) = content(&queue);
@@ -97,7 +97,7 @@ impl MirrorGroup {
         // leader does not know them.
         let consumers = consumers.max(u32::from(leading.may_be_consumed(id)));
         if if_empty && ready > 0 || if_unused && consumers > 0 {
-            let down = Down::Counts {
+            let down = FromLeader::Counts {
                 request,
                 ready,
                 consumers,
@@ -168,7 +168,7 @@ impl MirrorGroup {
             }
             let left = leading.leaving.remove(&id).unwrap_or_default();
             if let Some(((session, request), messages)) = left.asked {
-                self.tell(leading, session, Down::Purged { request, messages });
+                self.tell(leading, session, FromLeader::Purged { request, messages });
             }
             for (session, up) in left.waiting {
                 self.handle(leading, &state.replica, session, up, now_ms);

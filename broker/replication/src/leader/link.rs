@@ -9,12 +9,12 @@ use bytes::Bytes;
 use leveret_queue::{ConsumerSlot, DeadLetter, Delivery, Limiter, Link, QueueId, Standing, Waiter};
 use parking_lot::Mutex;
 
-use super::Reign;
-use crate::message::{ConsumerKey, Down, Item, SessionId};
+use super::LeaderEpoch;
+use crate::message::{ConsumerKey, FromLeader, Item, SessionId};
 
 /// A side effect that is decided under the group lock and performed outside it.
 pub(super) enum Done {
-    Tell(Reign, SessionId, Down),
+    Tell(LeaderEpoch, SessionId, FromLeader),
     Deliver(Staged),
     Propose(u64, Bytes),
     Dead(DeadLetter),
@@ -80,7 +80,7 @@ impl Out {
             Done::Deliver(part) if part.is_open && part.queue == of.queue => Some(Some(part)),
             // A request for prefetch slots may lie between the runs. Deliveries can safely overtake
             // it.
-            Done::Tell(_, _, Down::Wanted { .. }) => Some(None),
+            Done::Tell(_, _, FromLeader::Wanted { .. }) => Some(None),
             _ => None,
         });
         let of_session = |part: &&mut Staged| (part.reign, part.session) == (of.reign, of.session);
@@ -93,7 +93,7 @@ impl Out {
 pub(super) struct Staged {
     /// The thread that created the run still holds the group lock and may append to it.
     pub(super) is_open: bool,
-    pub(super) reign: Reign,
+    pub(super) reign: LeaderEpoch,
     pub(super) session: SessionId,
     pub(super) queue: QueueId,
     pub(super) items: Vec<(u64, ConsumerKey, Item)>,
@@ -101,7 +101,7 @@ pub(super) struct Staged {
 
 impl Staged {
     /// Converts the run into messages of about 1 MiB each.
-    pub(super) fn messages(self) -> impl Iterator<Item = Down> {
+    pub(super) fn messages(self) -> impl Iterator<Item = FromLeader> {
         const BYTES_MAX: usize = 1 << 20;
         let mut items = self.items;
         items.sort_by_key(|(turn, ..)| *turn);
@@ -115,14 +115,14 @@ impl Staged {
                 bytes += item.message.encoded_len();
                 part.push((key, item));
             }
-            Some(Down::Deliver { items: part })
+            Some(FromLeader::Deliver { items: part })
         })
     }
 }
 
 /// The [`Link`] through which the queue machine delivers to a session's consumer.
 pub(super) struct PeerLink {
-    pub(super) reign: Reign,
+    pub(super) reign: LeaderEpoch,
     pub(super) session: SessionId,
     pub(super) queue: QueueId,
     pub(super) key: ConsumerKey,
@@ -176,12 +176,12 @@ impl Link for PeerLink {
     }
 
     fn cancelled(&self, _: u64) {
-        self.tell(Down::Cancelled { key: self.key });
+        self.tell(FromLeader::Cancelled { key: self.key });
     }
 
     fn stands(&self, _: u64, standing: Option<Standing>) {
         let key = self.key;
-        self.tell(Down::Stands { key, standing });
+        self.tell(FromLeader::Stands { key, standing });
     }
 }
 
@@ -191,7 +191,7 @@ impl PeerLink {
         self.credit.store(i64::MIN / 2, Ordering::Release);
     }
 
-    pub(super) fn tell(&self, down: Down) {
+    pub(super) fn tell(&self, down: FromLeader) {
         let done = Done::Tell(self.reign, self.session, down);
         self.out.lock().push_back(done);
     }
@@ -208,7 +208,7 @@ pub(super) fn granted(link: &Arc<PeerLink>) -> Arc<Limiter> {
     let asker = Arc::downgrade(link);
     Arc::new(Limiter::granted(Box::new(move || {
         if let Some(link) = asker.upgrade() {
-            link.tell(Down::Wanted { key: link.key });
+            link.tell(FromLeader::Wanted { key: link.key });
         }
     })))
 }

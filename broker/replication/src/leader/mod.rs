@@ -44,7 +44,7 @@ use self::leading::Leading;
 use self::leaving::Leaving;
 use self::link::{Done, Outgoing};
 use self::refusals::Refusals;
-use super::message::{Down, SessionId};
+use super::message::{FromLeader, SessionId};
 use super::session::Leader;
 use super::staging::Staging;
 use crate::BodyStore;
@@ -67,12 +67,12 @@ pub const CLAIMS_WAIT_MS: u64 = 2000;
 const DONE_MAX: u32 = 256;
 
 /// The services that a group needs from its node.
-pub trait Surroundings: Send + Sync {
+pub trait GroupHost: Send + Sync {
     /// Proposes an entry to Raft, preserving call order. Either this node applies the entry, or it
     /// stops leading.
     fn propose(&self, group: GroupId, term: u64, payload: Bytes);
     /// Sends a message to a session, preserving call order.
-    fn tell(&self, to: SessionId, group: GroupId, from: Leader, down: Down);
+    fn tell(&self, to: SessionId, group: GroupId, from: Leader, down: FromLeader);
     /// Routes a dead letter to its target queues.
     fn dead_letter(&self, group: GroupId, dead: DeadLetter);
     /// Deletes a queue if [`MirrorGroup::is_to_go`] still returns `true`. The host must then call
@@ -97,7 +97,7 @@ pub trait Surroundings: Send + Sync {
 
 /// One period of leadership on this node: a Raft term and an era.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Reign {
+struct LeaderEpoch {
     term: u64,
     era: u64,
 }
@@ -143,7 +143,7 @@ pub struct MirrorGroup {
     pumping: Mutex<()>,
     store: Arc<BodyStore>,
     gauge: Arc<MemoryGauge>,
-    surroundings: Arc<dyn Surroundings>,
+    surroundings: Arc<dyn GroupHost>,
     next_timer_ms: AtomicU64,
     term: AtomicU64,
     era: AtomicU64,
@@ -176,7 +176,7 @@ impl MirrorGroup {
         node: u64,
         replica: Replica,
         store: Arc<BodyStore>,
-        surroundings: Arc<dyn Surroundings>,
+        surroundings: Arc<dyn GroupHost>,
     ) -> MirrorGroup {
         MirrorGroup {
             id,
@@ -223,7 +223,7 @@ impl MirrorGroup {
         Some(self.leader_of(reign))
     }
 
-    fn leader_of(&self, reign: Reign) -> Leader {
+    fn leader_of(&self, reign: LeaderEpoch) -> Leader {
         Leader {
             node: self.node,
             term: reign.term,
@@ -335,8 +335,8 @@ impl MirrorGroup {
                             Done::Deliver(_)
                                 | Done::Dead(_)
                                 | Done::Unused(_)
-                                | Done::Tell(_, _, Down::Got { .. })
-                                | Done::Tell(_, _, Down::Attached { next: Some(_), .. })
+                                | Done::Tell(_, _, FromLeader::Got { .. })
+                                | Done::Tell(_, _, FromLeader::Attached { next: Some(_), .. })
                         )
                     };
                     if out.front().is_some_and(is_to_be_sure) {

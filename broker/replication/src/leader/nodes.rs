@@ -6,7 +6,7 @@ use leveret_queue::{QueueId, Settings};
 
 use super::MirrorGroup;
 use super::leading::{Leading, forget_before};
-use crate::message::{Down, SessionId};
+use crate::message::{FromLeader, SessionId};
 
 impl MirrorGroup {
     /// Adds a queue that was created in the metadata.
@@ -146,7 +146,7 @@ impl MirrorGroup {
             let released = self.release_where(leading, now_ms, |session| session.node == node);
             for session in released {
                 // The session must reattach when the node is reachable again.
-                self.tell(leading, session, Down::NotLeading);
+                self.tell(leading, session, FromLeader::NotLeading);
             }
         }
         self.finish(guard, now_ms);

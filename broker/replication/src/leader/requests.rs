@@ -9,7 +9,7 @@ use rustc_hash::FxHashSet;
 use super::leading::{Batch, Leading, Peer, Then};
 use super::link::{Done, granted};
 use super::{BATCH_BYTES_MAX, MirrorGroup};
-use crate::message::{Claim, Down, Item, SessionId, Up};
+use crate::message::{Claim, FromLeader, Item, SessionId, ToLeader};
 
 impl MirrorGroup {
     /// Settles a dead letter in its source queue, now that it is committed in its targets. Returns
@@ -44,11 +44,11 @@ impl MirrorGroup {
         leading: &mut Leading,
         replica: &Replica,
         session: SessionId,
-        up: Up,
+        up: ToLeader,
         now_ms: u64,
     ) {
         match up {
-            Up::Claim {
+            ToLeader::Claim {
                 next,
                 last,
                 asked,
@@ -69,7 +69,7 @@ impl MirrorGroup {
                 };
                 leading.peers.insert(session, peer);
             }
-            Up::Batch {
+            ToLeader::Batch {
                 number,
                 settles,
                 entry,
@@ -86,7 +86,7 @@ impl MirrorGroup {
             // The remaining requests depend on which messages are ready, which is unknown until the
             // sessions have reattached.
             up if leading.machine.is_armed()
-                && !matches!(up, Up::Credit { .. } | Up::Release { .. }) =>
+                && !matches!(up, ToLeader::Credit { .. } | ToLeader::Release { .. }) =>
             {
                 leading.deferred.push((session, up));
             }
@@ -101,19 +101,25 @@ impl MirrorGroup {
     }
 
     /// Executes any message other than a reattach or a batch.
-    pub(super) fn request(&self, leading: &mut Leading, session: SessionId, up: Up, now_ms: u64) {
+    pub(super) fn request(
+        &self,
+        leading: &mut Leading,
+        session: SessionId,
+        up: ToLeader,
+        now_ms: u64,
+    ) {
         let store = &*self.store;
         let Some(up) = leading.unless_leaving(session, up) else {
             return;
         };
         match up {
-            Up::Claim { .. } | Up::Batch { .. } => {}
+            ToLeader::Claim { .. } | ToLeader::Batch { .. } => {}
             // Commit the first use before attaching, so that an auto-delete queue is deleted even
             // if the consumer's node and this one fail together.
-            Up::Attach { ref attach, .. } if leading.is_first_use(attach) => {
+            ToLeader::Attach { ref attach, .. } if leading.is_first_use(attach) => {
                 self.when_committed(leading, session, Then::Do(up), now_ms);
             }
-            Up::Attach { request, attach } => {
+            ToLeader::Attach { request, attach } => {
                 let slot = leading.attach(session, &attach, &self.out, now_ms);
                 let done = slot.is_some();
                 let next = slot.and_then(|slot| {
@@ -121,19 +127,19 @@ impl MirrorGroup {
                     machine.goes_on_with(attach.queue, slot, now_ms, store, effects)
                 });
                 let down = match leading.machine.queue(attach.queue) {
-                    Some(_) => Down::Attached {
+                    Some(_) => FromLeader::Attached {
                         request,
                         done,
                         next,
                     },
-                    None => Down::Ended { request },
+                    None => FromLeader::Ended { request },
                 };
                 self.tell(leading, session, down);
                 leading
                     .machine
                     .run(attach.queue, now_ms, store, &mut leading.effects);
             }
-            Up::Cancel { request, key } => {
+            ToLeader::Cancel { request, key } => {
                 let found = leading
                     .peers
                     .get(&session)
@@ -145,9 +151,9 @@ impl MirrorGroup {
                         _ => leading.machine.cancel(queue, slot, now_ms, store, effects),
                     }
                 }
-                self.tell(leading, session, Down::Ended { request });
+                self.tell(leading, session, FromLeader::Ended { request });
             }
-            Up::Release { key } => {
+            ToLeader::Release { key } => {
                 let peer = leading.peers.get_mut(&session);
                 if let Some(gone) = peer.and_then(|p| p.consumers.remove(&key)) {
                     leading.machine.release(
@@ -159,7 +165,7 @@ impl MirrorGroup {
                     );
                 }
             }
-            Up::Credit { key, bytes } => {
+            ToLeader::Credit { key, bytes } => {
                 let found = leading
                     .peers
                     .get(&session)
@@ -175,7 +181,7 @@ impl MirrorGroup {
                         .resume(waiter, now_ms, store, &mut leading.effects);
                 }
             }
-            Up::Grant { key, places } => {
+            ToLeader::Grant { key, places } => {
                 let found = leading
                     .peers
                     .get(&session)
@@ -188,10 +194,10 @@ impl MirrorGroup {
                     .machine
                     .grant(queue, slot, places, now_ms, store, effects);
                 if places > 0 {
-                    self.tell(leading, session, Down::Unused { key, places });
+                    self.tell(leading, session, FromLeader::Unused { key, places });
                 }
             }
-            Up::Share { key } => {
+            ToLeader::Share { key } => {
                 let peer = leading.peers.get(&session);
                 if let Some(shared) = peer.and_then(|p| p.consumers.get(&key)) {
                     let window = granted(&shared.link);
@@ -200,7 +206,7 @@ impl MirrorGroup {
                         .share_window(shared.queue, shared.slot, &window);
                 }
             }
-            Up::Get {
+            ToLeader::Get {
                 request,
                 queue,
                 holder,
@@ -221,7 +227,7 @@ impl MirrorGroup {
                     ),
                 };
                 if std::mem::take(&mut leading.effects.is_unfinished) {
-                    let up = Up::Get {
+                    let up = ToLeader::Get {
                         request,
                         queue,
                         holder,
@@ -242,7 +248,7 @@ impl MirrorGroup {
                     };
                     (item, got.remaining)
                 });
-                let down = Down::Got { request, got };
+                let down = FromLeader::Got { request, got };
                 match is_known {
                     true => self.tell(leading, session, down),
                     // Wait for the commit, or the next leader would not mark the message as
@@ -250,14 +256,14 @@ impl MirrorGroup {
                     false => self.when_committed(leading, session, Then::Tell(down), now_ms),
                 }
             }
-            Up::Purge { request, queue } => {
+            ToLeader::Purge { request, queue } => {
                 let effects = &mut leading.effects;
                 let messages = leading.machine.purge(queue, now_ms, store, effects);
                 // Reply after the commit, so that a failover cannot bring the messages back.
-                let down = Down::Purged { request, messages };
+                let down = FromLeader::Purged { request, messages };
                 self.when_committed(leading, session, Then::Tell(down), now_ms);
             }
-            Up::Counts {
+            ToLeader::Counts {
                 request,
                 queue,
                 touch,
@@ -269,14 +275,14 @@ impl MirrorGroup {
                     let depth = q.depth();
                     (depth.ready, depth.consumers)
                 });
-                let down = Down::Counts {
+                let down = FromLeader::Counts {
                     request,
                     ready,
                     consumers,
                 };
                 self.tell(leading, session, down);
             }
-            Up::Delete {
+            ToLeader::Delete {
                 request,
                 queue,
                 if_empty,
@@ -285,13 +291,13 @@ impl MirrorGroup {
                 let conditions = (if_empty, if_unused);
                 self.delete(leading, (session, request), queue, conditions, now_ms);
             }
-            Up::DeadLettered { queue, seq, reason } => {
+            ToLeader::DeadLettered { queue, seq, reason } => {
                 let effects = &mut leading.effects;
                 leading
                     .machine
                     .dead_lettered(queue, seq, reason, now_ms, store, effects);
             }
-            Up::Read { settle } => leading.settle(session, &settle, now_ms, store),
+            ToLeader::Read { settle } => leading.settle(session, &settle, now_ms, store),
         }
     }
 
@@ -309,7 +315,7 @@ impl MirrorGroup {
         leading.deferred.extend(deferred);
     }
 
-    pub(super) fn tell(&self, leading: &Leading, session: SessionId, down: Down) {
+    pub(super) fn tell(&self, leading: &Leading, session: SessionId, down: FromLeader) {
         let done = Done::Tell(leading.reign, session, down);
         self.out.lock().push_back(done);
     }
@@ -354,7 +360,7 @@ impl MirrorGroup {
             let key = attach.key;
             let queue = attach.queue;
             let Some(slot) = leading.attach(session, &attach, &self.out, now_ms) else {
-                self.tell(leading, session, Down::Cancelled { key });
+                self.tell(leading, session, FromLeader::Cancelled { key });
                 continue;
             };
             // Record the use again, in case the log that had it was lost.
@@ -371,7 +377,7 @@ impl MirrorGroup {
             // some messages could not be restored.
             if got.contains(&None) {
                 let numbers = got.iter().map(|n| n.unwrap_or(0)).collect();
-                self.tell(leading, session, Down::Claimed { key, numbers });
+                self.tell(leading, session, FromLeader::Claimed { key, numbers });
             }
         }
         if !leading.machine.is_armed() {
@@ -415,7 +421,7 @@ impl MirrorGroup {
                 false => vec![(number, ops)],
             };
             let (first, last) = (number, number);
-            let down = Down::Committed {
+            let down = FromLeader::Committed {
                 first,
                 last,
                 refused,

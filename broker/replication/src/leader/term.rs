@@ -13,9 +13,9 @@ use super::leading::{Leading, forget_before};
 use super::leaving::Leaving;
 use super::link::Done;
 use super::refusals::ByBatch;
-use super::{Beginning, CLAIMS_WAIT_MS, MirrorGroup, Reign};
+use super::{Beginning, CLAIMS_WAIT_MS, LeaderEpoch, MirrorGroup};
 use crate::digests::{CheckId, Seen};
-use crate::message::{Down, SessionId};
+use crate::message::{FromLeader, SessionId};
 use crate::session::Leader;
 
 impl MirrorGroup {
@@ -98,7 +98,7 @@ impl MirrorGroup {
     /// refused.
     fn tell_committed(
         &self,
-        reign: Reign,
+        reign: LeaderEpoch,
         applied: &Applied,
         mut refused: FxHashMap<SessionId, ByBatch>,
     ) {
@@ -117,7 +117,7 @@ impl MirrorGroup {
         }
         let told = rows.into_iter().map(|(session, (first, last))| {
             let refused = refused.remove(&session).unwrap_or_default();
-            let down = Down::Committed {
+            let down = FromLeader::Committed {
                 first,
                 last,
                 refused,
@@ -169,7 +169,7 @@ impl MirrorGroup {
         self.waits.store(false, Ordering::Release);
         self.unreadable.store(false, Ordering::Release);
         let era = self.era.fetch_add(1, Ordering::AcqRel) + 1;
-        let reign = Reign { term, era };
+        let reign = LeaderEpoch { term, era };
         self.term.store(term, Ordering::Release);
         // Always propose a first entry: only its commit proves the leadership, since Raft's role
         // may be stale after a long pause.

@@ -82,7 +82,7 @@ pub struct Claim {
 ///
 /// Variants with a `request` field expect a reply that carries the same id.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Up {
+pub enum ToLeader {
     /// Reattach: the first message that a session sends to a leader.
     ///
     /// The uncommitted batches `next..=last` follow it, and then `asked` pending requests.
@@ -198,24 +198,24 @@ pub enum Up {
     },
 }
 
-impl Up {
+impl ToLeader {
     /// Replaces the request id. Does nothing if the message is not a request.
     pub fn ask_as(&mut self, number: u64) {
         match self {
-            Up::Attach { request, .. }
-            | Up::Cancel { request, .. }
-            | Up::Get { request, .. }
-            | Up::Purge { request, .. }
-            | Up::Counts { request, .. }
-            | Up::Delete { request, .. } => *request = number,
-            Up::Claim { .. }
-            | Up::Batch { .. }
-            | Up::Release { .. }
-            | Up::Credit { .. }
-            | Up::Grant { .. }
-            | Up::Share { .. }
-            | Up::DeadLettered { .. }
-            | Up::Read { .. } => {}
+            ToLeader::Attach { request, .. }
+            | ToLeader::Cancel { request, .. }
+            | ToLeader::Get { request, .. }
+            | ToLeader::Purge { request, .. }
+            | ToLeader::Counts { request, .. }
+            | ToLeader::Delete { request, .. } => *request = number,
+            ToLeader::Claim { .. }
+            | ToLeader::Batch { .. }
+            | ToLeader::Release { .. }
+            | ToLeader::Credit { .. }
+            | ToLeader::Grant { .. }
+            | ToLeader::Share { .. }
+            | ToLeader::DeadLettered { .. }
+            | ToLeader::Read { .. } => {}
         }
     }
 }
@@ -244,7 +244,7 @@ impl PartialEq for Item {
 
 /// A message from the leader to a session.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Down {
+pub enum FromLeader {
     /// The batches `first..=last` are committed and applied.
     ///
     /// This implies nothing about earlier batches: the message that reported them, and their

@@ -61,9 +61,9 @@ fn item() -> Item {
     }
 }
 
-fn ups() -> Vec<Up> {
+fn ups() -> Vec<ToLeader> {
     vec![
-        Up::Claim {
+        ToLeader::Claim {
             next: 3,
             last: 5,
             asked: 2,
@@ -72,7 +72,7 @@ fn ups() -> Vec<Up> {
                 held: vec![1, 5, 2],
             }],
         },
-        Up::Batch {
+        ToLeader::Batch {
             number: 8,
             settles: vec![SettleSeqs {
                 queue: 9,
@@ -82,41 +82,41 @@ fn ups() -> Vec<Up> {
             }],
             entry: Bytes::from_static(b"entry"),
         },
-        Up::Attach {
+        ToLeader::Attach {
             request: 1,
             attach: attach(),
         },
-        Up::Cancel { request: 9, key: 7 },
-        Up::Release { key: 7 },
-        Up::Credit { key: 7, bytes: 100 },
-        Up::Grant { key: 7, places: 3 },
-        Up::Share { key: 7 },
-        Up::Get {
+        ToLeader::Cancel { request: 9, key: 7 },
+        ToLeader::Release { key: 7 },
+        ToLeader::Credit { key: 7, bytes: 100 },
+        ToLeader::Grant { key: 7, places: 3 },
+        ToLeader::Share { key: 7 },
+        ToLeader::Get {
             request: 2,
             queue: 9,
             holder: None,
         },
-        Up::Purge {
+        ToLeader::Purge {
             request: 3,
             queue: 9,
         },
-        Up::Counts {
+        ToLeader::Counts {
             request: 4,
             queue: 9,
             touch: true,
         },
-        Up::Delete {
+        ToLeader::Delete {
             request: 5,
             queue: 9,
             if_empty: true,
             if_unused: false,
         },
-        Up::DeadLettered {
+        ToLeader::DeadLettered {
             queue: 9,
             seq: 3,
             reason: DeadReason::MaxLen,
         },
-        Up::Read {
+        ToLeader::Read {
             settle: SettleSeqs {
                 queue: 9,
                 consumer: Some(7),
@@ -127,67 +127,67 @@ fn ups() -> Vec<Up> {
     ]
 }
 
-fn downs() -> Vec<Down> {
+fn downs() -> Vec<FromLeader> {
     vec![
-        Down::Committed {
+        FromLeader::Committed {
             first: 3,
             last: 4,
             refused: vec![(3, vec![0, 2])],
         },
-        Down::Claimed {
+        FromLeader::Claimed {
             key: 7,
             numbers: vec![1, 0, 2],
         },
-        Down::Attached {
+        FromLeader::Attached {
             request: 1,
             done: true,
             next: None,
         },
-        Down::Attached {
+        FromLeader::Attached {
             request: 1,
             done: true,
             next: Some(8),
         },
-        Down::Stands {
+        FromLeader::Stands {
             key: 7,
             standing: Some(Standing {
                 arrival: 3,
                 active: false,
             }),
         },
-        Down::Stands {
+        FromLeader::Stands {
             key: 7,
             standing: None,
         },
-        Down::Wanted { key: 7 },
-        Down::Unused { key: 7, places: 2 },
-        Down::Deliver {
+        FromLeader::Wanted { key: 7 },
+        FromLeader::Unused { key: 7, places: 2 },
+        FromLeader::Deliver {
             items: vec![(7, item()), (8, item())],
         },
-        Down::Cancelled { key: 7 },
-        Down::Got {
+        FromLeader::Cancelled { key: 7 },
+        FromLeader::Got {
             request: 2,
             got: Some((item(), 17)),
         },
-        Down::Got {
+        FromLeader::Got {
             request: 2,
             got: None,
         },
-        Down::Purged {
+        FromLeader::Purged {
             request: 3,
             messages: 5,
         },
-        Down::Counts {
+        FromLeader::Counts {
             request: 4,
             ready: 6,
             consumers: 2,
         },
-        Down::NotLeading,
-        Down::Ended { request: 8 },
+        FromLeader::NotLeading,
+        FromLeader::Ended { request: 8 },
     ]
 }
 
-fn bytes_of(up: &Up) -> Bytes {
+fn bytes_of(up: &ToLeader) -> Bytes {
     let mut out = Vec::new();
     let tail = up.encode(&mut out);
     out.extend_from_slice(&tail.unwrap_or_default());
@@ -196,7 +196,7 @@ fn bytes_of(up: &Up) -> Bytes {
 
 #[test]
 fn every_message_round_trips() {
-    let with_start = |start| Up::Attach {
+    let with_start = |start| ToLeader::Attach {
         request: 1,
         attach: Attach { start, ..attach() },
     };
@@ -204,12 +204,12 @@ fn every_message_round_trips() {
         .into_iter()
         .chain(starts().into_iter().map(with_start))
     {
-        assert_eq!(Up::decode(&bytes_of(&up)), Ok(up));
+        assert_eq!(ToLeader::decode(&bytes_of(&up)), Ok(up));
     }
     for down in downs() {
         let mut out = Vec::new();
         down.encode(&mut out);
-        assert_eq!(Down::decode(&Bytes::from(out)), Ok(down));
+        assert_eq!(FromLeader::decode(&Bytes::from(out)), Ok(down));
     }
 }
 
@@ -219,26 +219,26 @@ fn truncated_input_is_rejected_and_corrupt_input_does_not_panic() {
         let whole = bytes_of(&up);
         for end in 0..whole.len() {
             // A batch's entry extends to the end of the frame, so a truncated batch can decode.
-            if let Ok(other) = Up::decode(&whole.slice(..end)) {
-                assert!(matches!(other, Up::Batch { .. }), "{other:?}");
+            if let Ok(other) = ToLeader::decode(&whole.slice(..end)) {
+                assert!(matches!(other, ToLeader::Batch { .. }), "{other:?}");
             }
         }
         for at in 0..whole.len() {
             let mut damaged = whole.to_vec();
             damaged[at] ^= 0xff;
-            let _ = Up::decode(&Bytes::from(damaged));
+            let _ = ToLeader::decode(&Bytes::from(damaged));
         }
     }
     for down in downs() {
         let mut out = Vec::new();
         down.encode(&mut out);
         for end in 0..out.len() {
-            assert!(Down::decode(&Bytes::copy_from_slice(&out[..end])).is_err());
+            assert!(FromLeader::decode(&Bytes::copy_from_slice(&out[..end])).is_err());
         }
         for at in 0..out.len() {
             let mut damaged = out.clone();
             damaged[at] ^= 0xff;
-            let _ = Down::decode(&Bytes::from(damaged));
+            let _ = FromLeader::decode(&Bytes::from(damaged));
         }
     }
 }
@@ -247,5 +247,5 @@ fn truncated_input_is_rejected_and_corrupt_input_does_not_panic() {
 fn count_beyond_the_input_is_rejected_before_allocating() {
     let mut out = vec![4];
     out.extend_from_slice(&u32::MAX.to_le_bytes());
-    assert_eq!(Down::decode(&Bytes::from(out)), Err(Malformed(1)));
+    assert_eq!(FromLeader::decode(&Bytes::from(out)), Err(Malformed(1)));
 }

@@ -3,16 +3,16 @@
 use bytes::Bytes;
 
 use super::codec::{ATTACH, ITEM, Put, Take, reason};
-use super::{Claim, Down, Malformed, Up};
+use super::{Claim, FromLeader, Malformed, ToLeader};
 
-impl Up {
+impl ToLeader {
     /// Appends the encoded message to `out`. A batch's entry is returned instead of copied, and the
     /// caller must send it directly after `out`.
     #[must_use]
     pub fn encode(&self, out: &mut Vec<u8>) -> Option<Bytes> {
         let mut put = Put(out);
         match self {
-            Up::Claim {
+            ToLeader::Claim {
                 next,
                 last,
                 asked,
@@ -28,7 +28,7 @@ impl Up {
                     }
                 }
             }
-            Up::Batch {
+            ToLeader::Batch {
                 number,
                 settles,
                 entry,
@@ -39,20 +39,20 @@ impl Up {
                 }
                 return Some(entry.clone());
             }
-            Up::Attach { request, attach } => {
+            ToLeader::Attach { request, attach } => {
                 put.u8(3).u64(*request);
                 put.attach(attach);
             }
-            Up::Cancel { request, key } => {
+            ToLeader::Cancel { request, key } => {
                 put.u8(4).u64(*request).u64(*key);
             }
-            Up::Release { key } => {
+            ToLeader::Release { key } => {
                 put.u8(5).u64(*key);
             }
-            Up::Credit { key, bytes } => {
+            ToLeader::Credit { key, bytes } => {
                 put.u8(6).u64(*key).u32(*bytes);
             }
-            Up::Get {
+            ToLeader::Get {
                 request,
                 queue,
                 holder,
@@ -60,26 +60,26 @@ impl Up {
                 put.u8(7).u64(*request).u64(*queue);
                 put.u8(u8::from(holder.is_some())).u64(holder.unwrap_or(0));
             }
-            Up::Purge { request, queue } => {
+            ToLeader::Purge { request, queue } => {
                 put.u8(8).u64(*request).u64(*queue);
             }
-            Up::Counts {
+            ToLeader::Counts {
                 request,
                 queue,
                 touch,
             } => {
                 put.u8(9).u64(*request).u64(*queue).u8(u8::from(*touch));
             }
-            Up::DeadLettered { queue, seq, reason } => {
+            ToLeader::DeadLettered { queue, seq, reason } => {
                 put.u8(10).u64(*queue).u64(*seq).u8(*reason as u8);
             }
-            Up::Grant { key, places } => {
+            ToLeader::Grant { key, places } => {
                 put.u8(11).u64(*key).u32(*places);
             }
-            Up::Share { key } => {
+            ToLeader::Share { key } => {
                 put.u8(12).u64(*key);
             }
-            Up::Delete {
+            ToLeader::Delete {
                 request,
                 queue,
                 if_empty,
@@ -88,7 +88,7 @@ impl Up {
                 put.u8(13).u64(*request).u64(*queue);
                 put.u8(u8::from(*if_empty)).u8(u8::from(*if_unused));
             }
-            Up::Read { settle } => {
+            ToLeader::Read { settle } => {
                 put.u8(14);
                 put.settle(settle);
             }
@@ -100,14 +100,14 @@ impl Up {
     ///
     /// # Errors
     /// Returns an error if the kind is unknown, a field is invalid or the lengths do not add up.
-    pub fn decode(bytes: &Bytes) -> Result<Up, Malformed> {
+    pub fn decode(bytes: &Bytes) -> Result<ToLeader, Malformed> {
         let mut take = Take {
             bytes,
             at: 0,
             entry: None,
         };
         let up = match take.u8()? {
-            1 => Up::Claim {
+            1 => ToLeader::Claim {
                 next: take.u64()?,
                 last: take.u64()?,
                 asked: take.u32()?,
@@ -122,60 +122,60 @@ impl Up {
                 let number = take.u64()?;
                 let settles = take.many(22, Take::settle)?;
                 let entry = bytes.slice(take.at..);
-                return Ok(Up::Batch {
+                return Ok(ToLeader::Batch {
                     number,
                     settles,
                     entry,
                 });
             }
-            3 => Up::Attach {
+            3 => ToLeader::Attach {
                 request: take.u64()?,
                 attach: take.attach()?,
             },
-            4 => Up::Cancel {
+            4 => ToLeader::Cancel {
                 request: take.u64()?,
                 key: take.u64()?,
             },
-            5 => Up::Release { key: take.u64()? },
-            6 => Up::Credit {
+            5 => ToLeader::Release { key: take.u64()? },
+            6 => ToLeader::Credit {
                 key: take.u64()?,
                 bytes: take.u32()?,
             },
             7 => {
                 let (request, queue, held) = (take.u64()?, take.u64()?, take.flag()?);
                 let key = take.u64()?;
-                Up::Get {
+                ToLeader::Get {
                     request,
                     queue,
                     holder: held.then_some(key),
                 }
             }
-            8 => Up::Purge {
+            8 => ToLeader::Purge {
                 request: take.u64()?,
                 queue: take.u64()?,
             },
-            9 => Up::Counts {
+            9 => ToLeader::Counts {
                 request: take.u64()?,
                 queue: take.u64()?,
                 touch: take.flag()?,
             },
-            10 => Up::DeadLettered {
+            10 => ToLeader::DeadLettered {
                 queue: take.u64()?,
                 seq: take.u64()?,
                 reason: reason(take.u8()?).ok_or(Malformed(take.at - 1))?,
             },
-            11 => Up::Grant {
+            11 => ToLeader::Grant {
                 key: take.u64()?,
                 places: take.u32()?,
             },
-            12 => Up::Share { key: take.u64()? },
-            13 => Up::Delete {
+            12 => ToLeader::Share { key: take.u64()? },
+            13 => ToLeader::Delete {
                 request: take.u64()?,
                 queue: take.u64()?,
                 if_empty: take.flag()?,
                 if_unused: take.flag()?,
             },
-            14 => Up::Read {
+            14 => ToLeader::Read {
                 settle: take.settle()?,
             },
             _ => return Err(Malformed(0)),
@@ -184,12 +184,12 @@ impl Up {
     }
 }
 
-impl Down {
+impl FromLeader {
     /// Appends the encoded message to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let mut put = Put(out);
         match self {
-            Down::Committed {
+            FromLeader::Committed {
                 first,
                 last,
                 refused,
@@ -202,13 +202,13 @@ impl Down {
                     }
                 }
             }
-            Down::Claimed { key, numbers } => {
+            FromLeader::Claimed { key, numbers } => {
                 put.u8(2).u64(*key).count(numbers.len());
                 for number in numbers {
                     put.u64(*number);
                 }
             }
-            Down::Attached {
+            FromLeader::Attached {
                 request,
                 done,
                 next,
@@ -217,7 +217,7 @@ impl Down {
                 put.u8(3).u64(*request).u8(u8::from(*done));
                 put.u64(next.unwrap_or(0));
             }
-            Down::Deliver { items } => {
+            FromLeader::Deliver { items } => {
                 let bytes = items.iter().map(|(_, item)| item.message.encoded_len());
                 // Reserve once: growing by doubling would copy the bodies again.
                 put.0
@@ -228,39 +228,39 @@ impl Down {
                     put.item(item);
                 }
             }
-            Down::Cancelled { key } => {
+            FromLeader::Cancelled { key } => {
                 put.u8(5).u64(*key);
             }
-            Down::Got { request, got } => {
+            FromLeader::Got { request, got } => {
                 put.u8(6).u64(*request).u8(u8::from(got.is_some()));
                 if let Some((item, behind)) = got {
                     put.u64(*behind);
                     put.item(item);
                 }
             }
-            Down::Purged { request, messages } => {
+            FromLeader::Purged { request, messages } => {
                 put.u8(7).u64(*request).u64(*messages);
             }
-            Down::Counts {
+            FromLeader::Counts {
                 request,
                 ready,
                 consumers,
             } => {
                 put.u8(8).u64(*request).u64(*ready).u32(*consumers);
             }
-            Down::NotLeading => {
+            FromLeader::NotLeading => {
                 put.u8(9);
             }
-            Down::Ended { request } => {
+            FromLeader::Ended { request } => {
                 put.u8(10).u64(*request);
             }
-            Down::Stands { key, standing } => {
+            FromLeader::Stands { key, standing } => {
                 put.u8(11).u64(*key).standing(*standing);
             }
-            Down::Wanted { key } => {
+            FromLeader::Wanted { key } => {
                 put.u8(12).u64(*key);
             }
-            Down::Unused { key, places } => {
+            FromLeader::Unused { key, places } => {
                 put.u8(13).u64(*key).u32(*places);
             }
         }
@@ -270,31 +270,31 @@ impl Down {
     ///
     /// # Errors
     /// Returns an error if the kind is unknown, a field is invalid or the lengths do not add up.
-    pub fn decode(bytes: &Bytes) -> Result<Down, Malformed> {
+    pub fn decode(bytes: &Bytes) -> Result<FromLeader, Malformed> {
         let mut take = Take {
             bytes,
             at: 0,
             entry: None,
         };
         let down = match take.u8()? {
-            1 => Down::Committed {
+            1 => FromLeader::Committed {
                 first: take.u64()?,
                 last: take.u64()?,
                 refused: take.many(12, |t| Ok((t.u64()?, t.many(4, Take::u32)?)))?,
             },
-            2 => Down::Claimed {
+            2 => FromLeader::Claimed {
                 key: take.u64()?,
                 numbers: take.many(8, Take::u64)?,
             },
-            3 => Down::Attached {
+            3 => FromLeader::Attached {
                 request: take.u64()?,
                 done: take.flag()?,
                 next: Some(take.u64()?).filter(|next| *next > 0),
             },
-            4 => Down::Deliver {
+            4 => FromLeader::Deliver {
                 items: take.many(8 + ITEM, |take| Ok((take.u64()?, take.item()?)))?,
             },
-            5 => Down::Cancelled { key: take.u64()? },
+            5 => FromLeader::Cancelled { key: take.u64()? },
             6 => {
                 let request = take.u64()?;
                 let got = match take.flag()? {
@@ -304,27 +304,27 @@ impl Down {
                         Some((take.item()?, behind))
                     }
                 };
-                Down::Got { request, got }
+                FromLeader::Got { request, got }
             }
-            7 => Down::Purged {
+            7 => FromLeader::Purged {
                 request: take.u64()?,
                 messages: take.u64()?,
             },
-            8 => Down::Counts {
+            8 => FromLeader::Counts {
                 request: take.u64()?,
                 ready: take.u64()?,
                 consumers: take.u32()?,
             },
-            9 => Down::NotLeading,
-            10 => Down::Ended {
+            9 => FromLeader::NotLeading,
+            10 => FromLeader::Ended {
                 request: take.u64()?,
             },
-            11 => Down::Stands {
+            11 => FromLeader::Stands {
                 key: take.u64()?,
                 standing: take.standing()?,
             },
-            12 => Down::Wanted { key: take.u64()? },
-            13 => Down::Unused {
+            12 => FromLeader::Wanted { key: take.u64()? },
+            13 => FromLeader::Unused {
                 key: take.u64()?,
                 places: take.u32()?,
             },

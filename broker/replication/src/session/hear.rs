@@ -11,7 +11,7 @@ use parking_lot::MutexGuard;
 use super::consumer::{Consumer, Held, State};
 use super::state::{Batch, Inner, note_arrival, same};
 use super::{CREDIT_PART_BYTES, Leader, Session};
-use crate::message::{ConsumerKey, Down, Item, Up};
+use crate::message::{ConsumerKey, FromLeader, Item, ToLeader};
 
 /// Limit on connections for which deliveries are batched at a time. Thousands of stream consumers
 /// can get the same message, and a linear search through all of them would dominate.
@@ -26,13 +26,13 @@ fn pass_on(links: &mut Vec<(Arc<dyn Link>, Vec<Delivery>)>) {
 
 impl Session {
     /// Handles a message from a leader. Ignores it unless `from` is the current leader.
-    pub fn receive(&self, from: Leader, down: Down) {
+    pub fn receive(&self, from: Leader, down: FromLeader) {
         let mut inner = self.inner.lock();
         if inner.leader != Some(from) {
             return;
         }
         match down {
-            Down::Committed {
+            FromLeader::Committed {
                 first,
                 last,
                 refused,
@@ -44,7 +44,7 @@ impl Session {
                     return self.commit(inner, last, refused);
                 }
             }
-            Down::Claimed { key, numbers } => {
+            FromLeader::Claimed { key, numbers } => {
                 if let Some(consumer) = inner.consumer(key) {
                     // The reattach numbered the unacked messages from 1. Some may have been settled
                     // since.
@@ -56,13 +56,13 @@ impl Session {
                     }
                 }
             }
-            Down::Deliver { items } => return self.deliver(inner, items),
-            Down::Stands { key, standing } => {
+            FromLeader::Deliver { items } => return self.deliver(inner, items),
+            FromLeader::Stands { key, standing } => {
                 if let Some(consumer) = inner.consumer(key) {
                     consumer.standing = standing;
                 }
             }
-            Down::Wanted { key } => {
+            FromLeader::Wanted { key } => {
                 if let Some(consumer) = inner.consumer(key) {
                     consumer.wanted = true;
                     inner.grant(self.group, key);
@@ -70,10 +70,10 @@ impl Session {
                 if inner.consumer(key).is_some_and(|c| c.wanted) {
                     // No slot is free. Say so, so that the leader offers the messages to other
                     // consumers.
-                    inner.send(Up::Grant { key, places: 0 });
+                    inner.send(ToLeader::Grant { key, places: 0 });
                 }
             }
-            Down::Unused { key, places } => {
+            FromLeader::Unused { key, places } => {
                 if let Some(consumer) = inner.consumer(key) {
                     let places = places.min(consumer.granted);
                     consumer.granted -= places;
@@ -81,7 +81,7 @@ impl Session {
                     inner.free(&limiter, places);
                 }
             }
-            Down::Cancelled { key } => {
+            FromLeader::Cancelled { key } => {
                 // The consumer's unacked messages are gone with its queue.
                 if let Some(gone) = inner.remove(key)
                     && gone.state == State::Attached
@@ -92,28 +92,28 @@ impl Session {
                     gone.spec.link.cancelled(gone.spec.handle);
                 }
             }
-            Down::Attached {
+            FromLeader::Attached {
                 request,
                 done,
                 next,
             } => self.attached(&mut inner, request, done, next),
-            Down::Ended { request } => {
+            FromLeader::Ended { request } => {
                 if let Some(open) = inner.requests.remove(&request) {
                     match open.up {
-                        Up::Cancel { key, .. } => inner.release_if_empty(key),
-                        Up::Attach { attach, .. } => drop(inner.remove(attach.key)),
+                        ToLeader::Cancel { key, .. } => inner.release_if_empty(key),
+                        ToLeader::Attach { attach, .. } => drop(inner.remove(attach.key)),
                         _ => {}
                     }
                     open.ticket.complete(QueueReply::Ended);
                 }
             }
-            Down::Got { request, got } => self.got(&mut inner, request, got),
-            Down::Purged { request, messages } => {
+            FromLeader::Got { request, got } => self.got(&mut inner, request, got),
+            FromLeader::Purged { request, messages } => {
                 if let Some(open) = inner.requests.remove(&request) {
                     open.ticket.complete(QueueReply::Purged(messages));
                 }
             }
-            Down::Counts {
+            FromLeader::Counts {
                 request,
                 ready,
                 consumers,
@@ -122,7 +122,7 @@ impl Session {
                     open.ticket.complete(QueueReply::Counts(ready, consumers));
                 }
             }
-            Down::NotLeading => {
+            FromLeader::NotLeading => {
                 inner.leader = None;
                 inner.up.clear();
                 inner.take_grants_back();
@@ -171,7 +171,7 @@ impl Session {
         let Some(open) = inner.requests.remove(&request) else {
             return;
         };
-        let Up::Attach { attach, .. } = open.up else {
+        let ToLeader::Attach { attach, .. } = open.up else {
             return;
         };
         let key = attach.key;
@@ -182,7 +182,7 @@ impl Session {
         // The session holds the only reference, so the connection that asked has closed.
         if Arc::strong_count(&open.ticket) == 1 {
             inner.remove(key);
-            inner.send(Up::Release { key });
+            inner.send(ToLeader::Release { key });
             return;
         }
         if let Some(consumer) = inner.consumer(key) {
@@ -201,7 +201,7 @@ impl Session {
         let Some(open) = inner.requests.remove(&request) else {
             return;
         };
-        let Up::Get { holder, .. } = open.up else {
+        let ToLeader::Get { holder, .. } = open.up else {
             return;
         };
         let result = got.map(|(item, remaining)| {
@@ -311,7 +311,7 @@ impl Session {
             let link = &consumer.spec.link;
             if link.room() > 0 || !link.wait_room(waiter) {
                 let bytes = std::mem::take(&mut consumer.owed);
-                inner.send(Up::Credit { key, bytes });
+                inner.send(ToLeader::Credit { key, bytes });
             }
         }
         self.pump(inner);

@@ -7,7 +7,7 @@ use rustc_hash::FxHashSet;
 use super::consumer::State;
 use super::state::{Batch, Inner};
 use super::{CONSUMER_CREDIT_BYTES, Leader, Session};
-use crate::message::{Claim, ConsumerKey, Up};
+use crate::message::{Claim, ConsumerKey, ToLeader};
 
 impl Session {
     /// Sets the group's leader, or `None` if it is unknown, and reattaches to a new one. Ignores a
@@ -100,13 +100,13 @@ impl Session {
             .map_or(inner.last + 1, |b| b.number);
         let last = inner.last;
         let asked = u32::try_from(inner.requests.len()).unwrap_or(u32::MAX);
-        inner.send(Up::Claim {
+        inner.send(ToLeader::Claim {
             next,
             last,
             asked,
             claims,
         });
-        let mut resent: Vec<Up> = inner.uncommitted.iter().map(Batch::up).collect();
+        let mut resent: Vec<ToLeader> = inner.uncommitted.iter().map(Batch::up).collect();
         // Resend requests under new ids. The same leader's reply to the first attempt may still
         // arrive. It would be taken for the reply to the second, and a message in the real reply
         // would have no holder.

@@ -37,7 +37,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use self::consumer::{Consumer, State};
 use self::state::{Batch, Inner};
-use super::message::{SessionId, Up};
+use super::message::{SessionId, ToLeader};
 
 /// Limit on the bytes of deliveries in flight from the leader to one consumer.
 pub const CONSUMER_CREDIT_BYTES: u32 = 256 << 10;
@@ -68,10 +68,10 @@ pub struct Leader {
 pub trait Transport: Send + Sync {
     /// Sends a message, or drops it if the leader is unreachable. The next reattach resends what
     /// matters.
-    fn send(&self, to: Leader, group: GroupId, from: SessionId, up: Up);
+    fn send(&self, to: Leader, group: GroupId, from: SessionId, up: ToLeader);
     /// Like `send`, but may delay the message by a few milliseconds. Later messages do not overtake
     /// it.
-    fn send_later(&self, to: Leader, group: GroupId, from: SessionId, up: Up) {
+    fn send_later(&self, to: Leader, group: GroupId, from: SessionId, up: ToLeader) {
         self.send(to, group, from, up);
     }
     /// Resumes local consumers that waited for a slot in their channel's shared prefetch window.
@@ -290,7 +290,10 @@ impl Session {
         if let Some(place) = inner.consumers.get_mut(index) {
             *place = Some(consumer);
         }
-        inner.request(ticket.clone(), |request| Up::Attach { request, attach });
+        inner.request(ticket.clone(), |request| ToLeader::Attach {
+            request,
+            attach,
+        });
         self.pump(inner);
     }
 
@@ -303,7 +306,7 @@ impl Session {
             return ticket.complete(QueueReply::Ended);
         };
         consumer.state = State::Cancelled;
-        inner.request(ticket.clone(), |request| Up::Cancel { request, key });
+        inner.request(ticket.clone(), |request| ToLeader::Cancel { request, key });
         self.pump(inner);
     }
 
@@ -317,7 +320,7 @@ impl Session {
             && consumer.state == State::Attached
         {
             consumer.state = State::Cancelled;
-            inner.send(Up::Cancel {
+            inner.send(ToLeader::Cancel {
                 request: REQUEST,
                 key,
             });
@@ -330,7 +333,7 @@ impl Session {
         let mut inner = self.inner.lock();
         let key = slot.key();
         if inner.remove(key).is_some() {
-            inner.send(Up::Release { key });
+            inner.send(ToLeader::Release { key });
         }
         self.pump(inner);
     }
@@ -338,7 +341,7 @@ impl Session {
     /// `basic.get`. `holder` is the passive consumer that is to hold the message until it is
     /// settled.
     pub fn get(&self, queue: QueueId, holder: Option<ConsumerSlot>, ticket: &Arc<impl Reply>) {
-        self.ask(ticket, |request| Up::Get {
+        self.ask(ticket, |request| ToLeader::Get {
             request,
             queue,
             holder: holder.map(ConsumerSlot::key),
@@ -347,13 +350,13 @@ impl Session {
 
     /// `queue.purge`. The reply carries the number of messages removed.
     pub fn purge(&self, queue: QueueId, ticket: &Arc<impl Reply>) {
-        self.ask(ticket, |request| Up::Purge { request, queue });
+        self.ask(ticket, |request| ToLeader::Purge { request, queue });
     }
 
     /// Asks for a queue's message and consumer counts. `touch` restarts its `x-expires` timer, as a
     /// declare does.
     pub fn counts(&self, queue: QueueId, touch: bool, ticket: &Arc<impl Reply>) {
-        self.ask(ticket, |request| Up::Counts {
+        self.ask(ticket, |request| ToLeader::Counts {
             request,
             queue,
             touch,
@@ -369,7 +372,7 @@ impl Session {
         if_unused: bool,
         ticket: &Arc<impl Reply>,
     ) {
-        self.ask(ticket, |request| Up::Delete {
+        self.ask(ticket, |request| ToLeader::Delete {
             request,
             queue,
             if_empty,
@@ -377,7 +380,7 @@ impl Session {
         });
     }
 
-    fn ask(&self, ticket: &Arc<impl Reply>, up: impl FnOnce(u64) -> Up) {
+    fn ask(&self, ticket: &Arc<impl Reply>, up: impl FnOnce(u64) -> ToLeader) {
         let mut inner = self.inner.lock();
         inner.request(ticket.clone(), up);
         self.pump(inner);
@@ -386,7 +389,7 @@ impl Session {
     /// Reports that a dead letter from one of the group's queues is committed in its targets.
     pub fn dead_lettered(&self, queue: QueueId, seq: Seq, reason: DeadReason) {
         let mut inner = self.inner.lock();
-        inner.send(Up::DeadLettered { queue, seq, reason });
+        inner.send(ToLeader::DeadLettered { queue, seq, reason });
         self.pump(inner);
     }
 
@@ -398,7 +401,7 @@ impl Session {
             && consumer.owed > 0
         {
             let bytes = std::mem::take(&mut consumer.owed);
-            inner.send(Up::Credit { key, bytes });
+            inner.send(ToLeader::Credit { key, bytes });
         }
         inner.grant(self.group, key);
         self.pump(inner);
@@ -412,7 +415,7 @@ impl Session {
             limiter.occupy(consumer.places());
             consumer.spec.limiter = Some(Arc::clone(limiter));
             if !consumer.spec.no_ack {
-                inner.send(Up::Share { key });
+                inner.send(ToLeader::Share { key });
             }
         }
         self.pump(inner);

@@ -15,7 +15,7 @@ use rustc_hash::FxHashSet;
 
 use super::consumer::{Consumer, Held, State};
 use super::{Leader, Refused};
-use crate::message::{ConsumerKey, SettleSeqs, Up};
+use crate::message::{ConsumerKey, SettleSeqs, ToLeader};
 
 /// A batch that is not known to be committed.
 pub(super) struct Batch {
@@ -74,8 +74,8 @@ impl Batch {
         }
     }
 
-    pub(super) fn up(&self) -> Up {
-        Up::Batch {
+    pub(super) fn up(&self) -> ToLeader {
+        ToLeader::Batch {
             number: self.number,
             settles: self.settles.clone(),
             entry: self.entry.clone(),
@@ -86,7 +86,7 @@ impl Batch {
 /// A request that awaits its reply.
 #[derive(Debug)]
 pub(super) struct Open {
-    pub(super) up: Up,
+    pub(super) up: ToLeader,
     pub(super) ticket: Arc<dyn Reply>,
 }
 
@@ -105,7 +105,7 @@ pub(super) struct Inner {
     pub(super) requests_max: usize,
     pub(super) last_request: u64,
     /// The send queue. The flag allows a message to be delayed.
-    pub(super) up: VecDeque<(Leader, Up, bool)>,
+    pub(super) up: VecDeque<(Leader, ToLeader, bool)>,
     pub(super) pumping: bool,
     /// Consumers to wake, outside the lock, because prefetch slots were freed.
     pub(super) wakes: Vec<Waiter>,
@@ -204,7 +204,7 @@ impl Inner {
         if places > 0 {
             consumer.wanted = false;
             consumer.granted += places;
-            self.send(Up::Grant { key, places });
+            self.send(ToLeader::Grant { key, places });
         }
     }
 
@@ -215,15 +215,15 @@ impl Inner {
             .is_some_and(|c| c.state == State::Cancelled && c.held.is_empty());
         if empty {
             self.remove(key);
-            self.send(Up::Release { key });
+            self.send(ToLeader::Release { key });
         }
     }
 
-    pub(super) fn send(&mut self, up: Up) {
+    pub(super) fn send(&mut self, up: ToLeader) {
         self.put(up, false);
     }
 
-    fn put(&mut self, up: Up, may_wait: bool) {
+    fn put(&mut self, up: ToLeader, may_wait: bool) {
         if let Some(leader) = self.leader {
             self.up.push_back((leader, up, may_wait));
         }
@@ -291,7 +291,7 @@ impl Inner {
         let mut unheard = Vec::new();
         self.requests.retain(|_, open| {
             let is_heard = Arc::strong_count(&open.ticket) > 1;
-            if !is_heard && let Up::Attach { attach, .. } = &open.up {
+            if !is_heard && let ToLeader::Attach { attach, .. } = &open.up {
                 unheard.push(attach.key);
             }
             is_heard
@@ -301,7 +301,7 @@ impl Inner {
         }
     }
 
-    pub(super) fn request(&mut self, ticket: Arc<dyn Reply>, up: impl FnOnce(u64) -> Up) {
+    pub(super) fn request(&mut self, ticket: Arc<dyn Reply>, up: impl FnOnce(u64) -> ToLeader) {
         if self.leader.is_none() && self.requests.len() >= self.requests_max {
             self.forget_unheard();
             self.requests_max = REQUESTS_SWEEP_MIN.max(2 * self.requests.len());
@@ -355,7 +355,7 @@ impl Inner {
                 items,
             };
             match is_stream {
-                true => self.send(Up::Read { settle }),
+                true => self.send(ToLeader::Read { settle }),
                 false => settles.push(settle),
             }
         }

@@ -6,7 +6,7 @@ use leveret_queue::entry::EntryReader;
 use leveret_queue::{EntryBuf, Message, NewMessage, Settle, Start, UnackedRange};
 
 use super::*;
-use crate::message::{Down, Item};
+use crate::message::{FromLeader, Item};
 
 const LEADER: Leader = Leader {
     node: 1,
@@ -61,17 +61,17 @@ impl Reply for Slot {
 /// A transport that records sent messages and woken consumers.
 #[derive(Default)]
 struct Sent {
-    ups: Mutex<Vec<Up>>,
+    ups: Mutex<Vec<ToLeader>>,
     woken: Mutex<Vec<Waiter>>,
     later: AtomicU64,
 }
 
 impl Transport for Sent {
-    fn send(&self, _: Leader, _: GroupId, _: SessionId, up: Up) {
+    fn send(&self, _: Leader, _: GroupId, _: SessionId, up: ToLeader) {
         self.ups.lock().push(up);
     }
 
-    fn send_later(&self, to: Leader, group: GroupId, from: SessionId, up: Up) {
+    fn send_later(&self, to: Leader, group: GroupId, from: SessionId, up: ToLeader) {
         self.later.fetch_add(1, Ordering::Relaxed);
         self.send(to, group, from, up);
     }
@@ -85,8 +85,8 @@ impl Sent {
     /// The id of the last request sent.
     fn asked(&self) -> u64 {
         let sent = self.ups.lock();
-        let number = |up: &Up| match up {
-            Up::Get { request, .. } | Up::Attach { request, .. } => Some(*request),
+        let number = |up: &ToLeader| match up {
+            ToLeader::Get { request, .. } | ToLeader::Attach { request, .. } => Some(*request),
             _ => None,
         };
         sent.iter().rev().find_map(number).expect("a question")
@@ -134,8 +134,8 @@ fn spec(limiter: Option<Arc<Limiter>>) -> ConsumerSpec {
 }
 
 /// A successful reply to the last attach request.
-fn attached(sent: &Sent, next: Option<Seq>) -> Down {
-    Down::Attached {
+fn attached(sent: &Sent, next: Option<Seq>) -> FromLeader {
+    FromLeader::Attached {
         request: sent.asked(),
         done: true,
         next,
@@ -184,7 +184,7 @@ fn delivers(session: &Session, slot: ConsumerSlot, (number, seq): (u64, Seq), by
         message: message(bytes),
     };
     let items = vec![(slot.key(), item)];
-    session.receive(LEADER, Down::Deliver { items });
+    session.receive(LEADER, FromLeader::Deliver { items });
 }
 
 fn ack(slot: ConsumerSlot, first: u64) -> SettleRange {
@@ -209,7 +209,7 @@ fn publishes_of_disconnected_clients_are_resent_as_possible_duplicates() {
     session.submit(Some(entry()), &[], None, None);
     let is_marked = || {
         let sent = sent.ups.lock();
-        let Some(Up::Batch { entry, .. }) = sent.last() else {
+        let Some(ToLeader::Batch { entry, .. }) = sent.last() else {
             panic!("no batch");
         };
         let entry = EntryBuf::shared(entry.clone());
@@ -235,7 +235,7 @@ fn awaited_publishes_of_disconnected_clients_are_dropped() {
     let has_message = || {
         let sent = sent.ups.lock();
         match sent.last() {
-            Some(Up::Batch { number, entry, .. }) => (*number, !entry.is_empty()),
+            Some(ToLeader::Batch { number, entry, .. }) => (*number, !entry.is_empty()),
             other => panic!("{other:?}"),
         }
     };
@@ -281,7 +281,7 @@ fn abandoned_requests_are_swept_and_not_sent() {
     }
     assert!(session.inner.lock().requests.len() < MANY / 2);
     session.lead_by(Some(LEADER));
-    let is_question = |up: &&Up| !matches!(up, Up::Claim { .. });
+    let is_question = |up: &&ToLeader| !matches!(up, ToLeader::Claim { .. });
     assert_eq!(sent.ups.lock().iter().filter(is_question).count(), 1);
     assert!(session.inner.lock().consumers.iter().all(Option::is_none));
     sent.asked();
@@ -294,7 +294,7 @@ fn reply_to_a_request_from_before_a_reconnect_is_ignored() {
     session.get(QUEUE, None, &ticket);
     let first = sent.asked();
     link_breaks(&session);
-    let answer = |request| session.receive(LEADER, Down::Got { request, got: None });
+    let answer = |request| session.receive(LEADER, FromLeader::Got { request, got: None });
     answer(first);
     assert!(!ticket.is_answered());
     answer(sent.asked());
@@ -309,9 +309,9 @@ fn oversized_delivery_does_not_inflate_credit_after_reattach() {
     sent.ups.lock().clear();
     link_breaks(&session);
     session.resume(slot);
-    let credit = |up: &Up| match up {
-        Up::Claim { claims, .. } => claims.iter().map(|claim| claim.attach.credit).sum(),
-        Up::Credit { bytes, .. } => *bytes,
+    let credit = |up: &ToLeader| match up {
+        ToLeader::Claim { claims, .. } => claims.iter().map(|claim| claim.attach.credit).sum(),
+        ToLeader::Credit { bytes, .. } => *bytes,
         _ => 0,
     };
     let given: u32 = sent.ups.lock().iter().map(credit).sum();
@@ -328,8 +328,8 @@ fn credit_for_small_messages_is_batched() {
     for number in 1..=8 {
         delivers(&session, slot, (number, number), BYTES);
     }
-    let credit = |up: &Up| match up {
-        Up::Credit { bytes, .. } => Some(*bytes),
+    let credit = |up: &ToLeader| match up {
+        ToLeader::Credit { bytes, .. } => Some(*bytes),
         _ => None,
     };
     let given: Vec<u32> = sent.ups.lock().iter().filter_map(credit).collect();
@@ -346,9 +346,9 @@ fn cancelled_consumer_is_released_after_settling_a_lost_message() {
     session.cancel(slot, &Slot::new());
     link_breaks(&session);
     let numbers = vec![0];
-    session.receive(LEADER, Down::Claimed { key, numbers });
+    session.receive(LEADER, FromLeader::Claimed { key, numbers });
     assert_eq!(session.submit(None, &[ack(slot, 1)], None, None), 0);
-    assert_eq!(sent.ups.lock().last(), Some(&Up::Release { key }));
+    assert_eq!(sent.ups.lock().last(), Some(&ToLeader::Release { key }));
 }
 
 /// Otherwise the next leader would skip messages, or restart at the stream's beginning.
@@ -365,7 +365,7 @@ fn stream_consumer_reattaches_after_its_last_message() {
         link_breaks(&session);
         let sent = sent.ups.lock();
         let claims = sent.iter().rev().find_map(|up| match up {
-            Up::Claim { claims, .. } => Some(claims.clone()),
+            ToLeader::Claim { claims, .. } => Some(claims.clone()),
             _ => None,
         });
         let claims = claims.expect("a claim").into_iter();
@@ -384,7 +384,10 @@ fn stream_consumer_reattaches_after_its_last_message() {
     assert_eq!(claimed(), [Some(Start::After(9))]);
     // A stream ack does not go into the log.
     assert_eq!(session.submit(None, &[ack(slot, 1)], None, None), 0);
-    assert!(matches!(sent.ups.lock().last(), Some(Up::Read { .. })));
+    assert!(matches!(
+        sent.ups.lock().last(),
+        Some(ToLeader::Read { .. })
+    ));
 }
 
 #[test]
@@ -393,9 +396,9 @@ fn full_prefetch_window_grants_zero_slots() {
     let window = Arc::new(Limiter::new(1));
     let keys = [(); 2].map(|()| consumes(&session, &sent, Some(Arc::clone(&window))).key());
     for (key, places) in keys.into_iter().zip([1, 0]) {
-        session.receive(LEADER, Down::Wanted { key });
+        session.receive(LEADER, FromLeader::Wanted { key });
         let said = sent.ups.lock().last().cloned();
-        assert_eq!(said, Some(Up::Grant { key, places }));
+        assert_eq!(said, Some(ToLeader::Grant { key, places }));
     }
 }
 
@@ -406,12 +409,12 @@ fn unusable_prefetch_slots_go_to_waiting_consumers() {
         let window = Arc::new(Limiter::new(1));
         let [gone, waits] = [(); 2].map(|()| consumes(&session, &sent, Some(Arc::clone(&window))));
         for slot in [gone, waits] {
-            session.receive(LEADER, Down::Wanted { key: slot.key() });
+            session.receive(LEADER, FromLeader::Wanted { key: slot.key() });
         }
         assert!(sent.woken.lock().is_empty());
         let down = match queue_is_gone {
-            true => Down::Cancelled { key: gone.key() },
-            false => Down::NotLeading,
+            true => FromLeader::Cancelled { key: gone.key() },
+            false => FromLeader::NotLeading,
         };
         session.receive(LEADER, down);
         let woken = sent
@@ -438,7 +441,7 @@ fn acks_are_delayed_unless_the_prefetch_window_fills() {
         for number in 1..=4 {
             if number == 4 {
                 let (first, last, refused) = (1, 3, Vec::new());
-                let committed = Down::Committed {
+                let committed = FromLeader::Committed {
                     first,
                     last,
                     refused,
@@ -464,7 +467,7 @@ struct Busy {
 }
 
 impl Transport for Busy {
-    fn send(&self, _: Leader, _: GroupId, _: SessionId, _: Up) {
+    fn send(&self, _: Leader, _: GroupId, _: SessionId, _: ToLeader) {
         let sent = self.sent.fetch_add(1, Ordering::Relaxed) + 1;
         let session = self.session.get().and_then(Weak::upgrade);
         if let Some(session) = session.filter(|_| sent < BUSY_SENDS) {

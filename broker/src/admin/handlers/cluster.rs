@@ -10,7 +10,7 @@ use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{epoch_of, generation_of, node_of};
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
-use leveret_node::cluster::Mirror;
+use leveret_node::cluster::ClusterNode;
 use leveret_node::membership::force_standalone;
 use leveret_node::membership::join::{self, Prepared};
 use leveret_node::{Node, Presence};
@@ -26,7 +26,7 @@ fn refused(reason: impl AsRef<str>) -> Failure {
     Failure::new(exit::UNAVAILABLE, reason)
 }
 
-fn mirror(node: &Node) -> Result<&Mirror> {
+fn mirror(node: &Node) -> Result<&ClusterNode> {
     let alone = || refused("this node is alone: it is no member of a cluster");
     node.mirror().map(|mirror| &**mirror).ok_or_else(alone)
 }
@@ -157,7 +157,7 @@ pub fn kind_of(group: GroupId) -> &'static str {
     }
 }
 
-fn group(mirror: &Mirror, raft: &NodeGroup) -> OneGroup {
+fn group(mirror: &ClusterNode, raft: &NodeGroup) -> OneGroup {
     let (leader, term) = match raft.role() {
         Role::Leading { term, .. } | Role::Elected { term } => (Some(mirror.id()), term),
         Role::Following { term, leader } => (Some(node_of(leader)), term),

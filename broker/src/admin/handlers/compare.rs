@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
-use leveret_node::cluster::Mirror;
+use leveret_node::cluster::ClusterNode;
 use leveret_node::cluster::compare::{GroupCheck, Mirrors, Verdict};
 use serde_json::{Value, json};
 
@@ -30,7 +30,7 @@ pub fn check(node: &Node, request: &Request) -> Result {
     answer(mirror, &mirror.compare(patience))
 }
 
-fn answer(mirror: &Mirror, groups: &[GroupCheck]) -> Result {
+fn answer(mirror: &ClusterNode, groups: &[GroupCheck]) -> Result {
     let of = |verdict: Verdict| groups.iter().filter(move |g| g.verdict() == verdict);
     let value = |result: &str| {
         let groups: Vec<Value> = groups.iter().map(|g| value_of(mirror, g)).collect();
@@ -56,7 +56,7 @@ fn answer(mirror: &Mirror, groups: &[GroupCheck]) -> Result {
     Ok(Output::Report { text, value }.into())
 }
 
-fn line_of(mirror: &Mirror, check: &GroupCheck) -> String {
+fn line_of(mirror: &ClusterNode, check: &GroupCheck) -> String {
     let member = |(node, member): (&u64, &Mirrors)| {
         let name = mirror.name_of(*node);
         match member {
@@ -77,7 +77,7 @@ fn line_of(mirror: &Mirror, check: &GroupCheck) -> String {
     )
 }
 
-fn value_of(mirror: &Mirror, check: &GroupCheck) -> Value {
+fn value_of(mirror: &ClusterNode, check: &GroupCheck) -> Value {
     let member = |(node, member): (&u64, &Mirrors)| {
         let name = mirror.name_of(*node);
         match member {

@@ -2,8 +2,8 @@
 //! node merges the outputs.
 
 use leveret_ctl::protocol::{Output, Request};
-use leveret_node::cluster::Mirror;
-use leveret_node::cluster::rpc::Matter;
+use leveret_node::cluster::ClusterNode;
+use leveret_node::cluster::rpc::RequestKind;
 
 use super::{Handled, Result};
 
@@ -26,7 +26,7 @@ pub fn concerns(verb: &str) -> bool {
 
 /// Runs the command on the other nodes and merges their outputs into `own`. Nodes that are down or
 /// do not answer are omitted.
-pub fn gather(mirror: &Mirror, request: &Request, own: Handled) -> Result {
+pub fn gather(mirror: &ClusterNode, request: &Request, own: Handled) -> Result {
     let mut request = request.clone();
     let mut output = own.output;
     if let Some(limit) = request.options.get_mut("limit")
@@ -39,7 +39,7 @@ pub fn gather(mirror: &Mirror, request: &Request, own: Handled) -> Result {
         }
     }
     let asked = serde_json::to_vec(&request).unwrap_or_default();
-    for (_, bytes) in mirror.ask_others(Matter::Verb, &asked) {
+    for (_, bytes) in mirror.ask_others(RequestKind::Verb, &asked) {
         if let Ok(other) = serde_json::from_slice::<Output>(&bytes) {
             output = merge(output, other);
         }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 
 use leveret_cluster::GroupId;
 use leveret_node::outbox::Outbox;
-use leveret_node::pending_reply::{Answer, Question, Ticket};
+use leveret_node::pending_reply::{Answer, PendingReply, Question};
 use leveret_queue::{
     ConsumerSlot, ConsumerSpec, Delivery, EntryBuilder, Limiter, Link, NewMessage, QueueId, Seq,
     Settle, SettleRange, Start, UnackedRange, Waiter,
@@ -131,10 +131,10 @@ struct Consumer {
     passive: bool,
     /// It was cancelled, and only holds what it has.
     ended: bool,
-    attaching: Option<Arc<Ticket>>,
+    attaching: Option<Arc<PendingReply>>,
     slot: Option<ConsumerSlot>,
     /// A basic.get without an answer.
-    getting: Option<Arc<Ticket>>,
+    getting: Option<Arc<PendingReply>>,
     over: bool,
 }
 
@@ -160,7 +160,7 @@ struct OfGroup {
     consumers: Vec<Consumer>,
     batches: VecDeque<Batch>,
     /// Questions of which the answers do not matter.
-    asked: Vec<Arc<Ticket>>,
+    asked: Vec<Arc<PendingReply>>,
     window: Option<Arc<Limiter>>,
 }
 
@@ -183,8 +183,8 @@ impl Clients {
         })
     }
 
-    fn ticket(&self, question: Question) -> Arc<Ticket> {
-        Ticket::new(question, Arc::clone(&self.outbox))
+    fn ticket(&self, question: Question) -> Arc<PendingReply> {
+        PendingReply::new(question, Arc::clone(&self.outbox))
     }
 
     /// Looks at the answers that came of a group's leader.

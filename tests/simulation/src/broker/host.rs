@@ -14,8 +14,8 @@ use leveret_cluster::raft::types::{Payload, Term, generation_of, lasting_term, r
 use leveret_cluster::{GroupId, LogStore, MIRRORED_DURABLE};
 use leveret_queue::{DeadLetter, Location, QueueId, Replica, SessionId, Settings, Store, Waiter};
 use leveret_replication::BodyStore;
-use leveret_replication::leader::{Beginning, CLAIMS_WAIT_MS, MirrorGroup, Surroundings};
-use leveret_replication::message::{Down, Item, Up};
+use leveret_replication::leader::{Beginning, CLAIMS_WAIT_MS, GroupHost, MirrorGroup};
+use leveret_replication::message::{FromLeader, Item, ToLeader};
 use leveret_replication::session::{Leader, Session, Transport};
 use parking_lot::Mutex;
 
@@ -212,7 +212,7 @@ impl Wires {
 }
 
 impl Transport for Wires {
-    fn send(&self, to: Leader, group: GroupId, from: SessionId, up: Up) {
+    fn send(&self, to: Leader, group: GroupId, from: SessionId, up: ToLeader) {
         let Some(host) = self.host() else { return };
         if to.node == host.id.node {
             return host.take_up(from, group, to, up);
@@ -227,7 +227,7 @@ impl Transport for Wires {
     }
 }
 
-impl Surroundings for Wires {
+impl GroupHost for Wires {
     fn propose(&self, group: GroupId, term: u64, payload: Bytes) {
         let Some(host) = self.host() else { return };
         let Some(kept) = host.kept(group) else { return };
@@ -250,11 +250,11 @@ impl Surroundings for Wires {
         }
     }
 
-    fn tell(&self, to: SessionId, group: GroupId, from: Leader, down: Down) {
+    fn tell(&self, to: SessionId, group: GroupId, from: Leader, down: FromLeader) {
         let Some(host) = self.host() else { return };
         let items: Vec<&Item> = match &down {
-            Down::Deliver { items } => items.iter().map(|(_, item)| item).collect(),
-            Down::Got { got, .. } => got.iter().map(|(item, _)| item).collect(),
+            FromLeader::Deliver { items } => items.iter().map(|(_, item)| item).collect(),
+            FromLeader::Got { got, .. } => got.iter().map(|(item, _)| item).collect(),
             _ => Vec::new(),
         };
         for item in items {
@@ -350,7 +350,7 @@ impl Host {
                     id.node,
                     Replica::new(),
                     Arc::clone(&bodies),
-                    Arc::clone(&wires) as Arc<dyn Surroundings>,
+                    Arc::clone(&wires) as Arc<dyn GroupHost>,
                 );
                 Arc::new(Kept {
                     group: Arc::new(state),
@@ -457,7 +457,7 @@ impl Host {
     }
 
     /// The session hears its leader.
-    fn hear(&self, kept: &Kept, from: Leader, down: Down) {
+    fn hear(&self, kept: &Kept, from: Leader, down: FromLeader) {
         let before = kept.hearing.lock().replace(from);
         kept.session.receive(from, down);
         if let Some(clients) = self.clients.get() {
@@ -466,21 +466,21 @@ impl Host {
         *kept.hearing.lock() = before;
     }
 
-    fn take_up(&self, from: SessionId, group: GroupId, to: Leader, up: Up) {
+    fn take_up(&self, from: SessionId, group: GroupId, to: Leader, up: ToLeader) {
         let Some(kept) = self.kept(group) else { return };
         if kept.group.leader() == Some(to) {
             let mut unclaimed = kept.unclaimed.lock();
             let (_, nodes) = &mut *unclaimed;
             match &up {
-                Up::Claim { next, last, .. } if last < next => {
+                ToLeader::Claim { next, last, .. } if last < next => {
                     nodes.remove(&from.node);
                 }
-                Up::Claim { last, .. } => {
+                ToLeader::Claim { last, .. } => {
                     if let Some(place) = nodes.get_mut(&from.node) {
                         *place = Some(*last);
                     }
                 }
-                Up::Batch { number, .. } => {
+                ToLeader::Batch { number, .. } => {
                     let last = nodes.get(&from.node).copied().flatten();
                     if last.is_some_and(|last| *number >= last) {
                         nodes.remove(&from.node);

@@ -2,20 +2,20 @@
 
 use bytes::Bytes;
 use leveret_cluster::GroupId;
-use leveret_replication::message::{Down, Up};
+use leveret_replication::message::{FromLeader, ToLeader};
 use leveret_replication::session::Leader;
 
-use crate::deliveries::Reign;
+use crate::deliveries::LeaderEpoch;
 
 /// A frame.
 #[derive(Debug)]
 pub enum Frame {
     /// From a session, for a leader in this reign.
-    Up(GroupId, Reign, Up),
+    Up(GroupId, LeaderEpoch, ToLeader),
     /// From a leader in this reign, for a session of this process.
-    Down(GroupId, Reign, u64, Down),
+    Down(GroupId, LeaderEpoch, u64, FromLeader),
     /// The sender leads.
-    Leads(GroupId, Reign),
+    Leads(GroupId, LeaderEpoch),
     /// The sender wants to know what the receiver leads.
     WhoLeads,
     /// The sender knows no leader of the group.
@@ -23,7 +23,7 @@ pub enum Frame {
 }
 
 /// Term and era.
-pub fn reign(leader: Leader) -> Reign {
+pub fn reign(leader: Leader) -> LeaderEpoch {
     (leader.term, leader.era)
 }
 
@@ -60,8 +60,8 @@ impl Frame {
         let reign = (word(2)?, word(3)?);
         let rest = bytes.slice(40..);
         Some(match word(0)? {
-            0 => Frame::Up(group, reign, Up::decode(&rest).ok()?),
-            1 => Frame::Down(group, reign, word(4)?, Down::decode(&rest).ok()?),
+            0 => Frame::Up(group, reign, ToLeader::decode(&rest).ok()?),
+            1 => Frame::Down(group, reign, word(4)?, FromLeader::decode(&rest).ok()?),
             2 => Frame::Leads(group, reign),
             3 => Frame::WhoLeads,
             _ => Frame::WhoLeadsIt(group),

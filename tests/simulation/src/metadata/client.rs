@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_node::metadata::lease::Sight;
-use leveret_node::pending_reply::{Question, Ticket};
+use leveret_node::metadata::lease::ClusterView;
+use leveret_node::pending_reply::{PendingReply, Question};
 use leveret_topology::{Command, DeclareQueue, Outcome, QueueId, Refusal, Topology};
 use openraft::rt::AsyncRuntime;
 use parking_lot::Mutex;
@@ -47,7 +47,7 @@ impl Host {
     /// Waits until the node may say where a message goes.
     async fn knows_metadata(&self) {
         loop {
-            let ticket = Ticket::new(Question::Metadata, Arc::default());
+            let ticket = PendingReply::new(Question::Metadata, Arc::default());
             if self.fence().wait(self.now_ms(), &ticket).is_some() {
                 return;
             }

@@ -16,8 +16,8 @@ use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::types::{Payload, Term, node_of};
 use leveret_cluster::silence::{FENCE, SURE};
 use leveret_cluster::{GroupId, LogStore, METADATA_GROUP};
-use leveret_node::metadata::lease::{Asking, Fence, Past, Sight};
-use leveret_node::metadata::replicated::Keeper;
+use leveret_node::metadata::lease::{Asking, ClusterView, Fence, Past};
+use leveret_node::metadata::replicated::MetadataHost;
 use leveret_queue::{Replica, SessionId, Store};
 use leveret_replication::proposals::{Applied, Carrier, Numbered, Proposals};
 use leveret_replication::session::Leader;
@@ -477,7 +477,7 @@ impl Host {
     }
 }
 
-impl Sight for Host {
+impl ClusterView for Host {
     fn id(&self) -> u64 {
         self.id.node
     }
@@ -530,7 +530,7 @@ impl Sight for Host {
     }
 }
 
-impl Keeper for Host {
+impl MetadataHost for Host {
     fn life(&self) -> Option<SessionId> {
         Some(self.id)
     }

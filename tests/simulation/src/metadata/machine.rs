@@ -8,7 +8,7 @@ use bytes::Bytes;
 use leveret_cluster::raft::snapshot::{SnapshotSink, SnapshotSource};
 use leveret_cluster::raft::state_machine::{Committed, Machine};
 use leveret_cluster::raft::types::LogId;
-use leveret_node::metadata::replicated::{Keeper, MetadataMachine};
+use leveret_node::metadata::replicated::{MetadataHost, MetadataMachine};
 
 use super::host::Host;
 use crate::judge::Judge;

@@ -15,7 +15,7 @@ use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, node_of};
 use leveret_topology::{Command, OtherVoters, SetMaintenance};
 
-use crate::cluster::Mirror;
+use crate::cluster::ClusterNode;
 use crate::membership::generations::member;
 use crate::membership::leads_nothing;
 
@@ -25,7 +25,7 @@ const LOOK: Duration = Duration::from_millis(50);
 /// report after the second check.
 const TOLD: Duration = Duration::from_millis(800);
 
-impl Mirror {
+impl ClusterNode {
     /// Whether this node is drained.
     pub fn is_drained(&self) -> bool {
         self.membership.drained.load(Ordering::Acquire)

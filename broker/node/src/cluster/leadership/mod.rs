@@ -22,7 +22,7 @@ use leveret_replication::leader::{Beginning, MirrorGroup};
 use leveret_replication::proposals::Numbered;
 use leveret_replication::session::Leader;
 
-use super::{Mirror, Mirrored};
+use super::{ClusterNode, Mirrored};
 use crate::cluster::failure_detector::LOOK;
 use crate::cluster::rpc::frames::kind;
 use crate::membership::generations::lasting;
@@ -32,7 +32,7 @@ const SELDOM: Duration = Duration::from_secs(1);
 /// Poll interval while the last proposals of the previous era are in flight.
 const ANSWERS: Duration = Duration::from_millis(2);
 
-impl Mirror {
+impl ClusterNode {
     /// This node as leader of the metadata group; `None` if it does not lead it.
     pub(crate) fn metadata_leader(&self) -> Option<Leader> {
         let term = self.leads_metadata.load(Ordering::Acquire);

@@ -10,9 +10,9 @@ use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::node_of;
 use leveret_cluster::{GroupId, MIRRORED_TRANSIENT};
 
-use crate::cluster::Mirror;
+use crate::cluster::ClusterNode;
 use crate::cluster::failure_detector::LOOK;
-use crate::cluster::rpc::Matter;
+use crate::cluster::rpc::RequestKind;
 
 /// How long an operator's request waits for one transfer before it re-evaluates the balance.
 const HANDED: Duration = Duration::from_secs(1);
@@ -98,7 +98,7 @@ impl Takers {
     }
 }
 
-impl Mirror {
+impl ClusterNode {
     /// Transfers at most one leadership to a node that has fewer. Balances the durable groups, then
     /// the transient groups, then the total. `is_asked` marks an operator's request, which ignores
     /// the backoff.
@@ -222,7 +222,7 @@ impl Mirror {
                 return Err(reason);
             }
             let own = self.answer_spread();
-            let others = self.ask_others(Matter::Spread, &[]);
+            let others = self.ask_others(RequestKind::Spread, &[]);
             let others = others.iter().map(|(_, answer)| &**answer);
             let told = own.as_deref().into_iter().chain(others).map(Told::of);
             let (mut right, mut moved) = (true, 0);

@@ -11,11 +11,11 @@ use leveret_cluster::wire::hello::Purpose;
 use leveret_cluster::wire::sender::Lane;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_queue::SessionId;
-use leveret_replication::message::{Down, Up};
+use leveret_replication::message::{FromLeader, ToLeader};
 use leveret_replication::session::Leader;
 
 use super::wires::reign;
-use crate::cluster::{Mirror, rpc};
+use crate::cluster::{ClusterNode, rpc};
 use crate::membership::generations::Word;
 
 /// Frame kinds on `session` connections.
@@ -62,7 +62,7 @@ fn goes_on(link: &Link, pushed: Result<(), RequestError>) -> bool {
     false
 }
 
-impl Mirror {
+impl ClusterNode {
     pub(crate) fn push(
         &self,
         to: u64,
@@ -174,7 +174,7 @@ impl Mirror {
                     term: word(0)?,
                     era: word(8)?,
                 };
-                let up = Up::decode(&frame.body.slice(16..)).map_err(|_| "malformed up")?;
+                let up = ToLeader::decode(&frame.body.slice(16..)).map_err(|_| "malformed up")?;
                 let mirrored = self.mirrored(group).ok_or("unknown group")?;
                 let session = SessionId {
                     node: from,
@@ -188,7 +188,8 @@ impl Mirror {
                     // Addressed to an earlier process of this node.
                     return Ok(());
                 }
-                let down = Down::decode(&frame.body.slice(24..)).map_err(|_| "malformed down")?;
+                let down =
+                    FromLeader::decode(&frame.body.slice(24..)).map_err(|_| "malformed down")?;
                 let mirrored = self.mirrored(group).ok_or("unknown group")?;
                 let leader = Leader {
                     node: from,
@@ -248,7 +249,7 @@ impl Mirror {
 
 /// Serves this node's `session` connections once the cluster runtime is set.
 #[derive(Default)]
-pub struct SessionService(pub OnceLock<Arc<Mirror>>);
+pub struct SessionService(pub OnceLock<Arc<ClusterNode>>);
 
 impl Handler for SessionService {
     fn serve(self: Arc<Self>, mut inbound: Inbound) -> BoxFuture<'static, ()> {

@@ -21,7 +21,7 @@ use leveret_queue::{EntryBuf, Message};
 use leveret_topology::OwnerId;
 use parking_lot::Mutex;
 
-use super::Mirror;
+use super::ClusterNode;
 use crate::panic_scope::only_look;
 use crate::{Counts, InUse, Node, Taken};
 
@@ -40,7 +40,7 @@ pub(crate) mod kind {
 /// The type of a request between nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Matter {
+pub enum RequestKind {
     /// Whether a direct reply-to consumer exists. The body is its token; the response is one byte,
     /// 1 if it does.
     Reply = 1,
@@ -80,35 +80,41 @@ pub enum Matter {
     Alone = 14,
 }
 
-impl Matter {
+impl RequestKind {
     /// Whether only an operator waits for the response.
     fn is_for_operators(self) -> bool {
-        let for_clients = matches!(self, Matter::Reply | Matter::Deliver | Matter::Owner);
+        let for_clients = matches!(
+            self,
+            RequestKind::Reply | RequestKind::Deliver | RequestKind::Owner
+        );
         !for_clients && !self.is_urgent()
     }
 
     /// Whether the request and its response overtake queued publishes. The requester continues
     /// without a response, or retries.
     fn is_urgent(self) -> bool {
-        matches!(self, Matter::HowFar | Matter::Clock | Matter::InUse)
+        matches!(
+            self,
+            RequestKind::HowFar | RequestKind::Clock | RequestKind::InUse
+        )
     }
 
-    fn of(number: u8) -> Option<Matter> {
+    fn of(number: u8) -> Option<RequestKind> {
         let all = [
-            Matter::Reply,
-            Matter::Verb,
-            Matter::Views,
-            Matter::Report,
-            Matter::Command,
-            Matter::Check,
-            Matter::View,
-            Matter::HowFar,
-            Matter::Spread,
-            Matter::Clock,
-            Matter::Deliver,
-            Matter::InUse,
-            Matter::Owner,
-            Matter::Alone,
+            RequestKind::Reply,
+            RequestKind::Verb,
+            RequestKind::Views,
+            RequestKind::Report,
+            RequestKind::Command,
+            RequestKind::Check,
+            RequestKind::View,
+            RequestKind::HowFar,
+            RequestKind::Spread,
+            RequestKind::Clock,
+            RequestKind::Deliver,
+            RequestKind::InUse,
+            RequestKind::Owner,
+            RequestKind::Alone,
         ];
         all.into_iter().find(|matter| *matter as u8 == number)
     }
@@ -200,14 +206,21 @@ impl Asked {
     }
 }
 
-impl Mirror {
+impl ClusterNode {
     /// Sends a request to a peer. The callback may run on any thread.
-    pub fn ask(&self, node: u64, matter: Matter, body: &[u8], told: Told) {
+    pub fn ask(&self, node: u64, matter: RequestKind, body: &[u8], told: Told) {
         self.ask_with(node, matter, body, None, told);
     }
 
     /// Sends a request with a large payload: `tail` follows `body` and is not copied.
-    fn ask_with(&self, node: u64, matter: Matter, body: &[u8], tail: Option<Bytes>, told: Told) {
+    fn ask_with(
+        &self,
+        node: u64,
+        matter: RequestKind,
+        body: &[u8],
+        tail: Option<Bytes>,
+        told: Told,
+    ) {
         let link = self.peers().and_then(|p| p.link(node, Purpose::Session));
         let Some(link) = link else { return told(None) };
         let id = match self.remote().open(node, told) {
@@ -264,16 +277,16 @@ impl Mirror {
 
     /// Sends a request to all reachable peers and waits for the responses. Blocks: do not call on a
     /// thread that serves connections.
-    pub fn ask_others(&self, matter: Matter, body: &[u8]) -> Vec<(u64, Bytes)> {
+    pub fn ask_others(&self, matter: RequestKind, body: &[u8]) -> Vec<(u64, Bytes)> {
         let patience = match matter {
-            Matter::Views | Matter::Report | Matter::Spread => LIST_PATIENCE,
+            RequestKind::Views | RequestKind::Report | RequestKind::Spread => LIST_PATIENCE,
             _ => PATIENCE,
         };
         self.begin_to_ask(matter, body).wait(patience)
     }
 
     /// Sends a request to all reachable peers without waiting.
-    pub(crate) fn begin_to_ask(&self, matter: Matter, body: &[u8]) -> Asked {
+    pub(crate) fn begin_to_ask(&self, matter: RequestKind, body: &[u8]) -> Asked {
         let (tell, told) = std::sync::mpsc::channel();
         let mut asked = 0;
         for node in self.peers().map(|p| p.nodes()).unwrap_or_default() {
@@ -293,7 +306,7 @@ impl Mirror {
     pub fn ask_and_wait(
         &self,
         node: u64,
-        matter: Matter,
+        matter: RequestKind,
         body: &[u8],
         patience: Duration,
     ) -> Option<Bytes> {
@@ -326,7 +339,7 @@ impl Mirror {
                 // The receiver may have timed out.
                 let _ = tell.send(answer);
             };
-            self.ask(node, Matter::InUse, &names, Box::new(heard));
+            self.ask(node, RequestKind::InUse, &names, Box::new(heard));
         }
         drop(tell);
         runtime.spawn(async move {
@@ -365,7 +378,7 @@ impl Mirror {
         }
         let heard = move |answer: Option<Bytes>| found(answer.is_some_and(|a| a[..] == [1]));
         let id = owner.0.to_le_bytes();
-        self.ask(owner.node(), Matter::Owner, &id, Box::new(heard));
+        self.ask(owner.node(), RequestKind::Owner, &id, Box::new(heard));
     }
 
     /// Sends a direct reply to its consumer's node, without acknowledgement.
@@ -379,7 +392,9 @@ impl Mirror {
     /// it.
     pub fn deliver_reply(&self, node: u64, token: &str, message: &Message, told: Told) {
         match reply_parts(token, message) {
-            Some((head, body)) => self.ask_with(node, Matter::Deliver, &head, Some(body), told),
+            Some((head, body)) => {
+                self.ask_with(node, RequestKind::Deliver, &head, Some(body), told)
+            }
             None => told(None),
         }
     }
@@ -407,7 +422,7 @@ impl Mirror {
                 let (id, rest) = body.split_first_chunk::<8>().ok_or(SHORT)?;
                 let matter = rest.first().ok_or(SHORT)?;
                 let id = u64::from_le_bytes(*id);
-                self.asked(from, id, Matter::of(*matter), body.slice(9..));
+                self.asked(from, id, RequestKind::of(*matter), body.slice(9..));
             }
             kind::ANSWER => {
                 let (id, rest) = body.split_first_chunk::<8>().ok_or(SHORT)?;
@@ -440,37 +455,37 @@ impl Mirror {
     }
 
     /// Handles a request. Slow ones run on the blocking thread pool.
-    fn asked(&self, from: u64, id: u64, matter: Option<Matter>, body: Bytes) {
+    fn asked(&self, from: u64, id: u64, matter: Option<RequestKind>, body: Bytes) {
         let (Some(node), Some(runtime)) = (self.node(), self.runtime()) else {
             return;
         };
-        if matter == Some(Matter::Reply) {
+        if matter == Some(RequestKind::Reply) {
             let token = std::str::from_utf8(&body).ok();
             let there = token.is_some_and(|t| node.reply_routes().find(t).is_some());
             return self.answer(from, id, Some(vec![u8::from(there)]));
         }
-        if matter == Some(Matter::Owner) {
+        if matter == Some(RequestKind::Owner) {
             let owner = body.first_chunk::<16>().map(|id| u128::from_le_bytes(*id));
             let open = owner.is_some_and(|owner| node.connections().is_open(OwnerId(owner)));
             return self.answer(from, id, Some(vec![u8::from(open)]));
         }
-        if matter == Some(Matter::Alone) {
+        if matter == Some(RequestKind::Alone) {
             let mut alone = self.membership.alone.lock();
             let too = alone.contains(&self.id());
             alone.insert(from);
             drop(alone);
             return self.answer(from, id, Some(vec![u8::from(too)]));
         }
-        if matter == Some(Matter::Deliver) {
+        if matter == Some(RequestKind::Deliver) {
             // Deliver inline, so that replies keep their order.
             let reply = reply_in(&body).ok();
             let taken = reply.map(|(token, message)| node.take_reply(token, message));
             return self.answer(from, id, taken.map(|taken| vec![taken as u8]));
         }
         let urgent = match matter {
-            Some(Matter::HowFar) => Some(self.how_far(from)),
-            Some(Matter::Clock) => Some(self.own_clock()),
-            Some(Matter::InUse) => Some(in_use_here(&node, &body)),
+            Some(RequestKind::HowFar) => Some(self.how_far(from)),
+            Some(RequestKind::Clock) => Some(self.own_clock()),
+            Some(RequestKind::InUse) => Some(in_use_here(&node, &body)),
             _ => None,
         };
         if let Some(said) = urgent {
@@ -484,22 +499,22 @@ impl Mirror {
         }
         runtime.spawn_blocking(move || {
             let answer = match matter {
-                Some(kind @ (Matter::Verb | Matter::Report)) => {
+                Some(kind @ (RequestKind::Verb | RequestKind::Report)) => {
                     only_look(|| node.handle_admin(kind, &body))
                 }
-                Some(Matter::Views) => Some(only_look(|| node.encode_views())),
-                Some(Matter::View) => only_look(|| node.encode_view(&body)),
-                Some(Matter::Command) => node.handle_admin(Matter::Command, &body),
-                Some(Matter::Check) => node.mirror().and_then(|m| m.answer_question(&body)),
-                Some(Matter::Spread) => node.mirror().and_then(|m| m.answer_spread()),
+                Some(RequestKind::Views) => Some(only_look(|| node.encode_views())),
+                Some(RequestKind::View) => only_look(|| node.encode_view(&body)),
+                Some(RequestKind::Command) => node.handle_admin(RequestKind::Command, &body),
+                Some(RequestKind::Check) => node.mirror().and_then(|m| m.answer_question(&body)),
+                Some(RequestKind::Spread) => node.mirror().and_then(|m| m.answer_spread()),
                 Some(
-                    Matter::Reply
-                    | Matter::Deliver
-                    | Matter::Owner
-                    | Matter::Alone
-                    | Matter::HowFar
-                    | Matter::Clock
-                    | Matter::InUse,
+                    RequestKind::Reply
+                    | RequestKind::Deliver
+                    | RequestKind::Owner
+                    | RequestKind::Alone
+                    | RequestKind::HowFar
+                    | RequestKind::Clock
+                    | RequestKind::InUse,
                 )
                 | None => None,
             };

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use leveret_cluster::raft::types::{Payload, raft_term};
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_queue::{DeadLetter, QueueId, SessionId};
-use leveret_replication::leader::Surroundings;
-use leveret_replication::message::{Down, Up};
+use leveret_replication::leader::GroupHost;
+use leveret_replication::message::{FromLeader, ToLeader};
 use leveret_replication::proposals::Carrier;
 use leveret_replication::session::{Leader, Transport};
 
 use super::frames::kind;
-use crate::cluster::Mirror;
+use crate::cluster::ClusterNode;
 use crate::membership::generations::lasting;
 
 /// Encodes a leader's term and era as a frame prefix.
@@ -24,16 +24,16 @@ pub(crate) fn reign(leader: Leader) -> Vec<u8> {
 }
 
 /// Implements the replication crate's transport and host traits on top of the cluster runtime.
-pub(crate) struct Wires(pub(crate) OnceLock<Weak<Mirror>>);
+pub(crate) struct Wires(pub(crate) OnceLock<Weak<ClusterNode>>);
 
 impl Wires {
-    fn mirror(&self) -> Option<Arc<Mirror>> {
+    fn mirror(&self) -> Option<Arc<ClusterNode>> {
         self.0.get()?.upgrade()
     }
 }
 
 impl Transport for Wires {
-    fn send(&self, to: Leader, group: GroupId, from: SessionId, up: Up) {
+    fn send(&self, to: Leader, group: GroupId, from: SessionId, up: ToLeader) {
         let Some(mirror) = self.mirror() else { return };
         if to.node == mirror.id {
             if let Some(mirrored) = mirror.mirrored(group) {
@@ -46,7 +46,7 @@ impl Transport for Wires {
         mirror.push(to.node, kind::UP, group, head, tail);
     }
 
-    fn send_later(&self, to: Leader, group: GroupId, from: SessionId, up: Up) {
+    fn send_later(&self, to: Leader, group: GroupId, from: SessionId, up: ToLeader) {
         let Some(mirror) = self.mirror() else { return };
         if to.node == mirror.id {
             return self.send(to, group, from, up);
@@ -87,7 +87,7 @@ impl Carrier for Wires {
     }
 }
 
-impl Surroundings for Wires {
+impl GroupHost for Wires {
     fn propose(&self, group: GroupId, term: u64, payload: Bytes) {
         let Some(mirror) = self.mirror() else { return };
         let Some(mirrored) = mirror.mirrored(group) else {
@@ -118,7 +118,7 @@ impl Surroundings for Wires {
         }
     }
 
-    fn tell(&self, to: SessionId, group: GroupId, from: Leader, down: Down) {
+    fn tell(&self, to: SessionId, group: GroupId, from: Leader, down: FromLeader) {
         let Some(mirror) = self.mirror() else { return };
         if to.node == mirror.id {
             if to == mirror.session

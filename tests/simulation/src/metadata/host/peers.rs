@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use leveret_cluster::peers::PeerState;
-use leveret_node::metadata::lease::{Sight, is_given_up, is_unheard};
-use leveret_node::metadata::replicated::Keeper;
+use leveret_node::metadata::lease::{ClusterView, is_given_up, is_unheard};
+use leveret_node::metadata::replicated::MetadataHost;
 use leveret_topology::{Command, NodeDown, Topology};
 
 use super::Host;

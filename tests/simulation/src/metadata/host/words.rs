@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use leveret_node::metadata::lease::{Sight, Told};
+use leveret_node::metadata::lease::{ClusterView, Told};
 use leveret_queue::SessionId;
 use leveret_replication::session::Leader;
 
