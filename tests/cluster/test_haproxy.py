@@ -10,7 +10,7 @@ from harness.servers import free_port
 from harness.switches import missing_tool
 from test_nodes import DEADLINE_S, connect, until
 
-EXAMPLE = Path(__file__).resolve().parents[2] / "docs" / "packaging" / "haproxy.cfg"
+EXAMPLE = Path(__file__).resolve().parents[2] / "broker" / "packaging" / "haproxy.cfg"
 
 
 class Proxy:

@@ -15,7 +15,7 @@ from harness.switches import missing_tool
 from network import NET, ip
 from nodes import AMQP_PORT
 
-EXAMPLES = Path(__file__).resolve().parents[2] / "docs" / "packaging"
+EXAMPLES = Path(__file__).resolve().parents[2] / "broker" / "packaging"
 DEADLINE_S = 60
 # Hosts of the test network that no node has.
 MOVING, PROXY = 100, 2

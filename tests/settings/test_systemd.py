@@ -11,7 +11,7 @@ from harness.cluster import ctl
 from harness.servers import serves
 from harness.switches import missing_tool
 
-UNIT = Path(__file__).resolve().parents[2] / "docs" / "packaging" / "leveret.service"
+UNIT = Path(__file__).resolve().parents[2] / "broker" / "packaging" / "leveret.service"
 DEADLINE_S = 60
 
 

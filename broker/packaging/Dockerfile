@@ -1,4 +1,4 @@
-# docker build -f docs/packaging/Dockerfile -t leveret .
+# docker build -f broker/packaging/Dockerfile -t leveret .
 # docker run -d --name leveret -p 5672:5672 -p 15672:15672 -v leveret:/var/lib/leveret leveret
 #
 # With `rabbitmq-server` as its command it takes the place of RabbitMQ's image: configuration in /etc/rabbitmq, data in /var/lib/rabbitmq.
@@ -14,7 +14,7 @@ RUN groupadd --system --gid 999 rabbitmq \
     && install -d -m 750 -o rabbitmq -g rabbitmq /var/lib/leveret /etc/leveret \
     && install -d -m 755 -o rabbitmq -g rabbitmq /var/lib/rabbitmq /var/log/rabbitmq /etc/rabbitmq /etc/rabbitmq/conf.d
 COPY --from=build /source/target/release/leveret /usr/bin/leveret
-COPY docs/packaging/leveret.conf /etc/leveret/leveret.conf
+COPY broker/packaging/leveret.conf /etc/leveret/leveret.conf
 # As in RabbitMQ's image: what is reached from outside is said by the ports that are published, and guest may come through them.
 RUN printf '%s = %s\n' management.tcp.ip 0.0.0.0 prometheus.tcp.ip 0.0.0.0 loopback_users.guest false >>/etc/leveret/leveret.conf \
     && printf '%s = %s\n' loopback_users.guest false >/etc/rabbitmq/conf.d/10-defaults.conf \
