@@ -1,5 +1,97 @@
 //! Methods that programs written against 0.1.0 call, and that new code does not need.
 
+use std::sync::Arc;
+
+use leveret_cluster::GroupId;
+use leveret_queue::{ConsumerSlot, ConsumerSpec, EntryBuilder, Limiter, SettleRange};
+use leveret_storage::AppendError;
+use leveret_topology::QueueInfo;
+
+use crate::pending_reply::{Answer, PendingReply};
+use crate::{Node, Submitted, Subscription};
+
+/// Replaced by `Publisher` and `Subscription`.
+#[doc(hidden)]
+impl Node {
+    pub fn submit(
+        &self,
+        group: GroupId,
+        entry: Option<EntryBuilder>,
+        settles: &[SettleRange],
+        sync: bool,
+        now_ms: u64,
+    ) -> Result<Submitted, AppendError> {
+        match self.group(group) {
+            Some(group) => self.submit_local(group, entry, settles, sync, now_ms),
+            None => Ok(Submitted::default()),
+        }
+    }
+
+    pub fn attach(
+        &self,
+        queue: &QueueInfo,
+        spec: ConsumerSpec,
+        now_ms: u64,
+        cancel_on_failover: bool,
+        reply: &Arc<PendingReply>,
+    ) -> Option<Answer> {
+        Subscription::attach(self, queue, spec, cancel_on_failover, now_ms, reply)
+    }
+
+    pub fn run(&self, queue: &QueueInfo, now_ms: u64) {
+        if let Some(group) = self.group_handle(queue.group) {
+            group.deliver(queue.id.0, now_ms);
+        }
+    }
+
+    pub fn silence(&self, queue: &QueueInfo, slot: ConsumerSlot, now_ms: u64) {
+        if let Some(group) = self.group_handle(queue.group) {
+            group.pause(queue.id.0, slot, now_ms);
+        }
+    }
+
+    pub fn cancel_for(
+        &self,
+        queue: &QueueInfo,
+        slot: ConsumerSlot,
+        now_ms: u64,
+        reply: &Arc<PendingReply>,
+    ) -> Option<Answer> {
+        match self.group_handle(queue.group) {
+            Some(group) => group.cancel(queue.id.0, slot, now_ms, reply),
+            None => Some(Answer::Ended),
+        }
+    }
+
+    pub fn share_window(&self, queue: &QueueInfo, slot: ConsumerSlot, limiter: &Arc<Limiter>) {
+        if let Some(group) = self.group_handle(queue.group) {
+            group.set_limiter(queue.id.0, slot, limiter);
+        }
+    }
+
+    pub fn get(
+        &self,
+        queue: &QueueInfo,
+        holder: Option<ConsumerSlot>,
+        now_ms: u64,
+        reply: &Arc<PendingReply>,
+    ) -> Option<Answer> {
+        match self.group_handle(queue.group) {
+            Some(group) => group.get(queue.id.0, holder, now_ms, reply),
+            None => Some(Answer::Got(None)),
+        }
+    }
+
+    pub fn purge(&self, queue: &QueueInfo, now_ms: u64) -> u64 {
+        let Some(group) = self.group(queue.group) else {
+            return 0;
+        };
+        let (purged, after) = group.purge(queue.id.0, now_ms);
+        self.after(after, now_ms);
+        purged
+    }
+}
+
 /// The methods that name types of the HTTP and shovel crates. The `leveret` crate enables the
 /// feature; nothing else in this crate depends on those two.
 #[cfg(feature = "compat")]

@@ -10,12 +10,10 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use leveret_cluster::{GroupId, LogStore};
+use leveret_cluster::LogStore;
 use leveret_config::Config;
-use leveret_queue::{EntryBuilder, Waiter};
-use leveret_replication::session::Session;
 use leveret_stats::Logins;
-use leveret_storage::{AppendError, Location};
+use leveret_storage::Location;
 use leveret_topology::Topology;
 use leveret_trace::Tracing;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
@@ -26,10 +24,9 @@ use crate::clock::Clock;
 use crate::cluster::ClusterNode;
 use crate::extensions::Extensions;
 use crate::{
-    AdminLock, After, Alarms, Connections, Counters, ExchangeFlows, InFlightBudget, Metadata,
-    Presence, QueueGroup, ReplyRoutes, ServingState, Submitted,
+    AdminLock, Alarms, Connections, Counters, ExchangeFlows, InFlightBudget, Metadata, Presence,
+    QueueGroup, ReplyRoutes, ServingState,
 };
-use leveret_queue::SettleRange;
 use leveret_replication::BodyStore;
 
 /// The error text for a client's change that is refused because the disk is full.
@@ -347,37 +344,6 @@ impl Node {
         u128::from(self.names.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Deletes the exclusive queues of a closed connection.
-    ///
-    /// `proposed` says that a command of the connection may still be in flight. The close is then
-    /// proposed even if the connection owns no queue yet, and is ordered after that command.
-    pub fn close_owner(&self, owner: leveret_topology::OwnerId, proposed: bool) {
-        if !proposed && self.topology().queues_of_owner(owner).is_empty() {
-            return;
-        }
-        let command =
-            leveret_topology::Command::CloseConnection(leveret_topology::CloseConnection {
-                connection: owner,
-            });
-        self.propose_quietly(&command);
-    }
-
-    /// Like [`Node::close_owner`], but answers once the queues are deleted.
-    pub fn close_owner_for(
-        &self,
-        owner: leveret_topology::OwnerId,
-        ticket: &Arc<crate::pending_reply::PendingReply>,
-    ) -> Option<crate::pending_reply::Answer> {
-        if self.topology().queues_of_owner(owner).is_empty() {
-            return Some(crate::pending_reply::Answer::Ended);
-        }
-        let command =
-            leveret_topology::Command::CloseConnection(leveret_topology::CloseConnection {
-                connection: owner,
-            });
-        self.propose_for(&command, ticket)
-    }
-
     /// Generates a unique name: `prefix` followed by 22 random characters.
     pub fn new_name(&self, prefix: &str) -> String {
         use std::hash::{BuildHasher, Hasher, RandomState};
@@ -448,96 +414,5 @@ impl Node {
     /// Wakes the timer task because a group's next timer moved earlier.
     pub fn ring_timer(&self) {
         self.timer.notify_one();
-    }
-
-    /// This node's session with a replicated group. `None` for a local group.
-    #[inline]
-    pub fn session(&self, group: GroupId) -> Option<&Arc<Session>> {
-        self.mirror.get()?.session(group)
-    }
-
-    #[inline]
-    pub(crate) fn group(&self, id: GroupId) -> Option<&Arc<QueueGroup>> {
-        self.groups.get((id as usize).checked_sub(1)?)
-    }
-
-    /// All local queue groups.
-    pub fn groups(&self) -> &[Arc<QueueGroup>] {
-        &self.groups
-    }
-
-    /// Submits a connection's batch to one local group.
-    ///
-    /// If the disk has no space for the entry, its publishes are refused as a full queue would
-    /// refuse them. This can happen before any alarm blocks the publisher.
-    ///
-    /// # Errors
-    /// Returns an error if the journal is poisoned. The entry was not applied.
-    #[inline]
-    pub fn submit(
-        &self,
-        group: GroupId,
-        mut entry: Option<EntryBuilder>,
-        settles: &[SettleRange],
-        sync: bool,
-        now_ms: u64,
-    ) -> Result<Submitted, AppendError> {
-        let Some(group) = self.group(group) else {
-            return Ok(Submitted::default());
-        };
-        let journal = self.store.journal();
-        let refused = entry.take_if(|e| !journal.has_room(e.len() as u64) && group.keeps(e));
-        let (mut submitted, after) = group.submit(entry, settles, sync, now_ms)?;
-        if let Some(refused) = refused {
-            if !journal.is_starved() {
-                // A starved journal has already logged the cause.
-                tracing::warn!(bytes = refused.len(), "a publish was refused: {NO_ROOM}");
-            }
-            submitted.refused = (0..refused.ops()).collect();
-        }
-        self.after(after, now_ms);
-        Ok(submitted)
-    }
-
-    /// Resumes consumers that waited for outbox credit or for a prefetch window.
-    pub fn resume(&self, waiters: impl IntoIterator<Item = Waiter>, now_ms: u64) {
-        let mut after = After::default();
-        for waiter in waiters {
-            match self.session(waiter.group) {
-                Some(session) => session.resume(waiter.consumer),
-                None => after.wakes.push(waiter),
-            }
-        }
-        self.after(after, now_ms);
-    }
-
-    /// Runs the follow-up work that a group returned, and any further work that it causes.
-    #[inline]
-    pub fn after(&self, after: After, now_ms: u64) {
-        if !after.is_empty() {
-            self.do_after(after, now_ms);
-        }
-    }
-
-    fn do_after(&self, mut after: After, now_ms: u64) {
-        // Consumers that wake each other cannot loop forever: each wakeup moves a message.
-        while !after.is_empty() {
-            if std::mem::take(&mut after.timer) {
-                self.timer.notify_one();
-            }
-            let mut more = After::default();
-            for waiter in std::mem::take(&mut after.wakes) {
-                if let Some(group) = self.group(waiter.group) {
-                    more.merge(group.resume(waiter, now_ms));
-                }
-            }
-            for dead in std::mem::take(&mut after.dead) {
-                more.merge(self.dead_letter(dead, now_ms));
-            }
-            for queue in std::mem::take(&mut after.unused) {
-                self.delete_unused(queue);
-            }
-            after = more;
-        }
     }
 }

@@ -25,9 +25,10 @@ use parking_lot::{Mutex, RwLock};
 use sha2::{Digest, Sha256};
 use tokio::sync::Notify;
 
-use super::metadata::{self, Metadata, Replayed};
 use super::{Alarms, Connections, Counters, Node, ReplyRoutes, Stop};
 use crate::clock::Clock;
+use crate::metadata::apply::settings;
+use crate::metadata::local::{Metadata, Replayed};
 use crate::queues::local::{self, QueueGroup};
 use leveret_cluster::name::host_name;
 
@@ -117,10 +118,10 @@ impl Restoring {
 
     fn follow(&mut self, outcome: &Outcome) -> Result<(), ReplayError> {
         for queue in &outcome.queues_created {
-            self.create(queue.group, queue.id.0, metadata::settings(queue))?;
+            self.create(queue.group, queue.id.0, settings(queue))?;
         }
         for change in &outcome.queues_changed {
-            let new = metadata::settings(&change.after);
+            let new = settings(&change.after);
             self.machine(change.after.group)?
                 .update(change.after.id.0, new, 0);
         }
@@ -140,7 +141,7 @@ impl Replica for Restoring {
                 .metadata
                 .topology
                 .queues()
-                .map(|q| (q.group, q.id.0, metadata::settings(q)))
+                .map(|q| (q.group, q.id.0, settings(q)))
                 .collect();
             for (group, id, settings) in queues {
                 self.create(group, id, settings)?;

@@ -128,6 +128,13 @@ impl Node {
         None
     }
 
+    /// Sends a reply to its consumer on the peer `home` without asking for the outcome.
+    pub fn send_reply(&self, home: u64, token: &str, message: &Message) {
+        if let Some(cluster) = self.mirror() {
+            cluster.send_reply(home, token, message);
+        }
+    }
+
     /// Delivers a reply to its consumer on this node.
     pub fn take_reply(&self, token: &str, message: Message) -> Taken {
         let Some((link, handle)) = self.reply_routes.find(token) else {

@@ -5,14 +5,15 @@
 use std::sync::{Arc, Weak};
 
 use leveret_cluster::Notify;
+use leveret_protocol::PropertiesRef;
 use leveret_protocol::properties::{PropertiesEdit, Property};
-use leveret_protocol::{FieldTable, FieldValue, PropertiesRef};
 use leveret_queue::{DeadLetter, DeadReason, EntryBuilder, NewMessage, Share};
 use leveret_replication::session::Refused;
 use leveret_topology::{QueueId, QueueInfo};
 use leveret_trace::event::{Ids, QUEUES_MAX, What};
 use parking_lot::Mutex;
 
+use super::x_death::{add_death, is_cycle, original_keys};
 use crate::{After, Attributes, Counts, Node};
 
 impl Node {
@@ -268,11 +269,8 @@ impl Notify for DeadLetterWay {
             return;
         };
         let mut guard = self.targets.lock();
-        let safe = |sent: &Sent| {
-            let session = node.session(sent.group);
-            session.is_none_or(|s| s.committed() >= sent.number)
-        };
-        let Some(targets) = guard.take_if(|targets| targets.iter().all(safe)) else {
+        let is_committed = |sent: &Sent| node.committed(sent.group) >= sent.number;
+        let Some(targets) = guard.take_if(|targets| targets.iter().all(is_committed)) else {
             return;
         };
         drop(guard);
@@ -282,113 +280,16 @@ impl Notify for DeadLetterWay {
         };
         let done: Vec<u64> = targets.iter().filter(took).map(|sent| sent.queue).collect();
         let missed = self.sure && (targets.is_empty() || done.len() < targets.len());
-        let mirrored = node.mirror().and_then(|mirror| mirror.mirrored(self.group));
-        let Some(mirrored) = mirrored else { return };
-        let (group, now_ms) = (&mirrored.group, node.now_ms());
+        let Some(source) = node.replicated_group(self.group) else {
+            return;
+        };
+        let (group, now_ms) = (source.replica(), node.now_ms());
         let (queue, seq) = (self.queue, self.seq);
         if missed {
             group.dead_refused(queue, seq, done, now_ms);
         } else if !group.dead_lettered(queue, seq, self.reason, now_ms) {
             // This node is not the leader any more, so the settlement goes through the session.
-            mirrored.session.dead_lettered(queue, seq, self.reason);
+            source.session().dead_lettered(queue, seq, self.reason);
         }
-    }
-}
-
-/// The message's routing key, followed by the keys in its `CC` header.
-fn original_keys(routing_key: &[u8], headers: &FieldTable) -> Vec<Vec<u8>> {
-    let mut keys = vec![routing_key.to_vec()];
-    let cc = headers
-        .get("CC")
-        .and_then(FieldValue::as_array)
-        .unwrap_or_default();
-    keys.extend(
-        cc.iter()
-            .filter_map(FieldValue::as_longstr)
-            .map(<[u8]>::to_vec),
-    );
-    keys
-}
-
-fn text<'a>(table: &'a FieldTable, name: &str) -> Option<&'a [u8]> {
-    table.get(name)?.as_longstr()
-}
-
-fn deaths(headers: &FieldTable) -> &[FieldValue] {
-    headers
-        .get("x-death")
-        .and_then(FieldValue::as_array)
-        .unwrap_or_default()
-}
-
-/// RabbitMQ's cycle detection: a message is not routed to a queue that it has already been
-/// dead-lettered from, unless a client has rejected it since.
-fn is_cycle(headers: &FieldTable, queue: &[u8]) -> bool {
-    for death in deaths(headers) {
-        let FieldValue::Table(death) = death else {
-            continue;
-        };
-        if text(death, "reason") == Some(b"rejected") {
-            return false;
-        }
-        if text(death, "queue") == Some(queue) {
-            return true;
-        }
-    }
-    false
-}
-
-/// Records a death in `x-death`, which has one counted entry per queue and reason, most recent
-/// first.
-fn add_death(headers: &mut FieldTable, source: &QueueInfo, dead: &DeadLetter, now_ms: u64) {
-    let (exchange, routing_key, raw, _) = dead.message.content();
-    let queue = source.name.as_bytes();
-    let reason = dead.reason.as_str().as_bytes();
-    let mut entries: Vec<FieldValue> = deaths(headers).to_vec();
-    let known = entries.iter().position(|entry| {
-        matches!(entry, FieldValue::Table(t)
-            if text(t, "queue") == Some(queue) && text(t, "reason") == Some(reason))
-    });
-    let entry = match known.map(|at| entries.remove(at)) {
-        Some(FieldValue::Table(mut entry)) => {
-            let count = entry
-                .get("count")
-                .and_then(FieldValue::as_integer)
-                .unwrap_or(0);
-            entry.insert("count", FieldValue::Long(count + 1));
-            entry
-        }
-        _ => {
-            let keys = original_keys(routing_key, headers);
-            let keys = keys.into_iter().map(FieldValue::LongStr).collect();
-            let mut entry = FieldTable::new();
-            entry.insert("count", FieldValue::Long(1));
-            entry.insert("reason", FieldValue::LongStr(reason.to_vec()));
-            entry.insert("queue", FieldValue::LongStr(queue.to_vec()));
-            entry.insert("time", FieldValue::Timestamp(now_ms / 1000));
-            entry.insert("exchange", FieldValue::LongStr(exchange.to_vec()));
-            entry.insert("routing-keys", FieldValue::Array(keys));
-            if let Some(expiration) = PropertiesRef::new(raw).expiration() {
-                entry.insert(
-                    "original-expiration",
-                    FieldValue::LongStr(expiration.to_vec()),
-                );
-            }
-            entry
-        }
-    };
-    entries.insert(0, FieldValue::Table(entry));
-    // An `x-death` that is not an array is replaced. The first death is unknown in that case.
-    let first = headers
-        .get("x-death")
-        .is_none_or(|value| value.as_array().is_some());
-    headers.insert("x-death", FieldValue::Array(entries));
-    if first && !headers.contains("x-first-death-reason") {
-        headers.insert("x-first-death-reason", FieldValue::LongStr(reason.to_vec()));
-        headers.insert("x-first-death-queue", FieldValue::LongStr(queue.to_vec()));
-        headers.insert(
-            "x-first-death-exchange",
-            FieldValue::LongStr(exchange.to_vec()),
-        );
     }
 }

@@ -13,47 +13,21 @@ use leveret_cluster::reclaim::{Reclaim, ReclaimError, Snapshot};
 use leveret_cluster::{GroupId, GroupLog};
 use leveret_queue::entry::MemoryGauge;
 use leveret_queue::{
-    ConsumerSlot, ConsumerSpec, ConsumerView, DeadLetter, DeadReason, Effects, EntryBuf,
-    EntryBuilder, GetResult, Limiter, Location, Machine, QueueId, QueueView, Seq, Settings,
-    StoreError, Waiter,
+    ConsumerSlot, ConsumerSpec, ConsumerView, DeadReason, Effects, EntryBuf, EntryBuilder,
+    GetResult, Limiter, Location, Machine, QueueId, QueueView, Seq, Settings, StoreError, Waiter,
 };
+use leveret_replication::blocking::{LONG_BYTES, aside};
 use leveret_replication::{BodyStore, Relocate};
 use leveret_storage::{AppendError, Journal, Record};
+use leveret_topology::{QueueInfo, Refusal};
 use leveret_trace::Tracing;
 use parking_lot::{Mutex, MutexGuard};
 
+use super::follow_up::After;
 use super::transaction::{Committed, Part};
+use crate::Node;
 
 use leveret_queue::{PEEK_BYTES_MAX, SettleRange};
-
-/// Follow-up work that must run after the group's lock is released.
-#[derive(Debug, Default)]
-pub struct After {
-    /// Messages to route to dead-letter exchanges.
-    pub dead: Vec<DeadLetter>,
-    /// Queues to delete if they are still unused.
-    pub unused: Vec<QueueId>,
-    /// Consumers to resume.
-    pub wakes: Vec<Waiter>,
-    /// The group's next timer moved earlier.
-    pub timer: bool,
-}
-
-impl After {
-    /// Whether there is no follow-up work.
-    #[inline]
-    pub fn is_empty(&self) -> bool {
-        self.dead.is_empty() && self.unused.is_empty() && self.wakes.is_empty() && !self.timer
-    }
-
-    /// Adds the follow-up work of another call.
-    pub fn merge(&mut self, other: After) {
-        self.dead.extend(other.dead);
-        self.unused.extend(other.unused);
-        self.wakes.extend(other.wakes);
-        self.timer |= other.timer;
-    }
-}
 
 /// The result of submitting an entry to a local group.
 #[derive(Debug, Default)]
@@ -543,4 +517,116 @@ pub(crate) fn replay(
 ) -> Result<(), leveret_queue::EntryError> {
     let entry = EntryBuf::shared(record.payload.clone());
     machine.replay(&entry, Location(record.location.to_u64()))
+}
+
+impl Node {
+    /// The local group with this id.
+    #[inline]
+    pub(crate) fn group(&self, id: GroupId) -> Option<&Arc<QueueGroup>> {
+        self.groups.get((id as usize).checked_sub(1)?)
+    }
+
+    /// All local queue groups.
+    pub fn groups(&self) -> &[Arc<QueueGroup>] {
+        &self.groups
+    }
+
+    /// Submits a connection's batch to one local group.
+    ///
+    /// If the disk has no space for the entry, its publishes are refused as a full queue would
+    /// refuse them. This can happen before any alarm blocks the publisher.
+    ///
+    /// # Errors
+    /// Returns an error if the journal is poisoned. The entry was not applied.
+    #[inline]
+    pub(crate) fn submit_local(
+        &self,
+        group: &QueueGroup,
+        mut entry: Option<EntryBuilder>,
+        settles: &[SettleRange],
+        sync: bool,
+        now_ms: u64,
+    ) -> Result<Submitted, AppendError> {
+        let journal = self.store.journal();
+        let refused = entry.take_if(|e| !journal.has_room(e.len() as u64) && group.keeps(e));
+        let (mut submitted, after) = group.submit(entry, settles, sync, now_ms)?;
+        if let Some(refused) = refused {
+            if !journal.is_starved() {
+                // A starved journal has already logged the cause.
+                tracing::warn!(
+                    bytes = refused.len(),
+                    "a publish was refused: {}",
+                    crate::NO_ROOM
+                );
+            }
+            submitted.refused = (0..refused.ops()).collect();
+        }
+        self.after(after, now_ms);
+        Ok(submitted)
+    }
+
+    /// Fetches one message from a local queue, dropping any number of expired ones before it.
+    pub(super) fn get_local(
+        &self,
+        group: &QueueGroup,
+        id: QueueId,
+        holder: Option<ConsumerSlot>,
+        now_ms: u64,
+    ) -> Option<GetResult> {
+        let get = |now_ms| {
+            let (got, after) = group.get(id, holder, now_ms);
+            self.after(after, now_ms);
+            got
+        };
+        match get(now_ms) {
+            ControlFlow::Break(got) => got,
+            // Dropping millions of expired messages can take seconds.
+            ControlFlow::Continue(()) => aside(LONG_BYTES, || {
+                loop {
+                    if let ControlFlow::Break(got) = get(self.now_ms()) {
+                        break got;
+                    }
+                }
+            }),
+        }
+    }
+
+    /// The numbers of ready messages and consumers of a local queue.
+    pub fn counts(&self, queue: &QueueInfo) -> (u64, u32) {
+        self.group(queue.group)
+            .map_or((0, 0), |group| group.counts(queue.id.0))
+    }
+
+    /// Restarts the `x-expires` timer of a local queue after a declare. A caller that holds the
+    /// topology lock keeps the queue from expiring first.
+    pub fn touch(&self, queue: &QueueInfo, now_ms: u64) {
+        if let Some(group) = self.group(queue.group) {
+            group.touch(queue.id.0, now_ms);
+        }
+    }
+
+    /// Deletes a local queue if `check` accepts its numbers of ready messages and consumers. The
+    /// check and the delete are atomic.
+    ///
+    /// Returns the number of deleted messages and the location that must be durable before the
+    /// client is answered.
+    ///
+    /// # Errors
+    /// Returns the refusal of `check` or of the topology.
+    pub fn delete_if(
+        &self,
+        queue: &QueueInfo,
+        check: impl FnOnce(u64, u32) -> Result<(), Refusal>,
+    ) -> Result<(u64, Option<leveret_storage::Location>), Refusal> {
+        let Some((_, command)) = self.delete_of(queue.id.0) else {
+            return Ok((0, None));
+        };
+        let mut messages = 0;
+        let (_, at) = self.propose_if(&command, || {
+            let (ready, consumers) = self.counts(queue);
+            messages = ready;
+            check(ready, consumers)
+        })?;
+        Ok((messages, at))
+    }
 }

@@ -96,6 +96,18 @@ pub struct Committed {
 }
 
 impl Node {
+    /// The maximum size of one transaction in bytes.
+    pub fn transaction_bytes_max(&self) -> usize {
+        /// Less than one journal record.
+        const STANDALONE_MAX: usize = 192 << 20;
+        /// Each group's part must fit into one frame between nodes.
+        const CLUSTER_MAX: usize = 48 << 20;
+        match self.mirror() {
+            Some(_) => CLUSTER_MAX,
+            None => STANDALONE_MAX,
+        }
+    }
+
     /// Commits to local groups atomically: locks the groups in ascending order, appends their
     /// records to the journal as one unit, then applies them.
     ///
@@ -125,16 +137,26 @@ impl Node {
         ticket: &Arc<PendingReply>,
     ) -> Option<Answer> {
         transaction.date(now_ms);
-        if self.mirror().is_none() {
-            let bytes = transaction.bytes();
-            if bytes > 0 && !self.store.journal().has_room(bytes) {
-                return Some(Answer::Unavailable(crate::NO_ROOM.to_owned()));
-            }
-            return Some(match self.commit(transaction, now_ms) {
-                Ok(committed) => Answer::Committed(committed),
-                Err(error) => Answer::Unavailable(error.to_string()),
-            });
+        if self.mirror().is_some() {
+            self.commit_replicated(transaction, ticket);
+            return None;
         }
+        let bytes = transaction.bytes();
+        if bytes > 0 && !self.store.journal().has_room(bytes) {
+            return Some(Answer::Unavailable(crate::NO_ROOM.to_owned()));
+        }
+        Some(match self.commit(transaction, now_ms) {
+            Ok(committed) => Answer::Committed(committed),
+            Err(error) => Answer::Unavailable(error.to_string()),
+        })
+    }
+
+    /// Submits each part to its group. `ticket` is answered when all have committed.
+    fn commit_replicated(
+        self: &Arc<Self>,
+        mut transaction: Transaction,
+        ticket: &Arc<PendingReply>,
+    ) {
         let way = Arc::new_cyclic(|way| CommitWay {
             node: Arc::downgrade(self),
             ticket: Arc::clone(ticket),
@@ -153,7 +175,6 @@ impl Node {
         }
         *way.parts.lock() = Some(parts);
         way.notify();
-        None
     }
 }
 
@@ -176,11 +197,9 @@ impl Notify for CommitWay {
             return;
         };
         let mut parts = self.parts.lock();
-        let safe = |(group, number, _): &(GroupId, u64, Refused)| {
-            let session = node.session(*group);
-            session.is_none_or(|s| s.committed() >= *number)
-        };
-        let Some(mut done) = parts.take_if(|parts| parts.iter().all(safe)) else {
+        let is_committed =
+            |(group, number, _): &(GroupId, u64, Refused)| node.committed(*group) >= *number;
+        let Some(mut done) = parts.take_if(|parts| parts.iter().all(is_committed)) else {
             return;
         };
         drop(parts);

@@ -1,0 +1,85 @@
+//! Work that a local group leaves for after its lock is released, because it locks other groups or
+//! the metadata: waking consumers, dead-lettering and deleting unused queues.
+
+use leveret_queue::{DeadLetter, QueueId, Waiter};
+use leveret_topology::Refusal;
+
+use crate::Node;
+
+/// Follow-up work that must run after the group's lock is released.
+#[derive(Debug, Default)]
+pub struct After {
+    /// Messages to route to dead-letter exchanges.
+    pub dead: Vec<DeadLetter>,
+    /// Queues to delete if they are still unused.
+    pub unused: Vec<QueueId>,
+    /// Consumers to resume.
+    pub wakes: Vec<Waiter>,
+    /// The group's next timer moved earlier.
+    pub timer: bool,
+}
+
+impl After {
+    /// Whether there is no follow-up work.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.dead.is_empty() && self.unused.is_empty() && self.wakes.is_empty() && !self.timer
+    }
+
+    /// Adds the follow-up work of another call.
+    pub fn merge(&mut self, other: After) {
+        self.dead.extend(other.dead);
+        self.unused.extend(other.unused);
+        self.wakes.extend(other.wakes);
+        self.timer |= other.timer;
+    }
+}
+
+impl Node {
+    /// Runs the follow-up work that a group returned, and any further work that it causes.
+    #[inline]
+    pub fn after(&self, after: After, now_ms: u64) {
+        if !after.is_empty() {
+            self.do_after(after, now_ms);
+        }
+    }
+
+    fn do_after(&self, mut after: After, now_ms: u64) {
+        // Consumers that wake each other cannot loop forever: each wakeup moves a message.
+        while !after.is_empty() {
+            if std::mem::take(&mut after.timer) {
+                self.timer.notify_one();
+            }
+            let mut more = After::default();
+            for waiter in std::mem::take(&mut after.wakes) {
+                if let Some(group) = self.group(waiter.group) {
+                    more.merge(group.resume(waiter, now_ms));
+                }
+            }
+            for dead in std::mem::take(&mut after.dead) {
+                more.merge(self.dead_letter(dead, now_ms));
+            }
+            for queue in std::mem::take(&mut after.unused) {
+                self.delete_unused(queue);
+            }
+            after = more;
+        }
+    }
+
+    /// Deletes a local queue that lost its last consumer or expired, if it is still unused.
+    pub fn delete_unused(&self, id: u64) {
+        let Some((queue, command)) = self.delete_of(id) else {
+            return;
+        };
+        let is_unused = || {
+            let group = self.group(queue.group);
+            match group.is_some_and(|group| group.is_still_unused(id)) {
+                true => Ok(()),
+                false => Err(Refusal::precondition("it is used again")),
+            }
+        };
+        if let Err(error) = self.propose_if(&command, is_unused) {
+            tracing::debug!(queue = %queue.name, %error, "unused queue was not deleted");
+        }
+    }
+}

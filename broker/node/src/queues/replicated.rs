@@ -1,0 +1,146 @@
+//! The replicated side of [`GroupHandle`](super::GroupHandle).
+//!
+//! Client operations go through this node's session to the group's leader, which may be this node.
+//! Metadata changes and timers go to this node's replica.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_cluster::{GroupId, Notify};
+use leveret_queue::ConsumerSpec;
+use leveret_replication::leader::MirrorGroup;
+use leveret_replication::session::{Refused, Session};
+use leveret_topology::{Outcome, QueueId, Refusal};
+
+use crate::cluster::{ClusterNode, Mirrored};
+use crate::outbox::Outbox;
+use crate::pending_reply::PendingReply;
+use crate::{CommitPoint, Node, Receipt, Submission};
+
+/// Delay before the delete of a queue that still has to go is proposed again.
+const DELETE_AGAIN: Duration = Duration::from_millis(100);
+
+/// A replicated queue group, as seen from this node.
+#[derive(Clone, Copy)]
+pub(crate) struct ReplicatedGroup<'a> {
+    pub(super) cluster: &'a ClusterNode,
+    pub(super) member: &'a Mirrored,
+}
+
+impl<'a> ReplicatedGroup<'a> {
+    /// This node's session with the group's leader.
+    #[inline]
+    pub(super) fn session(self) -> &'a Arc<Session> {
+        &self.member.session
+    }
+
+    /// This node's replica of the group.
+    pub(super) fn replica(self) -> &'a Arc<MirrorGroup> {
+        &self.member.group
+    }
+
+    /// The leader's node id, unless there is none or this node is in a minority and cannot know.
+    pub(super) fn leader(self) -> Option<u64> {
+        let leader = self.session().leader()?;
+        (!self.cluster.is_cut_off()).then_some(leader.node)
+    }
+
+    /// Hands a submission to the session, which wakes `outbox` when it is committed.
+    #[inline]
+    pub(super) fn submit(self, submission: Submission<'_>, outbox: &Arc<Outbox>) -> Receipt {
+        let Submission {
+            entry,
+            settles,
+            is_awaited,
+            ..
+        } = submission;
+        let refused = Refused::default();
+        let waker: Arc<dyn Notify> = outbox.clone();
+        let session = self.session();
+        let number = session.submit_as(entry, settles, Some(waker), Some(&refused), is_awaited);
+        let commit = match number {
+            0 => CommitPoint::Now,
+            _ => CommitPoint::Group {
+                id: self.replica().id(),
+                number,
+            },
+        };
+        Receipt {
+            commit,
+            refused_later: Some(refused),
+            ..Receipt::default()
+        }
+    }
+
+    /// Asks the leader to attach a consumer, which is released again if nobody takes the answer.
+    pub(super) fn attach(
+        self,
+        queue: u64,
+        spec: ConsumerSpec,
+        cancel_on_failover: bool,
+        reply: &Arc<PendingReply>,
+    ) {
+        reply.attaches(self.replica().id(), self.cluster.orphans());
+        self.session()
+            .attach(queue, spec, cancel_on_failover, reply);
+    }
+}
+
+impl Node {
+    /// The replicated group with this id. `None` on a standalone node.
+    #[inline]
+    pub(super) fn replicated_group(&self, id: GroupId) -> Option<ReplicatedGroup<'_>> {
+        let cluster = self.mirror()?;
+        let member = cluster.mirrored(id)?;
+        Some(ReplicatedGroup { cluster, member })
+    }
+
+    /// This node's session with a replicated group. `None` for a local group.
+    #[inline]
+    pub fn session(&self, group: GroupId) -> Option<&Arc<Session>> {
+        self.mirror.get()?.session(group)
+    }
+
+    /// Proposes the delete of a replicated queue that this node leads, because it is unused or a
+    /// client deleted it conditionally. The group defers requests for the queue meanwhile.
+    pub fn delete_unused_mirrored(self: &Arc<Self>, mirror: &ClusterNode, group: GroupId, id: u64) {
+        let Some(mirrored) = mirror.mirrored(group) else {
+            return;
+        };
+        let state = Arc::clone(&mirrored.group);
+        let command = self.delete_of(id).map(|(_, command)| command);
+        let Some(command) = command.filter(|_| state.is_to_go(id)) else {
+            return self.left(state, id);
+        };
+        let node = Arc::downgrade(self);
+        let told = move |result: Result<Outcome, Refusal>| {
+            let Some(node) = node.upgrade() else { return };
+            match result {
+                Ok(_) if node.topology().queue_by_id(QueueId(id)).is_some() => {
+                    return state.leave_again(id);
+                }
+                Ok(_) => {}
+                Err(error) => {
+                    tracing::debug!(queue = id, %error, "a queue was not deleted");
+                }
+            }
+            node.left(state, id);
+        };
+        // Never proposed again: if this node is cut off first, a new leader may have put the queue
+        // back in use.
+        mirror.proposals().propose_once(&command, Box::new(told));
+    }
+
+    /// Reports the end of a delete proposal to the group, and schedules a retry if the group asks
+    /// for one.
+    fn left(&self, group: Arc<MirrorGroup>, id: u64) {
+        if !group.left(id, self.now_ms())
+            && let Some(runtime) = self.mirror().and_then(|mirror| mirror.runtime())
+        {
+            runtime.spawn(async move {
+                tokio::time::sleep(DELETE_AGAIN).await;
+                group.leave_again(id);
+            });
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! Requests on a whole queue: counts, purge and conditional delete.
+//!
+//! A method ending in `_for` serves connections: it returns `None` if the answer comes later,
+//! through `reply`. One ending in `_and_wait` blocks, so runtime threads must not call it.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use leveret_storage::Location;
+use leveret_topology::{Command, DeleteQueue, QueueId, QueueInfo, Refusal};
+
+use crate::Node;
+use crate::pending_reply::{Answer, PendingReply, Question};
+
+/// Timeout for the answer of a queue's leader to a blocking request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// How often a blocking request checks for its answer.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+impl Node {
+    /// Asks for a queue's numbers of ready messages and consumers. The answer is `Counts`. `touch`
+    /// marks a declare, which restarts the `x-expires` timer.
+    pub fn counts_for(
+        &self,
+        queue: &QueueInfo,
+        touch: bool,
+        now_ms: u64,
+        reply: &Arc<PendingReply>,
+    ) -> Option<Answer> {
+        match self.group_handle(queue.group) {
+            Some(group) => group.counts(queue.id.0, touch, now_ms, reply),
+            None => Some(Answer::Counts(0, 0)),
+        }
+    }
+
+    /// Removes a queue's ready messages. The answer is `Purged`.
+    pub fn purge_for(
+        &self,
+        queue: &QueueInfo,
+        now_ms: u64,
+        reply: &Arc<PendingReply>,
+    ) -> Option<Answer> {
+        match self.group_handle(queue.group) {
+            Some(group) => group.purge(queue.id.0, now_ms, reply),
+            None => Some(Answer::Purged(0)),
+        }
+    }
+
+    /// Deletes a queue at once if `check` accepts its numbers of ready messages and consumers. The
+    /// check and the delete are atomic.
+    ///
+    /// Returns the number of deleted messages and the location that must be durable before the
+    /// client is answered, or the refusal of `check` or of the topology. Returns `None` if only the
+    /// queue's leader can decide: see [`Node::delete_for`].
+    pub fn try_delete_if(
+        &self,
+        queue: &QueueInfo,
+        check: impl FnOnce(u64, u32) -> Result<(), Refusal>,
+    ) -> Option<Result<(u64, Option<Location>), Refusal>> {
+        self.mirror()
+            .is_none()
+            .then(|| self.delete_if(queue, check))
+    }
+
+    /// Asks a replicated queue's leader to delete it if it is empty or unused.
+    ///
+    /// The answer is `Purged` once the queue is deleted, or `Counts` if the condition does not hold.
+    pub fn delete_for(
+        &self,
+        queue: &QueueInfo,
+        if_empty: bool,
+        if_unused: bool,
+        reply: &Arc<PendingReply>,
+    ) -> Option<Answer> {
+        let session = self.session(queue.group)?;
+        session.delete(queue.id.0, if_empty, if_unused, reply);
+        None
+    }
+
+    /// The numbers of ready messages and consumers of any queue. Blocks.
+    pub fn counts_and_wait(&self, queue: &QueueInfo) -> Option<(u64, u32)> {
+        let now_ms = self.now_ms();
+        match wait_for(Question::Counts, |ticket| {
+            self.counts_for(queue, false, now_ms, ticket)
+        })? {
+            Answer::Counts(ready, consumers) => Some((ready, consumers)),
+            _ => None,
+        }
+    }
+
+    /// Purges any queue and returns the number of removed messages. Blocks.
+    pub fn purge_and_wait(&self, queue: &QueueInfo) -> Option<u64> {
+        let now_ms = self.now_ms();
+        match wait_for(Question::Purge, |ticket| {
+            self.purge_for(queue, now_ms, ticket)
+        })? {
+            Answer::Purged(messages) => Some(messages),
+            _ => None,
+        }
+    }
+
+    /// The blocking form of [`Node::delete_for`].
+    pub fn delete_and_wait(
+        &self,
+        queue: &QueueInfo,
+        if_empty: bool,
+        if_unused: bool,
+    ) -> Option<Answer> {
+        wait_for(Question::Delete, |ticket| {
+            self.delete_for(queue, if_empty, if_unused, ticket)
+        })
+    }
+
+    /// A queue and the command that deletes it, or `None` if it is gone.
+    pub(super) fn delete_of(&self, id: u64) -> Option<(Arc<QueueInfo>, Command)> {
+        let queue = self.topology().queue_by_id(QueueId(id)).cloned()?;
+        let command = Command::DeleteQueue(DeleteQueue {
+            vhost: queue.vhost.clone(),
+            name: queue.name.clone(),
+            id: Some(queue.id),
+        });
+        Some((queue, command))
+    }
+}
+
+/// Starts a request and blocks until its answer arrives. Returns `None` on timeout.
+fn wait_for(
+    question: Question,
+    start: impl FnOnce(&Arc<PendingReply>) -> Option<Answer>,
+) -> Option<Answer> {
+    let reply = PendingReply::new(question, Arc::default());
+    let deadline = Instant::now() + REQUEST_TIMEOUT;
+    if let Some(answer) = start(&reply) {
+        return Some(answer);
+    }
+    while !reply.is_answered() && Instant::now() < deadline {
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    reply.get()
+}

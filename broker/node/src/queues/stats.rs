@@ -1,0 +1,105 @@
+//! Read-only queries on queues for operators: statistics, leaders, replicas and peeks.
+
+use std::time::Duration;
+
+use leveret_cluster::GroupId;
+use leveret_queue::{GetResult, QueueView, StoreError};
+use leveret_topology::{NodeInfo, QueueInfo};
+
+use super::GroupHandle;
+use super::stats_codec::{decode_views, encode_views};
+use crate::Node;
+use crate::cluster::rpc::RequestKind;
+
+/// Timeout for a leader's answer to a request for one queue's stats.
+const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Node {
+    /// Stats snapshots of the queues that this node serves: in a cluster, those that it leads.
+    pub fn views(&self) -> Vec<QueueView> {
+        self.group_handles().flat_map(GroupHandle::views).collect()
+    }
+
+    /// Stats snapshots of all queues of the cluster. Blocks, so runtime threads must not call it.
+    pub fn views_everywhere(&self) -> Vec<QueueView> {
+        let mut views = self.views();
+        if let Some(mirror) = self.mirror() {
+            for (_, bytes) in mirror.ask_others(RequestKind::Views, &[]) {
+                views.extend(decode_views(&bytes));
+            }
+        }
+        views
+    }
+
+    /// The stats snapshot of one queue, or `None` if its leader does not answer. Blocks, so runtime
+    /// threads must not call it.
+    pub fn view_everywhere(&self, queue: &QueueInfo) -> Option<QueueView> {
+        let id = queue.id.0;
+        let group = match self.group_handle(queue.group)? {
+            GroupHandle::Local(_, group) => return group.view(id),
+            GroupHandle::Replicated(group) => group,
+        };
+        let (cluster, leader) = (group.cluster, group.leader()?);
+        if leader == cluster.id() {
+            return group.replica().view(id);
+        }
+        let mut request = id.to_le_bytes().to_vec();
+        request.extend_from_slice(&queue.group.to_le_bytes());
+        let answer = cluster.ask_and_wait(leader, RequestKind::View, &request, VIEW_TIMEOUT)?;
+        decode_views(&answer).pop()
+    }
+
+    /// Answers a peer's request (`queue u64, group u32`) for the stats of a queue that this node
+    /// leads, in the format of [`Node::encode_views`].
+    pub fn encode_view(&self, request: &[u8]) -> Option<Vec<u8>> {
+        let (id, group) = request.split_first_chunk::<8>()?;
+        let group = self.replicated_group(u32::from_le_bytes(group.try_into().ok()?))?;
+        let view = group.replica().view(u64::from_le_bytes(*id))?;
+        Some(encode_views(&[view]))
+    }
+
+    /// Encodes [`Node::views`] for a peer: 20 little-endian `u64` words per queue.
+    pub fn encode_views(&self) -> Vec<u8> {
+        encode_views(&self.views())
+    }
+
+    /// Reads ready messages without removing them, skipping the first `skip`. Returns `None` if
+    /// this node does not serve the queue.
+    pub fn peek(
+        &self,
+        group: u32,
+        queue: u64,
+        skip: u64,
+        count: usize,
+    ) -> Option<Result<Vec<GetResult>, StoreError>> {
+        self.group_handle(group)?.peek(queue, skip, count)
+    }
+
+    /// The id of the node that leads a replicated group. `None` if there is no leader, or if this
+    /// node is in a minority and cannot know.
+    pub fn leader_id(&self, group: GroupId) -> Option<u64> {
+        self.replicated_group(group)?.leader()
+    }
+
+    /// The name of the node that serves a queue. `None` in the same cases as [`Node::leader_id`].
+    pub fn leader_of(&self, queue: &QueueInfo) -> Option<String> {
+        let Some(group) = self.replicated_group(queue.group) else {
+            return Some(self.name().to_owned());
+        };
+        let leader = group.leader()?;
+        let topology = self.topology();
+        topology.node(leader).map(|node| node.name.to_string())
+    }
+
+    /// The names of the nodes that hold a replica of a queue, and of those among them that are up.
+    pub fn members_of(&self, _queue: &QueueInfo) -> (Vec<String>, Vec<String>) {
+        let topology = self.topology();
+        if self.mirror().is_none() {
+            return (vec![self.name().to_owned()], vec![self.name().to_owned()]);
+        }
+        let name = |node: &NodeInfo| node.name.to_string();
+        let all = topology.nodes().map(name).collect();
+        let up = topology.nodes().filter(|node| node.up).map(name).collect();
+        (all, up)
+    }
+}

@@ -1,0 +1,108 @@
+//! The `x-death` header, which records a message's dead-letter history in RabbitMQ's format.
+
+use leveret_protocol::{FieldTable, FieldValue, PropertiesRef};
+use leveret_queue::DeadLetter;
+use leveret_topology::QueueInfo;
+
+/// The message's routing key, followed by the keys in its `CC` header.
+pub(super) fn original_keys(routing_key: &[u8], headers: &FieldTable) -> Vec<Vec<u8>> {
+    let mut keys = vec![routing_key.to_vec()];
+    let cc = headers
+        .get("CC")
+        .and_then(FieldValue::as_array)
+        .unwrap_or_default();
+    keys.extend(
+        cc.iter()
+            .filter_map(FieldValue::as_longstr)
+            .map(<[u8]>::to_vec),
+    );
+    keys
+}
+
+fn text<'a>(table: &'a FieldTable, name: &str) -> Option<&'a [u8]> {
+    table.get(name)?.as_longstr()
+}
+
+fn deaths(headers: &FieldTable) -> &[FieldValue] {
+    headers
+        .get("x-death")
+        .and_then(FieldValue::as_array)
+        .unwrap_or_default()
+}
+
+/// RabbitMQ's cycle detection: a message is not routed to a queue that it has already been
+/// dead-lettered from, unless a client has rejected it since.
+pub(super) fn is_cycle(headers: &FieldTable, queue: &[u8]) -> bool {
+    for death in deaths(headers) {
+        let FieldValue::Table(death) = death else {
+            continue;
+        };
+        if text(death, "reason") == Some(b"rejected") {
+            return false;
+        }
+        if text(death, "queue") == Some(queue) {
+            return true;
+        }
+    }
+    false
+}
+
+/// Records a death in `x-death`, which has one counted entry per queue and reason, most recent
+/// first.
+pub(super) fn add_death(
+    headers: &mut FieldTable,
+    source: &QueueInfo,
+    dead: &DeadLetter,
+    now_ms: u64,
+) {
+    let (exchange, routing_key, raw, _) = dead.message.content();
+    let queue = source.name.as_bytes();
+    let reason = dead.reason.as_str().as_bytes();
+    let mut entries: Vec<FieldValue> = deaths(headers).to_vec();
+    let known = entries.iter().position(|entry| {
+        matches!(entry, FieldValue::Table(t)
+            if text(t, "queue") == Some(queue) && text(t, "reason") == Some(reason))
+    });
+    let entry = match known.map(|at| entries.remove(at)) {
+        Some(FieldValue::Table(mut entry)) => {
+            let count = entry
+                .get("count")
+                .and_then(FieldValue::as_integer)
+                .unwrap_or(0);
+            entry.insert("count", FieldValue::Long(count + 1));
+            entry
+        }
+        _ => {
+            let keys = original_keys(routing_key, headers);
+            let keys = keys.into_iter().map(FieldValue::LongStr).collect();
+            let mut entry = FieldTable::new();
+            entry.insert("count", FieldValue::Long(1));
+            entry.insert("reason", FieldValue::LongStr(reason.to_vec()));
+            entry.insert("queue", FieldValue::LongStr(queue.to_vec()));
+            entry.insert("time", FieldValue::Timestamp(now_ms / 1000));
+            entry.insert("exchange", FieldValue::LongStr(exchange.to_vec()));
+            entry.insert("routing-keys", FieldValue::Array(keys));
+            if let Some(expiration) = PropertiesRef::new(raw).expiration() {
+                entry.insert(
+                    "original-expiration",
+                    FieldValue::LongStr(expiration.to_vec()),
+                );
+            }
+            entry
+        }
+    };
+    entries.insert(0, FieldValue::Table(entry));
+    // An `x-death` that is not an array is replaced. The first death is unknown in that case.
+    let first = headers
+        .get("x-death")
+        .is_none_or(|value| value.as_array().is_some());
+    headers.insert("x-death", FieldValue::Array(entries));
+    if first && !headers.contains("x-first-death-reason") {
+        headers.insert("x-first-death-reason", FieldValue::LongStr(reason.to_vec()));
+        headers.insert("x-first-death-queue", FieldValue::LongStr(queue.to_vec()));
+        headers.insert(
+            "x-first-death-exchange",
+            FieldValue::LongStr(exchange.to_vec()),
+        );
+    }
+}

@@ -1,0 +1,91 @@
+//! Finds queues for a client, by name or by routing a message, and checks its permissions.
+
+use std::sync::Arc;
+
+use leveret_topology::{
+    Actor, Name, OwnerId, Permission, Publication, QueueInfo, Refusal, check_exclusive_access,
+};
+
+use crate::auth::Principal;
+use crate::{Attributes, Node};
+
+/// The queues that a message is routed to.
+pub type Route = Arc<[Arc<QueueInfo>]>;
+
+impl Node {
+    /// Looks up a queue to consume from. It must exist, be readable by the user, and not be
+    /// exclusive to another connection.
+    ///
+    /// # Errors
+    /// Refuses with 403, 404 or 405, as RabbitMQ does.
+    pub fn queue_to_consume(
+        &self,
+        session: &Principal,
+        connection: OwnerId,
+        name: &Name,
+    ) -> Result<Arc<QueueInfo>, Refusal> {
+        let topology = self.topology();
+        let actor = Actor::new(&session.user, connection);
+        let resource = leveret_topology::Resource::queue(&session.vhost, name);
+        topology.check_permission(&actor, resource, Permission::Read)?;
+        let queue = topology.expect_queue(&session.vhost, name)?;
+        check_exclusive_access(queue, Some(connection))?;
+        Ok(queue.clone())
+    }
+
+    /// Routes a publish. Returns the target queues and whether the route may be cached.
+    ///
+    /// # Errors
+    /// Refuses with 403 or 404, as RabbitMQ does.
+    pub fn route(
+        &self,
+        session: &Principal,
+        exchange: &[u8],
+        routing_key: &[u8],
+        extra_keys: &[&[u8]],
+        attributes: &Attributes<'_>,
+    ) -> Result<(Route, bool), Refusal> {
+        let exchange = String::from_utf8_lossy(exchange);
+        let variables: Vec<(&str, &str)> = session
+            .client_id
+            .iter()
+            .map(|id| ("client_id", id.as_str()))
+            .collect();
+        let actor = Actor {
+            user: &session.user,
+            connection: None,
+            variables: &variables,
+        };
+        let mut queues = Vec::new();
+        let topology = self.topology();
+        topology.check_publish(&actor, &session.vhost, &exchange, routing_key)?;
+        let mut keys = Vec::with_capacity(1 + extra_keys.len());
+        keys.push(routing_key);
+        keys.extend_from_slice(extra_keys);
+        let publication = Publication {
+            routing_keys: &keys,
+            attributes,
+        };
+        let stable = topology.route(&session.vhost, &exchange, &publication, &mut queues)?;
+        Ok((queues.into(), stable))
+    }
+
+    /// Routes a message that the broker itself publishes. A missing exchange yields no queues.
+    pub fn route_own(
+        &self,
+        vhost: &str,
+        exchange: &str,
+        keys: &[&[u8]],
+        attributes: &Attributes<'_>,
+    ) -> Vec<Arc<QueueInfo>> {
+        let mut queues = Vec::new();
+        let publication = Publication {
+            routing_keys: keys,
+            attributes,
+        };
+        let _ = self
+            .topology()
+            .route(vhost, exchange, &publication, &mut queues);
+        queues
+    }
+}
