@@ -152,9 +152,8 @@ pub mod mirror {
 
     pub mod start {
         pub use crate::server::cluster_start::{Begun, run};
-        pub use leveret_node::cluster::start::{
-            Members, Services, founders, join_in, port_between_nodes, start,
-        };
+        pub use leveret_node::cluster::config::{founders, port_between_nodes};
+        pub use leveret_node::cluster::start::{Members, Services, join_in, start};
     }
 }
 

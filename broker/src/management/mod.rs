@@ -15,7 +15,7 @@ use leveret_config::{Config, HttpConfig, TlsConfig};
 use leveret_management::{Api, Http, NodeReport};
 use leveret_net::{Listeners, Serving};
 use leveret_node::Node;
-use leveret_node::cluster::start::port_between_nodes;
+use leveret_node::cluster::config::port_between_nodes;
 pub use report::descriptors;
 use tokio::runtime::{Builder, Handle, Runtime};
 use view::View;

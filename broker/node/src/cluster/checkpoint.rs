@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::{StreamExt, stream};
 use leveret_cluster::reclaim::{LIVE_SHARE, Live, ReclaimError, to_empty};
 
-use super::ClusterNode;
+use crate::cluster::ClusterNode;
 
 /// Number of groups checkpointed concurrently. Each waits for several fsyncs, which the disk can
 /// batch.

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use leveret_queue::SessionId;
 use parking_lot::Mutex;
 
-use super::ClusterNode;
+use crate::cluster::ClusterNode;
 use crate::cluster::rpc::RequestKind;
 
 /// A slower response says little about when the peer read its clock: this process may have been

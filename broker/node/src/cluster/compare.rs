@@ -17,7 +17,7 @@ use leveret_replication::session::Leader;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::ClusterNode;
+use crate::cluster::ClusterNode;
 use crate::cluster::rpc::RequestKind;
 
 /// Timeout of the first round. It doubles with each further round.

@@ -11,7 +11,7 @@
 
 use leveret_storage::Location;
 
-use super::ClusterNode;
+use crate::cluster::ClusterNode;
 
 /// Interval between two checks.
 const LOOK_MS: u64 = 250;

@@ -293,7 +293,7 @@ impl ClusterNode {
         let known = &self.generations;
         let leads = self.leads_metadata.load(Ordering::Acquire) > 0;
         let mut losses = known.losses.lock();
-        let silence = crate::cluster::start::silence(node.config());
+        let silence = crate::cluster::config::silence(node.config());
         let command = losses.form(&node.topology(), group, leads, silence, Instant::now());
         drop(losses);
         let Some(command) = command else { return };
@@ -414,7 +414,7 @@ impl ClusterNode {
             false => Vec::new(),
         };
         let raft = start_group(
-            crate::cluster::start::config_of(node, group, me),
+            crate::cluster::config::config_of(node, group, me),
             Arc::clone(node.store()),
             recovered,
             Box::new(machine),

@@ -20,7 +20,7 @@ use leveret_storage::disk::{Disk, RealDisk, small};
 
 use super::reset::remove_store;
 use crate::Node;
-use crate::cluster::start::PORT_DEFAULT;
+use crate::cluster::config::PORT_DEFAULT;
 
 const FILE: &str = "join";
 /// Timeout for the member's response.
@@ -58,7 +58,7 @@ pub fn prepare(node: &Node, target: &str) -> Result<Prepared, String> {
         return Err("this node is a member of a cluster, and looks for it".to_owned());
     }
     check_empty(node)?;
-    let configured = crate::cluster::start::founders(node.config())?;
+    let configured = crate::cluster::config::founders(node.config())?;
     if !configured.is_empty() {
         let known = configured
             .into_iter()
@@ -142,7 +142,7 @@ fn ask(node: &Node, target: &NodeAddress) -> Result<Vec<String>, String> {
     let name = leveret_cluster::name::NodeName::parse(node.name()).map_err(|e| e.to_string())?;
     let me = Me::without_cluster(name).map_err(|e| e.to_string())?;
     let mut config = PeersConfig::new(me, cookie);
-    config.tls = crate::cluster::start::tls_between_nodes(node.config())?;
+    config.tls = crate::cluster::listener::tls_between_nodes(node.config())?;
     let runtime = tokio::runtime::Handle::current();
     let (asked, admits) = runtime.block_on(async {
         let peers = Peers::new(config, Handlers::default());

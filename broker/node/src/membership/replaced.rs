@@ -23,7 +23,8 @@ use leveret_topology::NodeState;
 
 use super::{join, reset};
 use crate::cluster::ClusterNode;
-use crate::cluster::start::{PORT_DEFAULT, listen_for_nodes, tls_between_nodes};
+use crate::cluster::config::PORT_DEFAULT;
+use crate::cluster::listener::{listen_for_nodes, tls_between_nodes};
 use crate::{Node, default_name};
 
 const FILE: &str = "replaced";

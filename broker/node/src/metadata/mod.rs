@@ -7,7 +7,6 @@
 //! machines and connections through `apply`.
 
 pub(crate) mod apply;
-pub(crate) mod changes;
 pub mod lease;
 pub(crate) mod local;
 mod proposer;

@@ -1,8 +1,9 @@
 //! Tracks who leads each group: follows this node's Raft roles, handles the announcements of peers,
 //! and starts elections and leadership transfers.
 
+pub(super) mod balance;
+pub(super) mod changes;
 mod drain;
-pub(crate) mod spread;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,8 +24,8 @@ use leveret_replication::proposals::Numbered;
 use leveret_replication::session::Leader;
 
 use super::{ClusterNode, Mirrored};
-use crate::cluster::failure_detector::LOOK;
 use crate::cluster::rpc::frames::kind;
+use crate::cluster::tick::LOOK;
 use crate::membership::generations::lasting;
 
 /// How often a non-leader rechecks its role. Role changes also wake it.

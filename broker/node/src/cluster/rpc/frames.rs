@@ -14,7 +14,7 @@ use leveret_queue::SessionId;
 use leveret_replication::message::{FromLeader, ToLeader};
 use leveret_replication::session::Leader;
 
-use super::wires::reign;
+use super::transport::reign;
 use crate::cluster::{ClusterNode, rpc};
 use crate::membership::generations::Word;
 

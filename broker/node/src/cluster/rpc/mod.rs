@@ -5,8 +5,10 @@
 //! or with `None` once the connection to the peer is lost. The callers are client connections
 //! (direct replies), the node (alarms) and the admin interfaces.
 
-pub(crate) mod frames;
-pub(crate) mod wires;
+mod direct_reply;
+pub(super) mod frames;
+mod handlers;
+pub(super) mod transport;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,16 +16,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::peers::PeerState;
-use leveret_cluster::wire::frame::Frame;
 use leveret_cluster::wire::hello::Purpose;
 use leveret_cluster::wire::sender::Lane;
-use leveret_queue::{EntryBuf, Message};
 use leveret_topology::OwnerId;
 use parking_lot::Mutex;
 
-use super::ClusterNode;
-use crate::panic_scope::only_look;
-use crate::{Counts, InUse, Node, Taken};
+use crate::InUse;
+use crate::cluster::ClusterNode;
 
 /// Frame kinds of this module on `session` connections.
 pub(crate) mod kind {
@@ -125,9 +124,6 @@ pub type Told = Box<dyn FnOnce(Option<Bytes>) + Send>;
 
 /// Maximum number of requests in flight.
 const OPEN_MAX: usize = 65_536;
-/// Maximum size of a response; a larger one is sent as absent. This is below the frame size limit
-/// between nodes.
-const ANSWER_BYTES_MAX: usize = 48 << 20;
 /// Timeout for a request to one node, or a command to all, when a reachable node does not respond.
 pub const PATIENCE: Duration = Duration::from_secs(20);
 /// Timeout for listings, which can show the other nodes' results, and for requests that are
@@ -381,24 +377,6 @@ impl ClusterNode {
         self.ask(owner.node(), RequestKind::Owner, &id, Box::new(heard));
     }
 
-    /// Sends a direct reply to its consumer's node, without acknowledgement.
-    pub fn send_reply(&self, node: u64, token: &str, message: &Message) {
-        if let Some((head, body)) = reply_parts(token, message) {
-            self.push(node, kind::REPLY, METADATA_GROUP, head, Some(body));
-        }
-    }
-
-    /// Sends a direct reply to its consumer's node. The callback learns whether the consumer took
-    /// it.
-    pub fn deliver_reply(&self, node: u64, token: &str, message: &Message, told: Told) {
-        match reply_parts(token, message) {
-            Some((head, body)) => {
-                self.ask_with(node, RequestKind::Deliver, &head, Some(body), told)
-            }
-            None => told(None),
-        }
-    }
-
     /// Broadcasts this node's alarms.
     pub fn tell_alarms(&self, memory: bool, disk: bool) {
         let alarms = [u8::from(memory), u8::from(disk)];
@@ -412,152 +390,6 @@ impl ClusterNode {
             told(None);
         }
     }
-
-    /// Handles a request, response, alarm or direct reply frame.
-    pub(crate) fn take_remote(&self, from: u64, frame: &Frame) -> Result<(), &'static str> {
-        const SHORT: &str = "a frame is too short";
-        let body = &frame.body;
-        match frame.header.kind {
-            kind::ASK => {
-                let (id, rest) = body.split_first_chunk::<8>().ok_or(SHORT)?;
-                let matter = rest.first().ok_or(SHORT)?;
-                let id = u64::from_le_bytes(*id);
-                self.asked(from, id, RequestKind::of(*matter), body.slice(9..));
-            }
-            kind::ANSWER => {
-                let (id, rest) = body.split_first_chunk::<8>().ok_or(SHORT)?;
-                let there = *rest.first().ok_or(SHORT)?;
-                if let Some(told) = self.remote().take(from, u64::from_le_bytes(*id)) {
-                    told((there == 1).then(|| body.slice(9..)));
-                }
-            }
-            kind::ALARMS => {
-                let [memory, disk] = body[..] else {
-                    return Err(SHORT);
-                };
-                if let Some(node) = self.node() {
-                    node.set_alarms_of(from, memory == 1, disk == 1);
-                }
-            }
-            kind::REPLY => {
-                let (token, message) = reply_in(body)?;
-                if let Some(node) = self.node()
-                    && node.take_reply(token, message) != Taken::Yes
-                {
-                    let mut counts = Counts::default();
-                    counts.unroutable(false);
-                    node.counters().add(&mut counts);
-                }
-            }
-            _ => return Err("a frame of an unknown kind"),
-        }
-        Ok(())
-    }
-
-    /// Handles a request. Slow ones run on the blocking thread pool.
-    fn asked(&self, from: u64, id: u64, matter: Option<RequestKind>, body: Bytes) {
-        let (Some(node), Some(runtime)) = (self.node(), self.runtime()) else {
-            return;
-        };
-        if matter == Some(RequestKind::Reply) {
-            let token = std::str::from_utf8(&body).ok();
-            let there = token.is_some_and(|t| node.reply_routes().find(t).is_some());
-            return self.answer(from, id, Some(vec![u8::from(there)]));
-        }
-        if matter == Some(RequestKind::Owner) {
-            let owner = body.first_chunk::<16>().map(|id| u128::from_le_bytes(*id));
-            let open = owner.is_some_and(|owner| node.connections().is_open(OwnerId(owner)));
-            return self.answer(from, id, Some(vec![u8::from(open)]));
-        }
-        if matter == Some(RequestKind::Alone) {
-            let mut alone = self.membership.alone.lock();
-            let too = alone.contains(&self.id());
-            alone.insert(from);
-            drop(alone);
-            return self.answer(from, id, Some(vec![u8::from(too)]));
-        }
-        if matter == Some(RequestKind::Deliver) {
-            // Deliver inline, so that replies keep their order.
-            let reply = reply_in(&body).ok();
-            let taken = reply.map(|(token, message)| node.take_reply(token, message));
-            return self.answer(from, id, taken.map(|taken| vec![taken as u8]));
-        }
-        let urgent = match matter {
-            Some(RequestKind::HowFar) => Some(self.how_far(from)),
-            Some(RequestKind::Clock) => Some(self.own_clock()),
-            Some(RequestKind::InUse) => Some(in_use_here(&node, &body)),
-            _ => None,
-        };
-        if let Some(said) = urgent {
-            let mut answer = id.to_le_bytes().to_vec();
-            answer.push(1);
-            answer.extend_from_slice(&said);
-            let link = self.peers().and_then(|p| p.link(from, Purpose::Session));
-            // A failure is ignored: the requester does not wait long for an urgent response.
-            let _ = link.map(|l| l.push(Lane::Urgent, kind::ANSWER, METADATA_GROUP as u16, answer));
-            return;
-        }
-        runtime.spawn_blocking(move || {
-            let answer = match matter {
-                Some(kind @ (RequestKind::Verb | RequestKind::Report)) => {
-                    only_look(|| node.handle_admin(kind, &body))
-                }
-                Some(RequestKind::Views) => Some(only_look(|| node.encode_views())),
-                Some(RequestKind::View) => only_look(|| node.encode_view(&body)),
-                Some(RequestKind::Command) => node.handle_admin(RequestKind::Command, &body),
-                Some(RequestKind::Check) => node.mirror().and_then(|m| m.answer_question(&body)),
-                Some(RequestKind::Spread) => node.mirror().and_then(|m| m.answer_spread()),
-                Some(
-                    RequestKind::Reply
-                    | RequestKind::Deliver
-                    | RequestKind::Owner
-                    | RequestKind::Alone
-                    | RequestKind::HowFar
-                    | RequestKind::Clock
-                    | RequestKind::InUse,
-                )
-                | None => None,
-            };
-            if let Some(mirror) = node.mirror() {
-                mirror.answer(from, id, answer);
-            }
-        });
-    }
-
-    fn answer(&self, to: u64, id: u64, answer: Option<Vec<u8>>) {
-        let answer = answer.filter(|bytes| bytes.len() <= ANSWER_BYTES_MAX);
-        let mut head = id.to_le_bytes().to_vec();
-        head.push(u8::from(answer.is_some()));
-        let tail = answer.map(Bytes::from);
-        self.push(to, kind::ANSWER, METADATA_GROUP, head, tail);
-    }
-}
-
-/// Encodes a direct reply for another node: `length u8, token`, and the message. Returns `None` if
-/// the token is too long.
-fn reply_parts(token: &str, message: &Message) -> Option<(Vec<u8>, Bytes)> {
-    let mut head = vec![u8::try_from(token.len()).ok()?];
-    head.extend_from_slice(token.as_bytes());
-    Some((head, Bytes::copy_from_slice(message.op_bytes())))
-}
-
-/// Decodes a direct reply into its token and message.
-fn reply_in(body: &Bytes) -> Result<(&str, Message), &'static str> {
-    const SHORT: &str = "a reply is too short";
-    let (length, rest) = body.split_first().ok_or(SHORT)?;
-    let (token, message) = rest.split_at_checked(usize::from(*length)).ok_or(SHORT)?;
-    let token = std::str::from_utf8(token).map_err(|_| "a token that is no text")?;
-    let entry = EntryBuf::shared(body.clone());
-    let start = body.len() - message.len();
-    let message = Message::in_buffer(&entry, start..body.len());
-    Ok((token, message.ok_or("a reply that is no message")?))
-}
-
-/// Builds the response to [`RequestKind::InUse`].
-fn in_use_here(node: &Node, names: &[u8]) -> Vec<u8> {
-    let names = serde_json::from_slice::<(String, String)>(names);
-    let in_use = names.map(|(user, vhost)| node.connections().in_use(&user, &vhost));
-    serde_json::to_vec(&in_use.unwrap_or_default()).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -11,8 +11,8 @@ use leveret_cluster::raft::types::node_of;
 use leveret_cluster::{GroupId, MIRRORED_TRANSIENT};
 
 use crate::cluster::ClusterNode;
-use crate::cluster::failure_detector::LOOK;
 use crate::cluster::rpc::RequestKind;
+use crate::cluster::tick::LOOK;
 
 /// How long an operator's request waits for one transfer before it re-evaluates the balance.
 const HANDED: Duration = Duration::from_secs(1);

@@ -12,7 +12,7 @@ use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::types::{MemberId, node_of};
 use parking_lot::Mutex;
 
-use super::ClusterNode;
+use crate::cluster::ClusterNode;
 use crate::cluster::rpc::frames::kind;
 
 /// How long a leader's report stays valid.

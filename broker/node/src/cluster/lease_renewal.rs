@@ -1,0 +1,118 @@
+//! Connects the metadata lease to the cluster runtime: polls the peers and answers their polls.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use leveret_cluster::peers::PeerState;
+use leveret_cluster::silence::SURE;
+use leveret_replication::proposals::Proposals;
+
+use crate::cluster::ClusterNode;
+use crate::cluster::rpc::RequestKind;
+use crate::metadata::lease::{Asking, ClusterView, Told};
+use crate::pending_reply::{Answer, PendingReply};
+
+impl ClusterView for ClusterNode {
+    fn id(&self) -> u64 {
+        self.id
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.now_ms()
+    }
+
+    fn others(&self) -> Vec<u64> {
+        self.peers
+            .get()
+            .map(|peers| peers.nodes())
+            .unwrap_or_default()
+    }
+
+    fn state(&self, node: u64) -> PeerState {
+        let peers = self.peers.get();
+        peers.map_or(PeerState::Unknown, |peers| peers.state(node).0)
+    }
+
+    fn boot(&self, node: u64) -> Option<u64> {
+        Some(self.peers.get()?.state(node).1?.boot)
+    }
+
+    fn reach(&self, node: u64) -> BTreeSet<u64> {
+        self.reach(node)
+    }
+
+    fn voters(&self) -> BTreeSet<u64> {
+        self.voters()
+    }
+
+    fn led_since(&self) -> Option<u64> {
+        self.metadata_leader()?;
+        let age = self.metadata.get()?.quorum_age()?;
+        (age < SURE).then_some(age.as_millis() as u64)
+    }
+
+    fn index(&self) -> &AtomicU64 {
+        &self.applied
+    }
+
+    fn proposals(&self) -> &Proposals {
+        self.proposals()
+    }
+}
+
+impl ClusterNode {
+    /// Whether the metadata lease is valid, so that messages may be routed by the local metadata.
+    #[inline]
+    pub fn knows_metadata(&self, now_ms: u64) -> bool {
+        self.fence.is_open(now_ms)
+    }
+
+    /// Returns an answer at once if the metadata lease is valid. Otherwise completes the pending
+    /// reply when the lease is restored.
+    pub fn await_metadata(&self, ticket: &Arc<PendingReply>) -> Option<Answer> {
+        self.fence.wait(self.now_ms(), ticket)
+    }
+
+    /// Encodes the response to a lease poll: `index u64, leads u8, memory u8, disk u8`. The last
+    /// two are this node's alarms, which a peer clears while it cannot reach this node.
+    pub(crate) fn how_far(&self, from: u64) -> Vec<u8> {
+        let told = Told::to(from, self);
+        let mut out = told.index.to_le_bytes().to_vec();
+        out.push(u8::from(told.leads));
+        let own = self.node();
+        let alarms = own.map(|node| (node.alarms().memory(), node.alarms().disk()));
+        let (memory, disk) = alarms.unwrap_or_default();
+        out.extend([u8::from(memory), u8::from(disk)]);
+        out
+    }
+
+    /// Polls the peers to renew the metadata lease.
+    pub(crate) fn keep_fence(self: &Arc<Self>) {
+        let (asking, nodes) = self.fence.ask(&**self);
+        for node in nodes {
+            self.ask_clock(node);
+            let mirror = Arc::clone(self);
+            let told = move |answer: Option<bytes::Bytes>| {
+                if let Some(answer) = answer {
+                    mirror.fence_answered(node, asking, &answer);
+                }
+            };
+            self.ask(node, RequestKind::HowFar, &[], Box::new(told));
+        }
+    }
+
+    fn fence_answered(&self, node: u64, asking: Asking, answer: &[u8]) {
+        let Some((index, [leads, memory, disk])) = answer.split_first_chunk::<8>() else {
+            return;
+        };
+        if let Some(own) = self.node() {
+            own.set_alarms_of(node, *memory == 1, *disk == 1);
+        }
+        let told = Told {
+            index: u64::from_le_bytes(*index),
+            leads: *leads == 1,
+        };
+        self.fence.heard(self, asking, node, told);
+    }
+}

@@ -1,0 +1,90 @@
+//! The inter-node listener and its TLS certificates.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use leveret_cluster::peers::Peers;
+use leveret_cluster::wire::tls::{Tls, TlsFiles};
+use leveret_config::{Config, ListenAddr, ListenHost, TcpOptions};
+
+/// Listens for peers on the configured address, or else on `port` of all interfaces.
+pub(crate) async fn listen_for_nodes(
+    config: &Config,
+    peers: &Peers,
+    port: u16,
+) -> Result<(), String> {
+    let address = config.cluster.listen.clone().unwrap_or(ListenAddr {
+        host: ListenHost::All,
+        port,
+    });
+    // The configured buffer sizes apply to client connections only.
+    let options = TcpOptions {
+        send_buffer_bytes: None,
+        receive_buffer_bytes: None,
+        ..config.net.tcp.clone()
+    };
+    let listeners = leveret_net::bind(&address, &options).await;
+    for listener in listeners.map_err(|e| format!("cluster.listen: {e}"))? {
+        peers.listen(listener);
+    }
+    Ok(())
+}
+
+/// Loads the inter-node TLS configuration, if any, and spawns the task that reloads its
+/// certificates. Call on a runtime.
+pub(crate) fn tls_between_nodes(config: &Config) -> Result<Option<Arc<Tls>>, String> {
+    let tls = &config.cluster.tls;
+    match (&tls.ca_file, &tls.cert_file, &tls.key_file) {
+        (None, None, None) => Ok(None),
+        (Some(ca), Some(cert), Some(key)) => {
+            let files = TlsFiles {
+                ca: ca.clone(),
+                cert: cert.clone(),
+                key: key.clone(),
+            };
+            let read = Arc::new(Tls::load(files).map_err(|e| e.to_string())?);
+            let interval = Duration::from_millis(config.tls.reload_interval_ms);
+            tokio::spawn(keep_certificates(Arc::downgrade(&read), interval));
+            Ok(Some(read))
+        }
+        _ => {
+            Err("cluster.ssl_options: cacertfile, certfile and keyfile belong together".to_owned())
+        }
+    }
+}
+
+/// Reloads the certificates when their files change, checked every `interval`, and on SIGHUP. Only
+/// new connections use them, so an expired certificate would show only at the next reconnect.
+async fn keep_certificates(tls: Weak<Tls>, interval: Duration) {
+    use tokio::signal::unix::{SignalKind, signal};
+    let Ok(mut hangup) = signal(SignalKind::hangup()) else {
+        return;
+    };
+    let mut failed = None;
+    loop {
+        let always = tokio::select! {
+            () = tokio::time::sleep(interval) => false,
+            _ = hangup.recv() => true,
+        };
+        let Some(reading) = tls.upgrade() else {
+            return;
+        };
+        let read = move || (always || reading.has_changed()).then(|| reading.reload());
+        match tokio::task::spawn_blocking(read).await {
+            Ok(None) => {}
+            Ok(Some(Ok(()))) => {
+                tracing::info!("read the certificates between nodes again");
+                failed = None;
+            }
+            Ok(Some(Err(error))) => {
+                let error = error.to_string();
+                // Every check retries, so log a repeated error only on SIGHUP.
+                if always || failed.as_ref() != Some(&error) {
+                    tracing::error!(%error, "the certificates between nodes stay as they were");
+                }
+                failed = Some(error);
+            }
+            Err(_) => return,
+        }
+    }
+}

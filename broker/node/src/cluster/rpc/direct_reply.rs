@@ -1,0 +1,48 @@
+//! Carries direct reply-to messages to the node of their consumer.
+
+use bytes::Bytes;
+use leveret_cluster::METADATA_GROUP;
+use leveret_queue::{EntryBuf, Message};
+
+use crate::cluster::ClusterNode;
+use crate::cluster::rpc::{RequestKind, Told, kind};
+
+impl ClusterNode {
+    /// Sends a direct reply to its consumer's node, without acknowledgement.
+    pub fn send_reply(&self, node: u64, token: &str, message: &Message) {
+        if let Some((head, body)) = reply_parts(token, message) {
+            self.push(node, kind::REPLY, METADATA_GROUP, head, Some(body));
+        }
+    }
+
+    /// Sends a direct reply to its consumer's node. The callback learns whether the consumer took
+    /// it.
+    pub fn deliver_reply(&self, node: u64, token: &str, message: &Message, told: Told) {
+        match reply_parts(token, message) {
+            Some((head, body)) => {
+                self.ask_with(node, RequestKind::Deliver, &head, Some(body), told)
+            }
+            None => told(None),
+        }
+    }
+}
+
+/// Encodes a direct reply for another node: `length u8, token`, and the message. Returns `None` if
+/// the token is too long.
+fn reply_parts(token: &str, message: &Message) -> Option<(Vec<u8>, Bytes)> {
+    let mut head = vec![u8::try_from(token.len()).ok()?];
+    head.extend_from_slice(token.as_bytes());
+    Some((head, Bytes::copy_from_slice(message.op_bytes())))
+}
+
+/// Decodes a direct reply into its token and message.
+pub(super) fn reply_in(body: &Bytes) -> Result<(&str, Message), &'static str> {
+    const SHORT: &str = "a reply is too short";
+    let (length, rest) = body.split_first().ok_or(SHORT)?;
+    let (token, message) = rest.split_at_checked(usize::from(*length)).ok_or(SHORT)?;
+    let token = std::str::from_utf8(token).map_err(|_| "a token that is no text")?;
+    let entry = EntryBuf::shared(body.clone());
+    let start = body.len() - message.len();
+    let message = Message::in_buffer(&entry, start..body.len());
+    Ok((token, message.ok_or("a reply that is no message")?))
+}

@@ -1,0 +1,418 @@
+//! [`ClusterNode`]: the state that the modules of the cluster runtime share, and its life cycle.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::{Duration, Instant};
+
+use leveret_cluster::peers::Peers;
+use leveret_cluster::raft::node::NodeGroup;
+use leveret_cluster::raft::types::member_id;
+use leveret_cluster::{GroupId, MIRRORED_DURABLE, MIRRORED_TRANSIENT};
+use leveret_queue::SessionId;
+use leveret_replication::leader::{GroupHost, MirrorGroup};
+use leveret_replication::proposals::{Carrier, Proposals};
+use leveret_replication::session::{Leader, Session, Transport};
+use leveret_topology::{Command, NodeInfo, Outcome, Refusal};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use crate::Node;
+use crate::cluster::compare::Compared;
+use crate::cluster::leadership::changes::Changes;
+use crate::cluster::rpc::Remote;
+use crate::cluster::rpc::transport::Wires;
+use crate::cluster::{clocks, lag, leadership};
+use crate::membership::Membership;
+use crate::membership::generations::{Generations, Slot};
+use crate::pending_reply::Orphans;
+
+/// Timeout for shutting down the Raft groups.
+const ENDS: Duration = Duration::from_secs(5);
+
+/// This node's part in one replicated queue group.
+pub struct Mirrored {
+    /// The replica's state, and the leader logic that runs while this node leads.
+    pub group: Arc<MirrorGroup>,
+    /// The group's Raft instance.
+    pub raft: Slot,
+    /// This node's session with the group's leader.
+    pub session: Arc<Session>,
+    /// Leader changes that this node observed.
+    pub(crate) changes: Changes,
+    /// The leader with which the session last reattached its consumers, and the connections that it
+    /// used.
+    pub(crate) via: Mutex<Option<(Leader, Via)>>,
+    /// End of the cached leader lease, in milliseconds since the runtime was created.
+    pub(crate) sure_until_ms: AtomicU64,
+}
+
+/// The numbers of the inbound connection from a leader and of the outbound connection to it.
+type Via = (u64, u64);
+
+impl Mirrored {
+    /// Clears the cached leader lease.
+    pub(crate) fn unsure(&self) {
+        self.sure_until_ms.store(0, Ordering::Relaxed);
+    }
+}
+
+/// The cluster runtime: all state that a cluster member has and a standalone node lacks.
+pub struct ClusterNode {
+    pub(crate) node: OnceLock<Weak<Node>>,
+    /// This node's id.
+    pub(crate) id: u64,
+    /// This process as peers identify it: node id and boot number.
+    pub(crate) session: SessionId,
+    /// Number of queue groups per durability class.
+    pub(crate) kinds: u32,
+    pub(crate) groups: Vec<Mirrored>,
+    pub(crate) metadata: OnceLock<Arc<NodeGroup>>,
+    pub(crate) proposals: Arc<Proposals>,
+    pub(crate) peers: OnceLock<Peers>,
+    /// State of membership changes.
+    pub(crate) membership: Membership,
+    /// Log epochs and group generations of the transient groups.
+    pub generations: Generations,
+    /// The term in which this node leads the metadata group and accepts commands; 0 otherwise.
+    pub(crate) leads_metadata: AtomicU64,
+    pub(crate) applied: AtomicU64,
+    /// When this node noticed that it cannot reach a majority; `None` while it can.
+    pub(crate) minority: Mutex<Option<Instant>>,
+    pub(crate) stalled: AtomicBool,
+    /// The lease that allows this node to route by its own metadata.
+    pub(crate) fence: crate::metadata::lease::Fence,
+    /// Clock offsets to the peers.
+    pub(crate) clocks: clocks::Clocks,
+    /// Members that lag far behind in a group's log.
+    pub(crate) behind: lag::Behind,
+    /// The outcome of recent leadership transfers, per target node.
+    pub(crate) takers: Mutex<leadership::balance::Takers>,
+    /// Consumers of this node that were attached but that no channel took over.
+    pub(crate) orphans: Arc<Orphans>,
+    /// Nodes whose frames were still being processed after they were declared lost.
+    pub(crate) heard_late: Mutex<BTreeSet<u64>>,
+    pub(crate) runtime: OnceLock<tokio::runtime::Handle>,
+    /// Requests to peers that await a response.
+    pub(crate) remote: Remote,
+    /// State of `check_mirrors`: the check counter and the recent metadata digests.
+    pub(crate) compared: Compared,
+    /// The local metadata has caught up with what the cluster had when this process joined.
+    pub(crate) ready: AtomicBool,
+    /// Raft refused a metadata command while this node led the metadata group.
+    pub(crate) refused: Arc<AtomicBool>,
+    /// This process is shutting down and is transferring its leaderships.
+    pub(crate) ends: AtomicBool,
+    /// When this node last failed to read a message that a follower needs.
+    pub(crate) unreadable: Mutex<Option<Instant>>,
+    /// The Raft groups are being shut down.
+    pub(crate) stopping: AtomicBool,
+    pub(crate) started: Instant,
+    /// Counter that numbers the `session` connections. `outbound` has the current number per peer.
+    pub(crate) connections: AtomicU64,
+    pub(crate) outbound: Mutex<BTreeMap<u64, u64>>,
+}
+
+impl std::fmt::Debug for ClusterNode {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "ClusterNode(node {})", self.id)
+    }
+}
+
+impl ClusterNode {
+    /// Creates the runtime without peers or running groups. `incarnation` is the boot number and
+    /// `kinds` the number of queue groups per durability class.
+    pub fn new(
+        id: u64,
+        incarnation: u64,
+        kinds: u32,
+        bodies: &Arc<leveret_replication::BodyStore>,
+    ) -> Arc<ClusterNode> {
+        let wires = Arc::new(Wires(OnceLock::new()));
+        let session = SessionId {
+            node: id,
+            incarnation,
+        };
+        let numbers = (0..kinds)
+            .map(|at| MIRRORED_DURABLE + at)
+            .chain((0..kinds).map(|at| MIRRORED_TRANSIENT + at));
+        let groups = numbers
+            .map(|number| Mirrored {
+                group: Arc::new(MirrorGroup::new(
+                    number,
+                    id,
+                    leveret_queue::Replica::new(),
+                    Arc::clone(bodies),
+                    Arc::clone(&wires) as Arc<dyn GroupHost>,
+                )),
+                raft: Slot::default(),
+                changes: Changes::default(),
+                via: Mutex::default(),
+                sure_until_ms: AtomicU64::new(0),
+                session: Arc::new(Session::new(
+                    session,
+                    number,
+                    Arc::clone(&wires) as Arc<dyn Transport>,
+                )),
+            })
+            .collect();
+        let mirror = Arc::new(ClusterNode {
+            node: OnceLock::new(),
+            id,
+            session,
+            kinds,
+            groups,
+            metadata: OnceLock::new(),
+            proposals: Arc::new(Proposals::new(
+                session,
+                Arc::clone(&wires) as Arc<dyn Carrier>,
+            )),
+            peers: OnceLock::new(),
+            membership: Membership::default(),
+            generations: Generations::default(),
+            leads_metadata: AtomicU64::new(0),
+            applied: AtomicU64::new(0),
+            minority: Mutex::new(Some(Instant::now())),
+            stalled: AtomicBool::new(false),
+            fence: crate::metadata::lease::Fence::default(),
+            clocks: clocks::Clocks::default(),
+            behind: lag::Behind::default(),
+            takers: Mutex::default(),
+            orphans: Arc::default(),
+            heard_late: Mutex::default(),
+            runtime: OnceLock::new(),
+            remote: Remote::default(),
+            compared: Compared::default(),
+            ready: AtomicBool::new(false),
+            refused: Arc::default(),
+            ends: AtomicBool::new(false),
+            unreadable: Mutex::default(),
+            stopping: AtomicBool::new(false),
+            started: Instant::now(),
+            connections: AtomicU64::new(0),
+            outbound: Mutex::default(),
+        });
+        // Cannot fail: this is the only place that sets it.
+        let _ = wires.0.set(Arc::downgrade(&mirror));
+        mirror
+    }
+
+    /// Number of queue groups per durability class.
+    pub(crate) fn queue_groups(&self) -> u8 {
+        u8::try_from(self.kinds).unwrap_or(u8::MAX)
+    }
+
+    /// Attaches the node and its peer connections.
+    pub fn begin(&self, node: &Arc<Node>, peers: Peers) {
+        // Cannot fail: startup calls this once.
+        let _ = self.node.set(Arc::downgrade(node));
+        let _ = self.peers.set(peers);
+        let _ = self.runtime.set(tokio::runtime::Handle::current());
+    }
+
+    /// Registers the running metadata group.
+    pub fn set_metadata(&self, raft: Arc<NodeGroup>) {
+        let _ = self.metadata.set(raft);
+    }
+
+    /// Spawns the background tasks that track leaders, peers and membership. Call once all groups
+    /// run.
+    pub fn follow(self: &Arc<Self>) {
+        for at in 0..self.groups.len() {
+            tokio::spawn(Arc::clone(self).follow_role(at));
+        }
+        tokio::spawn(Arc::clone(self).follow_metadata_role());
+        tokio::spawn(Arc::clone(self).follow_peers());
+        tokio::spawn(Arc::clone(self).look());
+        tokio::spawn(Arc::clone(self).keep_members());
+        tokio::spawn(Arc::clone(self).tell_those_alone());
+    }
+
+    /// Records that the local metadata has caught up with the cluster. Only then may this node lead
+    /// queue groups.
+    pub fn set_ready(&self) {
+        self.ready.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn node(&self) -> Option<Arc<Node>> {
+        self.node.get()?.upgrade()
+    }
+
+    pub(crate) fn peers(&self) -> Option<&Peers> {
+        self.peers.get()
+    }
+
+    pub(crate) fn runtime(&self) -> Option<&tokio::runtime::Handle> {
+        self.runtime.get()
+    }
+
+    pub(crate) fn remote(&self) -> &Remote {
+        &self.remote
+    }
+
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.node().map_or(0, |node| node.now_ms())
+    }
+
+    /// This node's id.
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
+    /// This process as the groups identify it: node id and boot number.
+    pub fn session_id(&self) -> SessionId {
+        self.session
+    }
+
+    /// The queue group with this id.
+    #[inline]
+    pub fn mirrored(&self, group: GroupId) -> Option<&Mirrored> {
+        let at = match group.checked_sub(MIRRORED_TRANSIENT) {
+            Some(at) => at.checked_add(self.kinds)?,
+            None => group.checked_sub(MIRRORED_DURABLE)?,
+        };
+        self.groups.get(at as usize)
+    }
+
+    /// All queue groups, the durable ones first.
+    pub fn groups(&self) -> &[Mirrored] {
+        &self.groups
+    }
+
+    /// This node's session with a group.
+    #[inline]
+    pub fn session(&self, group: GroupId) -> Option<&Arc<Session>> {
+        self.mirrored(group).map(|m| &m.session)
+    }
+
+    /// Chooses the group of a new queue from the hash of its name, within its durability class.
+    /// With `client_local`, prefers the groups that this node leads.
+    pub fn place(&self, hash: u64, durable: bool, client_local: bool) -> GroupId {
+        let first = if durable {
+            MIRRORED_DURABLE
+        } else {
+            MIRRORED_TRANSIENT
+        };
+        let kinds = self.kinds.max(1);
+        if client_local {
+            let groups = (first..first + kinds).filter_map(|group| self.mirrored(group));
+            let (own, others): (Vec<_>, Vec<_>) = groups.partition(|m| m.group.leads() > 0);
+            // A node that has just started leads few groups, and all queues of its clients would
+            // stay in those few. Prefer local groups only if this node has its share.
+            let mut led: BTreeMap<u64, usize> = BTreeMap::new();
+            for leader in others.iter().filter_map(|m| m.session.leader()) {
+                *led.entry(leader.node).or_default() += 1;
+            }
+            let has_share = led.values().all(|count| *count <= own.len() + 1);
+            let at = hash % own.len().max(1) as u64;
+            if let Some(mirrored) = own.get(at as usize).filter(|_| has_share) {
+                return mirrored.group.id();
+            }
+        }
+        first + (hash % u64::from(kinds)) as GroupId
+    }
+
+    /// Collects consumers that were attached but that no channel took over.
+    pub fn orphans(&self) -> &Arc<Orphans> {
+        &self.orphans
+    }
+
+    /// This node's pending metadata commands.
+    pub fn proposals(&self) -> &Proposals {
+        &self.proposals
+    }
+
+    /// Whether this node knows a leader for every group.
+    pub fn is_led(&self) -> bool {
+        let led = |m: &Mirrored| m.session.leader().is_some();
+        self.proposals.leader().is_some() && self.groups.iter().all(led)
+    }
+
+    /// Tells all queue groups that a node has started with a new boot number.
+    pub fn node_up(&self, life: SessionId) {
+        let now_ms = self.now_ms();
+        for mirrored in &self.groups {
+            mirrored.group.node_up(life, now_ms);
+        }
+    }
+
+    /// Tells all sessions that the clients were disconnected because this node is cut off.
+    pub fn clients_left(&self) {
+        for mirrored in &self.groups {
+            mirrored.session.clients_left();
+        }
+    }
+
+    /// The Raft instances that run on this node, the metadata group first.
+    pub fn rafts(&self) -> impl Iterator<Item = Arc<NodeGroup>> {
+        let queues = self.groups().iter().filter_map(|m| m.raft.get());
+        self.metadata.get().cloned().into_iter().chain(queues)
+    }
+
+    /// A node's name for messages, or `node <id>` if it is unknown.
+    pub fn name_of(&self, id: u64) -> String {
+        let node = self.node();
+        let known = node
+            .as_ref()
+            .and_then(|n| n.topology().node(id).map(|i| i.name.to_string()));
+        known.unwrap_or_else(|| format!("node {id}"))
+    }
+
+    /// The node with this name.
+    pub fn node_named(&self, name: &str) -> Option<NodeInfo> {
+        let node = self.node()?;
+        let topology = node.topology();
+        topology.nodes().find(|n| n.name == name).cloned()
+    }
+
+    /// Proposes a metadata command and waits for its outcome, up to the given timeout.
+    pub async fn propose(&self, command: &Command, patience: Duration) -> Result<Outcome, Refusal> {
+        let (tell, told) = oneshot::channel();
+        let told_once = move |result| {
+            // The caller may have timed out.
+            let _ = tell.send(result);
+        };
+        self.proposals().propose(command, Box::new(told_once));
+        match tokio::time::timeout(patience, told).await {
+            Ok(Ok(result)) => result,
+            _ => Err(Refusal::precondition("the cluster did not decide in time")),
+        }
+    }
+
+    /// Transfers this node's leaderships, then shuts down the groups and the peer connections.
+    pub async fn stop(&self) {
+        // Advertise the shutdown first, or a peer that now leads more groups would transfer one
+        // back.
+        self.ends.store(true, Ordering::Release);
+        self.say_reach(&self.up_nodes());
+        self.hand_over(|_| true).await;
+        // Wait until peers have taken over, so that sessions do not just see their leader vanish.
+        // Without peers, wait until this node's proposals are in its log.
+        let until = Instant::now() + Duration::from_secs(2);
+        let is_awaited = |m: &Mirrored| {
+            m.group.leads() > 0 && (self.up_nodes().len() > 1 || !m.group.is_quiet())
+        };
+        while self.groups.iter().any(is_awaited) && Instant::now() < until {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        self.stopping.store(true, Ordering::Release);
+        let ended = async {
+            for raft in self.groups.iter().filter_map(|m| m.raft.get()) {
+                raft.shutdown().await;
+            }
+            if let Some(metadata) = self.metadata.get() {
+                metadata.shutdown().await;
+            }
+        };
+        // The groups do not stop while the disk is stalled, and peers must not wait for this node.
+        let _ = tokio::time::timeout(ENDS, ended).await;
+        if let Some(peers) = self.peers.get() {
+            peers.stop().await;
+        }
+    }
+
+    /// The initial member ids of a group in which all of these nodes vote.
+    pub fn members(nodes: &[u64]) -> BTreeSet<u64> {
+        nodes.iter().map(|node| member_id(*node, 0)).collect()
+    }
+}

@@ -1,0 +1,155 @@
+//! Obtains this node's id, by forming a new cluster with the other initial members or by joining an
+//! existing one, and creates the cluster runtime.
+
+use std::sync::{Arc, OnceLock};
+
+use leveret_cluster::founding::driver::{Founded, Founding};
+use leveret_cluster::founding::{Founders, Waiting};
+use leveret_cluster::identity::Identity;
+use leveret_cluster::name::NodeAddress;
+use leveret_cluster::peers::{Handlers, Me, Peers, PeersConfig};
+use leveret_cluster::wire::hello::Cookie;
+use leveret_cluster::{METADATA_GROUP, Recovered};
+use leveret_config::Config;
+
+use crate::Node;
+use crate::cluster::ClusterNode;
+use crate::cluster::config::silence;
+use crate::cluster::listener::{listen_for_nodes, tls_between_nodes};
+use crate::cluster::start::Services;
+use crate::cluster::start::files::ClusterFiles;
+use crate::membership::ClusterHost;
+
+/// The bootstrap protocol of one process, and the handlers of its peer connections.
+pub(super) struct Bootstrap {
+    pub(super) services: Services,
+    /// The names of the initial members.
+    pub(super) names: Founders,
+    host: Arc<ClusterHost>,
+    founding: Arc<Founding>,
+    /// The boot number of this process.
+    boot: u64,
+}
+
+impl Bootstrap {
+    /// Allocates the boot number and prepares the protocol. `seeds` lists the nodes to contact.
+    pub(super) fn new(
+        node: &Arc<Node>,
+        files: &ClusterFiles,
+        identity: &Identity,
+        seeds: &[NodeAddress],
+        recovered: &Recovered,
+    ) -> Result<Bootstrap, String> {
+        let services = Services::default();
+        let host = Arc::new(ClusterHost {
+            initialised: recovered.has_raft(METADATA_GROUP),
+            disk: Arc::clone(&files.disk),
+            dir: files.dir.clone(),
+            mirror: OnceLock::new(),
+            node: Arc::downgrade(node),
+        });
+        let names = Founders::new(seeds.iter().map(|address| address.name.clone()))
+            .with_queue_groups(node.config().cluster.queue_groups);
+        let boot = files.next_boot(node.now_ms())?;
+        let founding = Arc::new(Founding::new(
+            identity.clone(),
+            names.clone(),
+            Arc::clone(&files.disk),
+            files.dir.clone(),
+            host.clone(),
+        ));
+        Ok(Bootstrap {
+            services,
+            names,
+            host,
+            founding,
+            boot,
+        })
+    }
+
+    /// How this process introduces itself to peers.
+    fn me(&self, identity: &Identity) -> Me {
+        Me {
+            cluster: identity.cluster,
+            node: identity.node,
+            incarnation: identity.incarnation,
+            boot: self.boot,
+            name: identity.name.clone(),
+        }
+    }
+
+    /// Starts to accept peer connections, on `port` unless the configuration names an address.
+    pub(super) async fn listen(
+        &self,
+        config: &Config,
+        identity: &Identity,
+        cookie: Cookie,
+        port: u16,
+    ) -> Result<Peers, String> {
+        let handlers = Handlers {
+            raft: self.services.raft.clone(),
+            session: self.services.session.clone(),
+            stream: self.services.raft.clone(),
+            founding: self.founding.clone(),
+            ..Handlers::default()
+        };
+        let mut peers = PeersConfig::new(self.me(identity), cookie);
+        let listen = config.cluster.listen.as_ref();
+        peers.port = Some(listen.map_or(port, |address| address.port));
+        peers.tls = tls_between_nodes(config)?;
+        peers.timing = leveret_cluster::peers::Timing::of(silence(config));
+        let peers = Peers::new(peers, handlers);
+        listen_for_nodes(config, &peers, port).await?;
+        Ok(peers)
+    }
+
+    /// Waits until this node belongs to a cluster, and returns its identity there.
+    pub(super) async fn find_cluster(
+        &self,
+        node: &Node,
+        peers: &Peers,
+        own: &NodeAddress,
+        seeds: &[NodeAddress],
+    ) -> Result<Identity, String> {
+        let founded = self
+            .founding
+            .found(peers, own, seeds, |why| {
+                match why.ends_by_itself() {
+                    true => tracing::info!("waiting for the cluster: {why}"),
+                    false => tracing::warn!("waiting for the cluster: {why}"),
+                }
+                match why {
+                    Waiting::Unreachable(_) => node.set_founders_missing(why.to_string()),
+                    _ => node.set_waiting(Some(why.to_string())),
+                }
+            })
+            .await
+            .map_err(|e| e.to_string())?;
+        let (Founded::TakePart(identity) | Founded::Initialise(identity, _)) = founded;
+        peers.set_me(self.me(&identity));
+        Ok(identity)
+    }
+
+    /// Creates the cluster runtime, and hands it to the node and to the connection handlers.
+    pub(super) fn create_runtime(&self, node: &Node, identity: &Identity) -> Arc<ClusterNode> {
+        if identity.queue_groups != node.config().cluster.queue_groups {
+            tracing::warn!(
+                "cluster.queue_groups is {}, as the cluster was founded with, whatever is configured",
+                identity.queue_groups
+            );
+        }
+        let kinds = identity.queue_groups.into();
+        let mirror = ClusterNode::new(identity.node, self.boot, kinds, node.bodies());
+        node.set_mirror(Arc::clone(&mirror));
+        node.set_waiting(Some("it waits for a majority of the cluster".to_owned()));
+        // Cannot fail: this is the only place that sets them.
+        let _ = self.services.session.0.set(Arc::clone(&mirror));
+        let _ = self.host.mirror.set(Arc::clone(&mirror));
+        mirror
+    }
+
+    /// Records in the identity file that this node has completed its first start as a member.
+    pub(super) async fn mark_member(&self) -> Result<(), String> {
+        self.founding.mark_member().await.map_err(|e| e.to_string())
+    }
+}

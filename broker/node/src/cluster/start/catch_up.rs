@@ -1,0 +1,157 @@
+//! The waits between starting the groups and serving clients: for the metadata, for leaders, and
+//! for the default user and virtual host.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_cluster::identity::{Identity, Phase};
+use leveret_cluster::name::NodeAddress;
+use leveret_cluster::peers::Peer;
+use leveret_cluster::raft::group::Role;
+use leveret_protocol::ReplyCode;
+use leveret_topology::{Command, NodeUp};
+
+use crate::Node;
+use crate::cluster::ClusterNode;
+
+/// Poll interval during startup.
+const LOOK: Duration = Duration::from_millis(20);
+/// How long the first initial member has to create the default user and virtual host. It waits for
+/// leaders before it does so.
+const FIRST_CONTENT: Duration = Duration::from_secs(10);
+
+/// Proposes `NodeUp` and waits until it is applied here, which means that the local metadata has
+/// caught up. `known` lists the members that this node knows.
+///
+/// # Errors
+/// Returns an error if the cluster refuses the node or has removed it.
+pub async fn join_in(
+    node: &Arc<Node>,
+    identity: &Identity,
+    own: &NodeAddress,
+    known: &[Peer],
+) -> Result<(), String> {
+    let Some(mirror) = node.mirror().cloned() else {
+        return Ok(());
+    };
+    // Any initial member may be the first to come up, so each one sends the full list.
+    let founders = known.iter().filter(|_| identity.phase == Phase::Planned);
+    let founders = founders.map(|peer| (peer.node, peer.address.name.as_str().into()));
+    let up = Command::NodeUp(NodeUp {
+        node: mirror.id(),
+        name: node.name().into(),
+        incarnation: mirror.session_id().incarnation,
+        disk: identity.incarnation,
+        address: own.to_string().as_str().into(),
+        epoch: mirror.generations.epoch(),
+        founders: founders.collect(),
+    });
+    let refused = Arc::new(parking_lot::Mutex::new(None));
+    // Once this command is applied here, so is everything that was committed before it.
+    let say = || {
+        let (proposals, told) = (mirror.proposals(), Arc::clone(&refused));
+        proposals.propose(&up, Box::new(move |result| *told.lock() = result.err()));
+    };
+    say();
+    let mut said_ms = 0;
+    loop {
+        let there = {
+            let topology = node.topology();
+            let known = topology.node(mirror.id());
+            known.is_some_and(|n| n.up && n.incarnation == mirror.session_id().incarnation)
+        };
+        if there {
+            break;
+        }
+        let refusal = refused.lock().take();
+        match refusal {
+            // A snapshot replaced the metadata, and the command's outcome is unknown. Propose it
+            // again.
+            Some(refusal) if refusal.reply_code == ReplyCode::InternalError => say(),
+            Some(refusal) => {
+                let reason = refusal.text;
+                return Err(format!("the cluster refuses this node: {reason}"));
+            }
+            None => {}
+        }
+        if mirror.was_forgotten() {
+            return Err(crate::membership::FORGOTTEN.to_owned());
+        }
+        said_ms += LOOK.as_millis() as u64;
+        if said_ms.is_multiple_of(5000) {
+            tracing::info!("waiting for a majority of the cluster");
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+    Ok(())
+}
+
+/// Waits up to 5 s for all groups to have a leader, so that the first clients need not wait for an
+/// election.
+pub(super) async fn see_leaders(mirror: &ClusterNode) {
+    let patience = tokio::time::Instant::now() + Duration::from_secs(5);
+    while tokio::time::Instant::now() < patience {
+        let led = |m: &crate::cluster::Mirrored| {
+            let role = m.raft.get().map(|r| r.role());
+            matches!(role, Some(Role::Leading { .. } | Role::Following { .. }))
+                && m.session.leader().is_some()
+        };
+        if mirror.groups().iter().all(led) {
+            break;
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+}
+
+/// Waits for the first initial member to create the default user and virtual host. Returns `true`
+/// on timeout: that member has failed, and this node must create them.
+async fn misses_first_content(node: &Node, patience: Duration) -> bool {
+    let until = tokio::time::Instant::now() + patience;
+    while node.lacks_first_content() {
+        if tokio::time::Instant::now() >= until {
+            return true;
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+    false
+}
+
+/// Makes sure that the default user and virtual host exist before this node serves clients and
+/// operators. `is_first`: this node initialised the groups, so it creates them without waiting.
+pub(super) async fn ensure_defaults(
+    node: &Arc<Node>,
+    identity: &Identity,
+    is_first: bool,
+) -> Result<(), String> {
+    let first = is_first
+        || (identity.phase == Phase::Planned && misses_first_content(node, FIRST_CONTENT).await);
+    let settling = Arc::clone(node);
+    tokio::task::spawn_blocking(move || settling.settle_in_cluster(first))
+        .await
+        .map_err(|e| e.to_string())?
+        .map_err(|e| e.to_string())?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use leveret_config::Config;
+
+    use super::*;
+
+    /// Otherwise nobody can log in if the first member is killed, and no virtual host is created if
+    /// a user is added through another node before the first member checks.
+    #[tokio::test]
+    async fn initial_member_detects_missing_default_definitions() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let config = |name: &str| {
+            let mut config = Config::default();
+            config.node.data_dir = dir.path().join(name);
+            config
+        };
+        let (full, _) = Node::start(config("full"), 1 << 30).expect("a node alone");
+        assert!(!misses_first_content(&full, Duration::ZERO).await);
+        let (empty, ..) = Node::start_member(config("empty"), 1 << 30).expect("one of a cluster");
+        assert!(misses_first_content(&empty, Duration::ZERO).await);
+    }
+}

@@ -1,0 +1,125 @@
+//! The files in the `cluster` folder of the data directory that startup reads: identity, boot
+//! number, address book and power-loss record.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use leveret_cluster::founding::Founders;
+use leveret_cluster::identity::{Identity, Phase};
+use leveret_cluster::name::{NodeAddress, NodeName};
+use leveret_cluster::peers::Peer;
+use leveret_cluster::power::Power;
+use leveret_cluster::raft::types::epoch_of;
+use leveret_cluster::{GROUPS_END, METADATA_GROUP, MIRRORED_TRANSIENT, Recovered, address_book};
+use leveret_storage::disk::{Disk, RealDisk};
+
+use crate::Node;
+use crate::cluster::start::ran_alone;
+use crate::membership::force_standalone;
+
+/// Overrides the system's boot id, for tests. A node that starts with a different boot id assumes
+/// that the machine lost power.
+const BOOT_ID_VARIABLE: &str = "LEVERET_BOOT_ID";
+
+/// The `cluster` folder of the data directory.
+pub(super) struct ClusterFiles {
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) dir: PathBuf,
+}
+
+impl ClusterFiles {
+    /// Creates the folder if it is missing.
+    pub(super) fn create(data_dir: &Path) -> Result<ClusterFiles, String> {
+        let files = ClusterFiles {
+            disk: Arc::new(RealDisk),
+            dir: data_dir.join("cluster"),
+        };
+        files
+            .disk
+            .create_dir_all(&files.dir)
+            .map_err(|e| files.error(e))?;
+        Ok(files)
+    }
+
+    fn error(&self, error: impl std::fmt::Display) -> String {
+        format!("{}: {error}", self.dir.display())
+    }
+
+    /// Opens or creates this node's identity, and checks that the data can be a member's. `fresh`
+    /// says that the store was empty. Also returns whether a forced standalone recovery is in
+    /// progress.
+    pub(super) fn open_identity(
+        &self,
+        node: &Node,
+        name: &NodeName,
+        fresh: bool,
+        recovered: &mut Recovered,
+    ) -> Result<(Identity, bool), String> {
+        let (disk, dir) = (&*self.disk, &self.dir);
+        let journal = node.store().journal().uuid();
+        let mut identity = Identity::open(disk, dir, name, journal).map_err(|e| e.to_string())?;
+        let is_forced = force_standalone::begin(disk, dir, &mut identity, node.store(), recovered)?;
+        if identity.phase == Phase::Candidate && !fresh {
+            return Err(ran_alone(&node.config().node.data_dir));
+        }
+        if identity.phase == Phase::Candidate && recovered.has_raft(METADATA_GROUP) {
+            // The node would be admitted but could not take part, which would block later
+            // membership changes.
+            return Err(format!(
+                "{}: the file `identity` is missing, which says whose data these are: put it back, or start with an empty folder",
+                dir.display()
+            ));
+        }
+        Ok((identity, is_forced))
+    }
+
+    /// Allocates the boot number of this process.
+    pub(super) fn next_boot(&self, now_ms: u64) -> Result<u64, String> {
+        leveret_cluster::boot::next(&*self.disk, &self.dir, now_ms).map_err(|e| self.error(e))
+    }
+
+    /// The members in the address book or, if there is none yet, the initial members.
+    pub(super) fn known_members(
+        &self,
+        names: &Founders,
+        addresses: &[NodeAddress],
+    ) -> Result<Vec<Peer>, String> {
+        // Initial members are numbered from 1 in the order of their names.
+        let numbered = (1..).zip(names.names()).filter_map(|(node, name)| {
+            let address = addresses.iter().find(|a| a.name == *name)?.clone();
+            Some(Peer {
+                node,
+                incarnation: None,
+                address,
+            })
+        });
+        let known = address_book::read(&*self.disk, &self.dir).map_err(|e| self.error(e))?;
+        Ok(known.unwrap_or_else(|| numbered.collect()))
+    }
+
+    /// Opens the power-loss record, which starts a new log epoch if the machine rebooted without a
+    /// clean shutdown of this node.
+    pub(super) fn open_power(&self, recovered: &Recovered) -> Result<Power, String> {
+        let found =
+            (MIRRORED_TRANSIENT..GROUPS_END).filter_map(|group| recovered.raft_member(group));
+        let found = found.map(epoch_of).max();
+        let power = Power::open(Arc::clone(&self.disk), &self.dir, &boot_id(), found)
+            .map_err(|e| self.error(e))?;
+        if power.lost() {
+            tracing::warn!(
+                epoch = power.epoch(),
+                "the machine started again since this node ran: what it did not wait for the disk with is learned from the others"
+            );
+        }
+        Ok(power)
+    }
+}
+
+/// The machine's boot id, which changes with every reboot. Empty if the system provides none.
+fn boot_id() -> Vec<u8> {
+    if let Some(told) = std::env::var_os(BOOT_ID_VARIABLE) {
+        return told.into_encoded_bytes();
+    }
+    let told = std::fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    told.trim_ascii().to_vec()
+}

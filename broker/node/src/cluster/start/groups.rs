@@ -1,0 +1,91 @@
+//! Starts this node's Raft groups.
+
+use std::sync::Arc;
+
+use leveret_cluster::peers::Peers;
+use leveret_cluster::raft::network::{Network, NetworkConfig, RaftService};
+use leveret_cluster::raft::node::start_group;
+use leveret_cluster::raft::types::generation_of;
+use leveret_cluster::{METADATA_GROUP, Recovered};
+
+use crate::Node;
+use crate::cluster::config::config_of;
+use crate::cluster::{ClusterNode, SessionService};
+use crate::membership::generations;
+use crate::metadata::replicated::MetadataMachine;
+
+/// The cluster's members at startup.
+#[derive(Debug, Clone)]
+pub struct Members {
+    /// The ids of all nodes, including this one.
+    pub nodes: Vec<u64>,
+    /// The cluster is new, and this node must initialise the groups.
+    pub new: bool,
+}
+
+/// The handlers of peer connections. They are created first, because `Peers` needs them.
+#[derive(Default)]
+pub struct Services {
+    /// Handles `raft` and `stream` connections.
+    pub raft: Arc<RaftService>,
+    /// Handles `session` connections.
+    pub session: Arc<SessionService>,
+}
+
+/// Starts the metadata group and the queue groups, and initialises them in a new cluster.
+///
+/// # Errors
+/// Returns an error if a group cannot be started.
+pub async fn start(
+    node: &Arc<Node>,
+    peers: Peers,
+    services: &Services,
+    mut recovered: Recovered,
+    members: &Members,
+) -> Result<(), String> {
+    let mirror = Arc::clone(node.mirror().ok_or("this node is alone")?);
+    mirror.begin(node, peers.clone());
+    let me = mirror.own_member(METADATA_GROUP, 0);
+    let rate = NetworkConfig {
+        snapshot_bytes_per_second: node.config().cluster.catch_up_bytes_per_second,
+        ..NetworkConfig::default()
+    };
+    let network = Network::new(peers, rate);
+    let metadata = start_group(
+        config_of(node, METADATA_GROUP, me),
+        Arc::clone(node.store()),
+        recovered.take_raft(METADATA_GROUP),
+        Box::new(MetadataMachine::new(node)),
+        network.group(METADATA_GROUP, me),
+    )
+    .await
+    .map_err(|e| e.to_string())?;
+    services.raft.add(metadata.clone());
+    mirror.set_metadata(Arc::clone(&metadata));
+    let first = ClusterNode::members(&members.nodes);
+    mirror
+        .generations
+        .connect(network.clone(), Arc::clone(&services.raft));
+    for mirrored in mirror.groups() {
+        let id = mirrored.group.id();
+        let found = recovered.take_raft(id);
+        // The local metadata may be older than the group's log.
+        let begun = found.index.member().map_or(0, generation_of);
+        let known = generations::generation(&node.topology(), id);
+        let me = mirror.own_member(id, begun.max(known));
+        mirror
+            .run_group(node, mirrored, me, found, &network, &services.raft)
+            .await?;
+    }
+    if members.new {
+        // A group that already has a log refuses, which only means that this is not its first
+        // start.
+        let _ = metadata.initialize(first.clone()).await;
+        for mirrored in mirror.groups() {
+            if let Some(raft) = mirrored.raft.get() {
+                let _ = raft.initialize(first.clone()).await;
+            }
+        }
+    }
+    Ok(())
+}

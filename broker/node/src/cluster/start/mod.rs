@@ -1,0 +1,208 @@
+//! Starts a cluster member: connects its peers, starts its groups, and waits until it may serve.
+
+mod bootstrap;
+mod catch_up;
+mod files;
+mod groups;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use leveret_cluster::identity::{Identity, Phase};
+use leveret_cluster::name::{NodeAddress, NodeName};
+use leveret_cluster::wire::hello::Cookie;
+use leveret_cluster::{OpenError, Recovered};
+use leveret_config::Config;
+use leveret_storage::JournalError;
+use leveret_storage::disk::RealDisk;
+
+use crate::cluster::config::{PORT_DEFAULT, founders};
+use crate::membership::{Places, force_standalone};
+use crate::{Node, Presence, StartError, StartReport};
+use bootstrap::Bootstrap;
+use catch_up::{ensure_defaults, see_leaders};
+use files::ClusterFiles;
+
+pub use catch_up::join_in;
+pub use groups::{Members, Services, start};
+
+fn ran_alone(data_dir: &Path) -> String {
+    format!(
+        "{} has the data of a node that ran alone: they do not become a cluster's; start with an empty folder",
+        data_dir.display()
+    )
+}
+
+/// Explains why a member's store did not open. A standalone node's data cannot be replayed in
+/// cluster mode, and must not be reported as damaged.
+fn not_opened(data_dir: &Path, error: &StartError) -> String {
+    let is_strange = matches!(
+        error,
+        StartError::Open(
+            OpenError::Restore { .. } | OpenError::Journal(JournalError::Replay { .. })
+        )
+    );
+    // A cluster member writes its identity before anything else.
+    match Identity::read(&RealDisk, &data_dir.join("cluster")) {
+        Ok(None) if is_strange => ran_alone(data_dir),
+        _ => error.to_string(),
+    }
+}
+
+/// The inputs for bootstrapping or joining a cluster.
+pub struct Member {
+    node: Arc<Node>,
+    fresh: bool,
+    recovered: Recovered,
+    configured: Vec<NodeAddress>,
+    told: Vec<NodeAddress>,
+    cookie: Cookie,
+}
+
+impl Member {
+    /// Opens the store of a node that is configured as a cluster member. `told` lists the nodes to
+    /// contact if the configuration names none.
+    ///
+    /// # Errors
+    /// The cluster settings are invalid, or the store cannot be opened.
+    pub fn open(
+        config: Config,
+        memory_bytes: u64,
+        told: Vec<NodeAddress>,
+        presence: Presence,
+        validator: crate::admin::ParameterValidator,
+    ) -> Result<(Member, StartReport), String> {
+        let configured = founders(&config)?;
+        let cookie = match &config.cluster.cookie_file {
+            Some(path) => Cookie::load(path).map_err(|e| e.to_string())?,
+            None => return Err("cluster.cookie_file: a cluster needs a secret".to_owned()),
+        };
+        let data_dir = config.node.data_dir.clone();
+        let (mut node, report, recovered) =
+            Node::start_member(config, memory_bytes).map_err(|e| not_opened(&data_dir, &e))?;
+        node.set_parameter_validator(validator);
+        let node = Arc::new(node);
+        node.away().set(presence);
+        node.set_waiting(Some("it looks for its cluster".to_owned()));
+        let member = Member {
+            node,
+            fresh: report.fresh,
+            recovered,
+            configured,
+            told,
+            cookie,
+        };
+        Ok((member, report))
+    }
+
+    /// The node that is starting.
+    pub fn node(&self) -> &Arc<Node> {
+        &self.node
+    }
+
+    /// Bootstraps or joins the cluster, starts the groups, and waits until the node may serve.
+    ///
+    /// # Errors
+    /// Returns the reason why the node cannot take part in its cluster.
+    pub async fn take_part(self) -> Result<(), String> {
+        let Member {
+            node,
+            fresh,
+            mut recovered,
+            configured,
+            told,
+            cookie,
+        } = self;
+        let seeds = match configured.is_empty() {
+            true => told,
+            false => configured.clone(),
+        };
+        let name = NodeName::parse(node.name()).map_err(|e| e.to_string())?;
+        let own = own_address(node.config(), &name, &seeds);
+        let files = ClusterFiles::create(&node.config().node.data_dir)?;
+        let (identity, is_forced) = files.open_identity(&node, &name, fresh, &mut recovered)?;
+
+        let bootstrap = Bootstrap::new(&node, &files, &identity, &seeds, &recovered)?;
+        let peers = bootstrap
+            .listen(node.config(), &identity, cookie, own.port)
+            .await?;
+        let identity = bootstrap.find_cluster(&node, &peers, &own, &seeds).await?;
+        let known = files.known_members(&bootstrap.names, &seeds)?;
+        let members = Members {
+            nodes: known.iter().map(|peer| peer.node).collect(),
+            // Only node 1 of a new cluster initialises the groups. All others have a log or
+            // replicate it.
+            new: identity.node == 1 && identity.phase == Phase::Planned,
+        };
+        // From here on, only a clean shutdown shows that nothing was lost. So this comes after the
+        // earlier steps that can fail.
+        let power = files.open_power(&recovered)?;
+
+        let mirror = bootstrap.create_runtime(&node, &identity);
+        let places = Places {
+            disk: Arc::clone(&files.disk),
+            dir: files.dir.clone(),
+            configured,
+            known: known.clone(),
+        };
+        mirror.membership.begin(places, identity.clone());
+        mirror.generations.begin(power);
+        start(
+            &node,
+            peers.clone(),
+            &bootstrap.services,
+            recovered,
+            &members,
+        )
+        .await?;
+        mirror.membership.connect(&peers, &known);
+        mirror.follow();
+        tracing::info!(
+            node = identity.node,
+            "member of the cluster; waiting for the others"
+        );
+
+        join_in(&node, &identity, &own, &known).await?;
+        if is_forced {
+            force_standalone::forget_others(&mirror, &*files.disk, &files.dir).await?;
+        }
+        mirror.set_ready();
+        see_leaders(&mirror).await;
+        ensure_defaults(&node, &identity, members.new).await?;
+        bootstrap.mark_member().await
+    }
+}
+
+/// This node's inter-node address. A node that is not among `seeds` joins the listed nodes, and
+/// derives its address from its name.
+fn own_address(config: &Config, name: &NodeName, seeds: &[NodeAddress]) -> NodeAddress {
+    let listed = seeds.iter().find(|address| address.name == *name);
+    let listen = config.cluster.listen.as_ref();
+    listed.cloned().unwrap_or_else(|| NodeAddress {
+        host: name.host().trim_matches(['[', ']']).to_owned(),
+        port: listen.map_or(PORT_DEFAULT, |address| address.port),
+        name: name.clone(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn standalone_data_is_reported_as_such_not_as_damaged() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let mut config = Config::default();
+        config.node.data_dir = dir.path().to_owned();
+        let begin = || Node::start_member(config.clone(), 1 << 30);
+        for has_checkpoint in [false, true] {
+            let (alone, _) = Node::start(config.clone(), 1 << 30).expect("a node alone");
+            if has_checkpoint {
+                alone.checkpoint().expect("written");
+            }
+            drop(alone);
+            let error = begin().expect_err("no data of a cluster's");
+            assert_eq!(not_opened(dir.path(), &error), ran_alone(dir.path()));
+        }
+    }
+}

@@ -1,0 +1,286 @@
+//! Tests of the cluster runtime that need no running Raft group.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use futures_util::future::BoxFuture;
+use leveret_cluster::name::{NodeAddress, NodeName};
+use leveret_cluster::peers::{
+    Handler, Handlers, Inbound, Link, Me, Nobody, Peer, Peers, PeersConfig,
+};
+use leveret_cluster::wire::frame::{Frame, Header};
+use leveret_cluster::wire::hello::Cookie;
+use leveret_cluster::wire::sender::Lane;
+use leveret_cluster::{METADATA_GROUP, MIRRORED_DURABLE};
+use leveret_queue::SessionId;
+use leveret_replication::BodyStore;
+use leveret_replication::leader::{Beginning, MirrorGroup};
+use leveret_replication::message::FromLeader;
+use leveret_replication::session::Leader;
+use leveret_storage::disk::sim::SimDisk;
+use leveret_storage::{Journal, JournalConfig, Location};
+use leveret_topology::{Command, NodeDown, Outcome};
+use parking_lot::Mutex;
+use tokio::net::TcpListener;
+
+use crate::cluster::reachability::THROUGH_ANOTHER;
+use crate::cluster::rpc::frames::kind;
+use crate::cluster::{ClusterNode, SessionService};
+
+/// The runtime of node 1, without a `Node` or peers.
+fn mirror() -> Arc<ClusterNode> {
+    mirror_of(1)
+}
+
+/// The runtime of node 1 with the given number of groups per durability class.
+fn mirror_of(kinds: u32) -> Arc<ClusterNode> {
+    let config = JournalConfig {
+        segment_size_bytes: 1 << 20,
+        ..JournalConfig::new(std::path::Path::new("data"))
+    };
+    let disk = Arc::new(SimDisk::new());
+    let opened = Journal::open_manual(config, disk, Box::new(|_| ()), Location::ZERO, &mut |_| {
+        Ok(())
+    });
+    let (journal, _) = opened.expect("an empty journal");
+    let bodies = BodyStore::new(
+        journal.clone(),
+        journal,
+        Arc::default(),
+        1 << 20,
+        Box::new(|error| panic!("{error}")),
+    );
+    ClusterNode::new(1, 5, kinds, &Arc::new(bodies))
+}
+
+fn lead(group: &MirrorGroup) {
+    let beginning = Beginning {
+        term: 1,
+        queues: Vec::new(),
+        metadata: 0,
+        formed: 0,
+        lives: Vec::new(),
+        up: Vec::new(),
+        end: leveret_queue::Location(0),
+        now_ms: 0,
+    };
+    group.lead(beginning, BTreeSet::new);
+}
+
+/// No peer can take over its groups, so it must not wait out the two-second transfer timeout.
+#[tokio::test]
+async fn last_node_stops_without_delay() {
+    let mirror = mirror();
+    lead(&mirror.groups()[0].group);
+    let began = Instant::now();
+    mirror.stop().await;
+    assert!(began.elapsed() < Duration::from_secs(1));
+}
+
+/// With a remote leader, each message costs an extra wakeup on both nodes.
+#[test]
+fn client_local_placement_prefers_groups_led_here() {
+    let mirror = mirror_of(8);
+    let places = |client_local| {
+        let place = |hash| mirror.place(hash, true, client_local);
+        (0..100).map(place).collect::<BTreeSet<_>>()
+    };
+    assert_eq!(places(true).len(), 8, "it leads nothing");
+    let led = &mirror.groups()[3].group;
+    lead(led);
+    assert_eq!(places(true), BTreeSet::from([led.id()]));
+    assert_eq!(places(false).len(), 8);
+    let (node, term, era) = (2, 1, 1);
+    for mirrored in &mirror.groups()[..3] {
+        mirror.led_by(mirrored.group.id(), Leader { node, term, era }, 1);
+    }
+    assert_eq!(places(true).len(), 8, "it has just started");
+}
+
+/// Sends the first frame of a `session` connection.
+struct Greets;
+
+impl Handler for Greets {
+    fn serve(self: Arc<Self>, inbound: Inbound) -> BoxFuture<'static, ()> {
+        Arc::new(Nobody).serve(inbound)
+    }
+
+    fn connected(&self, link: &Link) {
+        let index = 9_u64.to_le_bytes().to_vec();
+        let pushed = link.push(Lane::Bulk, kind::APPLIED, METADATA_GROUP as u16, index);
+        pushed.expect("a new connection");
+    }
+}
+
+/// Responses that a peer sends without a connection to this node are lost, and a publisher may
+/// be waiting for one.
+#[tokio::test]
+async fn new_inbound_connection_fails_earlier_requests() {
+    let name = |node| NodeName::parse(&format!("n{node}@127.0.0.1")).expect("a name");
+    let config = |node| {
+        let me = Me {
+            cluster: [7; 16],
+            node,
+            incarnation: node,
+            boot: node,
+            name: name(node),
+        };
+        PeersConfig::new(me, Cookie::new("a secret"))
+    };
+    let service = Arc::new(SessionService::default());
+    let mirror = mirror();
+    service.0.set(Arc::clone(&mirror)).expect("set once");
+    let handlers = Handlers {
+        session: service,
+        ..Handlers::default()
+    };
+    let here = Peers::new(config(1), handlers);
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let port = listener.local_addr().expect("an address").port();
+    here.listen(listener);
+    let peer = |node, port| Peer {
+        node,
+        incarnation: Some(node),
+        address: NodeAddress {
+            name: name(node),
+            host: "127.0.0.1".into(),
+            port,
+        },
+    };
+    // Node 2 is a known peer, but dialling it fails.
+    here.set_peers([peer(2, 1)]);
+    let (tell, told) = tokio::sync::oneshot::channel();
+    let heard = Box::new(move |answer| {
+        let _ = tell.send(answer);
+    });
+    mirror.remote.open(2, heard).ok().expect("room");
+    let handlers = Handlers {
+        session: Arc::new(Greets),
+        ..Handlers::default()
+    };
+    let there = Peers::new(config(2), handlers);
+    there.set_peers([peer(1, port)]);
+    let answer = tokio::time::timeout(Duration::from_secs(20), told).await;
+    assert_eq!(answer.expect("an end"), Ok(None));
+    there.stop().await;
+    here.stop().await;
+}
+
+/// A paused leader may answer an old query late. A node that followed it would never get its
+/// declarations answered, because the real leader does not announce itself again.
+#[test]
+fn announcement_of_earlier_leader_is_ignored() {
+    let mirror = mirror();
+    let leader = |node, term| Leader { node, term, era: 1 };
+    let known = |group| match mirror.session(group) {
+        Some(session) => session.leader(),
+        None => mirror.proposals.leader(),
+    };
+    for group in [METADATA_GROUP, MIRRORED_DURABLE] {
+        mirror.led_by(group, leader(3, 5), 1);
+        mirror.lost(3);
+        mirror.led_by(group, leader(2, 4), 2);
+        assert_eq!(known(group), None);
+        mirror.led_by(group, leader(3, 5), 1);
+        assert_eq!(known(group), Some(leader(3, 5)));
+    }
+}
+
+/// If the later leader's frames were dropped, deliveries and confirms would stall until the
+/// next election.
+#[test]
+fn leader_frames_are_accepted_after_racing_announcements() {
+    let mirror = mirror();
+    let mirrored = mirror.mirrored(MIRRORED_DURABLE).expect("a group");
+    let leader = |node, term| Leader { node, term, era: 1 };
+    mirror.led_by(MIRRORED_DURABLE, leader(2, 6), 2);
+    // Simulates another thread that passed the check for an earlier leader just before.
+    *mirrored.via.lock() = Some((leader(3, 5), (3, 0)));
+    let session = SessionId {
+        node: 2,
+        incarnation: 7,
+    };
+    let header = Header {
+        kind: kind::DOWN,
+        group: MIRRORED_DURABLE as u16,
+        ..Header::default()
+    };
+    let head = [6, 1, mirror.session_id().incarnation];
+    let mut body: Vec<u8> = head.into_iter().flat_map(u64::to_le_bytes).collect();
+    FromLeader::NotLeading.encode(&mut body);
+    let body = body.into();
+    mirror
+        .take(session, 2, &Frame { header, body })
+        .expect("a frame");
+    assert_eq!(mirrored.session.leader(), None);
+}
+
+/// Its groups would be leaderless for a second after its exit, or until its metadata caught up.
+#[test]
+fn starting_or_stopping_node_declines_leadership() {
+    let mirror = mirror();
+    let told = || mirror.told_of(&BTreeSet::from([1, 2]));
+    assert_eq!(told(), [1 | THROUGH_ANOTHER, 2]);
+    mirror.set_ready();
+    assert_eq!(told(), [1, 2]);
+    mirror.ends.store(true, Ordering::Release);
+    assert_eq!(told(), [1 | THROUGH_ANOTHER, 2]);
+}
+
+/// After the transfer it leads the fewest groups, so balancing would return the group every
+/// second.
+#[tokio::test]
+async fn node_with_unreadable_message_declines_leadership() {
+    let mirror = mirror();
+    mirror.set_ready();
+    let told = || mirror.told_of(&BTreeSet::from([1]));
+    mirror.leave_unreadable().await;
+    assert_eq!(told(), [1]);
+    let group = &mirror.groups()[0].group;
+    // A failing disk is slow: the read error arrives after another node has taken over.
+    group.cannot_send("a damaged record");
+    mirror.leave_unreadable().await;
+    assert_eq!(told(), [1]);
+    lead(group);
+    assert!(!group.is_unreadable());
+    group.cannot_send("a damaged record");
+    mirror.leave_unreadable().await;
+    group.step_down();
+    mirror.leave_unreadable().await;
+    assert_eq!(told(), [1 | THROUGH_ANOTHER]);
+}
+
+#[test]
+fn late_frame_of_lost_node_does_not_block_metadata_changes() {
+    let mirror = mirror();
+    let told = Arc::new(Mutex::new(false));
+    let tell = Arc::clone(&told);
+    let command = Command::NodeDown(NodeDown {
+        node: 3,
+        incarnation: 1,
+    });
+    mirror
+        .proposals
+        .propose(&command, Box::new(move |_| *tell.lock() = true));
+    mirror.lost(2);
+    let session = SessionId {
+        node: 2,
+        incarnation: 7,
+    };
+    let header = Header {
+        kind: kind::APPLIED,
+        ..Header::default()
+    };
+    let body = 9_u64.to_le_bytes().to_vec().into();
+    let frame = Frame { header, body };
+    mirror.take(session, 1, &frame).expect("a frame");
+    mirror.heard_out(2);
+    let outcome = Ok(Outcome::default());
+    mirror
+        .proposals
+        .applied(10, mirror.session_id(), 1, outcome);
+    assert!(*told.lock());
+    assert!(mirror.heard_late.lock().contains(&2));
+}

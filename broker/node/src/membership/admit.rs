@@ -1,0 +1,180 @@
+//! Admits joining nodes, and answers the bootstrap requests of other nodes.
+
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use leveret_cluster::address_book;
+use leveret_cluster::founding::Member;
+use leveret_cluster::founding::driver::Host;
+use leveret_cluster::founding::message::{Joined, Joiner};
+use leveret_cluster::name::NodeName;
+use leveret_cluster::peers::Peer;
+use leveret_storage::disk::Disk;
+use leveret_topology::{AdmitNode, Command, NodeState, Topology};
+
+use crate::admin::handle_external;
+use crate::cluster::ClusterNode;
+use crate::{Node, Presence};
+
+/// Timeout for committing a joining node's admission.
+const ADMIT: Duration = Duration::from_secs(20);
+/// The highest node id. A connection id has 16 bits for its node.
+const NODE_MAX: u64 = u16::MAX as u64;
+
+impl ClusterNode {
+    /// Admits a joining node. On success the node is in the metadata.
+    pub async fn admit(&self, joiner: Joiner) -> Result<Joined, String> {
+        if !self.ready.load(Ordering::Acquire) {
+            return Err("the member that was asked is not there yet itself".into());
+        }
+        if let Some(reason) = self.minority() {
+            return Err(reason);
+        }
+        // If this is the last member, it is about to delete the cluster, and the joining node would
+        // be left alone in it.
+        if self.membership.leaves.load(Ordering::SeqCst) {
+            return Err("the member that was asked leaves itself".into());
+        }
+        let name = joiner.address.name.as_str();
+        loop {
+            let node = self.node().ok_or("the node stops")?;
+            let id = {
+                let topology = node.topology();
+                let known = topology.nodes().find(|n| n.name == name);
+                if let Some(known) = known
+                    && known.disk == joiner.incarnation
+                    && known.state != NodeState::Leaving
+                {
+                    return self.joined(&topology, known.id);
+                }
+                topology.last_node() + 1
+            };
+            if id > NODE_MAX {
+                return Err("all ids of nodes were given".into());
+            }
+            let admit = Command::AdmitNode(AdmitNode {
+                node: id,
+                name: name.into(),
+                address: joiner.address.to_string().as_str().into(),
+                disk: joiner.incarnation,
+            });
+            match self.propose(&admit, ADMIT).await {
+                Ok(_) => tracing::info!(node = id, name, "let into the cluster"),
+                Err(refusal) if refusal.text.starts_with("the id ") => {}
+                Err(refusal) => return Err(refusal.text),
+            }
+        }
+    }
+
+    fn joined(&self, topology: &Topology, node: u64) -> Result<Joined, String> {
+        let cluster = self.peers.get().ok_or("the node starts")?.me().cluster;
+        let mut joined = Joined {
+            cluster,
+            queue_groups: self.queue_groups(),
+            node,
+            members: Vec::new(),
+            places: Vec::new(),
+        };
+        for peer in self.membership.peers(topology) {
+            joined.members.push(Member {
+                node: peer.node,
+                name: peer.address.name,
+                incarnation: peer.incarnation.unwrap_or(0),
+            });
+            joined.places.push((peer.address.host, peer.address.port));
+        }
+        Ok(joined)
+    }
+}
+
+/// Answers bootstrap and join requests from other nodes, before and after this node is a member
+/// itself.
+pub struct ClusterHost {
+    /// Whether this node has a log of the metadata group.
+    pub initialised: bool,
+    /// The disk that holds the address book.
+    pub disk: Arc<dyn Disk>,
+    /// The `cluster` folder of the data directory.
+    pub dir: PathBuf,
+    /// The cluster runtime, set once this node has its id.
+    pub mirror: OnceLock<Arc<ClusterNode>>,
+    /// This node.
+    pub node: Weak<Node>,
+}
+
+impl Host for ClusterHost {
+    fn members(&self) -> Vec<Member> {
+        let Some(mirror) = self.mirror.get() else {
+            return Vec::new();
+        };
+        let Some(node) = mirror.node() else {
+            return Vec::new();
+        };
+        let topology = node.topology();
+        let named = topology.nodes().filter_map(|node| {
+            Some(Member {
+                node: node.id,
+                name: NodeName::parse(&node.name).ok()?,
+                incarnation: node.disk,
+            })
+        });
+        named.collect()
+    }
+
+    fn initialised(&self) -> bool {
+        self.initialised
+    }
+
+    fn may_join(&self) -> bool {
+        let node = self.node.upgrade();
+        node.is_some_and(|node| node.away().presence() != Presence::Stopped)
+    }
+
+    fn admits(&self) -> Result<(), String> {
+        // Refuse only when cut off: a node that has just started will reach its peers shortly.
+        let cut_off = self.mirror.get().filter(|mirror| mirror.is_cut_off());
+        match cut_off.and_then(|mirror| mirror.minority()) {
+            Some(reason) => Err(reason),
+            None => Ok(()),
+        }
+    }
+
+    fn admit(&self, joiner: Joiner) -> BoxFuture<'static, Result<Joined, String>> {
+        let mirror = self.mirror.get().cloned();
+        Box::pin(async move {
+            match mirror {
+                Some(mirror) => mirror.admit(joiner).await,
+                None => Err("the member that was asked is not there yet itself".to_owned()),
+            }
+        })
+    }
+
+    fn joined(&self, joined: &Joined) -> Result<(), String> {
+        let peers: Vec<Peer> = joined
+            .addresses()
+            .map(|(member, address)| Peer {
+                node: member.node,
+                incarnation: Some(member.incarnation).filter(|i| *i > 0),
+                address,
+            })
+            .collect();
+        address_book::write(&*self.disk, &self.dir, &peers).map_err(|e| e.to_string())
+    }
+
+    fn command(&self, command: Bytes) -> BoxFuture<'static, Result<Vec<u8>, String>> {
+        Box::pin(handle_external(self.node.clone(), command))
+    }
+
+    fn forgotten(&self, node: u64, incarnation: u64) -> bool {
+        let Some(node_here) = self.mirror.get().and_then(|m| m.node()) else {
+            return false;
+        };
+        let topology = node_here.topology();
+        let known = topology.forgotten_node(node);
+        known.is_some_and(|n| n.disk == 0 || n.disk == incarnation)
+    }
+}

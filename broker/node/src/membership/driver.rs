@@ -1,0 +1,179 @@
+//! The task that carries out the membership plan.
+//!
+//! Each group's leader moves its own group towards the target
+//! ([`leveret_cluster::raft::reconcile`]), and the metadata leader commits the end of the change
+//! once all groups have reached it. A new leader resumes from the metadata and the groups'
+//! configurations, so a leader change loses nothing.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use leveret_cluster::METADATA_GROUP;
+use leveret_cluster::peers::Peer;
+use leveret_cluster::raft::group::Role;
+use leveret_cluster::raft::reconcile::Step;
+use leveret_cluster::raft::types::node_of;
+use leveret_cluster::silence::FENCE;
+use leveret_topology::{Command, Topology};
+use parking_lot::Mutex;
+
+use crate::cluster::ClusterNode;
+use crate::lives_up;
+use crate::membership::plan::{finished, keeps_metadata, next_learner, wanted};
+
+/// Interval at which the groups are reconciled when no change is signalled.
+pub(super) const LOOK: Duration = Duration::from_millis(250);
+/// Retry interval for the command that ends a membership change.
+const AGAIN: Duration = Duration::from_secs(3);
+/// Retry interval for writing the address book.
+const WRITE_AGAIN: Duration = Duration::from_secs(10);
+/// Interval at which a node without a majority asks whether it was removed.
+const ASK: Duration = Duration::from_secs(2);
+/// Pause in a group after a leadership transfer or a failed step.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// The last membership command proposed, kept to rate-limit retries.
+#[derive(Default)]
+pub(super) struct Proposed(Mutex<Option<(Command, Instant)>>);
+
+impl Proposed {
+    fn is_new(&self, command: &Command) -> bool {
+        let mut last = self.0.lock();
+        let known = |(seen, at): &(Command, Instant)| seen == command && at.elapsed() < AGAIN;
+        let new = !last.as_ref().is_some_and(known);
+        if new {
+            *last = Some((command.clone(), Instant::now()));
+        }
+        new
+    }
+}
+
+impl ClusterNode {
+    /// Notifies the queue groups and the membership driver that the nodes in the metadata may have
+    /// changed.
+    pub fn nodes_changed(&self) {
+        if let Some(node) = self.node() {
+            let up = lives_up(&node.topology());
+            for mirrored in self.groups() {
+                mirrored.group.nodes_up(up.clone(), self.now_ms());
+            }
+        }
+        self.membership.changed();
+    }
+
+    /// The membership driver: keeps the peer list, the address book and each group's members in
+    /// line with the metadata.
+    pub async fn keep_members(self: Arc<Self>) {
+        let mut told: Option<Vec<Peer>> = None;
+        let mut written: Option<Vec<Peer>> = None;
+        let mut failed: Option<Instant> = None;
+        let (mut asked, mut gave) = (Instant::now(), Instant::now());
+        loop {
+            let waited = tokio::time::timeout(LOOK, self.membership.changed.notified());
+            let _ = waited.await;
+            let Some(node) = self.node() else { return };
+            let (peers, forgotten) = {
+                let topology = node.topology();
+                let gone: BTreeSet<u64> = topology.forgotten_nodes().map(|n| n.id).collect();
+                (self.membership.known(&topology), gone)
+            };
+            if forgotten.contains(&self.id()) {
+                self.is_forgotten();
+            }
+            let drained = self.is_drained_node(self.id());
+            self.membership.drained.store(drained, Ordering::Release);
+            if self.leads_nothing(self.id()) && gave.elapsed() >= PAUSE {
+                gave = Instant::now();
+                self.give_away().await;
+            }
+            if told.as_ref() != Some(&peers) {
+                self.tell_peers(&peers, forgotten, told.as_deref().unwrap_or_default());
+                told = Some(peers.clone());
+            }
+            if written.as_ref() != Some(&peers)
+                && failed.is_none_or(|at| at.elapsed() >= WRITE_AGAIN)
+            {
+                match self.write_peers(peers.clone()).await {
+                    true => (written, failed) = (Some(peers), None),
+                    false => failed = Some(Instant::now()),
+                }
+            }
+            self.follow_generations();
+            self.drive();
+            if self.without_majority() >= FENCE && asked.elapsed() >= ASK {
+                asked = Instant::now();
+                self.ask_whether_forgotten().await;
+            }
+        }
+    }
+
+    /// Takes the next reconciliation step in each group that this node leads.
+    fn drive(self: &Arc<Self>) {
+        let Some(node) = self.node() else { return };
+        let up = self.up_nodes();
+        let topology = node.topology();
+        for raft in self.rafts() {
+            if !matches!(raft.role(), Role::Leading { .. }) {
+                continue;
+            }
+            let members: Vec<u64> = raft.membership().nodes().map(|(id, ())| *id).collect();
+            let wanted = wanted(&topology, raft.group(), members.into_iter());
+            let mut step = raft.next_step(&wanted);
+            let group = raft.group();
+            if let (Step::Remove(member), METADATA_GROUP) = (step, group) {
+                let queues = self.groups().iter().filter_map(|m| m.raft.get());
+                let queues = queues.map(|queues| queues.membership());
+                let node = node_of(member);
+                if up.contains(&node) && keeps_metadata(&topology, node, queues) {
+                    step = Step::Wait;
+                }
+            }
+            if matches!(step, Step::Done | Step::Wait) {
+                let present = raft.committed_membership();
+                let present = present.filter(|_| group == METADATA_GROUP);
+                match present.and_then(|present| next_learner(&topology, &present)) {
+                    Some(member) => step = Step::Add(member),
+                    None => continue,
+                }
+            }
+            if !self.membership.busy.lock().insert(group) {
+                continue;
+            }
+            let this = Arc::clone(self);
+            tokio::spawn(async move {
+                tracing::info!(group, ?step, "members change");
+                let taken = raft.take_step(step).await;
+                if let Err(error) = &taken {
+                    tracing::debug!(group, ?step, %error, "membership: later again");
+                }
+                if taken.is_err() || matches!(step, Step::HandOver(_)) {
+                    tokio::time::sleep(PAUSE).await;
+                }
+                this.membership.busy.lock().remove(&group);
+                this.membership.changed();
+            });
+        }
+        let command = self.finished(&topology);
+        drop(topology);
+        if let Some(command) = command
+            && self.membership.proposed.is_new(&command)
+        {
+            node.propose_quietly(&command);
+        }
+    }
+
+    /// On the metadata leader, the command that ends the current change once all groups have
+    /// completed it.
+    fn finished(&self, topology: &Topology) -> Option<Command> {
+        if self.leads_metadata.load(Ordering::Acquire) == 0 {
+            return None;
+        }
+        let groups = self.rafts();
+        finished(
+            topology,
+            groups.map(|r| (r.group(), r.committed_membership())),
+        )
+    }
+}

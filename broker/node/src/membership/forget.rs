@@ -1,0 +1,114 @@
+//! Removes nodes from the cluster (`forget_cluster_node`), and detects this node's own removal.
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use leveret_cluster::founding::driver::is_forgotten;
+use leveret_cluster::name::NodeAddress;
+use leveret_topology::{ChangeNode, Command, NodeState};
+
+use crate::cluster::ClusterNode;
+use crate::membership::driver::LOOK;
+use crate::membership::plan::current;
+
+/// The error with which a node stops when it learns that it was removed.
+pub const FORGOTTEN: &str = "this node was removed from the cluster (forget_cluster_node): it may join again with an empty data folder";
+
+impl ClusterNode {
+    /// Removes a node for good and waits until no group has it. Blocks: do not call on a runtime
+    /// thread.
+    ///
+    /// # Errors
+    /// Returns the reason for a refusal, or what the removal still waits for at the timeout.
+    pub fn forget(&self, name: &str, patience: Duration) -> Result<(), String> {
+        let node = self.node().ok_or("the node stops")?;
+        let known = self.node_named(name);
+        let known = known.ok_or_else(|| format!("{name} is no member of this cluster"))?;
+        if known.id == self.id() {
+            return Err(format!(
+                "{name} cannot remove itself: use another member of the cluster"
+            ));
+        }
+        self.may_go(known.id, name)?;
+        let forget = Command::ForgetNode(ChangeNode { node: known.id });
+        node.propose_and_wait(&forget)
+            .map_err(|refusal| refusal.text)?;
+        let until = Instant::now() + patience;
+        while node.topology().node(known.id).is_some() {
+            if Instant::now() >= until {
+                let under_way = current(&node.topology()).map(|n| (n.name.clone(), n.state));
+                return Err(match under_way {
+                    Some((other, NodeState::Joining)) => format!(
+                        "{name} goes when {other} has joined: start that node, or forget it too"
+                    ),
+                    _ => format!("{name} is being removed; the groups have not all let it go yet"),
+                });
+            }
+            std::thread::sleep(LOOK / 5);
+        }
+        Ok(())
+    }
+
+    /// Checks that the remaining voters have a reachable majority without node `id`.
+    ///
+    /// # Errors
+    /// Returns an error that names the missing nodes.
+    pub(crate) fn may_go(&self, id: u64, name: &str) -> Result<(), String> {
+        if let Some(reason) = self.minority() {
+            return Err(reason);
+        }
+        let (up, mut stay) = (self.up_nodes(), self.voters());
+        stay.remove(&id);
+        if stay.intersection(&up).count() * 2 <= stay.len() {
+            let missing = stay.difference(&up).map(|id| self.name_of(*id));
+            let missing: Vec<String> = missing.collect();
+            return Err(format!(
+                "without {name} the cluster would have {} nodes and no majority of them is there: start {} first",
+                stay.len(),
+                missing.join(", ")
+            ));
+        }
+        Ok(())
+    }
+
+    /// Asks the known members whether this node was removed, which would explain why none is
+    /// reachable.
+    pub(crate) async fn ask_whether_forgotten(&self) {
+        let (Some(peers), Some(identity), Some(places), Some(node)) = (
+            self.peers.get(),
+            self.membership.identity.get(),
+            self.membership.places.get(),
+            self.node(),
+        ) else {
+            return;
+        };
+        let known = self.membership.known(&node.topology());
+        let mut addresses: Vec<NodeAddress> = known.into_iter().map(|p| p.address).collect();
+        addresses.extend(places.configured.iter().cloned());
+        if is_forgotten(peers, identity, &addresses).await {
+            self.is_forgotten();
+        }
+    }
+
+    pub(super) fn is_forgotten(&self) {
+        // `SeqCst` pairs with `leave`, which accesses the two flags in the opposite order.
+        if !self.membership.forgotten.swap(true, Ordering::SeqCst)
+            && !self.membership.leaves.load(Ordering::SeqCst)
+        {
+            self.end_forgotten();
+        }
+    }
+
+    /// Stops this node because it was removed from its cluster.
+    pub fn end_forgotten(&self) {
+        if let Some(node) = self.node() {
+            tracing::error!("{FORGOTTEN}");
+            node.stop().now(FORGOTTEN);
+        }
+    }
+
+    /// Whether this node was removed from its cluster.
+    pub fn was_forgotten(&self) -> bool {
+        self.membership.forgotten.load(Ordering::SeqCst)
+    }
+}

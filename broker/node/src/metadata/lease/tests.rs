@@ -1,0 +1,190 @@
+//! Tests of the metadata lease.
+
+use leveret_queue::SessionId;
+
+use super::*;
+use crate::pending_reply::Question;
+use leveret_replication::proposals::Carrier;
+use leveret_replication::session::Leader;
+
+const FENCE_MS: u64 = FENCE.as_millis() as u64;
+
+fn voters() -> BTreeSet<u64> {
+    BTreeSet::from([1, 2, 3])
+}
+
+/// A response with the index that the local metadata has.
+fn said(node: u64, asked_ms: u64) -> HowFar {
+    let index = 7;
+    HowFar {
+        node,
+        asked_ms,
+        index,
+    }
+}
+
+#[test]
+fn majority_renews_lease_but_only_leader_restores_it() {
+    let (fence, applied) = (Fence::default(), AtomicU64::new(7));
+    let voters = voters();
+    let me = (1, &voters);
+    fence.answered(me, said(2, 10_000), 7, 10_001);
+    assert!(!fence.is_open(10_001));
+    fence.led(10_000, 7, &applied);
+    assert!(fence.is_open(10_001) && fence.is_open(9_999 + FENCE_MS));
+    assert!(!fence.is_open(10_000 + FENCE_MS));
+    fence.answered(me, said(2, 10_500), 7, 10_501);
+    assert!(fence.is_open(10_499 + FENCE_MS));
+    // The process was paused. No number of follower responses restores the expired lease.
+    let later = 20_000;
+    fence.answered(me, said(2, 10_600), 7, later);
+    assert!(!fence.is_waited_for(&[2, 3], later));
+    fence.answered(me, said(2, later), 7, later);
+    assert!(fence.is_waited_for(&[2], later) && !fence.is_waited_for(&[2, 3], later));
+    fence.answered(me, said(3, later), 7, later);
+    assert!(fence.is_waited_for(&[2, 3], later) && !fence.is_open(later));
+}
+
+#[test]
+fn one_peer_of_five_nodes_does_not_renew_lease() {
+    let fence = Fence::default();
+    let voters: BTreeSet<u64> = (1..=5).collect();
+    let me = (1, &voters);
+    fence.led(10_000, 0, &AtomicU64::new(0));
+    fence.answered(me, said(2, 10_500), 7, 10_501);
+    assert!(!fence.is_open(10_000 + FENCE_MS));
+    fence.answered(me, said(5, 10_400), 7, 10_501);
+    assert!(fence.is_open(10_399 + FENCE_MS) && !fence.is_open(10_400 + FENCE_MS));
+}
+
+/// Only one peer is reachable. What it learned from the third node must be applied here too.
+#[test]
+fn lease_is_not_renewed_until_peer_index_is_applied() {
+    let fence = Fence::default();
+    let voters = voters();
+    let me = (1, &voters);
+    fence.led(10_000, 0, &AtomicU64::new(0));
+    fence.answered(me, said(2, 10_500), 6, 10_501);
+    assert!(!fence.is_open(10_000 + FENCE_MS));
+    let nothing_new = HowFar {
+        index: 9,
+        ..said(2, 10_600)
+    };
+    fence.answered(me, nothing_new, 8, 10_601);
+    assert!(fence.is_open(10_499 + FENCE_MS) && !fence.is_open(10_500 + FENCE_MS));
+}
+
+#[test]
+fn lease_is_not_restored_until_leader_index_is_applied() {
+    let (fence, applied) = (Fence::default(), AtomicU64::new(7));
+    let ticket = PendingReply::new(Question::Metadata, Arc::default());
+    assert!(fence.wait(10_000, &ticket).is_none());
+    fence.led(10_000, 9, &applied);
+    fence.applied(8);
+    assert!(!fence.is_open(10_001) && !ticket.is_answered());
+    fence.applied(9);
+    assert!(fence.is_open(10_001) && ticket.is_answered());
+    assert!(fence.wait(10_001, &ticket).is_some());
+}
+
+#[test]
+fn pending_replies_of_closed_connections_are_swept() {
+    let fence = Fence::default();
+    let ticket = || PendingReply::new(Question::Metadata, Arc::default());
+    let open: Vec<_> = (0..3000).map(|_| ticket()).collect();
+    for waits in &open {
+        assert!(fence.wait(10_000, waits).is_none());
+        assert!(fence.wait(10_000, &ticket()).is_none());
+    }
+    let waiting = fence.inner.lock().waiting.len();
+    assert!((3000..6000).contains(&waiting), "{waiting}");
+    fence.led(10_000, 0, &AtomicU64::new(0));
+    assert!(open.iter().all(|waits| waits.is_answered()));
+}
+
+/// The view of node 1, which cannot reach node 3. Node 2 can.
+struct Seen {
+    now_ms: u64,
+    second: PeerState,
+    index: AtomicU64,
+    proposals: Proposals,
+}
+
+struct Nowhere;
+
+impl Carrier for Nowhere {
+    fn carry(&self, _: Leader, _: bytes::Bytes) {}
+}
+
+impl ClusterView for Seen {
+    fn id(&self) -> u64 {
+        1
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    fn others(&self) -> Vec<u64> {
+        vec![2, 3]
+    }
+
+    fn state(&self, node: u64) -> PeerState {
+        match node {
+            2 => self.second,
+            _ => PeerState::Silent,
+        }
+    }
+
+    fn boot(&self, node: u64) -> Option<u64> {
+        Some(node)
+    }
+
+    fn reach(&self, _: u64) -> BTreeSet<u64> {
+        voters()
+    }
+
+    fn voters(&self) -> BTreeSet<u64> {
+        voters()
+    }
+
+    fn led_since(&self) -> Option<u64> {
+        None
+    }
+
+    fn index(&self) -> &AtomicU64 {
+        &self.index
+    }
+
+    fn proposals(&self) -> &Proposals {
+        &self.proposals
+    }
+}
+
+/// Simulation seed 2007. The last response of the exited node keeps the third node's lease
+/// valid for a while.
+#[test]
+fn changes_wait_for_lease_granted_by_exited_node() {
+    let session = SessionId {
+        node: 1,
+        incarnation: 1,
+    };
+    let mut seen = Seen {
+        now_ms: 10_000,
+        second: PeerState::Up,
+        index: AtomicU64::new(7),
+        proposals: Proposals::new(session, Arc::new(Nowhere)),
+    };
+    let mut past = Past::default();
+    past.count_unheard(&seen);
+    (seen.now_ms, seen.second) = (10_050, PeerState::Gone);
+    seen.index.store(8, Ordering::Relaxed);
+    assert!(!is_given_up(&seen, 3));
+    past.count_unheard(&seen);
+    seen.now_ms += FENCE_MS;
+    past.count_unheard(&seen);
+    assert!(!seen.proposals.is_everywhere(8));
+    seen.now_ms += 1;
+    past.count_unheard(&seen);
+    assert!(seen.proposals.is_everywhere(8));
+}
