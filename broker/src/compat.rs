@@ -16,27 +16,27 @@ pub mod connection {
     pub use leveret_amqp::connection::{Connection, OUTPUT_BYTES_MAX, Peer, Reading, name};
 
     pub mod batch {
-        pub use leveret_amqp::connection::batch::{
+        pub use leveret_node::publisher::{
             Batch, Confirmed, ENTRY_BYTES_MAX, GroupBatch, InSession, Mark,
         };
     }
 
     pub mod confirms {
-        pub use leveret_amqp::connection::confirms::{Confirms, Pending};
         pub use leveret_node::InFlightBudget as Sharers;
+        pub use leveret_node::publisher::{Confirms, Pending};
     }
 
     pub mod core {
-        pub use leveret_amqp::connection::core::{Core, Fault, Hold};
+        pub use leveret_amqp::connection::{Core, Fault, Hold};
         pub use leveret_node::auth::Principal as Session;
     }
 
     pub mod replies {
-        pub use leveret_amqp::connection::replies::SentReply;
+        pub use leveret_node::publisher::SentReply;
     }
 
     pub mod routes {
-        pub use leveret_amqp::connection::routes::RouteCache;
+        pub use leveret_amqp::connection::RouteCache;
         pub use leveret_node::Route;
     }
 }

@@ -241,7 +241,7 @@ fn nothing_goes_to_another_consumer_of_a_connection_that_is_lost() {
         wire.send(channel, consume("q", tag, true));
         wire.expect("basic.consume-ok");
     }
-    wire.connection.lost("the test is over");
+    wire.connection.abort("the test is over");
     assert_eq!(wire.connection.reading(), Reading::Over);
     // Again: there is nothing left to give back.
     wire.connection.release();
@@ -267,7 +267,7 @@ fn exclusive_queues_go_with_their_connection() {
     other.send(1, exclusive());
     assert!(text(&other.expect("channel.close")).starts_with("RESOURCE_LOCKED"));
     other.send(1, ChannelCloseOk {});
-    wire.connection.lost("the test says so");
+    wire.connection.abort("the test says so");
     other.open_channel(1);
     other.send(1, exclusive());
     other.expect("queue.declare-ok");
@@ -294,7 +294,7 @@ fn output_that_is_not_taken_stops_the_input() {
     assert_eq!(wire.connection.reading(), Reading::No);
     assert!(wire.output_len() < OUTPUT_BYTES_MAX + BODY + (64 << 10));
     assert!(
-        wire.connection.take_waited(),
+        wire.connection.take_input_deferred(),
         "there is more to be looked at"
     );
     wire.stuck = false;
@@ -352,7 +352,7 @@ fn what_is_left_for_a_closed_channel_holds_up_no_other() {
         ["basic.deliver", "basic.deliver", "channel.close-ok"]
     );
     // Nobody wakes the task for another turn.
-    wire.connection.turn();
+    wire.connection.poll();
     wire.take_output();
     assert_eq!(bodies(&wire.came()), [&b"x"[..]]);
 }
@@ -410,7 +410,7 @@ fn an_alarm_stops_a_connection_at_its_first_publish() {
     wire.turn();
     wire.expect("connection.unblocked");
     assert!(
-        wire.connection.take_waited(),
+        wire.connection.take_input_deferred(),
         "there is more to be looked at"
     );
     assert_eq!(wire.expect("basic.get-ok").body, b"x");
@@ -625,7 +625,7 @@ fn garbage_ends_the_connection_and_nothing_else() {
         }
         let mut wire = Wire::accepted(&node);
         wire.send_raw(&bytes);
-        wire.connection.lost("the test is over");
+        wire.connection.abort("the test is over");
     }
     assert!(node.connections().is_empty());
     Wire::open(&node).open_channel(1);

@@ -92,6 +92,49 @@ impl Node {
     }
 }
 
+/// Former method names of the publisher's types.
+mod publisher {
+    use leveret_cluster::GroupId;
+    use leveret_queue::SettleRange;
+    use leveret_storage::Location;
+
+    use crate::publisher::{Batch, Confirms, GroupBatch, Mark};
+
+    #[doc(hidden)]
+    impl GroupBatch {
+        #[deprecated(note = "renamed to `update_size_hint`")]
+        pub fn taken(&mut self, bytes: usize) {
+            self.update_size_hint(bytes);
+        }
+    }
+
+    #[doc(hidden)]
+    impl Batch {
+        #[deprecated(note = "renamed to `part`")]
+        pub fn submitting(&mut self, id: GroupId) -> &mut GroupBatch {
+            self.part(id)
+        }
+
+        #[deprecated(note = "renamed to `recycle`")]
+        pub fn give_back(&mut self, id: GroupId, marks: Vec<Mark>, settles: Vec<SettleRange>) {
+            self.recycle(id, marks, settles);
+        }
+
+        #[deprecated(note = "renamed to `record_append`")]
+        pub fn note(&mut self, at: Location, bytes: usize) {
+            self.record_append(at, bytes);
+        }
+    }
+
+    #[doc(hidden)]
+    impl Confirms {
+        #[deprecated(note = "renamed to `unconfirmed`")]
+        pub fn of(&self, channel: u16, generation: u32) -> u64 {
+            self.unconfirmed(channel, generation)
+        }
+    }
+}
+
 /// The methods that name types of the HTTP and shovel crates. The `leveret` crate enables the
 /// feature; nothing else in this crate depends on those two.
 #[cfg(feature = "compat")]

@@ -23,7 +23,7 @@ pub mod outbox;
 pub mod panic_scope;
 mod peers;
 pub mod pending_reply;
-mod publisher;
+pub mod publisher;
 mod queues;
 mod reply_routes;
 mod resources;

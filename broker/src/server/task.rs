@@ -150,7 +150,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
             let before = self.connection.reading();
             let mut progress = !self.rests(cx) && self.read(cx);
             if self.stage == Stage::Open {
-                self.connection.turn();
+                self.connection.poll();
             }
             progress |= self.write(cx);
             progress |= self.tick(cx);
@@ -176,7 +176,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
 
     /// Whether the publisher is throttled. Starts the throttle if a queue reported congestion.
     fn rests(&mut self, cx: &mut Context<'_>) -> bool {
-        if self.connection.take_crowded() {
+        if self.connection.take_congested() {
             self.rest = Some(Box::pin(sleep(REST)));
         }
         let rests = self
@@ -212,7 +212,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
             return false;
         }
         // Input buffered while the connection waited may contain a complete frame.
-        let again = working && (std::mem::take(&mut self.unseen) | self.connection.take_waited());
+        let again =
+            working && (std::mem::take(&mut self.unseen) | self.connection.take_input_deferred());
         if again && self.is_full() {
             // Process the backlog before reading more. With methods that each wait, the buffer
             // would otherwise grow without bound. Heartbeats cannot be read meanwhile, so the
@@ -347,7 +348,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
     }
 
     fn hung_up(&mut self, why: &str) {
-        self.connection.lost(why);
+        self.connection.abort(why);
         self.connection.output().clear();
         self.stage = Stage::Draining;
         self.over_ms = Some(0);
@@ -407,7 +408,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
     fn tick(&mut self, cx: &mut Context<'_>) -> bool {
         let mut progress = false;
         let connection = &self.connection;
-        let ends = connection.is_closing() || connection.is_leaving() || connection.is_closed();
+        let ends =
+            connection.is_closing() || connection.is_closing_by_client() || connection.is_closed();
         if ends && self.over_ms.is_none() {
             // The close timeout starts now.
             self.over_ms = Some(self.node.now_ms());
@@ -470,7 +472,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
             }
             return is_stuck;
         }
-        if self.connection.leave_minority() {
+        if self.connection.finish_close_without_quorum() {
             return true;
         }
         self.connection.tick();
@@ -482,7 +484,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
         // from a publisher blocked by an alarm, and some clients send none while blocked. Closing
         // the connection would lose their unconfirmed publishes.
         if self.connection.reading() != Reading::Yes && self.is_full()
-            || self.connection.only_waits()
+            || self.connection.is_blocked_and_idle()
         {
             self.heard_ms = now_ms;
         } else if silent_ms >= heartbeat_ms * 2 {

@@ -95,7 +95,7 @@ impl Wire {
             let used = self.connection.input(&self.rest);
             self.rest.drain(..used);
         }
-        self.connection.turn();
+        self.connection.poll();
         if !self.stuck {
             self.take_output();
         }

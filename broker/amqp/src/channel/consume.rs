@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leveret_node::Subscription;
 use leveret_node::pending_reply::{Answer, Question};
 use leveret_protocol::encode::{self, GetOk};
 use leveret_protocol::method::{
@@ -14,9 +15,9 @@ use leveret_topology::{QueueInfo, Refusal};
 use rustc_hash::FxHashMap;
 
 use super::settle::Unacked;
-use super::tap::{self, Seen};
+use super::tap::{self, SentMessage};
 use super::{Channel, Getter, reply_to, stream};
-use crate::connection::core::{Core, Fault};
+use crate::connection::{Core, Fault};
 
 /// Number of getters at which a channel starts to drop those of deleted queues.
 const GETTERS_SWEEP_MIN: usize = 256;
@@ -26,10 +27,8 @@ const GETTERS_SWEEP_MIN: usize = 256;
 pub struct Consumer {
     /// The consumer tag.
     pub tag: Box<[u8]>,
-    /// The queue that it consumes from.
-    pub queue: Arc<QueueInfo>,
-    /// The consumer's slot in the queue.
-    pub slot: ConsumerSlot,
+    /// Its queue, and its slot there.
+    pub subscription: Subscription,
     /// Deliveries are acknowledged automatically when they are sent.
     pub no_ack: bool,
     /// The queue is a stream.
@@ -153,8 +152,8 @@ impl Channel {
             start,
         };
         let now_ms = core.now_ms;
-        let attached = core.ask(Question::Attach, |node, ticket| {
-            node.attach(&queue, spec, now_ms, failover, ticket)
+        let attached = core.ask(Question::Attach, |node, reply| {
+            Subscription::attach(node, &queue, spec, failover, now_ms, reply)
         });
         if let Err(fault) = &attached
             && fault.waits
@@ -176,12 +175,12 @@ impl Channel {
                 queue.resource()
             ))));
         };
+        let subscription = Subscription { queue, slot };
         self.consumers.put(
             index,
             Consumer {
                 tag: tag.clone(),
-                queue: queue.clone(),
-                slot,
+                subscription: subscription.clone(),
                 no_ack: m.no_ack,
                 is_stream: start.is_some(),
             },
@@ -194,7 +193,7 @@ impl Channel {
                 },
             );
         }
-        core.node.run(&queue, now_ms);
+        subscription.start(&core.node, now_ms);
         Ok(())
     }
 
@@ -208,13 +207,12 @@ impl Channel {
         if let Some(index) = self.consumers.by_tag(tag)
             && let Some(consumer) = self.consumers.get(index)
         {
-            let (queue, slot) = (consumer.queue.clone(), consumer.slot);
             let now_ms = core.now_ms;
-            core.ask(Question::Cancel, |node, ticket| {
-                node.cancel_for(&queue, slot, now_ms, ticket)
+            core.ask(Question::Cancel, |node, reply| {
+                consumer.subscription.cancel(node, now_ms, reply)
             })?;
             // Deliveries in flight to the consumer precede cancel-ok.
-            self.deliver_own(core);
+            self.drain_deliveries(core);
             core.forget_cancelled(self.handle_of(index));
             self.consumers.remove(index);
         } else if self.is_reply_consumer(tag)
@@ -235,11 +233,11 @@ impl Channel {
 
     /// Removes a consumer that the broker has cancelled, and sends basic.cancel if the client
     /// accepts it (RabbitMQ extension).
-    pub fn consumer_lost(&mut self, core: &mut Core, index: u32) {
+    pub fn cancel_by_broker(&mut self, core: &mut Core, index: u32) {
         let Some(consumer) = self.consumers.remove(index) else {
             return;
         };
-        self.flow.forget_queue(consumer.queue.id.0);
+        self.flow.forget_queue(consumer.subscription.queue.id.0);
         if core.session.cancel_notify {
             let tag = leveret_protocol::ShortStr::truncated(&consumer.tag);
             core.send(
@@ -265,35 +263,33 @@ impl Channel {
         stream::refuse("basic.get", &queue)?;
         self.fetching = Some(Arc::clone(&queue));
         let now_ms = core.now_ms;
-        // On its way from another node it is not the client's yet: it is settled here.
-        let holder = if m.no_ack && core.node.mirror().is_none() {
-            None
-        } else {
-            self.getter(core, &queue, m.no_ack)?
+        let holder = match Subscription::get_needs_holder(&core.node, m.no_ack) {
+            true => self.getter(core, &queue, m.no_ack)?,
+            false => None,
         };
-        if holder.is_none() && core.node.mirror().is_some() {
-            // It is gone, and may have been declared anew: as for basic.consume.
-            self.fetching = None;
-            core.asked.clear();
-            return self.handle(core, m.into());
-        }
-        let got = match core.ask(Question::Get, |node, ticket| {
-            node.get(&queue, holder, now_ms, ticket)
+        let got = match core.ask(Question::Get, |node, reply| {
+            Subscription::get(node, &queue, holder, now_ms, reply)
         })? {
             Answer::Got(got) => got,
-            other => return Err(Fault::mixed_up(&other)),
+            Answer::Ended => {
+                // The queue is gone and may have been redeclared. Start over, as for basic.consume.
+                self.fetching = None;
+                core.asked.clear();
+                return self.handle(core, m.into());
+            }
+            other => return Err(Fault::unexpected_answer(&other)),
         };
         self.fetching = None;
         let Some(got) = got else {
             core.counts.get_empty();
             let first = self.flow.got_nothing(&queue);
-            self.counted(core, first);
+            self.schedule_stats(core, first);
             core.send(self.number, BasicGetEmpty::default());
             return Ok(());
         };
         core.counts.got(m.no_ack, got.redelivered);
         let first = self.flow.got(&queue, m.no_ack, got.redelivered);
-        self.counted(core, first);
+        self.schedule_stats(core, first);
         let holder = holder.filter(|_| !m.no_ack);
         let delivery_tag = match holder {
             None => self.tags.skip(),
@@ -324,7 +320,7 @@ impl Channel {
             core.frame_max,
         );
         if core.tap.is_some() {
-            let seen = Seen {
+            let sent = SentMessage {
                 queue: &queue,
                 tag: None,
                 held: holder.map(|slot| (slot, got.number)),
@@ -333,7 +329,7 @@ impl Channel {
                 message: &got.message,
                 properties: counted.as_deref().unwrap_or(properties),
             };
-            tap::delivered(core, self.number, &seen);
+            tap::delivered(core, self.number, &sent);
         }
         Ok(())
     }
@@ -355,8 +351,8 @@ impl Channel {
             ..ConsumerSpec::new(core.outbox.clone(), self.handle_of(u32::MAX))
         };
         let now_ms = core.now_ms;
-        let attached = core.ask(Question::Attach, |node, ticket| {
-            node.attach(queue, spec, now_ms, false, ticket)
+        let attached = core.ask(Question::Attach, |node, reply| {
+            Subscription::attach(node, queue, spec, false, now_ms, reply)
         })?;
         let Some(slot) = slot_of(attached)? else {
             return Ok(None);
@@ -365,13 +361,13 @@ impl Channel {
             // Getters of deleted queues hold nothing.
             let topology = core.node.topology();
             self.getters.retain(|(id, _), _| {
-                let is_there = topology
+                let exists = topology
                     .queue_by_id(leveret_topology::QueueId(*id))
                     .is_some();
-                if !is_there {
+                if !exists {
                     self.flow.forget_queue(*id);
                 }
-                is_there
+                exists
             });
         }
         self.getters.insert(
@@ -385,10 +381,9 @@ impl Channel {
     }
 
     /// Puts the existing consumers under the window of basic.qos with global=true.
-    pub(super) fn share_window(&mut self, core: &mut Core, limiter: Arc<Limiter>) {
+    pub(super) fn set_shared_limiter(&mut self, core: &mut Core, limiter: Arc<Limiter>) {
         for consumer in self.consumers.iter().filter(|c| !c.is_stream) {
-            core.node
-                .share_window(&consumer.queue, consumer.slot, &limiter);
+            consumer.subscription.set_limiter(&core.node, &limiter);
         }
         self.limiter = Some(limiter);
     }
@@ -412,7 +407,7 @@ fn slot_of(answer: Answer) -> Result<Option<ConsumerSlot>, Fault> {
     match answer {
         Answer::Attached(slot) => Ok(slot),
         Answer::Ended => Ok(None),
-        other => Err(Fault::mixed_up(&other)),
+        other => Err(Fault::unexpected_answer(&other)),
     }
 }
 

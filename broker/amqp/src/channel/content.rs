@@ -5,7 +5,7 @@ use leveret_protocol::frame::unknown_frame_text;
 use leveret_protocol::{BasicPublishRef, FrameKind, FrameRef, ReplyCode};
 
 use super::{Channel, Publish};
-use crate::connection::core::{Core, Fault};
+use crate::connection::{Core, Fault};
 
 /// The part of a message that has arrived so far.
 #[derive(Debug)]

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leveret_node::OwnerStatus;
 use leveret_node::pending_reply::{Answer, Question};
 use leveret_protocol::method::{
     ExchangeBind, ExchangeBindOk, ExchangeDeclare, ExchangeDeclareOk, ExchangeDelete,
@@ -18,15 +19,15 @@ use leveret_topology::{
 };
 
 use super::Channel;
-use crate::connection::core::{Core, Fault};
+use crate::connection::{Core, Fault};
 
 /// Converts a name to declare, delete or bind. Like RabbitMQ, strips CR and LF from it.
-fn declared(text: &ShortStr) -> Name {
+fn clean_name(text: &ShortStr) -> Name {
     Name::from(strip_cr_lf(&text.to_string_lossy()).as_ref())
 }
 
 /// Returns the reply to send, or `None` if the method had `no_wait` set.
-fn answer(no_wait: bool, method: impl Into<Method>) -> Option<Method> {
+fn unless_no_wait(no_wait: bool, method: impl Into<Method>) -> Option<Method> {
     (!no_wait).then(|| method.into())
 }
 
@@ -64,22 +65,22 @@ impl Core {
         command: &Command,
         answer: Option<Method>,
     ) -> Result<(), Fault> {
-        let (_, at) = self.outcome_of(|| command.clone())?;
+        let (_, at) = self.propose_for_outcome(|| command.clone())?;
         self.send_durably(channel, answer, at);
         Ok(())
     }
 
     /// Proposes a metadata command. Returns its outcome and the journal record that must be durable
     /// before the reply is sent.
-    fn outcome_of(
+    fn propose_for_outcome(
         &mut self,
         command: impl FnOnce() -> Command,
     ) -> Result<(Outcome, Option<Location>), Fault> {
-        match self.ask(Question::Proposal, |node, ticket| {
-            node.propose_for(&command(), ticket)
+        match self.ask(Question::Proposal, |node, reply| {
+            node.propose_for(&command(), reply)
         })? {
             Answer::Proposed(proposed) => Ok(proposed?),
-            other => Err(Fault::mixed_up(&other)),
+            other => Err(Fault::unexpected_answer(&other)),
         }
     }
 
@@ -87,39 +88,34 @@ impl Core {
     /// has asked. `touch` restarts `x-expires`, as a declare does.
     fn counts_of(&mut self, queue: Option<&QueueInfo>, touch: bool) -> Result<(u64, u32), Fault> {
         let now_ms = self.now_ms;
-        match self.ask(Question::Counts, |node, ticket| {
-            node.counts_for(queue?, touch, now_ms, ticket)
+        match self.ask(Question::Counts, |node, reply| {
+            node.counts_for(queue?, touch, now_ms, reply)
         })? {
             Answer::Counts(ready, consumers) => Ok((ready, consumers)),
-            other => Err(Fault::mixed_up(&other)),
+            other => Err(Fault::unexpected_answer(&other)),
         }
     }
 
     /// Whether an exclusive queue that was refused as locked is gone or about to go, because its
     /// owner has disconnected. The same client may have reconnected and be redeclaring it. Asking
     /// takes a moment, so the caller can retry at once.
-    fn is_left(&mut self, queue: &str) -> Result<bool, Fault> {
+    fn owner_has_left(&mut self, queue: &str) -> Result<bool, Fault> {
         // Do not wait on a connection whose own client has disconnected: that client may want the
         // queue on its next connection.
-        if self.node.mirror().is_none() || !self.node.connections().is_open(self.id) {
+        if !self.node.connections().is_open(self.id) {
             return Ok(false);
         }
-        let owner = match self.node.topology().queue(&self.session.vhost, queue) {
-            Some(queue) => queue.exclusive_owner,
-            None => return Ok(true),
+        let owner = match self.node.exclusive_owner_status(&self.session.vhost, queue) {
+            OwnerStatus::Connected => return Ok(false),
+            OwnerStatus::Gone => return Ok(true),
+            OwnerStatus::Unknown(owner) => owner,
         };
-        let Some(owner) = owner else {
-            return Ok(false);
-        };
-        let answer = self.ask(Question::Owner, |node, ticket| {
-            let ticket = Arc::clone(ticket);
-            let told = move |open| ticket.answer(Answer::Found(open));
-            node.mirror()?.find_owner(owner, told);
-            None
+        let answer = self.ask(Question::Owner, |node, reply| {
+            node.find_owner_for(owner, reply)
         })?;
         match answer {
             Answer::Found(open) => Ok(!open),
-            other => Err(Fault::mixed_up(&other)),
+            other => Err(Fault::unexpected_answer(&other)),
         }
     }
 
@@ -144,12 +140,12 @@ impl Core {
                 Ok(topology.check_delete_queue(&vhost, &queue, actor)?.cloned())
             })?;
             if found.is_none() {
-                self.await_others(None)?;
+                self.await_propagation(None)?;
                 return Ok((0, None));
             }
         }
         let resource = Resource::queue(&vhost, &queue);
-        let may_go = |messages: u64, consumers: u32| {
+        let check_conditions = |messages: u64, consumers: u32| {
             if m.if_empty && messages > 0 {
                 return Err(not_empty(resource));
             }
@@ -159,29 +155,30 @@ impl Core {
             Ok(())
         };
         if let Some(found) = &found
-            && self.node.mirror().is_none()
+            && let Some(deleted) = self.node.try_delete_if(found, check_conditions)
         {
-            return Ok(self.node.delete_if(found, may_go)?);
+            return Ok(deleted?);
         }
         if m.if_empty || m.if_unused {
             // The queue's leader checks the conditions and deletes, so that no publish or consumer
             // comes in between.
-            let decided = self.ask(Question::Delete, |node, ticket| {
-                node.delete_for(found.as_deref()?, m.if_empty, m.if_unused, ticket)
+            let decided = self.ask(Question::Delete, |node, reply| {
+                node.delete_for(found.as_deref()?, m.if_empty, m.if_unused, reply)
             })?;
             return match decided {
                 Answer::Purged(messages) => Ok((messages, None)),
                 Answer::Counts(messages, consumers) => {
-                    may_go(messages, consumers)?;
+                    check_conditions(messages, consumers)?;
                     let text = "the queue could not be deleted";
                     Err(Fault::new(ReplyCode::InternalError, text))
                 }
-                other => Err(Fault::mixed_up(&other)),
+                other => Err(Fault::unexpected_answer(&other)),
             };
         }
         let (messages, _) = self.counts_of(found.as_deref(), false)?;
         let (name, id) = (queue, found.map(|found| found.id));
-        let (_, at) = self.outcome_of(|| Command::DeleteQueue(DeleteQueue { vhost, name, id }))?;
+        let (_, at) =
+            self.propose_for_outcome(|| Command::DeleteQueue(DeleteQueue { vhost, name, id }))?;
         Ok((messages, at))
     }
 }
@@ -193,14 +190,18 @@ impl Channel {
         m: ExchangeDeclare,
     ) -> Result<(), Fault> {
         let vhost = core.session.vhost.clone();
-        let exchange = declared(&m.exchange);
+        let exchange = clean_name(&m.exchange);
         if m.passive {
             core.check(|topology, _| {
                 leveret_topology::check_not_default(&exchange)?;
                 topology.expect_exchange(&vhost, &exchange).map(|_| ())
             })?;
-            core.await_others(None)?;
-            core.send_durably(self.number, answer(m.no_wait, ExchangeDeclareOk {}), None);
+            core.await_propagation(None)?;
+            core.send_durably(
+                self.number,
+                unless_no_wait(m.no_wait, ExchangeDeclareOk {}),
+                None,
+            );
             return Ok(());
         }
         let declare = DeclareExchange {
@@ -217,9 +218,9 @@ impl Channel {
                     .check_declare_exchange(&declare, Some(actor))
                     .map(|found| found.is_some())
             })?;
-        let reply = answer(m.no_wait, ExchangeDeclareOk {});
+        let reply = unless_no_wait(m.no_wait, ExchangeDeclareOk {});
         if exists {
-            core.await_others(None)?;
+            core.await_propagation(None)?;
             core.send_durably(self.number, reply, None);
             return Ok(());
         }
@@ -233,21 +234,21 @@ impl Channel {
     ) -> Result<(), Fault> {
         let delete = DeleteExchange {
             vhost: core.session.vhost.clone(),
-            name: declared(&m.exchange),
+            name: clean_name(&m.exchange),
             if_unused: m.if_unused,
         };
         if !core.has_proposed() {
             core.check(|topology, actor| topology.check_delete_exchange(&delete, Some(actor)))?;
         }
-        let reply = answer(m.no_wait, ExchangeDeleteOk {});
+        let reply = unless_no_wait(m.no_wait, ExchangeDeleteOk {});
         core.propose(self.number, &Command::DeleteExchange(delete), reply)
     }
 
     /// Handles exchange.bind (RabbitMQ extension).
     pub(super) fn exchange_bind(&mut self, core: &mut Core, m: ExchangeBind) -> Result<(), Fault> {
-        let destination = Destination::Exchange(declared(&m.destination));
+        let destination = Destination::Exchange(clean_name(&m.destination));
         let change = binding(core, &m.source, destination, &m.routing_key, m.arguments);
-        self.bind(core, change, answer(m.no_wait, ExchangeBindOk {}))
+        self.bind(core, change, unless_no_wait(m.no_wait, ExchangeBindOk {}))
     }
 
     /// Handles exchange.unbind (RabbitMQ extension).
@@ -256,9 +257,9 @@ impl Channel {
         core: &mut Core,
         m: ExchangeUnbind,
     ) -> Result<(), Fault> {
-        let destination = Destination::Exchange(declared(&m.destination));
+        let destination = Destination::Exchange(clean_name(&m.destination));
         let change = binding(core, &m.source, destination, &m.routing_key, m.arguments);
-        self.unbind(core, change, answer(m.no_wait, ExchangeUnbindOk {}))
+        self.unbind(core, change, unless_no_wait(m.no_wait, ExchangeUnbindOk {}))
     }
 
     pub(super) fn queue_bind(&mut self, core: &mut Core, m: QueueBind) -> Result<(), Fault> {
@@ -271,7 +272,7 @@ impl Channel {
             &key,
             m.arguments,
         );
-        self.bind(core, change, answer(m.no_wait, QueueBindOk {}))
+        self.bind(core, change, unless_no_wait(m.no_wait, QueueBindOk {}))
     }
 
     pub(super) fn queue_unbind(&mut self, core: &mut Core, m: QueueUnbind) -> Result<(), Fault> {
@@ -284,14 +285,14 @@ impl Channel {
             &key,
             m.arguments,
         );
-        self.unbind(core, change, answer(false, QueueUnbindOk {}))
+        self.unbind(core, change, unless_no_wait(false, QueueUnbindOk {}))
     }
 
     /// Like [`Channel::queue_name`], but strips CR and LF.
     fn declared_name(&self, text: &ShortStr) -> Result<Name, Fault> {
         match text.is_empty() {
             true => self.queue_name(text),
-            false => Ok(declared(text)),
+            false => Ok(clean_name(text)),
         }
     }
 
@@ -315,7 +316,7 @@ impl Channel {
         let exists = !core.has_proposed()
             && core.check(|topology, actor| topology.check_bind(&change, Some(actor)))?;
         if exists {
-            core.await_others(None)?;
+            core.await_propagation(None)?;
             core.send_durably(self.number, reply, None);
             return Ok(());
         }
@@ -331,7 +332,7 @@ impl Channel {
         let exists = core.has_proposed()
             || core.check(|topology, actor| topology.check_unbind(&change, Some(actor)))?;
         if !exists {
-            core.await_others(None)?;
+            core.await_propagation(None)?;
             core.send_durably(self.number, reply, None);
             return Ok(());
         }
@@ -343,7 +344,7 @@ impl Channel {
         core: &mut Core,
         mut m: QueueDeclare,
     ) -> Result<(), Fault> {
-        let asked = declared(&m.queue);
+        let asked = clean_name(&m.queue);
         if let Some(consumers) = Self::declare_reply_address(core, &asked) {
             let reply = QueueDeclareOk {
                 queue: m.queue,
@@ -351,7 +352,7 @@ impl Channel {
                 consumer_count: consumers?,
             };
             self.last_queue = Some(asked);
-            core.send_durably(self.number, answer(m.no_wait, reply), None);
+            core.send_durably(self.number, unless_no_wait(m.no_wait, reply), None);
             return Ok(());
         }
         if m.passive {
@@ -362,7 +363,7 @@ impl Channel {
         let queue = if server_named {
             Name::from(core.node.new_name("amq.gen-"))
         } else {
-            declared(&m.queue)
+            clean_name(&m.queue)
         };
         let durable = m.durable && !m.exclusive;
         let group = core.node.place(&vhost, &queue, durable, true);
@@ -380,21 +381,21 @@ impl Channel {
             user: Some(core.session.user.clone()),
             ..DeclareQueue::new(&vhost, &queue)
         };
-        let made = Self::find_or_declare(core, &declare);
+        let result = Self::find_or_declare(core, &declare);
         // The metadata leader may know of the queue before this node does.
-        if let Err(fault) = &made
+        if let Err(fault) = &result
             && fault.code == ReplyCode::ResourceLocked
-            && core.is_left(&declare.name)?
+            && core.owner_has_left(&declare.name)?
         {
             core.asked.clear();
             m.arguments = declare.arguments.as_table().clone();
             return self.handle(core, m.into());
         }
-        let (queue, at) = made?;
+        let (queue, at) = result?;
         let Some(queue) = queue else {
             return Err(Fault::new(ReplyCode::InternalError, "no queue"));
         };
-        self.declared(core, &queue, m.no_wait, at)?;
+        self.send_declare_ok(core, &queue, m.no_wait, at)?;
         core.counts.queues_declared += 1;
         Ok(())
     }
@@ -415,16 +416,16 @@ impl Channel {
                 Ok(found.cloned())
             })?;
             if let Some(found) = found {
-                core.await_others(Some(found.id.0))?;
+                core.await_propagation(Some(found.id.0))?;
                 return Ok((Some(found), None));
             }
         }
-        let (outcome, at) = core.outcome_of(|| Command::DeclareQueue(declare.clone()))?;
+        let (outcome, at) = core.propose_for_outcome(|| Command::DeclareQueue(declare.clone()))?;
         Ok((outcome.queue, at))
     }
 
     fn queue_declare_passive(&mut self, core: &mut Core, m: &QueueDeclare) -> Result<(), Fault> {
-        let queue = declared(&m.queue);
+        let queue = clean_name(&m.queue);
         let vhost = core.session.vhost.clone();
         let queue = core.check(|topology, actor| {
             let queue = topology.expect_queue(&vhost, &queue)?;
@@ -432,11 +433,11 @@ impl Channel {
             core.node.touch(queue, core.now_ms);
             Ok(queue.clone())
         })?;
-        core.await_others(Some(queue.id.0))?;
-        self.declared(core, &queue, m.no_wait, None)
+        core.await_propagation(Some(queue.id.0))?;
+        self.send_declare_ok(core, &queue, m.no_wait, None)
     }
 
-    fn declared(
+    fn send_declare_ok(
         &mut self,
         core: &mut Core,
         queue: &QueueInfo,
@@ -450,7 +451,7 @@ impl Channel {
             message_count: u32::try_from(messages).unwrap_or(u32::MAX),
             consumer_count: consumers,
         };
-        core.send_durably(self.number, answer(no_wait, reply), at);
+        core.send_durably(self.number, unless_no_wait(no_wait, reply), at);
         Ok(())
     }
 
@@ -460,7 +461,7 @@ impl Channel {
         let message_count = u32::try_from(messages).unwrap_or(u32::MAX);
         // delete-ok precedes the basic.cancel that the deletion causes, because that goes through
         // the outbox.
-        let reply = answer(m.no_wait, QueueDeleteOk { message_count });
+        let reply = unless_no_wait(m.no_wait, QueueDeleteOk { message_count });
         core.send_durably(self.number, reply, at);
         Ok(())
     }
@@ -476,16 +477,16 @@ impl Channel {
         })?;
         super::stream::refuse("queue.purge", &queue)?;
         let now_ms = core.now_ms;
-        let purged = match core.ask(Question::Purge, |node, ticket| {
-            node.purge_for(&queue, now_ms, ticket)
+        let purged = match core.ask(Question::Purge, |node, reply| {
+            node.purge_for(&queue, now_ms, reply)
         })? {
             Answer::Purged(purged) => purged,
-            other => return Err(Fault::mixed_up(&other)),
+            other => return Err(Fault::unexpected_answer(&other)),
         };
         let reply = QueuePurgeOk {
             message_count: u32::try_from(purged).unwrap_or(u32::MAX),
         };
-        core.send_durably(self.number, answer(m.no_wait, reply), None);
+        core.send_durably(self.number, unless_no_wait(m.no_wait, reply), None);
         Ok(())
     }
 }
@@ -499,7 +500,7 @@ fn binding(
 ) -> ChangeBinding {
     ChangeBinding {
         vhost: core.session.vhost.clone(),
-        source: declared(source),
+        source: clean_name(source),
         destination,
         routing_key: Key::from(key.as_bytes()),
         arguments: Arguments::from(arguments),

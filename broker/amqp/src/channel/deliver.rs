@@ -1,13 +1,15 @@
 //! Encodes deliveries as basic.deliver frames and assigns their delivery tags.
 
+use leveret_node::Subscription;
+use leveret_node::outbox::Outbox;
 use leveret_protocol::encode::{self, Deliver};
 use leveret_queue::Delivery;
 
 use super::consume::{DELIVERY_COUNT, with_header};
 use super::settle::Unacked;
-use super::tap::{self, Seen};
+use super::tap::{self, SentMessage};
 use super::{Channel, stream};
-use crate::connection::core::Core;
+use crate::connection::Core;
 
 impl Channel {
     /// Encodes one delivery for the consumer at `index`. Drops it if the consumer is gone: the
@@ -17,14 +19,15 @@ impl Channel {
         let Some(consumer) = self.consumers.get(index) else {
             return;
         };
+        let Subscription { queue, slot } = &consumer.subscription;
         let delivery_tag = if consumer.no_ack {
             self.tags.skip()
         } else {
             self.tags.add(Unacked {
-                queue: consumer.queue.id.0,
-                slot: consumer.slot,
+                queue: queue.id.0,
+                slot: *slot,
                 number: delivery.number,
-                group: consumer.queue.group,
+                group: queue.group,
                 at_s: core.uptime_s,
             })
         };
@@ -49,43 +52,42 @@ impl Channel {
             core.frame_max,
         );
         core.counts.delivered(consumer.no_ack, delivery.redelivered);
-        let (no_ack, again) = (consumer.no_ack, delivery.redelivered);
-        if self.flow.delivered(&consumer.queue, no_ack, again) {
+        let (no_ack, redelivered) = (consumer.no_ack, delivery.redelivered);
+        if self.flow.delivered(queue, no_ack, redelivered) {
             core.counted.push(self.number);
         }
         if core.tap.is_some() {
-            let seen = Seen {
-                queue: &consumer.queue,
+            let sent = SentMessage {
+                queue,
                 tag: Some(&consumer.tag),
-                held: (!consumer.no_ack).then_some((consumer.slot, delivery.number)),
+                held: (!consumer.no_ack).then_some((*slot, delivery.number)),
                 seq: delivery.seq,
                 redelivered: delivery.redelivered,
                 message: &delivery.message,
                 properties: counted.as_deref().unwrap_or(properties),
             };
-            tap::delivered(core, self.number, &seen);
+            tap::delivered(core, self.number, &sent);
         }
     }
 
     /// Encodes this channel's deliveries from the outbox now. Those of other channels stay queued.
-    pub(super) fn deliver_own(&mut self, core: &mut Core) {
+    pub(super) fn drain_deliveries(&mut self, core: &mut Core) {
         core.take_outbox();
         let number = self.number;
-        let generation = self.generation as u16;
         let mut rest = Vec::new();
         let mut bytes = 0;
         for delivery in std::mem::take(&mut core.deliveries) {
-            let (channel, opening, index) = Channel::split_handle(delivery.handle);
+            let (channel, generation, index) = Channel::split_handle(delivery.handle);
             if channel != number {
                 rest.push(delivery);
                 continue;
             }
-            bytes += leveret_node::outbox::Outbox::weight(&delivery);
-            if opening == generation {
+            bytes += Outbox::weight(&delivery);
+            if generation == self.generation as u16 {
                 self.deliver_any(core, index, &delivery);
             }
         }
         core.deliveries = rest;
-        core.left(bytes);
+        core.return_credit(bytes);
     }
 }

@@ -23,11 +23,11 @@ use leveret_protocol::method::{
     ConfirmSelectOk,
 };
 use leveret_protocol::{Method, ReplyCode};
-use leveret_queue::{ConsumerSlot, Limiter, QueueId, Tags};
+use leveret_queue::{ConsumerSlot, Limiter, QueueId, Settle, Tags};
 use leveret_topology::QueueInfo;
 use rustc_hash::FxHashMap;
 
-use crate::connection::core::{Core, Fault};
+use crate::connection::{Core, Fault};
 use consume::Consumers;
 use content::Incoming;
 use leveret_node::traffic::channel::Flow;
@@ -74,7 +74,7 @@ pub struct Channel {
 }
 
 /// Whether the outcome of a method depends on which queues and exchanges exist.
-fn looks_at_metadata(method: &Method) -> bool {
+fn reads_metadata(method: &Method) -> bool {
     const EXCHANGE: u16 = 40;
     const QUEUE: u16 = 50;
     matches!(method, Method::BasicConsume(_) | Method::BasicGet(_))
@@ -106,20 +106,20 @@ impl Channel {
     }
 
     /// The channel's message statistics.
-    pub fn numbers(&self) -> &Flow {
+    pub fn stats(&self) -> &Flow {
         &self.flow
     }
 
     /// The channel's message statistics, for updating.
     #[inline]
-    pub fn numbers_mut(&mut self) -> &mut Flow {
+    pub fn stats_mut(&mut self) -> &mut Flow {
         &mut self.flow
     }
 
     /// Schedules the channel's statistics for the end of the poll, if this is their `first` change
     /// in it.
     #[inline]
-    fn counted(&self, core: &mut Core, first: bool) {
+    fn schedule_stats(&self, core: &mut Core, first: bool) {
         if first {
             core.counted.push(self.number);
         }
@@ -157,7 +157,7 @@ impl Channel {
 
     /// Whether the channel has a consumer or an unacknowledged delivery that other clients may be
     /// waiting for.
-    pub fn holds_any(&self) -> bool {
+    pub fn has_consumers_or_unacked(&self) -> bool {
         self.consumers.iter().next().is_some() || self.tags.oldest().is_some()
     }
 
@@ -172,11 +172,11 @@ impl Channel {
     /// # Errors
     /// A channel or connection exception. The caller closes the channel or the connection.
     pub fn handle(&mut self, core: &mut Core, method: Method) -> Result<(), Fault> {
-        if looks_at_metadata(&method) {
+        if reads_metadata(&method) {
             core.await_metadata()?;
         }
         match method {
-            Method::ChannelFlow(flow) => self.flow(core, flow.active),
+            Method::ChannelFlow(flow) => self.channel_flow(core, flow.active),
             Method::ChannelFlowOk(_) => Ok(()),
             Method::AccessRequest(_) => {
                 core.send(self.number, AccessRequestOk { ticket: 1 });
@@ -230,29 +230,29 @@ impl Channel {
 
     /// Handles basic.ack.
     pub fn ack(&mut self, core: &mut Core, m: BasicAck) -> Result<(), Fault> {
-        self.settle(core, m.delivery_tag, m.multiple, leveret_queue::Settle::Ack)
+        self.settle(core, m.delivery_tag, m.multiple, Settle::Ack)
     }
 
     /// Handles basic.nack (RabbitMQ extension).
     pub fn nack(&mut self, core: &mut Core, m: BasicNack) -> Result<(), Fault> {
-        self.settle(core, m.delivery_tag, m.multiple, Self::refusal(m.requeue))
+        self.settle(core, m.delivery_tag, m.multiple, Self::rejection(m.requeue))
     }
 
     /// Handles basic.reject.
     pub fn reject(&mut self, core: &mut Core, m: BasicReject) -> Result<(), Fault> {
-        self.settle(core, m.delivery_tag, false, Self::refusal(m.requeue))
+        self.settle(core, m.delivery_tag, false, Self::rejection(m.requeue))
     }
 
-    fn refusal(requeue: bool) -> leveret_queue::Settle {
+    fn rejection(requeue: bool) -> Settle {
         if requeue {
-            leveret_queue::Settle::Requeue
+            Settle::Requeue
         } else {
-            leveret_queue::Settle::Drop
+            Settle::Drop
         }
     }
 
     /// Handles channel.flow. Like RabbitMQ, accepts active=true and refuses active=false.
-    fn flow(&mut self, core: &mut Core, active: bool) -> Result<(), Fault> {
+    fn channel_flow(&mut self, core: &mut Core, active: bool) -> Result<(), Fault> {
         if !active {
             return Err(Fault::new(ReplyCode::NotImplemented, "active=false"));
         }
@@ -282,7 +282,7 @@ impl Channel {
             }
             None if shared > 0 => {
                 let limiter = Arc::new(Limiter::new(shared));
-                self.share_window(core, limiter);
+                self.set_shared_limiter(core, limiter);
             }
             None => {}
         }
@@ -291,10 +291,9 @@ impl Channel {
 
     /// Stops deliveries to all consumers: the first step of [`Channel::release`]. They keep their
     /// unacknowledged messages, so that those do not pass from one closing consumer to the next.
-    pub fn release_consumers(&mut self, core: &mut Core) {
+    pub fn pause_consumers(&mut self, core: &mut Core) {
         for consumer in self.consumers.iter() {
-            core.node
-                .silence(&consumer.queue, consumer.slot, core.now_ms);
+            consumer.subscription.pause(&core.node, core.now_ms);
         }
     }
 
@@ -304,21 +303,16 @@ impl Channel {
         self.incoming = None;
         if let Some(tx) = self.tx.take() {
             // Uncommitted acknowledgements have no effect.
-            tx.give_back(&mut self.tags);
+            tx.restore_settled(&mut self.tags);
         }
         self.flow.settle();
         if let Some(reply_to) = self.reply_to.take() {
             core.node.reply_routes().remove(reply_to.token());
         }
-        self.release_consumers(core);
+        self.pause_consumers(core);
         let now_ms = core.now_ms;
         for consumer in self.consumers.drain() {
-            core.node.release(
-                consumer.queue.group,
-                consumer.queue.id.0,
-                consumer.slot,
-                now_ms,
-            );
+            consumer.subscription.release(&core.node, now_ms);
         }
         for ((queue, _), getter) in self.getters.drain() {
             core.node.release(getter.group, queue, getter.slot, now_ms);
@@ -345,7 +339,7 @@ impl Channel {
     /// Returns the tag of the oldest unacknowledged delivery and the timeout, if it has exceeded
     /// `timeout_of` its queue (in milliseconds). Times are truncated to seconds, so their
     /// difference can be up to one second too large.
-    pub fn overdue(
+    pub fn timed_out_delivery(
         &self,
         now_s: u32,
         timeout_of: impl FnOnce(QueueId) -> Option<u64>,

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
+use leveret_node::aside;
 use leveret_node::{Attributes, Route};
 use leveret_protocol::encode::{self, Return};
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef, ReplyCode};
 use leveret_queue::NewMessage;
-use leveret_replication::blocking::aside;
 use leveret_topology::QueueInfo;
 
 use super::{Channel, reply_to};
-use crate::connection::core::{Core, Fault};
+use crate::connection::{Core, Fault};
 
 /// A complete message, borrowed from the receive buffer.
 #[derive(Clone, Copy, Debug)]
@@ -88,8 +88,8 @@ impl Channel {
             self.tap_publish(core, &route, &message, &[]);
         }
         self.count_publish(core, publish, &route);
-        let routed = || self.routed(core, &route, &message, publish.mandatory);
-        aside(publish.body.len(), routed)?;
+        let enqueue = || self.enqueue_routed(core, &route, &message, publish.mandatory);
+        aside(publish.body.len(), enqueue)?;
         core.routes.give_back(route);
         Ok(())
     }
@@ -124,8 +124,8 @@ impl Channel {
             self.tap_publish(core, &route, &message, &keys);
         }
         self.count_publish(core, publish, &route);
-        let routed = || self.routed(core, &route, &message, publish.mandatory);
-        aside(publish.body.len(), routed)
+        let enqueue = || self.enqueue_routed(core, &route, &message, publish.mandatory);
+        aside(publish.body.len(), enqueue)
     }
 
     /// Validates and interprets the special properties, in the same order as RabbitMQ.
@@ -151,8 +151,8 @@ impl Channel {
         let mut table = headers
             .decode()
             .map_err(|e| Fault::hard(ReplyCode::SyntaxError, e.to_string()))?;
-        sender_selected(&table, "CC", &mut special.extra_keys)?;
-        sender_selected(&table, "BCC", &mut special.extra_keys)?;
+        collect_routing_keys(&table, "CC", &mut special.extra_keys)?;
+        collect_routing_keys(&table, "BCC", &mut special.extra_keys)?;
         if table.remove("BCC").is_some() {
             let raw = special
                 .edited
@@ -252,13 +252,13 @@ impl Channel {
         core.counts.sized(publish.body.len());
         let (vhost, exchange) = (core.session.vhost.as_str(), publish.exchange);
         let first = self.flow.published(&core.node, vhost, exchange, route);
-        self.counted(core, first);
+        self.schedule_stats(core, first);
     }
 
     /// Adds a routed message to the batch or the open transaction. Returns an unroutable one to the
     /// client if it is mandatory.
     #[inline]
-    fn routed(
+    fn enqueue_routed(
         &mut self,
         core: &mut Core,
         queues: &[Arc<QueueInfo>],
@@ -267,8 +267,8 @@ impl Channel {
     ) -> Result<(), Fault> {
         core.counts.received(self.confirm.is_some(), queues.len());
         if let Some(tx) = &mut self.tx {
-            let mirrored = core.node.mirror().is_some();
-            return tx.publish(queues, message, mandatory, mirrored);
+            let bytes_max = core.node.transaction_bytes_max();
+            return tx.publish(queues, message, mandatory, bytes_max);
         }
         let mark = self.confirm.as_mut().map(|tag| {
             *tag += 1;
@@ -280,7 +280,7 @@ impl Channel {
         if queues.is_empty() {
             core.counts.unroutable(mandatory);
             let first = self.flow.unroutable(mandatory);
-            self.counted(core, first);
+            self.schedule_stats(core, first);
             if mandatory {
                 self.return_unrouted(core, message);
             }
@@ -326,7 +326,11 @@ pub fn put_return(
 
 /// Collects the routing keys of a CC or BCC header (RabbitMQ extension, sender-selected
 /// distribution).
-fn sender_selected(headers: &FieldTable, name: &str, keys: &mut Vec<Vec<u8>>) -> Result<(), Fault> {
+fn collect_routing_keys(
+    headers: &FieldTable,
+    name: &str,
+    keys: &mut Vec<Vec<u8>>,
+) -> Result<(), Fault> {
     let Some(value) = headers.get(name) else {
         return Ok(());
     };

@@ -13,7 +13,7 @@ use leveret_protocol::{PropertiesRef, ReplyCode, ShortStr};
 use leveret_queue::{Delivery, EntryBuilder, NewMessage};
 
 use super::{Channel, Publish};
-use crate::connection::core::{Core, Fault};
+use crate::connection::{Core, Fault};
 
 /// The name of the pseudo-queue.
 pub const PSEUDO_QUEUE: &[u8] = b"amq.rabbitmq.reply-to";
@@ -45,35 +45,35 @@ pub fn token<'a>(exchange: &[u8], routing_key: &'a [u8]) -> Option<&'a str> {
 }
 
 /// Whether the token has a consumer, on this node or another.
-fn is_there(core: &mut Core, token: &str) -> Result<bool, Fault> {
+fn has_reply_consumer(core: &mut Core, token: &str) -> Result<bool, Fault> {
     let Some(home) = core.node.reply_home(token) else {
         return Ok(core.node.reply_routes().find(token).is_some());
     };
-    let answer = core.ask(Question::Reply, |node, ticket| {
-        node.find_reply_for(home, token, ticket)
+    let answer = core.ask(Question::Reply, |node, reply| {
+        node.find_reply_for(home, token, reply)
     })?;
     match answer {
         Answer::Found(there) => Ok(there),
-        other => Err(Fault::mixed_up(&other)),
+        other => Err(Fault::unexpected_answer(&other)),
     }
 }
 
 /// Sends a reply to its consumer on node `home` and waits for the outcome.
-fn take_elsewhere(
+fn deliver_remote_and_wait(
     core: &mut Core,
     home: u64,
     token: &str,
     message: &NewMessage<'_>,
 ) -> Result<Taken, Fault> {
-    let answer = core.ask(Question::Reply, |node, ticket| {
+    let answer = core.ask(Question::Reply, |node, reply| {
         match EntryBuilder::single(message) {
-            Some(single) => node.deliver_reply_for(home, token, &single, ticket),
+            Some(single) => node.deliver_reply_for(home, token, &single, reply),
             None => Some(Answer::Replied(Taken::No)),
         }
     })?;
     match answer {
         Answer::Replied(taken) => Ok(taken),
-        other => Err(Fault::mixed_up(&other)),
+        other => Err(Fault::unexpected_answer(&other)),
     }
 }
 
@@ -142,11 +142,13 @@ impl Channel {
         let rest = name.as_bytes().strip_prefix(PSEUDO_QUEUE)?;
         let found = match rest {
             [] => true,
-            [b'.', token @ ..] => match std::str::from_utf8(token).map(|t| is_there(core, t)) {
-                Ok(Ok(there)) => there,
-                Ok(Err(fault)) => return Some(Err(fault)),
-                Err(_) => false,
-            },
+            [b'.', token @ ..] => {
+                match std::str::from_utf8(token).map(|t| has_reply_consumer(core, t)) {
+                    Ok(Ok(there)) => there,
+                    Ok(Err(fault)) => return Some(Err(fault)),
+                    Err(_) => false,
+                }
+            }
             _ => false,
         };
         let resource = leveret_topology::Resource::queue(&core.session.vhost, name);
@@ -177,7 +179,7 @@ impl Channel {
         let known = match home.filter(|_| publish.mandatory && self.confirm.is_none()) {
             // Without a confirm, the client knows that no return is coming only from the reply to
             // its next method. So wait for the outcome here.
-            Some(home) => Some(take_elsewhere(core, home, token, message)?),
+            Some(home) => Some(deliver_remote_and_wait(core, home, token, message)?),
             None => None,
         };
         if core.tap.is_some() {
@@ -187,14 +189,14 @@ impl Channel {
         self.count_publish(core, publish, &route);
         let taken = match known {
             Some(taken) => taken,
-            None => self.pass_on(core, home, token, message, publish.mandatory)?,
+            None => self.forward_reply(core, home, token, message, publish.mandatory)?,
         };
         if taken == Taken::Yes {
             return Ok(());
         }
         core.counts.unroutable(publish.mandatory);
         let first = self.flow.unroutable(publish.mandatory);
-        self.counted(core, first);
+        self.schedule_stats(core, first);
         if publish.mandatory {
             self.return_unrouted(core, message);
         } else if taken == Taken::No
@@ -208,7 +210,7 @@ impl Channel {
 
     /// Passes a reply to a local consumer, or sends it to the consumer's node. In confirm mode, the
     /// confirm waits for that node's answer.
-    fn pass_on(
+    fn forward_reply(
         &self,
         core: &mut Core,
         home: Option<u64>,
@@ -224,8 +226,8 @@ impl Channel {
         };
         if let Some(tag) = self.confirm {
             core.send_reply(home, token, single, (self.number, tag), mandatory);
-        } else if let Some(mirror) = core.node.mirror() {
-            mirror.send_reply(home, token, &single);
+        } else {
+            core.node.send_reply(home, token, &single);
         }
         Ok(Taken::Yes)
     }

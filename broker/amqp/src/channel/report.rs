@@ -18,12 +18,12 @@ impl Channel {
             global_prefetch_count: self.limiter.as_ref().map_or(0, |window| window.limit()),
             unacknowledged: self.tags.len(),
             unconfirmed,
-            uncommitted: self.tx.as_ref().map_or((0, 0), |tx| tx.numbers()),
+            uncommitted: self.tx.as_ref().map_or((0, 0), |tx| tx.uncommitted()),
             consumers: consumers
                 .map(|consumer| ConsumerReport {
                     tag: consumer.tag.clone(),
-                    queue: Arc::clone(&consumer.queue),
-                    slot: consumer.slot,
+                    queue: Arc::clone(&consumer.subscription.queue),
+                    slot: consumer.subscription.slot,
                     no_ack: consumer.no_ack,
                 })
                 .collect(),

@@ -1,11 +1,11 @@
 //! Settlement of deliveries: basic.ack, basic.nack, basic.reject and basic.recover.
 
-use leveret_cluster::GroupId;
+use leveret_node::GroupId;
 use leveret_node::traffic::channel::Flow;
 use leveret_queue::{ConsumerSlot, QueueId, Settle, UnackedRange};
 
 use super::{Channel, tap};
-use crate::connection::core::{Core, Fault};
+use crate::connection::{Core, Fault};
 
 /// A delivery that waits for acknowledgement.
 #[derive(Clone, Copy, Debug)]
@@ -33,25 +33,25 @@ impl Channel {
         how: Settle,
     ) -> Result<(), Fault> {
         if how != Settle::Ack {
-            self.refuse_return(tag, multiple)?;
+            self.refuse_stream_nack(tag, multiple)?;
         }
         if let Some(tx) = &mut self.tx {
             return tx.settle(&mut self.tags, tag, multiple, how);
         }
         if !multiple {
             let Some(unacked) = self.tags.take(tag) else {
-                return Err(unknown(tag));
+                return Err(unknown_tag(tag));
             };
-            put(core, &mut self.flow, self.number, how, &unacked);
+            add_to_batch(core, &mut self.flow, self.number, how, &unacked);
             return Ok(());
         }
         // Tag 0 means all deliveries, even if there are none. As in RabbitMQ, any other tag must
         // itself be unacknowledged.
         let (number, flow) = (self.number, &mut self.flow);
-        let known = self
-            .tags
-            .take_up_to(tag, |_, unacked| put(core, flow, number, how, &unacked));
-        if known { Ok(()) } else { Err(unknown(tag)) }
+        let known = self.tags.take_up_to(tag, |_, unacked| {
+            add_to_batch(core, flow, number, how, &unacked)
+        });
+        if known { Ok(()) } else { Err(unknown_tag(tag)) }
     }
 
     /// Handles basic.recover: requeues all unacknowledged deliveries. Like RabbitMQ, supports only
@@ -63,22 +63,22 @@ impl Channel {
                 "requeue=false",
             ));
         }
-        self.refuse_return(0, true)?;
+        self.refuse_stream_nack(0, true)?;
         let (number, flow) = (self.number, &mut self.flow);
         self.tags.take_up_to(0, |_, unacked| {
-            put(core, flow, number, Settle::Requeue, &unacked)
+            add_to_batch(core, flow, number, Settle::Requeue, &unacked)
         });
         Ok(())
     }
 }
 
 #[inline]
-fn put(core: &mut Core, flow: &mut Flow, channel: u16, how: Settle, unacked: &Unacked) {
+fn add_to_batch(core: &mut Core, flow: &mut Flow, channel: u16, how: Settle, unacked: &Unacked) {
     if how == Settle::Ack {
         count_ack(core, flow, channel, unacked.queue);
     }
     if core.tap.is_some() {
-        tap::settled(core, channel, tap::word(how), unacked);
+        tap::settled(core, channel, tap::settlement_name(how), unacked);
     }
     let range = UnackedRange {
         slot: unacked.slot,
@@ -98,6 +98,6 @@ pub(super) fn count_ack(core: &mut Core, flow: &mut Flow, channel: u16, queue: Q
 }
 
 #[cold]
-pub(super) fn unknown(tag: u64) -> Fault {
+pub(super) fn unknown_tag(tag: u64) -> Fault {
     Fault::precondition(format!("unknown delivery tag {tag}"))
 }

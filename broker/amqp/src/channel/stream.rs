@@ -8,7 +8,7 @@ use leveret_topology::{QueueInfo, QueueType, parse_max_age};
 
 use super::Channel;
 use super::settle::Unacked;
-use crate::connection::core::Fault;
+use crate::connection::Fault;
 
 /// The basic.consume argument with the start position, and the delivery header with the offset.
 pub(super) const OFFSET: &str = "x-stream-offset";
@@ -85,13 +85,13 @@ impl Channel {
 
     /// Refuses basic.nack, basic.reject and basic.recover if they cover a delivery from a stream.
     /// They cover `tag` and, with `multiple`, all earlier tags, or every tag if `tag` is 0.
-    pub(super) fn refuse_return(&self, tag: u64, multiple: bool) -> Result<(), Fault> {
+    pub(super) fn refuse_stream_nack(&self, tag: u64, multiple: bool) -> Result<(), Fault> {
         if !self.consumers.has_streams() {
             return Ok(());
         }
         let stream_of = |unacked: &Unacked| {
             let mut streams = self.consumers.iter().filter(|c| c.is_stream);
-            streams.find(|c| c.queue.id.0 == unacked.queue)
+            streams.find(|c| c.subscription.queue.id.0 == unacked.queue)
         };
         // Look a single tag up directly, so that rejecting many deliveries one by one does not take
         // quadratic time.
@@ -106,7 +106,10 @@ impl Channel {
             }
         };
         match found {
-            Some(of) => Err(not_supported("basic.nack and basic.reject", &of.queue)),
+            Some(consumer) => Err(not_supported(
+                "basic.nack and basic.reject",
+                &consumer.subscription.queue,
+            )),
             None => Ok(()),
         }
     }

@@ -15,11 +15,11 @@ use leveret_trace::firehose::{self, Content, EXCHANGE, Place};
 
 use super::Channel;
 use super::settle::Unacked;
-use crate::connection::core::Core;
+use crate::connection::Core;
 
 /// A message sent to a client by basic.deliver or basic.get-ok.
 #[derive(Debug)]
-pub(super) struct Seen<'a> {
+pub(super) struct SentMessage<'a> {
     pub queue: &'a QueueInfo,
     /// The consumer tag; `None` for basic.get.
     pub tag: Option<&'a [u8]>,
@@ -55,10 +55,10 @@ fn publish(
     channel: u16,
     key: &[u8],
     body: &[&[u8]],
-    say: impl FnOnce(&Place<'_>) -> FieldTable,
+    build_headers: impl FnOnce(&Place<'_>) -> FieldTable,
 ) {
     let Some(tap) = &core.tap else { return };
-    let headers = say(&Place {
+    let headers = build_headers(&Place {
         node: core.node.name(),
         vhost: core.session.vhost.as_str(),
         connection: &tap.connection,
@@ -70,8 +70,8 @@ fn publish(
         ..BasicProperties::default()
     };
     let properties = properties.to_bytes();
-    let seen = PropertiesRef::new(&properties);
-    let attributes = Attributes::new(&seen);
+    let encoded = PropertiesRef::new(&properties);
+    let attributes = Attributes::new(&encoded);
     let vhost = core.session.vhost.as_str();
     let queues = core.node.route_own(vhost, EXCHANGE, &[key], &attributes);
     if queues.is_empty() {
@@ -103,11 +103,11 @@ impl Channel {
         more_keys: &[&[u8]],
     ) {
         let Some(tap) = &core.tap else { return };
-        let is_there = |name: &str| queues.iter().any(|q| q.name.as_str() == name);
-        let watched = tap.wants(core.now_ms, message.properties, is_there);
+        let is_routed_to = |name: &str| queues.iter().any(|q| q.name.as_str() == name);
+        let watched = tap.wants(core.now_ms, message.properties, is_routed_to);
         let firehose = tap.firehose && message.exchange != EXCHANGE.as_bytes();
         if watched {
-            self.note_publish(core, queues, message, more_keys);
+            self.record_publish(core, queues, message, more_keys);
         }
         if !firehose {
             return;
@@ -131,7 +131,7 @@ impl Channel {
         });
     }
 
-    fn note_publish(
+    fn record_publish(
         &self,
         core: &Core,
         queues: &[Arc<QueueInfo>],
@@ -170,49 +170,49 @@ fn default_route<'a>(routing_key: &'a [u8], more_keys: &[&'a [u8]]) -> Vec<&'a [
 
 /// Traces a message that was sent to a client.
 #[cold]
-pub(super) fn delivered(core: &mut Core, channel: u16, seen: &Seen<'_>) {
+pub(super) fn delivered(core: &mut Core, channel: u16, sent: &SentMessage<'_>) {
     let Some(tap) = &core.tap else { return };
-    let (exchange, routing_key, _, body) = seen.message.content();
+    let (exchange, routing_key, _, body) = sent.message.content();
     let firehose = tap.firehose && exchange != EXCHANGE.as_bytes();
-    let is_its = |name: &str| seen.queue.name.as_str() == name;
-    if tap.wants(core.now_ms, seen.properties, is_its) {
-        note_delivery(core, channel, seen);
+    let is_source = |name: &str| sent.queue.name.as_str() == name;
+    if tap.wants(core.now_ms, sent.properties, is_source) {
+        record_delivery(core, channel, sent);
     }
     if !firehose {
         return;
     }
-    let copies = firehose::carbon_copies(seen.properties);
+    let copies = firehose::carbon_copies(sent.properties);
     let copies: Vec<&[u8]> = copies.iter().map(Vec::as_slice).collect();
     let content = Content {
         exchange,
         routing_key,
         more_keys: &copies,
-        properties: seen.properties,
+        properties: sent.properties,
     };
-    let key = firehose::routing_key("deliver", seen.queue.name.as_bytes());
+    let key = firehose::routing_key("deliver", sent.queue.name.as_bytes());
     publish(core, channel, &key, &[body], |place| {
-        firehose::delivered(&content, place, seen.redelivered)
+        firehose::delivered(&content, place, sent.redelivered)
     });
 }
 
-fn note_delivery(core: &mut Core, channel: u16, seen: &Seen<'_>) {
-    let ids = Ids::of(&PropertiesRef::new(seen.properties));
+fn record_delivery(core: &mut Core, channel: u16, sent: &SentMessage<'_>) {
+    let ids = Ids::of(&PropertiesRef::new(sent.properties));
     let what = What::Delivered {
         client: client(core, channel),
-        consumer_tag: seen.tag.map(text),
-        queue: seen.queue.id.0,
-        seq: seen.seq,
-        redelivered: seen.redelivered,
-        no_ack: seen.held.is_none(),
+        consumer_tag: sent.tag.map(text),
+        queue: sent.queue.id.0,
+        seq: sent.seq,
+        redelivered: sent.redelivered,
+        no_ack: sent.held.is_none(),
     };
     core.node.tracing().record(core.now_ms, ids.clone(), what);
-    if let (Some((slot, number)), Some(tap)) = (seen.held, core.tap.as_mut()) {
-        tap.hold((seen.queue.id.0, slot.key(), number), seen.seq, ids);
+    if let (Some((slot, number)), Some(tap)) = (sent.held, core.tap.as_mut()) {
+        tap.hold((sent.queue.id.0, slot.key(), number), sent.seq, ids);
     }
 }
 
 /// The name of a settlement in a trace event.
-pub(super) fn word(how: Settle) -> &'static str {
+pub(super) fn settlement_name(how: Settle) -> &'static str {
     match how {
         Settle::Ack => "acked",
         Settle::Drop => "rejected",

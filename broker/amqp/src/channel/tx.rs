@@ -11,15 +11,10 @@ use leveret_protocol::method::{TxCommitOk, TxRollbackOk, TxSelectOk};
 use leveret_queue::{NewMessage, Settle, Tags, UnackedRange};
 use leveret_topology::QueueInfo;
 
-use super::settle::{Unacked, count_ack, unknown};
+use super::settle::{Unacked, count_ack, unknown_tag};
 use super::{Channel, put_return, tap};
-use crate::connection::core::{Core, Fault};
+use crate::connection::{Core, Fault};
 
-/// Maximum size of a transaction; less than one journal record.
-const TX_BYTES_MAX: usize = 192 << 20;
-/// Maximum size of a transaction in a cluster, where each group's part must fit in one message
-/// between nodes.
-const TX_BYTES_MAX_MIRRORED: usize = 48 << 20;
 /// Bytes charged per message for names and headers, on top of its body and properties.
 const MESSAGE_OVERHEAD: usize = 640;
 
@@ -46,24 +41,20 @@ impl Tx {
     /// Adds a publish.
     ///
     /// # Errors
-    /// The transaction is too large.
+    /// The transaction exceeds `bytes_max`, or names too many queues.
     pub fn publish(
         &mut self,
         queues: &[Arc<QueueInfo>],
         message: &NewMessage<'_>,
         mandatory: bool,
-        mirrored: bool,
+        bytes_max: usize,
     ) -> Result<(), Fault> {
-        let max = match mirrored {
-            true => TX_BYTES_MAX_MIRRORED,
-            false => TX_BYTES_MAX,
-        };
         let body: usize = message.body.iter().map(|b| b.len()).sum();
         self.published += 1;
         self.bytes += body + message.properties.len() + 16 * queues.len() + MESSAGE_OVERHEAD;
-        if self.bytes > max {
+        if self.bytes > bytes_max {
             return Err(Fault::precondition(format!(
-                "transaction is larger than {max} bytes"
+                "transaction is larger than {bytes_max} bytes"
             )));
         }
         if queues.is_empty() {
@@ -84,7 +75,7 @@ impl Tx {
     }
 
     /// Returns the numbers of uncommitted publishes and settlements.
-    pub fn numbers(&self) -> (u64, u64) {
+    pub fn uncommitted(&self) -> (u64, u64) {
         (self.published, self.settled.len() as u64)
     }
 
@@ -98,18 +89,18 @@ impl Tx {
     ) -> Result<(), Fault> {
         if !multiple {
             let Some(unacked) = tags.take(tag) else {
-                return Err(unknown(tag));
+                return Err(unknown_tag(tag));
             };
             self.settled.push((how, tag, unacked));
             return Ok(());
         }
         let settled = &mut self.settled;
         let known = tags.take_up_to(tag, |tag, unacked| settled.push((how, tag, unacked)));
-        if known { Ok(()) } else { Err(unknown(tag)) }
+        if known { Ok(()) } else { Err(unknown_tag(tag)) }
     }
 
     /// Restores the deliveries that the transaction would have settled, under their original tags.
-    pub fn give_back(&self, tags: &mut Tags<Unacked>) {
+    pub fn restore_settled(&self, tags: &mut Tags<Unacked>) {
         let settled = self.settled.iter();
         tags.restore(settled.map(|(_, tag, unacked)| (*tag, *unacked)));
     }
@@ -125,7 +116,7 @@ impl Channel {
         Ok(())
     }
 
-    fn open_tx(&mut self) -> Result<Box<Tx>, Fault> {
+    fn take_tx(&mut self) -> Result<Box<Tx>, Fault> {
         match self.tx.take() {
             Some(tx) => {
                 self.tx = Some(Box::default());
@@ -140,7 +131,7 @@ impl Channel {
             return Err(Fault::precondition("channel is not transactional"));
         };
         let (node, now_ms) = (Arc::clone(&core.node), core.now_ms);
-        let committed = core.ask(Question::Commit, |_, ticket| {
+        let committed = core.ask(Question::Commit, |_, reply| {
             let mut transaction = std::mem::take(&mut tx.transaction);
             for (how, _, unacked) in &tx.settled {
                 let range = UnackedRange {
@@ -150,12 +141,12 @@ impl Channel {
                 };
                 transaction.settle(unacked.group, unacked.queue, *how, range);
             }
-            node.commit_for(transaction, now_ms, ticket)
+            node.commit_for(transaction, now_ms, reply)
         })?;
         let Answer::Committed(committed) = committed else {
-            return Err(Fault::mixed_up(&committed));
+            return Err(Fault::unexpected_answer(&committed));
         };
-        let tx = self.open_tx()?;
+        let tx = self.take_tx()?;
         for message in &tx.returns {
             let Unroutable {
                 exchange,
@@ -172,7 +163,7 @@ impl Channel {
         }
         if core.tap.is_some() {
             for (how, _, unacked) in &tx.settled {
-                tap::settled(core, self.number, tap::word(*how), unacked);
+                tap::settled(core, self.number, tap::settlement_name(*how), unacked);
             }
         }
         if committed.refused {
@@ -185,8 +176,8 @@ impl Channel {
 
     /// Handles tx.rollback: discards the publishes and restores the settled deliveries.
     pub(super) fn tx_rollback(&mut self, core: &mut Core) -> Result<(), Fault> {
-        let tx = self.open_tx()?;
-        tx.give_back(&mut self.tags);
+        let tx = self.take_tx()?;
+        tx.restore_settled(&mut self.tags);
         core.send(self.number, TxRollbackOk {});
         Ok(())
     }

@@ -14,8 +14,7 @@ use leveret_protocol::{
     BasicPublishRef, FrameKind, FrameRef, Method, MethodError, ReplyCode, parse_frame,
 };
 
-use super::core::Fault;
-use super::{Connection, OUTPUT_BYTES_MAX, PLACES_MAX, Phase};
+use super::{Connection, FAN_OUT_MAX, Fault, OUTPUT_BYTES_MAX, Phase};
 use crate::channel::{Channel, Publish};
 
 /// A fault, with the class and method id that caused it.
@@ -50,10 +49,10 @@ impl Connection {
     /// Processes bytes from the socket and returns how many were consumed. The caller passes the
     /// rest again, followed by new bytes, when [`Connection::reading`] allows it.
     pub fn input(&mut self, bytes: &[u8]) -> usize {
-        if self.deaf {
+        if self.discards_input {
             return bytes.len();
         }
-        self.core.begin_turn();
+        self.core.begin_poll();
         self.core.places = 0;
         let mut used = 0;
         while let Some(rest) = bytes.get(used..) {
@@ -62,9 +61,9 @@ impl Connection {
             }
             if self.is_held()
                 || self.core.out.len() >= OUTPUT_BYTES_MAX
-                || self.core.places >= PLACES_MAX
+                || self.core.places >= FAN_OUT_MAX
             {
-                self.waited = true;
+                self.input_deferred = true;
                 break;
             }
             if self.phase == Phase::Header {
@@ -82,24 +81,24 @@ impl Connection {
                 // During an alarm, input stops at the first frame of a publish. A publish that is
                 // already waiting for an answer must finish, because deliveries wait for it.
                 self.core.published = true;
-                self.waited = true;
+                self.input_deferred = true;
                 break;
             }
-            match self.frames(rest) {
+            match self.next_frames(rest) {
                 0 => break,
                 n => used += n,
             }
         }
         self.flush();
-        self.tell_blocked();
-        self.end_turn();
+        self.notify_blocked();
+        self.end_poll();
         used
     }
 
     /// Handles one frame, or all three frames of a publish. Returns the bytes consumed; 0 if the
     /// frame is incomplete or its method has to wait.
     #[inline]
-    fn frames(&mut self, bytes: &[u8]) -> usize {
+    fn next_frames(&mut self, bytes: &[u8]) -> usize {
         let (frame, size) = match parse_frame(bytes, self.core.frame_max) {
             Ok(Some(found)) => found,
             Ok(None) => return 0,
@@ -114,7 +113,7 @@ impl Connection {
             Ok(more) => size + more,
             Err(failed) if failed.fault.waits => {
                 // The frame stays in the input and is handled again when the answer arrives.
-                self.waited = true;
+                self.input_deferred = true;
                 return 0;
             }
             Err(failed) => {
@@ -134,9 +133,9 @@ impl Connection {
             self.flush();
             self.close(fault, 0, 0);
             // The start of the next frame is unknown.
-            self.deaf = true;
+            self.discards_input = true;
         } else {
-            self.lost("malformed frame in the handshake");
+            self.abort("malformed frame in the handshake");
         }
     }
 
@@ -194,7 +193,7 @@ impl Connection {
             return self.connection_frame(frame).map(|()| 0);
         }
         if self.phase != Phase::Running {
-            self.lost("frame on a channel before the connection was open");
+            self.abort("frame on a channel before the connection was open");
             return Ok(0);
         }
         let number = usize::from(frame.channel);
@@ -202,7 +201,7 @@ impl Connection {
             return self.frame_without_channel(frame).map(|()| 0);
         };
         let result = if channel.is_closing() {
-            Ok(self.frame_of_closing(frame))
+            Ok(self.frame_on_closing_channel(frame))
         } else {
             self.channel_frame(&mut channel, frame, rest)
                 .map(|used| (used, true))
@@ -211,15 +210,15 @@ impl Connection {
             Ok((used, keep)) => {
                 if keep
                     && !channel.is_released()
-                    && let Some(place) = self.channels.get_mut(number)
+                    && let Some(entry) = self.channels.get_mut(number)
                 {
-                    *place = Some(channel);
+                    *entry = Some(channel);
                 }
                 Ok(used)
             }
             Err(failed) => {
-                if let Some(place) = self.channels.get_mut(number) {
-                    *place = Some(channel);
+                if let Some(entry) = self.channels.get_mut(number) {
+                    *entry = Some(channel);
                 }
                 Err(failed)
             }
@@ -233,7 +232,7 @@ impl Connection {
             (_, false) => Fault::hard(ReplyCode::FrameError, unknown_frame_text(frame)),
         };
         if self.phase != Phase::Running {
-            self.lost("malformed heartbeat in the handshake");
+            self.abort("malformed heartbeat in the handshake");
             return Ok(());
         }
         Err(Failed::plain(fault))
@@ -242,13 +241,13 @@ impl Connection {
     /// Handles a frame after the broker has sent channel.close: ignores all but close-ok and the
     /// client's own channel.close. Returns the extra bytes consumed and whether the channel
     /// remains.
-    fn frame_of_closing(&mut self, frame: &FrameRef<'_>) -> (usize, bool) {
+    fn frame_on_closing_channel(&mut self, frame: &FrameRef<'_>) -> (usize, bool) {
         if frame.kind != FrameKind::Method {
             return (0, true);
         }
         match split_method(frame.payload) {
             Ok((ChannelCloseOk::ID, _)) => {
-                self.channel_gone(frame.channel);
+                self.remove_channel(frame.channel);
                 (0, false)
             }
             Ok((ChannelClose::ID, _)) => {
@@ -259,7 +258,7 @@ impl Connection {
         }
     }
 
-    fn channel_gone(&mut self, number: u16) {
+    fn remove_channel(&mut self, number: u16) {
         self.count_channels(-1);
         if let Some(info) = &self.info {
             self.core.node.connections().remove_channel(info, number);
@@ -276,7 +275,8 @@ impl Connection {
     ) -> Result<usize, Failed> {
         match frame.kind {
             FrameKind::Method => {
-                let (id, args) = split_method(frame.payload).map_err(|e| too_short(frame, e))?;
+                let (id, args) =
+                    split_method(frame.payload).map_err(|e| decode_failure(frame, e))?;
                 if channel.expects_content() {
                     let fault = Fault::hard(ReplyCode::UnexpectedFrame, channel.unexpected_text());
                     return Err(Failed::of(BasicPublish::ID)(fault));
@@ -405,7 +405,7 @@ impl Connection {
                 self.core.flush(|_| 0);
                 self.core.send(number, ChannelCloseOk {});
                 channel.set_released();
-                self.channel_gone(number);
+                self.remove_channel(number);
                 Ok(())
             }
             method if !method.is_client_sent() || class_id == 10 => {
@@ -426,7 +426,7 @@ impl Connection {
             let text = crate::channel::METHOD_EXPECTED;
             return Err(Failed::plain(Fault::hard(ReplyCode::UnexpectedFrame, text)));
         }
-        let method = Method::decode(frame.payload).map_err(|e| too_short(frame, e))?;
+        let method = Method::decode(frame.payload).map_err(|e| decode_failure(frame, e))?;
         let (class_id, method_id) = method.id();
         let id = method::method_id(class_id, method_id);
         match method {
@@ -472,11 +472,11 @@ impl Connection {
         let generation = self.core.next_generation();
         let channel = Channel::new(number, generation);
         if let Some(info) = &self.info {
-            let totals = Arc::clone(channel.numbers().totals());
+            let totals = Arc::clone(channel.stats().totals());
             info.flows.lock().insert(number, totals);
         }
-        if let Some(place) = self.channels.get_mut(at) {
-            *place = Some(Box::new(channel));
+        if let Some(entry) = self.channels.get_mut(at) {
+            *entry = Some(Box::new(channel));
         }
         self.count_channels(1);
         self.core.counts.channels_opened += 1;
@@ -488,7 +488,7 @@ impl Connection {
     fn connection_frame(&mut self, frame: &FrameRef<'_>) -> Result<(), Failed> {
         if frame.kind != FrameKind::Method {
             if self.phase != Phase::Running {
-                self.lost("content in the handshake");
+                self.abort("content in the handshake");
                 return Ok(());
             }
             let text = unexpected_frame_text(frame);
@@ -496,9 +496,9 @@ impl Connection {
         }
         let method = match Method::decode(frame.payload) {
             Ok(method) => method,
-            Err(error) if self.phase == Phase::Running => return Err(too_short(frame, error)),
+            Err(error) if self.phase == Phase::Running => return Err(decode_failure(frame, error)),
             Err(error) => {
-                self.lost(&format!("malformed method in the handshake: {error}"));
+                self.abort(&format!("malformed method in the handshake: {error}"));
                 return Ok(());
             }
         };
@@ -555,7 +555,7 @@ fn is_publish(bytes: &[u8]) -> bool {
 
 /// Maps a method decoding error. Like RabbitMQ, treats a payload too short for the method ids as an
 /// unknown frame.
-fn too_short(frame: &FrameRef<'_>, error: MethodError) -> Failed {
+fn decode_failure(frame: &FrameRef<'_>, error: MethodError) -> Failed {
     match error {
         MethodError::TooShort => {
             let text = unknown_frame_text(frame);

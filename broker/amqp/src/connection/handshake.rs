@@ -19,8 +19,7 @@ use leveret_protocol::method::{
 use leveret_protocol::{FieldTable, FieldValue, Method, ReplyCode};
 use leveret_topology::{INTERNAL_USER, Name, Topology};
 
-use super::core::Fault;
-use super::{Connection, Phase};
+use super::{Connection, Fault, Phase};
 
 /// What the transport knows about the client.
 #[derive(Debug, Clone)]
@@ -80,14 +79,14 @@ impl Handshake {
     }
 
     /// Records a login attempt, unless the connection is in-process.
-    fn tried(&self, node: &Node, user: &str, ok: bool) {
+    fn record_login(&self, node: &Node, user: &str, ok: bool) {
         if !self.peer.within {
             let from = self.peer.peer.ip();
             node.logins().amqp.tried(from, user, ok);
         }
     }
 
-    fn can(&self, capability: &str) -> bool {
+    fn has_capability(&self, capability: &str) -> bool {
         matches!(
             self.capabilities.get(capability),
             Some(FieldValue::Bool(true))
@@ -96,7 +95,7 @@ impl Handshake {
 }
 
 /// The placeholder principal of a connection before its handshake completes.
-pub(super) fn nobody() -> Principal {
+pub(super) fn anonymous() -> Principal {
     Principal {
         user: Name::default(),
         vhost: Name::default(),
@@ -198,7 +197,7 @@ impl Connection {
             (Phase::Start, Method::ConnectionSecureOk(m)) => self.secure_ok(&m),
             (Phase::Tune, Method::ConnectionTuneOk(m)) => self.tune_ok(&m),
             (Phase::Open, Method::ConnectionOpen(m)) => return self.open(&m),
-            (_, other) => self.lost(&format!("unexpected {} in the handshake", other.name())),
+            (_, other) => self.abort(&format!("unexpected {} in the handshake", other.name())),
         }
         Ok(())
     }
@@ -220,7 +219,7 @@ impl Connection {
         handshake.client_properties = properties.to_string().into();
         let wanted = m.mechanism.to_string_lossy().into_owned();
         let Some(mechanism) = self.mechanisms().find(|known| known.name() == wanted) else {
-            self.lost(&format!("unsupported SASL mechanism '{wanted}'"));
+            self.abort(&format!("unsupported SASL mechanism '{wanted}'"));
             return;
         };
         if let Some(handshake) = &mut self.handshake {
@@ -228,7 +227,7 @@ impl Connection {
         }
         match self.credentials(mechanism, &m.response) {
             Ok(credentials) => self.login(mechanism, credentials),
-            Err(Malformed::Silent) => self.lost("malformed SASL response"),
+            Err(Malformed::Silent) => self.abort("malformed SASL response"),
             Err(Malformed::Refuse) => self.refuse_login(
                 mechanism,
                 "",
@@ -242,7 +241,7 @@ impl Connection {
 
     /// No supported mechanism has a second step.
     fn secure_ok(&mut self, _: &ConnectionSecureOk) {
-        self.lost("unexpected connection.secure-ok");
+        self.abort("unexpected connection.secure-ok");
     }
 
     /// Extracts user and password from a SASL response. EXTERNAL has no password.
@@ -316,7 +315,7 @@ impl Connection {
             return self.refuse_login(mechanism, &user, &why);
         }
         handshake.user = Some(Name::from(user.as_str()));
-        handshake.tried(&node, &user, true);
+        handshake.record_login(&node, &user, true);
         self.core.session.impersonator = impersonator;
         let limits = &node.config().limits;
         self.core.send(
@@ -357,14 +356,14 @@ impl Connection {
             "login refused: {why}"
         );
         if let Some(handshake) = &self.handshake {
-            handshake.tried(&self.core.node, user, false);
+            handshake.record_login(&self.core.node, user, false);
         }
-        let told = self
+        let wants_close = self
             .handshake
             .as_ref()
-            .is_some_and(|h| h.can("authentication_failure_close"));
-        if !told {
-            return self.lost("login refused");
+            .is_some_and(|h| h.has_capability("authentication_failure_close"));
+        if !wants_close {
+            return self.abort("login refused");
         }
         let text = format!(
             "Login was refused using authentication mechanism {}. For details see the broker logfile.",
@@ -389,10 +388,10 @@ impl Connection {
         if !within(m.frame_max, limits.frame_max)
             || (m.frame_max != 0 && m.frame_max < leveret_protocol::frame::FRAME_MIN_SIZE)
         {
-            return self.lost("frame_max out of bounds in connection.tune-ok");
+            return self.abort("frame_max out of bounds in connection.tune-ok");
         }
         if !within(u32::from(m.channel_max), u32::from(limits.channel_max)) {
-            return self.lost("channel_max out of bounds in connection.tune-ok");
+            return self.abort("channel_max out of bounds in connection.tune-ok");
         }
         self.core.frame_max = m.frame_max;
         self.channel_max = m.channel_max;
@@ -415,8 +414,8 @@ impl Connection {
         let session = &mut self.core.session;
         session.user = user.clone();
         session.vhost = vhost.clone();
-        session.cancel_notify = handshake.can("consumer_cancel_notify");
-        session.blocked_notify = handshake.can("connection.blocked");
+        session.cancel_notify = handshake.has_capability("consumer_cancel_notify");
+        session.blocked_notify = handshake.has_capability("connection.blocked");
         session.ignores_alarms = handshake.peer.for_http;
         let info = Arc::new(ConnectionInfo {
             opened_ms: self.core.node.now_ms(),
@@ -478,7 +477,7 @@ impl Connection {
         self.core.send(0, ConnectionOpenOk::default());
         self.phase = Phase::Running;
         if self.core.node.tracing().epoch() > 0 {
-            self.core.look_what_is_traced();
+            self.core.refresh_tap();
         }
         if let Some(reason) = self.core.node.alarms().reason() {
             self.set_blocked(Some(reason));

@@ -5,17 +5,19 @@
 //! [`Connection::output`] to the socket. Time comes from the node's clock, and the task calls
 //! [`Connection::tick`] to enforce consumer timeouts.
 
-pub mod batch;
-pub mod confirms;
-pub mod core;
+mod ask;
+mod core;
 mod dispatch;
+mod fault;
 mod handshake;
-pub mod replies;
-pub mod routes;
+mod publish;
+mod replies;
+mod routes;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use leveret_node::aside;
 use leveret_node::outbox::{Event, Outbox};
 use leveret_node::pending_reply::Question;
 use leveret_node::{ConnectionInfo, Node};
@@ -24,14 +26,15 @@ use leveret_protocol::method::{
 };
 use leveret_protocol::{ReplyCode, ShortStr};
 use leveret_queue::{DELIVERIES_KEPT, Delivery};
-use leveret_replication::blocking::aside;
 use leveret_stats::Flow;
 use leveret_topology::{Name, QueueId};
 
-use self::core::{Core, Fault};
 use crate::channel::Channel;
 
+pub use self::core::{Core, Hold};
+pub use fault::Fault;
 pub use handshake::Peer;
+pub use routes::RouteCache;
 
 /// Unwritten output bytes at which the broker stops reading from the socket.
 pub const OUTPUT_BYTES_MAX: usize = 4 << 20;
@@ -39,7 +42,7 @@ pub const OUTPUT_BYTES_MAX: usize = 4 << 20;
 const DELIVER_BYTES_MAX: usize = 128 << 10;
 /// Fan-out of one read at which the remaining input waits for the next poll: a few milliseconds of
 /// work. A read can hold 2,000 small messages, and a fanout exchange can have 10,000 queues.
-const PLACES_MAX: usize = 16 * 1024;
+const FAN_OUT_MAX: usize = 16 * 1024;
 
 /// Converts a short string from the wire to a name, replacing invalid UTF-8.
 pub fn name(text: &ShortStr) -> Name {
@@ -91,13 +94,16 @@ pub struct Connection {
     info: Option<Arc<ConnectionInfo>>,
     /// The reason for the current resource alarm, if there is one.
     blocked: Option<String>,
-    told_blocked: bool,
-    asked_for: leveret_storage::Location,
+    /// The client was sent connection.blocked for the current alarm.
+    blocked_sent: bool,
+    /// The journal record for which a wakeup was last registered.
+    wakeup_at: leveret_storage::Location,
+    /// The node's uptime, in seconds, at the last check of the consumer timeout.
     checked_s: u32,
     /// Frame boundaries are lost, so all further input is discarded.
-    deaf: bool,
+    discards_input: bool,
     /// Input was left unprocessed because the connection had to wait.
-    waited: bool,
+    input_deferred: bool,
 }
 
 impl Connection {
@@ -105,7 +111,7 @@ impl Connection {
     pub fn new(node: Arc<Node>, peer: Peer) -> Connection {
         let id = node.new_owner();
         let outbox = Arc::new(Outbox::default());
-        let session = handshake::nobody();
+        let session = handshake::anonymous();
         let frame_max = node.config().limits.initial_frame_max.max(4096);
         Connection {
             phase: Phase::Header,
@@ -117,11 +123,11 @@ impl Connection {
             handshake: Some(Box::new(handshake::Handshake::new(peer))),
             info: None,
             blocked: None,
-            told_blocked: false,
-            asked_for: leveret_storage::Location::ZERO,
+            blocked_sent: false,
+            wakeup_at: leveret_storage::Location::ZERO,
             checked_s: 0,
-            deaf: false,
-            waited: false,
+            discards_input: false,
+            input_deferred: false,
         }
     }
 
@@ -137,13 +143,13 @@ impl Connection {
 
     /// Whether input was left unprocessed because of a pending reply, an alarm, or too much output
     /// or work. Clears the flag.
-    pub fn take_waited(&mut self) -> bool {
-        std::mem::take(&mut self.waited)
+    pub fn take_input_deferred(&mut self) -> bool {
+        std::mem::take(&mut self.input_deferred)
     }
 
     /// Whether the client publishes faster than consumers receive, and should be throttled. Clears
     /// the flag.
-    pub fn take_crowded(&mut self) -> bool {
+    pub fn take_congested(&mut self) -> bool {
         std::mem::take(&mut self.core.crowded)
     }
 
@@ -172,7 +178,7 @@ impl Connection {
 
     /// Whether the client has sent connection.close and waits for its exclusive queues to be
     /// deleted.
-    pub fn is_leaving(&self) -> bool {
+    pub fn is_closing_by_client(&self) -> bool {
         self.phase == Phase::Running && self.info.is_none()
     }
 
@@ -183,9 +189,9 @@ impl Connection {
 
     /// Whether the connection is blocked by an alarm and has no consumers or unacknowledged
     /// deliveries.
-    pub fn only_waits(&self) -> bool {
+    pub fn is_blocked_and_idle(&self) -> bool {
         let mut channels = self.channels.iter().flatten();
-        self.is_blocked() && !channels.any(|channel| channel.holds_any())
+        self.is_blocked() && !channels.any(|channel| channel.has_consumers_or_unacked())
     }
 
     /// The flow-control state that the management API reports.
@@ -251,61 +257,21 @@ impl Connection {
         }
     }
 
-    /// Submits the batch and sends the confirms that are ready. Called at the end of a read.
-    fn flush(&mut self) {
-        self.core.flush(Self::generations(&self.channels));
-        self.settle_up();
-    }
-
-    /// Sends the confirms and held replies that have become durable or committed.
-    fn settle_up(&mut self) {
-        let confirmed = self.core.send_confirms(Self::generations(&self.channels));
-        self.core.counts.messages_confirmed += confirmed;
-        self.count_answers();
-        let durable = self.core.node.durable();
-        if self
-            .core
-            .hold
-            .as_ref()
-            .is_some_and(|hold| hold.at < durable)
-            && let Some(hold) = self.core.hold.take()
-        {
-            self.core.out.extend_from_slice(&hold.reply);
-        }
-    }
-
-    fn count_answers(&mut self) {
-        for (number, count, ok) in self.core.answered.drain(..) {
-            if let Some(Some(channel)) = self.channels.get_mut(usize::from(number))
-                && channel.numbers_mut().answered(count, ok)
-            {
-                self.core.counted.push(number);
-            }
-        }
-        for (number, returned) in self.core.missed.drain(..) {
-            if let Some(Some(channel)) = self.channels.get_mut(usize::from(number))
-                && channel.numbers_mut().unroutable(returned)
-            {
-                self.core.counted.push(number);
-            }
-        }
-    }
-
     /// Ends a poll: publishes the statistics of the channels and the connection.
-    fn end_turn(&mut self) {
+    fn end_poll(&mut self) {
         for number in self.core.counted.drain(..) {
             if let Some(Some(channel)) = self.channels.get_mut(usize::from(number)) {
-                channel.numbers_mut().settle();
+                channel.stats_mut().settle();
             }
         }
-        self.core.end_turn();
+        self.core.end_poll();
     }
 
     /// Handles deliveries, events and commit progress. The task calls this on every poll, after the
     /// input.
-    pub fn turn(&mut self) {
-        self.core.begin_turn();
-        self.settle_up();
+    pub fn poll(&mut self) {
+        self.core.begin_poll();
+        self.send_committed();
         // Deliveries wait for a suspended method, which can change their target: a consumer exists
         // only once its consume-ok is sent.
         if self.phase == Phase::Running
@@ -325,27 +291,7 @@ impl Connection {
             self.take_events();
         }
         self.await_journal();
-        self.end_turn();
-    }
-
-    /// Registers a wakeup for the earliest journal record that a confirm or a held reply waits for.
-    fn await_journal(&mut self) {
-        loop {
-            let hold = self.core.hold.as_ref().map(|hold| hold.at);
-            let at = match (self.core.confirms.waits_for(), hold) {
-                (Some(a), Some(b)) => a.min(b),
-                (Some(at), None) | (None, Some(at)) => at,
-                (None, None) => return,
-            };
-            if at != self.asked_for {
-                self.asked_for = at;
-                self.core.node.wait_durable(at, self.core.outbox.clone());
-            }
-            if at >= self.core.node.durable() {
-                return;
-            }
-            self.settle_up();
-        }
+        self.end_poll();
     }
 
     /// Encodes deliveries until the output is large enough for one write; the rest follow after
@@ -353,17 +299,17 @@ impl Connection {
     /// the backlog is.
     fn deliver(&mut self) {
         if !self.core.deliveries.is_empty() {
-            self.deliver_taken();
+            self.encode_deliveries();
         }
         // Refill at once. The leftovers may all have been for a closed channel, and then no write
         // would wake the task again.
         if self.core.deliveries.is_empty() {
             self.core.take_outbox();
-            self.deliver_taken();
+            self.encode_deliveries();
         }
     }
 
-    fn deliver_taken(&mut self) {
+    fn encode_deliveries(&mut self) {
         let mut bytes = 0;
         let mut deliveries = std::mem::take(&mut self.core.deliveries);
         let mut count = 0;
@@ -380,17 +326,17 @@ impl Connection {
             self.core.deliveries = deliveries;
         }
         if bytes > 0 {
-            self.core.left(bytes);
+            self.core.return_credit(bytes);
         }
     }
 
     #[inline]
     fn deliver_one(&mut self, delivery: &Delivery) {
-        let (number, opening, index) = Channel::split_handle(delivery.handle);
+        let (number, generation, index) = Channel::split_handle(delivery.handle);
         let Some(Some(channel)) = self.channels.get_mut(usize::from(number)) else {
             return;
         };
-        if channel.generation() as u16 != opening || channel.is_closing() {
+        if channel.generation() as u16 != generation || channel.is_closing() {
             return;
         }
         // Encoding copies the body, which can take long for a large one.
@@ -412,29 +358,29 @@ impl Connection {
                 Event::Close(text) => {
                     self.close(Fault::hard(ReplyCode::ConnectionForced, text), 0, 0);
                 }
-                Event::Report(asker) => {
+                Event::Report(requester) => {
                     let open = (0..).zip(&self.channels);
                     let open = open.filter_map(|(number, c)| Some((number, c.as_deref()?)));
                     let open = open.filter(|(_, channel)| !channel.is_closing());
                     let confirms = &self.core.confirms;
                     let report = |(number, channel): (u16, &Channel)| {
-                        channel.report(confirms.of(number, channel.generation()))
+                        channel.report(confirms.unconfirmed(number, channel.generation()))
                     };
                     let channels = open.map(report).collect();
                     // The send fails only if the requester has stopped waiting.
-                    let _ = asker.send((self.core.id, channels));
+                    let _ = requester.send((self.core.id, channels));
                 }
             }
         }
     }
 
     fn consumer_cancelled(&mut self, handle: u64) {
-        let (number, opening, index) = Channel::split_handle(handle);
+        let (number, generation, index) = Channel::split_handle(handle);
         if let Some(Some(channel)) = self.channels.get_mut(usize::from(number))
-            && channel.generation() as u16 == opening
+            && channel.generation() as u16 == generation
             && !channel.is_closing()
         {
-            channel.consumer_lost(&mut self.core, index);
+            channel.cancel_by_broker(&mut self.core, index);
         }
     }
 
@@ -445,10 +391,10 @@ impl Connection {
         }
         self.blocked = reason;
         if self.blocked.is_some() {
-            return self.tell_blocked();
+            return self.notify_blocked();
         }
         self.core.published = false;
-        if std::mem::take(&mut self.told_blocked) && self.phase == Phase::Running {
+        if std::mem::take(&mut self.blocked_sent) && self.phase == Phase::Running {
             self.core.send(0, ConnectionUnblocked {});
         }
     }
@@ -456,14 +402,14 @@ impl Connection {
     /// Sends connection.blocked (RabbitMQ extension), once per alarm. As in RabbitMQ, only
     /// connections that publish during the alarm are blocked: the acknowledgements of the others
     /// free resources.
-    fn tell_blocked(&mut self) {
-        if !self.is_blocked() || self.told_blocked || !self.core.session.blocked_notify {
+    fn notify_blocked(&mut self) {
+        if !self.is_blocked() || self.blocked_sent || !self.core.session.blocked_notify {
             return;
         }
         if let Some(reason) = &self.blocked {
             let reason = ShortStr::truncated(reason.as_bytes());
             self.core.send(0, ConnectionBlocked { reason });
-            self.told_blocked = true;
+            self.blocked_sent = true;
         }
     }
 
@@ -486,7 +432,7 @@ impl Connection {
             let Some(Some(channel)) = self.channels.get(number) else {
                 continue;
             };
-            if let Some((tag, timeout_ms)) = channel.overdue(now_s, timeout_of) {
+            if let Some((tag, timeout_ms)) = channel.timed_out_delivery(now_s, timeout_of) {
                 let text = format!(
                     "delivery acknowledgement on channel {number} timed out. Timeout value used: \
                      {timeout_ms} ms. This timeout value can be configured, see consumers doc guide \
@@ -549,7 +495,7 @@ impl Connection {
         // Pause all consumers first, so that requeued messages do not go to another consumer of
         // this connection.
         for channel in self.channels.iter_mut().flatten() {
-            channel.release_consumers(&mut self.core);
+            channel.pause_consumers(&mut self.core);
         }
         for number in 0..self.channels.len() {
             let channel = self.channels.get_mut(number).and_then(Option::take);
@@ -566,7 +512,7 @@ impl Connection {
             info.flows.lock().clear();
             self.core.counts.connections_closed += 1;
         }
-        self.core.end_turn();
+        self.core.end_poll();
         info.is_some()
     }
 
@@ -578,8 +524,8 @@ impl Connection {
             self.release_all_but_queues();
         }
         let id = self.core.id;
-        self.core.ask(Question::Proposal, |node, ticket| {
-            node.close_owner_for(id, ticket)
+        self.core.ask(Question::Proposal, |node, reply| {
+            node.close_owner_for(id, reply)
         })?;
         self.core.send(0, ConnectionCloseOk {});
         self.phase = Phase::Closed;
@@ -589,9 +535,8 @@ impl Connection {
     /// Sends close-ok to a client that waits for the deletion of its exclusive queues while the
     /// node has no quorum. The deletion is already proposed and completes without the client.
     /// Returns whether close-ok was sent.
-    pub fn leave_minority(&mut self) -> bool {
-        let mirror = self.core.node.mirror();
-        if !self.is_leaving() || !mirror.is_some_and(|mirror| mirror.is_cut_off()) {
+    pub fn finish_close_without_quorum(&mut self) -> bool {
+        if !self.is_closing_by_client() || self.core.node.has_quorum() {
             return false;
         }
         self.core.asked.clear();
@@ -610,7 +555,7 @@ impl Connection {
 
     /// Ends the connection without a close handshake, for example after a disconnect or missed
     /// heartbeats.
-    pub fn lost(&mut self, why: &str) {
+    pub fn abort(&mut self, why: &str) {
         if self.phase == Phase::Running {
             tracing::info!(connection = self.log_name(), "{why}");
         }

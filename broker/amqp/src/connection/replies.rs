@@ -8,28 +8,15 @@ use std::sync::Arc;
 
 use leveret_node::Taken;
 use leveret_node::pending_reply::{Answer, PendingReply, Question};
+use leveret_node::publisher::{Pending, SentReply};
 use leveret_queue::Message;
 
-use super::confirms::Pending;
-use super::core::Core;
+use super::Core;
 use crate::channel::put_return;
 
 /// Minimum bytes that a reply counts against the in-flight limit, so that a few connections cannot
 /// use up the requests that a node may have outstanding.
 const REPLY_BYTES_MIN: usize = 4 << 10;
-
-/// A direct reply in flight to another node.
-#[derive(Debug)]
-pub struct SentReply {
-    /// The publisher's channel.
-    pub channel: u16,
-    /// The confirm tag of the publish.
-    pub tag: u64,
-    /// The message to return if it is not accepted; set only for a mandatory publish.
-    pub mandatory: Option<Message>,
-    /// Completed with the answer of the consumer's node.
-    pub ticket: Arc<PendingReply>,
-}
 
 impl Core {
     /// Sends a reply to node `home`. The caller has recorded its confirm, which waits for that

@@ -9,7 +9,7 @@ const ROUTES_MAX: usize = 16 * 1024;
 /// Maximum number of queues in a cached route.
 const QUEUES_MAX: usize = 1024;
 /// Maximum number of queues in all cached routes together: about 3 MiB with their keys.
-const PLACES_MAX: usize = 64 * 1024;
+const TOTAL_QUEUES_MAX: usize = 64 * 1024;
 
 /// Maps an exchange and a routing key to a route. A key is the length of the exchange name, the
 /// name, and the routing key.
@@ -20,7 +20,7 @@ pub struct RouteCache {
     last: Option<Route>,
     routes: FxHashMap<Box<[u8]>, Route>,
     /// The number of queues in all cached routes.
-    places: usize,
+    total_queues: usize,
 }
 
 impl RouteCache {
@@ -82,8 +82,8 @@ impl RouteCache {
             self.version = version;
         }
         Self::put_key(&mut self.last_key, exchange, routing_key);
-        if self.routes.len() < ROUTES_MAX && self.places + route.len() <= PLACES_MAX {
-            self.places += route.len();
+        if self.routes.len() < ROUTES_MAX && self.total_queues + route.len() <= TOTAL_QUEUES_MAX {
+            self.total_queues += route.len();
             self.routes.insert(self.last_key.as_slice().into(), route);
         }
         self.last = None;
@@ -93,7 +93,7 @@ impl RouteCache {
     pub fn clear(&mut self) {
         self.last_key.clear();
         self.last = None;
-        self.places = 0;
+        self.total_queues = 0;
         if self.routes.capacity() > 64 {
             self.routes = FxHashMap::default();
         } else {

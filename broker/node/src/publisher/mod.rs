@@ -2,6 +2,14 @@
 //!
 //! A connection collects one entry per queue group and submits it. The [`Receipt`] says what must
 //! be committed before the publishes are confirmed, for a local and a replicated group alike.
+//!
+//! The batching and the bookkeeping of confirms are independent of the protocol too: [`Batch`]
+//! collects one socket read, [`Publisher::seal`] takes its commit points, and [`Confirms`] holds
+//! them in order until they are reached. A protocol without channels uses one channel number.
+
+mod batch;
+mod commit;
+mod confirms;
 
 use std::sync::Arc;
 
@@ -12,6 +20,10 @@ use leveret_storage::{AppendError, Location};
 
 use crate::outbox::Outbox;
 use crate::{CommitPoint, Node};
+
+pub use batch::{Batch, Confirmed, ENTRY_BYTES_MAX, GroupBatch, InSession, Mark};
+pub use commit::SealedBatch;
+pub use confirms::{Confirms, Pending, SentReply};
 
 /// The part of a connection's batch that goes to one queue group.
 #[derive(Debug)]

@@ -6,13 +6,28 @@
 //! confirms everything up to the durable location with one acknowledgement per channel.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use leveret_cluster::GroupId;
+use leveret_queue::Message;
 use leveret_storage::Location;
 
-use super::batch::InSession;
-use super::replies::SentReply;
-use leveret_node::InFlightBudget;
+use super::{InSession, Mark};
+use crate::InFlightBudget;
+use crate::pending_reply::PendingReply;
+
+/// A direct reply in flight to another node.
+#[derive(Debug)]
+pub struct SentReply {
+    /// The publisher's channel.
+    pub channel: u16,
+    /// The confirm tag of the publish.
+    pub tag: u64,
+    /// The message to return if it is not accepted; set only for a mandatory publish.
+    pub mandatory: Option<Message>,
+    /// Completed with the answer of the consumer's node.
+    pub ticket: Arc<PendingReply>,
+}
 
 /// The publishes of one channel in one batch, and what their confirms wait for.
 #[derive(Debug)]
@@ -37,12 +52,31 @@ pub struct Pending {
     pub bytes: usize,
 }
 
+impl Pending {
+    /// Adds to `nacks` the channel's publishes that queues rejected at commit. Call this after
+    /// [`Confirms::pop`] has returned the batch.
+    #[inline]
+    pub fn collect_rejections(&mut self) {
+        if self.sessions.is_empty() {
+            return;
+        }
+        for part in &self.sessions {
+            for op in part.refused.lock().iter() {
+                let mark = Mark::find(&part.marks, *op).filter(|m| m.channel == self.channel);
+                self.nacks.extend(mark.map(|m| m.tag));
+            }
+        }
+        self.nacks.sort_unstable();
+        self.nacks.dedup();
+    }
+}
+
 /// A connection's unconfirmed batches, in submission order.
 #[derive(Debug, Default)]
 pub struct Confirms {
     queue: VecDeque<Pending>,
     bytes: usize,
-    sharers: InFlightBudget,
+    budget: InFlightBudget,
     /// Whether `bytes` had reached the connection's share when it last changed.
     is_full: bool,
 }
@@ -55,21 +89,22 @@ impl Drop for Confirms {
 
 impl Confirms {
     /// Creates an empty queue that draws on the node's in-flight budget.
-    pub fn new(sharers: InFlightBudget) -> Confirms {
+    pub fn new(budget: InFlightBudget) -> Confirms {
         Confirms {
             queue: VecDeque::new(),
             bytes: 0,
-            sharers,
+            budget,
             is_full: false,
         }
     }
 
     fn set_bytes(&mut self, bytes: usize) {
-        self.is_full = self.sharers.update(self.bytes, bytes);
+        self.is_full = self.budget.update(self.bytes, bytes);
         self.bytes = bytes;
     }
 
     /// Appends the unconfirmed publishes of a batch.
+    #[inline]
     pub fn push(&mut self, pending: Pending) {
         self.set_bytes(self.bytes + pending.bytes);
         self.queue.push_back(pending);
@@ -104,6 +139,7 @@ impl Confirms {
     }
 
     /// The journal record that the front waits for, as of the last [`Confirms::pop`].
+    #[inline]
     pub fn waits_for(&self) -> Option<Location> {
         let at = self.queue.front()?.at;
         (at != Location::ZERO).then_some(at)
@@ -111,18 +147,20 @@ impl Confirms {
 
     /// Whether the connection has used its share of the in-flight limit. Only its own pushes and
     /// pops change this, because nothing would wake it when other connections come or go.
+    #[inline]
     pub fn is_full(&self) -> bool {
         self.is_full
     }
 
     /// Returns the number of unconfirmed publishes of a channel.
-    pub fn of(&self, channel: u16, generation: u32) -> u64 {
+    pub fn unconfirmed(&self, channel: u16, generation: u32) -> u64 {
         let mine = self.queue.iter();
         let mine = mine.filter(|p| p.channel == channel && p.generation == generation);
         mine.map(|p| p.tag - p.first + 1).sum()
     }
 
     /// Whether nothing is in flight.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }
@@ -130,12 +168,11 @@ impl Confirms {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
+    use leveret_replication::session::Refused;
 
     use super::*;
-    use leveret_node::Taken;
-    use leveret_node::pending_reply::{Answer, PendingReply, Question};
-    use leveret_replication::session::Refused;
+    use crate::Taken;
+    use crate::pending_reply::{Answer, Question};
 
     fn pending(at: Location, tag: u64) -> Pending {
         Pending {
@@ -178,7 +215,7 @@ mod tests {
     #[test]
     fn connections_split_the_in_flight_limit() {
         let (at, durable) = (Location::new(1, 64), Location::new(1, 128));
-        let sharers = InFlightBudget::default();
+        let budget = InFlightBudget::default();
         let fill = |confirms: &mut Confirms| {
             while !confirms.is_full() {
                 let bytes = 1 << 10;
@@ -189,7 +226,7 @@ mod tests {
             }
             confirms.bytes
         };
-        let mut all = [(); 200].map(|()| Confirms::new(sharers.clone()));
+        let mut all = [(); 200].map(|()| Confirms::new(budget.clone()));
         let filled = all.each_mut().map(fill);
         assert_eq!(
             [0, 1, 7, 199].map(|nth| filled[nth]),
@@ -256,5 +293,27 @@ mod tests {
                 .is_none()
         );
         assert!(confirms.pop(at, |_| 7).is_some());
+    }
+
+    #[test]
+    fn rejections_at_commit_become_nacks_of_their_own_channel() {
+        let marks = [(0, 1, 5), (1, 2, 9), (3, 1, 6), (4, 1, 7)];
+        let part = InSession {
+            group: 3,
+            number: 1,
+            marks: marks
+                .map(|(op, channel, tag)| Mark { op, channel, tag })
+                .into(),
+            refused: Refused::default(),
+        };
+        // Operation 1 is another channel's, and operation 2 needs no confirm.
+        part.refused.lock().extend([4, 0, 1, 2]);
+        let mut pending = Pending {
+            sessions: vec![part],
+            nacks: vec![7],
+            ..pending(Location::ZERO, 7)
+        };
+        pending.collect_rejections();
+        assert_eq!(pending.nacks, [5, 7]);
     }
 }

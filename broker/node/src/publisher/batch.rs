@@ -9,7 +9,8 @@ use leveret_queue::{EntryBuilder, QueueId, Settle, SettleRange, UnackedRange};
 use leveret_replication::session::Refused;
 use leveret_storage::Location;
 
-use super::replies::SentReply;
+use super::{Receipt, SentReply};
+use crate::CommitPoint;
 
 /// Size at which an entry is submitted without waiting for the end of the read.
 pub const ENTRY_BYTES_MAX: usize = 1 << 20;
@@ -23,6 +24,13 @@ pub struct Mark {
     pub channel: u16,
     /// The confirm tag of the publish.
     pub tag: u64,
+}
+
+impl Mark {
+    /// Finds the mark of an operation among marks in operation order.
+    pub(super) fn find(marks: &[Mark], op: u32) -> Option<&Mark> {
+        marks.get(marks.binary_search_by_key(&op, |mark| mark.op).ok()?)
+    }
 }
 
 /// The part of a batch that was submitted to one replicated group.
@@ -60,7 +68,8 @@ impl GroupBatch {
     }
 
     /// Records the size of a submitted entry as the buffer size for the next one.
-    pub fn taken(&mut self, bytes: usize) {
+    #[inline]
+    pub fn update_size_hint(&mut self, bytes: usize) {
         // The hint grows at once and shrinks by at most a quarter.
         self.size_hint = bytes
             .max(self.size_hint - self.size_hint / 4)
@@ -115,7 +124,7 @@ impl Batch {
     /// Returns a group's part, and marks the group for submission.
     #[inline]
     pub fn group(&mut self, id: GroupId) -> &mut GroupBatch {
-        let at = self.place(id);
+        let at = self.index_of(id);
         let group = &mut self.groups[at].1;
         if group.entry.is_none() && group.settles.is_empty() && !self.touched.contains(&id) {
             self.touched.push(id);
@@ -124,13 +133,14 @@ impl Batch {
     }
 
     /// Returns a group's part without marking the group for submission.
-    pub fn submitting(&mut self, id: GroupId) -> &mut GroupBatch {
-        let at = self.place(id);
+    #[inline]
+    pub fn part(&mut self, id: GroupId) -> &mut GroupBatch {
+        let at = self.index_of(id);
         &mut self.groups[at].1
     }
 
     #[inline]
-    fn place(&mut self, id: GroupId) -> usize {
+    fn index_of(&mut self, id: GroupId) -> usize {
         let found = self.groups.iter().position(|(group, _)| *group == id);
         found.unwrap_or_else(|| {
             self.groups.push((id, GroupBatch::default()));
@@ -139,10 +149,11 @@ impl Batch {
     }
 
     /// Keeps the vectors of a submitted part for reuse, unless they hold more than 1024 items.
-    pub fn give_back(&mut self, id: GroupId, mut marks: Vec<Mark>, mut settles: Vec<SettleRange>) {
+    #[inline]
+    pub fn recycle(&mut self, id: GroupId, mut marks: Vec<Mark>, mut settles: Vec<SettleRange>) {
         marks.clear();
         settles.clear();
-        let group = self.submitting(id);
+        let group = self.part(id);
         if marks.capacity() <= 1024 {
             group.marks = marks;
         }
@@ -151,8 +162,33 @@ impl Batch {
         }
     }
 
+    /// Records the receipt for a submitted part: what its confirms wait for, and which publishes
+    /// were rejected. `bytes` is the size of the part's entry.
+    pub fn record(&mut self, receipt: Receipt, bytes: usize, marks: &[Mark]) {
+        let rejected = receipt
+            .refused
+            .iter()
+            .filter_map(|op| Mark::find(marks, *op));
+        self.nacks
+            .extend(rejected.map(|mark| (mark.channel, mark.tag)));
+        self.settled = self.settled.max(receipt.settled);
+        match receipt.commit {
+            CommitPoint::Now => {}
+            CommitPoint::Journal(at) => self.record_append(at, bytes),
+            CommitPoint::Group { id, number } => {
+                self.bytes += bytes;
+                self.sessions.push(InSession {
+                    group: id,
+                    number,
+                    marks: marks.into(),
+                    refused: receipt.refused_later.unwrap_or_default(),
+                });
+            }
+        }
+    }
+
     /// Records that `bytes` of the batch were appended to the journal at `at`.
-    pub fn note(&mut self, at: Location, bytes: usize) {
+    pub fn record_append(&mut self, at: Location, bytes: usize) {
         self.at = self.at.max(Some(at));
         self.bytes += bytes;
     }
@@ -292,8 +328,8 @@ mod tests {
     fn batch_waits_for_its_latest_record() {
         let mut batch = Batch::default();
         let (early, late) = (Location::new(1, 64), Location::new(2, 64));
-        batch.note(late, 10);
-        batch.note(early, 5);
+        batch.record_append(late, 10);
+        batch.record_append(early, 5);
         assert_eq!((batch.at, batch.bytes), (Some(late), 15));
     }
 }

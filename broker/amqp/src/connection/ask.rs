@@ -1,0 +1,106 @@
+//! Questions to the node whose answers may come later.
+//!
+//! A handler that has to wait returns a fault with [`Fault::waits`] set, and its frame stays in the
+//! input. The answer wakes the connection, and the handler runs again from its start and finds the
+//! answers to its earlier questions. Everything that a handler does before it asks must therefore
+//! be safe to repeat.
+
+use std::sync::Arc;
+
+use leveret_node::pending_reply::{Answer, PendingReply, Question};
+use leveret_node::{InUse, Node};
+use leveret_protocol::ReplyCode;
+
+use super::{Core, Fault};
+
+impl Core {
+    /// Asks the node a question whose answer may come later. `start` either returns the answer, or
+    /// keeps the pending reply and completes it later. It is not called if an earlier run of the
+    /// handler has asked the same question.
+    ///
+    /// # Errors
+    /// A fault with [`Fault::waits`] set if the answer has not arrived: the handler must return,
+    /// and runs again from its start. 541 INTERNAL_ERROR if no answer will come.
+    pub fn ask(
+        &mut self,
+        question: Question,
+        start: impl FnOnce(&Node, &Arc<PendingReply>) -> Option<Answer>,
+    ) -> Result<Answer, Fault> {
+        let reply = match self.asked.next(question) {
+            Some(reply) => reply,
+            None => {
+                let reply = PendingReply::new(question, Arc::clone(&self.outbox));
+                if let Some(answer) = start(&self.node, &reply) {
+                    reply.set(answer);
+                }
+                self.asked.push(Arc::clone(&reply));
+                reply
+            }
+        };
+        match reply.take() {
+            Some(Answer::Unavailable(text)) => Err(Fault::new(ReplyCode::InternalError, text)),
+            Some(answer) => Ok(answer),
+            None => Err(Fault::wait()),
+        }
+    }
+
+    /// Waits until the node's metadata is current. Call this before reading metadata for a client:
+    /// a method sent after a `-ok` must see that change, even on a node that was unreachable when
+    /// the change was made.
+    ///
+    /// # Errors
+    /// As [`Core::ask`].
+    #[inline]
+    pub fn await_metadata(&mut self) -> Result<(), Fault> {
+        if self.node.metadata_is_current(self.now_ms) {
+            return Ok(());
+        }
+        self.ask_for_metadata()
+    }
+
+    #[cold]
+    fn ask_for_metadata(&mut self) -> Result<(), Fault> {
+        if self.asked.has_looked() {
+            // An earlier run of the handler has read the metadata and asked a follow-up question.
+            return Ok(());
+        }
+        // An earlier answer may be stale by now.
+        self.asked.clear();
+        self.ask(Question::Metadata, |node, reply| node.await_metadata(reply))?;
+        Ok(())
+    }
+
+    /// Waits until every node has applied metadata command `index`, or the latest command if
+    /// `index` is `None`.
+    ///
+    /// Call this before a `-ok` that changes nothing because the metadata is already as the client
+    /// wants it. Another client may have made that change a moment ago, and a node that has not
+    /// applied it would route the next publish without it.
+    ///
+    /// # Errors
+    /// As [`Core::ask`].
+    pub fn await_propagation(&mut self, index: Option<u64>) -> Result<(), Fault> {
+        let lagging = self.node.unpropagated_command(index);
+        if lagging.is_some() || self.asked.before(Question::Everywhere) {
+            self.ask(Question::Everywhere, |node, reply| {
+                node.await_propagation(lagging.or(index), reply)
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Returns the connections and channels that a user and a virtual host have open on other
+    /// nodes. Call this only if a limit is set, because it may take a round trip.
+    ///
+    /// # Errors
+    /// As [`Core::ask`].
+    pub fn in_use_elsewhere(&mut self, user: &str, vhost: &str) -> Result<InUse, Fault> {
+        let answer = self.ask(Question::InUse, |node, reply| {
+            node.in_use_elsewhere_for(user, vhost, reply)
+        })?;
+        match answer {
+            Answer::InUse(in_use) => Ok(in_use),
+            other => Err(Fault::unexpected_answer(&other)),
+        }
+    }
+}

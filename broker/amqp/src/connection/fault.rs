@@ -1,0 +1,78 @@
+//! Channel and connection exceptions, as the error type of every method handler.
+
+use leveret_node::pending_reply::Answer;
+use leveret_protocol::ReplyCode;
+use leveret_storage::AppendError;
+use leveret_topology::Refusal;
+
+/// An AMQP exception: the reason why a method failed. The reply code decides whether the channel or
+/// the whole connection is closed.
+#[derive(Debug, Clone)]
+pub struct Fault {
+    /// The reply code.
+    pub code: ReplyCode,
+    /// The reply text, without the name of the code.
+    pub text: String,
+    /// Whether the connection is closed. True for hard codes, and for soft codes passed to
+    /// [`Fault::hard`].
+    pub hard: bool,
+    /// Set if this is not an error: the method waits for an answer, and its handler runs again when
+    /// the answer arrives.
+    pub waits: bool,
+}
+
+impl Fault {
+    /// Creates a channel or connection exception, as `code` requires.
+    pub fn new(code: ReplyCode, text: impl Into<String>) -> Fault {
+        Fault {
+            code,
+            text: text.into(),
+            hard: code.is_hard(),
+            waits: false,
+        }
+    }
+
+    /// Creates a connection exception, even if `code` is a soft one.
+    pub fn hard(code: ReplyCode, text: impl Into<String>) -> Fault {
+        Fault {
+            code,
+            text: text.into(),
+            hard: true,
+            waits: false,
+        }
+    }
+
+    /// Suspends the handler until an answer arrives.
+    pub(super) fn wait() -> Fault {
+        Fault {
+            code: ReplyCode::InternalError,
+            text: String::new(),
+            hard: false,
+            waits: true,
+        }
+    }
+
+    /// Logs an answer whose type does not match the question, which means a bug or a faulty peer,
+    /// and returns 541 INTERNAL_ERROR.
+    pub fn unexpected_answer(answer: &Answer) -> Fault {
+        tracing::error!(?answer, "an answer of the wrong kind");
+        Fault::new(ReplyCode::InternalError, "unexpected answer")
+    }
+
+    /// Creates a 406 PRECONDITION_FAILED channel exception.
+    pub fn precondition(text: impl Into<String>) -> Fault {
+        Fault::new(ReplyCode::PreconditionFailed, text)
+    }
+}
+
+impl From<Refusal> for Fault {
+    fn from(refusal: Refusal) -> Self {
+        Fault::new(refusal.reply_code, refusal.text)
+    }
+}
+
+impl From<AppendError> for Fault {
+    fn from(error: AppendError) -> Self {
+        Fault::new(ReplyCode::InternalError, error.to_string())
+    }
+}

@@ -1,0 +1,315 @@
+//! The path of a routed message from publish to confirm, in reading order.
+//!
+//! 1. [`Core::enqueue`] adds the message to the batch of the current read.
+//! 2. [`Core::flush`] submits the batch at the end of the read, one part for each queue group.
+//! 3. `confirm_batch` queues each channel's confirm tags behind the batch's commit points.
+//! 4. [`Core::send_confirms`] encodes basic.ack and basic.nack for the batches that have committed.
+//!
+//! The node's `Publisher` decides what a commit is and wakes the connection when one happens.
+//! Confirms leave in publish order. Only step 1 runs for every message.
+
+use std::sync::Arc;
+
+use leveret_node::publisher::{ENTRY_BYTES_MAX, Mark, Pending};
+use leveret_node::{GroupId, Submission};
+use leveret_protocol::encode;
+use leveret_queue::{EntryBuilder, NewMessage, SettleRange};
+use leveret_topology::QueueInfo;
+
+use super::{Connection, Core};
+
+impl Core {
+    /// Adds a routed message to the batch. `mark` is the channel and tag of a publish in confirm
+    /// mode.
+    #[inline]
+    pub fn enqueue(
+        &mut self,
+        queues: &[Arc<QueueInfo>],
+        message: &NewMessage<'_>,
+        mark: Option<(u16, u64)>,
+    ) {
+        if let [queue] = queues {
+            let journal = message.persistent && queue.durable;
+            self.enqueue_in(queue.group, &[queue.id.0], message, journal, mark);
+        } else {
+            self.enqueue_many(queues, message, mark);
+        }
+    }
+
+    /// Adds one enqueue operation to a group's entry. `journal` marks it for the disk.
+    #[inline]
+    fn enqueue_in(
+        &mut self,
+        group: GroupId,
+        queues: &[u64],
+        message: &NewMessage<'_>,
+        journal: bool,
+        mark: Option<(u16, u64)>,
+    ) {
+        let batch = self.batch.group(group);
+        if batch
+            .entry
+            .as_ref()
+            .is_some_and(|e| e.len() >= ENTRY_BYTES_MAX || !e.has_slots(queues.len()))
+        {
+            self.submit_full_entry(group);
+        }
+        let batch = self.batch.group(group);
+        let gauge = self.node.bodies().gauge();
+        let op = batch.entry(gauge).enqueue(queues, message, journal);
+        if let Some((channel, tag)) = mark {
+            batch.marks.push(Mark { op, channel, tag });
+        }
+    }
+
+    /// Adds a message for several queues: one operation for each group that owns any of them.
+    fn enqueue_many(
+        &mut self,
+        queues: &[Arc<QueueInfo>],
+        message: &NewMessage<'_>,
+        mark: Option<(u16, u64)>,
+    ) {
+        /// Maximum number of queues in one enqueue operation.
+        const QUEUES_MAX: usize = 0x4000;
+        self.places += queues.len();
+        let mut groups: Vec<GroupId> = queues.iter().map(|q| q.group).collect();
+        groups.sort_unstable();
+        groups.dedup();
+        for group in groups {
+            let owned = || queues.iter().filter(|q| q.group == group);
+            let journal = message.persistent && owned().any(|q| q.durable);
+            let ids: Vec<u64> = owned().map(|q| q.id.0).collect();
+            for ids in ids.chunks(QUEUES_MAX) {
+                self.enqueue_in(group, ids, message, journal, mark);
+            }
+        }
+    }
+
+    /// Submits a group's full entry ahead of the rest of the batch. Its confirms are queued with
+    /// the rest.
+    fn submit_full_entry(&mut self, group: GroupId) {
+        let part = self.batch.group(group);
+        let (entry, marks) = (part.entry.take(), std::mem::take(&mut part.marks));
+        self.submit(group, entry, &marks, &[]);
+    }
+
+    /// Submits the batch. Called at the end of a read, and before any method that must see its
+    /// effects. `generation_of` returns the generation of an open channel.
+    pub fn flush(&mut self, generation_of: impl Fn(u16) -> u32) {
+        if self.batch.is_empty() {
+            return;
+        }
+        let mut touched = std::mem::take(&mut self.batch.touched);
+        if touched.len() > 1 {
+            // Submit groups without messages first. A confirm also waits for the acknowledgements
+            // in its batch, and this order shortens that wait.
+            touched.sort_by_key(|group| self.batch.part(*group).entry.is_some());
+        }
+        for group in touched.drain(..) {
+            let part = self.batch.part(group);
+            let entry = part.entry.take();
+            let bytes = entry.as_ref().map_or(0, EntryBuilder::len);
+            if bytes > 0 {
+                part.update_size_hint(bytes);
+            }
+            let marks = std::mem::take(&mut part.marks);
+            let settles = std::mem::take(&mut part.settles);
+            if entry.is_none() && settles.is_empty() {
+                continue;
+            }
+            self.submit(group, entry, &marks, &settles);
+            self.batch.recycle(group, marks, settles);
+        }
+        self.batch.touched = touched;
+        self.confirm_batch(generation_of);
+    }
+
+    /// Submits one group's part, and records in the batch what its confirms have to wait for.
+    fn submit(
+        &mut self,
+        group: GroupId,
+        entry: Option<EntryBuilder>,
+        marks: &[Mark],
+        settles: &[SettleRange],
+    ) {
+        let bytes = entry.as_ref().map_or(0, EntryBuilder::len);
+        let sync = !self.batch.confirms.is_empty();
+        let is_awaited = match &entry {
+            Some(entry) => entry.ops() as usize == marks.len(),
+            // The confirm of a message in another group may wait for these settlements.
+            None => sync,
+        };
+        let submission = Submission {
+            entry,
+            settles,
+            sync,
+            is_awaited,
+        };
+        match self.publisher.submit(group, submission, self.now_ms) {
+            Ok(receipt) => {
+                self.crowded |= receipt.congested;
+                self.batch.record(receipt, bytes, marks);
+            }
+            Err(_) => self.batch.failed = true,
+        }
+    }
+
+    /// Queues the confirms of the submitted batch, one range of tags for each channel.
+    fn confirm_batch(&mut self, generation_of: impl Fn(u16) -> u32) {
+        let Some(mut sealed) = self.publisher.seal(&mut self.batch) else {
+            return;
+        };
+        let mut replies = std::mem::take(&mut self.batch.replies);
+        let mut nacks = std::mem::take(&mut self.batch.nacks);
+        nacks.sort_unstable();
+        nacks.dedup();
+        for tags in self.batch.confirms.drain(..) {
+            let channel = tags.channel;
+            let mut pending = sealed.pending(tags, generation_of(channel));
+            let rejected = nacks.iter().filter(|(c, _)| *c == channel);
+            pending.nacks = rejected.map(|(_, tag)| *tag).collect();
+            pending.replies = replies.extract_if(.., |r| r.channel == channel).collect();
+            self.confirms.push(pending);
+        }
+        self.publisher.pace(sealed, &mut self.confirms);
+    }
+
+    /// Encodes the confirms of all publishes that have become durable or committed, and returns how
+    /// many were acked. `generation_of` returns the generation of an open channel.
+    pub fn send_confirms(&mut self, generation_of: impl Fn(u16) -> u32) -> u64 {
+        if self.confirms.is_empty() {
+            return 0;
+        }
+        let durable = self.node.durable();
+        let mut confirmed = 0;
+        // Consecutive batches of one channel share one ack: (channel, first tag, last tag).
+        let mut unsent: Option<(u16, u64, u64)> = None;
+        while let Some(mut pending) = self
+            .confirms
+            .pop(durable, |group| self.publisher.committed(group))
+        {
+            let channel = pending.channel;
+            if generation_of(channel) != pending.generation {
+                continue;
+            }
+            pending.collect_rejections();
+            if !pending.replies.is_empty() {
+                self.settle_replies(&mut pending);
+            }
+            confirmed += self.count_confirms(&pending);
+            let mut first = match unsent.take() {
+                Some((c, first, _)) if c == channel => first,
+                Some((c, first, last)) => {
+                    encode::put_ack(&mut self.out, c, last, last > first);
+                    pending.first
+                }
+                None => pending.first,
+            };
+            let mut nacks = pending.nacks.iter().copied().peekable();
+            while let Some(tag) = nacks.next() {
+                if tag > first {
+                    encode::put_ack(&mut self.out, channel, tag - 1, tag - 1 > first);
+                }
+                first = tag + 1;
+                if nacks.peek() != Some(&first) {
+                    // All earlier tags are settled. RabbitMQ then sets `multiple`, even for a
+                    // single tag.
+                    encode::put_nack(&mut self.out, channel, tag, true);
+                }
+            }
+            if first <= pending.tag {
+                unsent = Some((channel, first, pending.tag));
+            }
+        }
+        if let Some((channel, first, last)) = unsent {
+            encode::put_ack(&mut self.out, channel, last, last > first);
+        }
+        confirmed
+    }
+
+    /// Records the acks and nacks of `pending` for the channel's statistics, and returns the number
+    /// of acks.
+    fn count_confirms(&mut self, pending: &Pending) -> u64 {
+        let mut count = |count: u64, ok: bool| match self.answered.last_mut() {
+            Some((last, sum, was_ok)) if (*last, *was_ok) == (pending.channel, ok) => *sum += count,
+            _ => self.answered.push((pending.channel, count, ok)),
+        };
+        let (mut next, mut confirmed) = (pending.first, 0);
+        let end = pending.tag + 1;
+        for nack in pending.nacks.iter().copied().chain([end]) {
+            let acks = nack.saturating_sub(next);
+            if acks > 0 {
+                count(acks, true);
+                confirmed += acks;
+            }
+            if nack < end {
+                count(1, false);
+            }
+            next = nack + 1;
+        }
+        confirmed
+    }
+}
+
+impl Connection {
+    /// Submits the batch and sends the confirms that are ready. Called at the end of a read.
+    pub(super) fn flush(&mut self) {
+        self.core.flush(Self::generations(&self.channels));
+        self.send_committed();
+    }
+
+    /// Sends the confirms and held replies that have become durable or committed.
+    pub(super) fn send_committed(&mut self) {
+        let confirmed = self.core.send_confirms(Self::generations(&self.channels));
+        self.core.counts.messages_confirmed += confirmed;
+        self.update_channel_stats();
+        let durable = self.core.node.durable();
+        if self
+            .core
+            .hold
+            .as_ref()
+            .is_some_and(|hold| hold.at < durable)
+            && let Some(hold) = self.core.hold.take()
+        {
+            self.core.out.extend_from_slice(&hold.reply);
+        }
+    }
+
+    /// Adds the confirms and the unaccepted direct replies to their channels' statistics.
+    fn update_channel_stats(&mut self) {
+        for (number, count, ok) in self.core.answered.drain(..) {
+            if let Some(Some(channel)) = self.channels.get_mut(usize::from(number))
+                && channel.stats_mut().answered(count, ok)
+            {
+                self.core.counted.push(number);
+            }
+        }
+        for (number, returned) in self.core.missed.drain(..) {
+            if let Some(Some(channel)) = self.channels.get_mut(usize::from(number))
+                && channel.stats_mut().unroutable(returned)
+            {
+                self.core.counted.push(number);
+            }
+        }
+    }
+
+    /// Registers a wakeup for the earliest journal record that a confirm or a held reply waits for.
+    pub(super) fn await_journal(&mut self) {
+        loop {
+            let hold = self.core.hold.as_ref().map(|hold| hold.at);
+            let at = match (self.core.confirms.waits_for(), hold) {
+                (Some(a), Some(b)) => a.min(b),
+                (Some(at), None) | (None, Some(at)) => at,
+                (None, None) => return,
+            };
+            if at != self.wakeup_at {
+                self.wakeup_at = at;
+                self.core.node.wait_durable(at, self.core.outbox.clone());
+            }
+            if at >= self.core.node.durable() {
+                return;
+            }
+            self.send_committed();
+        }
+    }
+}
