@@ -3,7 +3,7 @@
 #![allow(missing_docs, deprecated, reason = "hidden re-exports")]
 
 pub mod aside {
-    pub use leveret_replication::blocking::{LONG_BYTES, aside};
+    pub use leveret_replication::blocking::{LONG_BYTES, run_blocking as aside};
 }
 
 pub mod channel {
@@ -106,8 +106,9 @@ pub mod mirror {
 
     pub mod lead {
         pub use leveret_replication::leader::{
-            Beginning, CLAIMS_WAIT_MS, GroupHost as Surroundings, MirrorGroup, SETTLES_HELD_BYTES,
-            SETTLES_HELD_MS,
+            GroupHost as Surroundings, LeaderInit as Beginning,
+            REATTACH_TIMEOUT_MS as CLAIMS_WAIT_MS, ReplicatedGroup as MirrorGroup,
+            SETTLES_HELD_BYTES, SETTLES_HELD_MS,
         };
     }
 
@@ -126,7 +127,8 @@ pub mod mirror {
 
     pub mod proposals {
         pub use leveret_replication::proposals::{
-            Applied, Carrier, Numbered, Proposals, Told, Wanted,
+            Applied, Carrier, NumberedCommand as Numbered, OnOutcome as Told, Proposals,
+            StillWanted as Wanted,
         };
     }
 
@@ -184,12 +186,12 @@ pub mod trace {
     pub use leveret_trace::{Tap, Tracing};
 
     pub mod event {
-        pub use leveret_trace::event::{Client, Event, Ids, QUEUES_MAX, What, reason};
+        pub use leveret_trace::event::{Client, Event, EventKind as What, Ids, QUEUES_MAX, reason};
     }
 
     pub mod firehose {
         pub use leveret_trace::firehose::{
-            Content, EXCHANGE, Place, carbon_copies, delivered, published, routing_key,
+            Content, EXCHANGE, Origin as Place, carbon_copies, delivered, published, routing_key,
         };
     }
 
@@ -198,11 +200,13 @@ pub mod trace {
     }
 
     pub mod watch {
-        pub use leveret_trace::watch::{Asked, SECONDS_MAX, Watch};
+        pub use leveret_trace::watch::{SECONDS_MAX, Watch, WatchRequest as Asked};
     }
 
     pub mod way {
         pub use leveret_node::trace::Look;
-        pub use leveret_trace::way::{QueueName, Seen, SeenAt, Way};
+        pub use leveret_trace::timeline::{
+            NodeEvent as SeenAt, NodeEvents as Seen, QueueName, Timeline as Way,
+        };
     }
 }

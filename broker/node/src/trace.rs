@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use leveret_trace::watch::Asked;
-use leveret_trace::way::Seen;
+use leveret_trace::timeline::NodeEvents;
+use leveret_trace::watch::WatchRequest;
 use serde::{Deserialize, Serialize};
 
 use crate::Node;
@@ -12,14 +12,14 @@ use crate::Node;
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Look {
     /// The watch to start or renew. Ignored if its duration is 0.
-    pub asked: Asked,
+    pub asked: WatchRequest,
     /// The number of the last event already fetched, by node name.
     pub after: BTreeMap<String, u64>,
 }
 
 impl Look {
     /// Executes the poll on this node.
-    pub fn here(&self, node: &Node) -> Seen {
+    pub fn here(&self, node: &Node) -> NodeEvents {
         if self.asked.seconds > 0 {
             let id = self.asked.queue.as_deref().and_then(|name| {
                 let topology = node.topology();
@@ -28,7 +28,7 @@ impl Look {
             node.tracing().watch(&self.asked, id, node.now_ms());
         }
         let after = self.after.get(node.name()).copied().unwrap_or(0);
-        Seen {
+        NodeEvents {
             node: node.name().to_owned(),
             page: node.tracing().page(after),
         }

@@ -7,7 +7,7 @@ use crate::{QueueId, Settle, UnackedRange};
 
 /// Length of `entries` from which it is checked for sparseness. If under 1/8 of it is unacked,
 /// those move to `stragglers`.
-const PLACES_SPARSE_MIN: usize = 1024;
+const SPARSE_CHECK_MIN: usize = 1024;
 
 /// Issues delivery tags, ascending from 1, and stores a value for each unacked delivery.
 ///
@@ -23,7 +23,7 @@ pub struct Tags<T> {
     base: u64,
     entries: VecDeque<Option<T>>,
     /// The number of unacked deliveries in `entries`.
-    waiting: usize,
+    unacked_len: usize,
     /// Old deliveries that stayed unacked while most of their neighbours were settled.
     stragglers: BTreeMap<u64, T>,
 }
@@ -34,7 +34,7 @@ impl<T> Default for Tags<T> {
             given: 0,
             base: 0,
             entries: VecDeque::new(),
-            waiting: 0,
+            unacked_len: 0,
             stragglers: BTreeMap::new(),
         }
     }
@@ -56,8 +56,8 @@ impl<T> Tags<T> {
     #[inline]
     fn push(&mut self, entry: Option<T>) -> u64 {
         self.given += 1;
-        if self.entries.len() >= PLACES_SPARSE_MIN && self.waiting < self.entries.len() / 8 {
-            self.put_aside();
+        if self.entries.len() >= SPARSE_CHECK_MIN && self.unacked_len < self.entries.len() / 8 {
+            self.move_to_stragglers();
         }
         if self.entries.is_empty() {
             if entry.is_none() {
@@ -65,18 +65,18 @@ impl<T> Tags<T> {
             }
             self.base = self.given;
         }
-        self.waiting += usize::from(entry.is_some());
+        self.unacked_len += usize::from(entry.is_some());
         self.entries.push_back(entry);
         self.given
     }
 
     #[cold]
-    fn put_aside(&mut self) {
+    fn move_to_stragglers(&mut self) {
         let tagged = (self.base..).zip(self.entries.drain(..));
         self.stragglers
             .extend(tagged.filter_map(|(tag, unacked)| Some((tag, unacked?))));
         self.base = self.given;
-        self.waiting = 0;
+        self.unacked_len = 0;
     }
 
     /// Whether `tag` is unacked.
@@ -86,24 +86,24 @@ impl<T> Tags<T> {
 
     /// Returns the value of an unacked delivery.
     pub fn get(&self, tag: u64) -> Option<&T> {
-        match self.place(tag) {
+        match self.index_of(tag) {
             Some(at) => self.entries.get(at)?.as_ref(),
             None => self.stragglers.get(&tag),
         }
     }
 
-    fn place(&self, tag: u64) -> Option<usize> {
+    fn index_of(&self, tag: u64) -> Option<usize> {
         usize::try_from(tag.checked_sub(self.base)?).ok()
     }
 
     /// Removes an unacked delivery and returns its value.
     #[inline]
     pub fn take(&mut self, tag: u64) -> Option<T> {
-        let Some(at) = self.place(tag) else {
+        let Some(at) = self.index_of(tag) else {
             return self.stragglers.remove(&tag);
         };
         let unacked = self.entries.get_mut(at)?.take()?;
-        self.waiting -= 1;
+        self.unacked_len -= 1;
         self.trim();
         Some(unacked)
     }
@@ -125,7 +125,7 @@ impl<T> Tags<T> {
             && let Some(entry) = self.entries.pop_front()
         {
             if let Some(unacked) = entry {
-                self.waiting -= 1;
+                self.unacked_len -= 1;
                 f(self.base, unacked);
             }
             self.base += 1;
@@ -137,10 +137,10 @@ impl<T> Tags<T> {
     /// Puts removed deliveries back under their tags, for a transaction rollback.
     pub fn restore(&mut self, taken: impl Iterator<Item = (u64, T)>) {
         for (tag, unacked) in taken {
-            let entry = self.place(tag).and_then(|at| self.entries.get_mut(at));
+            let entry = self.index_of(tag).and_then(|at| self.entries.get_mut(at));
             match entry {
                 Some(entry) => {
-                    self.waiting += usize::from(entry.replace(unacked).is_none());
+                    self.unacked_len += usize::from(entry.replace(unacked).is_none());
                 }
                 // The tag is below `base`, or `entries` is empty.
                 None => {
@@ -165,7 +165,7 @@ impl<T> Tags<T> {
 
     /// The number of unacked deliveries.
     pub fn len(&self) -> usize {
-        self.waiting + self.stragglers.len()
+        self.unacked_len + self.stragglers.len()
     }
 
     /// Whether there are no unacked deliveries.
@@ -185,15 +185,15 @@ impl<T> Tags<T> {
 
     /// Iterates over the unacked deliveries in tag order.
     pub fn iter(&self) -> impl Iterator<Item = (u64, &T)> {
-        let places = (self.base..).zip(&self.entries);
-        let aside = self.stragglers.iter().map(|(tag, unacked)| (*tag, unacked));
-        aside.chain(places.filter_map(|(tag, unacked)| Some((tag, unacked.as_ref()?))))
+        let recent = (self.base..).zip(&self.entries);
+        let old = self.stragglers.iter().map(|(tag, unacked)| (*tag, unacked));
+        old.chain(recent.filter_map(|(tag, unacked)| Some((tag, unacked.as_ref()?))))
     }
 
     /// Iterates mutably over the values in tag order.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
-        let places = self.entries.iter_mut().flatten();
-        self.stragglers.values_mut().chain(places)
+        let recent = self.entries.iter_mut().flatten();
+        self.stragglers.values_mut().chain(recent)
     }
 }
 
@@ -281,7 +281,7 @@ mod tests {
             tags.skip();
         }
         assert!(
-            tags.entries.len() <= PLACES_SPARSE_MIN,
+            tags.entries.len() <= SPARSE_CHECK_MIN,
             "{}",
             tags.entries.len()
         );
@@ -293,7 +293,7 @@ mod tests {
     fn an_old_delivery_is_found_after_many_without_acknowledgement() {
         let mut tags = Tags::default();
         let old = tags.add(1);
-        for _ in 0..PLACES_SPARSE_MIN {
+        for _ in 0..SPARSE_CHECK_MIN {
             tags.skip();
         }
         assert!(tags.contains(old));

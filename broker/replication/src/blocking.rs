@@ -10,8 +10,8 @@ pub const LONG_BYTES: usize = 4 << 20;
 /// From [`LONG_BYTES`] on it uses `block_in_place`, so that another thread takes over this worker's
 /// sockets and timers, including the heartbeats to other nodes.
 #[inline]
-pub fn aside<R>(bytes: usize, work: impl FnOnce() -> R) -> R {
-    match bytes >= LONG_BYTES && has_others() {
+pub fn run_blocking<R>(bytes: usize, work: impl FnOnce() -> R) -> R {
+    match bytes >= LONG_BYTES && is_multi_threaded() {
         true => tokio::task::block_in_place(work),
         false => work(),
     }
@@ -19,6 +19,13 @@ pub fn aside<R>(bytes: usize, work: impl FnOnce() -> R) -> R {
 
 /// Whether this is a multi-threaded runtime. Simulations and some tests have none.
 #[cold]
-fn has_others() -> bool {
+fn is_multi_threaded() -> bool {
     Handle::try_current().is_ok_and(|h| h.runtime_flavor() == RuntimeFlavor::MultiThread)
+}
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `run_blocking`")]
+#[inline]
+pub fn aside<R>(bytes: usize, work: impl FnOnce() -> R) -> R {
+    run_blocking(bytes, work)
 }

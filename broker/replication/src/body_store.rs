@@ -36,7 +36,7 @@ pub struct BodyStore {
     failed: AtomicBool,
     fatal: Fatal,
     /// Message counts of each pager segment.
-    paged: Mutex<HashMap<u32, Pages>>,
+    paged: Mutex<HashMap<u32, PagerSegment>>,
     /// Estimated bytes per message in a segment besides the body: op header, names and properties.
     /// Learned from relocations. Without it, a segment of messages with large headers would look
     /// mostly dead and be compacted again and again.
@@ -50,15 +50,15 @@ pub struct BodyStore {
 
 /// Message counts of one pager segment.
 #[derive(Clone, Copy, Default)]
-struct Pages {
+struct PagerSegment {
     /// Messages that are still live.
-    waiting: u64,
+    live: u64,
     /// Messages ever written.
-    all: u64,
+    total: u64,
 }
 
 /// A pager segment is sparse when fewer than one in this many of its messages are live.
-const PAGES_SHARE: u64 = 4;
+const SPARSE_RATIO: u64 = 4;
 /// The number of sparse segments to leave alone, because consumers are usually draining them.
 const SPARSE_KEPT: usize = 4;
 
@@ -176,8 +176,8 @@ impl BodyStore {
     pub fn trim_pager(&self) {
         for segment in self.pager.segments() {
             let mut paged = self.paged.lock();
-            let waiting = paged.get(&segment.id).map_or(0, |pages| pages.waiting);
-            if segment.sealed && waiting == 0 {
+            let live = paged.get(&segment.id).map_or(0, |pages| pages.live);
+            if segment.sealed && live == 0 {
                 paged.remove(&segment.id);
                 drop(paged);
                 if let Err(error) = self.pager.remove_segment(segment.id) {
@@ -194,7 +194,7 @@ impl BodyStore {
         let paged = self.paged.lock();
         let is_sparse = |id: &u32| {
             let pages = paged.get(id).copied().unwrap_or_default();
-            pages.waiting * PAGES_SHARE < pages.all
+            pages.live * SPARSE_RATIO < pages.total
         };
         let sealed = segments.iter().filter(|segment| segment.sealed);
         let mut sparse: Vec<u32> = sealed.map(|segment| segment.id).filter(is_sparse).collect();
@@ -286,15 +286,15 @@ impl Store for BodyStore {
             )
             .map_err(|e| StoreError(e.to_string()))?;
         let pages = paged.entry(at.segment()).or_default();
-        pages.waiting += 1;
-        pages.all += 1;
+        pages.live += 1;
+        pages.total += 1;
         Ok(Location(at.to_u64() | Location::PAGED))
     }
 
     fn release(&self, location: Location, count: u32) {
         let segment = location.segment() & 0x7fff_ffff;
         if let Some(pages) = self.paged.lock().get_mut(&segment) {
-            pages.waiting = pages.waiting.saturating_sub(u64::from(count));
+            pages.live = pages.live.saturating_sub(u64::from(count));
         }
     }
 
@@ -391,8 +391,8 @@ impl Relocate<'_> {
             written += flush(&mut entry, &mut moved, &mut sizes)?;
         }
         if let Some(overhead) = written.saturating_sub(bodies).checked_div(messages) {
-            let learnt = &self.store.overhead_bytes;
-            learnt.store(overhead.min(OVERHEAD_BYTES_MAX), Ordering::Relaxed);
+            let learned = &self.store.overhead_bytes;
+            learned.store(overhead.min(OVERHEAD_BYTES_MAX), Ordering::Relaxed);
         }
         Ok(written)
     }

@@ -17,11 +17,11 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 /// The number of digests kept per group.
-const KEPT: usize = 8;
+const DIGESTS_KEPT: usize = 8;
 /// Bytes buffered per hash update.
-const BLOCK: usize = 8 << 10;
+const BLOCK_BYTES: usize = 8 << 10;
 /// The first bytes of a check's payload in the metadata group.
-const HEAD: [u8; 8] = [1, 1, 0, 0, 0, 0, 0, 0];
+const HEADER: [u8; 8] = [1, 1, 0, 0, 0, 0, 0, 0];
 
 /// Identifies a check by the process that requested it and a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,7 +54,7 @@ impl CheckId {
 
     /// Encodes the check as an entry of the metadata group.
     pub fn encode(self) -> Bytes {
-        let mut out = HEAD.to_vec();
+        let mut out = HEADER.to_vec();
         for word in [self.node, self.incarnation, self.number] {
             out.extend_from_slice(&word.to_le_bytes());
         }
@@ -63,7 +63,7 @@ impl CheckId {
 
     /// Decodes an entry of the metadata group. Returns `None` if it is not a check.
     pub fn decode(payload: &[u8]) -> Option<CheckId> {
-        let words: &[u8; 24] = payload.strip_prefix(&HEAD)?.try_into().ok()?;
+        let words: &[u8; 24] = payload.strip_prefix(&HEADER)?.try_into().ok()?;
         let mut words = words
             .chunks_exact(8)
             .map(|word| word.try_into().map_or(0, u64::from_le_bytes));
@@ -77,7 +77,7 @@ impl CheckId {
 
 /// A replica's digest at one check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seen {
+pub struct ReplicaDigest {
     /// The log index of the check.
     pub index: u64,
     /// SHA-256, in hex, of the state that must be equal on all replicas.
@@ -86,12 +86,12 @@ pub struct Seen {
     pub took_us: u64,
 }
 
-impl Seen {
-    fn of(index: u64, began: Instant, hash: Sha256) -> Seen {
+impl ReplicaDigest {
+    fn of(index: u64, started: Instant, hash: Sha256) -> ReplicaDigest {
         let digest = hash.finalize();
         let digest = digest.iter().map(|byte| format!("{byte:02x}")).collect();
-        let took_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
-        Seen {
+        let took_us = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
+        ReplicaDigest {
             index,
             digest,
             took_us,
@@ -99,51 +99,61 @@ impl Seen {
     }
 
     /// Computes the digest of a queue group's replica.
-    pub fn queues(index: u64, replica: &Replica) -> Seen {
-        let began = Instant::now();
+    pub(crate) fn queues(index: u64, replica: &Replica) -> ReplicaDigest {
+        let started = Instant::now();
         let mut hash = Sha256::new();
-        let mut block = Vec::with_capacity(BLOCK);
+        let mut block = Vec::with_capacity(BLOCK_BYTES);
         replica.digest_words(|word| {
             block.extend_from_slice(&word.to_le_bytes());
-            if block.len() >= BLOCK {
+            if block.len() >= BLOCK_BYTES {
                 hash.update(&block);
                 block.clear();
             }
         });
         hash.update(&block);
-        Seen::of(index, began, hash)
+        ReplicaDigest::of(index, started, hash)
     }
 
     /// Computes the digest of the metadata. `state` returns its checkpoint encoding.
-    pub fn metadata(index: u64, state: impl FnOnce() -> Vec<u8>) -> Seen {
-        let began = Instant::now();
+    pub fn metadata(index: u64, state: impl FnOnce() -> Vec<u8>) -> ReplicaDigest {
+        let started = Instant::now();
         let mut hash = Sha256::new();
         hash.update(state());
-        Seen::of(index, began, hash)
+        ReplicaDigest::of(index, started, hash)
     }
 }
 
 /// The digests of one group's most recent checks.
 #[derive(Debug, Default)]
-pub struct Noted(VecDeque<(CheckId, Seen)>);
+pub struct RecentDigests(VecDeque<(CheckId, ReplicaDigest)>);
 
-impl Noted {
+impl RecentDigests {
     /// Computes and stores the digest for a check. If two leaders proposed the same check, the
     /// first entry counts.
-    pub fn note(&mut self, id: CheckId, look: impl FnOnce() -> Seen) {
+    pub fn note(&mut self, id: CheckId, compute: impl FnOnce() -> ReplicaDigest) {
         if self.get(id).is_some() {
             return;
         }
-        self.0.truncate(KEPT - 1);
-        self.0.push_front((id, look()));
+        self.0.truncate(DIGESTS_KEPT - 1);
+        self.0.push_front((id, compute()));
     }
 
     /// Returns the digest for a check, if it is still kept.
-    pub fn get(&self, id: CheckId) -> Option<&Seen> {
-        let mut noted = self.0.iter();
-        noted.find(|(known, _)| *known == id).map(|(_, seen)| seen)
+    pub fn get(&self, id: CheckId) -> Option<&ReplicaDigest> {
+        let mut digests = self.0.iter();
+        digests
+            .find(|(known, _)| *known == id)
+            .map(|(_, digest_of)| digest_of)
     }
 }
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `ReplicaDigest`")]
+pub type Seen = ReplicaDigest;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `RecentDigests`")]
+pub type Noted = RecentDigests;
 
 #[cfg(test)]
 mod tests {
@@ -164,7 +174,7 @@ mod tests {
     fn check_payload_round_trips_and_is_not_a_command() {
         let payload = id(9).encode();
         assert_eq!(CheckId::decode(&payload), Some(id(9)));
-        assert!(super::super::proposals::Numbered::head(&payload).is_none());
+        assert!(super::super::proposals::NumberedCommand::head(&payload).is_none());
         for end in 0..payload.len() {
             assert_eq!(CheckId::decode(&payload[..end]), None);
         }
@@ -174,15 +184,15 @@ mod tests {
 
     #[test]
     fn first_digest_of_a_check_wins_and_old_checks_are_evicted() {
-        let mut noted = Noted::default();
-        let seen = |index| Seen::metadata(index, Vec::new);
+        let mut digests = RecentDigests::default();
+        let digest_of = |index| ReplicaDigest::metadata(index, Vec::new);
         for number in 1..=20 {
-            noted.note(id(number), || seen(number));
-            noted.note(id(number), || seen(1000));
+            digests.note(id(number), || digest_of(number));
+            digests.note(id(number), || digest_of(1000));
         }
-        assert_eq!(noted.get(id(12)), None);
+        assert_eq!(digests.get(id(12)), None);
         for number in 13..=20 {
-            assert_eq!(noted.get(id(number)).map(|s| s.index), Some(number));
+            assert_eq!(digests.get(id(number)).map(|s| s.index), Some(number));
         }
     }
 
@@ -194,7 +204,7 @@ mod tests {
             let mut replica = Replica::new();
             let applied = replica.apply(&batch.finish(None), Location(at), Location(0));
             assert_eq!(applied.expect("a batch").parts.len(), 1);
-            Seen::queues(1, &replica).digest
+            ReplicaDigest::queues(1, &replica).digest
         };
         let one = of(&|batch| batch.create(5, 0), 64);
         assert_eq!(one.len(), 64);
@@ -202,7 +212,7 @@ mod tests {
         assert_ne!(one, of(&|batch| batch.create(5, 1), 64));
         assert_ne!(one, of(&|batch| batch.create(6, 0), 64));
         // A check does not change the digest.
-        let none = Seen::queues(1, &Replica::new()).digest;
+        let none = ReplicaDigest::queues(1, &Replica::new()).digest;
         assert_eq!(none, of(&|batch| batch.check(id(1).session(), 1), 64));
     }
 }

@@ -1,18 +1,78 @@
-//! Replicated queues: sessions, leaders and the messages between them.
+//! Replicated queues on top of Raft: sessions, group leaders and the protocol between them.
 //!
-//! This crate knows neither the node nor sockets, so the simulation runs it unchanged.
+//! A cluster spreads its queues over *queue groups*, each with its own Raft log. For every group, a
+//! node has a [`Session`], through which its connections use the group's queues, and a
+//! [`ReplicatedGroup`], which holds the replica and at times leads. This crate contains neither
+//! sockets nor Raft itself. The node supplies them through [`Transport`] and [`GroupHost`], and so
+//! does the simulation, which runs the same code.
+//!
+//! The module comments define the terms: [`session`] has *session*, *batch* and *reattach*,
+//! [`leader`] has *era*, and [`message`] has *sequence number* and *delivery number*.
+//!
+//! # A publish
+//!
+//! 1. A connection calls [`Session::submit_for_client`]. The session numbers the batch, keeps it,
+//!    and sends it to the leader (`session/mod.rs`).
+//! 2. [`ReplicatedGroup::receive`] checks the term and the era (`leader/receive.rs`).
+//! 3. The queue machine assigns sequence numbers and applies length limits. The batch joins those
+//!    of other sessions in the next Raft entry (`leader/publish.rs`), which goes to
+//!    [`GroupHost::propose`] once the group lock is released (`leader/actions.rs`).
+//! 4. Raft commits the entry, and every member calls [`ReplicatedGroup::apply`] (`leader/raft.rs`).
+//!    The leader delivers the messages to consumers (`leader/link.rs`) and reports the commit.
+//! 5. [`Session::receive`] drops the batch, advances [`Session::committed`] and wakes the
+//!    connection, which sends the confirm (`session/receive.rs`).
+//!
+//! Acks take the same path, but no client waits for them.
+//!
+//! # A failover
+//!
+//! 1. Raft elects a node, which calls [`ReplicatedGroup::become_leader`]. That builds a queue
+//!    machine from the replica and proposes the era's first entry (`leader/raft.rs`).
+//! 2. Every node learns of the leader and calls [`Session::set_leader`]. The session reports its
+//!    consumers and their unacked messages, and resends its uncommitted batches and pending
+//!    requests (`session/reattach.rs`).
+//! 3. The replica knows each session's last applied batch, so the leader confirms a duplicate
+//!    without enqueueing it again (`leader/publish.rs`, `leader/refusals.rs`).
+//! 4. The leader gives the consumers their unacked messages back. It resumes delivery when its
+//!    first entry is applied and all reachable nodes have reattached, or after
+//!    [`leader::REATTACH_TIMEOUT_MS`] (`leader/reattach.rs`). Messages that a failed node may have
+//!    received are delivered again with the redelivered flag.
+//!
+//! # Other modules
+//!
+//! | module | purpose |
+//! |---|---|
+//! | [`proposals`] | metadata commands: numbered, resent after a failover, applied once |
+//! | [`transfer`] | resumable snapshots for replicas that are new or far behind |
+//! | [`digests`] | state digests for `leveret ctl check_mirrors` |
+//! | [`BodyStore`] | message bodies on disk, on standalone nodes too |
+//! | [`blocking`] | large copies that must not stall the async runtime |
+//!
+//! [`Session`]: session::Session
+//! [`Session::committed`]: session::Session::committed
+//! [`Session::receive`]: session::Session::receive
+//! [`Session::set_leader`]: session::Session::set_leader
+//! [`Session::submit_for_client`]: session::Session::submit_for_client
+//! [`Transport`]: session::Transport
+//! [`GroupHost`]: leader::GroupHost
+//! [`GroupHost::propose`]: leader::GroupHost::propose
+//! [`ReplicatedGroup`]: leader::ReplicatedGroup
+//! [`ReplicatedGroup::apply`]: leader::ReplicatedGroup::apply
+//! [`ReplicatedGroup::become_leader`]: leader::ReplicatedGroup::become_leader
+//! [`ReplicatedGroup::receive`]: leader::ReplicatedGroup::receive
 
 #![forbid(unsafe_code)]
 
 pub mod blocking;
 mod body_store;
+mod compat;
 pub mod digests;
 pub mod leader;
 pub mod message;
 pub mod proposals;
 mod reply;
 pub mod session;
-pub mod staging;
+mod staging;
 pub mod transfer;
 
 pub use body_store::{BodyStore, Relocate};

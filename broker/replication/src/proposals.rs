@@ -24,18 +24,18 @@ use parking_lot::Mutex;
 use super::session::Leader;
 
 /// Limit on this node's commands in flight.
-const UNDER_WAY_MAX: usize = 65_536;
+const IN_FLIGHT_MAX: usize = 65_536;
 /// Size of the header before the command, in bytes.
-const HEAD: usize = 32;
+const HEADER_BYTES: usize = 32;
 
 /// A callback for when all serving nodes have applied an index.
-type Waits = Box<dyn FnOnce() + Send>;
+type OnPropagated = Box<dyn FnOnce() + Send>;
 
 /// A callback that receives a command's outcome.
-pub type Told = Box<dyn FnOnce(Result<Outcome, Refusal>) + Send>;
+pub type OnOutcome = Box<dyn FnOnce(Result<Outcome, Refusal>) + Send>;
 
 /// Returns whether a command should still be resent. It runs under a lock, so it must only read.
-pub type Wanted = Box<dyn Fn() -> bool + Send>;
+pub type StillWanted = Box<dyn Fn() -> bool + Send>;
 
 /// Carries commands to the metadata leader, preserving call order.
 pub trait Carrier: Send + Sync {
@@ -45,7 +45,7 @@ pub trait Carrier: Send + Sync {
 
 /// An entry of the metadata group: a command with its session and number.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Numbered {
+pub struct NumberedCommand {
     /// The session that proposed the command.
     pub session: SessionId,
     /// The command's number in that session.
@@ -54,7 +54,7 @@ pub struct Numbered {
     pub command: Command,
 }
 
-impl Numbered {
+impl NumberedCommand {
     /// Encodes an entry's payload.
     pub fn encode(session: SessionId, number: u64, command: &Command) -> Bytes {
         let mut out = vec![1, 0, 0, 0, 0, 0, 0, 0];
@@ -85,11 +85,11 @@ impl Numbered {
     ///
     /// # Errors
     /// Returns an error if the payload is not a command, or is one that this version does not know.
-    pub fn decode(payload: &[u8]) -> Result<Numbered, String> {
+    pub fn decode(payload: &[u8]) -> Result<NumberedCommand, String> {
         let (session, number) = Self::head(payload).ok_or("not a command of the metadata")?;
-        let json = payload.get(HEAD..).unwrap_or_default();
+        let json = payload.get(HEADER_BYTES..).unwrap_or_default();
         let command = Command::decode(json).map_err(|e| e.to_string())?;
-        Ok(Numbered {
+        Ok(NumberedCommand {
             session,
             number,
             command,
@@ -98,15 +98,15 @@ impl Numbered {
 }
 
 /// A command that changes nothing, since no node has id 0.
-pub fn nothing() -> Command {
+pub fn no_op() -> Command {
     Command::NodeJoined(ChangeNode { node: 0 })
 }
 
-struct UnderWay {
+struct InFlight {
     number: u64,
     payload: Bytes,
-    wanted: Wanted,
-    told: Option<Told>,
+    wanted: StillWanted,
+    on_done: Option<OnOutcome>,
     /// The log index and the outcome, once this node has applied the command.
     applied: Option<(u64, Result<Outcome, Refusal>)>,
 }
@@ -115,19 +115,19 @@ struct UnderWay {
 struct Inner {
     leader: Option<Leader>,
     /// The most recent leader, kept while `leader` is `None`.
-    followed: Option<Leader>,
+    last_leader: Option<Leader>,
     last: u64,
-    under_way: VecDeque<UnderWay>,
+    in_flight: VecDeque<InFlight>,
     /// The applied index of each other node that may serve publishes.
-    others: BTreeMap<u64, u64>,
-    /// Callbacks that wait for all of `others` to reach an index.
-    waiting: Vec<(u64, Waits)>,
+    peers: BTreeMap<u64, u64>,
+    /// Callbacks that wait for all of `peers` to reach an index.
+    waiting: Vec<(u64, OnPropagated)>,
 }
 
 impl Inner {
     /// The lowest applied index among the other nodes that may serve publishes.
-    fn everywhere(&self) -> u64 {
-        self.others.values().copied().min().unwrap_or(u64::MAX)
+    fn propagated(&self) -> u64 {
+        self.peers.values().copied().min().unwrap_or(u64::MAX)
     }
 }
 
@@ -143,7 +143,7 @@ impl std::fmt::Debug for Proposals {
         write!(
             f,
             "Proposals({} under way)",
-            self.inner.lock().under_way.len()
+            self.inner.lock().in_flight.len()
         )
     }
 }
@@ -159,27 +159,27 @@ impl Proposals {
     }
 
     /// Proposes a command. The callback runs on whichever thread learns the outcome.
-    pub fn propose(&self, command: &Command, told: Told) {
-        self.propose_while(command, Box::new(|| true), told);
+    pub fn propose(&self, command: &Command, on_done: OnOutcome) {
+        self.propose_while(command, Box::new(|| true), on_done);
     }
 
     /// Like [`Proposals::propose`], but a new leader gets a no-op instead if `wanted` returns
     /// `false`. The callback may then receive the no-op's outcome, so nothing may depend on it.
-    pub fn propose_while(&self, command: &Command, wanted: Wanted, told: Told) {
+    pub fn propose_while(&self, command: &Command, wanted: StillWanted, on_done: OnOutcome) {
         let mut inner = self.inner.lock();
-        if inner.under_way.len() >= UNDER_WAY_MAX {
+        if inner.in_flight.len() >= IN_FLIGHT_MAX {
             drop(inner);
             let text = "too many changes of the metadata are under way";
-            return told(Err(Refusal::new(ReplyCode::ResourceError, text)));
+            return on_done(Err(Refusal::new(ReplyCode::ResourceError, text)));
         }
         inner.last += 1;
-        let payload = Numbered::encode(self.session, inner.last, command);
+        let payload = NumberedCommand::encode(self.session, inner.last, command);
         let number = inner.last;
-        inner.under_way.push_back(UnderWay {
+        inner.in_flight.push_back(InFlight {
             number,
             payload: payload.clone(),
             wanted,
-            told: Some(told),
+            on_done: Some(on_done),
             applied: None,
         });
         // Send under the lock, because commands are applied only in the order of their numbers.
@@ -190,8 +190,8 @@ impl Proposals {
 
     /// Proposes a command to the current metadata leader only. For decisions that this node makes
     /// as a leader: if one still holds after a leader change, it is made again.
-    pub fn propose_once(&self, command: &Command, told: Told) {
-        self.propose_while(command, Box::new(|| false), told);
+    pub fn propose_once(&self, command: &Command, on_done: OnOutcome) {
+        self.propose_while(command, Box::new(|| false), on_done);
     }
 
     /// The current metadata leader, if one is known.
@@ -200,40 +200,41 @@ impl Proposals {
     }
 
     /// The most recent metadata leader, even if none is known now.
-    pub fn followed(&self) -> Option<Leader> {
-        self.inner.lock().followed
+    pub fn last_leader(&self) -> Option<Leader> {
+        self.inner.lock().last_leader
     }
 
     /// Sets the metadata leader, or `None` if it is unknown, and resends all unapplied commands to
     /// a new one.
-    pub fn lead_by(&self, leader: Option<Leader>) {
+    pub fn set_leader(&self, leader: Option<Leader>) {
         let mut inner = self.inner.lock();
         if inner.leader == leader {
             return;
         }
-        let last = inner.followed.map_or(0, |last| last.term);
+        let last = inner.last_leader.map_or(0, |last| last.term);
         if leader.is_some_and(|next| next.term < last) {
             // Two announcements crossed. The older leader would never reply.
             return;
         }
         inner.leader = leader;
         let Some(leader) = leader else { return };
-        inner.followed = Some(leader);
-        for under_way in &mut inner.under_way {
-            if under_way.applied.is_some() {
+        inner.last_leader = Some(leader);
+        for in_flight in &mut inner.in_flight {
+            if in_flight.applied.is_some() {
                 continue;
             }
-            if !(under_way.wanted)() {
+            if !(in_flight.wanted)() {
                 // Send a no-op, since numbers must have no gaps. If a previous leader committed the
                 // original, the original counts.
-                under_way.payload = Numbered::encode(self.session, under_way.number, &nothing());
+                in_flight.payload =
+                    NumberedCommand::encode(self.session, in_flight.number, &no_op());
             }
-            self.carrier.carry(leader, under_way.payload.clone());
+            self.carrier.carry(leader, in_flight.payload.clone());
         }
     }
 
     /// Clears the metadata leader if it is on `node`.
-    pub fn not_led_by(&self, node: u64) {
+    pub fn clear_leader_on(&self, node: u64) {
         let mut inner = self.inner.lock();
         inner.leader = inner.leader.filter(|leader| leader.node != node);
     }
@@ -250,99 +251,96 @@ impl Proposals {
             return;
         }
         let mut inner = self.inner.lock();
-        let mut own = inner.under_way.iter_mut();
-        if let Some(under_way) = own.find(|u| u.number == number) {
-            under_way.applied = Some((index, result));
+        let mut own = inner.in_flight.iter_mut();
+        if let Some(in_flight) = own.find(|u| u.number == number) {
+            in_flight.applied = Some((index, result));
         }
-        Self::tell(inner);
+        Self::complete_ready(inner);
     }
 
     /// Records that a snapshot at `index` was installed, which covers this session's commands up to
     /// `last`. Those not applied here fail with an error, because their outcome is unknown.
-    pub fn replaced(&self, index: u64, last: u64) {
+    pub fn snapshot_installed(&self, index: u64, last: u64) {
         let mut inner = self.inner.lock();
-        for under_way in &mut inner.under_way {
-            if under_way.number <= last && under_way.applied.is_none() {
+        for in_flight in &mut inner.in_flight {
+            if in_flight.number <= last && in_flight.applied.is_none() {
                 let text = "the change was decided while this node was behind; what came of it is not known here";
                 let unknown = Refusal::new(ReplyCode::InternalError, text);
-                under_way.applied = Some((index, Err(unknown)));
+                in_flight.applied = Some((index, Err(unknown)));
             }
         }
-        Self::tell(inner);
+        Self::complete_ready(inner);
     }
 
     /// Whether every other node that may serve publishes has applied `index`.
-    pub fn is_everywhere(&self, index: u64) -> bool {
-        self.inner.lock().everywhere() >= index
+    pub fn is_propagated(&self, index: u64) -> bool {
+        self.inner.lock().propagated() >= index
     }
 
-    /// Runs the callback once [`Proposals::is_everywhere`] is true for `index`.
-    pub fn await_everywhere(&self, index: u64, told: impl FnOnce() + Send + 'static) {
+    /// Runs the callback once [`Proposals::is_propagated`] is true for `index`.
+    pub fn await_propagation(&self, index: u64, on_done: impl FnOnce() + Send + 'static) {
         let mut inner = self.inner.lock();
-        if inner.everywhere() < index {
-            return inner.waiting.push((index, Box::new(told)));
+        if inner.propagated() < index {
+            return inner.waiting.push((index, Box::new(on_done)));
         }
         drop(inner);
-        told();
+        on_done();
     }
 
     /// Records another node's applied index.
-    pub fn other_applied(&self, node: u64, index: u64) {
+    pub fn peer_applied(&self, node: u64, index: u64) {
         let mut inner = self.inner.lock();
-        let known = inner.others.entry(node).or_default();
+        let known = inner.peers.entry(node).or_default();
         *known = index.max(*known);
-        Self::tell(inner);
+        Self::complete_ready(inner);
     }
 
     /// The lowest applied index among the other nodes, ignoring those in `nodes`.
     pub fn applied_without(&self, nodes: &BTreeSet<u64>) -> u64 {
         let inner = self.inner.lock();
-        let others = inner
-            .others
-            .iter()
-            .filter(|(node, _)| !nodes.contains(node));
-        others.map(|(_, index)| *index).min().unwrap_or(u64::MAX)
+        let peers = inner.peers.iter().filter(|(node, _)| !nodes.contains(node));
+        peers.map(|(_, index)| *index).min().unwrap_or(u64::MAX)
     }
 
     /// Stops waiting for a node that has stopped serving clients.
-    pub fn other_gone(&self, node: u64) {
+    pub fn remove_peer(&self, node: u64) {
         let mut inner = self.inner.lock();
-        inner.others.remove(&node);
-        Self::tell(inner);
+        inner.peers.remove(&node);
+        Self::complete_ready(inner);
     }
 
     /// Stops waiting for every node for which the predicate returns `false`.
-    pub fn only_others(&self, counts: impl Fn(u64) -> bool) {
+    pub fn retain_peers(&self, keep: impl Fn(u64) -> bool) {
         let mut inner = self.inner.lock();
-        let before = inner.others.len();
-        inner.others.retain(|node, _| counts(*node));
-        if inner.others.len() < before {
-            Self::tell(inner);
+        let before = inner.peers.len();
+        inner.peers.retain(|node, _| keep(*node));
+        if inner.peers.len() < before {
+            Self::complete_ready(inner);
         }
     }
 
-    fn tell(mut inner: parking_lot::MutexGuard<'_, Inner>) {
-        let everywhere = inner.everywhere();
-        let reached = |(index, _): &mut (u64, Waits)| *index <= everywhere;
+    fn complete_ready(mut inner: parking_lot::MutexGuard<'_, Inner>) {
+        let propagated = inner.propagated();
+        let reached = |(index, _): &mut (u64, OnPropagated)| *index <= propagated;
         let waited: Vec<_> = inner.waiting.extract_if(.., reached).collect();
         let mut done = Vec::new();
-        while let Some(first) = inner.under_way.front_mut() {
+        while let Some(first) = inner.in_flight.front_mut() {
             // A refused command changed nothing, so its reply need not wait for other nodes.
             match &first.applied {
-                Some((index, result)) if *index <= everywhere || result.is_err() => {}
+                Some((index, result)) if *index <= propagated || result.is_err() => {}
                 _ => break,
             }
-            let told = first.told.take();
+            let on_done = first.on_done.take();
             let applied = first.applied.take();
-            done.extend(told.zip(applied.map(|(_, result)| result)));
-            inner.under_way.pop_front();
+            done.extend(on_done.zip(applied.map(|(_, result)| result)));
+            inner.in_flight.pop_front();
         }
         drop(inner);
-        for (told, result) in done {
-            told(result);
+        for (on_done, result) in done {
+            on_done(result);
         }
-        for (_, told) in waited {
-            told();
+        for (_, on_done) in waited {
+            on_done();
         }
     }
 }
@@ -368,9 +366,9 @@ impl Applied {
     }
 
     /// Forgets the sessions of a node's earlier boots, which will resend nothing.
-    pub fn forget_before(&mut self, life: SessionId) {
+    pub fn forget_before(&mut self, boot: SessionId) {
         self.sessions.retain(|session, _| {
-            session.node != life.node || session.incarnation >= life.incarnation
+            session.node != boot.node || session.incarnation >= boot.incarnation
         });
     }
 
@@ -396,15 +394,33 @@ impl Applied {
         for _ in 0..u32::from_le_bytes(*count) {
             let mut words = [0; 3];
             for word in &mut words {
-                let (bytes, behind) = rest.split_first_chunk::<8>()?;
+                let (bytes, tail) = rest.split_first_chunk::<8>()?;
                 *word = u64::from_le_bytes(*bytes);
-                rest = behind;
+                rest = tail;
             }
             let [node, incarnation, number] = words;
             sessions.insert(SessionId { node, incarnation }, number);
         }
         Some((Applied { sessions }, rest))
     }
+}
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `NumberedCommand`")]
+pub type Numbered = NumberedCommand;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `OnOutcome`")]
+pub type Told = OnOutcome;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `StillWanted`")]
+pub type Wanted = StillWanted;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `no_op`")]
+pub fn nothing() -> Command {
+    no_op()
 }
 
 #[cfg(test)]
@@ -423,7 +439,7 @@ mod tests {
 
     impl Carrier for Carried {
         fn carry(&self, to: Leader, payload: Bytes) {
-            let (_, number) = Numbered::head(&payload).expect("a head");
+            let (_, number) = NumberedCommand::head(&payload).expect("a head");
             self.0.lock().push((to, number));
         }
     }
@@ -438,52 +454,52 @@ mod tests {
         Leader { node, term, era: 0 }
     }
 
-    type Heard = Arc<Mutex<Vec<u64>>>;
+    type Completed = Arc<Mutex<Vec<u64>>>;
 
-    fn proposals(heard: &Heard, count: u64) -> (Proposals, Arc<Carried>) {
+    fn proposals(completed: &Completed, count: u64) -> (Proposals, Arc<Carried>) {
         let carried = Arc::new(Carried::default());
         let proposals = Proposals::new(SESSION, carried.clone());
         for number in 1..=count {
-            let heard = Arc::clone(heard);
-            let told = Box::new(move |_| heard.lock().push(number));
-            proposals.propose(&command(), told);
+            let completed = Arc::clone(completed);
+            let on_done = Box::new(move |_| completed.lock().push(number));
+            proposals.propose(&command(), on_done);
         }
         (proposals, carried)
     }
 
     #[test]
     fn command_payload_round_trips() {
-        let payload = Numbered::encode(SESSION, 9, &command());
-        let numbered = Numbered::decode(&payload).expect("a command");
+        let payload = NumberedCommand::encode(SESSION, 9, &command());
+        let numbered = NumberedCommand::decode(&payload).expect("a command");
         assert_eq!(
             (numbered.session, numbered.number, numbered.command),
             (SESSION, 9, command())
         );
-        for end in 0..HEAD {
-            assert!(Numbered::decode(&payload[..end]).is_err());
+        for end in 0..HEADER_BYTES {
+            assert!(NumberedCommand::decode(&payload[..end]).is_err());
         }
     }
 
     #[test]
     fn unapplied_commands_are_resent_in_order() {
-        let heard = Heard::default();
-        let (proposals, carried) = proposals(&heard, 3);
-        proposals.lead_by(Some(leader(2, 4)));
+        let completed = Completed::default();
+        let (proposals, carried) = proposals(&completed, 3);
+        proposals.set_leader(Some(leader(2, 4)));
         proposals.applied(10, SESSION, 1, Ok(Outcome::default()));
-        proposals.lead_by(None);
-        proposals.lead_by(Some(leader(3, 5)));
+        proposals.set_leader(None);
+        proposals.set_leader(Some(leader(3, 5)));
         let to = |l: Leader, numbers: &[u64]| numbers.iter().map(|n| (l, *n)).collect::<Vec<_>>();
         let mut want = to(leader(2, 4), &[1, 2, 3]);
         want.extend(to(leader(3, 5), &[2, 3]));
         assert_eq!(*carried.0.lock(), want);
-        assert_eq!(*heard.lock(), [1]);
+        assert_eq!(*completed.lock(), [1]);
     }
 
     #[test]
     fn stale_leader_is_ignored() {
-        let (proposals, carried) = proposals(&Heard::default(), 1);
-        proposals.lead_by(Some(leader(3, 5)));
-        proposals.lead_by(Some(leader(2, 4)));
+        let (proposals, carried) = proposals(&Completed::default(), 1);
+        proposals.set_leader(Some(leader(3, 5)));
+        proposals.set_leader(Some(leader(2, 4)));
         assert_eq!(proposals.leader(), Some(leader(3, 5)));
         assert_eq!(*carried.0.lock(), [(leader(3, 5), 1)]);
     }
@@ -495,7 +511,7 @@ mod tests {
 
         impl Carrier for Commands {
             fn carry(&self, _: Leader, payload: Bytes) {
-                let numbered = Numbered::decode(&payload).expect("a command");
+                let numbered = NumberedCommand::decode(&payload).expect("a command");
                 self.0.lock().push(numbered.command);
             }
         }
@@ -506,77 +522,77 @@ mod tests {
         let waits = Arc::downgrade(&client);
         let wanted = Box::new(move || waits.strong_count() > 0);
         proposals.propose_while(&command(), wanted, Box::new(|_| ()));
-        proposals.lead_by(Some(leader(2, 4)));
-        proposals.lead_by(Some(leader(3, 5)));
+        proposals.set_leader(Some(leader(2, 4)));
+        proposals.set_leader(Some(leader(3, 5)));
         drop(client);
-        proposals.lead_by(Some(leader(2, 6)));
-        assert_eq!(*carried.0.lock(), [command(), command(), nothing()]);
+        proposals.set_leader(Some(leader(2, 6)));
+        assert_eq!(*carried.0.lock(), [command(), command(), no_op()]);
     }
 
     #[test]
     fn reply_waits_until_all_serving_nodes_have_applied() {
-        let heard = Heard::default();
-        let (proposals, _) = proposals(&heard, 2);
-        proposals.other_applied(2, 9);
-        proposals.other_applied(3, 9);
+        let completed = Completed::default();
+        let (proposals, _) = proposals(&completed, 2);
+        proposals.peer_applied(2, 9);
+        proposals.peer_applied(3, 9);
         proposals.applied(10, SESSION, 1, Ok(Outcome::default()));
-        assert!(heard.lock().is_empty());
-        proposals.other_applied(2, 10);
-        assert!(heard.lock().is_empty());
+        assert!(completed.lock().is_empty());
+        proposals.peer_applied(2, 10);
+        assert!(completed.lock().is_empty());
         // The node that lags behind stops serving, so the reply does not wait for it.
-        proposals.other_gone(3);
-        assert_eq!(*heard.lock(), [1]);
+        proposals.remove_peer(3);
+        assert_eq!(*completed.lock(), [1]);
         let refused = Refusal::new(ReplyCode::NotFound, "no");
         proposals.applied(11, SESSION, 2, Err(refused));
-        assert_eq!(*heard.lock(), [1, 2]);
+        assert_eq!(*completed.lock(), [1, 2]);
     }
 
     #[test]
     fn waiting_for_an_index_ends_when_all_serving_nodes_reach_it() {
-        let (proposals, _) = proposals(&Heard::default(), 0);
-        let told = Arc::new(Mutex::new(0));
+        let (proposals, _) = proposals(&Completed::default(), 0);
+        let on_done = Arc::new(Mutex::new(0));
         let wait = |index| {
-            let told = Arc::clone(&told);
-            proposals.await_everywhere(index, move || *told.lock() += 1);
+            let on_done = Arc::clone(&on_done);
+            proposals.await_propagation(index, move || *on_done.lock() += 1);
         };
         wait(10);
-        assert_eq!(*told.lock(), 1);
-        proposals.other_applied(2, 9);
-        proposals.other_applied(3, 10);
-        assert!(proposals.is_everywhere(9) && !proposals.is_everywhere(10));
+        assert_eq!(*on_done.lock(), 1);
+        proposals.peer_applied(2, 9);
+        proposals.peer_applied(3, 10);
+        assert!(proposals.is_propagated(9) && !proposals.is_propagated(10));
         wait(9);
-        assert_eq!(*told.lock(), 2);
+        assert_eq!(*on_done.lock(), 2);
         wait(10);
         wait(11);
-        assert_eq!(*told.lock(), 2);
-        proposals.other_applied(2, 10);
-        assert_eq!(*told.lock(), 3);
-        proposals.other_gone(2);
-        proposals.other_gone(3);
-        assert_eq!(*told.lock(), 4);
+        assert_eq!(*on_done.lock(), 2);
+        proposals.peer_applied(2, 10);
+        assert_eq!(*on_done.lock(), 3);
+        proposals.remove_peer(2);
+        proposals.remove_peer(3);
+        assert_eq!(*on_done.lock(), 4);
     }
 
     #[test]
     fn commands_covered_by_a_snapshot_complete_and_do_not_block_later_ones() {
-        let heard = Heard::default();
-        let (proposals, _) = proposals(&heard, 3);
-        proposals.other_applied(2, 20);
-        proposals.replaced(20, 2);
-        assert_eq!(*heard.lock(), [1, 2]);
+        let completed = Completed::default();
+        let (proposals, _) = proposals(&completed, 3);
+        proposals.peer_applied(2, 20);
+        proposals.snapshot_installed(20, 2);
+        assert_eq!(*completed.lock(), [1, 2]);
         proposals.applied(20, SESSION, 3, Ok(Outcome::default()));
-        assert_eq!(*heard.lock(), [1, 2, 3]);
+        assert_eq!(*completed.lock(), [1, 2, 3]);
     }
 
     #[test]
     fn commands_of_other_sessions_are_ignored() {
-        let heard = Heard::default();
-        let (proposals, _) = proposals(&heard, 1);
+        let completed = Completed::default();
+        let (proposals, _) = proposals(&completed, 1);
         let other = SessionId {
             node: 2,
             incarnation: 5,
         };
         proposals.applied(10, other, 1, Ok(Outcome::default()));
-        assert!(heard.lock().is_empty());
+        assert!(completed.lock().is_empty());
     }
 
     #[test]

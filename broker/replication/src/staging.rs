@@ -4,7 +4,7 @@
 //! A message is identified by queue and sequence number. Only committed entries are applied, so the
 //! pair names the same message on every replica. Messages received in a transfer are *staged*: they
 //! stay in the local journal until a snapshot is installed, or until no chunk has arrived for
-//! [`KEEP`]. Consecutive messages in one record form a run, so memory grows with the number of
+//! [`RETENTION`]. Consecutive messages in one record form a run, so memory grows with the number of
 //! records and not of messages.
 //!
 //! Staged messages survive a restart. Checkpoints list their records ([`Staging::encode_records`]),
@@ -26,9 +26,9 @@ use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
 /// How long staged messages are kept for the next transfer.
-const KEEP: Duration = Duration::from_secs(600);
+const RETENTION: Duration = Duration::from_secs(600);
 /// Size limit of an inventory, in bytes. Messages that do not fit into it are sent again.
-const HAVE_BYTES_MAX: usize = 16 << 20;
+const INVENTORY_BYTES_MAX: usize = 16 << 20;
 /// Estimated size of a staged message in its segment. Used to pick segments for compaction.
 const MESSAGE_BYTES: u64 = 64;
 
@@ -36,7 +36,7 @@ const MESSAGE_BYTES: u64 = 64;
 const MARK: u64 = u64::MAX;
 
 /// Sorted, disjoint ranges of sequence numbers.
-pub type Ranges = Vec<Range<Seq>>;
+pub(crate) type Ranges = Vec<Range<Seq>>;
 
 /// Appends a range, merging it with the last one if they touch. Ranges must come in order of their
 /// starts.
@@ -58,7 +58,7 @@ fn merged(mut ranges: Ranges) -> Ranges {
 }
 
 /// Returns the parts of `range` that are not in `known`, which must be sorted.
-pub fn without(range: Range<Seq>, known: &[Range<Seq>]) -> Ranges {
+pub(crate) fn subtract(range: Range<Seq>, known: &[Range<Seq>]) -> Ranges {
     let mut out = Ranges::new();
     let mut from = range.start;
     let first = known.partition_point(|k| k.end <= range.start);
@@ -78,7 +78,7 @@ pub fn without(range: Range<Seq>, known: &[Range<Seq>]) -> Ranges {
 }
 
 /// The runs of a queue's live messages.
-pub fn runs(replica: &Replica, queue: QueueId) -> impl Iterator<Item = Run> + '_ {
+pub(crate) fn runs(replica: &Replica, queue: QueueId) -> impl Iterator<Item = Run> + '_ {
     let levels = replica.queue(queue).map(|state| state.levels.iter());
     levels
         .into_iter()
@@ -106,16 +106,16 @@ struct Staged {
     records: BTreeSet<leveret_storage::Location>,
     touched: Option<Instant>,
     /// The last inventory proved wrong, so the next snapshot must be sent in full.
-    whole: bool,
+    needs_full_snapshot: bool,
 }
 
 /// The messages that one group has received from snapshots that are not installed.
 #[derive(Default)]
-pub struct Staging(Mutex<Staged>);
+pub(crate) struct Staging(Mutex<Staged>);
 
 impl Staging {
     /// Stages messages that were written to the record at `at`.
-    pub fn put(
+    pub(crate) fn put(
         &self,
         messages: impl IntoIterator<Item = (QueueId, Seq)>,
         at: leveret_storage::Location,
@@ -144,7 +144,7 @@ impl Staging {
     }
 
     /// The location of the last staged record.
-    pub fn last(&self) -> Option<leveret_storage::Location> {
+    pub(crate) fn last(&self) -> Option<leveret_storage::Location> {
         self.0.lock().records.last().copied()
     }
 
@@ -152,7 +152,7 @@ impl Staging {
     ///
     /// The result is empty if there are none. Otherwise it is `2^64 - 1 u64 | records u64`, then
     /// `location u64` for each record, little-endian. No other checkpoint starts with that number.
-    pub fn encode_records(&self) -> Vec<u8> {
+    pub(crate) fn encode_records(&self) -> Vec<u8> {
         let staged = self.0.lock();
         if staged.records.is_empty() {
             return Vec::new();
@@ -166,7 +166,7 @@ impl Staging {
     }
 
     /// Returns the staged runs of a queue within `range`, in order.
-    pub fn places(&self, queue: QueueId, range: Range<Seq>) -> Vec<Run> {
+    pub(crate) fn runs_in(&self, queue: QueueId, range: Range<Seq>) -> Vec<Run> {
         let staged = self.0.lock();
         let Some(runs) = staged.runs.get(&queue) else {
             return Vec::new();
@@ -178,23 +178,23 @@ impl Staging {
     }
 
     /// Forgets all staged messages, as after a snapshot is installed.
-    pub fn clear(&self) {
+    pub(crate) fn clear(&self) {
         *self.0.lock() = Staged::default();
     }
 
     /// Forgets all staged messages and requests the next snapshot in full. Called when a snapshot
     /// turned out incomplete.
-    pub fn distrust(&self) {
+    pub(crate) fn invalidate(&self) {
         *self.0.lock() = Staged {
-            whole: true,
+            needs_full_snapshot: true,
             ..Staged::default()
         };
     }
 
     /// Adds the staged messages to `out`, by segment. First forgets them if they have expired.
-    pub fn live(&self, out: &mut BTreeMap<u32, Live>) {
+    pub(crate) fn live(&self, out: &mut BTreeMap<u32, Live>) {
         let mut staged = self.0.lock();
-        if staged.touched.is_some_and(|at| at.elapsed() >= KEEP) {
+        if staged.touched.is_some_and(|at| at.elapsed() >= RETENTION) {
             *staged = Staged::default();
         }
         for run in staged.runs.values().flat_map(|runs| runs.values()) {
@@ -205,10 +205,10 @@ impl Staging {
     }
 
     /// Encodes the inventory: the live messages of `own` and the staged ones.
-    pub fn have(&self, own: &Replica) -> Bytes {
+    pub(crate) fn inventory(&self, own: &Replica) -> Bytes {
         let staged = self.0.lock();
         let mut queues: BTreeMap<QueueId, Ranges> = BTreeMap::new();
-        if !staged.whole {
+        if !staged.needs_full_snapshot {
             for (queue, _) in own.queues() {
                 let ranges: Ranges = runs(own, queue).map(|run| run.first..run.end()).collect();
                 queues.insert(queue, ranges);
@@ -226,7 +226,7 @@ impl Staging {
 ///
 /// # Errors
 /// Returns an error if the list is truncated.
-pub fn decode_records(bytes: &[u8]) -> io::Result<(Vec<leveret_storage::Location>, &[u8])> {
+pub(crate) fn decode_records(bytes: &[u8]) -> io::Result<(Vec<leveret_storage::Location>, &[u8])> {
     let short = || io::Error::other("a checkpoint ends within its staged records");
     let Some((mark, rest)) = bytes.split_first_chunk::<8>() else {
         return Ok((Vec::new(), bytes));
@@ -251,7 +251,7 @@ fn encode(queues: BTreeMap<QueueId, Ranges>) -> Bytes {
     let mut out = Vec::new();
     for (queue, ranges) in queues {
         let mut ranges = merged(ranges);
-        let room = (HAVE_BYTES_MAX - out.len().min(HAVE_BYTES_MAX)) / 12;
+        let room = (INVENTORY_BYTES_MAX - out.len().min(INVENTORY_BYTES_MAX)) / 12;
         ranges.truncate(room.saturating_sub(1));
         ranges.retain(|range| u32::try_from(range.end - range.start).is_ok());
         if ranges.is_empty() {
@@ -271,19 +271,19 @@ fn encode(queues: BTreeMap<QueueId, Ranges>) -> Bytes {
 ///
 /// # Errors
 /// Returns an error if the inventory is truncated or a range overflows.
-pub fn decode(have: &[u8]) -> io::Result<FxHashMap<QueueId, Ranges>> {
+pub(crate) fn decode(have: &[u8]) -> io::Result<FxHashMap<QueueId, Ranges>> {
     let short = || io::Error::other("what a mirror has cannot be understood");
     let mut queues = FxHashMap::default();
     let mut rest = have;
     while !rest.is_empty() {
-        let (queue, behind) = rest.split_first_chunk::<8>().ok_or_else(short)?;
-        let (count, behind) = behind.split_first_chunk::<4>().ok_or_else(short)?;
-        rest = behind;
+        let (queue, tail) = rest.split_first_chunk::<8>().ok_or_else(short)?;
+        let (count, tail) = tail.split_first_chunk::<4>().ok_or_else(short)?;
+        rest = tail;
         let mut ranges = Ranges::new();
         for _ in 0..u32::from_le_bytes(*count) {
-            let (first, behind) = rest.split_first_chunk::<8>().ok_or_else(short)?;
-            let (length, behind) = behind.split_first_chunk::<4>().ok_or_else(short)?;
-            rest = behind;
+            let (first, tail) = rest.split_first_chunk::<8>().ok_or_else(short)?;
+            let (length, tail) = tail.split_first_chunk::<4>().ok_or_else(short)?;
+            rest = tail;
             let first = u64::from_le_bytes(*first);
             let end = first.checked_add(u64::from(u32::from_le_bytes(*length)));
             ranges.push(first..end.ok_or_else(short)?);
@@ -308,22 +308,22 @@ mod tests {
             staging.put([(1, seq)], at(seq as u32 * 8));
         }
         staging.put([(3, 1)], at(8));
-        let have = staging.have(&Replica::new());
+        let have = staging.inventory(&Replica::new());
         let queues = decode(&have).expect("ranges");
         assert_eq!(queues[&1], vec![4..7, 9..10]);
         assert_eq!(queues[&3], vec![1..2]);
-        assert_eq!(without(0..12, &queues[&1]), vec![0..4, 7..9, 10..12]);
-        assert_eq!(without(5..7, &queues[&1]), Ranges::new());
-        assert_eq!(without(7..9, &queues[&1]), vec![7..9]);
-        assert_eq!(without(2..3, &[]), vec![2..3]);
+        assert_eq!(subtract(0..12, &queues[&1]), vec![0..4, 7..9, 10..12]);
+        assert_eq!(subtract(5..7, &queues[&1]), Ranges::new());
+        assert_eq!(subtract(7..9, &queues[&1]), vec![7..9]);
+        assert_eq!(subtract(2..3, &[]), vec![2..3]);
         for cut in 1..have.len() {
             assert!(decode(&have[..cut]).is_err() || cut == 36, "{cut}");
         }
     }
 
     /// The staged runs of queue 1, as (sequence numbers, record offset).
-    fn places(staging: &Staging, range: Range<Seq>) -> Vec<(Range<Seq>, u32)> {
-        let runs = staging.places(1, range);
+    fn runs_in(staging: &Staging, range: Range<Seq>) -> Vec<(Range<Seq>, u32)> {
+        let runs = staging.runs_in(1, range);
         let place = |run: Run| (run.first..run.end(), run.location.offset());
         runs.into_iter().map(place).collect()
     }
@@ -337,14 +337,14 @@ mod tests {
         staging.put((500..600).map(|seq| (1, seq)), at(192));
         staging.put([5, 3, 4, 6].map(|seq| (1, seq)), at(256));
         assert_eq!(
-            places(&staging, 0..5000),
+            runs_in(&staging, 0..5000),
             [(3..5, 256), (5..7, 256), (10..1000, 64), (1000..2000, 128)]
         );
         assert_eq!(
-            places(&staging, 900..1001),
+            runs_in(&staging, 900..1001),
             [(900..1000, 64), (1000..1001, 128)]
         );
-        assert!(places(&staging, 7..10).is_empty());
+        assert!(runs_in(&staging, 7..10).is_empty());
         let mut live = BTreeMap::new();
         staging.live(&mut live);
         assert_eq!(live[&7].messages, 1994);
@@ -354,17 +354,17 @@ mod tests {
     fn staged_messages_stay_until_cleared_or_distrusted() {
         let staging = Staging::default();
         staging.put([(1, 4)], at(64));
-        assert_eq!(places(&staging, 0..9), [(4..5, 64)]);
+        assert_eq!(runs_in(&staging, 0..9), [(4..5, 64)]);
         let mut live = BTreeMap::new();
         staging.live(&mut live);
         assert_eq!(live.keys().copied().collect::<Vec<_>>(), [7]);
         assert_eq!(staging.last(), Some(at(64)));
-        staging.distrust();
+        staging.invalidate();
         staging.put([(1, 5)], at(72));
-        assert!(staging.have(&Replica::new()).is_empty());
+        assert!(staging.inventory(&Replica::new()).is_empty());
         staging.clear();
         staging.put([(1, 5)], at(72));
-        assert!(!staging.have(&Replica::new()).is_empty());
+        assert!(!staging.inventory(&Replica::new()).is_empty());
     }
 
     #[test]

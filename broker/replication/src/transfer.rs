@@ -20,7 +20,7 @@ use leveret_queue::{EntryBuf, EntryBuilder, QueueId, Replica, Run, Seq, Store, S
 use leveret_storage::RecordKind;
 
 use super::staging;
-use crate::leader::MirrorGroup;
+use crate::leader::ReplicatedGroup;
 
 const REPLICA: u8 = 1;
 const MESSAGES: u8 = 2;
@@ -28,15 +28,15 @@ const MESSAGES: u8 = 2;
 const READ_MAX: usize = 256;
 
 struct Source {
-    group: Arc<MirrorGroup>,
+    group: Arc<ReplicatedGroup>,
     replica: Arc<Replica>,
 }
 
 /// Creates a snapshot of the group's current state.
-pub fn source(group: &Arc<MirrorGroup>) -> Arc<dyn SnapshotSource> {
+pub fn source(group: &Arc<ReplicatedGroup>) -> Arc<dyn SnapshotSource> {
     Arc::new(Source {
         group: Arc::clone(group),
-        replica: group.lend(),
+        replica: group.pin_replica(),
     })
 }
 
@@ -47,7 +47,7 @@ impl SnapshotSource for Source {
         for (id, _) in self.replica.queues() {
             let known = have.get(&id).map(Vec::as_slice).unwrap_or_default();
             for run in staging::runs(&self.replica, id) {
-                let missing = staging::without(run.first..run.end(), known);
+                let missing = staging::subtract(run.first..run.end(), known);
                 // The run's location serves for every part: a read scans forward from it.
                 runs.extend(missing.into_iter().map(|range| {
                     let part = Run {
@@ -65,7 +65,7 @@ impl SnapshotSource for Source {
             group: Arc::clone(&self.group),
             state: Bytes::from(self.replica.encode()),
             runs,
-            lent: Arc::clone(&self.replica),
+            pinned: Arc::clone(&self.replica),
         }))
     }
 }
@@ -80,11 +80,11 @@ fn read_max(replica: &Replica, queue: QueueId) -> usize {
 }
 
 struct Chunks {
-    group: Arc<MirrorGroup>,
+    group: Arc<ReplicatedGroup>,
     state: Bytes,
     runs: Vec<(QueueId, Run)>,
     /// Keeps the segments that `runs` point into from being removed.
-    lent: Arc<Replica>,
+    pinned: Arc<Replica>,
 }
 
 impl SnapshotChunks for Chunks {
@@ -92,7 +92,7 @@ impl SnapshotChunks for Chunks {
         let chunk = self.read_chunk();
         if let Err(error) = &chunk {
             // Raft retries forever without reporting the error, so report it here.
-            self.group.cannot_send(&error.to_string());
+            self.group.mark_unreadable(&error.to_string());
         }
         chunk
     }
@@ -114,7 +114,7 @@ impl Chunks {
         {
             let mut read: Vec<Stored> = Vec::new();
             let store = self.group.store();
-            let max = read_max(&self.lent, queue);
+            let max = read_max(&self.pinned, queue);
             store
                 .read(queue, run.first, run.count, run.location, max, &mut read)
                 .map_err(|e| io::Error::other(e.0))?;
@@ -155,14 +155,14 @@ impl Chunks {
 }
 
 struct Sink {
-    group: Arc<MirrorGroup>,
+    group: Arc<ReplicatedGroup>,
     state: BytesMut,
     /// The number of messages received.
     came: usize,
 }
 
 /// Creates the receiver for a snapshot from another node.
-pub fn sink(group: &Arc<MirrorGroup>) -> Box<dyn SnapshotSink> {
+pub fn sink(group: &Arc<ReplicatedGroup>) -> Box<dyn SnapshotSink> {
     Box::new(Sink {
         group: Arc::clone(group),
         state: BytesMut::new(),
@@ -179,19 +179,19 @@ struct Received {
 impl Sink {
     /// Decodes the received replica and points it at the local journal. Works on runs, because a
     /// list of all messages might not fit into memory.
-    fn placed(&self, own: &Replica) -> io::Result<Replica> {
+    fn relocated_replica(&self, own: &Replica) -> io::Result<Replica> {
         let mut replica = Replica::decode(&self.state).map_err(io::Error::other)?;
         let messages = |replica: &Replica| replica.queues().map(|(_, q)| q.messages()).sum::<u64>();
         let staging = self.group.staging();
         let wanted = messages(&replica);
         replica.place(|queue, level, run| {
             let range = run.first..run.end();
-            let mut found = staging.places(queue, range.clone());
+            let mut found = staging.runs_in(queue, range.clone());
             let came: Vec<_> = found.iter().map(|run| run.first..run.end()).collect();
             // Messages that were not sent are in the receiver's own replica.
             let own = own.queue(queue).and_then(|state| state.levels.get(level));
             let Some(own) = own else { return found };
-            for missing in staging::without(range, &came) {
+            for missing in staging::subtract(range, &came) {
                 let mut from = missing.start;
                 while let Some(kept) = own.first_in(from, missing.end) {
                     from = kept.end();
@@ -217,7 +217,7 @@ impl Sink {
 
 impl SnapshotSink for Sink {
     fn have(&self) -> Bytes {
-        self.group.staging().have(&self.group.lend())
+        self.group.staging().inventory(&self.group.pin_replica())
     }
 
     fn chunk(&mut self, chunk: Bytes) -> io::Result<()> {
@@ -262,8 +262,8 @@ impl SnapshotSink for Sink {
     }
 
     fn finish(self: Box<Self>) -> io::Result<Box<dyn Any + Send>> {
-        let own = self.group.lend();
-        match self.placed(&own) {
+        let own = self.group.pin_replica();
+        match self.relocated_replica(&own) {
             Ok(replica) => {
                 let (group, came) = (self.group.id(), self.came);
                 let messages: u64 = replica.queues().map(|(_, q)| q.messages()).sum();
@@ -271,7 +271,7 @@ impl SnapshotSink for Sink {
                 Ok(Box::new(Received { replica, _own: own }))
             }
             Err(error) => {
-                self.group.staging().distrust();
+                self.group.staging().invalidate();
                 Err(error)
             }
         }
@@ -297,7 +297,7 @@ fn messages_of(payload: &Bytes) -> io::Result<Vec<(QueueId, Seq)>> {
 
 /// Returns the locations of the records staged before a restart: those in the checkpoint and those
 /// after it.
-pub fn staged(recovered: &RecoveredGroup) -> Vec<leveret_storage::Location> {
+pub fn staged_records(recovered: &RecoveredGroup) -> Vec<leveret_storage::Location> {
     let checkpoint = recovered.checkpoint.as_ref();
     let known = checkpoint.and_then(|(_, state)| staging::decode_records(state).ok());
     let mut records = known.map_or_else(Vec::new, |(records, _)| records);
@@ -309,8 +309,8 @@ pub fn staged(recovered: &RecoveredGroup) -> Vec<leveret_storage::Location> {
 /// many there are.
 ///
 /// Reads every record from disk, so it must not run on an async runtime thread.
-pub fn take_up(group: &MirrorGroup, records: &[leveret_storage::Location]) -> usize {
-    let own = group.lend();
+pub fn restage(group: &ReplicatedGroup, records: &[leveret_storage::Location]) -> usize {
+    let own = group.pin_replica();
     let journal = group.store().journal();
     let mut kept = 0;
     for at in records {
@@ -342,7 +342,7 @@ pub fn take_up(group: &MirrorGroup, records: &[leveret_storage::Location]) -> us
 }
 
 /// Replaces the group's state with the snapshot that a [`sink`] has received.
-pub fn install(group: &MirrorGroup, received: Box<dyn Any + Send>) -> io::Result<()> {
+pub fn install(group: &ReplicatedGroup, received: Box<dyn Any + Send>) -> io::Result<()> {
     let Ok(received) = received.downcast::<Received>() else {
         return Err(io::Error::other("not a snapshot of queues"));
     };
@@ -350,6 +350,18 @@ pub fn install(group: &MirrorGroup, received: Box<dyn Any + Send>) -> io::Result
     group.replace(replica);
     group.staging().clear();
     Ok(())
+}
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `staged_records`")]
+pub fn staged(recovered: &RecoveredGroup) -> Vec<leveret_storage::Location> {
+    staged_records(recovered)
+}
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `restage`")]
+pub fn take_up(group: &ReplicatedGroup, records: &[leveret_storage::Location]) -> usize {
+    restage(group, records)
 }
 
 #[cfg(test)]
@@ -373,9 +385,9 @@ mod tests {
     /// Messages per entry.
     const MANY: u64 = 1000;
 
-    struct Nobody;
+    struct NullHost;
 
-    impl GroupHost for Nobody {
+    impl GroupHost for NullHost {
         fn propose(&self, _: GroupId, _: u64, _: Bytes) {}
         fn tell(&self, _: SessionId, _: GroupId, _: Leader, _: FromLeader) {}
         fn dead_letter(&self, _: GroupId, _: DeadLetter) {}
@@ -387,11 +399,11 @@ mod tests {
     }
 
     /// A replica whose journal starts with `other_bytes` bytes of another group.
-    fn mirror(other_bytes: usize) -> Arc<MirrorGroup> {
-        mirror_on(SimDisk::new(), other_bytes)
+    fn member(other_bytes: usize) -> Arc<ReplicatedGroup> {
+        member_on(SimDisk::new(), other_bytes)
     }
 
-    fn mirror_on(disk: SimDisk, other_bytes: usize) -> Arc<MirrorGroup> {
+    fn member_on(disk: SimDisk, other_bytes: usize) -> Arc<ReplicatedGroup> {
         let config = JournalConfig::new(Path::new("data"));
         let (journal, _) = Journal::open(
             config,
@@ -408,13 +420,13 @@ mod tests {
         let (pager, gauge) = (Arc::clone(&journal), Arc::default());
         let fatal = Box::new(|error: &str| panic!("{error}"));
         let store = Arc::new(BodyStore::new(journal, pager, gauge, u64::MAX >> 1, fatal));
-        let (replica, surroundings) = (Replica::new(), Arc::new(Nobody));
-        let group = MirrorGroup::new(GROUP, 1, replica, store, surroundings);
+        let (replica, host) = (Replica::new(), Arc::new(NullHost));
+        let group = ReplicatedGroup::new(GROUP, 1, replica, store, host);
         Arc::new(group)
     }
 
     /// Applies entry `index` with `MANY` messages, whose bodies are their sequence numbers.
-    fn apply(group: &MirrorGroup, index: u64) {
+    fn apply(group: &ReplicatedGroup, index: u64) {
         let mut batch = BatchBuilder::default();
         batch.create(QUEUE, 0);
         let mut entry = EntryBuilder::default();
@@ -433,7 +445,7 @@ mod tests {
         }
         let mut machine = leveret_queue::Machine::lead(
             GROUP,
-            &group.lend(),
+            &group.pin_replica(),
             [(QUEUE, leveret_queue::Settings::default())],
             Location::START,
             1,
@@ -461,14 +473,14 @@ mod tests {
             .expect("a well-formed entry");
     }
 
-    fn runs(group: &MirrorGroup) -> usize {
-        staging::runs(&group.lend(), QUEUE).count()
+    fn runs(group: &ReplicatedGroup) -> usize {
+        staging::runs(&group.pin_replica(), QUEUE).count()
     }
 
     /// Reads and verifies all messages, and returns their count.
-    fn read_all(group: &MirrorGroup) -> u64 {
+    fn read_all(group: &ReplicatedGroup) -> u64 {
         let mut next: Seq = 1;
-        for run in staging::runs(&group.lend(), QUEUE) {
+        for run in staging::runs(&group.pin_replica(), QUEUE) {
             let mut read = Vec::new();
             let (first, count, at) = (run.first, run.count, run.location);
             group
@@ -484,7 +496,7 @@ mod tests {
         next - 1
     }
 
-    fn send(from: &Arc<MirrorGroup>, to: &Arc<MirrorGroup>) {
+    fn send(from: &Arc<ReplicatedGroup>, to: &Arc<ReplicatedGroup>) {
         let mut sink = sink(to);
         let mut chunks = source(from).open(&sink.have()).expect("a snapshot");
         while let Some(chunk) = chunks.next_chunk().expect("readable") {
@@ -498,15 +510,15 @@ mod tests {
     #[test]
     fn snapshot_memory_grows_with_runs_not_messages() {
         // The leader's journal locations are higher than the follower's.
-        let leader = mirror(8 << 20);
-        let late = mirror(8);
+        let leader = member(8 << 20);
+        let late = member(8);
         (1..=40).for_each(|index| apply(&leader, index));
         // The follower has only the first ten entries.
         (1..=10).for_each(|index| apply(&late, index));
         assert_eq!((runs(&leader), runs(&late)), (1, 1));
         send(&leader, &late);
         assert!(runs(&late) <= 8, "{}", runs(&late));
-        let (theirs, ours) = (leader.lend(), late.lend());
+        let (theirs, ours) = (leader.pin_replica(), late.pin_replica());
         assert_eq!(theirs.digest(), ours.digest());
         assert_eq!(read_all(&late), 40 * MANY);
         // Later entries add one run.
@@ -517,10 +529,10 @@ mod tests {
 
     #[test]
     fn read_error_during_a_snapshot_marks_the_sender_unreadable() {
-        let (leader, late, rotten) = (mirror(8), mirror(8), mirror(8 << 20));
+        let (leader, late, rotten) = (member(8), member(8), member(8 << 20));
         apply(&leader, 1);
         // The locations of this replica point at unrelated data.
-        rotten.replace(Replica::clone(&leader.lend()));
+        rotten.replace(Replica::clone(&leader.pin_replica()));
         let journal = rotten.store().journal();
         journal.wait_durable(journal.end()).expect("room");
         for (group, reads) in [(&leader, true), (&rotten, false)] {
@@ -534,11 +546,11 @@ mod tests {
 
     #[test]
     fn snapshot_leaves_the_last_free_space_to_the_logs() {
-        let (leader, disk) = (mirror(8), SimDisk::new());
+        let (leader, disk) = (member(8), SimDisk::new());
         apply(&leader, 1);
         // The disk fits one segment, which is nearly full.
         disk.set_capacity(65 << 20);
-        let late = mirror_on(disk, 57 << 20);
+        let late = member_on(disk, 57 << 20);
         let journal = late.store().journal();
         while !journal.is_starved() {
             std::thread::sleep(std::time::Duration::from_millis(1));
@@ -560,7 +572,7 @@ mod tests {
     /// The sender fails, and the next leader catches the follower up from its log.
     #[test]
     fn interrupted_snapshot_does_not_disturb_catch_up_from_the_log() {
-        let (leader, further, late) = (mirror(8), mirror(8), mirror(8));
+        let (leader, further, late) = (member(8), member(8), member(8));
         (1..=3).for_each(|index| apply(&leader, index));
         (1..=2).for_each(|index| apply(&further, index));
         apply(&late, 1);

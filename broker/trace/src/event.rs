@@ -49,7 +49,7 @@ pub struct Client {
 /// The kind of an event, with its details.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
-pub enum What {
+pub enum EventKind {
     /// A client published the message, and the broker routed it.
     Published {
         /// The publisher.
@@ -158,30 +158,32 @@ pub enum What {
     },
 }
 
-impl What {
+impl EventKind {
     /// The (queue, sequence number) of the event's first message, if it has one.
     pub fn place(&self) -> Option<(QueueId, Seq)> {
         match self {
-            What::Published { .. } | What::Refused { .. } | What::QueueDeleted { .. } => None,
-            What::Logged { queue, seq, .. }
-            | What::Delivered { queue, seq, .. }
-            | What::Settled { queue, seq, .. }
-            | What::DeadLettered { queue, seq, .. }
-            | What::CameBack { queue, seq, .. } => Some((*queue, *seq)),
-            What::Gone { queue, first, .. } => Some((*queue, *first)),
+            EventKind::Published { .. }
+            | EventKind::Refused { .. }
+            | EventKind::QueueDeleted { .. } => None,
+            EventKind::Logged { queue, seq, .. }
+            | EventKind::Delivered { queue, seq, .. }
+            | EventKind::Settled { queue, seq, .. }
+            | EventKind::DeadLettered { queue, seq, .. }
+            | EventKind::CameBack { queue, seq, .. } => Some((*queue, *seq)),
+            EventKind::Gone { queue, first, .. } => Some((*queue, *first)),
         }
     }
 
     /// The range of (queue, sequence number) pairs that the event covers.
     pub fn places(&self) -> Option<Range<(QueueId, Seq)>> {
         let (queue, first, count) = match self {
-            What::Gone {
+            EventKind::Gone {
                 queue,
                 first,
                 count,
                 ..
             } => (*queue, *first, u64::from(*count)),
-            What::QueueDeleted { queue } => (*queue, 0, Seq::MAX),
+            EventKind::QueueDeleted { queue } => (*queue, 0, Seq::MAX),
             other => {
                 let (queue, seq) = other.place()?;
                 (queue, seq, 1)
@@ -203,7 +205,7 @@ pub struct Event {
     pub ids: Ids,
     /// The kind of event and its details.
     #[serde(flatten)]
-    pub what: What,
+    pub what: EventKind,
 }
 
 /// Names the reason byte of a settle op.
@@ -223,3 +225,7 @@ pub fn reason(byte: u8) -> &'static str {
         }
     }
 }
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `EventKind`")]
+pub type What = EventKind;

@@ -19,7 +19,7 @@ const KEY_BYTES_MAX: usize = 255;
 
 /// The node and channel on which a message was published or delivered.
 #[derive(Debug, Clone, Copy)]
-pub struct Place<'a> {
+pub struct Origin<'a> {
     /// The node name.
     pub node: &'a str,
     /// The connection's virtual host.
@@ -60,11 +60,11 @@ pub fn routing_key(kind: &str, name: &[u8]) -> Vec<u8> {
 /// was routed to.
 pub fn published<'q>(
     content: &Content<'_>,
-    place: &Place<'_>,
+    origin: &Origin<'_>,
     queues: impl Iterator<Item = &'q [u8]>,
 ) -> FieldTable {
-    let mut headers = described(content, place);
-    put_place(&mut headers, place);
+    let mut headers = common_headers(content, origin);
+    insert_origin(&mut headers, origin);
     let mut names: Vec<FieldValue> = Vec::new();
     let mut left = LISTED_BYTES_MAX;
     for name in queues {
@@ -80,14 +80,14 @@ pub fn published<'q>(
 }
 
 /// Builds the headers of a `deliver.*` trace message.
-pub fn delivered(content: &Content<'_>, place: &Place<'_>, redelivered: bool) -> FieldTable {
-    let mut headers = described(content, place);
+pub fn delivered(content: &Content<'_>, origin: &Origin<'_>, redelivered: bool) -> FieldTable {
+    let mut headers = common_headers(content, origin);
     headers.insert("redelivered", FieldValue::Int(i32::from(redelivered)));
-    put_place(&mut headers, place);
+    insert_origin(&mut headers, origin);
     headers
 }
 
-fn described(content: &Content<'_>, place: &Place<'_>) -> FieldTable {
+fn common_headers(content: &Content<'_>, origin: &Origin<'_>) -> FieldTable {
     let keys = std::iter::once(&content.routing_key).chain(content.more_keys);
     let mut headers = FieldTable::new();
     headers.insert("exchange_name", text(content.exchange));
@@ -96,15 +96,15 @@ fn described(content: &Content<'_>, place: &Place<'_>) -> FieldTable {
         keys.take(KEYS_MAX).map(text).collect::<Vec<_>>(),
     );
     headers.insert("properties", properties(content.properties));
-    headers.insert("node", text(place.node));
+    headers.insert("node", text(origin.node));
     headers
 }
 
-fn put_place(headers: &mut FieldTable, place: &Place<'_>) {
-    headers.insert("vhost", text(place.vhost));
-    headers.insert("connection", text(place.connection));
-    headers.insert("channel", FieldValue::Int(i32::from(place.channel)));
-    headers.insert("user", text(place.user));
+fn insert_origin(headers: &mut FieldTable, origin: &Origin<'_>) {
+    headers.insert("vhost", text(origin.vhost));
+    headers.insert("connection", text(origin.connection));
+    headers.insert("channel", FieldValue::Int(i32::from(origin.channel)));
+    headers.insert("user", text(origin.user));
 }
 
 /// Converts properties to a table, in reverse order. Omits the message's headers if the properties
@@ -166,13 +166,17 @@ pub fn carbon_copies(raw: &[u8]) -> Vec<Vec<u8>> {
         .collect()
 }
 
+#[doc(hidden)]
+#[deprecated(note = "renamed to `Origin`")]
+pub type Place<'a> = Origin<'a>;
+
 #[cfg(test)]
 mod tests {
     use leveret_protocol::ShortStr;
 
     use super::*;
 
-    const PLACE: Place<'_> = Place {
+    const ORIGIN: Origin<'_> = Origin {
         node: "n@h",
         vhost: "/",
         connection: "1.2.3.4:5 -> 6.7.8.9:10",
@@ -202,7 +206,7 @@ mod tests {
             more_keys: &[b"cc"],
             properties: &raw,
         };
-        let headers = published(&content, &PLACE, [&b"q"[..]].into_iter());
+        let headers = published(&content, &ORIGIN, [&b"q"[..]].into_iter());
         assert_eq!(
             names(&headers),
             [
@@ -225,7 +229,7 @@ mod tests {
             ["timestamp", "delivery_mode", "content_type"]
         );
         assert_eq!(properties.get("timestamp"), Some(&FieldValue::Int(-1)));
-        let headers = delivered(&content, &PLACE, true);
+        let headers = delivered(&content, &ORIGIN, true);
         assert_eq!(headers.get("redelivered"), Some(&FieldValue::Int(1)));
         assert_eq!(names(&headers)[4], "redelivered");
     }
@@ -239,7 +243,7 @@ mod tests {
             more_keys: &[],
             properties: &[0, 0],
         };
-        let headers = published(&content, &PLACE, std::iter::repeat_n(&queue[..], 10_000));
+        let headers = published(&content, &ORIGIN, std::iter::repeat_n(&queue[..], 10_000));
         let listed = headers.get("routed_queues").and_then(FieldValue::as_array);
         let listed = listed.unwrap_or_default().len();
         assert!(listed > 100 && listed * 260 <= LISTED_BYTES_MAX);

@@ -4,7 +4,7 @@
 //! The node owns one [`Tracing`]. It knows which virtual hosts have the firehose on (from the
 //! metadata), which messages are watched ([`Watch`]), and their recent events ([`ring`]). A
 //! connection reads [`Tracing::epoch`] once per poll and rebuilds its [`Tap`] when the epoch has
-//! changed. Code that applies an entry reads one flag, [`Tracing::watches`].
+//! changed. Code that applies an entry reads one flag, [`Tracing::has_watches`].
 //!
 //! # Invariants
 //! - While nothing is traced, tracing costs only those two atomic loads.
@@ -13,11 +13,12 @@
 
 #![forbid(unsafe_code)]
 
+mod compat;
 pub mod event;
 pub mod firehose;
 pub mod ring;
+pub mod timeline;
 pub mod watch;
-pub mod way;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -31,9 +32,12 @@ use leveret_topology::{Name, Topology};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
-use self::event::{Ids, What};
+#[doc(hidden)]
+pub use timeline as way;
+
+use self::event::{EventKind, Ids};
 use self::ring::{Page, Ring};
-use self::watch::{Asked, Watch};
+use self::watch::{Watch, WatchRequest};
 
 /// Limit on concurrent watches. A further watch evicts the one that expires first.
 const WATCHES_MAX: usize = 32;
@@ -74,7 +78,9 @@ impl Tap {
     /// the named queue.
     pub fn wants(&self, now_ms: u64, properties: &[u8], queue: impl Fn(&str) -> bool) -> bool {
         let mut watches = self.watches.iter();
-        watches.any(|w| w.is_on(now_ms) && w.names(properties) && w.queue().is_none_or(&queue))
+        watches.any(|w| {
+            w.is_active(now_ms) && w.matches_ids(properties) && w.queue().is_none_or(&queue)
+        })
     }
 
     /// Remembers an unacked delivery of a watched message, unless the limit is reached.
@@ -100,7 +106,7 @@ impl Tracing {
 
     /// Whether any watch exists.
     #[inline]
-    pub fn watches(&self) -> bool {
+    pub fn has_watches(&self) -> bool {
         self.watching.load(Ordering::Relaxed)
     }
 
@@ -111,7 +117,7 @@ impl Tracing {
     }
 
     /// Updates from the topology which virtual hosts have the firehose on.
-    pub fn follow(&self, topology: &Topology) {
+    pub fn sync_firehose(&self, topology: &Topology) {
         let mut inner = self.inner.lock();
         let on = || topology.vhosts().filter(|vhost| vhost.tracing());
         if !on().map(|vhost| vhost.name()).eq(inner.firehose.iter()) {
@@ -121,13 +127,13 @@ impl Tracing {
     }
 
     /// Starts a watch, or renews the one with the same number. `queue` is the id of the queue that
-    /// `asked` names.
-    pub fn watch(&self, asked: &Asked, queue: Option<QueueId>, now_ms: u64) {
-        let watch = Arc::new(Watch::new(asked, queue, now_ms));
+    /// `request` names.
+    pub fn watch(&self, request: &WatchRequest, queue: Option<QueueId>, now_ms: u64) {
+        let watch = Arc::new(Watch::new(request, queue, now_ms));
         let mut inner = self.inner.lock();
         inner
             .watches
-            .retain(|w| w.number() != watch.number() && w.is_on(now_ms));
+            .retain(|w| w.number() != watch.number() && w.is_active(now_ms));
         if inner.watches.len() >= WATCHES_MAX
             && let Some((at, _)) =
                 (inner.watches.iter().enumerate()).min_by_key(|(_, w)| w.until_ms())
@@ -140,12 +146,12 @@ impl Tracing {
 
     /// Removes expired watches. Called periodically.
     pub fn tick(&self, now_ms: u64) {
-        if !self.watches() {
+        if !self.has_watches() {
             return;
         }
         let mut inner = self.inner.lock();
         let before = inner.watches.len();
-        inner.watches.retain(|watch| watch.is_on(now_ms));
+        inner.watches.retain(|watch| watch.is_active(now_ms));
         if inner.watches.len() != before {
             self.changed(&inner);
         }
@@ -180,11 +186,13 @@ impl Tracing {
     ) -> bool {
         let inner = self.inner.lock();
         let mut watches = inner.watches.iter().filter(|w| w.vhost() == vhost);
-        watches.any(|w| w.is_on(now_ms) && w.names(properties) && w.queue().is_none_or(&queue))
+        watches.any(|w| {
+            w.is_active(now_ms) && w.matches_ids(properties) && w.queue().is_none_or(&queue)
+        })
     }
 
     /// Records an event.
-    pub fn record(&self, now_ms: u64, ids: Ids, what: What) {
+    pub fn record(&self, now_ms: u64, ids: Ids, what: EventKind) {
         self.ring.push(now_ms, ids, what);
     }
 
@@ -193,9 +201,9 @@ impl Tracing {
         self.ring.page(after)
     }
 
-    fn wanted(&self, now_ms: u64) -> Vec<Arc<Watch>> {
+    fn active_watches(&self, now_ms: u64) -> Vec<Arc<Watch>> {
         let inner = self.inner.lock();
-        let on = inner.watches.iter().filter(|watch| watch.is_on(now_ms));
+        let on = inner.watches.iter().filter(|watch| watch.is_active(now_ms));
         on.cloned().collect()
     }
 
@@ -212,7 +220,7 @@ impl Tracing {
     /// replicated.
     #[cold]
     pub fn entry(&self, group: GroupId, index: Option<u64>, entry: &Arc<EntryBuf>, now_ms: u64) {
-        let watches = self.wanted(now_ms);
+        let watches = self.active_watches(now_ms);
         let Ok(reader) = EntryReader::new(entry) else {
             return;
         };
@@ -223,12 +231,13 @@ impl Tracing {
                 Op::Enqueue => {
                     let message = reader.message(&op);
                     let properties = message.properties();
-                    let is_meant = |w: &Arc<Watch>| {
-                        w.names(properties) && table.iter().any(|(queue, _)| w.may_concern(*queue))
+                    let matches = |w: &Arc<Watch>| {
+                        w.matches_ids(properties)
+                            && table.iter().any(|(queue, _)| w.may_concern(*queue))
                     };
-                    if op.refused() > 0 && watches.iter().any(is_meant) {
+                    if op.refused() > 0 && watches.iter().any(matches) {
                         let ids = Ids::of(&PropertiesRef::new(properties));
-                        self.record(now_ms, ids, What::Refused { group, index });
+                        self.record(now_ms, ids, EventKind::Refused { group, index });
                     }
                     for slot in op.slots() {
                         let Some((queue, next)) = table.get_mut(usize::from(slot)) else {
@@ -237,9 +246,9 @@ impl Tracing {
                         let (queue, seq) = (*queue, *next);
                         *next = next.saturating_add(1);
                         let mut watches = watches.iter();
-                        if watches.any(|w| w.may_concern(queue) && w.names(properties)) {
+                        if watches.any(|w| w.may_concern(queue) && w.matches_ids(properties)) {
                             let ids = Ids::of(&PropertiesRef::new(properties));
-                            let what = What::Logged {
+                            let what = EventKind::Logged {
                                 group,
                                 index,
                                 queue,
@@ -255,7 +264,7 @@ impl Tracing {
                         continue;
                     };
                     for range in op.ranges() {
-                        self.gone(*queue, (range.first, range.count), reason, index, now_ms);
+                        self.removed(*queue, (range.first, range.count), reason, index, now_ms);
                     }
                 }
                 Op::Return(slot) => {
@@ -264,13 +273,13 @@ impl Tracing {
                         continue;
                     };
                     for back in op.seqs() {
-                        let what = What::CameBack {
+                        let what = EventKind::CameBack {
                             queue: *queue,
                             seq: back.seq,
                             times: back.delivery_count,
                             index,
                         };
-                        self.ring.push_known(now_ms, what);
+                        self.ring.push_if_watched(now_ms, what);
                     }
                 }
                 Op::Deliver(_) | Op::Ttl(_) | Op::Relocated => {}
@@ -280,14 +289,15 @@ impl Tracing {
 
     /// Records a queue's deletion, if it had a watched message.
     pub fn queue_deleted(&self, queue: QueueId, now_ms: u64) {
-        if self.watches() {
-            self.ring.push_known(now_ms, What::QueueDeleted { queue });
+        if self.has_watches() {
+            self.ring
+                .push_if_watched(now_ms, EventKind::QueueDeleted { queue });
         }
     }
 
     /// Records that a range of messages left a queue, if one of them was watched.
     #[cold]
-    pub fn gone(
+    pub fn removed(
         &self,
         queue: QueueId,
         (first, count): (Seq, u32),
@@ -295,14 +305,14 @@ impl Tracing {
         index: Option<u64>,
         now_ms: u64,
     ) {
-        let what = What::Gone {
+        let what = EventKind::Gone {
             queue,
             first,
             count,
             why: event::reason(reason).to_owned(),
             index,
         };
-        self.ring.push_known(now_ms, what);
+        self.ring.push_if_watched(now_ms, what);
     }
 
     /// Returns the first page of recorded events.

@@ -6,7 +6,7 @@ use leveret_queue::{QueueId, Seq};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::event::{Event, Ids, What};
+use super::event::{Event, EventKind, Ids};
 
 /// The number of events kept. They take about 10 MB if their names are long.
 pub const EVENTS_MAX: usize = 16 * 1024;
@@ -44,7 +44,7 @@ pub struct Ring(Mutex<Inner>);
 
 impl Ring {
     /// Adds an event. If `at_ms` is 0, it gets the time of the previous event.
-    pub fn push(&self, at_ms: u64, ids: Ids, what: What) {
+    pub fn push(&self, at_ms: u64, ids: Ids, what: EventKind) {
         let mut inner = self.0.lock();
         // Some callers have no clock.
         let at_ms = match (at_ms, inner.events.back()) {
@@ -83,7 +83,7 @@ impl Ring {
 
     /// Adds an event that has only sequence numbers, if a stored event concerns one of them. Most
     /// messages that leave a queue were never watched.
-    pub fn push_known(&self, at_ms: u64, what: What) {
+    pub fn push_if_watched(&self, at_ms: u64, what: EventKind) {
         let Some(places) = what.places() else {
             return;
         };

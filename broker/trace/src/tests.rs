@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use leveret_protocol::{BasicProperties, ShortStr};
 use leveret_queue::{EntryBuilder, NewMessage};
 
-use super::event::{Client, Event, Ids, What};
+use super::event::{Client, Event, EventKind, Ids};
 use super::ring::{EVENTS_MAX, RATE_MAX, Ring};
-use super::watch::Asked;
-use super::way::{QueueName, Way};
+use super::timeline::{QueueName, Timeline};
+use super::watch::WatchRequest;
 use super::*;
 
 fn properties(id: &str) -> Vec<u8> {
@@ -19,14 +19,14 @@ fn properties(id: &str) -> Vec<u8> {
     .to_bytes()
 }
 
-fn asked(message_id: Option<&str>, queue: Option<&str>) -> Asked {
-    Asked {
+fn request(message_id: Option<&str>, queue: Option<&str>) -> WatchRequest {
+    WatchRequest {
         number: 1,
         vhost: "/".to_owned(),
         message_id: message_id.map(str::to_owned),
         queue: queue.map(str::to_owned),
         seconds: 10,
-        ..Asked::default()
+        ..WatchRequest::default()
     }
 }
 
@@ -52,17 +52,17 @@ fn entry(queue: QueueId, ids: &[&str]) -> Arc<EntryBuf> {
 #[test]
 fn only_watched_messages_are_recorded() {
     let tracing = Tracing::default();
-    assert_eq!((tracing.epoch(), tracing.watches()), (0, false));
+    assert_eq!((tracing.epoch(), tracing.has_watches()), (0, false));
     assert!(tracing.tap("/", "c", None).is_none());
-    tracing.watch(&asked(Some("a"), None), None, 1000);
-    assert!(tracing.watches() && tracing.epoch() > 0);
+    tracing.watch(&request(Some("a"), None), None, 1000);
+    assert!(tracing.has_watches() && tracing.epoch() > 0);
     tracing.entry(3, Some(7), &entry(5, &["b", "a", "c"]), 1001);
     let all = tracing.all();
     let [event] = &all[..] else {
         panic!("{all:?}");
     };
     assert_eq!(event.ids.message_id.as_deref(), Some("a"));
-    let logged = What::Logged {
+    let logged = EventKind::Logged {
         group: 3,
         index: Some(7),
         queue: 5,
@@ -70,18 +70,18 @@ fn only_watched_messages_are_recorded() {
     };
     assert_eq!(event.what, logged);
     // A removal is recorded only if it covers a watched message.
-    tracing.gone(5, (5, 2), 0, None, 1002);
-    tracing.gone(6, (0, 9), 0, None, 1002);
+    tracing.removed(5, (5, 2), 0, None, 1002);
+    tracing.removed(6, (0, 9), 0, None, 1002);
     assert_eq!(tracing.all().len(), 1);
-    tracing.gone(5, (0, 2), 2, Some(9), 1002);
+    tracing.removed(5, (0, 2), 2, Some(9), 1002);
     let last = tracing.all().pop().unwrap();
-    assert!(matches!(last.what, What::Gone { why, .. } if why == "expired"));
+    assert!(matches!(last.what, EventKind::Gone { why, .. } if why == "expired"));
 }
 
 #[test]
 fn watch_expires() {
     let tracing = Tracing::default();
-    tracing.watch(&asked(None, Some("q")), Some(5), 1000);
+    tracing.watch(&request(None, Some("q")), Some(5), 1000);
     let tap = tracing.tap("/", "c", None).unwrap();
     assert!(tap.wants(1000, &properties("x"), |name| name == "q"));
     assert!(!tap.wants(1000, &properties("x"), |name| name == "r"));
@@ -89,24 +89,24 @@ fn watch_expires() {
     assert!(tracing.tap("other", "c", None).is_none());
     let epoch = tracing.epoch();
     tracing.tick(10_999);
-    assert!(tracing.watches());
+    assert!(tracing.has_watches());
     tracing.tick(11_000);
-    assert!(!tracing.watches() && tracing.epoch() > epoch);
+    assert!(!tracing.has_watches() && tracing.epoch() > epoch);
 }
 
 #[test]
 fn watches_and_events_are_bounded() {
     let tracing = Tracing::default();
     for number in 0..100 {
-        let asked = Asked {
+        let request = WatchRequest {
             number,
-            ..asked(None, None)
+            ..request(None, None)
         };
-        tracing.watch(&asked, None, 1000);
+        tracing.watch(&request, None, 1000);
     }
-    assert_eq!(tracing.wanted(1000).len(), WATCHES_MAX);
+    assert_eq!(tracing.active_watches(1000).len(), WATCHES_MAX);
     let ring = Ring::default();
-    let what = |seq| What::Logged {
+    let what = |seq| EventKind::Logged {
         group: 1,
         index: None,
         queue: 1,
@@ -145,20 +145,20 @@ fn events_of_all_nodes_merge_into_one_timeline() {
         ids: ids.clone(),
         what,
     };
-    let logged = |queue, seq| What::Logged {
+    let logged = |queue, seq| EventKind::Logged {
         group: 1,
         index: Some(4),
         queue,
         seq,
     };
-    let gone = |first, count| What::Gone {
+    let gone = |first, count| EventKind::Gone {
         queue: 7,
         first,
         count,
         why: "acked".to_owned(),
         index: Some(5),
     };
-    let published = What::Published {
+    let published = EventKind::Published {
         client,
         exchange: "x".to_owned(),
         routing_keys: vec!["k".to_owned()],
@@ -176,31 +176,31 @@ fn events_of_all_nodes_merge_into_one_timeline() {
         ("n1".to_owned(), event(3, &ids, logged(8, 3))),
         ("n3".to_owned(), event(1, &ids, published)),
     ];
-    let mut way = Way::default();
+    let mut timeline = Timeline::default();
     let name = |vhost: &str| QueueName {
         vhost: vhost.to_owned(),
         name: "q".to_owned(),
     };
-    way.name(BTreeMap::from([(7, name("/")), (8, name("other"))]));
-    let picked = way.pick(&asked(Some("a"), None), seen);
+    timeline.add_queue_names(BTreeMap::from([(7, name("/")), (8, name("other"))]));
+    let picked = timeline.select(&request(Some("a"), None), seen);
     let words: Vec<_> = picked
         .iter()
-        .map(|(node, event)| (node.as_str(), way.describe(&event.what).0))
+        .map(|(node, event)| (node.as_str(), timeline.describe(&event.what).0))
         .collect();
     assert_eq!(
         words,
         [("n3", "published"), ("n1", "logged"), ("n2", "gone")]
     );
-    let text = way.describe(&picked[2].1.what).1;
+    let text = timeline.describe(&picked[2].1.what).1;
     assert_eq!(text, "q #1 and 4 behind it: acked, entry 5");
 }
 
 #[test]
 fn queue_deletion_is_reported_once() {
     let tracing = Tracing::default();
-    tracing.watch(&asked(Some("a"), None), None, 1000);
+    tracing.watch(&request(Some("a"), None), None, 1000);
     tracing.entry(3, Some(7), &entry(5, &["a", "a"]), 1001);
-    tracing.gone(5, (0, 1), 0, Some(8), 1002);
+    tracing.removed(5, (0, 1), 0, Some(8), 1002);
     tracing.queue_deleted(6, 1003);
     tracing.queue_deleted(5, 1003);
     tracing.queue_deleted(5, 1004);
@@ -209,15 +209,15 @@ fn queue_deletion_is_reported_once() {
         .into_iter()
         .map(|e| ("n".to_owned(), e))
         .collect();
-    let mut way = Way::default();
-    let picked = way.pick(&asked(Some("a"), None), seen);
+    let mut timeline = Timeline::default();
+    let picked = timeline.select(&request(Some("a"), None), seen);
     let told: Vec<&str> = picked
         .iter()
-        .map(|(_, e)| way.describe(&e.what).0)
+        .map(|(_, e)| timeline.describe(&e.what).0)
         .collect();
     assert_eq!(told, ["logged", "logged", "gone", "gone"]);
     assert_eq!(
-        way.describe(&picked[3].1.what).1,
+        timeline.describe(&picked[3].1.what).1,
         "(deleted queue 5): queue deleted"
     );
 }

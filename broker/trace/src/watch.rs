@@ -11,7 +11,7 @@ pub const SECONDS_MAX: u64 = 24 * 3600;
 
 /// A request to start or renew a watch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Asked {
+pub struct WatchRequest {
     /// The watch's id, chosen by the requester.
     pub number: u64,
     /// The virtual host to watch.
@@ -41,17 +41,18 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Creates a watch that starts at `now_ms`. `queue` is the id of the queue that `asked` names.
-    pub fn new(asked: &Asked, queue: Option<QueueId>, now_ms: u64) -> Watch {
+    /// Creates a watch that starts at `now_ms`. `queue` is the id of the queue that `request`
+    /// names.
+    pub fn new(request: &WatchRequest, queue: Option<QueueId>, now_ms: u64) -> Watch {
         let bytes = |text: &Option<String>| text.as_ref().map(|text| text.as_bytes().to_vec());
-        let name = asked.queue.as_deref().map(Name::from);
+        let name = request.queue.as_deref().map(Name::from);
         Watch {
-            number: asked.number,
-            vhost: Name::from(asked.vhost.as_str()),
-            message_id: bytes(&asked.message_id),
-            correlation_id: bytes(&asked.correlation_id),
+            number: request.number,
+            vhost: Name::from(request.vhost.as_str()),
+            message_id: bytes(&request.message_id),
+            correlation_id: bytes(&request.correlation_id),
             queue: name.map(|name| (name, queue)),
-            until_ms: now_ms.saturating_add(asked.seconds.min(SECONDS_MAX) * 1000),
+            until_ms: now_ms.saturating_add(request.seconds.min(SECONDS_MAX) * 1000),
         }
     }
 
@@ -71,7 +72,7 @@ impl Watch {
     }
 
     /// Whether the watch has not expired.
-    pub fn is_on(&self, now_ms: u64) -> bool {
+    pub fn is_active(&self, now_ms: u64) -> bool {
         now_ms < self.until_ms
     }
 
@@ -89,7 +90,7 @@ impl Watch {
     }
 
     /// Whether a message's encoded properties have the watched ids.
-    pub fn names(&self, raw: &[u8]) -> bool {
+    pub fn matches_ids(&self, raw: &[u8]) -> bool {
         let properties = PropertiesRef::new(raw);
         let is = |wanted: &Option<Vec<u8>>, there: Option<&[u8]>| match wanted {
             Some(wanted) => there == Some(wanted),
@@ -99,3 +100,7 @@ impl Watch {
             && is(&self.correlation_id, properties.correlation_id())
     }
 }
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `WatchRequest`")]
+pub type Asked = WatchRequest;

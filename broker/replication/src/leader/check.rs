@@ -2,12 +2,12 @@
 
 use leveret_queue::entry::BatchBuilder;
 
-use super::link::Done;
-use super::{MirrorGroup, PROPOSALS_MAX};
-use crate::digests::{CheckId, Seen};
+use super::actions::Action;
+use super::{PROPOSALS_MAX, ReplicatedGroup};
+use crate::digests::{CheckId, ReplicaDigest};
 use crate::session::Leader;
 
-impl MirrorGroup {
+impl ReplicatedGroup {
     /// Proposes a check entry and returns the leader that proposed it. The caller must not propose
     /// the same check twice in one term and era.
     ///
@@ -21,17 +21,17 @@ impl MirrorGroup {
         let mut batch = BatchBuilder::default();
         batch.check(id.session(), id.number);
         leading.proposals += 1;
-        let reign = leading.reign;
+        let epoch = leading.epoch;
         let payload = batch.finish(None);
-        self.out
+        self.actions
             .lock()
-            .push_back(Done::Propose(reign.term, payload));
-        self.finish(guard, now_ms);
-        Some(self.leader_of(reign))
+            .push_back(Action::Propose(epoch.term, payload));
+        self.unlock_and_flush(guard, now_ms);
+        Some(self.leader_of(epoch))
     }
 
     /// Returns this replica's digest at a check, if the check was applied recently.
-    pub fn noted(&self, id: CheckId) -> Option<Seen> {
-        self.state.lock().noted.get(id).cloned()
+    pub fn digest_at(&self, id: CheckId) -> Option<ReplicaDigest> {
+        self.state.lock().digests.get(id).cloned()
     }
 }

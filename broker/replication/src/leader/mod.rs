@@ -1,6 +1,6 @@
 //! One queue group on one node: its replica and, while the node leads, its queue machine.
 //!
-//! [`MirrorGroup`] is called by Raft (committed entries, leadership), by sessions (publishes,
+//! [`ReplicatedGroup`] is called by Raft (committed entries, leadership), by sessions (publishes,
 //! settles, requests) and by the node (metadata, timers). All state changes happen under the group
 //! lock. Side effects (replies, deliveries, dead letters, deletes, proposals) are queued under the
 //! lock and passed to the [`GroupHost`] outside it, in order.
@@ -13,22 +13,26 @@
 //! # Invariants
 //! - A session's batches are admitted once each, in the order of their numbers.
 //! - A batch is reported as committed only after this node has applied it.
-//! - The queue machine exists only between [`MirrorGroup::lead`] and [`MirrorGroup::step_down`],
-//!   for one era of one term.
+//! - The queue machine exists only between [`ReplicatedGroup::become_leader`] and
+//!   [`ReplicatedGroup::step_down`], for one era of one term.
 //! - An era starts only when no proposal of an earlier era is in flight.
 //! - A message that names a queue missing from the local metadata waits, and so does everything
 //!   that its session sends afterwards.
 
+mod actions;
 mod check;
-mod claims;
-mod keep;
-mod leading;
-mod leaving;
 mod link;
-mod nodes;
+mod node_events;
+mod pending_delete;
+mod publish;
+mod raft;
+mod reattach;
+mod receive;
 mod refusals;
 mod requests;
-mod term;
+mod state;
+mod storage;
+mod views;
 
 use std::collections::hash_map::Entry;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -40,15 +44,15 @@ use leveret_queue::entry::MemoryGauge;
 use leveret_queue::{DeadLetter, Location, QueueId, Replica, Settings};
 use parking_lot::{Mutex, MutexGuard};
 
-use self::leading::Leading;
-use self::leaving::Leaving;
-use self::link::{Done, Outgoing};
+use self::actions::{Action, SharedActions};
+use self::pending_delete::PendingDelete;
 use self::refusals::Refusals;
+use self::state::LeaderState;
 use super::message::{FromLeader, SessionId};
 use super::session::Leader;
 use super::staging::Staging;
 use crate::BodyStore;
-use crate::digests::Noted;
+use crate::digests::RecentDigests;
 
 /// Limit on proposals in flight. Batches that arrive meanwhile are merged into the next proposal.
 const PROPOSALS_MAX: usize = 4;
@@ -61,10 +65,7 @@ pub const SETTLES_HELD_BYTES: usize = 64 << 10;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// How long a new leader waits for reachable nodes to reattach, in milliseconds. It does not wait
 /// for unreachable nodes. Independent of the failure-detection timeout.
-pub const CLAIMS_WAIT_MS: u64 = 2000;
-/// Actions that one thread performs before it hands over to another task. In a busy group the queue
-/// of actions never runs empty.
-const DONE_MAX: u32 = 256;
+pub const REATTACH_TIMEOUT_MS: u64 = 2000;
 
 /// The services that a group needs from its node.
 pub trait GroupHost: Send + Sync {
@@ -72,11 +73,11 @@ pub trait GroupHost: Send + Sync {
     /// stops leading.
     fn propose(&self, group: GroupId, term: u64, payload: Bytes);
     /// Sends a message to a session, preserving call order.
-    fn tell(&self, to: SessionId, group: GroupId, from: Leader, down: FromLeader);
+    fn tell(&self, to: SessionId, group: GroupId, from: Leader, reply: FromLeader);
     /// Routes a dead letter to its target queues.
     fn dead_letter(&self, group: GroupId, dead: DeadLetter);
-    /// Deletes a queue if [`MirrorGroup::is_to_go`] still returns `true`. The host must then call
-    /// [`MirrorGroup::left`], whatever the outcome.
+    /// Deletes a queue if [`ReplicatedGroup::should_delete`] still returns `true`. The host must
+    /// then call [`ReplicatedGroup::delete_finished`], whatever the outcome.
     fn unused(&self, group: GroupId, queue: QueueId);
     /// Whether the leader lease is valid, so that no other node can be leading.
     fn is_sure(&self, group: GroupId) -> bool;
@@ -84,10 +85,11 @@ pub trait GroupHost: Send + Sync {
     fn ahead_ms(&self, _of: SessionId) -> Option<i64> {
         None
     }
-    /// Schedules [`MirrorGroup::tick`] for `at_ms`, which is earlier than the previous deadline.
+    /// Schedules [`ReplicatedGroup::tick`] for `at_ms`, which is earlier than the previous
+    /// deadline.
     fn timer(&self, group: GroupId, at_ms: u64);
-    /// Asks another task to call [`MirrorGroup::pump`] soon. Returns `false` if there is none, in
-    /// which case the caller continues itself.
+    /// Asks another task to call [`ReplicatedGroup::pump`] soon. Returns `false` if there is none,
+    /// in which case the caller continues itself.
     fn relieve(&self, _group: GroupId) -> bool {
         false
     }
@@ -102,9 +104,9 @@ struct LeaderEpoch {
     era: u64,
 }
 
-/// The inputs of [`MirrorGroup::lead`].
+/// The inputs of [`ReplicatedGroup::become_leader`].
 #[derive(Debug)]
-pub struct Beginning {
+pub struct LeaderInit {
     /// The Raft term.
     pub term: u64,
     /// The group's queues according to the local metadata.
@@ -126,24 +128,25 @@ pub struct Beginning {
 struct State {
     replica: Replica,
     /// The replica's digests at the most recent checks.
-    noted: Noted,
-    leading: Option<Box<Leading>>,
+    digests: RecentDigests,
+    leading: Option<Box<LeaderState>>,
     /// Copies of the replica that snapshot transfers still use.
-    lent: Vec<Weak<Replica>>,
+    pinned: Vec<Weak<Replica>>,
 }
 
 /// This node's member of a queue group: always a replica, and at times the leader.
-pub struct MirrorGroup {
+pub struct ReplicatedGroup {
     id: GroupId,
     node: u64,
     state: Mutex<State>,
     /// Lock order: `state` first.
     refusals: Mutex<Refusals>,
-    out: Outgoing,
+    actions: SharedActions,
+    /// Held by the one thread that performs the queued actions.
     pumping: Mutex<()>,
     store: Arc<BodyStore>,
     gauge: Arc<MemoryGauge>,
-    surroundings: Arc<dyn GroupHost>,
+    host: Arc<dyn GroupHost>,
     next_timer_ms: AtomicU64,
     term: AtomicU64,
     era: AtomicU64,
@@ -152,57 +155,57 @@ pub struct MirrorGroup {
     /// The metadata index up to which this group knows all queues.
     metadata: AtomicU64,
     /// A session's messages are held back until the metadata advances.
-    waits: AtomicBool,
+    awaits_metadata: AtomicBool,
     /// Deliveries, dead letters and deletes are blocked until the leader lease is valid again.
-    unsure: AtomicBool,
+    lease_blocked: AtomicBool,
     /// A message needed for a snapshot could not be read from the local disk.
     unreadable: AtomicBool,
     /// Messages received from snapshots that are not installed.
     staging: Staging,
     /// The first sequence number of the group's current generation.
-    first: AtomicU64,
+    first_seq: AtomicU64,
 }
 
-impl std::fmt::Debug for MirrorGroup {
+impl std::fmt::Debug for ReplicatedGroup {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "MirrorGroup({})", self.id)
+        write!(f, "ReplicatedGroup({})", self.id)
     }
 }
 
-impl MirrorGroup {
+impl ReplicatedGroup {
     /// Creates a follower from a replica, usually that of a checkpoint. `node` is this node's id.
     pub fn new(
         id: GroupId,
         node: u64,
         replica: Replica,
         store: Arc<BodyStore>,
-        surroundings: Arc<dyn GroupHost>,
-    ) -> MirrorGroup {
-        MirrorGroup {
+        host: Arc<dyn GroupHost>,
+    ) -> ReplicatedGroup {
+        ReplicatedGroup {
             id,
             node,
-            refusals: Mutex::new(Refusals::behind(&replica)),
+            refusals: Mutex::new(Refusals::from_checkpoint(&replica)),
             state: Mutex::new(State {
                 replica,
-                noted: Noted::default(),
+                digests: RecentDigests::default(),
                 leading: None,
-                lent: Vec::new(),
+                pinned: Vec::new(),
             }),
-            out: Outgoing::default(),
+            actions: SharedActions::default(),
             pumping: Mutex::new(()),
             gauge: Arc::clone(store.gauge()),
             store,
-            surroundings,
+            host,
             next_timer_ms: AtomicU64::new(u64::MAX),
             term: AtomicU64::new(0),
             era: AtomicU64::new(0),
             in_flight: AtomicU64::new(0),
             metadata: AtomicU64::new(0),
-            waits: AtomicBool::new(false),
-            unsure: AtomicBool::new(false),
+            awaits_metadata: AtomicBool::new(false),
+            lease_blocked: AtomicBool::new(false),
             unreadable: AtomicBool::new(false),
             staging: Staging::default(),
-            first: AtomicU64::new(1),
+            first_seq: AtomicU64::new(1),
         }
     }
 
@@ -212,27 +215,27 @@ impl MirrorGroup {
     }
 
     /// The term in which this node leads, or 0 if it does not lead.
-    pub fn leads(&self) -> u64 {
+    pub fn leader_term(&self) -> u64 {
         self.term.load(Ordering::Acquire)
     }
 
     /// This node's id, term and era, if it leads.
     pub fn leader(&self) -> Option<Leader> {
         let state = self.state.lock();
-        let reign = state.leading.as_ref()?.reign;
-        Some(self.leader_of(reign))
+        let epoch = state.leading.as_ref()?.epoch;
+        Some(self.leader_of(epoch))
     }
 
-    fn leader_of(&self, reign: LeaderEpoch) -> Leader {
+    fn leader_of(&self, epoch: LeaderEpoch) -> Leader {
         Leader {
             node: self.node,
-            term: reign.term,
-            era: reign.era,
+            term: epoch.term,
+            era: epoch.era,
         }
     }
 
     /// Whether no proposal of this node is in flight. A new era may start only then.
-    pub fn is_quiet(&self) -> bool {
+    pub fn no_proposals_in_flight(&self) -> bool {
         self.in_flight.load(Ordering::Acquire) == 0
     }
 
@@ -241,20 +244,20 @@ impl MirrorGroup {
         self.in_flight.fetch_sub(1, Ordering::AcqRel);
     }
 
-    /// When [`MirrorGroup::tick`] is next due, or `u64::MAX` if no timer is set.
+    /// When [`ReplicatedGroup::tick`] is next due, or `u64::MAX` if no timer is set.
     pub fn next_timer_ms(&self) -> u64 {
         self.next_timer_ms.load(Ordering::Relaxed)
     }
 
     /// Ends a critical section: collects the queue machine's effects, proposes the entry if it is
     /// due, sets the timer, unlocks, and performs the queued actions.
-    fn finish(&self, mut guard: MutexGuard<'_, State>, now_ms: u64) {
+    fn unlock_and_flush(&self, mut guard: MutexGuard<'_, State>, now_ms: u64) {
         if let Some(leading) = guard.leading.as_mut() {
-            self.collect(leading, now_ms);
+            self.collect_effects(leading, now_ms);
             let may_propose = leading.proposals < PROPOSALS_MAX;
             if may_propose && leading.is_due(now_ms) {
-                let done = leading.take_batch(&self.gauge);
-                self.out.lock().push_back(done);
+                let action = leading.take_batch(&self.gauge);
+                self.actions.lock().push_back(action);
             }
             let mut next = match leading.machine.is_armed() {
                 true => leading.until_ms,
@@ -267,15 +270,16 @@ impl MirrorGroup {
                 next = next.min(leading.due_ms);
             }
             if self.next_timer_ms.swap(next, Ordering::Relaxed) > next {
-                self.surroundings.timer(self.id, next);
+                self.host.timer(self.id, next);
             }
         }
-        self.out.lock().close_deliveries();
+        self.actions.lock().close_deliveries();
         drop(guard);
         self.pump();
     }
 
-    fn collect(&self, leading: &mut Leading, now_ms: u64) {
+    /// Moves the queue machine's effects into the next Raft entry and the action queue.
+    fn collect_effects(&self, leading: &mut LeaderState, now_ms: u64) {
         let effects = &mut leading.effects;
         if !effects.created.is_empty() || !effects.used.is_empty() {
             leading.due_ms = 0;
@@ -293,99 +297,29 @@ impl MirrorGroup {
         if std::mem::take(&mut effects.is_awaited) {
             leading.due_ms = 0;
         }
-        let mut out = self.out.lock();
-        out.extend(effects.dead.drain(..).map(Done::Dead));
+        let mut actions = self.actions.lock();
+        actions.extend(effects.dead.drain(..).map(Action::DeadLetter));
         for queue in effects.unused.drain(..) {
-            if let Entry::Vacant(leaving) = leading.leaving.entry(queue) {
-                leaving.insert(Leaving::default());
-                out.push_back(Done::Unused(queue));
+            if let Entry::Vacant(entry) = leading.pending_deletes.entry(queue) {
+                entry.insert(PendingDelete::default());
+                actions.push_back(Action::DeleteQueue(queue));
             }
         }
-        drop(out);
+        drop(actions);
         if let Some(failure) = effects.failure.take() {
             self.store.failed(&failure);
         }
     }
-
-    /// Retries the actions that are blocked on the leader lease.
-    pub fn retry(&self) {
-        if self.unsure.load(Ordering::Acquire) {
-            self.pump();
-        }
-    }
-
-    /// Performs the queued actions in order. Returns at once if another thread is doing so, since
-    /// that thread also picks up the new ones.
-    pub fn pump(&self) {
-        let is_open = |done: &Done| matches!(done, Done::Deliver(staged) if staged.is_open);
-        loop {
-            let Some(pumping) = self.pumping.try_lock() else {
-                return;
-            };
-            let mut left = DONE_MAX;
-            while left > 0 {
-                let next = {
-                    let mut out = self.out.lock();
-                    if out.front().is_some_and(is_open) {
-                        break;
-                    }
-                    let is_to_be_sure = |done: &Done| {
-                        matches!(
-                            done,
-                            Done::Deliver(_)
-                                | Done::Dead(_)
-                                | Done::Unused(_)
-                                | Done::Tell(_, _, FromLeader::Got { .. })
-                                | Done::Tell(_, _, FromLeader::Attached { next: Some(_), .. })
-                        )
-                    };
-                    if out.front().is_some_and(is_to_be_sure) {
-                        let is_sure = self.surroundings.is_sure(self.id);
-                        self.unsure.store(!is_sure, Ordering::Release);
-                        if !is_sure {
-                            // Without the lease another leader may exist. It may have delivered or
-                            // dead-lettered the same message, or have a consumer on the queue or a
-                            // longer stream. The action runs when the lease is renewed, or never.
-                            return;
-                        }
-                    }
-                    let next = out.pop_front();
-                    if let Some(Done::Propose(..)) = next {
-                        // Count under the lock, so that a proposal is always either in the queue,
-                        // where a step-down discards it, or in `in_flight`.
-                        self.in_flight.fetch_add(1, Ordering::AcqRel);
-                    }
-                    next
-                };
-                let Some(done) = next else { break };
-                match done {
-                    Done::Tell(reign, session, down) => {
-                        let from = self.leader_of(reign);
-                        self.surroundings.tell(session, self.id, from, down);
-                    }
-                    Done::Deliver(staged) => {
-                        let (from, session) = (self.leader_of(staged.reign), staged.session);
-                        for down in staged.messages() {
-                            self.surroundings.tell(session, self.id, from, down);
-                        }
-                    }
-                    Done::Propose(term, payload) => {
-                        self.surroundings.propose(self.id, term, payload);
-                    }
-                    Done::Dead(dead) => self.surroundings.dead_letter(self.id, dead),
-                    Done::Unused(queue) => self.surroundings.unused(self.id, queue),
-                }
-                left -= 1;
-            }
-            drop(pumping);
-            // An action may have been queued between the last check and the unlock.
-            if self.out.lock().front().is_none_or(is_open) {
-                return;
-            }
-            // Hand over: this thread may hold the metadata lock, which blocks all declares.
-            if left == 0 && self.surroundings.relieve(self.id) {
-                return;
-            }
-        }
-    }
 }
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `ReplicatedGroup`")]
+pub type MirrorGroup = ReplicatedGroup;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `LeaderInit`")]
+pub type Beginning = LeaderInit;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `REATTACH_TIMEOUT_MS`")]
+pub const CLAIMS_WAIT_MS: u64 = REATTACH_TIMEOUT_MS;

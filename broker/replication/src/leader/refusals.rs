@@ -18,9 +18,9 @@ const MESSAGES_MAX: usize = 1 << 16;
 pub(super) type ByBatch = Vec<(u64, Vec<u32>)>;
 
 #[derive(Debug, Default)]
-struct Known {
+struct SessionRefusals {
     /// Refusals are unknown for batches up to and including this number.
-    until: u64,
+    unknown_up_to: u64,
     /// Refused publishes, as (batch number, op indexes), in ascending order.
     refused: VecDeque<(u64, Vec<u32>)>,
     messages: usize,
@@ -28,16 +28,16 @@ struct Known {
 
 /// The recently refused publishes of each session.
 #[derive(Debug, Default)]
-pub(super) struct Refusals(FxHashMap<SessionId, Known>);
+pub(super) struct Refusals(FxHashMap<SessionId, SessionRefusals>);
 
 impl Refusals {
     /// Starts from a checkpoint or snapshot. The refusals of the batches that it covers are
     /// unknown.
-    pub(super) fn behind(replica: &Replica) -> Refusals {
-        let known = |(session, until)| {
-            let known = Known {
-                until,
-                ..Known::default()
+    pub(super) fn from_checkpoint(replica: &Replica) -> Refusals {
+        let known = |(session, unknown_up_to)| {
+            let known = SessionRefusals {
+                unknown_up_to,
+                ..SessionRefusals::default()
             };
             (session, known)
         };
@@ -46,7 +46,7 @@ impl Refusals {
 
     /// Records the refused publishes of an applied entry, and returns them by session.
     pub(super) fn note(&mut self, applied: &Applied) -> FxHashMap<SessionId, ByBatch> {
-        let mut noted: FxHashMap<SessionId, ByBatch> = FxHashMap::default();
+        let mut by_session: FxHashMap<SessionId, ByBatch> = FxHashMap::default();
         for (part, outcome) in &applied.parts {
             match part {
                 Part::Entry {
@@ -56,7 +56,7 @@ impl Refusals {
                 } if *outcome == PartOutcome::Applied && *session != SessionId::LEADER => {
                     let refused = EntryReader::new(entry).map(|reader| reader.refused());
                     if let Some(ops) = refused.ok().filter(|ops| !ops.is_empty()) {
-                        let of_session = noted.entry(*session).or_default();
+                        let of_session = by_session.entry(*session).or_default();
                         of_session.push((*number, ops.clone()));
                         self.0.entry(*session).or_default().add(*number, ops);
                     }
@@ -67,7 +67,7 @@ impl Refusals {
                 _ => {}
             }
         }
-        noted
+        by_session
     }
 
     /// Returns the refused ops of an applied batch, or `None` if they are unknown.
@@ -75,7 +75,7 @@ impl Refusals {
         let Some(known) = self.0.get(&session) else {
             return Some(Vec::new());
         };
-        if number <= known.until {
+        if number <= known.unknown_up_to {
             return None;
         }
         let at = known.refused.binary_search_by_key(&number, |(n, _)| *n);
@@ -83,7 +83,7 @@ impl Refusals {
     }
 }
 
-impl Known {
+impl SessionRefusals {
     fn add(&mut self, number: u64, ops: Vec<u32>) {
         self.messages += ops.len();
         self.refused.push_back((number, ops));
@@ -91,7 +91,7 @@ impl Known {
             && let Some((number, ops)) = self.refused.pop_front()
         {
             self.messages -= ops.len();
-            self.until = number;
+            self.unknown_up_to = number;
         }
     }
 }

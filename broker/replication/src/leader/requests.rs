@@ -1,17 +1,17 @@
-//! Executes a session's batches and requests on the queue machine.
+//! Dispatches a session's messages, and executes its requests on the queue machine.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use leveret_queue::{DeadReason, EntryBuilder, QueueId, Replica, Seq};
-use rustc_hash::FxHashSet;
+use leveret_queue::{DeadReason, QueueId, Replica, Seq};
 
-use super::leading::{Batch, Leading, Peer, Then};
-use super::link::{Done, granted};
-use super::{BATCH_BYTES_MAX, MirrorGroup};
-use crate::message::{Claim, FromLeader, Item, SessionId, ToLeader};
+use super::ReplicatedGroup;
+use super::actions::Action;
+use super::link::session_limiter;
+use super::state::{AfterCommit, Batch, LeaderState, PeerSession};
+use crate::message::{FromLeader, Item, SessionId, ToLeader};
 
-impl MirrorGroup {
+impl ReplicatedGroup {
     /// Settles a dead letter in its source queue, now that it is committed in its targets. Returns
     /// `false` if this node does not lead.
     ///
@@ -24,30 +24,32 @@ impl MirrorGroup {
         };
         let (machine, effects) = (&mut leading.machine, &mut leading.effects);
         machine.dead_lettered(queue, seq, reason, now_ms, &*self.store, effects);
-        self.finish(guard, now_ms);
+        self.unlock_and_flush(guard, now_ms);
         true
     }
 
     /// Reports that an at-least-once dead letter reached only the target queues in `done`. If this
     /// node has stopped leading, the next leader finds the message in its source queue.
-    pub fn dead_refused(&self, queue: QueueId, seq: Seq, done: Vec<QueueId>, now_ms: u64) {
+    pub fn dead_letter_refused(&self, queue: QueueId, seq: Seq, done: Vec<QueueId>, now_ms: u64) {
         let mut guard = self.state.lock();
         if let Some(leading) = guard.leading.as_mut() {
             let (machine, effects) = (&mut leading.machine, &mut leading.effects);
             machine.dead_refused(queue, seq, done, now_ms, &*self.store, effects);
         }
-        self.finish(guard, now_ms);
+        self.unlock_and_flush(guard, now_ms);
     }
 
+    /// Dispatches an accepted message. A request waits here for delivery to resume, and for the
+    /// session's earlier publishes.
     pub(super) fn handle(
         &self,
-        leading: &mut Leading,
+        leading: &mut LeaderState,
         replica: &Replica,
         session: SessionId,
-        up: ToLeader,
+        msg: ToLeader,
         now_ms: u64,
     ) {
-        match up {
+        match msg {
             ToLeader::Claim {
                 next,
                 last,
@@ -55,17 +57,17 @@ impl MirrorGroup {
                 claims,
             } => {
                 let before = next.saturating_sub(1);
-                if self.was_formed_anew() && before > 0 && replica.last_number(session) == 0 {
+                if self.was_recreated() && before > 0 && replica.last_number(session) == 0 {
                     // The session's earlier batches were lost with the previous generation's log.
                     leading.batch.begin(session, before);
-                    leading.hurry();
+                    leading.propose_now();
                 }
-                let peer = Peer {
+                let peer = PeerSession {
                     received: next.saturating_sub(1),
                     last,
                     claims: Some(claims),
                     asked,
-                    ..Peer::default()
+                    ..PeerSession::default()
                 };
                 leading.peers.insert(session, peer);
             }
@@ -74,59 +76,59 @@ impl MirrorGroup {
                 settles,
                 entry,
             } => {
-                let repeated = number <= replica.last_number(session);
+                let is_duplicate = number <= replica.last_number(session);
                 let batch = Batch {
                     number,
-                    repeated,
+                    is_duplicate,
                     settles,
                     entry,
                 };
-                self.batch(leading, session, batch, now_ms);
+                self.admit_batch(leading, session, batch, now_ms);
             }
             // The remaining requests depend on which messages are ready, which is unknown until the
             // sessions have reattached.
-            up if leading.machine.is_armed()
-                && !matches!(up, ToLeader::Credit { .. } | ToLeader::Release { .. }) =>
+            msg if leading.machine.is_armed()
+                && !matches!(msg, ToLeader::Credit { .. } | ToLeader::Release { .. }) =>
             {
-                leading.deferred.push((session, up));
+                leading.deferred.push((session, msg));
             }
             // A session reads its own publishes.
-            up if let Some(number) = leading.is_early(replica, session, &up) => {
+            msg if let Some(number) = leading.batch_to_await(replica, session, &msg) => {
                 if let Some(peer) = leading.peers.get_mut(&session) {
-                    peer.late.push_back((number, up));
+                    peer.after_publishes.push_back((number, msg));
                 }
             }
-            up => self.request(leading, session, up, now_ms),
+            msg => self.run_request(leading, session, msg, now_ms),
         }
     }
 
     /// Executes any message other than a reattach or a batch.
-    pub(super) fn request(
+    pub(super) fn run_request(
         &self,
-        leading: &mut Leading,
+        leading: &mut LeaderState,
         session: SessionId,
-        up: ToLeader,
+        msg: ToLeader,
         now_ms: u64,
     ) {
         let store = &*self.store;
-        let Some(up) = leading.unless_leaving(session, up) else {
+        let Some(msg) = leading.park_if_deleting(session, msg) else {
             return;
         };
-        match up {
+        match msg {
             ToLeader::Claim { .. } | ToLeader::Batch { .. } => {}
             // Commit the first use before attaching, so that an auto-delete queue is deleted even
             // if the consumer's node and this one fail together.
             ToLeader::Attach { ref attach, .. } if leading.is_first_use(attach) => {
-                self.when_committed(leading, session, Then::Do(up), now_ms);
+                self.when_committed(leading, session, AfterCommit::Run(msg), now_ms);
             }
             ToLeader::Attach { request, attach } => {
-                let slot = leading.attach(session, &attach, &self.out, now_ms);
+                let slot = leading.attach(session, &attach, &self.actions, now_ms);
                 let done = slot.is_some();
                 let next = slot.and_then(|slot| {
                     let (machine, effects) = (&mut leading.machine, &mut leading.effects);
                     machine.goes_on_with(attach.queue, slot, now_ms, store, effects)
                 });
-                let down = match leading.machine.queue(attach.queue) {
+                let reply = match leading.machine.queue(attach.queue) {
                     Some(_) => FromLeader::Attached {
                         request,
                         done,
@@ -134,7 +136,7 @@ impl MirrorGroup {
                     },
                     None => FromLeader::Ended { request },
                 };
-                self.tell(leading, session, down);
+                self.send(leading, session, reply);
                 leading
                     .machine
                     .run(attach.queue, now_ms, store, &mut leading.effects);
@@ -151,7 +153,7 @@ impl MirrorGroup {
                         _ => leading.machine.cancel(queue, slot, now_ms, store, effects),
                     }
                 }
-                self.tell(leading, session, FromLeader::Ended { request });
+                self.send(leading, session, FromLeader::Ended { request });
             }
             ToLeader::Release { key } => {
                 let peer = leading.peers.get_mut(&session);
@@ -194,13 +196,13 @@ impl MirrorGroup {
                     .machine
                     .grant(queue, slot, places, now_ms, store, effects);
                 if places > 0 {
-                    self.tell(leading, session, FromLeader::Unused { key, places });
+                    self.send(leading, session, FromLeader::Unused { key, places });
                 }
             }
             ToLeader::Share { key } => {
                 let peer = leading.peers.get(&session);
                 if let Some(shared) = peer.and_then(|p| p.consumers.get(&key)) {
-                    let window = granted(&shared.link);
+                    let window = session_limiter(&shared.link);
                     leading
                         .machine
                         .share_window(shared.queue, shared.slot, &window);
@@ -227,12 +229,12 @@ impl MirrorGroup {
                     ),
                 };
                 if std::mem::take(&mut leading.effects.is_unfinished) {
-                    let up = ToLeader::Get {
+                    let msg = ToLeader::Get {
                         request,
                         queue,
                         holder,
                     };
-                    return leading.defer(session, up, now_ms);
+                    return leading.defer(session, msg, now_ms);
                 }
                 let machine = leading.machine.queue(queue);
                 let is_known = got.as_ref().is_none_or(|got| {
@@ -248,20 +250,22 @@ impl MirrorGroup {
                     };
                     (item, got.remaining)
                 });
-                let down = FromLeader::Got { request, got };
+                let reply = FromLeader::Got { request, got };
                 match is_known {
-                    true => self.tell(leading, session, down),
+                    true => self.send(leading, session, reply),
                     // Wait for the commit, or the next leader would not mark the message as
                     // redelivered.
-                    false => self.when_committed(leading, session, Then::Tell(down), now_ms),
+                    false => {
+                        self.when_committed(leading, session, AfterCommit::Send(reply), now_ms)
+                    }
                 }
             }
             ToLeader::Purge { request, queue } => {
                 let effects = &mut leading.effects;
                 let messages = leading.machine.purge(queue, now_ms, store, effects);
                 // Reply after the commit, so that a failover cannot bring the messages back.
-                let down = FromLeader::Purged { request, messages };
-                self.when_committed(leading, session, Then::Tell(down), now_ms);
+                let reply = FromLeader::Purged { request, messages };
+                self.when_committed(leading, session, AfterCommit::Send(reply), now_ms);
             }
             ToLeader::Counts {
                 request,
@@ -275,12 +279,12 @@ impl MirrorGroup {
                     let depth = q.depth();
                     (depth.ready, depth.consumers)
                 });
-                let down = FromLeader::Counts {
+                let reply = FromLeader::Counts {
                     request,
                     ready,
                     consumers,
                 };
-                self.tell(leading, session, down);
+                self.send(leading, session, reply);
             }
             ToLeader::Delete {
                 request,
@@ -289,7 +293,7 @@ impl MirrorGroup {
                 if_unused,
             } => {
                 let conditions = (if_empty, if_unused);
-                self.delete(leading, (session, request), queue, conditions, now_ms);
+                self.delete_if(leading, (session, request), queue, conditions, now_ms);
             }
             ToLeader::DeadLettered { queue, seq, reason } => {
                 let effects = &mut leading.effects;
@@ -301,170 +305,57 @@ impl MirrorGroup {
         }
     }
 
-    /// Runs deferred requests ([`Leading::defer`]) in order, until one is deferred again.
-    pub(super) fn go_on_with_deferred(&self, leading: &mut Leading, now_ms: u64) {
+    /// Runs deferred requests ([`LeaderState::defer`]) in order, until one is deferred again.
+    pub(super) fn run_deferred(&self, leading: &mut LeaderState, now_ms: u64) {
         if leading.machine.is_armed() {
             return;
         }
         let mut deferred = std::mem::take(&mut leading.deferred).into_iter();
         while leading.deferred.is_empty()
-            && let Some((session, up)) = deferred.next()
+            && let Some((session, msg)) = deferred.next()
         {
-            self.request(leading, session, up, now_ms);
+            self.run_request(leading, session, msg, now_ms);
         }
         leading.deferred.extend(deferred);
     }
 
-    pub(super) fn tell(&self, leading: &Leading, session: SessionId, down: FromLeader) {
-        let done = Done::Tell(leading.reign, session, down);
-        self.out.lock().push_back(done);
+    /// Queues a message to a session.
+    pub(super) fn send(&self, leading: &LeaderState, session: SessionId, reply: FromLeader) {
+        let action = Action::Send(leading.epoch, session, reply);
+        self.actions.lock().push_back(action);
     }
 
     /// Runs `then` once everything that the queue machine has done so far is committed.
-    fn when_committed(&self, leading: &mut Leading, session: SessionId, then: Then, now_ms: u64) {
-        leading.hurry();
-        self.collect(leading, now_ms);
+    fn when_committed(
+        &self,
+        leading: &mut LeaderState,
+        session: SessionId,
+        step: AfterCommit,
+        now_ms: u64,
+    ) {
+        leading.propose_now();
+        self.collect_effects(leading, now_ms);
         let is_proposed = leading.batch.is_empty();
         if is_proposed && leading.proposals == 0 {
-            return self.follow(leading, session, then, now_ms);
+            return self.run_after_commit(leading, session, step, now_ms);
         }
-        leading.thens.push((session, then));
+        leading.after_batch.push((session, step));
         if is_proposed {
             leading.await_commit();
         }
     }
 
     /// Runs an action whose commit has happened.
-    pub(super) fn follow(
+    pub(super) fn run_after_commit(
         &self,
-        leading: &mut Leading,
+        leading: &mut LeaderState,
         session: SessionId,
-        then: Then,
+        step: AfterCommit,
         now_ms: u64,
     ) {
-        match then {
-            Then::Tell(down) => self.tell(leading, session, down),
-            Then::Do(up) => self.request(leading, session, up, now_ms),
-        }
-    }
-
-    pub(super) fn claim(
-        &self,
-        leading: &mut Leading,
-        session: SessionId,
-        claims: Vec<Claim>,
-        now_ms: u64,
-    ) {
-        let queues: FxHashSet<QueueId> = claims.iter().map(|claim| claim.attach.queue).collect();
-        for Claim { attach, held } in claims {
-            let key = attach.key;
-            let queue = attach.queue;
-            let Some(slot) = leading.attach(session, &attach, &self.out, now_ms) else {
-                self.tell(leading, session, FromLeader::Cancelled { key });
-                continue;
-            };
-            // Record the use again, in case the log that had it was lost.
-            leading.is_first_use(&attach);
-            let got = leading.machine.claim(
-                queue,
-                slot,
-                &held,
-                now_ms,
-                &*self.store,
-                &mut leading.effects,
-            );
-            // Both sides number the unacked messages from 1. The session needs the numbers only if
-            // some messages could not be restored.
-            if got.contains(&None) {
-                let numbers = got.iter().map(|n| n.unwrap_or(0)).collect();
-                self.tell(leading, session, FromLeader::Claimed { key, numbers });
-            }
-        }
-        if !leading.machine.is_armed() {
-            // The session reattached after delivery resumed, so dispatch to its consumers now.
-            for queue in queues {
-                leading
-                    .machine
-                    .run(queue, now_ms, &*self.store, &mut leading.effects);
-            }
-        }
-    }
-
-    pub(super) fn batch(
-        &self,
-        leading: &mut Leading,
-        session: SessionId,
-        batch: Batch,
-        now_ms: u64,
-    ) {
-        let Batch {
-            number,
-            repeated,
-            settles,
-            entry,
-        } = batch;
-        let Some(peer) = leading.peers.get_mut(&session) else {
-            return;
-        };
-        if number != peer.received + 1 {
-            // A reconnect lost an earlier batch. The session will reattach and resend.
-            return;
-        }
-        peer.received = number;
-        if repeated {
-            let known = self.refusals.lock().of(session, number);
-            // Unknown if the batch predates this replica's checkpoint or snapshot. If any of its
-            // queues can refuse publishes, report all of them as refused.
-            let ops = known.unwrap_or_else(|| leading.may_refuse(&entry));
-            let refused = match ops.is_empty() {
-                true => Vec::new(),
-                false => vec![(number, ops)],
-            };
-            let (first, last) = (number, number);
-            let down = FromLeader::Committed {
-                first,
-                last,
-                refused,
-            };
-            self.tell(leading, session, down);
-            return;
-        }
-        let mut builder = match entry.is_empty() {
-            true => EntryBuilder::default(),
-            false => match EntryBuilder::reopen(entry.into()) {
-                Ok(builder) => builder,
-                Err(error) => {
-                    tracing::error!(%error, ?session, "malformed entry of a session");
-                    return;
-                }
-            },
-        };
-        if let Some(ahead_ms) = self.surroundings.ahead_ms(session) {
-            builder.dated_by(ahead_ms);
-        }
-        for settle in &settles {
-            leading.settle(session, settle, now_ms, &self.store);
-        }
-        if builder.ops() > 0
-            && let Some(peer) = leading.peers.get_mut(&session)
-        {
-            peer.published = number;
-        }
-        // The entry records which publishes were refused. The session is told when it is applied.
-        let effects = &mut leading.effects;
-        leading
-            .machine
-            .admit(&mut builder, now_ms, &*self.store, effects);
-        self.collect(leading, now_ms);
-        match builder.ops() {
-            0 => leading.hold(now_ms),
-            _ => leading.hurry(),
-        }
-        let entry = builder.finish(None);
-        leading.batch.entry(session, number, &entry);
-        if leading.batch.len() >= BATCH_BYTES_MAX {
-            let done = leading.take_batch(&self.gauge);
-            self.out.lock().push_back(done);
+        match step {
+            AfterCommit::Send(reply) => self.send(leading, session, reply),
+            AfterCommit::Run(msg) => self.run_request(leading, session, msg, now_ms),
         }
     }
 }

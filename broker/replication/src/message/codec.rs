@@ -7,9 +7,9 @@ use leveret_queue::{DeadReason, EntryBuf, Message, Settle, Standing, Start};
 
 use super::{Attach, Item, Malformed, SettleSeqs};
 
-pub(super) struct Put<'a>(pub(super) &'a mut Vec<u8>);
+pub(super) struct Writer<'a>(pub(super) &'a mut Vec<u8>);
 
-impl Put<'_> {
+impl Writer<'_> {
     pub(super) fn u8(&mut self, v: u8) -> &mut Self {
         self.0.push(v);
         self
@@ -62,7 +62,7 @@ impl Put<'_> {
     }
 
     pub(super) fn settle(&mut self, settle: &SettleSeqs) {
-        self.u64(settle.queue).u8(how_number(settle.how));
+        self.u64(settle.queue).u8(encode_settle(settle.how));
         self.u8(u8::from(settle.consumer.is_some()));
         self.u64(settle.consumer.unwrap_or(0));
         self.count(settle.items.len());
@@ -81,14 +81,14 @@ impl Put<'_> {
     }
 }
 
-pub(super) struct Take<'a> {
+pub(super) struct Reader<'a> {
     pub(super) bytes: &'a Bytes,
     pub(super) at: usize,
     /// `bytes` as the shared buffer that decoded messages point into. Created on first use.
     pub(super) entry: Option<Arc<EntryBuf>>,
 }
 
-impl Take<'_> {
+impl Reader<'_> {
     pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
         let found = self.bytes.get(self.at..self.at.saturating_add(N));
         let array = found.and_then(|f| f.try_into().ok());
@@ -183,7 +183,7 @@ impl Take<'_> {
 
     pub(super) fn settle(&mut self) -> Result<SettleSeqs, Malformed> {
         let queue = self.u64()?;
-        let how = how(self.u8()?).ok_or(Malformed(self.at - 1))?;
+        let how = decode_settle(self.u8()?).ok_or(Malformed(self.at - 1))?;
         let held = self.flag()?;
         let key = self.u64()?;
         Ok(SettleSeqs {
@@ -225,7 +225,7 @@ impl Take<'_> {
     }
 }
 
-fn how_number(how: Settle) -> u8 {
+fn encode_settle(how: Settle) -> u8 {
     match how {
         Settle::Ack => 0,
         Settle::Drop => 1,
@@ -233,13 +233,13 @@ fn how_number(how: Settle) -> u8 {
     }
 }
 
-fn how(number: u8) -> Option<Settle> {
+fn decode_settle(number: u8) -> Option<Settle> {
     [Settle::Ack, Settle::Drop, Settle::Requeue]
         .get(usize::from(number))
         .copied()
 }
 
-pub(super) fn reason(number: u8) -> Option<DeadReason> {
+pub(super) fn decode_reason(number: u8) -> Option<DeadReason> {
     use DeadReason::{DeliveryLimit, Expired, MaxLen, Rejected};
     [Rejected, Expired, MaxLen, DeliveryLimit]
         .into_iter()
@@ -247,6 +247,6 @@ pub(super) fn reason(number: u8) -> Option<DeadReason> {
 }
 
 /// Encoded size of an [`Attach`], in bytes.
-pub(super) const ATTACH: usize = 46;
+pub(super) const ATTACH_BYTES: usize = 46;
 /// Encoded size of an [`Item`] without its message, in bytes.
-pub(super) const ITEM: usize = 25;
+pub(super) const ITEM_BYTES: usize = 25;

@@ -200,7 +200,7 @@ pub enum ToLeader {
 
 impl ToLeader {
     /// Replaces the request id. Does nothing if the message is not a request.
-    pub fn ask_as(&mut self, number: u64) {
+    pub fn set_request_id(&mut self, number: u64) {
         match self {
             ToLeader::Attach { request, .. }
             | ToLeader::Cancel { request, .. }

@@ -61,7 +61,7 @@ fn item() -> Item {
     }
 }
 
-fn ups() -> Vec<ToLeader> {
+fn to_leader_samples() -> Vec<ToLeader> {
     vec![
         ToLeader::Claim {
             next: 3,
@@ -127,7 +127,7 @@ fn ups() -> Vec<ToLeader> {
     ]
 }
 
-fn downs() -> Vec<FromLeader> {
+fn from_leader_samples() -> Vec<FromLeader> {
     vec![
         FromLeader::Committed {
             first: 3,
@@ -187,9 +187,9 @@ fn downs() -> Vec<FromLeader> {
     ]
 }
 
-fn bytes_of(up: &ToLeader) -> Bytes {
+fn bytes_of(msg: &ToLeader) -> Bytes {
     let mut out = Vec::new();
-    let tail = up.encode(&mut out);
+    let tail = msg.encode(&mut out);
     out.extend_from_slice(&tail.unwrap_or_default());
     Bytes::from(out)
 }
@@ -200,23 +200,23 @@ fn every_message_round_trips() {
         request: 1,
         attach: Attach { start, ..attach() },
     };
-    for up in ups()
+    for msg in to_leader_samples()
         .into_iter()
         .chain(starts().into_iter().map(with_start))
     {
-        assert_eq!(ToLeader::decode(&bytes_of(&up)), Ok(up));
+        assert_eq!(ToLeader::decode(&bytes_of(&msg)), Ok(msg));
     }
-    for down in downs() {
+    for msg in from_leader_samples() {
         let mut out = Vec::new();
-        down.encode(&mut out);
-        assert_eq!(FromLeader::decode(&Bytes::from(out)), Ok(down));
+        msg.encode(&mut out);
+        assert_eq!(FromLeader::decode(&Bytes::from(out)), Ok(msg));
     }
 }
 
 #[test]
 fn truncated_input_is_rejected_and_corrupt_input_does_not_panic() {
-    for up in ups() {
-        let whole = bytes_of(&up);
+    for msg in to_leader_samples() {
+        let whole = bytes_of(&msg);
         for end in 0..whole.len() {
             // A batch's entry extends to the end of the frame, so a truncated batch can decode.
             if let Ok(other) = ToLeader::decode(&whole.slice(..end)) {
@@ -229,9 +229,9 @@ fn truncated_input_is_rejected_and_corrupt_input_does_not_panic() {
             let _ = ToLeader::decode(&Bytes::from(damaged));
         }
     }
-    for down in downs() {
+    for msg in from_leader_samples() {
         let mut out = Vec::new();
-        down.encode(&mut out);
+        msg.encode(&mut out);
         for end in 0..out.len() {
             assert!(FromLeader::decode(&Bytes::copy_from_slice(&out[..end])).is_err());
         }

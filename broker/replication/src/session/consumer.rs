@@ -7,7 +7,7 @@ use crate::message::{Attach, ConsumerKey};
 
 /// An unacked message.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Held {
+pub(super) struct Unacked {
     /// The leader's delivery number, or 0 if the consumer lost the message in a reattach.
     pub(super) number: u64,
     pub(super) seq: Seq,
@@ -31,13 +31,13 @@ pub(super) struct Consumer {
     pub(super) cancel_on_failover: bool,
     pub(super) state: State,
     /// Unacked messages, by the numbers that the connection uses. These survive a failover.
-    pub(super) held: Tags<Held>,
+    pub(super) held: Tags<Unacked>,
     /// Delivered bytes that have not been returned to the leader as credit.
     pub(super) owed: u32,
     /// The number of acks that were sent with a delay and are not known to be committed.
-    pub(super) later: usize,
+    pub(super) delayed: usize,
     /// Number of the last batch with delayed acks.
-    pub(super) later_in: u64,
+    pub(super) delayed_in: u64,
     /// Slots of the channel's shared prefetch window that the leader holds for this consumer.
     pub(super) granted: u32,
     /// The leader has messages for this consumer and waits for a prefetch slot.
@@ -50,11 +50,11 @@ pub(super) struct Consumer {
 
 impl Consumer {
     pub(super) fn hold(&mut self, number: u64, seq: Seq) -> u64 {
-        self.held.add(Held { number, seq })
+        self.held.add(Unacked { number, seq })
     }
 
     /// The slots of the channel's shared prefetch window that this consumer occupies.
-    pub(super) fn places(&self) -> u32 {
+    pub(super) fn prefetch_slots(&self) -> u32 {
         u32::try_from(self.held.len()).unwrap_or(u32::MAX) + self.granted
     }
 
@@ -79,14 +79,14 @@ impl Consumer {
     ///
     /// After a reconnect has lost stream deliveries, the leader keeps sending later ones until it
     /// gets the reattach. It then resumes after the last message that the consumer received.
-    pub(super) fn follows(&mut self, number: u64) -> bool {
-        let follows = self.spec.start.is_none() || number == self.next;
-        self.next += u64::from(follows);
-        follows
+    pub(super) fn accepts(&mut self, number: u64) -> bool {
+        let is_next = self.spec.start.is_none() || number == self.next;
+        self.next += u64::from(is_next);
+        is_next
     }
 
     /// Records a stream consumer's position, so that the next leader resumes after `seq`.
-    pub(super) fn read(&mut self, seq: Seq) {
+    pub(super) fn advance_stream(&mut self, seq: Seq) {
         if let Some(start) = &mut self.spec.start {
             *start = Start::After(seq);
         }

@@ -3,7 +3,7 @@
 //! All connections of a node use a group's queues through its [`Session`], whether the leader is
 //! local or remote. A session is identified by its node id and boot number, so it lasts as long as
 //! the process. It knows nothing of Raft. Connections call `submit`, `attach`, `get` and the like;
-//! the node calls [`Session::receive`] and [`Session::lead_by`].
+//! the node calls [`Session::receive`] and [`Session::set_leader`].
 //!
 //! Publishes and settles travel in numbered *batches*, which the session keeps until the leader
 //! reports them committed. When the leader changes, the session *reattaches*: it reports its
@@ -17,8 +17,8 @@
 //!   transit nor delivers it again.
 
 mod consumer;
-mod hear;
-mod lead_by;
+mod reattach;
+mod receive;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -36,14 +36,14 @@ use leveret_queue::{
 use parking_lot::{Mutex, MutexGuard};
 
 use self::consumer::{Consumer, State};
-use self::state::{Batch, Inner};
+use self::state::{Batch, SessionState};
 use super::message::{SessionId, ToLeader};
 
 /// Limit on the bytes of deliveries in flight from the leader to one consumer.
 pub const CONSUMER_CREDIT_BYTES: u32 = 256 << 10;
 /// The smallest amount of credit returned at a time. Returning it per delivery would wake the
 /// leader's node each time.
-const CREDIT_PART_BYTES: u32 = CONSUMER_CREDIT_BYTES / 8;
+const CREDIT_MIN_BYTES: u32 = CONSUMER_CREDIT_BYTES / 8;
 /// Messages that one thread sends before it hands over to another task. In a busy session the send
 /// queue never runs empty.
 const SENDS_MAX: u32 = 64;
@@ -68,16 +68,16 @@ pub struct Leader {
 pub trait Transport: Send + Sync {
     /// Sends a message, or drops it if the leader is unreachable. The next reattach resends what
     /// matters.
-    fn send(&self, to: Leader, group: GroupId, from: SessionId, up: ToLeader);
+    fn send(&self, to: Leader, group: GroupId, from: SessionId, msg: ToLeader);
     /// Like `send`, but may delay the message by a few milliseconds. Later messages do not overtake
     /// it.
-    fn send_later(&self, to: Leader, group: GroupId, from: SessionId, up: ToLeader) {
-        self.send(to, group, from, up);
+    fn send_later(&self, to: Leader, group: GroupId, from: SessionId, msg: ToLeader) {
+        self.send(to, group, from, msg);
     }
     /// Resumes local consumers that waited for a slot in their channel's shared prefetch window.
     fn wake(&self, waiters: Vec<Waiter>);
-    /// Asks another task to call [`Session::go_on`] soon. Returns `false` if there is none, in
-    /// which case the caller continues itself.
+    /// Asks another task to call [`Session::resume_sending`] soon. Returns `false` if there is
+    /// none, in which case the caller continues itself.
     fn relieve(&self, _group: GroupId) -> bool {
         false
     }
@@ -87,7 +87,7 @@ pub trait Transport: Send + Sync {
 pub struct Session {
     id: SessionId,
     group: GroupId,
-    inner: Mutex<Inner>,
+    inner: Mutex<SessionState>,
     committed: AtomicU64,
     transport: Arc<dyn Transport>,
 }
@@ -122,34 +122,34 @@ impl Session {
     }
 
     /// The most recent leader, even if none is known now.
-    pub fn followed(&self) -> Option<Leader> {
-        self.inner.lock().followed
+    pub fn last_leader(&self) -> Option<Leader> {
+        self.inner.lock().last_leader
     }
 
     /// Unlocks and sends the queued messages in order. Only one thread sends at a time.
-    fn pump<'a>(&'a self, mut inner: MutexGuard<'a, Inner>) {
-        let wakes = std::mem::take(&mut inner.wakes);
+    fn pump<'a>(&'a self, mut inner: MutexGuard<'a, SessionState>) {
+        let to_wake = std::mem::take(&mut inner.to_wake);
         if inner.pumping {
             drop(inner);
-            if !wakes.is_empty() {
-                self.transport.wake(wakes);
+            if !to_wake.is_empty() {
+                self.transport.wake(to_wake);
             }
             return;
         }
         inner.pumping = true;
         let mut sent = 0_u32;
-        while let Some((leader, up, may_wait)) = inner.up.pop_front() {
+        while let Some((leader, msg, may_delay)) = inner.send_queue.pop_front() {
             drop(inner);
-            match may_wait {
-                true => self.transport.send_later(leader, self.group, self.id, up),
-                false => self.transport.send(leader, self.group, self.id, up),
+            match may_delay {
+                true => self.transport.send_later(leader, self.group, self.id, msg),
+                false => self.transport.send(leader, self.group, self.id, msg),
             }
             sent += 1;
             inner = self.inner.lock();
             // Hand over: this thread serves a client, a peer or the group's log, which would starve
             // while other threads keep submitting.
             if sent.is_multiple_of(SENDS_MAX)
-                && !inner.up.is_empty()
+                && !inner.send_queue.is_empty()
                 && self.transport.relieve(self.group)
             {
                 break;
@@ -157,28 +157,28 @@ impl Session {
         }
         inner.pumping = false;
         drop(inner);
-        if !wakes.is_empty() {
-            self.transport.wake(wakes);
+        if !to_wake.is_empty() {
+            self.transport.wake(to_wake);
         }
     }
 
     /// Sends the messages that another thread left after [`Transport::relieve`].
-    pub fn go_on(&self) {
+    pub fn resume_sending(&self) {
         self.pump(self.inner.lock());
     }
 
     /// Submits publishes and settles as one batch. Returns its number, or 0 if it is empty.
     ///
     /// The batch is committed once [`Session::committed`] reaches that number. `refused` then holds
-    /// the publishes that a queue refused, and `who` is notified.
+    /// the publishes that a queue refused, and `notify` is notified.
     pub fn submit(
         &self,
         entry: Option<EntryBuilder>,
         settles: &[SettleRange],
-        who: Option<Arc<dyn Notify>>,
+        notify: Option<Arc<dyn Notify>>,
         refused: Option<&Refused>,
     ) -> u64 {
-        self.submit_batch(entry, settles, who, refused, false, false)
+        self.submit_batch(entry, settles, notify, refused, false, false)
     }
 
     /// Like [`Session::submit`], on behalf of a client.
@@ -186,33 +186,33 @@ impl Session {
     /// `is_awaited` means that the client waits for confirms: of all messages in `entry`, or of
     /// messages that it sent together with these settles. Otherwise a batch of only acks may be
     /// sent with a short delay.
-    pub fn submit_as(
+    pub fn submit_for_client(
         &self,
         entry: Option<EntryBuilder>,
         settles: &[SettleRange],
-        who: Option<Arc<dyn Notify>>,
+        notify: Option<Arc<dyn Notify>>,
         refused: Option<&Refused>,
         is_awaited: bool,
     ) -> u64 {
-        self.submit_batch(entry, settles, who, refused, is_awaited, !is_awaited)
+        self.submit_batch(entry, settles, notify, refused, is_awaited, !is_awaited)
     }
 
-    /// `may_wait` allows a batch without publishes to be sent with a short delay.
+    /// `may_delay` allows a batch without publishes to be sent with a short delay.
     fn submit_batch(
         &self,
         entry: Option<EntryBuilder>,
         settles: &[SettleRange],
-        who: Option<Arc<dyn Notify>>,
+        notify: Option<Arc<dyn Notify>>,
         refused: Option<&Refused>,
         is_awaited: bool,
-        may_wait: bool,
+        may_delay: bool,
     ) -> u64 {
         let entry = entry.filter(|e| !e.is_empty());
         let entry = entry.map_or_else(Bytes::new, |e| e.finish(None).to_bytes());
         let mut inner = self.inner.lock();
         let mut emptied = Vec::new();
         let settles = inner.resolve(settles, &mut emptied);
-        let may_wait = may_wait && entry.is_empty() && inner.may_wait(&settles);
+        let may_delay = may_delay && entry.is_empty() && inner.may_delay(&settles);
         let number = match entry.is_empty() && settles.is_empty() {
             true => 0,
             false => inner.submit(
@@ -220,12 +220,12 @@ impl Session {
                     number: 0,
                     settles,
                     entry,
-                    again: false,
+                    is_marked: false,
                     is_awaited,
-                    who,
+                    notify,
                     refused: refused.cloned(),
                 },
-                may_wait,
+                may_delay,
             ),
         };
         for key in emptied {
@@ -240,14 +240,14 @@ impl Session {
     /// Those clients republish unconfirmed messages on another node, while the batches here commit
     /// when a leader is back, possibly hours later. Publishes whose confirms a closed connection
     /// waited for are dropped. All others are marked as possible duplicates.
-    pub fn clients_left(&self) {
+    pub fn clients_disconnected(&self) {
         let mut inner = self.inner.lock();
         for batch in &mut inner.uncommitted {
-            match batch.is_unheard() {
+            match batch.is_abandoned() {
                 // Keep the empty batch, since numbers must have no gaps. If a previous leader
                 // committed the original, the original counts.
                 true => batch.entry = Bytes::new(),
-                false => batch.may_be_again(),
+                false => batch.mark_possible_duplicates(),
             }
         }
     }
@@ -258,7 +258,7 @@ impl Session {
         queue: QueueId,
         spec: ConsumerSpec,
         cancel_on_failover: bool,
-        ticket: &Arc<impl Reply>,
+        reply: &Arc<impl Reply>,
     ) {
         let mut inner = self.inner.lock();
         inner.generation = inner.generation.wrapping_add(1);
@@ -271,8 +271,8 @@ impl Session {
             state: State::Attaching,
             held: Tags::default(),
             owed: 0,
-            later: 0,
-            later_in: 0,
+            delayed: 0,
+            delayed_in: 0,
             granted: 0,
             wanted: false,
             standing: None,
@@ -287,10 +287,10 @@ impl Session {
         };
         let key = (index as u64) << 32 | u64::from(generation);
         let attach = consumer.attach(key);
-        if let Some(place) = inner.consumers.get_mut(index) {
-            *place = Some(consumer);
+        if let Some(cell) = inner.consumers.get_mut(index) {
+            *cell = Some(consumer);
         }
-        inner.request(ticket.clone(), |request| ToLeader::Attach {
+        inner.request(reply.clone(), |request| ToLeader::Attach {
             request,
             attach,
         });
@@ -298,20 +298,20 @@ impl Session {
     }
 
     /// `basic.cancel`. The reply comes after all deliveries to the consumer have arrived.
-    pub fn cancel(&self, slot: ConsumerSlot, ticket: &Arc<impl Reply>) {
+    pub fn cancel(&self, slot: ConsumerSlot, reply: &Arc<impl Reply>) {
         let mut inner = self.inner.lock();
         let key = slot.key();
         let Some(consumer) = inner.consumer(key) else {
             drop(inner);
-            return ticket.complete(QueueReply::Ended);
+            return reply.complete(QueueReply::Ended);
         };
         consumer.state = State::Cancelled;
-        inner.request(ticket.clone(), |request| ToLeader::Cancel { request, key });
+        inner.request(reply.clone(), |request| ToLeader::Cancel { request, key });
         self.pump(inner);
     }
 
     /// Stops deliveries to a consumer whose channel is closing. [`Session::release`] follows.
-    pub fn silence(&self, slot: ConsumerSlot) {
+    pub fn stop_deliveries(&self, slot: ConsumerSlot) {
         /// Request id 0 matches no pending request, so the reply is ignored.
         const REQUEST: u64 = 0;
         let mut inner = self.inner.lock();
@@ -340,8 +340,8 @@ impl Session {
 
     /// `basic.get`. `holder` is the passive consumer that is to hold the message until it is
     /// settled.
-    pub fn get(&self, queue: QueueId, holder: Option<ConsumerSlot>, ticket: &Arc<impl Reply>) {
-        self.ask(ticket, |request| ToLeader::Get {
+    pub fn get(&self, queue: QueueId, holder: Option<ConsumerSlot>, reply: &Arc<impl Reply>) {
+        self.request(reply, |request| ToLeader::Get {
             request,
             queue,
             holder: holder.map(ConsumerSlot::key),
@@ -349,14 +349,14 @@ impl Session {
     }
 
     /// `queue.purge`. The reply carries the number of messages removed.
-    pub fn purge(&self, queue: QueueId, ticket: &Arc<impl Reply>) {
-        self.ask(ticket, |request| ToLeader::Purge { request, queue });
+    pub fn purge(&self, queue: QueueId, reply: &Arc<impl Reply>) {
+        self.request(reply, |request| ToLeader::Purge { request, queue });
     }
 
     /// Asks for a queue's message and consumer counts. `touch` restarts its `x-expires` timer, as a
     /// declare does.
-    pub fn counts(&self, queue: QueueId, touch: bool, ticket: &Arc<impl Reply>) {
-        self.ask(ticket, |request| ToLeader::Counts {
+    pub fn counts(&self, queue: QueueId, touch: bool, reply: &Arc<impl Reply>) {
+        self.request(reply, |request| ToLeader::Counts {
             request,
             queue,
             touch,
@@ -365,14 +365,8 @@ impl Session {
 
     /// Conditional `queue.delete`, decided by the leader. The reply is that of a purge once the
     /// queue is deleted, or the queue's counts if a condition fails.
-    pub fn delete(
-        &self,
-        queue: QueueId,
-        if_empty: bool,
-        if_unused: bool,
-        ticket: &Arc<impl Reply>,
-    ) {
-        self.ask(ticket, |request| ToLeader::Delete {
+    pub fn delete(&self, queue: QueueId, if_empty: bool, if_unused: bool, reply: &Arc<impl Reply>) {
+        self.request(reply, |request| ToLeader::Delete {
             request,
             queue,
             if_empty,
@@ -380,9 +374,9 @@ impl Session {
         });
     }
 
-    fn ask(&self, ticket: &Arc<impl Reply>, up: impl FnOnce(u64) -> ToLeader) {
+    fn request(&self, reply: &Arc<impl Reply>, msg: impl FnOnce(u64) -> ToLeader) {
         let mut inner = self.inner.lock();
-        inner.request(ticket.clone(), up);
+        inner.request(reply.clone(), msg);
         self.pump(inner);
     }
 
@@ -412,7 +406,7 @@ impl Session {
         let mut inner = self.inner.lock();
         let key = slot.key();
         if let Some(consumer) = inner.consumer(key) {
-            limiter.occupy(consumer.places());
+            limiter.occupy(consumer.prefetch_slots());
             consumer.spec.limiter = Some(Arc::clone(limiter));
             if !consumer.spec.no_ack {
                 inner.send(ToLeader::Share { key });

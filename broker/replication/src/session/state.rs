@@ -13,7 +13,7 @@ use leveret_queue::{
 };
 use rustc_hash::FxHashSet;
 
-use super::consumer::{Consumer, Held, State};
+use super::consumer::{Consumer, State, Unacked};
 use super::{Leader, Refused};
 use crate::message::{ConsumerKey, SettleSeqs, ToLeader};
 
@@ -23,24 +23,24 @@ pub(super) struct Batch {
     pub(super) settles: Vec<SettleSeqs>,
     pub(super) entry: Bytes,
     /// The batch's messages are marked as possible duplicates.
-    pub(super) again: bool,
+    pub(super) is_marked: bool,
     /// The client waits for the confirms of all messages in the batch.
     pub(super) is_awaited: bool,
-    pub(super) who: Option<Arc<dyn Notify>>,
+    pub(super) notify: Option<Arc<dyn Notify>>,
     pub(super) refused: Option<Refused>,
 }
 
 impl Batch {
     /// Whether the connection that waited to confirm this batch has closed.
-    pub(super) fn is_unheard(&self) -> bool {
+    pub(super) fn is_abandoned(&self) -> bool {
         let refused = self.refused.as_ref();
         self.is_awaited && refused.is_some_and(|refused| Arc::strong_count(refused) == 1)
     }
 
     /// Marks the batch's messages as possible duplicates, because their publisher may republish
     /// them on another node.
-    pub(super) fn may_be_again(&mut self) {
-        if std::mem::replace(&mut self.again, true) || self.entry.is_empty() {
+    pub(super) fn mark_possible_duplicates(&mut self) {
+        if std::mem::replace(&mut self.is_marked, true) || self.entry.is_empty() {
             return;
         }
         if let Ok(mut entry) = EntryBuilder::reopen(self.entry.to_vec()) {
@@ -51,14 +51,14 @@ impl Batch {
 
     /// Removes from the batch's requeues the messages that the same consumer has since received
     /// again. The next leader would otherwise take them from the consumer.
-    pub(super) fn keep_what_came_again(&mut self, held: &FxHashSet<(ConsumerKey, Seq)>) {
+    pub(super) fn drop_requeues_of_held(&mut self, held: &FxHashSet<(ConsumerKey, Seq)>) {
         for settle in &mut self.settles {
             let Some(key) = settle.consumer.filter(|_| settle.how == Settle::Requeue) else {
                 continue;
             };
-            let again = |seq: Seq| held.contains(&(key, seq));
+            let is_held = |seq: Seq| held.contains(&(key, seq));
             let any = |&(_, first, count): &(u64, Seq, u32)| {
-                (first..first.saturating_add(u64::from(count))).any(again)
+                (first..first.saturating_add(u64::from(count))).any(is_held)
             };
             if !settle.items.iter().any(any) {
                 continue;
@@ -69,12 +69,12 @@ impl Batch {
                 .flat_map(|&(number, first, count)| {
                     (0..u64::from(count)).map(move |at| (number + at, first + at, 1))
                 })
-                .filter(|(_, seq, _)| !again(*seq))
+                .filter(|(_, seq, _)| !is_held(*seq))
                 .collect();
         }
     }
 
-    pub(super) fn up(&self) -> ToLeader {
+    pub(super) fn to_message(&self) -> ToLeader {
         ToLeader::Batch {
             number: self.number,
             settles: self.settles.clone(),
@@ -85,30 +85,30 @@ impl Batch {
 
 /// A request that awaits its reply.
 #[derive(Debug)]
-pub(super) struct Open {
-    pub(super) up: ToLeader,
-    pub(super) ticket: Arc<dyn Reply>,
+pub(super) struct PendingRequest {
+    pub(super) msg: ToLeader,
+    pub(super) reply: Arc<dyn Reply>,
 }
 
 #[derive(Default)]
-pub(super) struct Inner {
+pub(super) struct SessionState {
     pub(super) leader: Option<Leader>,
     /// The most recent leader, kept while `leader` is `None`.
-    pub(super) followed: Option<Leader>,
+    pub(super) last_leader: Option<Leader>,
     /// Number of the last batch submitted.
     pub(super) last: u64,
     pub(super) uncommitted: VecDeque<Batch>,
     pub(super) consumers: Vec<Option<Consumer>>,
     pub(super) generation: u32,
-    pub(super) requests: BTreeMap<u64, Open>,
+    pub(super) requests: BTreeMap<u64, PendingRequest>,
     /// The number of pending requests that triggers the next sweep for abandoned ones.
     pub(super) requests_max: usize,
     pub(super) last_request: u64,
     /// The send queue. The flag allows a message to be delayed.
-    pub(super) up: VecDeque<(Leader, ToLeader, bool)>,
+    pub(super) send_queue: VecDeque<(Leader, ToLeader, bool)>,
     pub(super) pumping: bool,
     /// Consumers to wake, outside the lock, because prefetch slots were freed.
-    pub(super) wakes: Vec<Waiter>,
+    pub(super) to_wake: Vec<Waiter>,
 }
 
 /// The lowest number of pending requests that triggers a sweep for abandoned ones. They pile up
@@ -116,7 +116,7 @@ pub(super) struct Inner {
 const REQUESTS_SWEEP_MIN: usize = 1024;
 
 /// Appends a message to a list of (delivery number, sequence number, count) ranges.
-fn add(items: &mut Vec<(u64, Seq, u32)>, Held { number, seq }: Held) {
+fn add(items: &mut Vec<(u64, Seq, u32)>, Unacked { number, seq }: Unacked) {
     match items.last_mut() {
         Some((first, first_seq, n))
             if *first + u64::from(*n) == number && *first_seq + u64::from(*n) == seq =>
@@ -128,11 +128,11 @@ fn add(items: &mut Vec<(u64, Seq, u32)>, Held { number, seq }: Held) {
 }
 
 /// Adds an ack for a message that has arrived at a no-ack consumer.
-pub(super) fn note_arrival(
+pub(super) fn add_auto_ack(
     settles: &mut Vec<SettleSeqs>,
     queue: QueueId,
     key: ConsumerKey,
-    held: Held,
+    held: Unacked,
 ) {
     match settles.iter_mut().find(|s| s.consumer == Some(key)) {
         Some(settle) => add(&mut settle.items, held),
@@ -145,44 +145,44 @@ pub(super) fn note_arrival(
     }
 }
 
-pub(super) fn same(a: &Arc<dyn Notify>, b: &Arc<dyn Notify>) -> bool {
+pub(super) fn same_target(a: &Arc<dyn Notify>, b: &Arc<dyn Notify>) -> bool {
     std::ptr::addr_eq(Arc::as_ptr(a), Arc::as_ptr(b))
 }
 
-pub(super) fn split(key: ConsumerKey) -> (usize, u32) {
+pub(super) fn split_key(key: ConsumerKey) -> (usize, u32) {
     ((key >> 32) as usize, key as u32)
 }
 
-impl Inner {
+impl SessionState {
     pub(super) fn consumer(&mut self, key: ConsumerKey) -> Option<&mut Consumer> {
-        let (index, generation) = split(key);
+        let (index, generation) = split_key(key);
         let consumer = self.consumers.get_mut(index)?.as_mut()?;
         (consumer.generation == generation).then_some(consumer)
     }
 
     pub(super) fn remove(&mut self, key: ConsumerKey) -> Option<Consumer> {
         self.consumer(key)?;
-        let gone = self.consumers.get_mut(split(key).0)?.take()?;
-        self.free(&gone.spec.limiter.clone(), gone.places());
+        let gone = self.consumers.get_mut(split_key(key).0)?.take()?;
+        self.free_slots(&gone.spec.limiter.clone(), gone.prefetch_slots());
         Some(gone)
     }
 
     /// Frees slots of a channel's shared prefetch window.
-    pub(super) fn free(&mut self, limiter: &Option<Arc<Limiter>>, places: u32) {
+    pub(super) fn free_slots(&mut self, limiter: &Option<Arc<Limiter>>, places: u32) {
         if let Some(limiter) = limiter.as_ref().filter(|_| places > 0) {
             limiter.release(places);
-            self.wakes.extend(limiter.take_waiters());
+            self.to_wake.extend(limiter.take_waiters());
         }
     }
 
     /// Frees the prefetch slots that were granted to the previous leader.
-    pub(super) fn take_grants_back(&mut self) {
+    pub(super) fn revoke_grants(&mut self) {
         for consumer in self.consumers.iter_mut().flatten() {
             consumer.wanted = false;
             let unused = std::mem::take(&mut consumer.granted);
             if let Some(limiter) = consumer.spec.limiter.as_ref().filter(|_| unused > 0) {
                 limiter.release(unused);
-                self.wakes.extend(limiter.take_waiters());
+                self.to_wake.extend(limiter.take_waiters());
             }
         }
     }
@@ -219,63 +219,64 @@ impl Inner {
         }
     }
 
-    pub(super) fn send(&mut self, up: ToLeader) {
-        self.put(up, false);
+    pub(super) fn send(&mut self, msg: ToLeader) {
+        self.enqueue(msg, false);
     }
 
-    fn put(&mut self, up: ToLeader, may_wait: bool) {
+    fn enqueue(&mut self, msg: ToLeader, may_delay: bool) {
         if let Some(leader) = self.leader {
-            self.up.push_back((leader, up, may_wait));
+            self.send_queue.push_back((leader, msg, may_delay));
         }
     }
 
     /// Whether these settles can be delayed: they are all acks, and their consumers' prefetch
     /// windows are far from full.
-    pub(super) fn may_wait(&mut self, settles: &[SettleSeqs]) -> bool {
+    pub(super) fn may_delay(&mut self, settles: &[SettleSeqs]) -> bool {
         /// Unacked messages and delayed acks may fill at most 1/8 of a consumer's window.
-        const SHARE: usize = 8;
+        const WINDOW_DIVISOR: usize = 8;
         let next = self.last + 1;
-        let unsure = self.uncommitted.front().map_or(next, |batch| batch.number);
+        let first_uncommitted = self.uncommitted.front().map_or(next, |batch| batch.number);
         settles.iter().all(|settle| {
             let consumer = settle.consumer.and_then(|key| self.consumer(key));
             consumer.is_some_and(|consumer| {
-                if consumer.later_in < unsure {
-                    consumer.later = 0;
+                if consumer.delayed_in < first_uncommitted {
+                    consumer.delayed = 0;
                 }
                 let settled = settle.items.iter().map(|(.., count)| *count as usize);
-                let later = consumer.later + settled.sum::<usize>();
-                let taken = consumer.held.len() + later;
+                let delayed = consumer.delayed + settled.sum::<usize>();
+                let taken = consumer.held.len() + delayed;
                 let spec = &consumer.spec;
-                let is_wide = spec.prefetch == 0 || taken * SHARE <= spec.prefetch as usize;
-                let may_wait = settle.how == Settle::Ack && spec.limiter.is_none() && is_wide;
-                if may_wait {
-                    (consumer.later, consumer.later_in) = (later, next);
+                let is_wide =
+                    spec.prefetch == 0 || taken * WINDOW_DIVISOR <= spec.prefetch as usize;
+                let may_delay = settle.how == Settle::Ack && spec.limiter.is_none() && is_wide;
+                if may_delay {
+                    (consumer.delayed, consumer.delayed_in) = (delayed, next);
                 }
-                may_wait
+                may_delay
             })
         })
     }
 
     /// Numbers a batch, queues it for sending and keeps it until it is committed. Returns its
     /// number.
-    pub(super) fn submit(&mut self, mut batch: Batch, may_wait: bool) -> u64 {
+    pub(super) fn submit(&mut self, mut batch: Batch, may_delay: bool) -> u64 {
         self.last += 1;
         batch.number = self.last;
-        self.put(batch.up(), may_wait);
+        self.enqueue(batch.to_message(), may_delay);
         self.uncommitted.push_back(batch);
         self.last
     }
 
     /// Submits the acks for deliveries that have arrived at no-ack consumers.
-    pub(super) fn settle_arrived(&mut self, settles: Vec<SettleSeqs>) {
+    pub(super) fn submit_auto_acks(&mut self, settles: Vec<SettleSeqs>) {
         if !settles.is_empty() {
             let batch = Batch {
                 number: 0,
                 settles,
                 entry: Bytes::new(),
-                again: false,
+                is_marked: false,
                 is_awaited: false,
-                who: None,
+                notify: None,
                 refused: None,
             };
             // No-ack consumers have no prefetch window, so the acks can be delayed.
@@ -287,29 +288,30 @@ impl Inner {
     ///
     /// Must not run while a leader is working on them: a consumer that it has yet to attach could
     /// not be released, and would hold messages forever. In that case the reply cleans up.
-    pub(super) fn forget_unheard(&mut self) {
-        let mut unheard = Vec::new();
-        self.requests.retain(|_, open| {
-            let is_heard = Arc::strong_count(&open.ticket) > 1;
-            if !is_heard && let ToLeader::Attach { attach, .. } = &open.up {
-                unheard.push(attach.key);
+    pub(super) fn drop_abandoned_requests(&mut self) {
+        let mut abandoned = Vec::new();
+        self.requests.retain(|_, pending| {
+            let is_wanted = Arc::strong_count(&pending.reply) > 1;
+            if !is_wanted && let ToLeader::Attach { attach, .. } = &pending.msg {
+                abandoned.push(attach.key);
             }
-            is_heard
+            is_wanted
         });
-        for key in unheard {
+        for key in abandoned {
             self.remove(key);
         }
     }
 
-    pub(super) fn request(&mut self, ticket: Arc<dyn Reply>, up: impl FnOnce(u64) -> ToLeader) {
+    pub(super) fn request(&mut self, reply: Arc<dyn Reply>, msg: impl FnOnce(u64) -> ToLeader) {
         if self.leader.is_none() && self.requests.len() >= self.requests_max {
-            self.forget_unheard();
+            self.drop_abandoned_requests();
             self.requests_max = REQUESTS_SWEEP_MIN.max(2 * self.requests.len());
         }
         self.last_request += 1;
-        let up = up(self.last_request);
-        self.send(up.clone());
-        self.requests.insert(self.last_request, Open { up, ticket });
+        let msg = msg(self.last_request);
+        self.send(msg.clone());
+        self.requests
+            .insert(self.last_request, PendingRequest { msg, reply });
     }
 
     /// Translates a connection's settles into the leader's delivery and sequence numbers. Adds
@@ -344,7 +346,7 @@ impl Inner {
             if over {
                 emptied.push(key);
             }
-            self.free(&limiter, taken);
+            self.free_slots(&limiter, taken);
             if items.is_empty() {
                 continue;
             }

@@ -61,19 +61,19 @@ impl Reply for Slot {
 /// A transport that records sent messages and woken consumers.
 #[derive(Default)]
 struct Sent {
-    ups: Mutex<Vec<ToLeader>>,
+    messages: Mutex<Vec<ToLeader>>,
     woken: Mutex<Vec<Waiter>>,
     later: AtomicU64,
 }
 
 impl Transport for Sent {
-    fn send(&self, _: Leader, _: GroupId, _: SessionId, up: ToLeader) {
-        self.ups.lock().push(up);
+    fn send(&self, _: Leader, _: GroupId, _: SessionId, msg: ToLeader) {
+        self.messages.lock().push(msg);
     }
 
-    fn send_later(&self, to: Leader, group: GroupId, from: SessionId, up: ToLeader) {
+    fn send_later(&self, to: Leader, group: GroupId, from: SessionId, msg: ToLeader) {
         self.later.fetch_add(1, Ordering::Relaxed);
-        self.send(to, group, from, up);
+        self.send(to, group, from, msg);
     }
 
     fn wake(&self, waiters: Vec<Waiter>) {
@@ -84,8 +84,8 @@ impl Transport for Sent {
 impl Sent {
     /// The id of the last request sent.
     fn asked(&self) -> u64 {
-        let sent = self.ups.lock();
-        let number = |up: &ToLeader| match up {
+        let sent = self.messages.lock();
+        let number = |msg: &ToLeader| match msg {
             ToLeader::Get { request, .. } | ToLeader::Attach { request, .. } => Some(*request),
             _ => None,
         };
@@ -94,7 +94,7 @@ impl Sent {
 }
 
 /// A session without a leader, and its transport.
-fn unled() -> (Session, Arc<Sent>) {
+fn without_leader() -> (Session, Arc<Sent>) {
     let sent = Arc::new(Sent::default());
     let me = SessionId {
         node: 2,
@@ -103,25 +103,25 @@ fn unled() -> (Session, Arc<Sent>) {
     (Session::new(me, 256, sent.clone()), sent)
 }
 
-fn led() -> (Session, Arc<Sent>) {
-    let (session, sent) = unled();
-    session.lead_by(Some(LEADER));
+fn with_leader() -> (Session, Arc<Sent>) {
+    let (session, sent) = without_leader();
+    session.set_leader(Some(LEADER));
     (session, sent)
 }
 
 /// Simulates a reconnect to the same leader.
-fn link_breaks(session: &Session) {
-    session.lead_by(None);
-    session.lead_by(Some(LEADER));
+fn reconnect(session: &Session) {
+    session.set_leader(None);
+    session.set_leader(Some(LEADER));
 }
 
 /// A new leader can announce itself just as the previous one is reported lost.
 #[test]
 fn losing_a_node_clears_the_leader_only_if_it_led() {
-    let (session, _) = led();
-    assert!(!session.not_led_by(LEADER.node + 1));
+    let (session, _) = with_leader();
+    assert!(!session.clear_leader_on(LEADER.node + 1));
     assert_eq!(session.leader(), Some(LEADER));
-    assert!(session.not_led_by(LEADER.node));
+    assert!(session.clear_leader_on(LEADER.node));
     assert_eq!(session.leader(), None);
 }
 
@@ -147,10 +147,10 @@ fn consumes(session: &Session, sent: &Sent, limiter: Option<Arc<Limiter>>) -> Co
 }
 
 fn consumes_as(session: &Session, sent: &Sent, spec: ConsumerSpec) -> ConsumerSlot {
-    let ticket = Slot::new();
-    session.attach(QUEUE, spec, false, &ticket);
+    let reply = Slot::new();
+    session.attach(QUEUE, spec, false, &reply);
     session.receive(LEADER, attached(sent, None));
-    match ticket.get() {
+    match reply.get() {
         Some(QueueReply::Attached(Some(slot))) => slot,
         other => panic!("{other:?}"),
     }
@@ -205,10 +205,10 @@ fn entry() -> EntryBuilder {
 /// A node can return from a long partition with messages that were republished elsewhere.
 #[test]
 fn publishes_of_disconnected_clients_are_resent_as_possible_duplicates() {
-    let (session, sent) = led();
+    let (session, sent) = with_leader();
     session.submit(Some(entry()), &[], None, None);
     let is_marked = || {
-        let sent = sent.ups.lock();
+        let sent = sent.messages.lock();
         let Some(ToLeader::Batch { entry, .. }) = sent.last() else {
             panic!("no batch");
         };
@@ -219,52 +219,52 @@ fn publishes_of_disconnected_clients_are_resent_as_possible_duplicates() {
         assert_eq!(message.content().3, b"body");
         message.may_be_again()
     };
-    link_breaks(&session);
+    reconnect(&session);
     assert!(!is_marked());
-    session.clients_left();
-    link_breaks(&session);
+    session.clients_disconnected();
+    reconnect(&session);
     assert!(is_marked());
 }
 
 /// Otherwise an RPC cast would run a second time when the node returns.
 #[test]
 fn awaited_publishes_of_disconnected_clients_are_dropped() {
-    let (session, sent) = led();
+    let (session, sent) = with_leader();
     let refused = Refused::default();
-    session.submit_as(Some(entry()), &[], None, Some(&refused), true);
+    session.submit_for_client(Some(entry()), &[], None, Some(&refused), true);
     let has_message = || {
-        let sent = sent.ups.lock();
+        let sent = sent.messages.lock();
         match sent.last() {
             Some(ToLeader::Batch { number, entry, .. }) => (*number, !entry.is_empty()),
             other => panic!("{other:?}"),
         }
     };
     // The connection is still open and could confirm the publish.
-    session.clients_left();
-    link_breaks(&session);
+    session.clients_disconnected();
+    reconnect(&session);
     assert_eq!(has_message(), (1, true));
     drop(refused);
-    session.clients_left();
-    link_breaks(&session);
+    session.clients_disconnected();
+    reconnect(&session);
     assert_eq!(has_message(), (1, false));
 }
 
 /// Following a stale leader would stall deliveries and confirms until the next election.
 #[test]
 fn stale_leader_is_ignored() {
-    let (session, _) = led();
+    let (session, _) = with_leader();
     let next = Leader {
         node: 3,
         term: LEADER.term + 1,
         era: 1,
     };
-    session.lead_by(Some(next));
-    session.lead_by(Some(LEADER));
+    session.set_leader(Some(next));
+    session.set_leader(Some(LEADER));
     assert_eq!(session.leader(), Some(next));
-    session.lead_by(None);
-    session.lead_by(Some(LEADER));
+    session.set_leader(None);
+    session.set_leader(Some(LEADER));
     assert_eq!(session.leader(), None);
-    session.lead_by(Some(next));
+    session.set_leader(Some(next));
     assert_eq!(session.leader(), Some(next));
 }
 
@@ -272,99 +272,102 @@ fn stale_leader_is_ignored() {
 #[test]
 fn abandoned_requests_are_swept_and_not_sent() {
     const MANY: usize = 5000;
-    let (session, sent) = unled();
+    let (session, sent) = without_leader();
     let waits = Slot::new();
     session.get(QUEUE, None, &waits);
     for _ in 0..MANY {
-        let ticket = Slot::new();
-        session.attach(QUEUE, spec(None), false, &ticket);
+        let reply = Slot::new();
+        session.attach(QUEUE, spec(None), false, &reply);
     }
     assert!(session.inner.lock().requests.len() < MANY / 2);
-    session.lead_by(Some(LEADER));
-    let is_question = |up: &&ToLeader| !matches!(up, ToLeader::Claim { .. });
-    assert_eq!(sent.ups.lock().iter().filter(is_question).count(), 1);
+    session.set_leader(Some(LEADER));
+    let is_question = |msg: &&ToLeader| !matches!(msg, ToLeader::Claim { .. });
+    assert_eq!(sent.messages.lock().iter().filter(is_question).count(), 1);
     assert!(session.inner.lock().consumers.iter().all(Option::is_none));
     sent.asked();
 }
 
 #[test]
 fn reply_to_a_request_from_before_a_reconnect_is_ignored() {
-    let (session, sent) = led();
-    let ticket = Slot::new();
-    session.get(QUEUE, None, &ticket);
+    let (session, sent) = with_leader();
+    let reply = Slot::new();
+    session.get(QUEUE, None, &reply);
     let first = sent.asked();
-    link_breaks(&session);
+    reconnect(&session);
     let answer = |request| session.receive(LEADER, FromLeader::Got { request, got: None });
     answer(first);
-    assert!(!ticket.is_answered());
+    assert!(!reply.is_answered());
     answer(sent.asked());
-    assert!(ticket.is_answered());
+    assert!(reply.is_answered());
 }
 
 #[test]
 fn oversized_delivery_does_not_inflate_credit_after_reattach() {
-    let (session, sent) = led();
+    let (session, sent) = with_leader();
     let slot = consumes(&session, &sent, None);
     delivers(&session, slot, (1, 1), 2 * CONSUMER_CREDIT_BYTES);
-    sent.ups.lock().clear();
-    link_breaks(&session);
+    sent.messages.lock().clear();
+    reconnect(&session);
     session.resume(slot);
-    let credit = |up: &ToLeader| match up {
+    let credit = |msg: &ToLeader| match msg {
         ToLeader::Claim { claims, .. } => claims.iter().map(|claim| claim.attach.credit).sum(),
         ToLeader::Credit { bytes, .. } => *bytes,
         _ => 0,
     };
-    let given: u32 = sent.ups.lock().iter().map(credit).sum();
+    let given: u32 = sent.messages.lock().iter().map(credit).sum();
     assert_eq!(given, CONSUMER_CREDIT_BYTES);
 }
 
 /// Credit per message would wake the leader's node while it commits the next one.
 #[test]
 fn credit_for_small_messages_is_batched() {
-    const BYTES: u32 = CREDIT_PART_BYTES / 4;
-    let (session, sent) = led();
+    const BYTES: u32 = CREDIT_MIN_BYTES / 4;
+    let (session, sent) = with_leader();
     let link = Arc::new(Unlimited);
     let slot = consumes_as(&session, &sent, ConsumerSpec::new(link, 1));
     for number in 1..=8 {
         delivers(&session, slot, (number, number), BYTES);
     }
-    let credit = |up: &ToLeader| match up {
+    let credit = |msg: &ToLeader| match msg {
         ToLeader::Credit { bytes, .. } => Some(*bytes),
         _ => None,
     };
-    let given: Vec<u32> = sent.ups.lock().iter().filter_map(credit).collect();
+    let given: Vec<u32> = sent.messages.lock().iter().filter_map(credit).collect();
     assert_eq!(given.len(), 2, "{given:?}");
-    assert!(given.iter().all(|bytes| *bytes >= CREDIT_PART_BYTES));
+    assert!(given.iter().all(|bytes| *bytes >= CREDIT_MIN_BYTES));
 }
 
 #[test]
 fn cancelled_consumer_is_released_after_settling_a_lost_message() {
-    let (session, sent) = led();
+    let (session, sent) = with_leader();
     let slot = consumes(&session, &sent, None);
     let key = slot.key();
     delivers(&session, slot, (1, 1), 10);
     session.cancel(slot, &Slot::new());
-    link_breaks(&session);
+    reconnect(&session);
     let numbers = vec![0];
     session.receive(LEADER, FromLeader::Claimed { key, numbers });
     assert_eq!(session.submit(None, &[ack(slot, 1)], None, None), 0);
-    assert_eq!(sent.ups.lock().last(), Some(&ToLeader::Release { key }));
+    assert_eq!(
+        sent.messages.lock().last(),
+        Some(&ToLeader::Release { key })
+    );
 }
 
 /// Otherwise the next leader would skip messages, or restart at the stream's beginning.
 #[test]
 fn stream_consumer_reattaches_after_its_last_message() {
-    let (session, sent) = led();
-    let ticket = Slot::new();
+    let (session, sent) = with_leader();
+    let reply = Slot::new();
     let spec = ConsumerSpec {
         start: Some(Start::Next),
         ..spec(None)
     };
-    session.attach(QUEUE, spec, false, &ticket);
+    session.attach(QUEUE, spec, false, &reply);
     let claimed = || {
-        link_breaks(&session);
-        let sent = sent.ups.lock();
-        let claims = sent.iter().rev().find_map(|up| match up {
+        reconnect(&session);
+        let sent = sent.messages.lock();
+        let claims = sent.iter().rev().find_map(|msg| match msg {
             ToLeader::Claim { claims, .. } => Some(claims.clone()),
             _ => None,
         });
@@ -374,7 +377,7 @@ fn stream_consumer_reattaches_after_its_last_message() {
     assert!(claimed().is_empty(), "it is asked for again");
     session.receive(LEADER, attached(&sent, Some(8)));
     assert_eq!(claimed(), [Some(Start::After(7))]);
-    let Some(QueueReply::Attached(Some(slot))) = ticket.get() else {
+    let Some(QueueReply::Attached(Some(slot))) = reply.get() else {
         panic!("it is not attached");
     };
     delivers(&session, slot, (1, 9), 10);
@@ -385,19 +388,19 @@ fn stream_consumer_reattaches_after_its_last_message() {
     // A stream ack does not go into the log.
     assert_eq!(session.submit(None, &[ack(slot, 1)], None, None), 0);
     assert!(matches!(
-        sent.ups.lock().last(),
+        sent.messages.lock().last(),
         Some(ToLeader::Read { .. })
     ));
 }
 
 #[test]
 fn full_prefetch_window_grants_zero_slots() {
-    let (session, sent) = led();
+    let (session, sent) = with_leader();
     let window = Arc::new(Limiter::new(1));
     let keys = [(); 2].map(|()| consumes(&session, &sent, Some(Arc::clone(&window))).key());
     for (key, places) in keys.into_iter().zip([1, 0]) {
         session.receive(LEADER, FromLeader::Wanted { key });
-        let said = sent.ups.lock().last().cloned();
+        let said = sent.messages.lock().last().cloned();
         assert_eq!(said, Some(ToLeader::Grant { key, places }));
     }
 }
@@ -405,18 +408,18 @@ fn full_prefetch_window_grants_zero_slots() {
 #[test]
 fn unusable_prefetch_slots_go_to_waiting_consumers() {
     for queue_is_gone in [true, false] {
-        let (session, sent) = led();
+        let (session, sent) = with_leader();
         let window = Arc::new(Limiter::new(1));
         let [gone, waits] = [(); 2].map(|()| consumes(&session, &sent, Some(Arc::clone(&window))));
         for slot in [gone, waits] {
             session.receive(LEADER, FromLeader::Wanted { key: slot.key() });
         }
         assert!(sent.woken.lock().is_empty());
-        let down = match queue_is_gone {
+        let msg = match queue_is_gone {
             true => FromLeader::Cancelled { key: gone.key() },
             false => FromLeader::NotLeading,
         };
-        session.receive(LEADER, down);
+        session.receive(LEADER, msg);
         let woken = sent
             .woken
             .lock()
@@ -432,7 +435,7 @@ fn unusable_prefetch_slots_go_to_waiting_consumers() {
 #[test]
 fn acks_are_delayed_unless_the_prefetch_window_fills() {
     for (prefetch, later) in [(0, 4), (100, 4), (16, 3), (2, 0)] {
-        let (session, sent) = led();
+        let (session, sent) = with_leader();
         let spec = ConsumerSpec {
             prefetch,
             ..spec(None)
@@ -449,7 +452,7 @@ fn acks_are_delayed_unless_the_prefetch_window_fills() {
                 session.receive(LEADER, committed);
             }
             delivers(&session, slot, (number, number), 10);
-            let batch = session.submit_as(None, &[ack(slot, number)], None, None, false);
+            let batch = session.submit_for_client(None, &[ack(slot, number)], None, None, false);
             assert_eq!(batch, number);
         }
         let left_later = sent.later.load(Ordering::Relaxed);
@@ -491,7 +494,7 @@ fn sending_thread_hands_over_after_its_limit() {
         incarnation: 1,
     };
     let session = Arc::new(Session::new(me, 256, busy.clone()));
-    session.lead_by(Some(LEADER));
+    session.set_leader(Some(LEADER));
     let set = busy.session.set(Arc::downgrade(&session));
     set.expect("the only one");
     let sent = || busy.sent.load(Ordering::Relaxed);
@@ -499,7 +502,7 @@ fn sending_thread_hands_over_after_its_limit() {
     session.submit(Some(entry()), &[], None, None);
     assert_eq!(sent(), before + u64::from(SENDS_MAX));
     while sent() < BUSY_SENDS {
-        session.go_on();
+        session.resume_sending();
     }
-    assert_eq!(session.inner.lock().up.len(), 0);
+    assert_eq!(session.inner.lock().send_queue.len(), 0);
 }

@@ -8,9 +8,9 @@ use leveret_cluster::Notify;
 use leveret_queue::{ConsumerSlot, Delivery, GetResult, Link, Seq, Waiter};
 use parking_lot::MutexGuard;
 
-use super::consumer::{Consumer, Held, State};
-use super::state::{Batch, Inner, note_arrival, same};
-use super::{CREDIT_PART_BYTES, Leader, Session};
+use super::consumer::{Consumer, State, Unacked};
+use super::state::{Batch, SessionState, add_auto_ack, same_target};
+use super::{CREDIT_MIN_BYTES, Leader, Session};
 use crate::message::{ConsumerKey, FromLeader, Item, ToLeader};
 
 /// Limit on connections for which deliveries are batched at a time. Thousands of stream consumers
@@ -18,7 +18,7 @@ use crate::message::{ConsumerKey, FromLeader, Item, ToLeader};
 const LINKS_MAX: usize = 16;
 
 /// Hands the batched deliveries to their connections.
-fn pass_on(links: &mut Vec<(Arc<dyn Link>, Vec<Delivery>)>) {
+fn flush_deliveries(links: &mut Vec<(Arc<dyn Link>, Vec<Delivery>)>) {
     for (link, mut deliveries) in links.drain(..) {
         link.deliver(&mut deliveries);
     }
@@ -26,12 +26,12 @@ fn pass_on(links: &mut Vec<(Arc<dyn Link>, Vec<Delivery>)>) {
 
 impl Session {
     /// Handles a message from a leader. Ignores it unless `from` is the current leader.
-    pub fn receive(&self, from: Leader, down: FromLeader) {
+    pub fn receive(&self, from: Leader, msg: FromLeader) {
         let mut inner = self.inner.lock();
         if inner.leader != Some(from) {
             return;
         }
-        match down {
+        match msg {
             FromLeader::Committed {
                 first,
                 last,
@@ -78,7 +78,7 @@ impl Session {
                     let places = places.min(consumer.granted);
                     consumer.granted -= places;
                     let limiter = consumer.spec.limiter.clone();
-                    inner.free(&limiter, places);
+                    inner.free_slots(&limiter, places);
                 }
             }
             FromLeader::Cancelled { key } => {
@@ -98,19 +98,19 @@ impl Session {
                 next,
             } => self.attached(&mut inner, request, done, next),
             FromLeader::Ended { request } => {
-                if let Some(open) = inner.requests.remove(&request) {
-                    match open.up {
+                if let Some(pending) = inner.requests.remove(&request) {
+                    match pending.msg {
                         ToLeader::Cancel { key, .. } => inner.release_if_empty(key),
                         ToLeader::Attach { attach, .. } => drop(inner.remove(attach.key)),
                         _ => {}
                     }
-                    open.ticket.complete(QueueReply::Ended);
+                    pending.reply.complete(QueueReply::Ended);
                 }
             }
             FromLeader::Got { request, got } => self.got(&mut inner, request, got),
             FromLeader::Purged { request, messages } => {
-                if let Some(open) = inner.requests.remove(&request) {
-                    open.ticket.complete(QueueReply::Purged(messages));
+                if let Some(pending) = inner.requests.remove(&request) {
+                    pending.reply.complete(QueueReply::Purged(messages));
                 }
             }
             FromLeader::Counts {
@@ -118,14 +118,14 @@ impl Session {
                 ready,
                 consumers,
             } => {
-                if let Some(open) = inner.requests.remove(&request) {
-                    open.ticket.complete(QueueReply::Counts(ready, consumers));
+                if let Some(pending) = inner.requests.remove(&request) {
+                    pending.reply.complete(QueueReply::Counts(ready, consumers));
                 }
             }
             FromLeader::NotLeading => {
                 inner.leader = None;
-                inner.up.clear();
-                inner.take_grants_back();
+                inner.send_queue.clear();
+                inner.revoke_grants();
             }
         }
         self.pump(inner);
@@ -133,7 +133,7 @@ impl Session {
 
     pub(super) fn commit(
         &self,
-        mut inner: MutexGuard<'_, Inner>,
+        mut inner: MutexGuard<'_, SessionState>,
         number: u64,
         refused: Vec<(u64, Vec<u32>)>,
     ) {
@@ -146,14 +146,14 @@ impl Session {
             let Some(batch) = inner.uncommitted.pop_front() else {
                 break;
             };
-            if let Some(place) = &batch.refused
+            if let Some(cell) = &batch.refused
                 && let Some((_, ops)) = refused.iter().find(|(n, _)| *n == batch.number)
             {
-                place.lock().clone_from(ops);
+                cell.lock().clone_from(ops);
             }
-            match batch.who {
-                Some(who) if wake.last().is_none_or(|last| !same(last, &who)) => {
-                    wake.push(who);
+            match batch.notify {
+                Some(notify) if wake.last().is_none_or(|last| !same_target(last, &notify)) => {
+                    wake.push(notify);
                 }
                 Some(_) | None => {}
             }
@@ -162,25 +162,31 @@ impl Session {
         let known = number.min(inner.last);
         self.committed.fetch_max(known, Ordering::AcqRel);
         drop(inner);
-        for who in wake {
-            who.notify();
+        for notify in wake {
+            notify.notify();
         }
     }
 
-    pub(super) fn attached(&self, inner: &mut Inner, request: u64, done: bool, next: Option<Seq>) {
-        let Some(open) = inner.requests.remove(&request) else {
+    pub(super) fn attached(
+        &self,
+        inner: &mut SessionState,
+        request: u64,
+        done: bool,
+        next: Option<Seq>,
+    ) {
+        let Some(pending) = inner.requests.remove(&request) else {
             return;
         };
-        let ToLeader::Attach { attach, .. } = open.up else {
+        let ToLeader::Attach { attach, .. } = pending.msg else {
             return;
         };
         let key = attach.key;
         if !done {
             inner.remove(key);
-            return open.ticket.complete(QueueReply::Attached(None));
+            return pending.reply.complete(QueueReply::Attached(None));
         }
         // The session holds the only reference, so the connection that asked has closed.
-        if Arc::strong_count(&open.ticket) == 1 {
+        if Arc::strong_count(&pending.reply) == 1 {
             inner.remove(key);
             inner.send(ToLeader::Release { key });
             return;
@@ -190,18 +196,18 @@ impl Session {
             if let Some(next) = next {
                 // Record the start offset, so that a failover before the first delivery skips
                 // nothing.
-                consumer.read(next.saturating_sub(1));
+                consumer.advance_stream(next.saturating_sub(1));
             }
             let slot = ConsumerSlot::from_key(key);
-            open.ticket.complete(QueueReply::Attached(Some(slot)));
+            pending.reply.complete(QueueReply::Attached(Some(slot)));
         }
     }
 
-    pub(super) fn got(&self, inner: &mut Inner, request: u64, got: Option<(Item, u64)>) {
-        let Some(open) = inner.requests.remove(&request) else {
+    pub(super) fn got(&self, inner: &mut SessionState, request: u64, got: Option<(Item, u64)>) {
+        let Some(pending) = inner.requests.remove(&request) else {
             return;
         };
-        let ToLeader::Get { holder, .. } = open.up else {
+        let ToLeader::Get { holder, .. } = pending.msg else {
             return;
         };
         let result = got.map(|(item, remaining)| {
@@ -209,10 +215,10 @@ impl Session {
             if let Some((key, consumer)) = holder.and_then(|key| Some((key, inner.consumer(key)?)))
             {
                 if consumer.spec.no_ack {
-                    let (queue, mut arrived) = (consumer.queue, Vec::new());
+                    let (queue, mut auto_acks) = (consumer.queue, Vec::new());
                     let (number, seq) = (item.number, item.seq);
-                    note_arrival(&mut arrived, queue, key, Held { number, seq });
-                    inner.settle_arrived(arrived);
+                    add_auto_ack(&mut auto_acks, queue, key, Unacked { number, seq });
+                    inner.submit_auto_acks(auto_acks);
                 } else {
                     number = consumer.hold(item.number, item.seq);
                 }
@@ -226,18 +232,18 @@ impl Session {
                 remaining,
             }
         });
-        open.ticket.complete(QueueReply::Got(result));
+        pending.reply.complete(QueueReply::Got(result));
     }
 
     pub(super) fn deliver<'a>(
         &'a self,
-        mut inner: MutexGuard<'a, Inner>,
+        mut inner: MutexGuard<'a, SessionState>,
         items: Vec<(ConsumerKey, Item)>,
     ) {
         // Batch by connection, so that the consumers of one connection see the queue's order.
         let mut links: Vec<(Arc<dyn Link>, Vec<Delivery>)> = Vec::new();
         let mut owing: Vec<ConsumerKey> = Vec::new();
-        let mut arrived = Vec::new();
+        let mut auto_acks = Vec::new();
         for (key, item) in items {
             // Skip consumers that are still attaching: the reply was lost in a reconnect. The
             // delivery would precede `consume-ok`, and a reattach would not report it.
@@ -245,11 +251,11 @@ impl Session {
             let Some(consumer) = inner.consumer(key).filter(attached) else {
                 continue;
             };
-            if !consumer.follows(item.number) {
+            if !consumer.accepts(item.number) {
                 continue;
             }
             let bytes = u32::try_from(item.message.encoded_len()).unwrap_or(u32::MAX);
-            consumer.read(item.seq);
+            consumer.advance_stream(item.seq);
             consumer.owed = consumer.owed.saturating_add(bytes);
             if owing.last() != Some(&key) {
                 owing.push(key);
@@ -257,7 +263,7 @@ impl Session {
             let mut number = 0;
             if consumer.spec.no_ack {
                 let (number, seq) = (item.number, item.seq);
-                note_arrival(&mut arrived, consumer.queue, key, Held { number, seq });
+                add_auto_ack(&mut auto_acks, consumer.queue, key, Unacked { number, seq });
             } else {
                 number = consumer.hold(item.number, item.seq);
                 if let Some(limiter) = &consumer.spec.limiter {
@@ -285,14 +291,14 @@ impl Session {
                     // Deliver under the lock, so that the connection gets messages in the order of
                     // their numbers.
                     if links.len() >= LINKS_MAX {
-                        pass_on(&mut links);
+                        flush_deliveries(&mut links);
                     }
                     links.push((Arc::clone(link), vec![delivery]));
                 }
             }
         }
-        pass_on(&mut links);
-        inner.settle_arrived(arrived);
+        flush_deliveries(&mut links);
+        inner.submit_auto_acks(auto_acks);
         owing.sort_unstable();
         owing.dedup();
         for key in owing {
@@ -300,7 +306,7 @@ impl Session {
             let Some(consumer) = inner.consumer(key) else {
                 continue;
             };
-            if consumer.owed < CREDIT_PART_BYTES {
+            if consumer.owed < CREDIT_MIN_BYTES {
                 continue;
             }
             let waiter = Waiter {

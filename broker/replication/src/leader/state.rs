@@ -13,15 +13,16 @@ use leveret_queue::{
 use parking_lot::Mutex;
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use super::leaving::Leaving;
-use super::link::{Attached, Outgoing, PeerLink, granted};
-use super::{Done, LeaderEpoch, SETTLES_HELD_BYTES, SETTLES_HELD_MS};
+use super::actions::{Action, SharedActions};
+use super::link::{Attached, ConsumerLink, session_limiter};
+use super::pending_delete::PendingDelete;
+use super::{LeaderEpoch, SETTLES_HELD_BYTES, SETTLES_HELD_MS};
 use crate::BodyStore;
 use crate::message::{Attach, Claim, ConsumerKey, FromLeader, SessionId, SettleSeqs, ToLeader};
 
 /// The leader's state for one session.
 #[derive(Default)]
-pub(super) struct Peer {
+pub(super) struct PeerSession {
     /// Number of the last batch accepted.
     pub(super) received: u64,
     /// Number of the last batch that the session resends as part of its reattach.
@@ -33,7 +34,7 @@ pub(super) struct Peer {
     pub(super) asked: u32,
     /// The reattach is complete: the leader knows all consumers of the session, including those
     /// still attaching.
-    pub(super) has_claimed: bool,
+    pub(super) is_reattached: bool,
     pub(super) consumers: FxHashMap<ConsumerKey, Attached>,
     /// Messages blocked behind the first one, which either names a queue that the local metadata
     /// lacks or publishes to a queue with a pending `if-empty` delete.
@@ -42,65 +43,68 @@ pub(super) struct Peer {
     pub(super) published: u64,
     /// Requests that must see the session's earlier publishes, each with the number of the batch
     /// that must be applied first.
-    pub(super) late: VecDeque<(u64, ToLeader)>,
+    pub(super) after_publishes: VecDeque<(u64, ToLeader)>,
 }
 
 /// A batch received from a session.
 pub(super) struct Batch {
     pub(super) number: u64,
     /// The replica has already applied this batch.
-    pub(super) repeated: bool,
+    pub(super) is_duplicate: bool,
     pub(super) settles: Vec<SettleSeqs>,
     pub(super) entry: Bytes,
 }
 
 /// An action to take after a commit.
-pub(super) enum Then {
-    Tell(FromLeader),
+pub(super) enum AfterCommit {
+    /// Send this reply.
+    Send(FromLeader),
     /// Run this request.
-    Do(ToLeader),
+    Run(ToLeader),
 }
 
 /// The leader's state for one era.
-pub(super) struct Leading {
-    pub(super) reign: LeaderEpoch,
+pub(super) struct LeaderState {
+    pub(super) epoch: LeaderEpoch,
     pub(super) machine: Machine,
     pub(super) effects: Effects,
-    pub(super) peers: FxHashMap<SessionId, Peer>,
+    pub(super) peers: FxHashMap<SessionId, PeerSession>,
     /// The Raft entry that is being filled.
     pub(super) batch: BatchBuilder,
     /// When to propose `batch`: 0 (at once) if a client waits for it, `u64::MAX` if it is empty.
     pub(super) due_ms: u64,
+    /// Entries of this era that are proposed and not applied yet.
     pub(super) proposals: usize,
     /// Actions to take when `batch` is committed.
-    pub(super) thens: Vec<(SessionId, Then)>,
+    pub(super) after_batch: Vec<(SessionId, AfterCommit)>,
     /// Actions that wait for proposed entries, each with the number of entries still to be applied.
-    pub(super) committing: Vec<(usize, SessionId, Then)>,
+    pub(super) after_proposed: Vec<(usize, SessionId, AfterCommit)>,
     /// An entry of this era has been applied, which proves that no other node has led since the era
     /// began.
-    pub(super) proven: bool,
+    pub(super) leadership_proven: bool,
     /// Nodes that must reattach before delivery resumes.
     pub(super) awaited: FxHashSet<u64>,
     /// Deadline for the nodes in `awaited` to reattach their consumers. Once delivery has resumed,
     /// the time at which `deferred` requests run again.
     pub(super) until_ms: u64,
     /// The latest known boot number of each node.
-    pub(super) lives: FxHashMap<u64, u64>,
+    pub(super) boots: FxHashMap<u64, u64>,
     /// The current sessions of the nodes that are not marked down.
-    pub(super) up: FxHashSet<SessionId>,
+    pub(super) up_sessions: FxHashSet<SessionId>,
     /// For each dropped session, the queues that it consumed from. Kept until it reattaches or its
     /// node is marked down.
-    pub(super) away: FxHashMap<SessionId, FxHashSet<QueueId>>,
+    pub(super) dropped_consumers: FxHashMap<SessionId, FxHashSet<QueueId>>,
     /// Requests that arrived before delivery resumed, or that would hold the lock too long in one
     /// run.
     pub(super) deferred: Vec<(SessionId, ToLeader)>,
     /// Queues with a pending delete. Requests that use one wait for the outcome, so that a declare
     /// does not succeed for a queue that is about to disappear.
-    pub(super) leaving: FxHashMap<QueueId, Leaving>,
+    pub(super) pending_deletes: FxHashMap<QueueId, PendingDelete>,
 }
+
 /// The queue whose ready messages a request reads, if any.
-pub(super) fn looks_at(up: &ToLeader) -> Option<QueueId> {
-    match up {
+pub(super) fn reads_queue(msg: &ToLeader) -> Option<QueueId> {
+    match msg {
         ToLeader::Get { queue, .. }
         | ToLeader::Purge { queue, .. }
         | ToLeader::Counts { queue, .. }
@@ -110,29 +114,33 @@ pub(super) fn looks_at(up: &ToLeader) -> Option<QueueId> {
 }
 
 /// The queue that a request would keep from counting as unused, if any.
-fn uses(up: &ToLeader) -> Option<QueueId> {
-    match up {
+fn uses_queue(msg: &ToLeader) -> Option<QueueId> {
+    match msg {
         ToLeader::Attach { attach, .. } => Some(attach.queue),
-        up => looks_at(up),
+        msg => reads_queue(msg),
     }
 }
 
-impl Leading {
+impl LeaderState {
     /// Parks a request whose queue has a pending delete. Returns the request if it can run now.
-    pub(super) fn unless_leaving(&mut self, session: SessionId, up: ToLeader) -> Option<ToLeader> {
-        let queue = uses(&up).filter(|_| !self.leaving.is_empty());
-        match queue.and_then(|queue| self.leaving.get_mut(&queue)) {
-            Some(leaving) => {
-                leaving.waiting.push((session, up));
+    pub(super) fn park_if_deleting(
+        &mut self,
+        session: SessionId,
+        msg: ToLeader,
+    ) -> Option<ToLeader> {
+        let queue = uses_queue(&msg).filter(|_| !self.pending_deletes.is_empty());
+        match queue.and_then(|queue| self.pending_deletes.get_mut(&queue)) {
+            Some(pending) => {
+                pending.waiting.push((session, msg));
                 None
             }
-            None => Some(up),
+            None => Some(msg),
         }
     }
 
     /// Postpones a request by 1 ms, so that other threads get the group lock first.
-    pub(super) fn defer(&mut self, session: SessionId, up: ToLeader, now_ms: u64) {
-        self.deferred.push((session, up));
+    pub(super) fn defer(&mut self, session: SessionId, msg: ToLeader, now_ms: u64) {
+        self.deferred.push((session, msg));
         self.until_ms = now_ms + 1;
     }
 
@@ -143,85 +151,94 @@ impl Leading {
     }
 
     /// Makes `batch` due at once, because a client waits for it.
-    pub(super) fn hurry(&mut self) {
+    pub(super) fn propose_now(&mut self) {
         self.due_ms = 0;
     }
 
     /// Makes `batch` due within [`SETTLES_HELD_MS`], for content that no client waits for.
-    pub(super) fn hold(&mut self, now_ms: u64) {
+    pub(super) fn propose_soon(&mut self, now_ms: u64) {
         self.due_ms = self.due_ms.min(now_ms + SETTLES_HELD_MS);
     }
 
     /// Finishes `batch` and returns the action that proposes it.
-    pub(super) fn take_batch(&mut self, gauge: &Arc<MemoryGauge>) -> Done {
+    pub(super) fn take_batch(&mut self, gauge: &Arc<MemoryGauge>) -> Action {
         self.proposals += 1;
         self.due_ms = u64::MAX;
         self.await_commit();
         let batch = std::mem::take(&mut self.batch);
-        Done::Propose(self.reign.term, batch.finish(Some(Arc::clone(gauge))))
+        Action::Propose(self.epoch.term, batch.finish(Some(Arc::clone(gauge))))
     }
 
     /// Makes the actions queued for `batch` wait for all entries proposed so far.
     pub(super) fn await_commit(&mut self) {
         let entries = self.proposals;
-        let thens = self.thens.drain(..);
-        self.committing
-            .extend(thens.map(|(session, then)| (entries, session, then)));
+        let after_batch = self.after_batch.drain(..);
+        self.after_proposed
+            .extend(after_batch.map(|(session, step)| (entries, session, step)));
     }
 
     /// Counts one proposed entry as applied, and returns the actions that are now due.
-    pub(super) fn committed(&mut self) -> Vec<(SessionId, Then)> {
+    pub(super) fn committed(&mut self) -> Vec<(SessionId, AfterCommit)> {
         self.proposals = self.proposals.saturating_sub(1);
-        for (entries, ..) in &mut self.committing {
+        for (entries, ..) in &mut self.after_proposed {
             *entries = entries.saturating_sub(1);
         }
         let due = self
-            .committing
+            .after_proposed
             .extract_if(.., |(entries, ..)| *entries == 0);
-        due.map(|(_, session, then)| (session, then)).collect()
+        due.map(|(_, session, step)| (session, step)).collect()
     }
 
     /// Records a node's boot number, unless a later one is known.
-    pub(super) fn begins(&mut self, life: SessionId) {
-        let known = self.lives.entry(life.node).or_default();
-        *known = life.incarnation.max(*known);
+    pub(super) fn note_boot(&mut self, boot: SessionId) {
+        let known = self.boots.entry(boot.node).or_default();
+        *known = boot.incarnation.max(*known);
     }
 
     /// Whether the session's node has restarted since the session began.
-    pub(super) fn is_over(&self, session: SessionId) -> bool {
-        let known = self.lives.get(&session.node);
+    pub(super) fn is_stale(&self, session: SessionId) -> bool {
+        let known = self.boots.get(&session.node);
         known.is_some_and(|known| session.incarnation < *known)
     }
 
     /// Returns the number of the batch that must be applied before a request runs, if any, so that
     /// a session reads its own publishes.
-    pub(super) fn is_early(
+    pub(super) fn batch_to_await(
         &self,
         replica: &Replica,
         session: SessionId,
-        up: &ToLeader,
+        msg: &ToLeader,
     ) -> Option<u64> {
-        let queue = looks_at(up)?;
+        let queue = reads_queue(msg)?;
         let peer = self.peers.get(&session)?;
         if peer.published <= replica.last_number(session) {
             return None;
         }
         let admitted = self.machine.queue(queue)?.admitted();
-        (admitted > 0 || !peer.late.is_empty()).then_some(peer.published)
+        (admitted > 0 || !peer.after_publishes.is_empty()).then_some(peer.published)
     }
 
     /// Removes and returns the requests whose preceding publishes are now applied.
-    pub(super) fn take_late(&mut self, replica: &Replica) -> Vec<(SessionId, ToLeader)> {
+    pub(super) fn take_unblocked(&mut self, replica: &Replica) -> Vec<(SessionId, ToLeader)> {
         let mut ready = Vec::new();
         for (session, peer) in &mut self.peers {
             let applied = replica.last_number(*session);
-            while peer.late.front().is_some_and(|(n, _)| *n <= applied) {
-                ready.extend(peer.late.pop_front().map(|(_, up)| (*session, up)));
+            while peer
+                .after_publishes
+                .front()
+                .is_some_and(|(n, _)| *n <= applied)
+            {
+                ready.extend(
+                    peer.after_publishes
+                        .pop_front()
+                        .map(|(_, msg)| (*session, msg)),
+                );
             }
         }
         ready
     }
 
+    /// Runs a session's acks, rejects or requeues on the queue machine.
     pub(super) fn settle(
         &mut self,
         session: SessionId,
@@ -269,17 +286,17 @@ impl Leading {
         &mut self,
         session: SessionId,
         attach: &Attach,
-        out: &Outgoing,
+        actions: &SharedActions,
         now_ms: u64,
     ) -> Option<ConsumerSlot> {
-        let link = Arc::new(PeerLink {
-            reign: self.reign,
+        let link = Arc::new(ConsumerLink {
+            epoch: self.epoch,
             session,
             queue: attach.queue,
             key: attach.key,
             credit: AtomicI64::new(i64::from(attach.credit)),
             waiter: Mutex::new(None),
-            out: Arc::clone(out),
+            actions: Arc::clone(actions),
         });
         let spec = ConsumerSpec {
             link: Arc::clone(&link) as Arc<dyn Link>,
@@ -288,7 +305,7 @@ impl Leading {
             exclusive: attach.exclusive,
             priority: attach.priority,
             prefetch: attach.prefetch,
-            limiter: attach.shared.then(|| granted(&link)),
+            limiter: attach.shared.then(|| session_limiter(&link)),
             // A cancelled consumer only holds messages, like the passive one behind `basic.get`.
             passive: attach.passive || attach.cancelled,
             start: attach.start,
@@ -313,17 +330,17 @@ impl Leading {
     /// Whether a queue may have consumers unknown to this leader, on a node that has neither
     /// reattached nor been marked down.
     pub(super) fn may_be_consumed(&self, queue: QueueId) -> bool {
-        let is_unknown = |life: &SessionId| {
-            let has_claimed = self.peers.get(life).is_some_and(|peer| peer.has_claimed);
-            let consumed = self.away.get(life);
-            !has_claimed && consumed.is_none_or(|queues| queues.contains(&queue))
+        let is_unknown = |boot: &SessionId| {
+            let is_reattached = self.peers.get(boot).is_some_and(|peer| peer.is_reattached);
+            let consumed = self.dropped_consumers.get(boot);
+            !is_reattached && consumed.is_none_or(|queues| queues.contains(&queue))
         };
-        !self.awaited.is_empty() || self.up.iter().any(is_unknown)
+        !self.awaited.is_empty() || self.up_sessions.iter().any(is_unknown)
     }
 
     /// Looks again for auto-delete queues that have lost their last consumer. Called when the
     /// leader learns more about which consumers exist.
-    pub(super) fn look_for_left(&mut self) {
+    pub(super) fn find_unused_queues(&mut self) {
         if !self.machine.is_armed() {
             self.machine.left(&mut self.effects);
         }
@@ -347,9 +364,9 @@ impl Leading {
 }
 
 /// Adds ops to `batch` that forget the sessions of a node's earlier boots.
-pub(super) fn forget_before(replica: &Replica, batch: &mut BatchBuilder, life: SessionId) {
+pub(super) fn forget_before(replica: &Replica, batch: &mut BatchBuilder, boot: SessionId) {
     for (session, _) in replica.sessions() {
-        if session.node == life.node && session.incarnation < life.incarnation {
+        if session.node == boot.node && session.incarnation < boot.incarnation {
             batch.forget(session);
         }
     }

@@ -1,58 +1,26 @@
-//! The group's stored state on this node: read-only views, journal compaction, checkpoints and
-//! generations.
+//! The group's stored state on this node: journal compaction, checkpoints and generations.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use leveret_cluster::reclaim::{Live, ReclaimError};
-use leveret_queue::{
-    GetResult, Location, PEEK_BYTES_MAX, QueueId, QueueState, QueueView, Replica, StoreError,
-};
+use leveret_queue::{Location, QueueId, QueueState, Replica};
 
-use super::MirrorGroup;
+use super::ReplicatedGroup;
 use super::refusals::Refusals;
 use crate::staging::{Staging, decode_records};
 use crate::{BodyStore, Relocate};
 
-impl MirrorGroup {
-    /// Returns stats for all queues of the group, or nothing if this node does not lead.
-    pub fn views(&self) -> Vec<QueueView> {
-        let state = self.state.lock();
-        let machine = state.leading.as_ref().map(|leading| &leading.machine);
-        let queues = machine.into_iter().flat_map(|machine| machine.queues());
-        queues.map(|queue| queue.view()).collect()
-    }
-
-    /// Returns stats for one queue, if this node leads.
-    pub fn view(&self, queue: QueueId) -> Option<QueueView> {
-        let state = self.state.lock();
-        let machine = &state.leading.as_ref()?.machine;
-        machine.queue(queue).map(|queue| queue.view())
-    }
-
-    /// Reads up to `count` ready messages after the first `skip`, without removing them. Returns
-    /// `None` if this node does not lead or the queue is unknown.
-    pub fn peek(
-        &self,
-        queue: QueueId,
-        skip: u64,
-        count: usize,
-    ) -> Option<Result<Vec<GetResult>, StoreError>> {
-        let state = self.state.lock();
-        let machine = &state.leading.as_ref()?.machine;
-        let queue = machine.queue(queue)?;
-        Some(queue.peek(skip, count, PEEK_BYTES_MAX, &*self.store))
-    }
-
+impl ReplicatedGroup {
     /// Adds the group's live messages and their estimated bytes to `out`, by journal segment.
     /// Includes snapshots that are being sent and staged messages.
     pub fn live(&self, out: &mut BTreeMap<u32, Live>) {
         let mut state = self.state.lock();
-        state.lent.retain(|lent| lent.strong_count() > 0);
-        let lent: Vec<Arc<Replica>> = state.lent.iter().filter_map(Weak::upgrade).collect();
-        let lent = lent.iter().map(|replica| &**replica);
-        for replica in std::iter::once(&state.replica).chain(lent) {
+        state.pinned.retain(|pinned| pinned.strong_count() > 0);
+        let pinned: Vec<Arc<Replica>> = state.pinned.iter().filter_map(Weak::upgrade).collect();
+        let pinned = pinned.iter().map(|replica| &**replica);
+        for replica in std::iter::once(&state.replica).chain(pinned) {
             for (id, queue) in replica.queues() {
                 self.store.add_live(id, queue, out);
             }
@@ -130,7 +98,7 @@ impl MirrorGroup {
 
     /// Records that a message needed for a snapshot cannot be read from this node's disk. Another
     /// replica should take over the leadership and send it.
-    pub fn cannot_send(&self, error: &str) {
+    pub fn mark_unreadable(&self, error: &str) {
         if !self.unreadable.swap(true, Ordering::AcqRel) {
             tracing::error!(
                 group = self.id,
@@ -138,6 +106,12 @@ impl MirrorGroup {
                 "a message that another node lacks cannot be read: another one is to lead. Unless that passes, this node is to be forgotten, and to join with an empty data folder"
             );
         }
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `mark_unreadable`")]
+    pub fn cannot_send(&self, error: &str) {
+        self.mark_unreadable(error);
     }
 
     /// Whether this node failed to read a message for a snapshot, and should hand over the
@@ -161,7 +135,7 @@ impl MirrorGroup {
         out
     }
 
-    /// Restores the replica from the output of [`MirrorGroup::checkpoint`].
+    /// Restores the replica from the output of [`ReplicatedGroup::checkpoint`].
     ///
     /// # Errors
     /// Returns an error if the bytes are not a valid checkpoint.
@@ -172,7 +146,7 @@ impl MirrorGroup {
             .ok_or_else(|| std::io::Error::other("a checkpoint is too short"))?;
         let replica = Replica::decode(rest).map_err(std::io::Error::other)?;
         let mut state = self.state.lock();
-        *self.refusals.lock() = Refusals::behind(&replica);
+        *self.refusals.lock() = Refusals::from_checkpoint(&replica);
         state.replica = replica;
         Ok(())
     }
@@ -181,43 +155,43 @@ impl MirrorGroup {
     pub fn replace(&self, replica: Replica) {
         self.step_down();
         let mut state = self.state.lock();
-        *self.refusals.lock() = Refusals::behind(&replica);
+        *self.refusals.lock() = Refusals::from_checkpoint(&replica);
         state.replica = replica;
     }
 
     /// Sets the group's generation. Each generation has its own range of sequence numbers, because
     /// clients may still hold messages of an earlier one.
-    pub fn in_generation(&self, generation: u32) {
+    pub fn set_generation(&self, generation: u32) {
         /// Each generation has 2^40 sequence numbers per queue.
         const BITS: u32 = 40;
         let first = u64::from(generation) << BITS | 1;
-        self.first.store(first, Ordering::Release);
+        self.first_seq.store(first, Ordering::Release);
     }
 
     /// Recreates the group empty in a new generation. No entry of the previous generation is
     /// applied afterwards.
-    pub fn begin_anew(&self, generation: u32) {
+    pub fn recreate(&self, generation: u32) {
         self.step_down();
         let mut state = self.state.lock();
         state.replica = Replica::new();
         *self.refusals.lock() = Refusals::default();
         drop(state);
         self.staging.clear();
-        self.in_generation(generation);
+        self.set_generation(generation);
     }
 
     /// Whether the group was recreated, in which case a session's batch numbers may be ahead of the
     /// replica's.
-    pub(super) fn was_formed_anew(&self) -> bool {
-        self.first.load(Ordering::Acquire) > 1
+    pub(super) fn was_recreated(&self) -> bool {
+        self.first_seq.load(Ordering::Acquire) > 1
     }
 
     /// Returns a copy of the replica. The journal keeps the segments that it refers to until the
     /// copy is dropped.
-    pub fn lend(&self) -> Arc<Replica> {
+    pub fn pin_replica(&self) -> Arc<Replica> {
         let mut state = self.state.lock();
-        let lent = Arc::new(state.replica.clone());
-        state.lent.push(Arc::downgrade(&lent));
-        lent
+        let pinned = Arc::new(state.replica.clone());
+        state.pinned.push(Arc::downgrade(&pinned));
+        pinned
     }
 }

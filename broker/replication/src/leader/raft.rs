@@ -6,19 +6,17 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use leveret_queue::entry::{BatchBuilder, Part};
-use leveret_queue::{Applied, Effects, EntryError, Location, Machine, PartOutcome, QueueId};
+use leveret_queue::{Effects, EntryError, Location, Machine, QueueId};
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use super::leading::{Leading, forget_before};
-use super::leaving::Leaving;
-use super::link::Done;
-use super::refusals::ByBatch;
-use super::{Beginning, CLAIMS_WAIT_MS, LeaderEpoch, MirrorGroup};
-use crate::digests::{CheckId, Seen};
-use crate::message::{FromLeader, SessionId};
+use super::actions::Action;
+use super::pending_delete::PendingDelete;
+use super::state::{LeaderState, forget_before};
+use super::{LeaderEpoch, LeaderInit, REATTACH_TIMEOUT_MS, ReplicatedGroup};
+use crate::digests::{CheckId, ReplicaDigest};
 use crate::session::Leader;
 
-impl MirrorGroup {
+impl ReplicatedGroup {
     /// Applies a committed entry to the replica and, if this node leads, to the queue machine.
     ///
     /// `location` is the entry's record in the local journal. For `barrier`, see
@@ -34,7 +32,7 @@ impl MirrorGroup {
         barrier: Location,
         now_ms: u64,
     ) -> Result<(), EntryError> {
-        self.surroundings.applied(self.id, index, payload, now_ms);
+        self.host.applied(self.id, index, payload, now_ms);
         let mut guard = self.state.lock();
         let state = &mut *guard;
         let applied = state.replica.apply(payload, location, barrier)?;
@@ -42,10 +40,12 @@ impl MirrorGroup {
         for (part, _) in &applied.parts {
             if let Part::Check { session, number } = part {
                 let id = CheckId::of(*session, *number);
-                state.noted.note(id, || Seen::queues(index, &state.replica));
+                state
+                    .digests
+                    .note(id, || ReplicaDigest::queues(index, &state.replica));
             }
         }
-        if state.leading.as_ref().is_some_and(|l| l.reign.term < term) {
+        if state.leading.as_ref().is_some_and(|l| l.epoch.term < term) {
             // The entry is from a later term, so another node has been elected.
             drop(guard);
             self.step_down();
@@ -59,85 +59,56 @@ impl MirrorGroup {
                 &*self.store,
                 &mut leading.effects,
             )?;
-            for (session, then) in leading.committed() {
-                self.follow(leading, session, then, now_ms);
+            for (session, step) in leading.committed() {
+                self.run_after_commit(leading, session, step, now_ms);
             }
-            self.tell_committed(leading.reign, &applied, refused);
+            self.report_committed(leading.epoch, &applied, refused);
             for (part, _) in &applied.parts {
                 if let Part::Leaving { queue, .. } = part {
-                    self.leave(leading, *queue);
+                    self.request_delete(leading, *queue);
                 }
             }
-            if !leading.proven && leading.reign.term == term {
-                leading.proven = true;
+            if !leading.leadership_proven && leading.epoch.term == term {
+                leading.leadership_proven = true;
                 for (queue, _) in state.replica.leaving() {
-                    self.leave(leading, queue);
+                    self.request_delete(leading, queue);
                 }
-                leading.until_ms = now_ms + CLAIMS_WAIT_MS;
-                self.go_if_ready(leading, &state.replica, now_ms);
+                leading.until_ms = now_ms + REATTACH_TIMEOUT_MS;
+                self.resume_delivery_if_ready(leading, &state.replica, now_ms);
             }
             if applied.has_gap() {
                 // Raft dropped an earlier proposal. In a new era the sessions resend all
                 // uncommitted batches in order.
                 tracing::warn!(group = self.id, index, "a batch was lost; beginning anew");
-                self.finish(guard, now_ms);
+                self.unlock_and_flush(guard, now_ms);
                 self.step_down();
                 return Ok(());
             }
-            for (session, up) in leading.take_late(&state.replica) {
+            for (session, msg) in leading.take_unblocked(&state.replica) {
                 // Bypass `handle`, which would also wait for later publishes, and forever if the
                 // node keeps publishing.
-                self.request(leading, session, up, now_ms);
+                self.run_request(leading, session, msg, now_ms);
             }
         }
-        self.finish(guard, now_ms);
+        self.unlock_and_flush(guard, now_ms);
         Ok(())
-    }
-
-    /// Tells each session which of its batches an entry committed, and which publishes were
-    /// refused.
-    fn tell_committed(
-        &self,
-        reign: LeaderEpoch,
-        applied: &Applied,
-        mut refused: FxHashMap<SessionId, ByBatch>,
-    ) {
-        // An entry has few sessions, each with consecutive batches. Duplicates are left out: they
-        // have been reported, or will be when the session resends them.
-        let mut rows: FxHashMap<SessionId, (u64, u64)> = FxHashMap::default();
-        for (part, outcome) in &applied.parts {
-            if let Part::Entry {
-                session, number, ..
-            } = part
-                && *number > 0
-                && *outcome == PartOutcome::Applied
-            {
-                rows.entry(*session).or_insert((*number, *number)).1 = *number;
-            }
-        }
-        let told = rows.into_iter().map(|(session, (first, last))| {
-            let refused = refused.remove(&session).unwrap_or_default();
-            let down = FromLeader::Committed {
-                first,
-                last,
-                refused,
-            };
-            Done::Tell(reign, session, down)
-        });
-        self.out.lock().extend(told);
     }
 
     /// Starts a new era with this node as the leader.
     ///
     /// Everything committed earlier must be applied, and no proposal may be in flight
-    /// ([`MirrorGroup::is_quiet`]). The caller holds the metadata lock, so that no queue is created
-    /// or deleted meanwhile.
+    /// ([`ReplicatedGroup::no_proposals_in_flight`]). The caller holds the metadata lock, so that
+    /// no queue is created or deleted meanwhile.
     ///
-    /// `heard` returns the reachable nodes, which must reattach before delivery resumes. It is
+    /// `reachable` returns the reachable nodes, which must reattach before delivery resumes. It is
     /// called under the group lock, so a failed node is either missing from it or removed later by
-    /// [`MirrorGroup::not_awaited`].
-    pub fn lead(&self, beginning: Beginning, heard: impl FnOnce() -> BTreeSet<u64>) -> Leader {
-        let Beginning {
+    /// [`ReplicatedGroup::stop_awaiting`].
+    pub fn become_leader(
+        &self,
+        init: LeaderInit,
+        reachable: impl FnOnce() -> BTreeSet<u64>,
+    ) -> Leader {
+        let LeaderInit {
             term,
             queues,
             metadata,
@@ -146,13 +117,13 @@ impl MirrorGroup {
             up,
             end,
             now_ms,
-        } = beginning;
+        } = init;
         let mut guard = self.state.lock();
         let state = &mut *guard;
         self.metadata.fetch_max(metadata, Ordering::AcqRel);
         let known: FxHashSet<QueueId> = queues.iter().map(|(id, _)| *id).collect();
         let mut machine = Machine::lead(self.id, &state.replica, queues, end, now_ms);
-        machine.number_from(self.first.load(Ordering::Acquire));
+        machine.number_from(self.first_seq.load(Ordering::Acquire));
         machine.used_below(formed);
         let mut batch = BatchBuilder::default();
         // Remove queues that were deleted while no leader could log it. A queue's id is the index
@@ -162,44 +133,46 @@ impl MirrorGroup {
                 batch.remove(queue);
             }
         }
-        for life in &lives {
-            forget_before(&state.replica, &mut batch, *life);
+        for boot in &lives {
+            forget_before(&state.replica, &mut batch, *boot);
         }
-        self.out.lock().clear();
-        self.waits.store(false, Ordering::Release);
+        self.actions.lock().clear();
+        self.awaits_metadata.store(false, Ordering::Release);
         self.unreadable.store(false, Ordering::Release);
         let era = self.era.fetch_add(1, Ordering::AcqRel) + 1;
-        let reign = LeaderEpoch { term, era };
+        let epoch = LeaderEpoch { term, era };
         self.term.store(term, Ordering::Release);
         // Always propose a first entry: only its commit proves the leadership, since Raft's role
         // may be stale after a long pause.
         let payload = batch.finish(Some(Arc::clone(&self.gauge)));
-        self.out.lock().push_back(Done::Propose(term, payload));
-        let leaving = state.replica.leaving().filter(|(id, _)| known.contains(id));
-        let leaving = leaving
-            .map(|(id, is_empty)| (id, Leaving::inherited(is_empty)))
+        self.actions
+            .lock()
+            .push_back(Action::Propose(term, payload));
+        let pending_deletes = state.replica.leaving().filter(|(id, _)| known.contains(id));
+        let pending_deletes = pending_deletes
+            .map(|(id, is_empty)| (id, PendingDelete::inherited(is_empty)))
             .collect();
-        state.leading = Some(Box::new(Leading {
-            reign,
+        state.leading = Some(Box::new(LeaderState {
+            epoch,
             machine,
             effects: Effects::default(),
             peers: FxHashMap::default(),
             batch: BatchBuilder::default(),
             due_ms: u64::MAX,
             proposals: 1,
-            thens: Vec::new(),
-            committing: Vec::new(),
-            proven: false,
-            awaited: heard().into_iter().collect(),
+            after_batch: Vec::new(),
+            after_proposed: Vec::new(),
+            leadership_proven: false,
+            awaited: reachable().into_iter().collect(),
             until_ms: u64::MAX,
-            lives: lives.iter().map(|l| (l.node, l.incarnation)).collect(),
-            up: up.into_iter().collect(),
-            away: FxHashMap::default(),
+            boots: lives.iter().map(|l| (l.node, l.incarnation)).collect(),
+            up_sessions: up.into_iter().collect(),
+            dropped_consumers: FxHashMap::default(),
             deferred: Vec::new(),
-            leaving,
+            pending_deletes,
         }));
-        self.finish(guard, now_ms);
-        self.leader_of(reign)
+        self.unlock_and_flush(guard, now_ms);
+        self.leader_of(epoch)
     }
 
     /// Discards the leader state and all queued actions. Sessions resend what is outstanding to the
@@ -212,6 +185,6 @@ impl MirrorGroup {
         if let Some(leading) = state.leading.take() {
             leading.machine.step_down();
         }
-        self.out.lock().clear();
+        self.actions.lock().clear();
     }
 }

@@ -1,17 +1,17 @@
-//! Polls nodes for trace events, and merges the events into a timeline of the watched messages.
+//! Merges the trace events of all nodes into a timeline of the watched messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_queue::{QueueId, Seq};
 use serde::{Deserialize, Serialize};
 
-use super::event::{Client, Event, Ids, What};
+use super::event::{Client, Event, EventKind, Ids};
 use super::ring::Page;
-use super::watch::Asked;
+use super::watch::WatchRequest;
 
 /// A node's reply to a poll.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Seen {
+pub struct NodeEvents {
     /// The node's name.
     pub node: String,
     /// The node's new events.
@@ -30,7 +30,7 @@ pub struct QueueName {
 
 /// Selects and orders the events that concern one watch, over successive polls.
 #[derive(Debug, Default)]
-pub struct Way {
+pub struct Timeline {
     /// The (queue, sequence number) of each message known to match.
     places: BTreeSet<(QueueId, Seq)>,
     /// The matching messages that have left their queues.
@@ -42,11 +42,11 @@ pub struct Way {
 }
 
 /// An event with the name of the node that recorded it.
-pub type SeenAt = (String, Event);
+pub type NodeEvent = (String, Event);
 
-impl Way {
+impl Timeline {
     /// Adds queue names for matching and display.
-    pub fn name(&mut self, queues: BTreeMap<QueueId, QueueName>) {
+    pub fn add_queue_names(&mut self, queues: BTreeMap<QueueId, QueueName>) {
         self.queues.extend(queues);
     }
 
@@ -59,62 +59,62 @@ impl Way {
     }
 
     /// Whether an event matches the watch by its own fields.
-    fn is_meant(&self, asked: &Asked, event: &Event) -> bool {
+    fn matches(&self, request: &WatchRequest, event: &Event) -> bool {
         let is = |wanted: &Option<String>, there: &Option<String>| match wanted {
             Some(_) => wanted == there,
             None => true,
         };
         let of_queue = |id: QueueId, further: &[String]| {
             let known = self.queues.get(&id);
-            known.is_none_or(|queue| queue.vhost == asked.vhost)
-                && asked.queue.as_ref().is_none_or(|wanted| {
+            known.is_none_or(|queue| queue.vhost == request.vhost)
+                && request.queue.as_ref().is_none_or(|wanted| {
                     known.is_some_and(|queue| queue.name == *wanted) || further.contains(wanted)
                 })
         };
         let concerns = match &event.what {
-            What::Published { client, queues, .. } => {
-                client.vhost == asked.vhost
-                    && asked
+            EventKind::Published { client, queues, .. } => {
+                client.vhost == request.vhost
+                    && request
                         .queue
                         .as_ref()
                         .is_none_or(|wanted| queues.contains(wanted))
             }
-            What::DeadLettered { queue, queues, .. } => of_queue(*queue, queues),
+            EventKind::DeadLettered { queue, queues, .. } => of_queue(*queue, queues),
             // These match only through an earlier event with the same sequence number or ids.
-            What::Refused { .. }
-            | What::Gone { .. }
-            | What::CameBack { .. }
-            | What::QueueDeleted { .. } => return false,
-            What::Logged { queue, .. }
-            | What::Delivered { queue, .. }
-            | What::Settled { queue, .. } => of_queue(*queue, &[]),
+            EventKind::Refused { .. }
+            | EventKind::Gone { .. }
+            | EventKind::CameBack { .. }
+            | EventKind::QueueDeleted { .. } => return false,
+            EventKind::Logged { queue, .. }
+            | EventKind::Delivered { queue, .. }
+            | EventKind::Settled { queue, .. } => of_queue(*queue, &[]),
         };
         concerns
-            && is(&asked.message_id, &event.ids.message_id)
-            && is(&asked.correlation_id, &event.ids.correlation_id)
+            && is(&request.message_id, &event.ids.message_id)
+            && is(&request.correlation_id, &event.ids.correlation_id)
     }
 
     /// Returns the events that concern the watched messages, in time order.
-    pub fn pick(&mut self, asked: &Asked, seen: Vec<SeenAt>) -> Vec<SeenAt> {
+    pub fn select(&mut self, request: &WatchRequest, seen: Vec<NodeEvent>) -> Vec<NodeEvent> {
         // Events from different nodes arrive in any order, so collect the matching sequence numbers
         // first.
         for (_, event) in &seen {
-            if !self.is_meant(asked, event) {
+            if !self.matches(request, event) {
                 continue;
             }
             self.places.extend(event.what.place());
-            if matches!(event.what, What::Published { .. }) {
+            if matches!(event.what, EventKind::Published { .. }) {
                 self.published.insert(event.ids.clone());
             }
         }
-        let mut picked: Vec<SeenAt> = seen
+        let mut picked: Vec<NodeEvent> = seen
             .into_iter()
             .filter(|(_, event)| match &event.what {
-                What::Gone { .. } | What::CameBack { .. } | What::QueueDeleted { .. } => {
-                    self.known(&event.what).next().is_some()
-                }
-                What::Refused { .. } => self.published.contains(&event.ids),
-                _ => self.is_meant(asked, event),
+                EventKind::Gone { .. }
+                | EventKind::CameBack { .. }
+                | EventKind::QueueDeleted { .. } => self.known(&event.what).next().is_some(),
+                EventKind::Refused { .. } => self.published.contains(&event.ids),
+                _ => self.matches(request, event),
             })
             .collect();
         // Within one millisecond, publishes come first. Other events keep their node's order.
@@ -126,33 +126,33 @@ impl Way {
                 b.number,
             ))
         });
-        picked.retain(|(_, event)| self.is_news(&event.what));
+        picked.retain(|(_, event)| self.is_new(&event.what));
         picked
     }
 
     /// The matching messages that an event covers.
-    fn known(&self, what: &What) -> impl Iterator<Item = &(QueueId, Seq)> + use<'_> {
+    fn known(&self, what: &EventKind) -> impl Iterator<Item = &(QueueId, Seq)> + use<'_> {
         let places = what.places().map(|places| self.places.range(places));
         places.into_iter().flatten()
     }
 
     /// Whether to report an event. Every node records a queue's deletion, so it is reported only if
     /// it removes a message that had not left yet.
-    fn is_news(&mut self, what: &What) -> bool {
-        let is_deleted = matches!(what, What::QueueDeleted { .. });
-        if !is_deleted && !matches!(what, What::Gone { .. }) {
+    fn is_new(&mut self, what: &EventKind) -> bool {
+        let is_deleted = matches!(what, EventKind::QueueDeleted { .. });
+        if !is_deleted && !matches!(what, EventKind::Gone { .. }) {
             return true;
         }
-        let mut news = !is_deleted;
+        let mut is_new = !is_deleted;
         let places: Vec<_> = self.known(what).copied().collect();
         for place in places {
-            news |= self.left.insert(place);
+            is_new |= self.left.insert(place);
         }
-        news
+        is_new
     }
 
     /// Formats an event for display, as (kind, details).
-    pub fn describe(&self, what: &What) -> (&'static str, String) {
+    pub fn describe(&self, what: &EventKind) -> (&'static str, String) {
         let by = |client: &Client| {
             format!(
                 "{} ({}), user {}",
@@ -165,7 +165,7 @@ impl Way {
             None => String::new(),
         };
         match what {
-            What::Published {
+            EventKind::Published {
                 client,
                 exchange,
                 routing_keys,
@@ -191,7 +191,7 @@ impl Way {
                 );
                 ("published", text)
             }
-            What::Logged {
+            EventKind::Logged {
                 group,
                 index,
                 queue,
@@ -200,14 +200,14 @@ impl Way {
                 "logged",
                 format!("{} in group {group}{}", at(queue, seq), entry(index)),
             ),
-            What::Refused { group, index } => (
+            EventKind::Refused { group, index } => (
                 "refused",
                 format!("a queue of group {group} is full{}", entry(index)),
             ),
-            What::QueueDeleted { queue } => {
+            EventKind::QueueDeleted { queue } => {
                 ("gone", format!("{}: queue deleted", self.queue(*queue)))
             }
-            What::Delivered {
+            EventKind::Delivered {
                 client,
                 consumer_tag,
                 queue,
@@ -227,7 +227,7 @@ impl Way {
                 };
                 ("delivered", format!("{} {to}{again}{done}", at(queue, seq)))
             }
-            What::Settled {
+            EventKind::Settled {
                 client,
                 how,
                 queue,
@@ -237,9 +237,9 @@ impl Way {
                     "returned" => format!("{} as {} closed", at(queue, seq), by(client)),
                     _ => format!("{} by {}", at(queue, seq), by(client)),
                 };
-                (word(how), text)
+                (settle_label(how), text)
             }
-            What::DeadLettered {
+            EventKind::DeadLettered {
                 why,
                 exchange,
                 queues,
@@ -256,7 +256,7 @@ impl Way {
                 );
                 ("dead-lettered", text)
             }
-            What::CameBack {
+            EventKind::CameBack {
                 queue,
                 seq,
                 times,
@@ -265,7 +265,7 @@ impl Way {
                 let text = format!("{}, {times} times by now{}", at(queue, seq), entry(index));
                 ("came back", text)
             }
-            What::Gone {
+            EventKind::Gone {
                 queue,
                 first,
                 count,
@@ -285,11 +285,11 @@ impl Way {
     }
 }
 
-fn is_later(what: &What) -> bool {
-    !matches!(what, What::Published { .. })
+fn is_later(what: &EventKind) -> bool {
+    !matches!(what, EventKind::Published { .. })
 }
 
-fn word(how: &str) -> &'static str {
+fn settle_label(how: &str) -> &'static str {
     match how {
         "acked" => "acked",
         "rejected" => "rejected",
@@ -297,3 +297,15 @@ fn word(how: &str) -> &'static str {
         _ => "returned",
     }
 }
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `Timeline`")]
+pub type Way = Timeline;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `NodeEvents`")]
+pub type Seen = NodeEvents;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `NodeEvent`")]
+pub type SeenAt = NodeEvent;

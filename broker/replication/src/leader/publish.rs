@@ -1,0 +1,126 @@
+//! A batch at the leader: admitting it into the next Raft entry, and reporting its commit.
+
+use leveret_queue::entry::Part;
+use leveret_queue::{Applied, EntryBuilder, PartOutcome};
+use rustc_hash::FxHashMap;
+
+use super::actions::Action;
+use super::refusals::ByBatch;
+use super::state::{Batch, LeaderState};
+use super::{BATCH_BYTES_MAX, LeaderEpoch, ReplicatedGroup};
+use crate::message::{FromLeader, SessionId};
+
+impl ReplicatedGroup {
+    /// Runs a session's next batch on the queue machine and adds it to the next Raft entry. A
+    /// duplicate is only reported as committed again.
+    pub(super) fn admit_batch(
+        &self,
+        leading: &mut LeaderState,
+        session: SessionId,
+        batch: Batch,
+        now_ms: u64,
+    ) {
+        let Batch {
+            number,
+            is_duplicate,
+            settles,
+            entry,
+        } = batch;
+        let Some(peer) = leading.peers.get_mut(&session) else {
+            return;
+        };
+        if number != peer.received + 1 {
+            // A reconnect lost an earlier batch. The session will reattach and resend.
+            return;
+        }
+        peer.received = number;
+        if is_duplicate {
+            let known = self.refusals.lock().of(session, number);
+            // Unknown if the batch predates this replica's checkpoint or snapshot. If any of its
+            // queues can refuse publishes, report all of them as refused.
+            let ops = known.unwrap_or_else(|| leading.may_refuse(&entry));
+            let refused = match ops.is_empty() {
+                true => Vec::new(),
+                false => vec![(number, ops)],
+            };
+            let (first, last) = (number, number);
+            let reply = FromLeader::Committed {
+                first,
+                last,
+                refused,
+            };
+            self.send(leading, session, reply);
+            return;
+        }
+        let mut builder = match entry.is_empty() {
+            true => EntryBuilder::default(),
+            false => match EntryBuilder::reopen(entry.into()) {
+                Ok(builder) => builder,
+                Err(error) => {
+                    tracing::error!(%error, ?session, "malformed entry of a session");
+                    return;
+                }
+            },
+        };
+        if let Some(ahead_ms) = self.host.ahead_ms(session) {
+            builder.dated_by(ahead_ms);
+        }
+        for settle in &settles {
+            leading.settle(session, settle, now_ms, &self.store);
+        }
+        if builder.ops() > 0
+            && let Some(peer) = leading.peers.get_mut(&session)
+        {
+            peer.published = number;
+        }
+        // The entry records which publishes were refused. The session is told when it is applied.
+        let effects = &mut leading.effects;
+        leading
+            .machine
+            .admit(&mut builder, now_ms, &*self.store, effects);
+        self.collect_effects(leading, now_ms);
+        match builder.ops() {
+            0 => leading.propose_soon(now_ms),
+            _ => leading.propose_now(),
+        }
+        let entry = builder.finish(None);
+        leading.batch.entry(session, number, &entry);
+        if leading.batch.len() >= BATCH_BYTES_MAX {
+            let action = leading.take_batch(&self.gauge);
+            self.actions.lock().push_back(action);
+        }
+    }
+
+    /// Tells each session which of its batches an entry committed, and which publishes were
+    /// refused.
+    pub(super) fn report_committed(
+        &self,
+        epoch: LeaderEpoch,
+        applied: &Applied,
+        mut refused: FxHashMap<SessionId, ByBatch>,
+    ) {
+        // An entry has few sessions, each with consecutive batches. Duplicates are left out: they
+        // have been reported, or will be when the session resends them.
+        let mut ranges: FxHashMap<SessionId, (u64, u64)> = FxHashMap::default();
+        for (part, outcome) in &applied.parts {
+            if let Part::Entry {
+                session, number, ..
+            } = part
+                && *number > 0
+                && *outcome == PartOutcome::Applied
+            {
+                ranges.entry(*session).or_insert((*number, *number)).1 = *number;
+            }
+        }
+        let reports = ranges.into_iter().map(|(session, (first, last))| {
+            let refused = refused.remove(&session).unwrap_or_default();
+            let reply = FromLeader::Committed {
+                first,
+                last,
+                refused,
+            };
+            Action::Send(epoch, session, reply)
+        });
+        self.actions.lock().extend(reports);
+    }
+}

@@ -1,0 +1,36 @@
+//! Read-only views of the group's queues, for the CLI and the management API.
+
+use leveret_queue::{GetResult, PEEK_BYTES_MAX, QueueId, QueueView, StoreError};
+
+use super::ReplicatedGroup;
+
+impl ReplicatedGroup {
+    /// Returns stats for all queues of the group, or nothing if this node does not lead.
+    pub fn views(&self) -> Vec<QueueView> {
+        let state = self.state.lock();
+        let machine = state.leading.as_ref().map(|leading| &leading.machine);
+        let queues = machine.into_iter().flat_map(|machine| machine.queues());
+        queues.map(|queue| queue.view()).collect()
+    }
+
+    /// Returns stats for one queue, if this node leads.
+    pub fn view(&self, queue: QueueId) -> Option<QueueView> {
+        let state = self.state.lock();
+        let machine = &state.leading.as_ref()?.machine;
+        machine.queue(queue).map(|queue| queue.view())
+    }
+
+    /// Reads up to `count` ready messages after the first `skip`, without removing them. Returns
+    /// `None` if this node does not lead or the queue is unknown.
+    pub fn peek(
+        &self,
+        queue: QueueId,
+        skip: u64,
+        count: usize,
+    ) -> Option<Result<Vec<GetResult>, StoreError>> {
+        let state = self.state.lock();
+        let machine = &state.leading.as_ref()?.machine;
+        let queue = machine.queue(queue)?;
+        Some(queue.peek(skip, count, PEEK_BYTES_MAX, &*self.store))
+    }
+}
