@@ -1,42 +1,44 @@
-//! Groups: logs over the node's journal that drive state machines.
+//! Groups: logs in the node's journal that drive state machines, standalone or replicated by Raft.
 //!
-//! A group is a log of entries and a state machine that applies them in order. All groups of a node share one journal,
-//! and so one fsync. This crate knows no AMQP: what an entry means is the business of the state machine.
+//! A group is a log of entries and a state machine that applies them in order. All groups of a node
+//! share one journal, and so one fsync. This crate knows no AMQP: the state machine defines what an
+//! entry means.
 //!
-//! - [`GroupLog`] appends the entries of one group; its owner holds the group's lock.
-//! - [`DurableWatch`] tells who waits for a place in the journal that it is durable.
-//! - [`LogStore`] opens the journal and the checkpoints and replays what follows them.
-//! - [`reclaim`] writes checkpoints, removes segments that nobody needs, and moves what still lives out of the others.
-//! - [`wire`] and [`peers`] connect the nodes of a cluster; [`identity`] and [`founding`] say who they are and how they become one;
-//!   [`address_book`] says where they were last; [`silence`] when one of them is given up.
+//! - [`log`] opens the journal and the checkpoints, appends for standalone groups, and reclaims
+//!   disk space.
+//! - [`raft`] replicates a group with openraft, using the journal as the Raft log.
+//! - [`wire`] and [`peers`] connect the nodes of a cluster; [`silence`] derives the timeouts of
+//!   failure detection.
+//! - [`identity`], [`boot`] and [`address_book`] persist a node's identity, its boot number and its
+//!   peers' addresses; [`founding`] bootstraps a cluster.
 //!
-//! A group of this release has one member, the node itself: an entry is committed once this node's journal has it
-//! (durably, where somebody waits for that).
+//! On a standalone node a group has no Raft: an entry is committed once the journal has it
+//! (durably, if a caller waits for that). In a cluster, the groups named by [`is_raft`] have a
+//! replica on every member, and an entry is committed once a majority has it.
 
 #![forbid(unsafe_code)]
 
 pub mod address_book;
 pub mod boot;
+mod compat;
 pub mod founding;
 pub mod fuzzing;
 pub mod grid;
-mod group_log;
 pub mod identity;
-mod log_store;
+pub mod log;
 pub mod name;
 pub mod peers;
 pub mod power;
 pub mod raft;
-pub mod reclaim;
 pub mod silence;
-mod watch;
 pub mod wire;
 
-pub use group_log::GroupLog;
-pub use log_store::{
-    LogStore, LogStoreConfig, Mode, OpenError, Recovered, RecoveredGroup, Replica, STAGED,
+#[doc(hidden)]
+pub use compat::*;
+pub use log::{
+    DurableWatch, GroupLog, LogStore, LogStoreConfig, Mode, Notify, OpenError, Recovered,
+    RecoveredGroup, Replica, STAGED,
 };
-pub use watch::{DurableWatch, Notify};
 
 /// A group's number. 0 is the metadata group.
 pub type GroupId = u32;

@@ -1,4 +1,4 @@
-//! The log of one group.
+//! The log of a group that is not replicated.
 
 use std::sync::Arc;
 
@@ -7,7 +7,8 @@ use leveret_storage::{AppendError, Journal, Location, RecordKind};
 
 use crate::GroupId;
 
-/// Appends the entries of one group. Owned by the group's state, under its lock: entries have the order of the appends.
+/// Appends the entries of one group to the journal. The group's state owns it, so appends happen
+/// under the group's lock and entries are ordered as they were appended.
 #[derive(Clone)]
 pub struct GroupLog {
     group: GroupId,
@@ -26,7 +27,7 @@ impl std::fmt::Debug for GroupLog {
 }
 
 impl GroupLog {
-    /// The log of `group`; its next entry gets `next_index` (at least 1).
+    /// Creates the log of `group`. Its next entry gets `next_index`, or 1 if that is 0.
     pub fn new(group: GroupId, next_index: u64, journal: Arc<Journal>) -> Self {
         GroupLog {
             group,
@@ -40,18 +41,20 @@ impl GroupLog {
         self.next_index
     }
 
-    /// The journal that it writes to.
+    /// The journal that this log writes to.
     pub fn journal(&self) -> &Arc<Journal> {
         &self.journal
     }
 
-    /// Takes the next index, for an entry that is appended as part of a unit ([`Journal::append_unit`]).
+    /// Reserves the next index for an entry that the caller appends as part of an atomic unit
+    /// ([`Journal::append_unit`]).
     pub fn take_index(&mut self) -> u64 {
         self.next_index += 1;
         self.next_index - 1
     }
 
-    /// Appends one entry. `sync`: somebody waits for it to be durable; otherwise it is by the journal's sync interval.
+    /// Appends one entry. Set `sync` if a caller waits for it to become durable; otherwise it
+    /// becomes durable within the journal's sync interval.
     ///
     /// # Errors
     /// The journal is poisoned or closed, or the entry is too large.

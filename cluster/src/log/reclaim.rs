@@ -1,11 +1,15 @@
-//! Checkpoints, and what they make possible: segments that go, messages that move.
+//! Checkpointing, segment removal and compaction for a standalone node.
 //!
-//! One round, by one thread: every group gives a snapshot of its state (under its lock, so at one place of the journal);
-//! once that place is durable the snapshots are written as checkpoints; then a segment that lies before all of them and in which no
-//! snapshot has a live message is removed. Of what stays, segments that are mostly dead are emptied: their live messages are appended
-//! again at the head, and the segments go in the next round, when a checkpoint knows the new places.
+//! One thread runs a [`round`]:
 //!
-//! A group whose checkpoint is missing (its first round failed) holds everything: nothing is removed then.
+//! 1. Each group takes a snapshot under its lock, so the snapshot matches one journal location.
+//! 2. Once that location is durable, the snapshot is written as the group's checkpoint.
+//! 3. A segment that precedes all checkpoints and holds no live message is removed.
+//! 4. The live messages of sparse segments are appended again at the journal's head. The next round
+//!    removes those segments, once a checkpoint records the new locations.
+//!
+//! A group without a checkpoint (its first round failed) needs the whole journal, so nothing is
+//! removed then.
 
 use std::collections::BTreeMap;
 
@@ -14,25 +18,25 @@ use leveret_storage::{AppendError, Journal, JournalError, Location, ReadError};
 
 use crate::{GroupId, LogStore};
 
-/// What lives in one segment.
+/// The live messages in one segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Live {
-    /// Messages.
+    /// Number of messages.
     pub messages: u64,
-    /// About how many bytes they take there.
+    /// Approximate bytes that they occupy in the segment.
     pub bytes: u64,
 }
 
-/// A group's state at one place of the journal.
+/// A group's state at one journal location.
 #[derive(Debug)]
 pub struct Snapshot {
-    /// The state machine's bytes.
+    /// The serialized state machine.
     pub state: Vec<u8>,
-    /// Everything of the group below is in it.
+    /// The snapshot includes every entry of the group below this location.
     pub covers: Location,
     /// Index of the group's next entry.
     pub next_index: u64,
-    /// What it needs of which segment.
+    /// The group's live messages, by segment id.
     pub live: BTreeMap<u32, Live>,
 }
 
@@ -45,33 +49,34 @@ pub enum ReclaimError {
     /// A segment could not be removed.
     #[error(transparent)]
     Journal(#[from] JournalError),
-    /// The journal takes nothing more.
+    /// The journal refused an append.
     #[error(transparent)]
     Append(#[from] AppendError),
-    /// A message that is to be moved cannot be read.
+    /// A message could not be read for relocation.
     #[error(transparent)]
     Read(#[from] ReadError),
 }
 
-/// A group that takes part.
+/// A group that takes part in a reclaim [`round`].
 pub trait Reclaim: Send + Sync {
-    /// Its number.
+    /// The group's id.
     fn group(&self) -> GroupId;
 
-    /// Its state now.
+    /// Takes a snapshot of the group's current state.
     fn snapshot(&self) -> Snapshot;
 
-    /// Appends what lives in these segments again, at most about `bytes_max` bytes. Answers how many bytes it wrote.
+    /// Appends the group's live messages in `segments` to the journal again, up to about
+    /// `bytes_max` bytes. Returns the bytes written.
     ///
     /// # Errors
     /// A segment cannot be read, or the journal is poisoned.
     fn relocate(&self, segments: &[u32], bytes_max: u64) -> Result<u64, ReclaimError>;
 }
 
-/// Writes a group's checkpoint, of its state now; durable when this returns.
+/// Checkpoints the group's current state. The checkpoint is durable when this returns.
 fn checkpoint(store: &LogStore, group: &dyn Reclaim) -> Result<Snapshot, ReclaimError> {
     let snapshot = group.snapshot();
-    // A checkpoint must not know of entries that a power cut could still take away.
+    // A checkpoint must not include entries that a power cut could still lose.
     store.journal().wait_durable(snapshot.covers)?;
     store.write_checkpoint(
         group.group(),
@@ -82,7 +87,7 @@ fn checkpoint(store: &LogStore, group: &dyn Reclaim) -> Result<Snapshot, Reclaim
     Ok(snapshot)
 }
 
-/// What a round did.
+/// The outcome of a [`round`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Round {
     /// Bytes of the checkpoints written.
@@ -93,13 +98,15 @@ pub struct Round {
     pub relocated_bytes: u64,
 }
 
-/// A segment is emptied when less than this share of it lives: one in two.
+/// A segment is compacted when less than 1/`LIVE_SHARE` of its used bytes are live.
 pub const LIVE_SHARE: u64 = 2;
-/// Bytes of messages that one round moves, about.
+/// Approximate limit on the message bytes that one round relocates.
 pub const RELOCATE_BYTES_MAX: u64 = 64 << 20;
 
-/// Which of the segments that are mostly dead a round empties, given what lives in each: all, unless the disk has hardly room for what moves. Then it is the
-/// one with the least, if that fits: the next round has its file.
+/// Chooses the segments to compact from `sparse`, a list of (segment id, live bytes).
+///
+/// Normally that is all of them. When the disk is nearly full it is only the segment with the
+/// fewest live bytes, and only if they fit; the next round can then reuse its file.
 pub fn to_empty(journal: &Journal, sparse: &[(u32, u64)]) -> Vec<u32> {
     let has_space = journal
         .space()
@@ -112,10 +119,10 @@ pub fn to_empty(journal: &Journal, sparse: &[(u32, u64)]) -> Vec<u32> {
     fits.map(|(segment, _)| *segment).into_iter().collect()
 }
 
-/// One round over all groups of a node.
+/// Runs one round over all groups of a node.
 ///
 /// # Errors
-/// The system's; what was done so far stays, and the next round begins anew.
+/// An I/O error ends the round. Completed steps remain valid, and the next round starts over.
 pub fn round(
     store: &LogStore,
     groups: &[&dyn Reclaim],
@@ -125,17 +132,18 @@ pub fn round(
     let mut covered = Location::NONE;
     let mut live: BTreeMap<u32, Live> = BTreeMap::new();
     let mut by_group: Vec<(usize, BTreeMap<u32, Live>)> = Vec::new();
-    // Metadata last: where its checkpoint is, start-up takes every group's to be (see `LogStore::open`).
+    // The metadata group goes last: `LogStore::open` takes its checkpoint as proof that every group
+    // has one.
     let mut order: Vec<_> = groups.iter().enumerate().collect();
     order.sort_by_key(|(_, group)| std::cmp::Reverse(group.group()));
     for (at, group) in order {
         let written = checkpoint(store, *group)?;
         round.checkpoint_bytes += written.state.len() as u64;
         covered = covered.min(written.covers);
-        for (segment, of_group) in &written.live {
+        for (segment, group_live) in &written.live {
             let sum = live.entry(*segment).or_default();
-            sum.messages += of_group.messages;
-            sum.bytes += of_group.bytes;
+            sum.messages += group_live.messages;
+            sum.bytes += group_live.bytes;
         }
         by_group.push((at, written.live));
     }
@@ -150,21 +158,21 @@ pub fn round(
                 store.journal().remove_segment(segment.id)?;
                 round.removed += 1;
             }
-            Some(some) if some.bytes * LIVE_SHARE < segment.bytes_used => {
-                sparse.push((segment.id, some.bytes));
+            Some(live) if live.bytes * LIVE_SHARE < segment.bytes_used => {
+                sparse.push((segment.id, live.bytes));
             }
             Some(_) => {}
         }
     }
     let sparse = to_empty(store.journal(), &sparse);
-    for (at, of_group) in by_group {
+    for (at, group_live) in by_group {
         let Some(group) = groups.get(at) else {
             continue;
         };
         let segments: Vec<u32> = sparse
             .iter()
             .copied()
-            .filter(|s| of_group.contains_key(s))
+            .filter(|s| group_live.contains_key(s))
             .collect();
         if segments.is_empty() || round.relocated_bytes >= relocate_bytes_max {
             continue;

@@ -1,4 +1,4 @@
-//! Opening a node's journal, its checkpoints and its pager.
+//! Opens a node's journal, checkpoints and pager, and recovers the groups from them.
 
 use std::collections::HashMap;
 use std::io;
@@ -20,10 +20,10 @@ use crate::raft::log_index::LogIndex;
 use crate::raft::types::{LogId, MemberId};
 use crate::{DurableWatch, GroupId, GroupLog, is_raft};
 
-/// Where a node keeps its data, and how.
+/// Location and settings of a node's storage.
 #[derive(Debug, Clone)]
 pub struct LogStoreConfig {
-    /// The data directory; `journal`, `paging` and `checkpoints` are made in it.
+    /// The data directory; `journal`, `paging` and `checkpoints` are created in it.
     pub dir: PathBuf,
     /// Size of a segment in bytes, a multiple of 4096.
     pub segment_size_bytes: u32,
@@ -31,22 +31,22 @@ pub struct LogStoreConfig {
     pub sync_interval_ms: u64,
 }
 
-/// What the state machines of a node are given at start-up.
+/// Receives the recovered state of a node's groups at start-up.
 pub trait Replica {
-    /// The state of a group as its checkpoint has it. Called for all groups before any entry is replayed.
+    /// Restores a group from its checkpoint. Called for all groups before any entry is replayed.
     ///
     /// # Errors
-    /// The state cannot be understood.
+    /// The state cannot be decoded.
     fn restore(&mut self, group: GroupId, state: &[u8]) -> Result<(), ReplayError>;
 
-    /// An entry that no checkpoint covers; in the order of the journal.
+    /// Applies an entry that no checkpoint covers. Entries arrive in journal order.
     ///
     /// # Errors
-    /// The entry cannot be understood.
+    /// The entry cannot be decoded.
     fn replay(&mut self, group: GroupId, record: Record) -> Result<(), ReplayError>;
 }
 
-/// What start-up found.
+/// The result of recovery.
 #[derive(Debug)]
 pub struct Recovered {
     /// The journal's report.
@@ -57,79 +57,84 @@ pub struct Recovered {
 }
 
 impl Recovered {
-    /// Whether anything of a Raft group was found.
+    /// Whether recovery found a record or checkpoint of this Raft group.
     pub fn has_raft(&self, group: GroupId) -> bool {
         self.raft.contains_key(&group)
     }
 
-    /// Whose log of a Raft group was found.
+    /// The member id under which the recovered log of a Raft group was written.
     pub fn raft_member(&self, group: GroupId) -> Option<MemberId> {
         self.raft.get(&group).and_then(|found| found.index.member())
     }
 
-    /// The logs of all Raft groups, by the group.
+    /// The recovered log of each Raft group.
     pub(crate) fn raft_logs(&mut self) -> impl Iterator<Item = (GroupId, &mut LogIndex)> {
         self.raft
             .iter_mut()
             .map(|(group, found)| (*group, &mut found.index))
     }
 
-    /// What was found of a Raft group, to start it with; nothing of a group that is new here.
+    /// Takes the recovered state for starting a Raft group. It is empty for a group that is new on
+    /// this node.
     pub fn take_raft(&mut self, group: GroupId) -> RecoveredGroup {
         self.raft.remove(&group).unwrap_or_default()
     }
 }
 
-/// What start-up found of a Raft group.
+/// The recovered state of one Raft group.
 #[derive(Clone, Debug, Default)]
 pub struct RecoveredGroup {
-    /// Its log and its vote.
+    /// The group's log index and vote.
     pub index: LogIndex,
-    /// Its last checkpoint: the group's part, and the state machine's.
+    /// The last checkpoint: the Raft header and the serialized state machine.
     pub checkpoint: Option<(Head, Bytes)>,
-    /// Where replay begins because of it.
+    /// The journal location at which replay starts after that checkpoint.
     pub replay_from: Location,
-    /// Records from there on that are [`STAGED`].
+    /// Locations of the [`STAGED`] records at or after `replay_from`.
     pub staged: Vec<Location>,
 }
 
-/// The index of a [`RecordKind::Relocated`] record whose messages came with a snapshot. Those that a mirror moved itself have 0.
+/// The index of a [`RecordKind::Relocated`] record whose messages arrived with a Raft snapshot.
+/// Records that a replica relocated itself have index 0.
 pub const STAGED: u64 = 1;
 
 /// How a store is opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Mode {
-    /// The metadata group and the mirrored groups are Raft groups ([`is_raft`]); otherwise no group is.
+    /// If set, the metadata group and the replicated queue groups are Raft groups ([`is_raft`]);
+    /// otherwise no group is.
     pub clustered: bool,
-    /// The journals have no threads and no clock: [`LogStore::step`] does their work. For simulation.
+    /// For simulation: the journals have no threads and no clock, and [`LogStore::step`] does their
+    /// work.
     pub manual: bool,
 }
 
 /// Why the store cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The journal or the pager.
+    /// The journal or the pager cannot be opened.
     #[error(transparent)]
     Journal(#[from] JournalError),
-    /// A checkpoint's state was refused.
+    /// A state machine rejected its checkpoint.
     #[error("checkpoint of group {group}: {source}")]
     Restore {
         /// The group.
         group: GroupId,
-        /// Why.
+        /// The state machine's error.
         source: ReplayError,
     },
-    /// A checkpoint's file.
+    /// A checkpoint file cannot be read.
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
-    /// Files of two nodes, or of two lives of one, were mixed.
+    /// A checkpoint and the journal come from different data directories.
     #[error("the checkpoint of group {0} belongs to another journal than the one beside it")]
     OtherJournal(GroupId),
 }
 
 /// The open store of a node.
 pub struct LogStore {
-    /// Of the checkpoints. The first to go: who waits for the journal's has this one by then.
+    /// Lock on the checkpoint directory. Declared first so that it is released before the journal's
+    /// lock: a process that can take that one can take this one too.
     _lock: Box<dyn DirLock>,
     journal: Arc<Journal>,
     pager: Arc<Journal>,
@@ -138,8 +143,8 @@ pub struct LogStore {
     disk: Arc<dyn Disk>,
     checkpoints: PathBuf,
     mode: Mode,
-    /// Whether [`LogStore::finish_round`] has been called, ever.
-    round: AtomicBool,
+    /// Whether [`LogStore::finish_round`] has ever completed on this data directory.
+    round_finished: AtomicBool,
 }
 
 impl std::fmt::Debug for LogStore {
@@ -149,12 +154,14 @@ impl std::fmt::Debug for LogStore {
 }
 
 impl LogStore {
-    /// Opens the store, restores every group's checkpoint and replays what follows.
+    /// Opens the store of a standalone node, restores every group's checkpoint and replays the
+    /// entries after it.
     ///
-    /// `failed` is called once, on the journal's writer thread, when the journal is poisoned: the node must stop.
+    /// `failed` is called once, on the journal's writer thread, when the journal is poisoned. The
+    /// node must then stop.
     ///
     /// # Errors
-    /// See [`OpenError`]; nothing was changed on disk if the journal is damaged.
+    /// See [`OpenError`]. If the journal is damaged, nothing on disk was changed.
     pub fn open(
         config: &LogStoreConfig,
         disk: Arc<dyn Disk>,
@@ -164,8 +171,8 @@ impl LogStore {
         LogStore::open_as(config, Mode::default(), disk, replica, failed)
     }
 
-    /// Like [`LogStore::open`], of a node that may be one of several. The records and checkpoints of Raft groups are not given to
-    /// `replica`, but for [`RecordKind::Relocated`]: [`Recovered::take_raft`] has them.
+    /// Like [`LogStore::open`], in the given mode. Of a Raft group, `replica` receives only
+    /// [`RecordKind::Relocated`] records; [`Recovered::take_raft`] returns its log and checkpoint.
     ///
     /// # Errors
     /// As [`LogStore::open`].
@@ -178,34 +185,36 @@ impl LogStore {
     ) -> Result<(LogStore, Recovered), OpenError> {
         let checkpoints = config.dir.join("checkpoints");
         let raft_group = |group| mode.clustered && is_raft(group);
-        // The journal's lock comes too late: whoever is about to let it go may still replace the checkpoints, and remove what these need.
-        let lock = take(&checkpoints, &disk)?;
+        // Lock before reading the checkpoints. The journal's lock is taken too late for that: a
+        // process that is shutting down could still replace them and remove the segments they need.
+        let lock = lock_dir(&checkpoints, &disk)?;
         let mut raft = HashMap::new();
         let (restored, round) = restore(&checkpoints, &disk, &raft_group, replica, &mut raft)?;
         let mut next_index: HashMap<GroupId, u64> =
             restored.iter().map(|c| (c.group, c.index + 1)).collect();
         let covers: HashMap<GroupId, Location> =
             restored.iter().map(|c| (c.group, c.location)).collect();
-        // A group without a checkpoint needs everything. Every group has one after the first round: metadata's is the last that a
-        // round writes where it is not a Raft group, and a Raft group writes one before it begins.
-        let all_have_one = match mode.clustered {
+        // A group without a checkpoint needs the whole journal. Every group has one after the first
+        // round. A standalone node writes the metadata checkpoint last in a round; a cluster node
+        // writes a marker, and a Raft group writes a checkpoint before it starts.
+        let all_checkpointed = match mode.clustered {
             true => round,
             false => covers.contains_key(&crate::METADATA_GROUP),
         };
-        let from = if all_have_one {
+        let from = if all_checkpointed {
             covers.values().copied().min().unwrap_or(Location::ZERO)
         } else {
             Location::ZERO
         };
         let watch = Arc::new(DurableWatch::default());
         let flushes = Arc::new(FlushQueue::default());
-        let (told, flushed) = (Arc::clone(&watch), Arc::clone(&flushes));
+        let (waiters, flushed) = (Arc::clone(&watch), Arc::clone(&flushes));
         let events = Box::new(move |progress: leveret_storage::Progress| {
-            told.advance(progress.durable);
+            waiters.advance(progress.durable);
             flushed.advance(progress.written, progress.durable);
             if let Some(failure) = &progress.failed {
                 failed(failure);
-                told.abandon();
+                waiters.abandon();
                 flushed.fail(failure);
             }
         });
@@ -243,7 +252,7 @@ impl LogStore {
             }
             let next = next_index.entry(group).or_insert(1);
             *next = (*next).max(record.header.index + 1);
-            // A transaction's records come whole or not at all: the journal sees to that.
+            // The journal replays a transaction's records completely or not at all.
             if record.location < covered {
                 return Ok(());
             }
@@ -257,7 +266,8 @@ impl LogStore {
         if let Some(other) = restored.iter().find(|c| c.journal != journal.uuid()) {
             return Err(OpenError::OtherJournal(other.group));
         }
-        // What was read at start is on disk; the first event comes with the first write.
+        // Recovered records are already on disk, but the first progress event only follows the
+        // first write.
         flushes.advance(journal.written(), journal.durable());
         let pager_config = JournalConfig {
             segment_size_bytes: config.segment_size_bytes,
@@ -280,7 +290,7 @@ impl LogStore {
             disk,
             checkpoints,
             mode,
-            round: AtomicBool::new(round),
+            round_finished: AtomicBool::new(round),
         };
         let recovered = Recovered {
             report,
@@ -290,23 +300,24 @@ impl LogStore {
         Ok((store, recovered))
     }
 
-    /// How it was opened.
+    /// The mode in which the store was opened.
     pub fn mode(&self) -> Mode {
         self.mode
     }
 
-    /// One cycle of the journals' writers in a store of [`Mode::manual`]: writes and syncs what is waited for, everything if `force`.
-    /// Whether there was anything to do.
+    /// Runs one cycle of the journal's and the pager's writer, in a store with [`Mode::manual`].
+    /// Writes and syncs the records that have a waiter, or all records if `force` is set. Returns
+    /// whether there was any work.
     pub fn step(&self, force: bool) -> bool {
         self.journal.step(force) | self.pager.step(force)
     }
 
-    /// As [`LogStore::step`], up to where the sync would be.
+    /// Like [`LogStore::step`], but stops before the sync.
     pub fn write_step(&self, force: bool) -> bool {
         self.journal.write_step(force) | self.pager.write_step(force)
     }
 
-    /// The log of a group, to be owned by the group.
+    /// Creates the log of a group that is not replicated. The group must own it.
     pub fn group_log(&self, group: GroupId, recovered: &Recovered) -> GroupLog {
         let next = recovered.next_index.get(&group).copied().unwrap_or(1);
         GroupLog::new(group, next, Arc::clone(&self.journal))
@@ -322,21 +333,22 @@ impl LogStore {
         &self.pager
     }
 
-    /// Who waits for durability.
+    /// The waiters for durable journal locations.
     pub fn watch(&self) -> &Arc<DurableWatch> {
         &self.watch
     }
 
-    /// Who waits for the journal's writer, in order.
+    /// The ordered queue of Raft flush callbacks that wait for the journal's writer.
     pub fn flushes(&self) -> &Arc<FlushQueue> {
         &self.flushes
     }
 
-    /// Writes a Raft group's checkpoint: `data` is a [`Head`] and the state as of `applied`, and replay goes on at `replay_from`.
-    /// All of the journal that they know of must be durable. Blocks for two fsyncs.
+    /// Writes a Raft group's checkpoint. `data` is a [`Head`] followed by the state as of
+    /// `applied`; replay resumes at `replay_from`. Every record that `data` reflects must be
+    /// durable. Blocks for two fsyncs.
     ///
     /// # Errors
-    /// The system's; the earlier checkpoint stays.
+    /// An I/O error; the previous checkpoint remains.
     pub fn write_raft_checkpoint(
         &self,
         group: GroupId,
@@ -355,12 +367,13 @@ impl LogStore {
         checkpoint::write(&*self.disk, &self.checkpoints, &name, &covers, data)
     }
 
-    /// Says for good that every group has a checkpoint, so that replay need not begin with the journal. Cheap after the first time.
+    /// Records durably that every group has a checkpoint, so replay need not start at the beginning
+    /// of the journal. Only the first call on a cluster node writes anything.
     ///
     /// # Errors
-    /// The system's.
+    /// An I/O error.
     pub fn finish_round(&self) -> Result<(), CheckpointError> {
-        if !self.mode.clustered || self.round.load(Ordering::Relaxed) {
+        if !self.mode.clustered || self.round_finished.load(Ordering::Relaxed) {
             return Ok(());
         }
         let covers = Covers {
@@ -371,15 +384,16 @@ impl LogStore {
             term: 0,
         };
         checkpoint::write(&*self.disk, &self.checkpoints, ROUND_NAME, &covers, &[])?;
-        self.round.store(true, Ordering::Relaxed);
+        self.round_finished.store(true, Ordering::Relaxed);
         Ok(())
     }
 
-    /// Writes a group's checkpoint: everything below `covers` is in `state`, `next_index` is the index of the entry after it. What is
-    /// covered must be durable.
+    /// Writes the checkpoint of a group that is not replicated. `state` reflects every entry below
+    /// `covers`, and those entries must be durable. `next_index` is the index of the following
+    /// entry.
     ///
     /// # Errors
-    /// The system's; the earlier checkpoint stays.
+    /// An I/O error; the previous checkpoint remains.
     pub fn write_checkpoint(
         &self,
         group: GroupId,
@@ -403,22 +417,22 @@ impl LogStore {
         )
     }
 
-    /// Writes and syncs what is pending, and ends the journal's threads.
+    /// Writes and syncs pending records, and stops the journal's threads.
     pub fn close(&self) {
         self.journal.close();
         self.pager.close();
     }
 }
 
-/// Name of the checkpoint that says that every group has one.
+/// Name of the marker checkpoint that [`LogStore::finish_round`] writes.
 const ROUND_NAME: &str = "round";
 
 fn checkpoint_name(group: GroupId) -> String {
     format!("group-{group}")
 }
 
-/// Makes the folder of the checkpoints, and takes it for this process.
-fn take(dir: &Path, disk: &Arc<dyn Disk>) -> Result<Box<dyn DirLock>, JournalError> {
+/// Creates the checkpoint directory and locks it for this process.
+fn lock_dir(dir: &Path, disk: &Arc<dyn Disk>) -> Result<Box<dyn DirLock>, JournalError> {
     let locked = disk.create_dir_all(dir).and_then(|()| disk.lock(dir));
     locked.map_err(|source| match source.kind() {
         io::ErrorKind::WouldBlock => JournalError::InUse {
@@ -432,7 +446,8 @@ fn take(dir: &Path, disk: &Arc<dyn Disk>) -> Result<Box<dyn DirLock>, JournalErr
     })
 }
 
-/// Restores every checkpoint there is; metadata first, as the queues of the other groups are in it. And whether there has been a round.
+/// Restores all checkpoints, the metadata group's first because it defines the other groups'
+/// queues. Also returns whether the marker of a finished round exists.
 fn restore(
     dir: &Path,
     disk: &Arc<dyn Disk>,
@@ -440,7 +455,8 @@ fn restore(
     replica: &mut dyn Replica,
     raft: &mut HashMap<GroupId, RecoveredGroup>,
 ) -> Result<(Vec<Covers>, bool), OpenError> {
-    // A process that was killed may have left one that is not durable yet, and the journal is purged by what is found here.
+    // A killed process may have left a checkpoint whose name is not durable yet. Segments are
+    // removed on the strength of these checkpoints, so sync the directory first.
     disk.sync_dir(dir).map_err(|source| JournalError::Io {
         action: "sync",
         path: dir.to_path_buf(),

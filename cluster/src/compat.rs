@@ -1,0 +1,3 @@
+//! Paths of release 0.1.0 whose items now live elsewhere.
+
+pub use crate::log::reclaim;
