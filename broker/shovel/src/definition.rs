@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use leveret_client::amqp::uri::Uri;
+use leveret_client::amqp::{Closed, Content, Delivery, short};
 use leveret_protocol::method::BasicPublish;
 use leveret_protocol::properties::{PropertiesEdit, PropertiesRef, Property};
 use leveret_protocol::{FieldTable, FieldValue, ShortStr};
 use leveret_topology::arguments_from_json;
 use serde_json::{Map, Value};
 
-use crate::client::{Closed, Content, Delivery, short};
-use crate::uri::Uri;
 use crate::validate::{PROPERTIES, validate};
 
 /// Messages that are on their way at once if the parameter does not say.

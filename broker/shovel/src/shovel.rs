@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
+use leveret_client::amqp::uri::{Mechanism, Uri, VHOST};
+use leveret_client::amqp::{Client, Closed, Delivery, Login, short};
 use leveret_protocol::method::{QueueBind, QueueDeclare};
 use leveret_protocol::{FieldTable, Method, ReplyCode};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::io::DuplexStream;
 
-use crate::client::{Client, Closed, Delivery, Login, short};
 use crate::definition::{AckMode, Definition, DeleteAfter, Forward, Queue, Source, Target, Way};
 use crate::transfer::{Failure, Plan, Watch, transfer};
-use crate::uri::{Mechanism, Uri, VHOST};
 
 /// The broker that shovels run in.
 pub trait Host: Send + Sync + 'static {

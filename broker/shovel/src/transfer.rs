@@ -9,11 +9,11 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use leveret_client::amqp::{BACKLOG_BYTES, Client, Closed, Delivery, Event, short};
 use leveret_protocol::method::{BasicAck, BasicConsume, BasicNack, BasicQos, ConfirmSelect};
 use leveret_protocol::{FieldTable, Method};
 use tokio::time::{Instant, sleep_until};
 
-use crate::client::{BACKLOG_BYTES, Client, Closed, Delivery, Event, short};
 use crate::definition::{AckMode, Forward};
 
 /// Messages that the destination has not confirmed, at most.
@@ -365,7 +365,7 @@ mod tests {
     use tokio::io::AsyncReadExt;
 
     use super::*;
-    use crate::client::Content;
+    use leveret_client::amqp::Content;
 
     fn on_the_way(count: u64) -> OnTheWay {
         OnTheWay {

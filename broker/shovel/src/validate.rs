@@ -2,10 +2,9 @@
 
 use std::fmt::Write;
 
+use leveret_client::amqp::uri::{Uri, VHOST};
 use leveret_protocol::properties::Property;
 use serde_json::{Map, Value};
-
-use crate::uri::{Uri, VHOST};
 
 /// Whether the user who sets the parameter may enter a virtual host of this broker: the text that refuses it. A URI without a host is
 /// served without a password, so this is all that protects a virtual host from its neighbours' shovels.

@@ -1,7 +1,8 @@
 //! `amqp+http://user:password@host:15672/vhost`: a broker, by its HTTP API.
 
+use leveret_client::amqp::uri::Uri;
+
 use super::http::quote;
-use crate::uri::Uri;
 
 /// The port of RabbitMQ's HTTP API.
 const HTTP_PORT: u16 = 15672;
@@ -21,15 +22,14 @@ impl Address {
     /// # Errors
     /// It is none. The text has no password.
     pub fn parse(text: &str) -> Result<Address, String> {
-        let (scheme, rest) = text
-            .split_once("://")
-            .ok_or("an address begins with amqp+http:// or amqp+https://")?;
-        let (amqp, port) = match scheme {
-            "amqp+http" => ("amqp", HTTP_PORT),
-            "amqp+https" => ("amqps", HTTPS_PORT),
-            _ => return Err("an address begins with amqp+http:// or amqp+https://".to_owned()),
+        let (amqp, port) = if let Some(rest) = text.strip_prefix("amqp+http://") {
+            (format!("amqp://{rest}"), HTTP_PORT)
+        } else if let Some(rest) = text.strip_prefix("amqp+https://") {
+            (format!("amqps://{rest}"), HTTPS_PORT)
+        } else {
+            return Err("an address begins with amqp+http:// or amqp+https://".to_owned());
         };
-        let mut uri = Uri::parse(&format!("{amqp}://{rest}"))?;
+        let mut uri = Uri::parse(&amqp)?;
         let host = uri.host.clone().ok_or("a host is missing")?;
         if !uri.port_named {
             uri.port = port;
@@ -51,10 +51,7 @@ impl Address {
 
     /// Host and port, for people and state files.
     pub fn place(&self) -> String {
-        match self.host.contains(':') {
-            true => format!("[{}]:{}", self.host, self.uri.port),
-            false => format!("{}:{}", self.host, self.uri.port),
-        }
+        leveret_client::uri::host_and_port(&self.host, self.uri.port)
     }
 
     /// The same of one virtual host, if one is given: its migration says nothing of users, nor of the definitions of others.
@@ -86,7 +83,7 @@ impl Address {
     }
 
     /// What TLS needs to know, if it is spoken.
-    pub fn tls(&self) -> Option<&crate::uri::TlsOptions> {
+    pub fn tls(&self) -> Option<&leveret_client::tls::TlsOptions> {
         self.uri.tls.as_ref()
     }
 }

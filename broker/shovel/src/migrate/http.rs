@@ -2,29 +2,21 @@
 
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
-use hyper::{Method, Request};
-use hyper_util::rt::TokioIo;
+use leveret_client::amqp::uri::Uri;
+use leveret_client::http::{Limits, Method, Response, Server};
+use leveret_client::tls::Connector;
 use serde_json::Value;
-use tokio::net::TcpStream;
-use tokio::time::timeout;
 
 use super::address::Address;
 use super::{count, text};
-use crate::client::Wire;
-use crate::tls;
-use crate::uri::Uri;
 
-/// Bytes of an answer at most.
-const ANSWER_BYTES_MAX: usize = 1 << 30;
-/// How long a request may take: definitions of many queues are imported one by one.
-const TIMEOUT: Duration = Duration::from_secs(1800);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+const LIMITS: Limits = Limits {
+    connect_timeout: Duration::from_secs(30),
+    // A broker imports the definitions of many queues one by one.
+    response_timeout: Duration::from_secs(1800),
+    body_bytes_max: 1 << 30,
+};
 
 /// The API of a broker.
 #[derive(Debug)]
@@ -73,9 +65,8 @@ impl Http {
 
     async fn send(&self, method: Method, path: &str, body: Bytes) -> Result<Bytes, String> {
         let place = self.address.place();
-        let answered = timeout(TIMEOUT, self.exchange(method, path, body)).await;
-        let answered = answered.unwrap_or_else(|_| Err("no answer in time".to_owned()));
-        let (status, body) = answered.map_err(|e| format!("{place}{path}: {e}"))?;
+        let response = self.exchange(method, path, body).await;
+        let Response { status, body } = response.map_err(|e| format!("{place}{path}: {e}"))?;
         if (200..300).contains(&status) {
             return Ok(body);
         }
@@ -88,54 +79,21 @@ impl Http {
         Err(format!("{place}{path}: status {status}: {}", reason.trim()))
     }
 
-    async fn exchange(
-        &self,
-        method: Method,
-        path: &str,
-        body: Bytes,
-    ) -> Result<(u16, Bytes), String> {
-        let host = self.address.host();
-        let connecting = TcpStream::connect((host, self.address.port()));
-        let stream = timeout(CONNECT_TIMEOUT, connecting).await;
-        let stream = stream
-            .map_err(|_| "no connection in time".to_owned())?
-            .map_err(|e| e.to_string())?;
-        let stream: Box<dyn Wire> = match self.address.tls() {
-            Some(options) => Box::new(tls::connect(stream, host, options).await?),
-            None => Box::new(stream),
-        };
-        let shaken = http1::handshake(TokioIo::new(stream)).await;
-        let (mut sender, connection) = shaken.map_err(|e| e.to_string())?;
+    async fn exchange(&self, method: Method, path: &str, body: Bytes) -> Result<Response, String> {
         let (user, password) = self.address.login();
-        let login = STANDARD.encode(format!("{user}:{password}"));
-        let request = Request::builder()
-            .method(method)
-            .uri(format!("/api{path}"))
-            .header(HOST, self.address.place())
-            .header(AUTHORIZATION, format!("Basic {login}"))
-            .header(CONTENT_TYPE, "application/json")
-            .body(Full::new(body))
-            .map_err(|e| e.to_string())?;
-        let answer = async {
-            let response = sender
-                .send_request(request)
-                .await
-                .map_err(|e| e.to_string())?;
-            let status = response.status().as_u16();
-            let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX);
-            let body = body.collect().await.map_err(|e| e.to_string())?;
-            Ok((status, body.to_bytes()))
-        };
-        tokio::pin!(answer, connection);
-        tokio::select! {
-            biased;
-            answered = &mut answer => answered,
-            // It ends once the answer is there, or before that with a reason.
-            ended = &mut connection => match ended {
-                Ok(()) => answer.await,
-                Err(error) => Err(error.to_string()),
+        let server = Server {
+            host: self.address.host().to_owned(),
+            port: self.address.port(),
+            tls: match self.address.tls() {
+                Some(options) => Some(Connector::load(options).await?),
+                None => None,
             },
-        }
+            user: user.to_owned(),
+            password: password.to_owned(),
+        };
+        let path = format!("/api{path}");
+        let response = server.send(method, &path, body, LIMITS).await;
+        response.map_err(|error| error.to_string())
     }
 
     /// Where the same node takes AMQP: with TLS if that is how the API is spoken to, and there is such a listener.

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use leveret_client::amqp::uri::Uri;
+use leveret_client::amqp::{Client, Closed, Delivery, Event, short};
 use leveret_protocol::method::{
     BasicAck, BasicGet, BasicPublish, ConfirmSelect, QueueDeclare, QueueDelete,
 };
@@ -16,10 +18,8 @@ use super::http::{Http, quote};
 use super::progress::Progress;
 use super::state::State;
 use super::{count, text};
-use crate::client::{Client, Closed, Delivery, Event, short};
 use crate::definition::{AckMode, Forward};
 use crate::transfer::{Failure, Plan, Watch, transfer};
-use crate::uri::Uri;
 
 /// Messages on their way at most: so many may come twice after a run that was ended.
 pub const WINDOW: u16 = 500;

@@ -1,8 +1,8 @@
-//! TLS towards other brokers: from file names to a stream.
+//! The client side of TLS: loads certificate files and runs the handshake.
 
 use std::fs::File;
-use std::io::Read;
-use std::path::Path;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -14,16 +14,36 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::uri::TlsOptions;
-
-/// Bytes of a PEM file.
+/// Largest PEM file in bytes.
 const FILE_BYTES_MAX: u64 = 4 << 20;
-/// Authorities of the system, for where none are named: Debian's, then others'.
-const SYSTEM_AUTHORITIES: &[&str] = &[
+/// Where operating systems keep their CA bundle: Debian's path first.
+const SYSTEM_CA_FILES: &[&str] = &[
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
     "/etc/ssl/cert.pem",
 ];
+
+/// The TLS parameters of a URI.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TlsOptions {
+    /// `cacertfile`: the CA certificates that the server's certificate is verified against.
+    pub ca_file: Option<PathBuf>,
+    /// `certfile`: the client certificate.
+    pub cert_file: Option<PathBuf>,
+    /// `keyfile`: the client certificate's private key.
+    pub key_file: Option<PathBuf>,
+    /// `verify`: `verify_peer` or `verify_none`. If it is absent, the server is verified when a
+    /// `cacertfile` is given. RabbitMQ does not verify in that case and so ignores the file.
+    pub verify: Option<bool>,
+    /// `server_name_indication`: the name to request and verify instead of the host. `disable`
+    /// turns SNI off.
+    pub server_name: Option<String>,
+}
+
+/// The operating system's bundle of CA certificates, if it has one.
+pub fn system_ca_file() -> Option<&'static Path> {
+    SYSTEM_CA_FILES.iter().map(Path::new).find(|p| p.exists())
+}
 
 fn read(path: &Path) -> Result<Vec<u8>, String> {
     let wrong = |why: String| format!("{}: {why}", path.display());
@@ -60,23 +80,20 @@ fn roots(options: &TlsOptions) -> Result<RootCertStore, String> {
             }
         }
         None => {
-            let there = SYSTEM_AUTHORITIES
-                .iter()
-                .map(Path::new)
-                .find(|p| p.exists());
-            let path = there.ok_or("no cacertfile is named, and the system has no authorities")?;
-            // One that cannot be used is none of ours to mend.
+            let path = system_ca_file()
+                .ok_or("no cacertfile is named, and the system has no authorities")?;
+            // A system bundle may contain certificates that rustls cannot use.
             roots.add_parsable_certificates(certificates(path)?);
         }
     }
     Ok(roots)
 }
 
-/// Takes any certificate, if whoever shows it has its key.
+/// Accepts any certificate, provided that the server proves that it has the private key.
 #[derive(Debug)]
-struct Anybody(Arc<CryptoProvider>);
+struct AcceptAnyCertificate(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -113,7 +130,7 @@ impl ServerCertVerifier for Anybody {
     }
 }
 
-/// Reads the files. Blocks for that long.
+/// Builds a client configuration. Blocks while it reads the files.
 fn config(options: &TlsOptions) -> Result<ClientConfig, String> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
@@ -123,11 +140,11 @@ fn config(options: &TlsOptions) -> Result<ClientConfig, String> {
         true => builder.with_root_certificates(roots(options)?),
         false => builder
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(Anybody(provider))),
+            .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate(provider))),
     };
     let mut config = match (&options.cert_file, &options.key_file) {
         (Some(cert), key) => {
-            // One file may have both.
+            // The certificate file may contain the key as well.
             let key_file = key.as_ref().unwrap_or(cert);
             // The parser's error could quote the file.
             let key = PrivateKeyDer::from_pem_slice(&read(key_file)?).map_err(|_| {
@@ -151,23 +168,78 @@ pub fn verifies(options: &TlsOptions) -> bool {
     options.verify.unwrap_or(options.ca_file.is_some())
 }
 
-/// Speaks TLS with a server on an open connection.
+/// A loaded TLS client configuration.
+#[derive(Debug, Clone)]
+pub struct Connector {
+    config: Arc<ClientConfig>,
+    /// The name to verify instead of the host.
+    server_name: Option<String>,
+}
+
+impl Connector {
+    /// Loads the files that `options` names, on a blocking thread of the current runtime.
+    ///
+    /// # Errors
+    /// A file is unreadable or unusable.
+    pub async fn load(options: &TlsOptions) -> Result<Connector, String> {
+        let server_name = options.server_name.clone().filter(|name| name != "disable");
+        let options = options.clone();
+        let config = tokio::task::spawn_blocking(move || config(&options)).await;
+        Ok(Connector {
+            config: Arc::new(config.map_err(|e| e.to_string())??),
+            server_name,
+        })
+    }
+
+    /// Verifies servers against the CA bundle at `path`, skipping certificates that rustls cannot
+    /// use. Blocks while it reads the file.
+    ///
+    /// # Errors
+    /// The file is unreadable or has no usable certificate.
+    pub fn trusting(path: &Path) -> Result<Connector, String> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(certificates(path)?);
+        if roots.is_empty() {
+            return Err(format!("{}: has no usable CA certificate", path.display()));
+        }
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let config = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(|e| e.to_string())?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        Ok(Connector {
+            config: Arc::new(config),
+            server_name: None,
+        })
+    }
+
+    pub(crate) async fn handshake(
+        &self,
+        stream: TcpStream,
+        host: &str,
+    ) -> io::Result<TlsStream<TcpStream>> {
+        let name = self.server_name.as_deref().unwrap_or(host).to_owned();
+        let name = ServerName::try_from(name)
+            .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
+        let connector = TlsConnector::from(Arc::clone(&self.config));
+        let stream = connector.connect(name, stream).await;
+        stream.map_err(|error| io::Error::new(error.kind(), format!("TLS: {error}")))
+    }
+}
+
+/// Loads the files that `options` names and runs the TLS handshake on an open connection.
 ///
 /// # Errors
-/// A file cannot be used, or the server is not who it should be.
+/// A file is unusable, or the handshake fails.
 pub async fn connect(
     stream: TcpStream,
     host: &str,
     options: &TlsOptions,
 ) -> Result<TlsStream<TcpStream>, String> {
-    let read = options.clone();
-    let config = tokio::task::spawn_blocking(move || config(&read)).await;
-    let config = config.map_err(|e| e.to_string())??;
-    let name = options.server_name.as_deref().filter(|n| *n != "disable");
-    let name = name.unwrap_or(host).to_owned();
-    let name = ServerName::try_from(name).map_err(|e| e.to_string())?;
-    TlsConnector::from(Arc::new(config))
-        .connect(name, stream)
-        .await
-        .map_err(|e| format!("TLS: {e}"))
+    let stream = Connector::load(options)
+        .await?
+        .handshake(stream, host)
+        .await;
+    stream.map_err(|error| error.to_string())
 }

@@ -1,39 +1,40 @@
-//! `amqp://user:password@host:port/vhost?parameters`, as RabbitMQ's Erlang client reads it.
+//! Interprets `amqp://user:password@host:port/vhost?parameters` as RabbitMQ's Erlang client does.
 //!
-//! Without a host it is the broker itself that is meant. Parameters: `heartbeat` (seconds), `connection_timeout` (milliseconds),
-//! `channel_max`, `frame_max`, `auth_mechanism` (`plain`, `amqplain`, `external`; may be repeated), and for `amqps` those of
-//! [`TlsOptions`]. Others are accepted and change nothing, as in RabbitMQ.
+//! A URI without a host means the local broker. The parameters are `heartbeat` (seconds),
+//! `connection_timeout` (milliseconds), `channel_max`, `frame_max`, `auth_mechanism` (`plain`,
+//! `amqplain` or `external`; may be repeated) and, for `amqps`, those of [`TlsOptions`]. As in
+//! RabbitMQ, other parameters are accepted and ignored.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
-use percent_encoding::percent_decode_str;
+pub use crate::tls::TlsOptions;
+use crate::uri::{self, DecodeError, Parts, SyntaxError};
 
 /// Longest URI in bytes.
 const URI_BYTES_MAX: usize = 16 << 10;
-/// How long a connection may take to be open if the URI does not say.
+/// Default for `connection_timeout`.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longest time to wait for a connection.
+/// Upper bound on `connection_timeout`.
 const CONNECTION_TIMEOUT_MAX: Duration = Duration::from_secs(600);
-/// Seconds between heartbeats if the URI does not say: those of RabbitMQ's client.
+/// Default for `heartbeat`, in seconds; the same as in RabbitMQ's client.
 const HEARTBEAT_S: u16 = 10;
 
-/// The virtual host of a URI that names none, wherever it stands.
+/// The default virtual host.
 pub const VHOST: &str = "/";
 
-/// How to log in.
+/// A SASL mechanism.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mechanism {
-    /// User and password.
+    /// User name and password.
     Plain,
-    /// The same as a table.
+    /// User name and password in a field table.
     AmqPlain,
-    /// By the certificate.
+    /// The TLS client certificate.
     External,
 }
 
 impl Mechanism {
-    /// Its name on the wire.
+    /// The mechanism's name on the wire.
     pub fn name(self) -> &'static str {
         match self {
             Mechanism::Plain => "PLAIN",
@@ -43,139 +44,116 @@ impl Mechanism {
     }
 }
 
-/// What `amqps` needs to know.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct TlsOptions {
-    /// `cacertfile`: authorities of the server's certificate.
-    pub ca_file: Option<PathBuf>,
-    /// `certfile`: our certificate.
-    pub cert_file: Option<PathBuf>,
-    /// `keyfile`: its key.
-    pub key_file: Option<PathBuf>,
-    /// `verify`: `verify_peer` or `verify_none`. Where it is not given, the server is verified if there is a `cacertfile`. (RabbitMQ does
-    /// not verify then; a file that is named is meant to be used.)
-    pub verify: Option<bool>,
-    /// `server_name_indication`: the name that is asked for and verified, instead of the host; `disable` asks for none.
-    pub server_name: Option<String>,
-}
-
-/// A URI that was read.
+/// A parsed AMQP URI.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Uri {
-    /// The host; `None`: this broker.
+    /// The host; `None` means the local broker.
     pub host: Option<String>,
     /// The port.
     pub port: u16,
-    /// The port is named, and not the usual one for want of a better.
+    /// Whether the URI gives the port; if not, `port` is the scheme's default.
     pub port_named: bool,
     /// The user, if one is named.
     pub user: Option<String>,
     /// The password, if one is given.
     pub password: Option<String>,
-    /// The virtual host; `None`: the one that the shovel is in.
+    /// The virtual host; `None` leaves the choice to the caller.
     pub vhost: Option<String>,
-    /// `amqps`.
+    /// The TLS parameters; present if the scheme is `amqps`.
     pub tls: Option<TlsOptions>,
     /// Seconds between heartbeats; 0 means none.
     pub heartbeat_s: u16,
-    /// How long the connection may take to be open.
+    /// Timeout for connecting and the handshake.
     pub timeout: Duration,
-    /// Largest frame in bytes; 0: what the server says.
+    /// Largest frame in bytes; 0 accepts the server's limit.
     pub frame_max: u32,
-    /// Most channels; 0: what the server says.
+    /// Largest number of channels; 0 accepts the server's limit.
     pub channel_max: u16,
-    /// Ways to log in, in the order in which they are tried; empty: PLAIN, then AMQPLAIN.
+    /// SASL mechanisms in order of preference; empty means PLAIN, then AMQPLAIN.
     pub mechanisms: Vec<Mechanism>,
-    /// As it was written, without user and password, for people.
+    /// The URI as written but without credentials, for logs and status reports.
     pub shown: String,
 }
 
 impl std::fmt::Debug for Uri {
-    /// Without the password.
+    /// Omits the password.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Uri({})", self.shown)
     }
 }
 
-/// What is wrong with a URI, as RabbitMQ prints it: an Erlang term.
+/// A parse error in RabbitMQ's format: an Erlang term.
 pub type UriError = String;
 
-/// A part with its escapes decoded. A broken escape is refused in RabbitMQ's words (and spelling).
-fn text(part: &str) -> Result<String, UriError> {
-    for (at, _) in part.match_indices('%') {
-        let escape: Vec<u8> = part.bytes().skip(at + 1).take(2).collect();
-        let what = match escape.iter().all(u8::is_ascii_hexdigit) {
-            _ if escape.len() < 2 => "unterminated_entity",
-            false => "invalid_entitiy",
-            true => continue,
-        };
-        let codes: String = escape.iter().map(|code| format!(",{code}")).collect();
-        return Err(format!("{{{what},['%'{codes}]}}"));
-    }
-    decoded(part)
+/// Formats a decoding error as RabbitMQ does, including its spelling of "entitiy".
+fn decode_error(error: DecodeError) -> UriError {
+    let DecodeError::Escape(digits) = error else {
+        return "invalid_utf8".to_owned();
+    };
+    let kind = match digits.len() {
+        2 => "invalid_entitiy",
+        _ => "unterminated_entity",
+    };
+    let codes: String = digits.iter().map(|code| format!(",{code}")).collect();
+    format!("{{{kind},['%'{codes}]}}")
 }
 
-/// The same where a broken escape stands for itself: among the parameters.
-fn decoded(part: &str) -> Result<String, UriError> {
-    percent_decode_str(part)
-        .decode_utf8()
-        .map(|text| text.into_owned())
-        .map_err(|_| "invalid_utf8".to_owned())
+fn syntax_error(error: SyntaxError) -> UriError {
+    match error {
+        SyntaxError::NoScheme => "{unable_to_parse_uri,no_scheme}".to_owned(),
+        SyntaxError::Host(host) => format!("{{invalid_host,\"{host}\"}}"),
+        SyntaxError::Port(port) => not_an_integer("port", &port),
+    }
+}
+
+fn not_an_integer(name: &str, value: &str) -> UriError {
+    format!("{{not_an_integer,{name},\"{value}\"}}")
 }
 
 fn number<T: std::str::FromStr>(name: &str, value: &str) -> Result<T, UriError> {
-    value
-        .parse()
-        .map_err(|_| format!("{{not_an_integer,{name},\"{value}\"}}"))
+    value.parse().map_err(|_| not_an_integer(name, value))
 }
 
 impl Uri {
-    /// Reads a URI.
+    /// Parses an AMQP URI.
     ///
     /// # Errors
-    /// It is none, or not one of AMQP. The text repeats no password.
+    /// The text is not a valid AMQP URI. The error does not quote the password.
     pub fn parse(whole: &str) -> Result<Uri, UriError> {
         if whole.len() > URI_BYTES_MAX {
             return Err("{invalid_uri,too_long}".to_owned());
         }
-        let Some((scheme, rest)) = whole.split_once("://") else {
-            return Err("{unable_to_parse_uri,no_scheme}".to_owned());
-        };
+        let parts = Parts::parse(whole).map_err(syntax_error)?;
+        let Parts {
+            scheme,
+            port,
+            host_and_port,
+            path,
+            ..
+        } = &parts;
         let tls = match scheme.to_ascii_lowercase().as_str() {
             "amqp" => false,
             "amqps" => true,
             other => return Err(format!("{{unexpected_uri_scheme,\"{other}\"}}")),
         };
-        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let query = query.split('#').next().unwrap_or_default();
-        let (authority, path) = match rest.find('/') {
-            Some(at) => rest.split_at(at),
-            None => (rest, ""),
-        };
-        let (login, place) = match authority.rsplit_once('@') {
-            Some((login, place)) => (Some(login), place),
-            None => (None, authority),
-        };
-        let (user, password) = match login {
-            None => (None, None),
-            Some(login) => match login.split_once(':') {
-                Some((user, password)) => {
-                    // What stands after the sign is part of the password.
-                    let hidden = |_| "{invalid_entitiy,password}".to_owned();
-                    (Some(text(user)?), Some(text(password).map_err(hidden)?))
-                }
-                None => (Some(text(login)?), None),
-            },
-        };
-        let (host, port) = place_of(place)?;
+        let decode = |part: &str| uri::decode(part).map_err(decode_error);
+        let user = parts.user.as_deref().map(decode).transpose()?;
+        let password = parts.password.as_deref().map(decode).transpose();
+        // The usual error would quote two bytes of the password.
+        let password = password.map_err(|_| "{invalid_entitiy,password}")?;
+        let host = Some(decode(&parts.host)?).filter(|host| !host.is_empty());
+        if host.is_none() && port.is_some() {
+            return Err(syntax_error(SyntaxError::Host(host_and_port.clone())));
+        }
         let vhost = match path.strip_prefix('/') {
             None => None,
             Some(name) if name.contains('/') => {
                 return Err(format!("{{invalid_vhost,\"{name}\"}}"));
             }
-            Some(name) => Some(text(name)?),
+            Some(name) => Some(decode(name)?),
         };
-        let shown_query = query_shown(query);
+        let query = parts.query.split('#').next().unwrap_or_default();
+        let shown_query = redact_query(query);
         let mut uri = Uri {
             port: port.unwrap_or(if tls { 5671 } else { 5672 }),
             port_named: port.is_some(),
@@ -189,11 +167,12 @@ impl Uri {
             frame_max: 0,
             channel_max: 0,
             mechanisms: Vec::new(),
-            shown: format!("{scheme}://{place}{path}{shown_query}"),
+            shown: format!("{scheme}://{host_and_port}{path}{shown_query}"),
         };
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            uri.set(&decoded(name)?, decoded(value)?)?;
+            let decode = |part| uri::decode_leniently(part).map_err(decode_error);
+            uri.set(&decode(name)?, decode(value)?)?;
         }
         Ok(uri)
     }
@@ -245,7 +224,7 @@ impl Uri {
         Ok(())
     }
 
-    /// User and password: those that are given, or `guest`.
+    /// The user name and the password; each defaults to `guest`.
     pub fn login(&self) -> (&str, &str) {
         (
             self.user.as_deref().unwrap_or("guest"),
@@ -253,7 +232,7 @@ impl Uri {
         )
     }
 
-    /// The ways to log in.
+    /// The SASL mechanisms to try, in order.
     pub fn mechanisms(&self) -> &[Mechanism] {
         match self.mechanisms.is_empty() {
             true => &[Mechanism::Plain, Mechanism::AmqPlain],
@@ -262,8 +241,9 @@ impl Uri {
     }
 }
 
-/// The query as people may see it: a password of a key is not among what we know, but may stand there for others.
-fn query_shown(query: &str) -> String {
+/// Drops the parameters that mention a password. This client knows none, but RabbitMQ's takes one
+/// for the key file.
+fn redact_query(query: &str) -> String {
     let shown: Vec<&str> = query
         .split('&')
         .filter(|pair| !pair.is_empty() && !pair.to_ascii_lowercase().contains("password"))
@@ -274,34 +254,14 @@ fn query_shown(query: &str) -> String {
     }
 }
 
-fn place_of(place: &str) -> Result<(Option<String>, Option<u16>), UriError> {
-    let bad = || format!("{{invalid_host,\"{place}\"}}");
-    let (host, port) = if let Some(rest) = place.strip_prefix('[') {
-        let (host, rest) = rest.split_once(']').ok_or_else(bad)?;
-        (host, rest.strip_prefix(':'))
-    } else {
-        match place.split_once(':') {
-            Some((host, port)) => (host, Some(port)),
-            None => (place, None),
-        }
-    };
-    let port = match port {
-        None | Some("") => None,
-        Some(port) => Some(number("port", port)?),
-    };
-    let host = text(host)?;
-    if host.is_empty() && port.is_some() {
-        return Err(bad());
-    }
-    Ok(((!host.is_empty()).then_some(host), port))
-}
-
 #[cfg(test)]
 mod tests {
+    use std::path::PathBuf;
+
     use super::*;
 
     #[test]
-    fn without_a_host_it_is_this_broker() {
+    fn uri_without_host_means_the_local_broker() {
         for text in ["amqp://", "amqps://", "amqp:///", "amqp:///%2F"] {
             assert_eq!(Uri::parse(text).unwrap().host, None, "{text}");
         }
@@ -343,14 +303,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shown_has_no_password() {
+    fn shown_uri_has_no_password() {
         let uri = Uri::parse("amqp://ann:s3cret@h:1/v?heartbeat=3&password=s3cret").unwrap();
         assert_eq!(uri.shown, "amqp://h:1/v?heartbeat=3");
         assert!(!format!("{uri:?}").contains("s3cret"));
     }
 
     #[test]
-    fn broken_escapes_are_refused_but_among_the_parameters() {
+    fn malformed_escapes_are_rejected_except_in_the_query() {
         for (text, error) in [
             ("amqp://h/%zz", "{invalid_entitiy,['%',122,122]}"),
             ("amqp://h/a%2", "{unterminated_entity,['%',50]}"),
@@ -364,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_uri_of_amqp_is_refused_without_its_password() {
+    fn errors_do_not_quote_the_password() {
         for text in [
             "",
             "host",

@@ -1,4 +1,4 @@
-//! What a client makes of what a peer says, right or wrong.
+//! Tests of the client against a scripted peer, with valid and invalid input.
 
 use leveret_protocol::method::{
     BasicDeliver, ConnectionBlocked, ConnectionClose, ConnectionUnblocked,
@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
 use super::*;
 
-/// A client that is connected, and the other end.
+/// Returns a client past its handshake, and the peer's end of the stream.
 fn pair() -> (Client, DuplexStream) {
     let (here, there) = tokio::io::duplex(1 << 20);
     (Client::over(Box::new(here)), there)
@@ -36,7 +36,7 @@ async fn next(client: &mut Client) -> Result<Event, Closed> {
 }
 
 #[tokio::test]
-async fn a_message_is_put_together_however_it_comes() {
+async fn message_is_reassembled_from_reads_of_any_size() {
     let body: Vec<u8> = (0..10_000_u32).map(|n| n as u8).collect();
     let bytes = delivery(&body);
     for size in [1, 3, 4096, bytes.len()] {
@@ -61,7 +61,7 @@ async fn a_message_is_put_together_however_it_comes() {
 }
 
 #[tokio::test]
-async fn while_nothing_is_taken_it_is_written_all_the_same() {
+async fn step_without_read_still_writes() {
     let (mut client, mut peer) = pair();
     peer.write_all(&delivery(b"later")).await.unwrap();
     client.publish(BasicPublish::default(), &[0, 0], &[b'x'; 9000]);
@@ -74,7 +74,7 @@ async fn while_nothing_is_taken_it_is_written_all_the_same() {
 }
 
 #[tokio::test]
-async fn what_the_peer_says_before_it_hangs_up_is_heard() {
+async fn close_reason_is_read_before_end_of_stream() {
     let (mut client, mut peer) = pair();
     let mut bytes = Vec::new();
     put_method(&mut bytes, 0, &ConnectionBlocked::default().into());
@@ -103,9 +103,9 @@ async fn what_the_peer_says_before_it_hangs_up_is_heard() {
 }
 
 #[tokio::test]
-async fn a_peer_that_speaks_no_amqp_is_left() {
+async fn protocol_violation_closes_the_client() {
     let mut large = delivery(b"");
-    // The size of the body is in the header, behind the method.
+    // The body size is in the header frame, which follows the method frame.
     let at = large.len() - 3 - 8;
     large[at..at + 8].copy_from_slice(&(MESSAGE_BYTES_MAX + 1).to_be_bytes());
     let mut stray = Vec::new();
@@ -128,4 +128,20 @@ async fn a_peer_that_speaks_no_amqp_is_left() {
         };
         assert!(why.contains("speaks no AMQP"), "{why}");
     }
+}
+
+#[tokio::test]
+async fn flush_buffers_input_so_that_a_writing_peer_cannot_deadlock_it() {
+    let (here, mut peer) = tokio::io::duplex(64);
+    let mut client = Client::over(Box::new(here));
+    client.publish(BasicPublish::default(), &[0, 0], &[b'x'; 9000]);
+    let mut published = vec![0; client.backlog()];
+    let write_then_read = async {
+        peer.write_all(&delivery(&[b'y'; 9000])).await.unwrap();
+        peer.read_exact(&mut published).await.unwrap();
+    };
+    tokio::join!(client.flush(), write_then_read);
+    let incoming = client.receive().await.unwrap();
+    assert!(matches!(incoming.method, Method::BasicDeliver(_)));
+    assert_eq!(incoming.content.unwrap().body, [b'y'; 9000]);
 }

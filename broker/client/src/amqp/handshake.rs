@@ -1,0 +1,240 @@
+//! The connection handshake: protocol header, login, tuning, virtual host and channel.
+
+use std::time::Duration;
+
+use leveret_protocol::field_table::encode_table_body;
+use leveret_protocol::frame::{FRAME_MIN_SIZE, PROTOCOL_HEADER};
+use leveret_protocol::method::{
+    ChannelOpen, ConnectionOpen, ConnectionStartOk, ConnectionTune, ConnectionTuneOk,
+};
+use leveret_protocol::{FieldTable, FieldValue, Method, ReplyCode};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::uri::{Mechanism, Uri};
+use super::{Client, Closed, FRAME_MAX, Wire, short};
+use crate::tls;
+
+/// The credentials and the limits for a handshake.
+#[derive(Debug, Clone)]
+pub struct Login<'a> {
+    /// The user.
+    pub user: &'a str,
+    /// The password.
+    pub password: &'a str,
+    /// SASL mechanisms in order of preference.
+    pub mechanisms: &'a [Mechanism],
+    /// The virtual host.
+    pub vhost: &'a str,
+    /// The `connection_name` client property.
+    pub name: &'a str,
+    /// The requested heartbeat timeout in seconds; 0 accepts the peer's.
+    pub heartbeat_s: u16,
+    /// The requested frame size in bytes; 0 accepts the peer's.
+    pub frame_max: u32,
+    /// The requested channel limit; 0 accepts the peer's.
+    pub channel_max: u16,
+}
+
+impl Client {
+    /// Connects to the host in `uri` and opens a channel. `vhost` applies if the URI names no
+    /// virtual host.
+    ///
+    /// # Errors
+    /// The host is unreachable or refuses the connection. The error does not quote the password.
+    pub async fn connect(uri: &Uri, vhost: &str, name: &str) -> Result<Client, Closed> {
+        let host = uri.host.as_deref().unwrap_or("127.0.0.1");
+        let vhost = uri.vhost.as_deref().unwrap_or(vhost);
+        let (user, password) = uri.login();
+        let lost = |why: String| Closed::Lost(format!("{}: {why}", uri.shown));
+        let opened = async {
+            let stream = TcpStream::connect((host, uri.port))
+                .await
+                .map_err(|e| lost(e.to_string()))?;
+            // Failing to disable Nagle's algorithm only costs latency.
+            let _ = stream.set_nodelay(true);
+            let stream: Box<dyn Wire> = match &uri.tls {
+                Some(options) => Box::new(tls::connect(stream, host, options).await.map_err(lost)?),
+                None => Box::new(stream),
+            };
+            let login = Login {
+                user,
+                password,
+                mechanisms: uri.mechanisms(),
+                vhost,
+                name,
+                heartbeat_s: uri.heartbeat_s,
+                frame_max: uri.frame_max,
+                channel_max: uri.channel_max,
+            };
+            Client::open(stream, &login).await
+        };
+        match timeout(uri.timeout, opened).await {
+            Ok(result) => result,
+            Err(_) => Err(lost("no connection in time".to_owned())),
+        }
+    }
+
+    /// Logs in over an open stream and opens a channel.
+    ///
+    /// # Errors
+    /// The peer refuses the connection or does not speak AMQP.
+    pub async fn open(stream: Box<dyn Wire>, login: &Login<'_>) -> Result<Client, Closed> {
+        let mut client = Client::over(stream);
+        client.start(login, properties(login.name)).await?;
+        let tune = client.tune().await?;
+        let lower = |ours: u32, theirs: u32| match (ours, theirs) {
+            (0, limit) | (limit, 0) => limit,
+            (ours, theirs) => ours.min(theirs),
+        };
+        let asked = lower(login.frame_max, FRAME_MAX);
+        let tune_ok = ConnectionTuneOk {
+            // The lower of two 16-bit numbers fits in 16 bits.
+            channel_max: lower(login.channel_max.into(), tune.channel_max.into()) as u16,
+            frame_max: lower(asked, tune.frame_max).max(FRAME_MIN_SIZE),
+            heartbeat: lower(login.heartbeat_s.into(), tune.heartbeat.into()) as u16,
+        };
+        client.inbound_frame_max = tune_ok.frame_max;
+        client.open_channel(tune_ok, login.vhost).await
+    }
+
+    /// Logs in to the broker in this process and opens a channel.
+    ///
+    /// The peer is trusted, so the client accepts its limits and frames of any size. It sends no
+    /// heartbeats and no client properties.
+    ///
+    /// # Errors
+    /// The broker refused the login or the virtual host.
+    pub async fn open_in_process(
+        stream: Box<dyn Wire>,
+        user: &str,
+        password: &str,
+        vhost: &str,
+    ) -> Result<Client, Closed> {
+        let login = Login {
+            user,
+            password,
+            mechanisms: &[Mechanism::Plain],
+            vhost,
+            name: "",
+            heartbeat_s: 0,
+            frame_max: 0,
+            channel_max: 0,
+        };
+        let mut client = Client::over(stream);
+        client.inbound_frame_max = 0;
+        client.start(&login, FieldTable::new()).await?;
+        let tune = client.tune().await.map_err(|closed| match closed {
+            // Without `authentication_failure_close`, the broker refuses a login by disconnecting.
+            Closed::Lost(_) => Closed::Refused(
+                ReplyCode::AccessRefused.code(),
+                "ACCESS_REFUSED - the login was refused".to_owned(),
+            ),
+            refused => refused,
+        })?;
+        let tune_ok = ConnectionTuneOk {
+            channel_max: tune.channel_max,
+            frame_max: tune.frame_max,
+            heartbeat: 0,
+        };
+        client.open_channel(tune_ok, vhost).await
+    }
+
+    /// Sends the protocol header, waits for `connection.start` and queues the reply.
+    async fn start(
+        &mut self,
+        login: &Login<'_>,
+        client_properties: FieldTable,
+    ) -> Result<(), Closed> {
+        self.output.extend_from_slice(&PROTOCOL_HEADER);
+        let start = match self.answer().await? {
+            Method::ConnectionStart(start) => start,
+            other => return Err(unexpected(&other)),
+        };
+        let offered = String::from_utf8_lossy(&start.mechanisms).into_owned();
+        let mut wanted = login.mechanisms.iter().copied();
+        let mechanism = wanted
+            .find(|m| offered.split(' ').any(|name| name == m.name()))
+            .ok_or_else(|| Closed::Lost(format!("the peer logs in by {offered} only")))?;
+        let start_ok = ConnectionStartOk {
+            client_properties,
+            mechanism: short(mechanism.name())?,
+            response: response(mechanism, login),
+            locale: short("en_US")?,
+        };
+        self.put_on(0, start_ok);
+        Ok(())
+    }
+
+    /// Waits for `connection.tune`, which means that the login succeeded.
+    async fn tune(&mut self) -> Result<ConnectionTune, Closed> {
+        match self.answer().await? {
+            Method::ConnectionTune(tune) => Ok(tune),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Sends the negotiated limits, then opens the virtual host and the channel.
+    async fn open_channel(
+        mut self,
+        tune_ok: ConnectionTuneOk,
+        vhost: &str,
+    ) -> Result<Client, Closed> {
+        let heartbeat_interval = Duration::from_millis(u64::from(tune_ok.heartbeat) * 500);
+        self.frame_max = tune_ok.frame_max;
+        self.put_on(0, tune_ok);
+        let open = ConnectionOpen {
+            virtual_host: short(vhost)?,
+            ..Default::default()
+        };
+        self.put_on(0, open);
+        match self.answer().await? {
+            Method::ConnectionOpenOk(_) => {}
+            other => return Err(unexpected(&other)),
+        }
+        self.heartbeat_interval = heartbeat_interval;
+        match self.call(ChannelOpen::default()).await? {
+            Method::ChannelOpenOk(_) => Ok(self),
+            other => Err(unexpected(&other)),
+        }
+    }
+}
+
+fn unexpected(method: &Method) -> Closed {
+    Closed::Lost(format!("unexpected {} in the handshake", method.name()))
+}
+
+fn properties(name: &str) -> FieldTable {
+    let mut capabilities = FieldTable::new();
+    for capability in [
+        "publisher_confirms",
+        "basic.nack",
+        "consumer_cancel_notify",
+        "connection.blocked",
+        "authentication_failure_close",
+    ] {
+        capabilities.insert(capability, true);
+    }
+    let mut properties = FieldTable::new();
+    properties.insert("product", "Leveret");
+    properties.insert("version", env!("CARGO_PKG_VERSION"));
+    properties.insert("connection_name", name);
+    properties.insert("capabilities", capabilities);
+    properties
+}
+
+fn response(mechanism: Mechanism, login: &Login<'_>) -> Vec<u8> {
+    match mechanism {
+        Mechanism::Plain => format!("\0{}\0{}", login.user, login.password).into_bytes(),
+        Mechanism::AmqPlain => {
+            let mut table = FieldTable::new();
+            table.insert("LOGIN", FieldValue::LongStr(login.user.into()));
+            table.insert("PASSWORD", FieldValue::LongStr(login.password.into()));
+            let mut bytes = Vec::new();
+            // AMQPLAIN is a table without its length.
+            encode_table_body(&table, &mut bytes);
+            bytes
+        }
+        Mechanism::External => Vec::new(),
+    }
+}

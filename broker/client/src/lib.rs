@@ -1,0 +1,17 @@
+//! Outbound connections, shared by shovels, migration, the HTTP API and the CLI.
+//!
+//! - [`uri`] splits a URI into its parts. Every scheme that the product accepts goes through it.
+//! - [`tls`] builds the client side of TLS from certificate files.
+//! - [`http`] sends one request to a management API.
+//! - [`amqp`] is an AMQP 0-9-1 client with one connection and one channel.
+//!
+//! The AMQP client is not lapin for three reasons. In-process connections run over a pipe, which
+//! lapin cannot use. Shovels pass message properties through as raw bytes. And lapin would bring
+//! its own async reactor, with about forty crates.
+
+#![forbid(unsafe_code)]
+
+pub mod amqp;
+pub mod http;
+pub mod tls;
+pub mod uri;
