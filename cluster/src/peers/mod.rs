@@ -83,7 +83,8 @@ pub struct Me {
     pub node: NodeId,
     /// Of its disk.
     pub incarnation: u64,
-    /// Of this process: random.
+    /// The boot number of this process. On a cluster member it must rise with every start (see
+    /// [`crate::boot`]); only [`Me::without_cluster`] draws a random one.
     pub boot: u64,
     /// Its name.
     pub name: NodeName,

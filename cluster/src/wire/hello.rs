@@ -83,7 +83,9 @@ pub struct Hello {
     pub node: NodeId,
     /// Of its disk: random, from its identity.
     pub incarnation: u64,
-    /// Of its process: random, new at each start.
+    /// The boot number of its process. On a cluster member it rises with every start (see
+    /// [`crate::boot`]), and peers rely on that order to tell which of two processes has ended. A
+    /// process outside a cluster, such as the CLI, sends a random number.
     pub boot: u64,
     /// Its name.
     pub name: NodeName,
@@ -241,23 +243,20 @@ impl fmt::Debug for Cookie {
     }
 }
 
-/// Random bytes that nobody can foresee.
+/// Returns bytes from the operating system's random source.
 ///
 /// # Errors
-/// The system has none.
+/// The random source failed.
 pub fn random<const N: usize>() -> std::io::Result<[u8; N]> {
     let mut bytes = [0; N];
-    rustls::crypto::ring::default_provider()
-        .secure_random
-        .fill(&mut bytes)
-        .map_err(|_| std::io::Error::other("no random bytes"))?;
+    getrandom::fill(&mut bytes)?;
     Ok(bytes)
 }
 
-/// A random number other than zero.
+/// Returns a nonzero number from the operating system's random source.
 ///
 /// # Errors
-/// The system has no random bytes.
+/// The random source failed.
 pub fn random_u64() -> std::io::Result<u64> {
     random().map(|bytes| u64::from_le_bytes(bytes).max(1))
 }

@@ -240,28 +240,22 @@ fn read_headers(
         }
         segments.insert(id, Arc::new(Segment::new(dir, id, file_bytes, &found.uuid)));
     }
-    let uuid = config.uuid.unwrap_or_else(random_uuid);
-    Ok((
-        identity.unwrap_or(Identity {
-            uuid,
-            unsynced: !config.syncs(),
-        }),
-        segments,
-    ))
+    if let Some(identity) = identity {
+        return Ok((identity, segments));
+    }
+    let uuid = config.uuid.map_or_else(random_uuid, Ok);
+    let identity = Identity {
+        uuid: uuid.map_err(JournalError::io("generate a uuid for", dir))?,
+        unsynced: !config.syncs(),
+    };
+    Ok((identity, segments))
 }
 
-/// Sixteen bytes from the system's randomness, by way of the keys of the standard hash.
-fn random_uuid() -> [u8; 16] {
-    use std::hash::{BuildHasher, RandomState};
+/// Draws the uuid of a new journal from the operating system's random source.
+fn random_uuid() -> std::io::Result<[u8; 16]> {
     let mut uuid = [0; 16];
-    for half in uuid.chunks_mut(8) {
-        half.copy_from_slice(
-            &RandomState::new()
-                .hash_one(std::process::id())
-                .to_le_bytes(),
-        );
-    }
-    uuid
+    getrandom::fill(&mut uuid)?;
+    Ok(uuid)
 }
 
 /// Spares of an earlier session: nobody knows how far they were filled.
