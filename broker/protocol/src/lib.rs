@@ -21,6 +21,7 @@
 //! frames, which belong to the connection.
 
 #![forbid(unsafe_code)]
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod constants;
 pub mod content;

@@ -10,6 +10,7 @@
 //! Deliberately absent: routing, names, permissions (topology), frames and channels (broker), disk (storage).
 
 #![forbid(unsafe_code)]
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod checkpoint;
 mod consumer;

@@ -17,6 +17,7 @@
 //! open connections (given to the checks of limits), direct reply-to.
 
 #![forbid(unsafe_code)]
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod access;
 mod command;
