@@ -228,25 +228,7 @@ pub fn plot_report(report: &serde_json::Value, folder: &Path) -> Result<()> {
 
 /// Today in UTC as year-month-day.
 fn today() -> String {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    let days = since.map_or(0, |since| since.as_secs() / 86_400) as i64;
-    date(days)
-}
-
-/// The day so many days after 1970-01-01, in the Gregorian calendar: years are counted from March, so that leap days come last
-/// (Howard Hinnant, chrono-Compatible Low-Level Date Algorithms).
-fn date(days: i64) -> String {
-    let days = days + 719_468;
-    let era = days.div_euclid(146_097);
-    let day_of_era = days.rem_euclid(146_097);
-    let year_of_era =
-        (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = (month_from_march + 2) % 12 + 1;
-    let year = era * 400 + year_of_era + i64::from(month <= 2);
-    format!("{year:04}-{month:02}-{day:02}")
+    time::UtcDateTime::now().date().to_string()
 }
 
 impl Compare {
@@ -444,11 +426,8 @@ mod tests {
     }
 
     #[test]
-    fn dates() {
-        assert_eq!(date(0), "1970-01-01");
-        assert_eq!(date(19_782), "2024-02-29");
-        assert_eq!(date(19_783), "2024-03-01");
-        assert_eq!(date(20_453), "2025-12-31");
-        assert_eq!(date(20_454), "2026-01-01");
+    fn today_is_an_iso_8601_date() {
+        let widths: Vec<usize> = today().split('-').map(str::len).collect();
+        assert_eq!(widths, [4, 2, 2]);
     }
 }
