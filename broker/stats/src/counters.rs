@@ -1,4 +1,4 @@
-//! Numbers of messages and of what came and went, by RabbitMQ's names.
+//! Counters of messages and of object churn, under RabbitMQ's names.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,17 +15,17 @@ macro_rules! numbers {
             /// The names, in the order of [`Self::values`].
             pub const NAMES: &'static [&'static str] = &[$(stringify!($field)),*];
 
-            /// The numbers.
+            /// The counters' values.
             pub fn values(&self) -> [u64; $name::NAMES.len()] {
                 [$(self.$field),*]
             }
 
-            /// The same from [`Self::values`].
+            /// The inverse of [`Self::values`].
             pub fn of([$($field),*]: [u64; $name::NAMES.len()]) -> Self {
                 $name { $($field),* }
             }
 
-            /// Adds others.
+            /// Adds `other` to these counters.
             pub fn add(&mut self, other: &Self) {
                 $(self.$field += other.$field;)*
             }
@@ -34,7 +34,7 @@ macro_rules! numbers {
 }
 
 numbers! {
-    /// What happened to messages, as `message_stats` has it.
+    /// Message counters, as in RabbitMQ's `message_stats`.
     MessageStats {
         /// Acknowledged.
         ack,
@@ -64,7 +64,7 @@ numbers! {
 }
 
 numbers! {
-    /// What came and went, as `churn_rates` has it.
+    /// Counters of created and deleted objects, as in RabbitMQ's `churn_rates`.
     Churn {
         /// Channels closed.
         channel_closed,
@@ -76,7 +76,7 @@ numbers! {
         connection_created,
         /// Queues created.
         queue_created,
-        /// Queues declared, also those that were there.
+        /// Queue declarations, including those of existing queues.
         queue_declared,
         /// Queues deleted.
         queue_deleted,
@@ -84,7 +84,7 @@ numbers! {
 }
 
 impl MessageStats {
-    /// Of these, the ones that a queue has in RabbitMQ.
+    /// The counters that RabbitMQ reports for a queue.
     pub const OF_QUEUE: &'static [&'static str] = &[
         "ack",
         "deliver",

@@ -1,9 +1,10 @@
-//! Passwords that are guessed, over AMQP or HTTP: who tries many for one user has to wait. Whoever was let in from the same address is not shut out for it; who comes
-//! there for the first time since the node's start may have to wait as well.
+//! Throttles password guessing, over AMQP and HTTP alike.
 //!
-//! Behind one address there may be a whole OpenStack (NAT, HAProxy), so an address alone is no reason to refuse. Two things tell services from
-//! somebody who guesses: services try the same password again and again, which counts once, and they were let in before. So the password that was right
-//! last, from the same address, is always looked at, however many others were tried there meanwhile.
+//! Too many different wrong passwords for one user from one address block further attempts for that
+//! pair until a time window ends. A whole OpenStack deployment can sit behind one address (NAT,
+//! HAProxy), so two rules keep its services from being locked out. A repeated wrong password counts
+//! once. And the password that last succeeded for the pair is always verified. A client that has
+//! not logged in from that address since the node started may have to wait.
 
 use std::hash::{BuildHasher, RandomState};
 use std::net::{IpAddr, Ipv6Addr};
@@ -11,59 +12,61 @@ use std::net::{IpAddr, Ipv6Addr};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
-/// Different wrong passwords of one user from one address within [`WINDOW_MS`] before more are refused unseen.
+/// Different wrong passwords per user and address within [`WINDOW_MS`]. Further attempts are
+/// refused without verification.
 const GUESSES_MAX: usize = 20;
 /// How long a wrong password counts.
 const WINDOW_MS: u64 = 30_000;
-/// Pairs of address and user that are remembered at a time.
-const KNOWN_MAX: usize = 50_000;
+/// Limit on the tracked pairs of address and user.
+const SOURCES_MAX: usize = 50_000;
 
 /// An address and a user.
 type Source = (IpAddr, Box<str>);
 
-/// What was tried for a user from an address. Passwords are hashes.
+/// The password history of one user and address. Passwords are stored as hashes.
 #[derive(Debug, Default)]
-struct Known {
-    /// The last that was right.
+struct History {
+    /// The last correct password.
     right: Option<u64>,
-    /// Different ones that were wrong since `since_ms`.
+    /// The different wrong passwords since `since_ms`.
     wrong: Vec<u64>,
     since_ms: u64,
 }
 
-impl Known {
-    fn is_over(&self, now_ms: u64) -> bool {
+impl History {
+    fn is_expired(&self, now_ms: u64) -> bool {
         now_ms.saturating_sub(self.since_ms) >= WINDOW_MS
     }
 }
 
-/// What was tried, and from where.
+/// The login throttle: recent passwords by address and user.
 #[derive(Debug, Default)]
 pub struct Guesses {
-    known: Mutex<FxHashMap<Source, Known>>,
-    /// Keyed by chance: what is remembered of a wrong password tells nobody anything.
+    history: Mutex<FxHashMap<Source, History>>,
+    /// A keyed hash with a random key, so that a stored hash does not reveal the password.
     hasher: RandomState,
 }
 
-/// What is remembered of a user's name, which is whatever was sent.
-pub(crate) fn short(user: &str) -> &str {
+/// Truncates a user name, which is unchecked client input, to 255 bytes.
+pub(crate) fn truncate_user(user: &str) -> &str {
     const BYTES_MAX: usize = 255;
     let ends = user.char_indices().map(|(at, c)| at + c.len_utf8());
     let end = ends.take_while(|end| *end <= BYTES_MAX).last();
     &user[..end.unwrap_or(0)]
 }
 
-/// Whoever has one address of IPv6 has the other 2^64 of its network as well.
+/// Builds the key for a client. An IPv6 host controls its whole /64, so that counts as one address.
 fn source(from: IpAddr, user: &str) -> Source {
     let from = match from.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
         address => address,
     };
-    (from, short(user).into())
+    (from, truncate_user(user).into())
 }
 
 impl Guesses {
-    /// Has a password verified that came from this address; `None`: too many were guessed from there, and it is not looked at.
+    /// Calls `verify` and records the outcome. Returns `None` without calling it if the address and
+    /// user are throttled.
     pub fn verify<T, E>(
         &self,
         (from, user, password): (IpAddr, &str, &[u8]),
@@ -81,61 +84,62 @@ impl Guesses {
         Some(verified)
     }
 
-    /// Whether this password of this user, from this address, is looked at now.
+    /// Whether this attempt may be verified now.
     fn may_try(&self, from: IpAddr, user: &str, password: &[u8], now_ms: u64) -> bool {
         let hash = self.hasher.hash_one(password);
-        self.known
+        self.history
             .lock()
             .get(&source(from, user))
-            .is_none_or(|known| {
-                known.wrong.len() < GUESSES_MAX
-                    || known.is_over(now_ms)
-                    || known.right == Some(hash)
+            .is_none_or(|history| {
+                history.wrong.len() < GUESSES_MAX
+                    || history.is_expired(now_ms)
+                    || history.right == Some(hash)
             })
     }
 
-    /// The password was right.
+    /// Records a correct password.
     fn right(&self, from: IpAddr, user: &str, password: &[u8], now_ms: u64) {
         let hash = self.hasher.hash_one(password);
-        self.note(from, user, now_ms, |known| known.right = Some(hash));
+        self.update(from, user, now_ms, |history| history.right = Some(hash));
     }
 
-    /// The password was wrong.
+    /// Records a wrong password.
     fn wrong(&self, from: IpAddr, user: &str, password: &[u8], now_ms: u64) {
         let hash = self.hasher.hash_one(password);
-        self.note(from, user, now_ms, |known| {
-            if known.is_over(now_ms) {
-                known.wrong.clear();
+        self.update(from, user, now_ms, |history| {
+            if history.is_expired(now_ms) {
+                history.wrong.clear();
             }
-            if known.wrong.is_empty() {
-                known.since_ms = now_ms;
+            if history.wrong.is_empty() {
+                history.since_ms = now_ms;
             }
-            if known.wrong.len() < GUESSES_MAX && !known.wrong.contains(&hash) {
-                known.wrong.push(hash);
+            if history.wrong.len() < GUESSES_MAX && !history.wrong.contains(&hash) {
+                history.wrong.push(hash);
             }
         });
     }
 
-    fn note(&self, from: IpAddr, user: &str, now_ms: u64, note: impl FnOnce(&mut Known)) {
-        let (mut known, source) = (self.known.lock(), source(from, user));
-        if !known.contains_key(&source) {
-            make_room(&mut known, now_ms);
+    fn update(&self, from: IpAddr, user: &str, now_ms: u64, update: impl FnOnce(&mut History)) {
+        let (mut history, source) = (self.history.lock(), source(from, user));
+        if !history.contains_key(&source) {
+            evict(&mut history, now_ms);
         }
-        note(known.entry(source).or_default());
+        update(history.entry(source).or_default());
     }
 }
 
-/// Forgets what is old if there is no place, then all that was wrong, and only then who was let in.
-fn make_room(known: &mut FxHashMap<Source, Known>, now_ms: u64) {
-    if known.len() < KNOWN_MAX {
+/// Makes space in a full table. Evicts expired failures first, then all pairs that never succeeded,
+/// then everything.
+fn evict(history: &mut FxHashMap<Source, History>, now_ms: u64) {
+    if history.len() < SOURCES_MAX {
         return;
     }
-    known.retain(|_, known| known.right.is_some() || !known.is_over(now_ms));
-    if known.len() >= KNOWN_MAX {
-        known.retain(|_, known| known.right.is_some());
+    history.retain(|_, history| history.right.is_some() || !history.is_expired(now_ms));
+    if history.len() >= SOURCES_MAX {
+        history.retain(|_, history| history.right.is_some());
     }
-    if known.len() >= KNOWN_MAX {
-        known.clear();
+    if history.len() >= SOURCES_MAX {
+        history.clear();
     }
 }
 
@@ -152,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_tries_many_passwords_has_to_wait() {
+    fn many_wrong_passwords_throttle_the_source() {
         let guesses = Guesses::default();
         guess(&guesses, HERE, GUESSES_MAX - 1, 0);
         assert!(guesses.may_try(HERE, "nova", b"x", 0));
@@ -164,9 +168,9 @@ mod tests {
     }
 
     #[test]
-    fn services_behind_one_address_do_not_shut_each_other_out() {
+    fn services_behind_one_address_do_not_lock_each_other_out() {
         let guesses = Guesses::default();
-        // One that was forgotten when the password changed.
+        // A service that still uses the previous password.
         for now_ms in 0..1000 {
             guesses.wrong(HERE, "nova", b"old", now_ms);
         }
@@ -178,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_of_ipv6_is_one_source() {
+    fn ipv6_network_is_one_source() {
         let guesses = Guesses::default();
         guess(&guesses, "2001:db8::1".parse().unwrap(), GUESSES_MAX, 0);
         assert!(!guesses.may_try("2001:db8::2:3:4".parse().unwrap(), "nova", b"x", 0));
@@ -186,13 +190,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_remembered_is_bounded_and_guesses_go_first() {
+    fn table_is_bounded_and_evicts_failures_first() {
         let guesses = Guesses::default();
         guesses.right(HERE, "nova", b"right", 0);
-        for n in 0..KNOWN_MAX + 10 {
+        for n in 0..SOURCES_MAX + 10 {
             guesses.wrong(HERE, &n.to_string(), b"x", 0);
         }
-        assert!(guesses.known.lock().len() <= KNOWN_MAX);
+        assert!(guesses.history.lock().len() <= SOURCES_MAX);
         guess(&guesses, HERE, GUESSES_MAX, 0);
         assert!(guesses.may_try(HERE, "nova", b"right", 0));
     }

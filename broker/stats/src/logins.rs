@@ -1,6 +1,7 @@
-//! Logins that were tried on a node, counted by protocol and source as RabbitMQ shows them. Who has to wait is said by [`Guesses`].
+//! Counts a node's login attempts by protocol and source, as RabbitMQ reports them.
 //!
-//! The node has them, as AMQP's connections count theirs too. What goes on within the process (the API's own connections, shovels) is not counted.
+//! In-process connections (those of the HTTP API and of shovels) are not counted. Throttling is
+//! done by [`Guesses`].
 
 use std::net::IpAddr;
 
@@ -10,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::login_throttle::Guesses;
 
-/// Pairs of address and user that are remembered at a time.
-const KNOWN_MAX: usize = 10_000;
+/// Limit on the tracked pairs of address and user. A full table is cleared.
+const SOURCES_MAX: usize = 10_000;
 
 #[derive(Debug, Default, Clone, Copy)]
 struct Counts {
@@ -30,27 +31,27 @@ impl Counts {
     }
 }
 
-/// Logins of one kind, to a node.
+/// Login counts of one protocol on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoginReport {
-    /// RabbitMQ's word for what was spoken: `amqp091` or `http`.
+    /// RabbitMQ's name for the protocol: `amqp091` or `http`.
     pub protocol: String,
-    /// Address and user, where they are told apart.
+    /// The address and the user, in a report by source.
     pub from: Option<(IpAddr, String)>,
-    /// Those that succeeded.
+    /// Successful logins.
     pub succeeded: u64,
-    /// Those that failed.
+    /// Failed logins.
     pub failed: u64,
 }
 
-/// The logins to a node.
+/// A node's login counters and its login throttle.
 #[derive(Debug, Default)]
 pub struct Logins {
-    /// Over AMQP.
+    /// Attempts over AMQP.
     pub amqp: Attempts,
-    /// Over HTTP.
+    /// Attempts over HTTP.
     pub http: Attempts,
-    /// Passwords that were guessed, over either.
+    /// The throttle, shared by both protocols.
     pub guesses: Guesses,
 }
 
@@ -59,7 +60,7 @@ impl Logins {
         [("amqp091", &self.amqp), ("http", &self.http)]
     }
 
-    /// All of them, together or by address and user.
+    /// Reports the counts per protocol: as totals, or by address and user.
     pub fn report(&self, by_source: bool) -> Vec<LoginReport> {
         let mut all = Vec::new();
         for (protocol, attempts) in self.both() {
@@ -71,7 +72,7 @@ impl Logins {
         all
     }
 
-    /// Forgets all counts; who guessed too many passwords still has to wait.
+    /// Resets all counts. The throttle is not reset.
     pub fn reset(&self) {
         for (_, attempts) in self.both() {
             attempts.reset();
@@ -79,40 +80,40 @@ impl Logins {
     }
 }
 
-/// Those over one protocol.
+/// The login counters of one protocol.
 #[derive(Debug, Default)]
 pub struct Attempts {
-    known: Mutex<FxHashMap<(IpAddr, String), Counts>>,
+    sources: Mutex<FxHashMap<(IpAddr, String), Counts>>,
     all: Mutex<Counts>,
 }
 
 impl Attempts {
-    /// A login was tried.
+    /// Counts a login attempt.
     pub fn tried(&self, from: IpAddr, user: &str, ok: bool) {
         let count = |counts: &mut Counts| {
             counts.succeeded += u64::from(ok);
             counts.failed += u64::from(!ok);
         };
         count(&mut self.all.lock());
-        let mut known = self.known.lock();
-        let key = (from, crate::login_throttle::short(user).to_owned());
-        if known.len() >= KNOWN_MAX && !known.contains_key(&key) {
-            known.clear();
+        let mut sources = self.sources.lock();
+        let key = (from, crate::login_throttle::truncate_user(user).to_owned());
+        if sources.len() >= SOURCES_MAX && !sources.contains_key(&key) {
+            sources.clear();
         }
-        count(known.entry(key).or_default());
+        count(sources.entry(key).or_default());
     }
 
     fn add_sources(&self, protocol: &str, to: &mut Vec<LoginReport>) {
-        let known = self.known.lock();
+        let sources = self.sources.lock();
         let one = |(from, counts): (&(IpAddr, String), &Counts)| {
             counts.report(protocol, Some(from.clone()))
         };
-        to.extend(known.iter().map(one));
+        to.extend(sources.iter().map(one));
     }
 
     fn reset(&self) {
         *self.all.lock() = Counts::default();
-        self.known.lock().clear();
+        self.sources.lock().clear();
     }
 }
 
@@ -121,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn logins_are_told_by_protocol_and_source_until_they_are_forgotten() {
+    fn logins_are_counted_by_protocol_and_source_until_reset() {
         let logins = Logins::default();
         let here = IpAddr::from([127, 0, 0, 1]);
         logins.amqp.tried(here, "a", true);
@@ -137,12 +138,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_remembered_is_bounded() {
+    fn table_of_sources_is_bounded() {
         let attempts = Attempts::default();
         let here = IpAddr::from([127, 0, 0, 1]);
-        for n in 0..KNOWN_MAX + 10 {
+        for n in 0..SOURCES_MAX + 10 {
             attempts.tried(here, &n.to_string(), false);
         }
-        assert!(attempts.known.lock().len() <= KNOWN_MAX);
+        assert!(attempts.sources.lock().len() <= SOURCES_MAX);
     }
 }

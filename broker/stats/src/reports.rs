@@ -13,62 +13,63 @@ use serde_json::Value;
 use crate::counters::{Churn, MessageStats};
 use crate::series::{Counted, Window};
 
-/// Whose numbers are wanted at the times of a window: each has hundreds, so nobody gets those of all.
+/// Selects the connections to report with samples. Each can have hundreds of samples, so there is
+/// no way to select all.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Samples {
-    /// The times.
+    /// The sample times.
     pub window: Window,
     /// Names of connections.
     pub of: BTreeSet<String>,
 }
 
-/// Which channels are asked for.
+/// Selects channels for a report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Channels {
-    /// All of them.
+    /// All channels.
     All,
-    /// Those of the connections of these names.
+    /// The channels of the connections with these names.
     OfConnections(BTreeSet<String>),
-    /// Those that published to an exchange: its virtual host and name.
+    /// The channels that published to the exchange with this virtual host and name.
     ToExchange(String, String),
-    /// Those that consume from the queue of this id, or had something out of it.
+    /// The channels that consume from, or received a message from, the queue with this id.
     FromQueue(u64),
 }
 
-/// Which exchanges are asked for, and whether by queue.
+/// Selects exchanges for a report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Exchanges {
-    /// All of them, without their queues.
+    /// All exchanges, without counters per queue.
     All,
-    /// The one of this virtual host and name.
+    /// The exchange with this virtual host and name.
     Named(String, String),
-    /// Those that passed something on to the queue of this id, with it alone.
+    /// The exchanges that routed to the queue with this id, with the counter for that queue only.
     ToQueue(u64),
 }
 
-/// Where a queue is.
+/// The nodes that host a queue.
 #[derive(Debug, Clone, Default)]
 pub struct Place {
-    /// The node that leads it; none is known during an election.
+    /// The leader; `None` during an election.
     pub leader: Option<String>,
-    /// The nodes that hold it.
+    /// The nodes that have a replica.
     pub members: Vec<String>,
-    /// Of these, the ones that are up.
+    /// The members that are up.
     pub online: Vec<String>,
 }
 
-/// The numbers of a queue.
+/// The statistics of a queue.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct QueueReport {
-    /// Its id.
+    /// The queue's id.
     pub id: u64,
-    /// Messages that wait.
+    /// Messages ready for delivery.
     pub ready: u64,
     /// Messages delivered and not acknowledged.
     pub unacked: u64,
-    /// Bytes of the bodies that wait.
+    /// Body bytes of the ready messages.
     pub ready_bytes: u64,
-    /// Bytes of the bodies that are not acknowledged.
+    /// Body bytes of the unacknowledged messages.
     pub unacked_bytes: u64,
     /// Messages whose bodies are in memory.
     pub hot: u64,
@@ -77,9 +78,9 @@ pub struct QueueReport {
     pub journaled: u64,
     /// Consumers.
     pub consumers: u32,
-    /// When it was last used, milliseconds since 1970; `None` while it has consumers.
+    /// When the queue was last used, in milliseconds since 1970; `None` while it has consumers.
     pub idle_since_ms: Option<u64>,
-    /// What happened to its messages.
+    /// The queue's message counters.
     pub stats: MessageStats,
     /// Messages that expired.
     pub expired: u64,
@@ -87,23 +88,23 @@ pub struct QueueReport {
     pub dropped: u64,
 }
 
-/// How the publishes of a connection or channel go on, by RabbitMQ's words.
+/// The flow-control state of a connection or channel, under RabbitMQ's names.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Flow {
-    /// As they come.
+    /// Publishes are not held back.
     #[default]
     Running,
-    /// They came faster than they could be kept, and were held back within the last five seconds.
+    /// Backpressure held publishes back within the last five seconds.
     Flow,
-    /// An alarm is on, and will block the first one.
+    /// An alarm is raised and will block the next publish.
     Blocking,
-    /// They are blocked by an alarm.
+    /// An alarm is blocking publishes.
     Blocked,
 }
 
 impl Flow {
-    /// RabbitMQ's word.
+    /// RabbitMQ's name for the state.
     pub fn as_str(self) -> &'static str {
         match self {
             Flow::Running => "running",
@@ -117,9 +118,9 @@ impl Flow {
 /// A connection.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ConnectionReport {
-    /// Its identity.
+    /// The connection's id.
     pub id: OwnerId,
-    /// The node that has it.
+    /// The node that the client is connected to.
     pub node: String,
     /// `peer -> local`.
     pub name: String,
@@ -131,26 +132,26 @@ pub struct ConnectionReport {
     pub peer: SocketAddr,
     /// The node's address.
     pub local: SocketAddr,
-    /// TLS is spoken.
+    /// Whether the connection uses TLS.
     pub tls: bool,
-    /// The name that the client gave it.
+    /// The `connection_name` client property.
     pub client_name: Option<String>,
-    /// What the client said of itself.
+    /// The client properties from the handshake.
     pub client_properties: Value,
     /// How the user was authenticated.
     pub auth_mechanism: String,
-    /// How its publishes go on.
+    /// The flow-control state.
     #[serde(default)]
     pub flow: Flow,
     /// Bytes from the client.
     pub received_bytes: Counted,
-    /// Reads that brought them.
+    /// Socket reads.
     pub reads: u64,
     /// Bytes to the client.
     pub sent_bytes: Counted,
-    /// Writes that took them.
+    /// Socket writes.
     pub writes: u64,
-    /// Most channels; 0 means no limit.
+    /// The negotiated channel limit; 0 means no limit.
     pub channel_max: u16,
     /// Largest frame in bytes.
     pub frame_max: u32,
@@ -162,20 +163,20 @@ pub struct ConnectionReport {
     pub connected_at_ms: u64,
 }
 
-/// Numbers by their names, which are those of [`MessageStats`].
+/// Counters by name, with the names of [`MessageStats`].
 pub type Numbers = Vec<(Cow<'static, str>, Counted)>;
 
 /// A channel.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ChannelReport {
-    /// Its number.
+    /// The channel number.
     pub number: u16,
-    /// How its publishes go on.
+    /// The flow-control state.
     #[serde(default)]
     pub flow: Flow,
     /// Its connection's name.
     pub connection: String,
-    /// The node that has it.
+    /// The node that the client is connected to.
     pub node: String,
     /// The user.
     pub user: String,
@@ -183,59 +184,59 @@ pub struct ChannelReport {
     pub vhost: String,
     /// The client's address.
     pub peer: SocketAddr,
-    /// It is in confirm mode.
+    /// Whether the channel is in confirm mode.
     pub confirm: bool,
-    /// It is in transaction mode.
+    /// Whether the channel is in transaction mode.
     pub transactional: bool,
-    /// Unacknowledged messages that a consumer to come may have; 0 means unlimited.
+    /// The prefetch limit for each new consumer; 0 means unlimited.
     pub prefetch_count: u32,
-    /// Unacknowledged messages that all consumers together may have; 0 means unlimited.
+    /// The prefetch limit shared by all consumers; 0 means unlimited.
     pub global_prefetch_count: u32,
     /// Deliveries that are not acknowledged.
     pub unacknowledged: u64,
     /// Publishes that are not confirmed yet.
     #[serde(default)]
     pub unconfirmed: u64,
-    /// Messages published, and deliveries settled, in a transaction that is open.
+    /// Publishes and acknowledgements in the open transaction.
     #[serde(default)]
     pub uncommitted: (u64, u64),
     /// Its consumers.
     pub consumers: Vec<ConsumerReport>,
-    /// What went through it.
+    /// The channel's message counters.
     #[serde(default)]
     pub stats: MessageStats,
-    /// The same, with how fast it grows; numbers that are 0 are missing.
+    /// The nonzero counters of `stats`, with their rates.
     pub numbers: Numbers,
-    /// What was published, by exchange, and what became of it: `publish`, `confirm`, `drop_unroutable`, `return_unroutable`.
-    /// Older nodes have other numbers under the field's name.
+    /// The counters `publish`, `confirm`, `drop_unroutable` and `return_unroutable` per exchange.
+    /// Serialized as `exchanges`, because older nodes use `publishes` for other data.
     #[serde(default, rename = "exchanges")]
     pub publishes: Vec<(String, Numbers)>,
-    /// What came out of queues: their ids, names, and what.
+    /// Delivery counters per queue: id, name and counters.
     pub deliveries: Vec<(u64, String, Numbers)>,
 }
 
 /// A consumer.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ConsumerReport {
-    /// Its tag.
+    /// The consumer tag.
     pub tag: String,
     /// The id of its queue.
     pub queue_id: u64,
     /// The name of its queue.
     pub queue: String,
-    /// Deliveries are to be acknowledged.
+    /// Whether deliveries must be acknowledged.
     pub ack_required: bool,
-    /// Unacknowledged messages at most; 0 means unlimited.
+    /// The prefetch limit; 0 means unlimited.
     pub prefetch_count: u32,
-    /// It refuses any other.
+    /// Whether the consumer is exclusive.
     pub exclusive: bool,
-    /// It gets deliveries.
+    /// Whether the consumer is active and so receives deliveries.
     pub active: bool,
     /// `x-priority`.
     pub priority: i32,
 }
 
-/// What went through an exchange on one node.
+/// The traffic through an exchange on one node.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct ExchangeReport {
     /// The virtual host.
@@ -244,13 +245,13 @@ pub struct ExchangeReport {
     pub name: String,
     /// Messages published to it.
     pub incoming: Counted,
-    /// Messages that it passed on, once for each queue.
+    /// Messages routed onward, counted once per destination queue.
     pub outgoing: Counted,
-    /// The same by the ids of queues.
+    /// `outgoing` per queue id.
     pub queues: Vec<(u64, Counted)>,
 }
 
-/// What went through a virtual host on one node, over connections that are open and ones that are closed.
+/// The traffic of a virtual host on one node, over both open and closed connections.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct VhostReport {
     /// The virtual host.
@@ -272,7 +273,8 @@ pub struct VhostReport {
 pub struct ListenerReport {
     /// The address.
     pub address: SocketAddr,
-    /// RabbitMQ's word for what is spoken: `amqp`, `amqp/ssl`, `http`, `https`, `http/prometheus`, `https/prometheus`, `clustering`.
+    /// RabbitMQ's name for the protocol: `amqp`, `amqp/ssl`, `http`, `https`, `http/prometheus`,
+    /// `https/prometheus` or `clustering`.
     pub protocol: String,
 }
 
@@ -283,22 +285,22 @@ pub struct AlarmReport {
     pub memory: bool,
     /// Free disk space is below the limit.
     pub disk: bool,
-    /// It hears no majority of its cluster.
+    /// The node cannot reach a majority of its cluster.
     pub minority: bool,
 }
 
 /// A Raft group, as one of its members sees it.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct GroupReport {
-    /// Its number; 0 is the metadata.
+    /// The group's id; 0 is the metadata group.
     pub group: u32,
-    /// The node that leads it, if one is known.
+    /// The leader, if one is known.
     pub leader: Option<String>,
-    /// This member leads it.
+    /// Whether this member is the leader.
     pub leads: bool,
     /// The term.
     pub term: u64,
-    /// The last entry of its log.
+    /// The index of this member's last log entry.
     pub last_log_index: u64,
     /// Committed up to this entry.
     pub commit_index: u64,
@@ -306,21 +308,22 @@ pub struct GroupReport {
     pub applied_index: u64,
     /// The entry that the last snapshot ends with.
     pub snapshot_index: u64,
-    /// Microseconds that an entry took to be committed, lately: a mean that forgets.
+    /// A moving average of the commit latency in microseconds.
     pub commit_recent_us: u64,
-    /// Of the leader: by how many entries each other member is behind.
+    /// On the leader: the number of entries by which each follower lags.
     pub lags: Vec<(String, u64)>,
-    /// Of the leader: entries that it has not written to its own disk yet.
+    /// On the leader: the entries not yet written to its own disk.
     #[serde(default)]
     pub own_lag: u64,
-    /// Members that a majority needs beyond those that are up; 0 if the loss of one more would stop it.
+    /// How many more members can fail before the group loses its majority.
     pub spare: usize,
 }
 
 /// Counts in buckets.
 #[derive(Debug, Clone, Default)]
 pub struct Histogram {
-    /// Exclusive upper bounds and how many values fell below each (and not below the one before); the last bound may be infinite.
+    /// Each bucket's exclusive upper bound and its count, which is not cumulative. The last bound
+    /// may be infinite.
     pub buckets: Vec<(f64, u64)>,
     /// The sum of the values.
     pub sum: f64,
@@ -329,16 +332,17 @@ pub struct Histogram {
 /// A node.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct NodeReport {
-    /// Its name.
+    /// The node's name.
     pub name: String,
-    /// It runs and answers.
+    /// Whether the node is running and answered.
     pub running: bool,
-    /// It does not answer, and its process may run all the same: it hangs, or cannot be reached.
+    /// The node is unreachable, but its process is not known to have exited.
     #[serde(default)]
     pub silent: bool,
-    /// It was drained: it leads nothing and serves no clients.
+    /// The node was drained: it leads no group and serves no clients.
     pub maintenance: bool,
-    /// Why it must not be stopped now, as some group would have no majority without it; `None`: it can be, or is alone.
+    /// Why stopping the node would cost a group its majority; `None` if stopping is safe or the
+    /// node is standalone.
     #[serde(default)]
     pub critical: Option<String>,
     /// Milliseconds since its start.
@@ -355,7 +359,7 @@ pub struct NodeReport {
     pub disk_free_limit: u64,
     /// Open file descriptors.
     pub fd_used: u64,
-    /// Most open file descriptors.
+    /// The limit on file descriptors.
     pub fd_total: u64,
     /// Cores.
     pub processors: u64,
@@ -366,44 +370,45 @@ pub struct NodeReport {
     /// The files that its settings came from.
     #[serde(default)]
     pub config_files: Vec<String>,
-    /// What it listens on.
+    /// The node's listeners.
     pub listeners: Vec<ListenerReport>,
     /// Open connections.
     pub connections: u64,
-    /// Most of them; `None`: as many as there may be.
+    /// The connection limit; `None` means unlimited.
     pub connection_max: Option<u64>,
     /// Open channels.
     pub channels: u64,
-    /// Of these, the ones that have published.
+    /// The open channels that have published.
     pub publishers: u64,
-    /// What happened to messages on it.
+    /// The node's message counters.
     pub stats: MessageStats,
     /// Publishes that reached a queue.
     pub routed: u64,
     /// Publishes on channels in confirm mode.
     pub received_confirm: u64,
-    /// Bytes of bodies that were published. Not told to other nodes, as JSON has no infinity.
+    /// The sizes of published bodies. Not sent to other nodes, because JSON has no infinity.
     #[serde(skip)]
     pub message_bytes: Histogram,
-    /// Messages that were dead-lettered: rejected, expired, over a length limit, returned too often.
+    /// Dead-lettered messages by reason: rejected, expired, length limit, delivery limit.
     #[serde(default)]
     pub dead_lettered: [u64; 4],
-    /// What came and went.
+    /// Created and deleted connections, channels and queues.
     pub churn: Churn,
-    /// Changes of leaders of groups that it saw.
+    /// Leader changes that the node has seen.
     pub failovers: u64,
-    /// Seconds without a known leader at each of them. Not told to other nodes, as JSON has no infinity.
+    /// Seconds without a known leader in each failover. Not sent to other nodes.
     #[serde(skip)]
     pub failover_pause_seconds: Histogram,
-    /// Seconds from proposing an entry to having applied it, of groups that it leads. Not told either.
+    /// Seconds from proposing an entry to applying it, in the groups that the node leads. Not sent
+    /// to other nodes.
     #[serde(skip)]
     pub commit_seconds: Histogram,
-    /// Raft groups, if it is one of a cluster.
+    /// The node's Raft groups; empty on a standalone node.
     pub groups: Vec<GroupReport>,
-    /// Seconds of the journal's syncs. Not told either.
+    /// The durations of journal syncs in seconds. Not sent to other nodes.
     #[serde(skip)]
     pub journal_sync_seconds: Histogram,
-    /// Records that the journal wrote together. Not told either.
+    /// Records per journal batch. Not sent to other nodes.
     #[serde(skip)]
     pub journal_batch_records: Histogram,
     /// Bytes that the journal wrote.
@@ -417,21 +422,21 @@ pub struct NodeReport {
 pub struct ShovelReport {
     /// The virtual host that its parameter is in.
     pub vhost: String,
-    /// Its name.
+    /// The shovel's name.
     pub name: String,
     /// The node that it runs on.
     pub node: String,
     /// `starting`, `running` or `terminated`.
     pub state: String,
-    /// The destination takes nothing for now.
+    /// Whether the destination is blocking publishes.
     pub blocked: bool,
     /// Why it is terminated.
     pub reason: String,
-    /// Where it takes messages from, without user and password; empty unless it runs.
+    /// The source URI without credentials; empty unless the shovel is running.
     pub src_uri: String,
-    /// Where it puts them, without user and password; empty unless it runs.
+    /// The destination URI without credentials; empty unless the shovel is running.
     pub dest_uri: String,
-    /// What is at both ends, by RabbitMQ's names (`src_queue`, ...).
+    /// The queues and exchanges at both ends, under RabbitMQ's keys (`src_queue`, ...).
     pub ends: Vec<(String, String)>,
     /// Messages that it has moved since it was started on its node.
     pub moved: u64,

@@ -1,21 +1,22 @@
-//! Numbers over time: what they were at each of the samples that were taken every five seconds, how fast they grow, and the windows that
-//! are asked for (`msg_rates_age` and `msg_rates_incr`).
+//! Time series for rates and charts: values sampled every five seconds, their rates of change, and
+//! the windows that a query selects (`msg_rates_age`, `msg_rates_incr` and so on).
 
 use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// Between samples; RabbitMQ's `collect_statistics_interval`.
+/// The sampling interval; RabbitMQ's `collect_statistics_interval`.
 pub const INTERVAL_MS: u64 = 5_000;
-/// Samples that are kept of a number: ten minutes.
+/// Samples kept per series: ten minutes.
 pub const SAMPLES_MAX: usize = 121;
-/// Most samples of an answer.
+/// Limit on the steps in a requested range.
 const RANGE_MAX: u64 = 500;
-/// Most items of a list, times samples of each, for which a list has windows: each sample is written for up to a dozen numbers.
+/// Limit on items times samples in a list response; a larger list gets no samples. Each sample is
+/// written for up to a dozen counters.
 const LIST_MAX: u64 = 12_500;
-/// What all series of a [`Look`] may take, but for two samples of each.
-const LOOK_BYTES_MAX: usize = 32 << 20;
+/// Memory budget of all series in one sampling pass ([`Look`]), apart from two samples per series.
+const PASS_BYTES_MAX: usize = 32 << 20;
 
 /// A query asks for a range that is empty or has too many samples.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -25,20 +26,20 @@ pub struct InvalidRange {
     incr: i64,
 }
 
-/// The window that an answer is to cover.
+/// The time span and the step that a query asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Range {
-    /// Seconds back.
+    /// Seconds into the past.
     age_s: u64,
     /// Seconds between samples.
     incr_s: u64,
 }
 
 impl Range {
-    /// What `msg_rates_age` and `msg_rates_incr` (and so on) say; `None` if they say nothing.
+    /// Reads the query parameters `{kind}_age` and `{kind}_incr`; `None` unless both are numbers.
     ///
     /// # Errors
-    /// 400 for windows without length and those of too many samples.
+    /// The range is empty or has too many samples.
     pub fn of(query: &[(String, String)], kind: &str) -> Result<Option<Range>, InvalidRange> {
         let number = |end: &str| -> Option<i64> {
             let name = format!("{kind}_{end}");
@@ -58,7 +59,8 @@ impl Range {
 }
 
 impl Range {
-    /// The same for each of so many; `None` if they are too many for it.
+    /// Returns this range if a list of `count` items can have it within the response's sample
+    /// limit.
     pub fn for_each(self, count: usize) -> Option<Range> {
         let samples = self.age_s.checked_div(self.incr_s).unwrap_or(0) + 1;
         let fits = samples.saturating_mul(count as u64) <= LIST_MAX;
@@ -66,21 +68,21 @@ impl Range {
     }
 }
 
-/// The windows that a query asks for.
+/// The ranges that a query asks for.
 #[derive(Debug, Clone, Copy)]
 pub struct Ranges {
     /// For rates of messages: `msg_rates`.
     pub messages: Option<Range>,
-    /// For messages that wait: `lengths`.
+    /// For queue lengths: `lengths`.
     pub lengths: Option<Range>,
     /// For bytes of connections: `data_rates`.
     pub data: Option<Range>,
-    /// For what nodes use: `node_stats`.
+    /// For the resource use of nodes: `node_stats`.
     pub nodes: Option<Range>,
 }
 
 impl Ranges {
-    /// Those of a query.
+    /// Reads all ranges from a query.
     ///
     /// # Errors
     /// As [`Range::of`].
@@ -93,7 +95,7 @@ impl Ranges {
         })
     }
 
-    /// The same for each of so many things, those that fit.
+    /// Applies [`Range::for_each`] to each range.
     pub fn for_each(self, count: usize) -> Ranges {
         let fits = |range: Option<Range>| range?.for_each(count);
         Ranges {
@@ -105,7 +107,8 @@ impl Ranges {
     }
 }
 
-/// Points in time: those of a range until a moment. All nodes of a cluster say what their numbers were at the same ones.
+/// The sample times of a range that ends at a fixed moment. All nodes report their values at the
+/// same times, so the values can be added.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Window {
     range: Range,
@@ -113,7 +116,7 @@ pub struct Window {
 }
 
 impl Window {
-    /// The points until `now_ms`, at whole multiples of the step.
+    /// The window that ends at the last multiple of the step at or before `now_ms`.
     pub fn until(now_ms: u64, range: Range) -> Window {
         let incr_ms = range.incr_s.saturating_mul(1000).max(1);
         Window {
@@ -122,31 +125,32 @@ impl Window {
         }
     }
 
-    /// The same, unless so many items would have more samples together than a reply should.
+    /// Returns this window if a list of `count` items can have it within the response's sample
+    /// limit.
     pub fn for_each(self, count: usize) -> Option<Window> {
         self.range.for_each(count).map(|_| self)
     }
 
-    /// Milliseconds since 1970, the newest first.
+    /// The sample times in milliseconds since 1970, newest first.
     fn times(self) -> impl Iterator<Item = u64> {
         let Range { age_s, incr_s } = self.range;
         let steps = age_s.checked_div(incr_s).unwrap_or(0).min(RANGE_MAX);
         let incr_ms = incr_s.saturating_mul(1000);
         let times =
             (0..=steps).map_while(move |back| self.last_ms.checked_sub(back.checked_mul(incr_ms)?));
-        // What was never looked at has no last time.
+        // A series that was never sampled has the last time 0, and so no sample times.
         times.take_while(|ms| *ms > 0)
     }
 }
 
-/// A number that only grows.
+/// A monotonic counter with its rate.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Counted {
-    /// The number.
+    /// The current value.
     pub count: u64,
-    /// A second's worth.
+    /// The increase per second.
     pub rate: f64,
-    /// What it was at each time of the window that was asked for.
+    /// The value at each time of the requested window.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub samples: Vec<u64>,
 }
@@ -172,14 +176,14 @@ impl Counted {
     }
 }
 
-/// `rate`, and what a number was at the times of a window; it cannot have grown by less than `least`.
+/// Builds a `..._details` object from a rate and a window's samples. Rates are at least `rate_min`.
 fn details(
     rate: f64,
     window: Option<Window>,
     samples: impl Iterator<Item = u64>,
-    least: f64,
+    rate_min: f64,
 ) -> Value {
-    let rate = rate.max(least);
+    let rate = rate.max(rate_min);
     let Some(window) = window else {
         return json!({"rate": rate});
     };
@@ -196,16 +200,17 @@ fn details(
     json!({
         "rate": rate,
         "samples": list,
-        "avg_rate": grown.max(least) * 1000.0 / ms.max(1000) as f64,
+        "avg_rate": grown.max(rate_min) * 1000.0 / ms.max(1000) as f64,
         "avg": sum / samples.len().max(1) as f64,
     })
 }
 
-/// A look at many series that have room together: the more of them change, the fewer samples each may keep.
+/// One sampling pass over many series that share a memory budget: the more of them change, the
+/// fewer samples each may keep.
 #[derive(Debug, Default)]
 pub struct Look {
     now_ms: u64,
-    /// They are to begin anew.
+    /// Whether every series is reset in this pass.
     forget: bool,
     samples_max: usize,
     /// Bytes of one sample of each series that changes.
@@ -213,9 +218,10 @@ pub struct Look {
 }
 
 impl Look {
-    /// Begins the next one.
+    /// Starts the next pass, with a sample limit derived from the previous one. `forget` resets
+    /// every series.
     pub fn begin(&mut self, now_ms: u64, forget: bool) {
-        let all = LOOK_BYTES_MAX / self.row_bytes.max(1);
+        let all = PASS_BYTES_MAX / self.row_bytes.max(1);
         *self = Look {
             now_ms,
             forget,
@@ -225,34 +231,35 @@ impl Look {
     }
 }
 
-/// Numbers over time: each sample holds from its time on, until the next one.
+/// `N` values over time. A sample is valid from its time until the next sample.
 #[derive(Debug)]
 pub struct Series<const N: usize> {
     samples: VecDeque<(u64, [u64; N])>,
-    /// When it was looked at last, whatever was seen.
-    seen_ms: u64,
-    /// And the time before that; 0: never.
-    seen_before_ms: u64,
+    /// The time of the latest sampling, even if no value had changed.
+    sampled_ms: u64,
+    /// The time of the sampling before that; 0 if there was none.
+    previous_ms: u64,
 }
 
 impl<const N: usize> Default for Series<N> {
     fn default() -> Self {
         Series {
             samples: VecDeque::new(),
-            seen_ms: 0,
-            seen_before_ms: 0,
+            sampled_ms: 0,
+            previous_ms: 0,
         }
     }
 }
 
 impl<const N: usize> Series<N> {
-    /// What was seen now. A sample that equals the one before is not kept, nor are zeros before anything else.
+    /// Records the current values. A sample equal to the previous one is not stored, nor are
+    /// leading zeros.
     pub fn push(&mut self, now_ms: u64, values: [u64; N], samples_max: usize) {
-        (self.seen_before_ms, self.seen_ms) = (self.seen_ms, now_ms);
+        (self.previous_ms, self.sampled_ms) = (self.sampled_ms, now_ms);
         let last = self.samples.back().map_or([0; N], |(_, last)| *last);
         if last != values {
-            if self.samples.is_empty() && self.seen_before_ms > 0 {
-                self.keep(self.seen_before_ms, last);
+            if self.samples.is_empty() && self.previous_ms > 0 {
+                self.keep(self.previous_ms, last);
             }
             self.keep(now_ms, values);
         }
@@ -266,7 +273,8 @@ impl<const N: usize> Series<N> {
         }
     }
 
-    /// Most series have few samples, and there are many of them: room is made for no more than twice as many.
+    /// Appends a sample. Series are numerous and mostly short, so capacity at most doubles and
+    /// grows by at most 16.
     fn keep(&mut self, ms: u64, values: [u64; N]) {
         if self.samples.len() == self.samples.capacity() {
             self.samples.reserve_exact(self.samples.len().clamp(1, 16));
@@ -274,12 +282,13 @@ impl<const N: usize> Series<N> {
         self.samples.push_back((ms, values));
     }
 
-    /// What is seen by a look. There are no samples of what there is no room for.
+    /// Records the current values as part of a sampling pass. A series beyond the pass's budget
+    /// keeps no samples.
     pub fn look(&mut self, look: &mut Look, values: [u64; N]) {
-        if look.forget || look.row_bytes > LOOK_BYTES_MAX / 2 {
+        if look.forget || look.row_bytes > PASS_BYTES_MAX / 2 {
             *self = Series::default();
         }
-        if look.row_bytes > LOOK_BYTES_MAX / 2 {
+        if look.row_bytes > PASS_BYTES_MAX / 2 {
             return;
         }
         self.push(look.now_ms, values, look.samples_max);
@@ -288,29 +297,30 @@ impl<const N: usize> Series<N> {
         }
     }
 
-    /// The numbers at this time; the earliest that are known for what was before.
+    /// The values at a time. A time before the first sample gets that sample.
     fn all_at(&self, ms: u64) -> [u64; N] {
         let after = self.samples.partition_point(|(when, _)| *when <= ms);
         let sample = self.samples.get(after.saturating_sub(1));
         sample.map_or([0; N], |(_, values)| *values)
     }
 
-    /// One of them.
+    /// The value with index `at` at a time.
     fn at(&self, ms: u64, at: usize) -> u64 {
         self.all_at(ms).get(at).copied().unwrap_or(0)
     }
 
-    /// What several come to that were looked at together: good for rates and these ranges.
+    /// Adds series that were sampled together. The sum is valid only for rates and for the given
+    /// ranges.
     pub fn sum<'a>(
         all: impl Iterator<Item = &'a Self> + Clone,
         ranges: impl IntoIterator<Item = Range>,
     ) -> Self {
         let seen = |of: fn(&Self) -> u64| all.clone().map(of).max().unwrap_or(0);
-        let (seen_ms, seen_before_ms) = (seen(|s| s.seen_ms), seen(|s| s.seen_before_ms));
+        let (sampled_ms, previous_ms) = (seen(|s| s.sampled_ms), seen(|s| s.previous_ms));
         let windows = ranges.into_iter();
-        let windows = windows.map(|range| Window::until(seen_ms, range));
+        let windows = windows.map(|range| Window::until(sampled_ms, range));
         let mut times: Vec<u64> = windows.flat_map(Window::times).collect();
-        times.extend([seen_before_ms, seen_ms]);
+        times.extend([previous_ms, sampled_ms]);
         times.sort_unstable();
         times.dedup();
         let mut samples: VecDeque<_> = times.into_iter().map(|ms| (ms, [0; N])).collect();
@@ -323,23 +333,24 @@ impl<const N: usize> Series<N> {
         }
         Series {
             samples,
-            seen_ms,
-            seen_before_ms,
+            sampled_ms,
+            previous_ms,
         }
     }
 
-    /// Growth a second between the last two looks.
+    /// The change per second of value `at` between the last two samplings.
     pub fn rate(&self, at: usize) -> f64 {
-        let span_ms = self.seen_ms.saturating_sub(self.seen_before_ms);
-        if span_ms == 0 || self.seen_before_ms == 0 {
+        let span_ms = self.sampled_ms.saturating_sub(self.previous_ms);
+        if span_ms == 0 || self.previous_ms == 0 {
             return 0.0;
         }
-        let last = self.at(self.seen_ms, at) as f64;
-        let before = self.at(self.seen_before_ms, at) as f64;
+        let last = self.at(self.sampled_ms, at) as f64;
+        let before = self.at(self.previous_ms, at) as f64;
         (last - before) / (span_ms as f64 / 1000.0)
     }
 
-    /// A number that only grows and is `count` now, as it is told to others. Where it shrank, it began anew elsewhere.
+    /// Reports value `at` as a counter that is now `count`. A decrease means that the counter
+    /// restarted on another node, so the rate is never negative.
     pub fn counted(&self, at: usize, count: u64, window: Option<Window>) -> Counted {
         let times = window.into_iter().flat_map(Window::times);
         Counted {
@@ -349,24 +360,24 @@ impl<const N: usize> Series<N> {
         }
     }
 
-    /// RabbitMQ's `..._details`, of a window until the last look.
+    /// RabbitMQ's `..._details` for value `at`, over a window that ends at the last sampling.
     pub fn details(&self, at: usize, range: Option<Range>) -> Value {
         self.details_with(at, range, f64::NEG_INFINITY)
     }
 
-    /// The same of what only grows.
+    /// Like [`Series::details`], for a monotonic counter: rates are never negative.
     pub fn growing_details(&self, at: usize, range: Option<Range>) -> Value {
         self.details_with(at, range, 0.0)
     }
 
-    fn details_with(&self, at: usize, range: Option<Range>, least: f64) -> Value {
-        let window = range.map(|range| Window::until(self.seen_ms, range));
+    fn details_with(&self, at: usize, range: Option<Range>, rate_min: f64) -> Value {
+        let window = range.map(|range| Window::until(self.sampled_ms, range));
         let times = window.into_iter().flat_map(Window::times);
         details(
             self.rate(at),
             window,
             times.map(|ms| self.at(ms, at)),
-            least,
+            rate_min,
         )
     }
 }
@@ -392,13 +403,13 @@ mod tests {
         assert_eq!(series.rate(0), 0.0);
         series.push(10_000, [0], SAMPLES_MAX);
         assert_eq!(series.rate(0), 0.0);
-        // Nothing is kept of what does nothing.
+        // An idle series allocates nothing.
         assert_eq!(series.samples.capacity(), 0);
         series.push(15_000, [100], SAMPLES_MAX);
         assert_eq!(series.rate(0), 20.0);
         series.push(20_000, [600], SAMPLES_MAX);
         assert_eq!(series.rate(0), 100.0);
-        // Nothing more comes.
+        // The value stops changing.
         series.push(25_000, [600], SAMPLES_MAX);
         assert_eq!(series.rate(0), 0.0);
         assert_eq!(series.samples.len(), 3);
@@ -446,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn several_series_are_one() {
+    fn sum_adds_series_sample_by_sample() {
         let mut all = [Series::<1>::default(), Series::default(), Series::default()];
         for step in 1..=12 {
             for (times, series) in (1..).zip(&mut all) {
@@ -499,14 +510,14 @@ mod tests {
     }
 
     #[test]
-    fn old_samples_go() {
+    fn old_samples_are_dropped() {
         let mut series = Series::<1>::default();
         for n in 1..1000 {
             series.push(n * INTERVAL_MS, [n], 10);
         }
         assert_eq!(series.samples.len(), 10);
         assert_eq!(series.at(0, 0), 990);
-        // What is idle for ten minutes keeps what it was.
+        // A series that is idle for ten minutes keeps only its last value.
         for n in 1000..1200 {
             series.push(n * INTERVAL_MS, [999], SAMPLES_MAX);
         }
@@ -515,9 +526,9 @@ mod tests {
     }
 
     #[test]
-    fn many_series_keep_less_each() {
+    fn series_share_the_memory_budget() {
         let row = size_of::<(u64, [u64; 12])>();
-        let fit = LOOK_BYTES_MAX / 2 / row;
+        let fit = PASS_BYTES_MAX / 2 / row;
         let mut look = Look::default();
         let mut all: Vec<Series<12>> = Vec::new();
         all.resize_with(fit + 100, Series::default);
@@ -533,7 +544,7 @@ mod tests {
                 .iter()
                 .all(|series| series.samples.is_empty())
         );
-        // Few keep ten minutes.
+        // With few series, each keeps the full ten minutes.
         all.truncate(100);
         for n in 5..200 {
             look.begin(n * INTERVAL_MS, false);
