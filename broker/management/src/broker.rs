@@ -14,7 +14,7 @@ use rustc_hash::FxHashMap;
 use serde_json::Value;
 use tokio::io::DuplexStream;
 
-use crate::traces::Question as TraceQuestion;
+use crate::trace_request::TraceRequest;
 use crate::waiting::Peek;
 
 /// Whose things are asked for.
@@ -70,7 +70,7 @@ pub trait Broker: Send + Sync + 'static {
     /// Users that may only come from a loopback address.
     fn loopback_users(&self) -> &[String];
     /// What another node of the cluster answers of its traces; `None`: nothing.
-    fn traces_of(&self, node: &str, question: TraceQuestion) -> Option<Result<Value, String>>;
+    fn traces_of(&self, node: &str, question: TraceRequest) -> Option<Result<Value, String>>;
     /// The folder of traces.
     fn trace_folder(&self) -> PathBuf;
     /// Has a node forget what rates are made of, or all nodes that answer.

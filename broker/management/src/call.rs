@@ -11,12 +11,12 @@ use serde_json::{Map, Value};
 use tokio::runtime::Handle;
 
 use crate::amqp::{Channel, Closed, Login};
+use crate::api::Api;
 use crate::broker::Broker;
 use crate::json;
 use crate::list::{Columns, View};
 use crate::login::Caller;
 use crate::reply::{Failure, Reply, Result};
-use crate::server::Api;
 
 /// A request of somebody who may ask it. Handlers run on a blocking thread.
 pub struct Call {

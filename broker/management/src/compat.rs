@@ -6,3 +6,19 @@ pub use leveret_stats::{
     LoginReport, Logins, Look, MessageStats, NodeReport, Numbers, Place, QueueReport, Samples,
     Series, ShovelReport, VhostReport, Window,
 };
+
+pub(crate) mod amqp {
+    use crate::amqp::{Channel, REQUEST_TIMEOUT};
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `REQUEST_TIMEOUT`")]
+    pub const PATIENCE: std::time::Duration = REQUEST_TIMEOUT;
+
+    impl Channel {
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `clear_deadline`")]
+        pub fn stay(&mut self) {
+            self.clear_deadline();
+        }
+    }
+}

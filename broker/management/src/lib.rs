@@ -15,6 +15,7 @@
 #![forbid(unsafe_code)]
 
 pub mod amqp;
+mod api;
 mod broker;
 mod call;
 pub mod checks;
@@ -32,13 +33,16 @@ mod reply;
 mod routes;
 pub mod server;
 mod text;
+mod trace_request;
 mod traces;
 mod waiting;
 
+pub use api::{Api, ApiSlot};
 pub use broker::{Broker, Reach};
 #[doc(hidden)]
 pub use compat::*;
-pub use server::{Api, ApiSlot, Http};
+pub use server::Http;
 pub use text::plain_time;
-pub use traces::{Question as TraceQuestion, THREADS as TRACE_THREADS, Traces};
+pub use trace_request::TraceRequest as TraceQuestion;
+pub use traces::{THREADS as TRACE_THREADS, Traces};
 pub use waiting::{Peek, Shown};

@@ -13,21 +13,17 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use leveret_stats::INTERVAL_MS;
-use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
 use tower_service::Service;
 
-use crate::broker::Broker;
+#[doc(hidden)]
+pub use crate::api::Api;
 use crate::call::Call;
 use crate::login::{self, Access, check, log_in};
 use crate::metrics::{self, Scope};
-use crate::rates::Samples;
 use crate::reply::{Failure, empty, json_response, typed};
 use crate::routes::{ROUTES, Route};
-use crate::traces::Traces;
 use crate::{openapi, page, text};
 
 /// Longest body of a request: RabbitMQ's `management.http.max_body_size` is 20 MB.
@@ -41,70 +37,6 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 const FORM_BYTES_MAX: usize = 4 << 10;
 /// Bytes of a request's head at most.
 const HEAD_BYTES_MAX: usize = 64 << 10;
-/// Requests that are worked on at once and do not only look: fewer than there are threads. Each may wait for a leader, a majority or a disk,
-/// for a minute and more, and health checks and metrics are wanted just then.
-const CHANGES_MAX: usize = 6;
-
-/// What requests share.
-pub struct Api {
-    broker: Arc<dyn Broker>,
-    samples: Mutex<Samples>,
-    traces: Traces,
-    changes: Arc<Semaphore>,
-}
-
-impl std::fmt::Debug for Api {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Api({})", self.broker.node_name())
-    }
-}
-
-impl Api {
-    /// Of a broker.
-    pub fn new(broker: Arc<dyn Broker>) -> Arc<Api> {
-        Arc::new(Api {
-            broker,
-            samples: Mutex::default(),
-            traces: Traces::default(),
-            changes: Arc::new(Semaphore::new(CHANGES_MAX)),
-        })
-    }
-
-    /// The broker.
-    pub fn broker(&self) -> &dyn Broker {
-        &*self.broker
-    }
-
-    /// Traces that write to files.
-    pub(crate) fn traces(&self) -> &Traces {
-        &self.traces
-    }
-
-    /// What was seen every five seconds.
-    pub(crate) fn samples(&self) -> MutexGuard<'_, Samples> {
-        let mut samples = self.samples.lock();
-        samples.forget(self.broker.samples_forgotten());
-        samples
-    }
-
-    /// Looks at everything every five seconds, for rates. Never ends.
-    pub async fn sample(self: Arc<Self>) {
-        let mut ticks = tokio::time::interval(Duration::from_millis(INTERVAL_MS));
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        loop {
-            ticks.tick().await;
-            let api = Arc::clone(&self);
-            let look = move || {
-                let seen = Samples::look(api.broker());
-                api.samples().take(seen);
-            };
-            if tokio::task::spawn_blocking(look).await.is_err() {
-                tracing::warn!("statistics were not taken");
-            }
-        }
-    }
-}
-
 /// What connections speak: the API, or metrics.
 #[derive(Debug, Clone)]
 pub struct Http {
@@ -265,7 +197,7 @@ fn is_foreign(headers: &HeaderMap) -> bool {
 }
 
 /// Whether a request waits for nobody but who tells of what there is.
-fn only_looks(route: &Route, method: &str) -> bool {
+fn is_read_only(route: &Route, method: &str) -> bool {
     // That one declares a queue, publishes and fetches, and load balancers ask for it all the time.
     method == "GET" && !route.path.starts_with("/aliveness-test/")
 }
@@ -334,9 +266,9 @@ async fn answer(
         Ok(body) => body,
         Err(failure) => return failure.into_response(),
     };
-    let turn = match only_looks(route, method) {
+    let permit = match is_read_only(route, method) {
         true => None,
-        false => Arc::clone(&api.changes).acquire_owned().await.ok(),
+        false => api.change_permit().await,
     };
     let call = Call {
         api,
@@ -352,7 +284,7 @@ async fn answer(
     // Writing a long list is work as well.
     let work = move || {
         // Also if the client has gone meanwhile.
-        let _turn = turn;
+        let _permit = permit;
         Ok((op.handler)(&call)?.into_response())
     };
     match blocking(work).await {
@@ -380,31 +312,15 @@ async fn scrape(api: Arc<Api>, scope: Scope, request: Request) -> Response<Body>
     }
 }
 
-/// Holds a node's [`Api`] without keeping it alive, so that other nodes' queries can reach it.
-#[derive(Debug, Default)]
-pub struct ApiSlot(parking_lot::Mutex<std::sync::Weak<Api>>);
-
-impl ApiSlot {
-    /// Stores the API.
-    pub fn set(&self, api: &Arc<Api>) {
-        *self.0.lock() = Arc::downgrade(api);
-    }
-
-    /// Returns the API, or `None` before it has started and after it has stopped.
-    pub fn get(&self) -> Option<Arc<Api>> {
-        self.0.lock().upgrade()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn who_publishes_leaves_threads_to_those_that_look() {
-        let waits = |route: &&Route| !only_looks(route, "GET");
+        let waits = |route: &&Route| !is_read_only(route, "GET");
         let waiting: Vec<&str> = ROUTES.iter().filter(waits).map(|r| r.path).collect();
         assert_eq!(waiting, ["/aliveness-test/{vhost}"]);
-        assert!(!ROUTES.iter().any(|route| only_looks(route, "POST")));
+        assert!(!ROUTES.iter().any(|route| is_read_only(route, "POST")));
     }
 }

@@ -1,6 +1,7 @@
 //! Names in paths, and times, as RabbitMQ writes them.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use time::UtcDateTime;
 
 const KEPT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
@@ -32,34 +33,14 @@ pub fn query(text: &str) -> Vec<(String, String)> {
         .collect()
 }
 
-/// Year, month, day of a day counted from the beginning of 1970 (Howard Hinnant's `civil_from_days`).
-fn date(days: i64) -> (i64, u32, u32) {
-    let shifted = days + 719_468;
-    let era = shifted.div_euclid(146_097);
-    let day_of_era = shifted.rem_euclid(146_097);
-    let year_of_era =
-        (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = (day_of_year - (153 * month_from_march + 2) / 5 + 1) as u32;
-    let month = if month_from_march < 10 {
-        month_from_march + 3
-    } else {
-        month_from_march - 9
-    } as u32;
-    (year_of_era + era * 400 + i64::from(month <= 2), month, day)
-}
-
-/// A time in milliseconds since 1970 as `2026-11-21T16:55:14.929+00:00`.
+/// Formats milliseconds since 1970 as `2026-11-21T16:55:14.929+00:00`, capped at the year 9999.
 pub fn timestamp(ms: u64) -> String {
-    let (seconds, millis) = (ms / 1000, ms % 1000);
-    let (year, month, day) = date((seconds / 86_400) as i64);
-    let second = seconds % 86_400;
+    let time = UtcDateTime::from_unix_timestamp_nanos(i128::from(ms) * 1_000_000);
+    let time = time.unwrap_or(UtcDateTime::MAX);
+    let (hour, minute, second, milli) = time.as_hms_milli();
     format!(
-        "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}.{millis:03}+00:00",
-        second / 3600,
-        second / 60 % 60,
-        second % 60
+        "{}T{hour:02}:{minute:02}:{second:02}.{milli:03}+00:00",
+        time.date()
     )
 }
 
@@ -99,6 +80,7 @@ mod tests {
     #[test]
     fn times_are_written() {
         assert_eq!(timestamp(0), "1970-01-01T00:00:00.000+00:00");
+        assert_eq!(timestamp(u64::MAX), "9999-12-31T23:59:59.999+00:00");
         assert_eq!(timestamp(951_782_400_000), "2000-02-29T00:00:00.000+00:00");
         assert_eq!(
             timestamp(1_795_280_114_929),

@@ -13,8 +13,7 @@ use leveret_topology::{
 use rustc_hash::FxHasher;
 use serde_json::{Value, json};
 
-use super::exchanges::short;
-use super::refused;
+use super::amqp::{refused, short};
 use crate::call::Call;
 use crate::json;
 use crate::reply::{Failure, Reply, Result};

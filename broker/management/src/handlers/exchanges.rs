@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_protocol::ShortStr;
 use leveret_protocol::method::{ExchangeDeclare, ExchangeDelete};
 use leveret_stats::{Channels, Counted, ExchangeReport, Exchanges, Window};
 use leveret_topology::{ExchangeInfo, QueueId, Topology, arguments_to_json};
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
 
-use super::{connections, expect_node, refused};
+use super::amqp::{expect_node, refused, short};
+use super::connections;
 use crate::broker::Reach;
 use crate::call::Call;
 use crate::reply::{Failure, Reply, Result};
@@ -215,9 +215,4 @@ pub fn delete(call: &Call) -> Result {
     };
     call.channel(async |channel| channel.call(delete).await.map_err(|c| refused(&c)))?;
     Ok(Reply::Done)
-}
-
-/// A name that AMQP can carry.
-pub(super) fn short(name: &str) -> Result<ShortStr> {
-    ShortStr::try_from(name).map_err(|_| Failure::bad_request("a name is longer than 255 bytes"))
 }

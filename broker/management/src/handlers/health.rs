@@ -5,8 +5,7 @@ use leveret_protocol::method::{BasicGet, BasicPublish, Method, QueueDeclare};
 use leveret_stats::{ListenerReport, NodeReport};
 use serde_json::{Map, Value, json};
 
-use super::exchanges::short;
-use super::refused_in_full;
+use super::amqp::{refused_in_full, short};
 use crate::call::Call;
 use crate::checks;
 use crate::pattern::Pattern;

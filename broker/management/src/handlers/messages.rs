@@ -9,7 +9,7 @@ use leveret_protocol::{BasicProperties, ShortStr};
 use leveret_topology::{Actor, Permission, Resource};
 use serde_json::{Value, json};
 
-use super::refused_in_full;
+use super::amqp::{refused_in_full, short};
 use crate::amqp::{Channel, Closed, Content};
 use crate::call::Call;
 use crate::json;
@@ -21,10 +21,6 @@ const COUNT_MAX: i64 = 10_000;
 const BYTES_MAX: usize = 128 << 20;
 /// Messages that are looked at at once: their queue waits meanwhile.
 const PEEKED_MAX: u64 = 1_000;
-
-fn short(name: &str) -> Result<ShortStr> {
-    ShortStr::try_from(name).map_err(|_| Failure::bad_request("a name is longer than 255 bytes"))
-}
 
 pub fn publish(call: &Call) -> Result {
     let topology = call.topology();

@@ -8,8 +8,8 @@ use leveret_topology::{QueueInfo, QueueType, Topology, arguments_to_json};
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
 
-use super::exchanges::{self, short};
-use super::{connections, expect_node, refused};
+use super::amqp::{expect_node, refused, short};
+use super::{connections, exchanges};
 use crate::broker::{Broker, Reach};
 use crate::call::Call;
 use crate::json;

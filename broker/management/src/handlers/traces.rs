@@ -5,7 +5,8 @@ use serde_json::{Map, Value};
 use crate::call::Call;
 use crate::json;
 use crate::reply::{Failure, Reply, Result};
-use crate::traces::{Format, Question, Traces, Wanted, piece};
+use crate::trace_request::{Format, TraceRequest, TraceSpec};
+use crate::traces::{Traces, piece};
 
 /// Those whose traces a path is about: the node that it names; or else all, the one that answers first.
 fn nodes(call: &Call) -> Result<Vec<String>> {
@@ -21,18 +22,18 @@ fn nodes(call: &Call) -> Result<Vec<String>> {
 }
 
 /// Asks a node; `None`: it does not answer.
-fn ask(call: &Call, node: &str, question: Question) -> Option<Result<Value, String>> {
+fn ask(call: &Call, node: &str, request: TraceRequest) -> Option<Result<Value, String>> {
     match node == call.broker().node_name() {
-        true => Some(Traces::answer(&call.api, question)),
-        false => call.broker().traces_of(node, question),
+        true => Some(Traces::answer(&call.api, request)),
+        false => call.broker().traces_of(node, request),
     }
 }
 
 /// What nodes answer. One that the path names has to.
-fn answers(call: &Call, question: impl Fn() -> Question) -> Result<Vec<Value>> {
+fn answers(call: &Call, request: impl Fn() -> TraceRequest) -> Result<Vec<Value>> {
     let mut answers = Vec::new();
     for node in nodes(call)? {
-        match ask(call, &node, question()) {
+        match ask(call, &node, request()) {
             Some(answer) => answers.push(answer.map_err(Failure::bad_request)?),
             None if call.optional("node").is_none() => {}
             None => return Err(unreachable(&node)),
@@ -56,7 +57,7 @@ fn joined(answers: Vec<Value>) -> Vec<Value> {
 
 fn running(call: &Call) -> Result<Vec<Value>> {
     let vhost = || call.optional("vhost").map(str::to_owned);
-    Ok(joined(answers(call, || Question::List(vhost()))?))
+    Ok(joined(answers(call, || TraceRequest::List(vhost()))?))
 }
 
 pub fn list(call: &Call) -> Result {
@@ -98,7 +99,7 @@ pub fn put(call: &Call) -> Result {
         }
     };
     let format = format.as_str().and_then(Format::from_name);
-    let wanted = Wanted {
+    let spec = TraceSpec {
         vhost: call.vhost().to_owned(),
         name: call.param("name").to_owned(),
         format: format.ok_or_else(|| Failure::bad_request("format not json or text"))?,
@@ -106,15 +107,15 @@ pub fn put(call: &Call) -> Result {
         payload_bytes_max,
         login: login(&body)?,
     };
-    let started = ask(call, &node, Question::Start(wanted)).ok_or_else(|| unreachable(&node))?;
+    let started = ask(call, &node, TraceRequest::Start(spec)).ok_or_else(|| unreachable(&node))?;
     started.map_err(Failure::bad_request)?;
     Ok(Reply::Put { made: true })
 }
 
 /// Done by the first node that has it: the one that shows it, should several have one of this name.
-fn by_first(call: &Call, question: impl Fn() -> Question) -> Result {
+fn by_first(call: &Call, request: impl Fn() -> TraceRequest) -> Result {
     for node in nodes(call)? {
-        if let Some(Ok(done)) = ask(call, &node, question())
+        if let Some(Ok(done)) = ask(call, &node, request())
             && done == true
         {
             return Ok(Reply::Done);
@@ -125,12 +126,12 @@ fn by_first(call: &Call, question: impl Fn() -> Question) -> Result {
 
 pub fn delete(call: &Call) -> Result {
     let (vhost, name) = (call.vhost(), call.param("name"));
-    let stop = || Question::Stop(vhost.to_owned(), name.to_owned());
+    let stop = || TraceRequest::Stop(vhost.to_owned(), name.to_owned());
     by_first(call, stop)
 }
 
 pub fn files(call: &Call) -> Result {
-    call.one(Value::Array(joined(answers(call, || Question::Files)?)))
+    call.one(Value::Array(joined(answers(call, || TraceRequest::Files)?)))
 }
 
 /// Of several files of this name, that of the node that answers.
@@ -139,8 +140,8 @@ pub fn file(call: &Call) -> Result {
     for node in nodes(call)? {
         let mut text = Vec::new();
         loop {
-            let question = Question::Read(name.to_owned(), text.len() as u64);
-            let answer = ask(call, &node, question).and_then(Result::ok);
+            let request = TraceRequest::Read(name.to_owned(), text.len() as u64);
+            let answer = ask(call, &node, request).and_then(Result::ok);
             match answer.as_ref().and_then(piece) {
                 Some(piece) if piece.is_empty() => return Ok(Reply::Text(text)),
                 Some(piece) => text.extend(piece),
@@ -153,5 +154,5 @@ pub fn file(call: &Call) -> Result {
 
 pub fn delete_file(call: &Call) -> Result {
     let name = call.param("name");
-    by_first(call, || Question::Delete(name.to_owned()))
+    by_first(call, || TraceRequest::Delete(name.to_owned()))
 }

@@ -14,7 +14,7 @@ use leveret_stats::NodeReport;
 use leveret_topology::{RABBITMQ_VERSION, VHost};
 use serde_json::Value;
 
-use crate::server::Api;
+use crate::api::Api;
 use objects::{
     BYTES, COARSE, CONSUMERS, FINE, Named, PACKETS, aggregated, channels, connections, deliveries,
     each, own_channels, own_connections, own_queues, publishes,

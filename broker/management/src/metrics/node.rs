@@ -4,7 +4,7 @@ use leveret_stats::{LoginReport, MessageStats, NodeReport, QueueReport};
 
 use super::objects::{Named, sum};
 use super::text::Text;
-use crate::server::Api;
+use crate::api::Api;
 
 /// What a node has besides its objects.
 pub(super) fn whole(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Named]) {

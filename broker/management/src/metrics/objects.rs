@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use leveret_stats::{ChannelReport, Channels, ConnectionReport, Numbers, QueueReport};
 
 use super::text::{Text, labels};
+use crate::api::Api;
 use crate::broker::Reach;
-use crate::server::Api;
 
 /// A queue with the names that its series have.
 pub(super) struct Named {

@@ -1,10 +1,10 @@
-//! Traces: what the firehose says of the messages of a virtual host, written to files, as RabbitMQ's tracing plugin has it.
+//! Traces: the firehose messages of a virtual host written to files, as in RabbitMQ's tracing
+//! plugin.
 //!
-//! A trace is a consumer of `amq.rabbitmq.trace` on a thread of its own. It belongs to the node that was asked for it, whose disk has the file,
-//! and ends with the node. While there is one, the virtual host's firehose is on; it goes off when nobody listens to it any more. What any node
-//! wants of another one's traces is a [`Question`].
-//!
-//! Deliberately absent: traces that outlive a restart.
+//! A trace is a consumer of `amq.rabbitmq.trace` on its own thread. It runs on the node that it was
+//! started on, writes to that node's disk, and does not survive a restart. Starting a trace turns
+//! the virtual host's firehose on; the firehose goes off when nothing is bound to it any more.
+//! Other nodes reach a node's traces with a [`TraceRequest`].
 
 mod record;
 
@@ -23,71 +23,29 @@ use leveret_protocol::method::{BasicConsume, Method, QueueBind, QueueDeclare};
 use leveret_protocol::{BasicProperties, ShortStr};
 use leveret_topology::{Command, Destination, INTERNAL_USER, PutVhost};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use crate::amqp::{Channel, Closed, Content, Login};
 use crate::broker::Broker;
-use crate::server::Api;
 use crate::text::timestamp;
-pub use record::Format;
+use crate::trace_request::{TraceRequest, TraceSpec};
 
-/// The name of their threads.
+/// The name of trace threads.
 pub const THREADS: &str = "trace";
-/// Where the firehose publishes.
+/// The exchange that the firehose publishes to.
 const EXCHANGE: &str = "amq.rabbitmq.trace";
-/// A file ends with the record that makes it longer: whoever forgets a trace does not fill the disk.
+/// A trace stops after the record that takes its file past this size, so a forgotten trace cannot
+/// fill the disk.
 const FILE_BYTES_MAX: u64 = 100 << 20;
-/// Longest name of a trace in bytes: `.log` follows in the file's.
+/// Longest trace name in bytes; the file name adds `.log`.
 const NAME_BYTES_MAX: usize = 250;
-/// Most of a file in an answer.
+/// Largest piece of a file in one reply.
 const PIECE_BYTES_MAX: u64 = 8 << 20;
 
-/// What is wanted of the traces of a node.
-#[derive(Debug, Serialize, Deserialize)]
-pub enum Question {
-    /// A list of those that run, or those of a virtual host.
-    List(Option<String>),
-    /// To begin one.
-    Start(Wanted),
-    /// To end the one of this virtual host and name: whether there was one.
-    Stop(String, String),
-    /// A list of files.
-    Files,
-    /// What a file has from this byte on, in base64; `null` if there is none. At its end there is less than before.
-    Read(String, u64),
-    /// To delete a file: whether there was one.
-    Delete(String),
-}
-
-/// What is to be traced.
-#[derive(Clone, Serialize, Deserialize)]
-pub struct Wanted {
-    /// The virtual host.
-    pub vhost: String,
-    /// The trace's name, and its file's.
-    pub name: String,
-    /// How records are written.
-    pub format: Format,
-    /// `publish.EXCHANGE` or `deliver.QUEUE`, with the wildcards of topic exchanges.
-    pub pattern: String,
-    /// Bytes of a body that are written; `None`: all of them.
-    pub payload_bytes_max: Option<usize>,
-    /// Who consumes: a user and the password. `None`: the broker itself.
-    pub login: Option<(String, String)>,
-}
-
-impl std::fmt::Debug for Wanted {
-    /// Without the password.
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Wanted({} {})", self.vhost, self.name)
-    }
-}
-
 struct Trace {
-    wanted: Wanted,
+    spec: TraceSpec,
     queue: String,
     stop: Arc<Notify>,
     thread: JoinHandle<()>,
@@ -102,31 +60,31 @@ pub struct Traces {
 
 impl Trace {
     fn value(&self, node: &str) -> Value {
-        let Wanted { vhost, name, .. } = &self.wanted;
-        let login = self.wanted.login.as_ref();
+        let TraceSpec { vhost, name, .. } = &self.spec;
+        let login = self.spec.login.as_ref();
         let user = login.map_or(INTERNAL_USER, |(user, _)| user);
         let mut value = json!({
-            "node": node, "vhost": vhost, "name": name, "format": self.wanted.format.as_str(), "pattern": self.wanted.pattern,
+            "node": node, "vhost": vhost, "name": name, "format": self.spec.format.as_str(), "pattern": self.spec.pattern,
             "tracer_connection_username": user, "queue": {"name": self.queue, "vhost": vhost},
         });
-        if let (Some(fields), Some(most)) = (value.as_object_mut(), self.wanted.payload_bytes_max) {
+        if let (Some(fields), Some(most)) = (value.as_object_mut(), self.spec.payload_bytes_max) {
             fields.insert("max_payload_bytes".to_owned(), json!(most));
         }
         value
     }
 }
 
-/// Where the file of this name is; `None`: it is no name of a file here.
+/// The path of a trace file; `None` if the name is hidden or not a plain file name.
 fn path(broker: &dyn Broker, file: &str) -> Option<PathBuf> {
     let is_plain = !file.starts_with('.') && !file.contains(|c: char| c == '/' || c.is_control());
     is_plain.then(|| broker.trace_folder().join(file))
 }
 
-/// What a trace that is named like this writes to.
+/// Opens the file of the trace with this name for appending.
 fn open(broker: &dyn Broker, name: &str) -> io::Result<File> {
     let path = path(broker, &format!("{name}.log")).filter(|_| name.len() <= NAME_BYTES_MAX);
     let path = path.ok_or_else(|| io::Error::other("no file can have this name"))?;
-    // Messages are in there.
+    // The files contain message bodies, so other users may not read them.
     let mut folder = DirBuilder::new();
     folder.recursive(true).mode(0o750);
     folder.create(broker.trace_folder())?;
@@ -134,14 +92,15 @@ fn open(broker: &dyn Broker, name: &str) -> io::Result<File> {
     options.append(true).create(true).mode(0o640).open(path)
 }
 
-/// A consumer of the firehose, and its queue.
-async fn consume(api: &Api, wanted: &Wanted) -> Result<(Channel, String), Closed> {
+/// Binds an exclusive queue to the firehose and consumes from it. Returns the channel and the
+/// queue's name.
+async fn consume(broker: &dyn Broker, spec: &TraceSpec) -> Result<(Channel, String), Closed> {
     let short = |text: &str| ShortStr::try_from(text).map_err(|_| Closed::Lost);
-    let login = match &wanted.login {
+    let login = match &spec.login {
         None => Login::Broker,
         Some((user, password)) => Login::User(user, password),
     };
-    let mut channel = Channel::open(api.broker(), None, login, &wanted.vhost).await?;
+    let mut channel = Channel::open(broker, None, login, &spec.vhost).await?;
     let declare = QueueDeclare {
         exclusive: true,
         ..Default::default()
@@ -152,7 +111,7 @@ async fn consume(api: &Api, wanted: &Wanted) -> Result<(Channel, String), Closed
     let bind = QueueBind {
         queue: declared.queue.clone(),
         exchange: short(EXCHANGE)?,
-        routing_key: short(&wanted.pattern)?,
+        routing_key: short(&spec.pattern)?,
         ..Default::default()
     };
     channel.call(bind).await?;
@@ -166,15 +125,15 @@ async fn consume(api: &Api, wanted: &Wanted) -> Result<(Channel, String), Closed
     Ok((channel, queue))
 }
 
-/// Writes what comes until the file is full, the connection ends, or the disk does.
-async fn write(api: &Api, channel: &mut Channel, wanted: &Wanted, mut file: File) {
+/// Writes deliveries to the file until it is full, the connection ends or a write fails.
+async fn write(broker: &dyn Broker, channel: &mut Channel, spec: &TraceSpec, mut file: File) {
     let mut left = match file.metadata() {
         Ok(metadata) => FILE_BYTES_MAX.saturating_sub(metadata.len()),
         Err(_) => 0,
     };
     while left > 0 {
         let Ok((method, content)) = channel.next(1).await else {
-            tracing::warn!(trace = wanted.name, "the connection of a trace ended");
+            tracing::warn!(trace = spec.name, "the connection of a trace ended");
             return;
         };
         let (Method::BasicDeliver(deliver), Some(Content { properties, body })) = (method, content)
@@ -184,23 +143,24 @@ async fn write(api: &Api, channel: &mut Channel, wanted: &Wanted, mut file: File
         let BasicProperties { headers, .. } = properties;
         let key = deliver.routing_key.to_string_lossy();
         let body = body
-            .get(..wanted.payload_bytes_max.unwrap_or(body.len()))
+            .get(..spec.payload_bytes_max.unwrap_or(body.len()))
             .unwrap_or(&body);
-        let now = timestamp(api.broker().now_ms());
-        let record = wanted
+        let now = timestamp(broker.now_ms());
+        let record = spec
             .format
             .record(&now, &key, &headers.unwrap_or_default(), body);
         if let Err(error) = file.write_all(record.as_bytes()) {
-            tracing::warn!(trace = wanted.name, %error, "a trace cannot be written");
+            tracing::warn!(trace = spec.name, %error, "a trace cannot be written");
             return;
         }
         left = left.saturating_sub(record.len() as u64);
     }
-    tracing::warn!(trace = wanted.name, "a trace ended: its file is full");
+    tracing::warn!(trace = spec.name, "a trace ended: its file is full");
 }
 
-/// Turns the firehose of a virtual host on, or off if nothing but this queue listens to it.
-fn switch(broker: &dyn Broker, vhost: &str, queue: &str, on: bool) -> Result<(), String> {
+/// Turns the firehose of a virtual host on, or turns it off unless something besides `queue` is
+/// bound to it.
+fn set_firehose(broker: &dyn Broker, vhost: &str, queue: &str, on: bool) -> Result<(), String> {
     let put = {
         let topology = broker.topology();
         let Some(vhost) = topology.vhost(vhost) else {
@@ -221,64 +181,75 @@ fn switch(broker: &dyn Broker, vhost: &str, queue: &str, on: bool) -> Result<(),
 }
 
 impl Traces {
-    /// Does what is wanted of this node's traces.
+    /// Handles a request for this node's traces.
     ///
     /// # Errors
-    /// Why one cannot begin.
-    pub fn answer(api: &Arc<Api>, question: Question) -> Result<Value, String> {
-        let broker = api.broker();
-        Ok(match question {
-            Question::List(vhost) => {
-                let running = api.traces().running.lock();
+    /// A trace could not be started.
+    pub(crate) fn handle(
+        self: &Arc<Self>,
+        shared: &Arc<dyn Broker>,
+        request: TraceRequest,
+    ) -> Result<Value, String> {
+        let broker = &**shared;
+        Ok(match request {
+            TraceRequest::List(vhost) => {
+                let running = self.running.lock();
                 let is_of = |own: &str| vhost.as_deref().is_none_or(|vhost| vhost == own);
                 let of = running.iter().filter(|((own, _), _)| is_of(own));
                 of.map(|(_, trace)| trace.value(broker.node_name()))
                     .collect()
             }
-            Question::Start(wanted) => {
-                Traces::start(api, &Handle::current(), wanted)?;
+            TraceRequest::Start(spec) => {
+                self.start(shared, &Handle::current(), spec)?;
                 Value::Null
             }
-            Question::Stop(vhost, name) => json!(api.traces().stop(&vhost, &name)),
-            Question::Files => files(broker)
+            TraceRequest::Stop(vhost, name) => json!(self.stop(&vhost, &name)),
+            TraceRequest::Files => files(broker)
                 .into_iter()
                 .map(|(name, size)| json!({"name": name, "size": size, "node": broker.node_name()}))
                 .collect(),
-            Question::Read(file, from) => json!(read(broker, &file, from)),
-            Question::Delete(file) => json!(delete(broker, &file)),
+            TraceRequest::Read(file, from) => json!(read(broker, &file, from)),
+            TraceRequest::Delete(file) => json!(delete(broker, &file)),
         })
     }
 
-    /// Begins a trace. What is told of it is written from the return on.
-    fn start(api: &Arc<Api>, runtime: &Handle, wanted: Wanted) -> Result<(), String> {
-        let key = (wanted.vhost.clone(), wanted.name.clone());
-        let mut running = api.traces().running.lock();
+    /// Starts a trace. Every message that the firehose publishes after this returns is recorded.
+    fn start(
+        self: &Arc<Self>,
+        broker: &Arc<dyn Broker>,
+        runtime: &Handle,
+        spec: TraceSpec,
+    ) -> Result<(), String> {
+        let key = (spec.vhost.clone(), spec.name.clone());
+        let mut running = self.running.lock();
         if running.contains_key(&key) {
             return Err("a trace of this name runs already".to_owned());
         }
-        let file = open(api.broker(), &wanted.name).map_err(|error| error.to_string())?;
-        let consumer = runtime.block_on(consume(api, &wanted));
+        let file = open(&**broker, &spec.name).map_err(|error| error.to_string())?;
+        let consumer = runtime.block_on(consume(&**broker, &spec));
         let (mut channel, queue) = consumer.map_err(|closed| closed.explanation().to_owned())?;
-        switch(api.broker(), &wanted.vhost, &queue, true)?;
+        set_firehose(&**broker, &spec.vhost, &queue, true)?;
         let stop = Arc::new(Notify::new());
         let work = {
-            let (api, runtime, key) = (Arc::clone(api), runtime.clone(), key.clone());
-            let (wanted, queue, stop) = (wanted.clone(), queue.clone(), Arc::clone(&stop));
+            let (traces, broker) = (Arc::clone(self), Arc::clone(broker));
+            let (runtime, key) = (runtime.clone(), key.clone());
+            let (spec, queue, stop) = (spec.clone(), queue.clone(), Arc::clone(&stop));
             move || {
-                channel.stay();
+                channel.clear_deadline();
                 let written = async {
                     tokio::select! {
                         () = stop.notified() => {}
-                        () = write(&api, &mut channel, &wanted, file) => {}
+                        () = write(&*broker, &mut channel, &spec, file) => {}
                     }
                 };
-                // What it writes comes from clients: a panic ends the trace, and not the node.
+                // The records come from clients' messages, so a panic stops only the trace, not the
+                // node.
                 let _ = catch_unwind(AssertUnwindSafe(|| runtime.block_on(written)));
-                if let Err(error) = switch(api.broker(), &wanted.vhost, &queue, false) {
-                    tracing::warn!(vhost = wanted.vhost, error, "the firehose stays on");
+                if let Err(error) = set_firehose(&*broker, &spec.vhost, &queue, false) {
+                    tracing::warn!(vhost = spec.vhost, error, "the firehose stays on");
                 }
-                // Another one may have its name by now.
-                let mut running = api.traces().running.lock();
+                // A newer trace may have taken the name by now.
+                let mut running = traces.running.lock();
                 if running.get(&key).is_some_and(|trace| trace.queue == queue) {
                     running.remove(&key);
                 }
@@ -289,7 +260,7 @@ impl Traces {
             .spawn(work);
         let thread = thread.map_err(|error| error.to_string())?;
         let trace = Trace {
-            wanted,
+            spec,
             queue,
             stop,
             thread,
@@ -298,7 +269,7 @@ impl Traces {
         Ok(())
     }
 
-    /// Ends a trace, and returns when its file is complete; false: there is none.
+    /// Stops a trace and waits until its file is complete. Returns whether the trace existed.
     fn stop(&self, vhost: &str, name: &str) -> bool {
         let trace = self
             .running
@@ -306,13 +277,13 @@ impl Traces {
             .remove(&(vhost.to_owned(), name.to_owned()));
         let Some(trace) = trace else { return false };
         trace.stop.notify_one();
-        // One that failed says so itself.
+        // A thread that failed has already logged the reason.
         let _ = trace.thread.join();
         true
     }
 }
 
-/// The files that traces wrote: names and bytes.
+/// The names and sizes of the trace files.
 fn files(broker: &dyn Broker) -> Vec<(String, u64)> {
     let entries = std::fs::read_dir(broker.trace_folder());
     let one = |entry: io::Result<std::fs::DirEntry>| {
@@ -323,13 +294,13 @@ fn files(broker: &dyn Broker) -> Vec<(String, u64)> {
             .filter(|metadata| metadata.is_file())?;
         Some((entry.file_name().into_string().ok()?, metadata.len()))
     };
-    // Without a folder there are none.
+    // The directory does not exist before the first trace.
     let mut files: Vec<_> = entries.into_iter().flatten().filter_map(one).collect();
     files.sort_unstable();
     files
 }
 
-/// A piece of one, in base64; `None`: it is not there.
+/// Reads a piece of a trace file, in base64; `None` if the file cannot be read.
 fn read(broker: &dyn Broker, file: &str, from: u64) -> Option<String> {
     let mut file = File::open(path(broker, file)?).ok()?;
     file.seek(SeekFrom::Start(from)).ok()?;
@@ -338,12 +309,12 @@ fn read(broker: &dyn Broker, file: &str, from: u64) -> Option<String> {
     Some(STANDARD.encode(piece))
 }
 
-/// What [`Question::Read`] was answered.
+/// Decodes the reply to [`TraceRequest::Read`].
 pub fn piece(answer: &Value) -> Option<Vec<u8>> {
     STANDARD.decode(answer.as_str()?).ok()
 }
 
-/// Deletes one; false: it is not there.
+/// Deletes a trace file. Returns whether it existed.
 fn delete(broker: &dyn Broker, file: &str) -> bool {
     path(broker, file).is_some_and(|path| std::fs::remove_file(path).is_ok())
 }

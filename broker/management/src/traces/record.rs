@@ -6,34 +6,11 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use leveret_protocol::FieldTable;
 use leveret_topology::arguments_to_json;
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// How records are written.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Format {
-    /// A line of JSON each, with the body in base64.
-    Json,
-    /// Lines for people, with the body as it is.
-    Text,
-}
+use crate::trace_request::Format;
 
 impl Format {
-    /// By RabbitMQ's word.
-    pub fn from_name(name: &str) -> Option<Format> {
-        [Format::Json, Format::Text]
-            .into_iter()
-            .find(|format| format.as_str() == name)
-    }
-
-    /// RabbitMQ's word.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Format::Json => "json",
-            Format::Text => "text",
-        }
-    }
-
     /// The record of a message that the firehose published with this key and these headers.
     pub fn record(self, now: &str, key: &str, headers: &FieldTable, body: &[u8]) -> String {
         let headers = arguments_to_json(headers);

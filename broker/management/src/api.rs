@@ -1,0 +1,106 @@
+//! The state that all HTTP requests of a node share.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use leveret_stats::INTERVAL_MS;
+use parking_lot::{Mutex, MutexGuard};
+use serde_json::Value;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::broker::Broker;
+use crate::rates::Samples;
+use crate::trace_request::TraceRequest;
+use crate::traces::Traces;
+
+/// Limit on concurrent mutating requests; lower than the number of blocking threads. Each can wait
+/// a minute or more for a leader, a majority or a disk, and health checks and metrics must still be
+/// served during that time.
+const CHANGES_MAX: usize = 6;
+
+/// The state that all HTTP requests of a node share.
+pub struct Api {
+    broker: Arc<dyn Broker>,
+    samples: Mutex<Samples>,
+    traces: Arc<Traces>,
+    changes: Arc<Semaphore>,
+}
+
+impl std::fmt::Debug for Api {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Api({})", self.broker.node_name())
+    }
+}
+
+impl Api {
+    /// Creates the state for a broker.
+    pub fn new(broker: Arc<dyn Broker>) -> Arc<Api> {
+        Arc::new(Api {
+            broker,
+            samples: Mutex::default(),
+            traces: Arc::default(),
+            changes: Arc::new(Semaphore::new(CHANGES_MAX)),
+        })
+    }
+
+    /// The broker.
+    pub fn broker(&self) -> &dyn Broker {
+        &*self.broker
+    }
+
+    /// Waits until fewer than [`CHANGES_MAX`] mutating requests are in flight.
+    pub(crate) async fn change_permit(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.changes).acquire_owned().await.ok()
+    }
+
+    /// Locks the samples that rates are computed from, after discarding them if statistics were
+    /// reset.
+    pub(crate) fn samples(&self) -> MutexGuard<'_, Samples> {
+        let mut samples = self.samples.lock();
+        samples.forget(self.broker.samples_forgotten());
+        samples
+    }
+
+    /// Samples the broker's statistics every five seconds, for rates. Never returns.
+    pub async fn sample(self: Arc<Self>) {
+        let mut ticks = tokio::time::interval(Duration::from_millis(INTERVAL_MS));
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            let api = Arc::clone(&self);
+            let take_sample = move || {
+                let seen = Samples::look(api.broker());
+                api.samples().take(seen);
+            };
+            if tokio::task::spawn_blocking(take_sample).await.is_err() {
+                tracing::warn!("statistics were not taken");
+            }
+        }
+    }
+}
+
+impl Traces {
+    /// Handles a request for the traces of the node that `api` belongs to. Blocks.
+    ///
+    /// # Errors
+    /// A trace could not be started.
+    pub fn answer(api: &Arc<Api>, request: TraceRequest) -> Result<Value, String> {
+        api.traces.handle(&api.broker, request)
+    }
+}
+
+/// Holds a node's [`Api`] without keeping it alive, so that other nodes' queries can reach it.
+#[derive(Debug, Default)]
+pub struct ApiSlot(Mutex<Weak<Api>>);
+
+impl ApiSlot {
+    /// Stores the API.
+    pub fn set(&self, api: &Arc<Api>) {
+        *self.0.lock() = Arc::downgrade(api);
+    }
+
+    /// Returns the API, or `None` before it has started and after it has stopped.
+    pub fn get(&self) -> Option<Arc<Api>> {
+        self.0.lock().upgrade()
+    }
+}
