@@ -83,24 +83,29 @@ pub mod mirror {
 
         pub mod fence {
             pub use leveret_node::metadata::lease::{
-                Asking, ClusterView as Sight, Fence, Past, Told, is_given_up, is_unheard,
+                AppliedHistory as Past, ClusterView as Sight, MetadataLease as Fence,
+                PollResponse as Told, PollRound as Asking, is_given_up,
+                is_reachable_only_by_peers as is_unheard,
             };
         }
     }
 
     pub mod compare {
-        pub use leveret_node::cluster::compare::{Compared, GroupCheck, Mirrors, Verdict};
+        pub use leveret_node::cluster::compare::{
+            CheckState as Compared, GroupCheck, ReplicaCheck as Mirrors, Verdict,
+        };
     }
 
     pub mod generations {
         pub use leveret_node::membership::generations::{
-            Generations, Losses, Slot, Word, generation, has_nothing, lasting, member,
+            Generations, LogReport as Word, LossReports as Losses, RaftSlot as Slot, generation,
+            global_term as lasting, lacks_log as has_nothing, member,
         };
     }
 
     pub mod join {
         pub use leveret_node::membership::join::{
-            Prepared, apply, begin, has_place, has_place_in, prepare,
+            Prepared, apply, begin, is_member as has_place, is_member_dir as has_place_in, prepare,
         };
     }
 
@@ -114,7 +119,8 @@ pub mod mirror {
 
     pub mod membership {
         pub use leveret_node::membership::{
-            ClusterHost, FORGOTTEN, Membership, Places, current, finished, leads_nothing, wanted,
+            AddressSources as Places, ClusterHost, FORGOTTEN, Membership, completion as finished,
+            current_change as current, must_not_lead as leads_nothing, target_members as wanted,
         };
     }
 
@@ -133,17 +139,23 @@ pub mod mirror {
     }
 
     pub mod remote {
-        pub use leveret_node::cluster::rpc::{PATIENCE, Remote, RequestKind as Matter, Told};
+        pub use leveret_node::cluster::rpc::{
+            OnResponse as Told, PendingRequests as Remote, REQUEST_TIMEOUT as PATIENCE,
+            RequestKind as Matter,
+        };
     }
 
     pub mod replaced {
         pub use leveret_node::membership::replaced::{
-            look_around, may_be_missed, note, refusal, told, withdraw,
+            mark as note, may_be_member as may_be_missed, refusal, unmark as withdraw,
+            wait_before_first_start as look_around, wait_for_notice as told,
         };
     }
 
     pub mod reset {
-        pub use leveret_node::membership::reset::{apply, check, has_store, is_free, order};
+        pub use leveret_node::membership::reset::{
+            apply, check, check_unlocked as is_free, has_store, order,
+        };
     }
 
     pub mod session {
@@ -155,7 +167,9 @@ pub mod mirror {
     pub mod start {
         pub use crate::server::cluster_start::{Begun, run};
         pub use leveret_node::cluster::config::{founders, port_between_nodes};
-        pub use leveret_node::cluster::start::{Members, Services, join_in, start};
+        pub use leveret_node::cluster::start::{
+            Members, Services, announce_and_catch_up as join_in, start_groups as start,
+        };
     }
 }
 

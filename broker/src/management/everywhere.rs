@@ -11,7 +11,7 @@ use leveret_management::{
     Window,
 };
 use leveret_node::Node;
-use leveret_node::cluster::rpc::{PATIENCE, RequestKind};
+use leveret_node::cluster::rpc::{REQUEST_TIMEOUT, RequestKind};
 use leveret_node::outbox::Event;
 use leveret_node::trace::Look;
 use leveret_protocol::{BasicProperties, FieldValue};
@@ -136,7 +136,7 @@ fn ask_one<T: DeserializeOwned>(node: &Node, name: &str, ask: &Ask) -> Option<T>
     let mirror = node.mirror()?;
     let found = node.topology().nodes().find(|n| *n.name == *name)?.id;
     let body = serde_json::to_vec(ask).ok()?;
-    let answer = mirror.ask_and_wait(found, RequestKind::Report, &body, PATIENCE)?;
+    let answer = mirror.ask_and_wait(found, RequestKind::Report, &body, REQUEST_TIMEOUT)?;
     serde_json::from_slice(&answer).ok()
 }
 

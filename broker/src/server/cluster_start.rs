@@ -25,19 +25,20 @@ pub enum Begun {
 /// Starts a node in cluster mode: opens its store, bootstraps or joins the cluster, starts its
 /// groups, and waits until it may serve.
 ///
-/// `told` lists the members to contact if the configuration has none. `presence` says whether the
-/// node is to serve; a stopped node does not join an existing cluster.
+/// `join_targets` lists the members to contact if the configuration has none. `presence` says
+/// whether the node is to serve; a stopped node does not join an existing cluster.
 ///
 /// # Errors
 /// Returns the reason why the node cannot start.
 pub async fn run(
     config: Config,
     memory_bytes: u64,
-    told: Vec<NodeAddress>,
+    join_targets: Vec<NodeAddress>,
     presence: Presence,
     mut signals: Signals,
 ) -> Result<Begun, String> {
-    let (member, report) = Member::open(config, memory_bytes, told, presence, check_import)?;
+    let (member, report) =
+        Member::open(config, memory_bytes, join_targets, presence, check_import)?;
     let node = Arc::clone(member.node());
     crate::admin::register(&node);
     // Start the control socket early, so that operators can ask why the node waits, and stop it.

@@ -78,7 +78,7 @@ pub fn run(config: Config) -> Result<ExitCode, String> {
     }
     // Check the lock first: a second process started by mistake would overwrite the running node's
     // pid file and then remove it.
-    reset::is_free(&config.node.data_dir)?;
+    reset::check_unlocked(&config.node.data_dir)?;
     let pid_file = config.node.pid_file.as_deref().map(PidFile::write);
     let _pid_file = pid_file.transpose()?;
     let started = std::time::Instant::now();
@@ -94,13 +94,13 @@ pub fn run(config: Config) -> Result<ExitCode, String> {
         return Err(NOBODY_LISTED.to_owned());
     }
     let is_listed = !config.cluster.nodes.is_empty() || !told.is_empty();
-    if !is_listed && join::has_place_in(&config.node.data_dir)? {
+    if !is_listed && join::is_member_dir(&config.node.data_dir)? {
         return Err(LIST_MISSING.to_owned());
     }
-    if told.is_empty() && replaced::may_be_missed(&config)? {
+    if told.is_empty() && replaced::may_be_member(&config)? {
         let looked = runtime.block_on(async {
             tokio::select! {
-                looked = replaced::look_around(&config) => looked.map(|()| true),
+                looked = replaced::wait_before_first_start(&config) => looked.map(|()| true),
                 signal = &mut signals => signal.map(|_| false),
             }
         });
@@ -362,7 +362,7 @@ async fn serve(
     let is_replaced = async {
         match node.mirror() {
             Some(_) => std::future::pending().await,
-            None => replaced::told(&node).await,
+            None => replaced::wait_for_notice(&node).await,
         }
     };
     let failure = tokio::select! {
@@ -382,7 +382,7 @@ async fn serve(
         }
         word = is_replaced => {
             tracing::error!("stopping: this node is a member of a cluster, with another disk");
-            let noted = replaced::note(&node, &word);
+            let noted = replaced::mark(&node, &word);
             if noted.is_ok() {
                 node.stop().begin_anew(node.away().presence());
             }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::types::node_of;
 use leveret_cluster::{LogStore, is_durable};
-use leveret_node::membership::current;
+use leveret_node::membership::current_change;
 use leveret_storage::Location;
 use leveret_storage::disk::sim::Fault;
 use leveret_topology::{Command, NodeDown, NodeState};
@@ -295,7 +295,7 @@ impl World {
         if self.changes == 0
             || !self.lost.is_empty()
             || members.len() < 3
-            || current(self.view.topology()).is_some()
+            || current_change(self.view.topology()).is_some()
             || self.common.directory.is_ahead_of(&self.view)
             || self.common.directory.waits()
             || !self.common.directory.has(node)

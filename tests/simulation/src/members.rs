@@ -14,8 +14,8 @@ use leveret_cluster::raft::reconcile::Step;
 use leveret_cluster::raft::types::{MemberId, generation_of, member_of, node_of};
 use leveret_cluster::silence::Silence;
 use leveret_cluster::{GroupId, is_durable};
-use leveret_node::membership::generations::{Losses, Word, generation, has_nothing};
-use leveret_node::membership::{finished, leads_nothing, wanted};
+use leveret_node::membership::generations::{LogReport, LossReports, generation, lacks_log};
+use leveret_node::membership::{completion, must_not_lead, target_members};
 use leveret_queue::SessionId;
 use leveret_topology::{Command, Formed, Topology};
 use openraft::rt::AsyncRuntime;
@@ -49,7 +49,7 @@ pub struct Members {
     said: AtomicBool,
     /// Groups of which a change is under way.
     busy: Arc<Mutex<BTreeSet<GroupId>>>,
-    losses: Mutex<Losses>,
+    losses: Mutex<LossReports>,
     said_ms: AtomicU64,
     gave_ms: AtomicU64,
     formed_ms: Mutex<BTreeMap<GroupId, u64>>,
@@ -132,7 +132,11 @@ impl Members {
         let Ok(group) = group.try_into().map(u32::from_le_bytes) else {
             return;
         };
-        let word = if *word == 0 { Word::Nothing } else { Word::Led };
+        let word = if *word == 0 {
+            LogReport::Nothing
+        } else {
+            LogReport::Led
+        };
         let of = (u32::from_le_bytes([*a, *b, *c, *d]), word);
         self.losses.lock().heard(group, from, of, self.now());
     }
@@ -151,13 +155,13 @@ impl Members {
             let group = state.group();
             let leads = matches!(raft.role(), Role::Leading { .. } | Role::Elected { .. });
             let wondered = self.losses.lock().any(group, now);
-            let word = match has_nothing(&raft) {
-                true => Some(Word::Nothing),
-                false => (leads && wondered && state.is_sure()).then_some(Word::Led),
+            let word = match lacks_log(&raft) {
+                true => Some(LogReport::Nothing),
+                false => (leads && wondered && state.is_sure()).then_some(LogReport::Led),
             };
             if let Some(word) = word {
                 let of = generation_of(raft.member());
-                let mut bytes = vec![u8::from(word == Word::Led)];
+                let mut bytes = vec![u8::from(word == LogReport::Led)];
                 bytes.extend_from_slice(&group.to_le_bytes());
                 bytes.extend_from_slice(&of.to_le_bytes());
                 self.heard(self.id.node, &bytes);
@@ -243,7 +247,7 @@ impl Members {
             return false;
         }
         if !view.is_settled() {
-            if leads_nothing(view.topology(), self.id.node) {
+            if must_not_lead(view.topology(), self.id.node) {
                 self.give_away(view, groups);
             }
             self.drive(view, groups);
@@ -262,7 +266,7 @@ impl Members {
             let membership = raft.membership();
             let takes = |member: &MemberId| {
                 let node = node_of(*member);
-                let is_other = node != self.id.node && !leads_nothing(view.topology(), node);
+                let is_other = node != self.id.node && !must_not_lead(view.topology(), node);
                 is_other && raft.is_near(*member)
             };
             let nearest = membership
@@ -285,7 +289,7 @@ impl Members {
             }
             let group = state.group();
             let members: Vec<u64> = raft.membership().nodes().map(|(id, ())| *id).collect();
-            let step = raft.next_step(&wanted(view.topology(), group, members.into_iter()));
+            let step = raft.next_step(&target_members(view.topology(), group, members.into_iter()));
             if matches!(step, Step::Done | Step::Wait) || !self.busy.lock().insert(group) {
                 continue;
             }
@@ -304,7 +308,7 @@ impl Members {
             return;
         }
         let rafts = groups.iter().filter_map(|state| state.raft());
-        let command = finished(
+        let command = completion(
             view.topology(),
             rafts.map(|raft| (raft.group(), raft.committed_membership())),
         );

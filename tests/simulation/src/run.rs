@@ -7,7 +7,7 @@ use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use leveret_cluster::{GroupId, METADATA_GROUP, MIRRORED_DURABLE, MIRRORED_TRANSIENT, is_durable};
-use leveret_node::membership::current;
+use leveret_node::membership::current_change;
 use leveret_node::membership::generations::{generation, member};
 use leveret_queue::{QueueId, Seq};
 use leveret_storage::disk::sim::SimDisk;
@@ -365,7 +365,7 @@ impl World {
 
     /// What keeps the cluster from being well.
     fn ails(&self) -> Option<String> {
-        if let Some(node) = current(self.view.topology()) {
+        if let Some(node) = current_change(self.view.topology()) {
             return Some(format!("node {} is {:?}", node.id, node.state));
         }
         if let Some(id) = self.lost.first() {

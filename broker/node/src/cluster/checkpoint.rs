@@ -10,7 +10,7 @@ use crate::cluster::ClusterNode;
 
 /// Number of groups checkpointed concurrently. Each waits for several fsyncs, which the disk can
 /// batch.
-const AT_ONCE: usize = 6;
+const CONCURRENT_CHECKPOINTS: usize = 6;
 
 impl ClusterNode {
     /// Checkpoints all groups, then removes the segments that no log and no live message needs.
@@ -25,7 +25,7 @@ impl ClusterNode {
         else {
             return Ok(0);
         };
-        if self.generations.any_between() {
+        if self.generations.is_switching() {
             return Ok(0);
         }
         // Collect the live segments before and after the checkpoints: the checkpointed state lies
@@ -43,11 +43,11 @@ impl ClusterNode {
             raft.purge().await?;
             raft.checkpoint().await
         });
-        let covered: Vec<_> = runtime.block_on(covered.buffered(AT_ONCE).collect());
+        let covered: Vec<_> = runtime.block_on(covered.buffered(CONCURRENT_CHECKPOINTS).collect());
         for (raft, covered) in rafts.iter().zip(covered) {
             let covered = match covered {
                 // The group is being recreated, so this Raft instance is obsolete.
-                Err(_) if self.generations.any_between() => return Ok(0),
+                Err(_) if self.generations.is_switching() => return Ok(0),
                 covered => covered.map_err(|e| format!("group {}: {e}", raft.group()))?,
             };
             needed = needed.min(covered.replay_from);
@@ -57,7 +57,7 @@ impl ClusterNode {
         for mirrored in &self.groups {
             mirrored.group.live(&mut live);
         }
-        if self.generations.any_between() {
+        if self.generations.is_switching() {
             // Until its new checkpoint exists, a recreated group needs the record that drops its
             // old log.
             return Ok(0);

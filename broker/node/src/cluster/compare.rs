@@ -21,35 +21,35 @@ use crate::cluster::ClusterNode;
 use crate::cluster::rpc::RequestKind;
 
 /// Timeout of the first round. It doubles with each further round.
-const FIRST: Duration = Duration::from_secs(4);
+const FIRST_ROUND_TIMEOUT: Duration = Duration::from_secs(4);
 /// Poll interval while the local replicas apply a check.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Extra time allowed for a peer's response, beyond the time that the peer itself waits.
-const ANSWER: Duration = Duration::from_secs(1);
+const RESPONSE_MARGIN: Duration = Duration::from_secs(1);
 /// Upper limit on how long a node waits for its replicas, whatever the request says.
-const PATIENCE_MAX: Duration = Duration::from_secs(60);
+const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// This node's check counter and its recent metadata digests.
 #[derive(Debug, Default)]
-pub struct Compared {
+pub struct CheckState {
     last: AtomicU64,
     metadata: Mutex<Noted>,
 }
 
 /// A request to run one check on the given groups.
 #[derive(Debug, Serialize, Deserialize)]
-struct Question {
+struct CheckRequest {
     id: CheckId,
     groups: Vec<GroupId>,
     within_ms: u64,
 }
 
 /// The digests that a node's replicas recorded, by group.
-type Answer = BTreeMap<GroupId, Seen>;
+type CheckResponse = BTreeMap<GroupId, Seen>;
 
 /// The result of a check for one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Mirrors {
+pub enum ReplicaCheck {
     /// The replica applied the check and recorded this digest.
     Seen(Seen),
     /// The node responded, but the replica did not apply the check in time.
@@ -64,7 +64,7 @@ pub struct GroupCheck {
     /// The group's id.
     pub group: GroupId,
     /// The result for each member, by node id.
-    pub members: BTreeMap<u64, Mirrors>,
+    pub members: BTreeMap<u64, ReplicaCheck>,
 }
 
 /// The outcome of comparing a group's replicas.
@@ -79,11 +79,15 @@ pub enum Verdict {
 }
 
 impl GroupCheck {
-    fn of(group: GroupId, members: &BTreeSet<u64>, answers: &BTreeMap<u64, Answer>) -> GroupCheck {
+    fn of(
+        group: GroupId,
+        members: &BTreeSet<u64>,
+        answers: &BTreeMap<u64, CheckResponse>,
+    ) -> GroupCheck {
         let seen = |node: &u64| match answers.get(node).map(|answer| answer.get(&group)) {
-            Some(Some(seen)) => Mirrors::Seen(seen.clone()),
-            Some(None) => Mirrors::Behind,
-            None => Mirrors::Silent,
+            Some(Some(seen)) => ReplicaCheck::Seen(seen.clone()),
+            Some(None) => ReplicaCheck::Behind,
+            None => ReplicaCheck::Silent,
         };
         GroupCheck {
             group,
@@ -93,8 +97,8 @@ impl GroupCheck {
 
     fn seen(&self) -> impl Iterator<Item = &Seen> {
         self.members.values().filter_map(|member| match member {
-            Mirrors::Seen(seen) => Some(seen),
-            Mirrors::Behind | Mirrors::Silent => None,
+            ReplicaCheck::Seen(seen) => Some(seen),
+            ReplicaCheck::Behind | ReplicaCheck::Silent => None,
         })
     }
 
@@ -115,14 +119,14 @@ impl GroupCheck {
 
 impl ClusterNode {
     /// Records the metadata digest when the metadata group applies a check.
-    pub(crate) fn note(&self, id: CheckId, look: impl FnOnce() -> Seen) {
-        self.compared.metadata.lock().note(id, look);
+    pub(crate) fn record_metadata_digest(&self, id: CheckId, digest: impl FnOnce() -> Seen) {
+        self.checks.metadata.lock().note(id, digest);
     }
 
-    fn noted(&self, group: GroupId, id: CheckId) -> Option<Seen> {
+    fn recorded_digest(&self, group: GroupId, id: CheckId) -> Option<Seen> {
         match self.mirrored(group) {
             Some(mirrored) => mirrored.group.noted(id),
-            None if group == METADATA_GROUP => self.compared.metadata.lock().get(id).cloned(),
+            None if group == METADATA_GROUP => self.checks.metadata.lock().get(id).cloned(),
             None => None,
         }
     }
@@ -139,37 +143,37 @@ impl ClusterNode {
     }
 
     /// Runs a check on this node. Returns the digests of the replicas that applied it in time.
-    fn answer_check(&self, question: &Question) -> Answer {
-        let within = Duration::from_millis(question.within_ms).min(PATIENCE_MAX);
+    fn run_check(&self, request: &CheckRequest) -> CheckResponse {
+        let within = Duration::from_millis(request.within_ms).min(TIMEOUT_MAX);
         let until = Instant::now() + within;
         let mut proposed: BTreeMap<GroupId, Leader> = BTreeMap::new();
-        let mut answer = Answer::new();
+        let mut answer = CheckResponse::new();
         loop {
-            for group in &question.groups {
+            for group in &request.groups {
                 if answer.contains_key(group) {
                     continue;
                 }
-                if let Some(seen) = self.noted(*group, question.id) {
+                if let Some(seen) = self.recorded_digest(*group, request.id) {
                     answer.insert(*group, seen);
                     continue;
                 }
                 let before = proposed.get(group).copied();
-                if let Some(leader) = self.propose_check(*group, question.id, before) {
+                if let Some(leader) = self.propose_check(*group, request.id, before) {
                     proposed.insert(*group, leader);
                 }
             }
-            let all = question.groups.iter().all(|g| answer.contains_key(g));
+            let all = request.groups.iter().all(|g| answer.contains_key(g));
             if all || Instant::now() >= until {
                 return answer;
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
     /// Handles a peer's check request. Returns `None` if it is malformed.
-    pub(crate) fn answer_question(&self, body: &[u8]) -> Option<Vec<u8>> {
-        let question = serde_json::from_slice(body).ok()?;
-        serde_json::to_vec(&self.answer_check(&question)).ok()
+    pub(crate) fn handle_check_request(&self, body: &[u8]) -> Option<Vec<u8>> {
+        let request = serde_json::from_slice(body).ok()?;
+        serde_json::to_vec(&self.run_check(&request)).ok()
     }
 
     /// The nodes in a group's membership, as this node knows it.
@@ -186,24 +190,24 @@ impl ClusterNode {
 
     /// Compares the replicas of all groups, for about the given time at most. Blocks: do not call
     /// on a thread that serves connections.
-    pub fn compare(&self, patience: Duration) -> Vec<GroupCheck> {
-        let until = Instant::now() + patience;
+    pub fn compare(&self, timeout: Duration) -> Vec<GroupCheck> {
+        let until = Instant::now() + timeout;
         let queues = self.groups().iter().map(|m| m.group.id());
         let mut open: Vec<GroupId> = std::iter::once(METADATA_GROUP).chain(queues).collect();
         let mut known: BTreeMap<GroupId, GroupCheck> = BTreeMap::new();
-        let mut turn = FIRST;
+        let mut round_timeout = FIRST_ROUND_TIMEOUT;
         loop {
             let left = until.saturating_duration_since(Instant::now());
-            let answers = self.ask_check(&open, turn.min(left));
+            let answers = self.run_check_everywhere(&open, round_timeout.min(left));
             let up = self.up_nodes();
             open.retain(|group| {
                 let members = self.members_of(*group);
                 let check = GroupCheck::of(*group, &members, &answers);
                 // Do not wait for an unreachable node.
                 let awaited = check.members.iter().any(|(node, member)| match member {
-                    Mirrors::Seen(_) => false,
-                    Mirrors::Behind => true,
-                    Mirrors::Silent => up.contains(node),
+                    ReplicaCheck::Seen(_) => false,
+                    ReplicaCheck::Behind => true,
+                    ReplicaCheck::Silent => up.contains(node),
                 });
                 let indexes: BTreeSet<u64> = check.seen().map(|seen| seen.index).collect();
                 let verdict = check.verdict();
@@ -213,23 +217,27 @@ impl ClusterNode {
             if open.is_empty() || Instant::now() >= until {
                 return known.into_values().collect();
             }
-            turn *= 2;
+            round_timeout *= 2;
         }
     }
 
     /// Runs the next check on all nodes, including this one.
-    fn ask_check(&self, groups: &[GroupId], within: Duration) -> BTreeMap<u64, Answer> {
-        let number = self.compared.last.fetch_add(1, Ordering::AcqRel) + 1;
-        let question = Question {
+    fn run_check_everywhere(
+        &self,
+        groups: &[GroupId],
+        within: Duration,
+    ) -> BTreeMap<u64, CheckResponse> {
+        let number = self.checks.last.fetch_add(1, Ordering::AcqRel) + 1;
+        let request = CheckRequest {
             id: CheckId::of(self.session_id(), number),
             groups: groups.to_vec(),
             within_ms: u64::try_from(within.as_millis()).unwrap_or(u64::MAX),
         };
-        let body = serde_json::to_vec(&question).unwrap_or_default();
-        let asked = self.begin_to_ask(RequestKind::Check, &body);
-        let own = self.answer_check(&question);
+        let body = serde_json::to_vec(&request).unwrap_or_default();
+        let asked = self.start_request_all(RequestKind::Check, &body);
+        let own = self.run_check(&request);
         let mut answers = BTreeMap::from([(self.id(), own)]);
-        for (node, bytes) in asked.wait(within + ANSWER) {
+        for (node, bytes) in asked.wait(within + RESPONSE_MARGIN) {
             match serde_json::from_slice(&bytes) {
                 Ok(answer) => {
                     answers.insert(node, answer);
@@ -257,9 +265,9 @@ mod tests {
             });
             (*node, seen.map(|seen| (256, seen)).into_iter().collect())
         });
-        let mut answers: BTreeMap<u64, Answer> = answers.collect();
+        let mut answers: BTreeMap<u64, CheckResponse> = answers.collect();
         // A response from a non-member is ignored.
-        answers.insert(99, Answer::new());
+        answers.insert(99, CheckResponse::new());
         GroupCheck::of(256, &nodes, &answers).verdict()
     }
 
@@ -281,10 +289,10 @@ mod tests {
     #[test]
     fn unresponsive_node_is_distinguished_from_lagging_replica() {
         let members = BTreeSet::from([1, 2]);
-        let answers = BTreeMap::from([(1, Answer::new())]);
+        let answers = BTreeMap::from([(1, CheckResponse::new())]);
         let check = GroupCheck::of(256, &members, &answers);
-        assert_eq!(check.members[&1], Mirrors::Behind);
-        assert_eq!(check.members[&2], Mirrors::Silent);
+        assert_eq!(check.members[&1], ReplicaCheck::Behind);
+        assert_eq!(check.members[&2], ReplicaCheck::Silent);
         assert_eq!(check.verdict(), Verdict::Unknown);
     }
 }

@@ -34,7 +34,7 @@ pub(crate) fn silence(config: &Config) -> Silence {
     Silence::from_millis(config.cluster.silence_ms)
 }
 
-pub(crate) fn config_of(node: &Node, group: leveret_cluster::GroupId, me: u64) -> GroupConfig {
+pub(crate) fn group_config(node: &Node, group: leveret_cluster::GroupId, me: u64) -> GroupConfig {
     GroupConfig {
         log_keep_bytes: node.config().cluster.log_keep_bytes,
         timing: leveret_cluster::raft::group::Timing::of(silence(node.config())),

@@ -14,16 +14,16 @@ use leveret_storage::Location;
 use crate::cluster::ClusterNode;
 
 /// Interval between two checks.
-const LOOK_MS: u64 = 250;
+const CHECK_INTERVAL_MS: u64 = 250;
 /// Consecutive checks without progress after which the node stops. Counting checks instead of time
 /// excludes periods in which the process was paused.
-const LOOKS_MAX: u32 = 80;
+const CHECKS_MAX: u32 = 80;
 
 /// Counts for how long the disk has made no progress on pending writes.
 #[derive(Default)]
-pub(crate) struct Standstill {
+pub(crate) struct DiskWatchdog {
     durable: Location,
-    looks: u32,
+    checks: u32,
     /// The commit count halfway through the stall. If it has not grown since, the peers' disks may
     /// be stalled too.
     committed: u64,
@@ -31,42 +31,49 @@ pub(crate) struct Standstill {
     full: u32,
 }
 
-impl Standstill {
+impl DiskWatchdog {
     /// Records one check, and returns whether the wait for free space has lasted too long. `waits`:
     /// the metadata group waits for space, and the peers are a majority without this node.
     fn is_full(&mut self, waits: bool) -> bool {
         self.full = if waits { self.full + 1 } else { 0 };
-        self.full >= LOOKS_MAX
+        self.full >= CHECKS_MAX
     }
 
     /// Records one check, and returns whether the disk has stalled for too long. `end` is the end
-    /// of the pending writes and `committed` the sum over all groups. `rest` is the number of
-    /// checks in one background sync interval, during which no progress is expected.
-    fn is_over(&mut self, durable: Location, end: Location, committed: u64, rest: u32) -> bool {
-        let stands = durable < end && durable == self.durable;
+    /// of the pending writes and `committed` the sum over all groups. `sync_checks` is the number
+    /// of checks in one background sync interval, during which no progress is expected.
+    fn is_stalled(
+        &mut self,
+        durable: Location,
+        end: Location,
+        committed: u64,
+        sync_checks: u32,
+    ) -> bool {
+        let is_stuck = durable < end && durable == self.durable;
         self.durable = durable;
-        self.looks = if stands { self.looks + 1 } else { 0 };
-        if self.looks <= rest + LOOKS_MAX / 2 {
+        self.checks = if is_stuck { self.checks + 1 } else { 0 };
+        if self.checks <= sync_checks + CHECKS_MAX / 2 {
             self.committed = committed;
         }
-        self.looks >= rest + LOOKS_MAX && committed > self.committed
+        self.checks >= sync_checks + CHECKS_MAX && committed > self.committed
     }
 }
 
 impl ClusterNode {
     /// Runs one check. Call every 250 ms.
-    pub(crate) fn watch_disk(&self, standstill: &mut Standstill) {
+    pub(crate) fn watch_disk(&self, watchdog: &mut DiskWatchdog) {
         let Some(node) = self.node() else { return };
         let journal = node.store().journal();
         let committed = self.rafts().map(|raft| raft.known_committed()).sum();
-        let rest = (node.config().journal.sync_interval_ms / LOOK_MS) as u32;
-        if standstill.is_over(journal.durable(), journal.end(), committed, rest) {
+        let sync_checks = (node.config().journal.sync_interval_ms / CHECK_INTERVAL_MS) as u32;
+        if watchdog.is_stalled(journal.durable(), journal.end(), committed, sync_checks) {
             node.stop()
                 .now("the disk has taken nothing for 20 s, and the other nodes go on");
         }
         let metadata = self.metadata.get();
-        let waits = metadata.is_some_and(|raft| raft.waits_for_room()) && self.is_dispensable();
-        if standstill.is_full(waits) {
+        let waits =
+            metadata.is_some_and(|raft| raft.waits_for_room()) && self.has_majority_without_self();
+        if watchdog.is_full(waits) {
             node.stop().now(
                 "the disk has had no room for the metadata for 20 s, and the other nodes wait for it",
             );
@@ -74,7 +81,7 @@ impl ClusterNode {
     }
 
     /// Whether the connected peers are a majority without this node.
-    fn is_dispensable(&self) -> bool {
+    fn has_majority_without_self(&self) -> bool {
         let (voters, mut others) = (self.voters(), self.up_nodes());
         others.remove(&self.id);
         voters.intersection(&others).count() > voters.len() / 2
@@ -87,29 +94,29 @@ mod tests {
 
     #[test]
     fn full_disk_is_tolerated_until_timeout() {
-        let mut disk = Standstill::default();
-        assert!(!(1..LOOKS_MAX).any(|_| disk.is_full(true)));
+        let mut disk = DiskWatchdog::default();
+        assert!(!(1..CHECKS_MAX).any(|_| disk.is_full(true)));
         assert!(!disk.is_full(false));
-        assert!(!(1..LOOKS_MAX).any(|_| disk.is_full(true)));
+        assert!(!(1..CHECKS_MAX).any(|_| disk.is_full(true)));
         assert!(disk.is_full(true));
     }
 
     #[test]
     fn stall_is_fatal_only_if_peers_make_progress() {
-        let mut disk = Standstill::default();
-        let mut looks = |count: u32, durable: fn(u32) -> u32, end, committed: fn(u32) -> u64| {
-            (0..count).any(|look| {
-                let (durable, end) = (Location::new(1, durable(look)), Location::new(1, end));
-                disk.is_over(durable, end, committed(look), 1)
+        let mut disk = DiskWatchdog::default();
+        let mut checks = |count: u32, durable: fn(u32) -> u32, end, committed: fn(u32) -> u64| {
+            (0..count).any(|check| {
+                let (durable, end) = (Location::new(1, durable(check)), Location::new(1, end));
+                disk.is_stalled(durable, end, committed(check), 1)
             })
         };
         // The disk is idle, then merely slow.
-        assert!(!looks(1000, |_| 64, 64, u64::from));
-        assert!(!looks(1000, |look| 128 + look / 70, 4096, u64::from));
+        assert!(!checks(1000, |_| 64, 64, u64::from));
+        assert!(!checks(1000, |check| 128 + check / 70, 4096, u64::from));
         // All nodes share one disk, and it has stalled.
-        assert!(!looks(1000, |_| 1024, 4096, |_| 9));
-        assert!(looks(1, |_| 1024, 4096, |_| 10));
-        assert!(!looks(1 + LOOKS_MAX, |_| 2048, 4096, u64::from));
-        assert!(looks(1, |_| 2048, 4096, |_| 1000));
+        assert!(!checks(1000, |_| 1024, 4096, |_| 9));
+        assert!(checks(1, |_| 1024, 4096, |_| 10));
+        assert!(!checks(1 + CHECKS_MAX, |_| 2048, 4096, u64::from));
+        assert!(checks(1, |_| 2048, 4096, |_| 1000));
     }
 }

@@ -11,28 +11,28 @@ use leveret_cluster::wire::hello::Purpose;
 use leveret_topology::{Command, NodeDown, NodeUp};
 
 use crate::cluster::ClusterNode;
-use crate::cluster::relay::Detours;
-use crate::metadata::lease::{is_given_up, is_unheard};
+use crate::cluster::relay::RelaySelector;
+use crate::metadata::lease::{is_given_up, is_reachable_only_by_peers};
 
 /// A node that is unreachable for this long is marked down, which deletes the exclusive queues of
 /// its connections.
-const AWAY: Duration = Duration::from_secs(10);
+const MARK_DOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Retry interval for a `NodeDown` command.
-const AGAIN: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The close reason that clients get when the cluster has marked this node down.
-const TOLD_DOWN: &str =
+const MARKED_DOWN_REASON: &str =
     "broker forced connection closure with reason 'the cluster counted this node as down'";
 
 /// The failure detector's state between ticks.
 #[derive(Default)]
-pub(crate) struct Away {
+pub(crate) struct DetectorState {
     since: BTreeMap<u64, Instant>,
     /// When `NodeDown` was last proposed for each node.
-    told: BTreeMap<u64, Instant>,
+    proposed_at: BTreeMap<u64, Instant>,
     /// Nodes whose consumers and unacked messages were released.
     released: BTreeSet<u64>,
     /// Relay selection for unreachable nodes.
-    pub(super) detours: Detours,
+    pub(super) relays: RelaySelector,
     /// A peer that reaches more nodes than this one, and since when.
     pub(super) better: Option<(u64, Instant)>,
 }
@@ -40,7 +40,7 @@ pub(crate) struct Away {
 impl ClusterNode {
     /// This node and the reachable peers to which it has a `session` connection.
     pub fn up_nodes(&self) -> BTreeSet<u64> {
-        let mut up = self.living();
+        let mut up = self.reachable_nodes();
         if let Some(peers) = self.peers.get() {
             up.retain(|node| *node == self.id || peers.link(*node, Purpose::Session).is_some());
         }
@@ -49,7 +49,7 @@ impl ClusterNode {
 
     /// This node and the reachable peers, including those that are about to reconnect. A new leader
     /// waits for these nodes to reattach their consumers.
-    pub(crate) fn living(&self) -> BTreeSet<u64> {
+    pub(crate) fn reachable_nodes(&self) -> BTreeSet<u64> {
         let mut living = BTreeSet::from([self.id]);
         if let Some(peers) = self.peers.get() {
             let lives = |node: &u64| peers.state(*node).0 == PeerState::Up;
@@ -71,29 +71,29 @@ impl ClusterNode {
                     // The peer serves clients again, so metadata changes must wait for it.
                     self.proposals.other_applied(node, 0);
                     // This peer may complete the majority that an election needs.
-                    self.succeed_silent();
+                    self.elect_after_timeout();
                 }
                 PeerEvent::Silent { node, .. } => {
                     tracing::warn!(peer = node, "node is silent");
-                    self.succeed_silent();
-                    self.lost(node);
+                    self.elect_after_timeout();
+                    self.handle_peer_lost(node);
                 }
                 PeerEvent::Gone { node, .. } => {
                     tracing::warn!(peer = node, "node is gone");
-                    self.end_leases(node);
-                    self.takers.lock().forget(node);
-                    self.lost(node);
+                    self.elect_after_exit(node);
+                    self.transfers.lock().forget(node);
+                    self.handle_peer_lost(node);
                 }
             }
         }
     }
 
     /// Stops waiting for a lost node. Metadata changes still wait for it if it may hold a lease.
-    pub(crate) fn lost(&self, node: u64) {
+    pub(crate) fn handle_peer_lost(&self, node: u64) {
         if is_given_up(self, node) {
             self.proposals.other_gone(node);
         }
-        self.answers_lost(node);
+        self.fail_requests_to(node);
         if let Some(own) = self.node() {
             own.set_alarms_of(node, false, false);
         }
@@ -108,35 +108,35 @@ impl ClusterNode {
     /// Handles the end of a peer's inbound `session` connection. If the peer was already lost, its
     /// late frames may have registered it again. Repeat the cleanup, or metadata changes would wait
     /// for its return and its consumers would keep their messages.
-    pub(crate) fn heard_out(&self, node: u64) {
-        self.answers_lost(node);
+    pub(crate) fn handle_inbound_closed(&self, node: u64) {
+        self.fail_requests_to(node);
         let state = self.peers.get().map(|peers| peers.state(node).0);
         if state != Some(PeerState::Up) {
-            self.lost(node);
-            self.heard_late.lock().insert(node);
+            self.handle_peer_lost(node);
+            self.late_peers.lock().insert(node);
         }
     }
 
     /// Releases the consumers and unacked messages of unreachable nodes. Call only with a majority:
     /// otherwise a new leader may deliver the same messages to other consumers.
-    pub(crate) fn release_lost(&self, away: &mut Away) {
+    pub(crate) fn release_unreachable(&self, detector: &mut DetectorState) {
         let Some(peers) = self.peers.get() else {
             return;
         };
-        for node in std::mem::take(&mut *self.heard_late.lock()) {
-            away.released.remove(&node);
+        for node in std::mem::take(&mut *self.late_peers.lock()) {
+            detector.released.remove(&node);
         }
         for node in peers.nodes() {
             if peers.state(node).0 == PeerState::Up {
-                away.released.remove(&node);
-            } else if away.released.insert(node) {
-                self.release(node);
+                detector.released.remove(&node);
+            } else if detector.released.insert(node) {
+                self.release_consumers(node);
             }
         }
     }
 
     /// Releases the consumers and unacked messages of a node's connections.
-    pub(crate) fn release(&self, node: u64) {
+    pub(crate) fn release_consumers(&self, node: u64) {
         let now_ms = self.now_ms();
         for mirrored in &self.groups {
             mirrored.group.node_down(node, now_ms);
@@ -146,37 +146,39 @@ impl ClusterNode {
     /// On the metadata leader, proposes `NodeDown`: at once for an exited node, after a timeout for
     /// an unreachable one. A leader without a majority proposes nothing, because the command would
     /// reach the next leader after the partition heals.
-    pub(crate) fn tell_down(&self, away: &mut Away) {
+    pub(crate) fn propose_nodes_down(&self, detector: &mut DetectorState) {
         let (Some(peers), Some(node)) = (self.peers.get(), self.node()) else {
             return;
         };
         if self.without_majority() >= FENCE {
             // The fault lies with this node or with the whole network. Restart the timeouts,
             // because peers do not all return at the same moment.
-            away.since.clear();
+            detector.since.clear();
         }
-        let may_tell = self.metadata_leader().is_some() && self.hears_majority();
+        let may_propose = self.metadata_leader().is_some() && self.has_majority();
         for id in peers.nodes() {
             let (state, peer) = peers.state(id);
             if state == PeerState::Up {
-                away.since.remove(&id);
-                away.told.remove(&id);
+                detector.since.remove(&id);
+                detector.proposed_at.remove(&id);
                 continue;
             }
-            let since = *away.since.entry(id).or_insert_with(Instant::now);
+            let since = *detector.since.entry(id).or_insert_with(Instant::now);
             let known = node
                 .topology()
                 .node(id)
                 .filter(|n| n.up)
                 .map(|n| n.incarnation);
-            let Some(incarnation) = known.filter(|_| may_tell) else {
+            let Some(incarnation) = known.filter(|_| may_propose) else {
                 continue;
             };
-            let over = state == PeerState::Gone && peer.is_some_and(|p| p.boot == incarnation);
-            let told = away.told.get(&id);
-            let is_down = (over || since.elapsed() >= AWAY) && !is_unheard(self, id);
-            if is_down && told.is_none_or(|t| t.elapsed() >= AGAIN) {
-                away.told.insert(id, Instant::now());
+            let has_exited =
+                state == PeerState::Gone && peer.is_some_and(|p| p.boot == incarnation);
+            let proposed_at = detector.proposed_at.get(&id);
+            let is_down = (has_exited || since.elapsed() >= MARK_DOWN_TIMEOUT)
+                && !is_reachable_only_by_peers(self, id);
+            if is_down && proposed_at.is_none_or(|t| t.elapsed() >= RETRY_INTERVAL) {
+                detector.proposed_at.insert(id, Instant::now());
                 let down = Command::NodeDown(NodeDown {
                     node: id,
                     incarnation,
@@ -188,12 +190,12 @@ impl ClusterNode {
 
     /// Handles the cluster marking this running node down. The exclusive queues of its connections
     /// are gone, so it closes the connections and announces itself again.
-    pub fn told_down(&self) {
+    pub fn handle_marked_down(&self) {
         let (Some(node), Some(runtime)) = (self.node(), self.runtime.get()) else {
             return;
         };
         tracing::warn!("the cluster counted this node as down: clients are sent away");
-        node.connections().close_where(|_| true, TOLD_DOWN);
+        node.connections().close_where(|_| true, MARKED_DOWN_REASON);
         let up = Command::NodeUp(NodeUp {
             node: self.id,
             name: node.name().into(),
@@ -222,7 +224,7 @@ impl ClusterNode {
             own.is_some_and(|own| !own.up && own.incarnation == self.session.incarnation)
         });
         if is_down {
-            self.told_down();
+            self.handle_marked_down();
         }
     }
 }

@@ -16,37 +16,39 @@ use crate::cluster::ClusterNode;
 use crate::cluster::rpc::frames::kind;
 
 /// How long a leader's report stays valid.
-const SAID: Duration = Duration::from_secs(1);
+const REPORT_TTL: Duration = Duration::from_secs(1);
 
 type Member = (GroupId, MemberId);
 
 /// When each member was last reported as lagging.
 #[derive(Default)]
-pub(crate) struct Behind(Mutex<BTreeMap<Member, Instant>>);
+pub(crate) struct LagReports(Mutex<BTreeMap<Member, Instant>>);
 
-impl Behind {
+impl LagReports {
     /// Records a leader's report that a member lags.
-    pub(crate) fn heard(&self, member: Member) {
-        let mut said = self.0.lock();
-        said.retain(|_, at| at.elapsed() < SAID);
-        said.insert(member, Instant::now());
+    pub(crate) fn record(&self, member: Member) {
+        let mut reports = self.0.lock();
+        reports.retain(|_, at| at.elapsed() < REPORT_TTL);
+        reports.insert(member, Instant::now());
     }
 
     fn has(&self, member: Member) -> bool {
-        let said = self.0.lock();
-        said.get(&member).is_some_and(|at| at.elapsed() < SAID)
+        let reports = self.0.lock();
+        reports
+            .get(&member)
+            .is_some_and(|at| at.elapsed() < REPORT_TTL)
     }
 }
 
 impl ClusterNode {
     /// Whether the group's leader recently reported that a member lags.
-    pub(crate) fn is_behind(&self, group: GroupId, member: MemberId) -> bool {
-        self.behind.has((group, member))
+    pub(crate) fn is_lagging(&self, group: GroupId, member: MemberId) -> bool {
+        self.lagging.has((group, member))
     }
 
     /// Broadcasts the reachable voters that lag in the groups that this node leads. `before` holds
     /// those that lagged at the previous call.
-    pub(crate) fn tell_behind(&self, before: &mut BTreeSet<Member>) {
+    pub(crate) fn report_lagging(&self, before: &mut BTreeSet<Member>) {
         let up = self.up_nodes();
         let mut now = BTreeSet::new();
         for raft in self.rafts() {
@@ -58,14 +60,14 @@ impl ClusterNode {
                 is_there && !raft.is_near(*member)
             };
             let membership = raft.membership();
-            let behind = membership.voter_ids().filter(lacks);
-            now.extend(behind.map(|member| (raft.group(), member)));
+            let lagging = membership.voter_ids().filter(lacks);
+            now.extend(lagging.map(|member| (raft.group(), member)));
         }
         // Require two observations in a row: a new leader does not know its followers' progress
         // yet.
         for (group, member) in now.intersection(before) {
-            self.behind.heard((*group, *member));
-            self.broadcast(kind::IS_BEHIND, *group, &member.to_le_bytes());
+            self.lagging.record((*group, *member));
+            self.broadcast(kind::IS_LAGGING, *group, &member.to_le_bytes());
         }
         *before = now;
     }
@@ -77,13 +79,13 @@ mod tests {
 
     #[test]
     fn lag_report_expires() {
-        let behind = Behind::default();
-        behind.heard((256, 1));
-        assert!(behind.has((256, 1)) && !behind.has((257, 1)));
-        let long_ago = Instant::now().checked_sub(SAID).expect("a clock");
-        behind.0.lock().insert((256, 1), long_ago);
-        assert!(!behind.has((256, 1)));
-        behind.heard((256, 2));
-        assert_eq!(behind.0.lock().len(), 1);
+        let lagging = LagReports::default();
+        lagging.record((256, 1));
+        assert!(lagging.has((256, 1)) && !lagging.has((257, 1)));
+        let long_ago = Instant::now().checked_sub(REPORT_TTL).expect("a clock");
+        lagging.0.lock().insert((256, 1), long_ago);
+        assert!(!lagging.has((256, 1)));
+        lagging.record((256, 2));
+        assert_eq!(lagging.0.lock().len(), 1);
     }
 }

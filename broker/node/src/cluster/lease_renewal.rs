@@ -10,7 +10,7 @@ use leveret_replication::proposals::Proposals;
 
 use crate::cluster::ClusterNode;
 use crate::cluster::rpc::RequestKind;
-use crate::metadata::lease::{Asking, ClusterView, Told};
+use crate::metadata::lease::{ClusterView, PollResponse, PollRound};
 use crate::pending_reply::{Answer, PendingReply};
 
 impl ClusterView for ClusterNode {
@@ -64,22 +64,22 @@ impl ClusterView for ClusterNode {
 impl ClusterNode {
     /// Whether the metadata lease is valid, so that messages may be routed by the local metadata.
     #[inline]
-    pub fn knows_metadata(&self, now_ms: u64) -> bool {
-        self.fence.is_open(now_ms)
+    pub fn has_metadata_lease(&self, now_ms: u64) -> bool {
+        self.lease.is_valid(now_ms)
     }
 
     /// Returns an answer at once if the metadata lease is valid. Otherwise completes the pending
     /// reply when the lease is restored.
-    pub fn await_metadata(&self, ticket: &Arc<PendingReply>) -> Option<Answer> {
-        self.fence.wait(self.now_ms(), ticket)
+    pub fn await_metadata(&self, reply: &Arc<PendingReply>) -> Option<Answer> {
+        self.lease.wait(self.now_ms(), reply)
     }
 
     /// Encodes the response to a lease poll: `index u64, leads u8, memory u8, disk u8`. The last
     /// two are this node's alarms, which a peer clears while it cannot reach this node.
-    pub(crate) fn how_far(&self, from: u64) -> Vec<u8> {
-        let told = Told::to(from, self);
-        let mut out = told.index.to_le_bytes().to_vec();
-        out.push(u8::from(told.leads));
+    pub(crate) fn encode_lease_response(&self, from: u64) -> Vec<u8> {
+        let response = PollResponse::to(from, self);
+        let mut out = response.index.to_le_bytes().to_vec();
+        out.push(u8::from(response.leads));
         let own = self.node();
         let alarms = own.map(|node| (node.alarms().memory(), node.alarms().disk()));
         let (memory, disk) = alarms.unwrap_or_default();
@@ -88,31 +88,31 @@ impl ClusterNode {
     }
 
     /// Polls the peers to renew the metadata lease.
-    pub(crate) fn keep_fence(self: &Arc<Self>) {
-        let (asking, nodes) = self.fence.ask(&**self);
+    pub(crate) fn renew_lease(self: &Arc<Self>) {
+        let (round, nodes) = self.lease.start_poll(&**self);
         for node in nodes {
-            self.ask_clock(node);
-            let mirror = Arc::clone(self);
-            let told = move |answer: Option<bytes::Bytes>| {
+            self.request_clock(node);
+            let cluster = Arc::clone(self);
+            let on_response = move |answer: Option<bytes::Bytes>| {
                 if let Some(answer) = answer {
-                    mirror.fence_answered(node, asking, &answer);
+                    cluster.handle_lease_response(node, round, &answer);
                 }
             };
-            self.ask(node, RequestKind::HowFar, &[], Box::new(told));
+            self.request(node, RequestKind::HowFar, &[], Box::new(on_response));
         }
     }
 
-    fn fence_answered(&self, node: u64, asking: Asking, answer: &[u8]) {
+    fn handle_lease_response(&self, node: u64, round: PollRound, answer: &[u8]) {
         let Some((index, [leads, memory, disk])) = answer.split_first_chunk::<8>() else {
             return;
         };
         if let Some(own) = self.node() {
             own.set_alarms_of(node, *memory == 1, *disk == 1);
         }
-        let told = Told {
+        let response = PollResponse {
             index: u64::from_le_bytes(*index),
             leads: *leads == 1,
         };
-        self.fence.heard(self, asking, node, told);
+        self.lease.record_response(self, round, node, response);
     }
 }

@@ -32,7 +32,7 @@ pub(crate) async fn listen_for_nodes(
 
 /// Loads the inter-node TLS configuration, if any, and spawns the task that reloads its
 /// certificates. Call on a runtime.
-pub(crate) fn tls_between_nodes(config: &Config) -> Result<Option<Arc<Tls>>, String> {
+pub(crate) fn inter_node_tls(config: &Config) -> Result<Option<Arc<Tls>>, String> {
     let tls = &config.cluster.tls;
     match (&tls.ca_file, &tls.cert_file, &tls.key_file) {
         (None, None, None) => Ok(None),
@@ -44,7 +44,7 @@ pub(crate) fn tls_between_nodes(config: &Config) -> Result<Option<Arc<Tls>>, Str
             };
             let read = Arc::new(Tls::load(files).map_err(|e| e.to_string())?);
             let interval = Duration::from_millis(config.tls.reload_interval_ms);
-            tokio::spawn(keep_certificates(Arc::downgrade(&read), interval));
+            tokio::spawn(reload_certificates(Arc::downgrade(&read), interval));
             Ok(Some(read))
         }
         _ => {
@@ -55,7 +55,7 @@ pub(crate) fn tls_between_nodes(config: &Config) -> Result<Option<Arc<Tls>>, Str
 
 /// Reloads the certificates when their files change, checked every `interval`, and on SIGHUP. Only
 /// new connections use them, so an expired certificate would show only at the next reconnect.
-async fn keep_certificates(tls: Weak<Tls>, interval: Duration) {
+async fn reload_certificates(tls: Weak<Tls>, interval: Duration) {
     use tokio::signal::unix::{SignalKind, signal};
     let Ok(mut hangup) = signal(SignalKind::hangup()) else {
         return;

@@ -16,6 +16,7 @@
 mod checkpoint;
 mod clocks;
 pub mod compare;
+mod compat;
 pub mod config;
 mod disk_watchdog;
 mod failure_detector;

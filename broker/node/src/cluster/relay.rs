@@ -10,67 +10,69 @@ use crate::cluster::ClusterNode;
 
 /// How long a node must be unreachable from here, yet reachable from a peer, before a relay is
 /// used. Nodes do not all notice at the same moment that a peer hangs or starts.
-const PATIENCE: Duration = Duration::from_millis(700);
+const RELAY_DELAY: Duration = Duration::from_millis(700);
 /// Timeout for connecting through one relay before the next is tried.
-const TRY: Duration = Duration::from_secs(2);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Relay selection state for each unreachable node.
 #[derive(Default)]
-pub(crate) struct Detours(BTreeMap<u64, OutOfReach>);
+pub(crate) struct RelaySelector(BTreeMap<u64, Unreachable>);
 
-struct OutOfReach {
+struct Unreachable {
     /// Earliest time of the next attempt.
     next: Instant,
     tries: usize,
 }
 
-impl Detours {
+impl RelaySelector {
     /// Returns the candidate through which `node` should be reached from now on; `None` keeps the
     /// current route.
-    fn of(
+    fn next_relay(
         &mut self,
         node: u64,
         is_up: bool,
-        thirds: impl FnOnce() -> Vec<u64>,
+        candidates: impl FnOnce() -> Vec<u64>,
         now: Instant,
     ) -> Option<u64> {
         if is_up {
             self.0.remove(&node);
             return None;
         }
-        let away = self.0.entry(node).or_insert(OutOfReach {
-            next: now + PATIENCE,
+        let state = self.0.entry(node).or_insert(Unreachable {
+            next: now + RELAY_DELAY,
             tries: 0,
         });
-        let thirds = thirds();
-        if thirds.is_empty() {
-            away.next = away.next.max(now + PATIENCE);
+        let candidates = candidates();
+        if candidates.is_empty() {
+            state.next = state.next.max(now + RELAY_DELAY);
         }
-        if now < away.next {
+        if now < state.next {
             return None;
         }
-        let third = *thirds.get(away.tries % thirds.len().max(1))?;
-        away.tries += 1;
-        away.next = now + TRY;
-        Some(third)
+        let relay = *candidates.get(state.tries % candidates.len().max(1))?;
+        state.tries += 1;
+        state.next = now + ATTEMPT_TIMEOUT;
+        Some(relay)
     }
 }
 
 impl ClusterNode {
     /// Routes each unreachable node through a peer that reaches it directly.
-    pub(crate) fn find_detours(&self, detours: &mut Detours) {
+    pub(crate) fn select_relays(&self, relays: &mut RelaySelector) {
         let Some(peers) = self.peers.get() else {
             return;
         };
         let up = self.up_nodes();
         for node in peers.nodes() {
-            let leads_there = |third: &&u64| {
-                let is_near = **third != self.id && peers.through(**third).is_none();
-                is_near && self.reach_alone(**third).contains(&node)
+            let leads_there = |relay: &&u64| {
+                let is_near = **relay != self.id && peers.through(**relay).is_none();
+                is_near && self.direct_reach(**relay).contains(&node)
             };
-            let thirds = || up.iter().filter(leads_there).copied().collect();
-            if let Some(third) = detours.of(node, up.contains(&node), thirds, Instant::now()) {
-                peers.reach_through(node, third);
+            let candidates = || up.iter().filter(leads_there).copied().collect();
+            if let Some(relay) =
+                relays.next_relay(node, up.contains(&node), candidates, Instant::now())
+            {
+                peers.reach_through(node, relay);
             }
         }
     }
@@ -82,11 +84,11 @@ mod tests {
 
     #[test]
     fn relays_are_tried_in_turn_until_node_is_reachable() {
-        let mut detours = Detours::default();
+        let mut relays = RelaySelector::default();
         let begin = Instant::now();
-        let mut at = |ms: u64, is_up: bool, thirds: &[u64]| {
+        let mut at = |ms: u64, is_up: bool, candidates: &[u64]| {
             let now = begin + Duration::from_millis(ms);
-            detours.of(5, is_up, || thirds.to_vec(), now)
+            relays.next_relay(5, is_up, || candidates.to_vec(), now)
         };
         assert_eq!(at(0, false, &[2, 3]), None);
         assert_eq!(at(600, false, &[2, 3]), None);

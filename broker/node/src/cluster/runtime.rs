@@ -18,42 +18,42 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::Node;
-use crate::cluster::compare::Compared;
+use crate::cluster::compare::CheckState;
 use crate::cluster::leadership::changes::Changes;
-use crate::cluster::rpc::Remote;
-use crate::cluster::rpc::transport::Wires;
+use crate::cluster::rpc::PendingRequests;
+use crate::cluster::rpc::transport::ClusterTransport;
 use crate::cluster::{clocks, lag, leadership};
 use crate::membership::Membership;
-use crate::membership::generations::{Generations, Slot};
+use crate::membership::generations::{Generations, RaftSlot};
 use crate::pending_reply::Orphans;
 
 /// Timeout for shutting down the Raft groups.
-const ENDS: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// This node's part in one replicated queue group.
 pub struct Mirrored {
     /// The replica's state, and the leader logic that runs while this node leads.
     pub group: Arc<MirrorGroup>,
     /// The group's Raft instance.
-    pub raft: Slot,
+    pub raft: RaftSlot,
     /// This node's session with the group's leader.
     pub session: Arc<Session>,
     /// Leader changes that this node observed.
-    pub(crate) changes: Changes,
+    pub(super) changes: Changes,
     /// The leader with which the session last reattached its consumers, and the connections that it
     /// used.
-    pub(crate) via: Mutex<Option<(Leader, Via)>>,
+    pub(super) via: Mutex<Option<(Leader, ConnectionPair)>>,
     /// End of the cached leader lease, in milliseconds since the runtime was created.
-    pub(crate) sure_until_ms: AtomicU64,
+    pub(super) lease_until_ms: AtomicU64,
 }
 
 /// The numbers of the inbound connection from a leader and of the outbound connection to it.
-type Via = (u64, u64);
+type ConnectionPair = (u64, u64);
 
 impl Mirrored {
     /// Clears the cached leader lease.
-    pub(crate) fn unsure(&self) {
-        self.sure_until_ms.store(0, Ordering::Relaxed);
+    pub(crate) fn clear_leader_lease(&self) {
+        self.lease_until_ms.store(0, Ordering::Relaxed);
     }
 }
 
@@ -61,13 +61,13 @@ impl Mirrored {
 pub struct ClusterNode {
     pub(crate) node: OnceLock<Weak<Node>>,
     /// This node's id.
-    pub(crate) id: u64,
+    pub(super) id: u64,
     /// This process as peers identify it: node id and boot number.
     pub(crate) session: SessionId,
     /// Number of queue groups per durability class.
-    pub(crate) kinds: u32,
-    pub(crate) groups: Vec<Mirrored>,
-    pub(crate) metadata: OnceLock<Arc<NodeGroup>>,
+    pub(super) groups_per_class: u32,
+    pub(super) groups: Vec<Mirrored>,
+    pub(super) metadata: OnceLock<Arc<NodeGroup>>,
     pub(crate) proposals: Arc<Proposals>,
     pub(crate) peers: OnceLock<Peers>,
     /// State of membership changes.
@@ -78,39 +78,39 @@ pub struct ClusterNode {
     pub(crate) leads_metadata: AtomicU64,
     pub(crate) applied: AtomicU64,
     /// When this node noticed that it cannot reach a majority; `None` while it can.
-    pub(crate) minority: Mutex<Option<Instant>>,
-    pub(crate) stalled: AtomicBool,
+    pub(super) minority_since: Mutex<Option<Instant>>,
+    pub(super) stalled: AtomicBool,
     /// The lease that allows this node to route by its own metadata.
-    pub(crate) fence: crate::metadata::lease::Fence,
+    pub(super) lease: crate::metadata::lease::MetadataLease,
     /// Clock offsets to the peers.
-    pub(crate) clocks: clocks::Clocks,
+    pub(super) clocks: clocks::Clocks,
     /// Members that lag far behind in a group's log.
-    pub(crate) behind: lag::Behind,
+    pub(super) lagging: lag::LagReports,
     /// The outcome of recent leadership transfers, per target node.
-    pub(crate) takers: Mutex<leadership::balance::Takers>,
+    pub(super) transfers: Mutex<leadership::balance::TransferHistory>,
     /// Consumers of this node that were attached but that no channel took over.
-    pub(crate) orphans: Arc<Orphans>,
+    pub(super) orphans: Arc<Orphans>,
     /// Nodes whose frames were still being processed after they were declared lost.
-    pub(crate) heard_late: Mutex<BTreeSet<u64>>,
-    pub(crate) runtime: OnceLock<tokio::runtime::Handle>,
+    pub(super) late_peers: Mutex<BTreeSet<u64>>,
+    pub(super) runtime: OnceLock<tokio::runtime::Handle>,
     /// Requests to peers that await a response.
-    pub(crate) remote: Remote,
+    pub(super) requests: PendingRequests,
     /// State of `check_mirrors`: the check counter and the recent metadata digests.
-    pub(crate) compared: Compared,
+    pub(super) checks: CheckState,
     /// The local metadata has caught up with what the cluster had when this process joined.
     pub(crate) ready: AtomicBool,
     /// Raft refused a metadata command while this node led the metadata group.
     pub(crate) refused: Arc<AtomicBool>,
     /// This process is shutting down and is transferring its leaderships.
-    pub(crate) ends: AtomicBool,
+    pub(super) shutting_down: AtomicBool,
     /// When this node last failed to read a message that a follower needs.
-    pub(crate) unreadable: Mutex<Option<Instant>>,
+    pub(super) last_read_failure: Mutex<Option<Instant>>,
     /// The Raft groups are being shut down.
-    pub(crate) stopping: AtomicBool,
-    pub(crate) started: Instant,
+    pub(super) stopping: AtomicBool,
+    pub(super) started: Instant,
     /// Counter that numbers the `session` connections. `outbound` has the current number per peer.
-    pub(crate) connections: AtomicU64,
-    pub(crate) outbound: Mutex<BTreeMap<u64, u64>>,
+    pub(super) connections: AtomicU64,
+    pub(super) outbound: Mutex<BTreeMap<u64, u64>>,
 }
 
 impl std::fmt::Debug for ClusterNode {
@@ -121,21 +121,21 @@ impl std::fmt::Debug for ClusterNode {
 
 impl ClusterNode {
     /// Creates the runtime without peers or running groups. `incarnation` is the boot number and
-    /// `kinds` the number of queue groups per durability class.
+    /// `groups_per_class` the number of queue groups per durability class.
     pub fn new(
         id: u64,
         incarnation: u64,
-        kinds: u32,
+        groups_per_class: u32,
         bodies: &Arc<leveret_replication::BodyStore>,
     ) -> Arc<ClusterNode> {
-        let wires = Arc::new(Wires(OnceLock::new()));
+        let transport = Arc::new(ClusterTransport(OnceLock::new()));
         let session = SessionId {
             node: id,
             incarnation,
         };
-        let numbers = (0..kinds)
+        let numbers = (0..groups_per_class)
             .map(|at| MIRRORED_DURABLE + at)
-            .chain((0..kinds).map(|at| MIRRORED_TRANSIENT + at));
+            .chain((0..groups_per_class).map(|at| MIRRORED_TRANSIENT + at));
         let groups = numbers
             .map(|number| Mirrored {
                 group: Arc::new(MirrorGroup::new(
@@ -143,63 +143,63 @@ impl ClusterNode {
                     id,
                     leveret_queue::Replica::new(),
                     Arc::clone(bodies),
-                    Arc::clone(&wires) as Arc<dyn GroupHost>,
+                    Arc::clone(&transport) as Arc<dyn GroupHost>,
                 )),
-                raft: Slot::default(),
+                raft: RaftSlot::default(),
                 changes: Changes::default(),
                 via: Mutex::default(),
-                sure_until_ms: AtomicU64::new(0),
+                lease_until_ms: AtomicU64::new(0),
                 session: Arc::new(Session::new(
                     session,
                     number,
-                    Arc::clone(&wires) as Arc<dyn Transport>,
+                    Arc::clone(&transport) as Arc<dyn Transport>,
                 )),
             })
             .collect();
-        let mirror = Arc::new(ClusterNode {
+        let cluster = Arc::new(ClusterNode {
             node: OnceLock::new(),
             id,
             session,
-            kinds,
+            groups_per_class,
             groups,
             metadata: OnceLock::new(),
             proposals: Arc::new(Proposals::new(
                 session,
-                Arc::clone(&wires) as Arc<dyn Carrier>,
+                Arc::clone(&transport) as Arc<dyn Carrier>,
             )),
             peers: OnceLock::new(),
             membership: Membership::default(),
             generations: Generations::default(),
             leads_metadata: AtomicU64::new(0),
             applied: AtomicU64::new(0),
-            minority: Mutex::new(Some(Instant::now())),
+            minority_since: Mutex::new(Some(Instant::now())),
             stalled: AtomicBool::new(false),
-            fence: crate::metadata::lease::Fence::default(),
+            lease: crate::metadata::lease::MetadataLease::default(),
             clocks: clocks::Clocks::default(),
-            behind: lag::Behind::default(),
-            takers: Mutex::default(),
+            lagging: lag::LagReports::default(),
+            transfers: Mutex::default(),
             orphans: Arc::default(),
-            heard_late: Mutex::default(),
+            late_peers: Mutex::default(),
             runtime: OnceLock::new(),
-            remote: Remote::default(),
-            compared: Compared::default(),
+            requests: PendingRequests::default(),
+            checks: CheckState::default(),
             ready: AtomicBool::new(false),
             refused: Arc::default(),
-            ends: AtomicBool::new(false),
-            unreadable: Mutex::default(),
+            shutting_down: AtomicBool::new(false),
+            last_read_failure: Mutex::default(),
             stopping: AtomicBool::new(false),
             started: Instant::now(),
             connections: AtomicU64::new(0),
             outbound: Mutex::default(),
         });
         // Cannot fail: this is the only place that sets it.
-        let _ = wires.0.set(Arc::downgrade(&mirror));
-        mirror
+        let _ = transport.0.set(Arc::downgrade(&cluster));
+        cluster
     }
 
     /// Number of queue groups per durability class.
     pub(crate) fn queue_groups(&self) -> u8 {
-        u8::try_from(self.kinds).unwrap_or(u8::MAX)
+        u8::try_from(self.groups_per_class).unwrap_or(u8::MAX)
     }
 
     /// Attaches the node and its peer connections.
@@ -217,15 +217,15 @@ impl ClusterNode {
 
     /// Spawns the background tasks that track leaders, peers and membership. Call once all groups
     /// run.
-    pub fn follow(self: &Arc<Self>) {
+    pub fn spawn_tasks(self: &Arc<Self>) {
         for at in 0..self.groups.len() {
             tokio::spawn(Arc::clone(self).follow_role(at));
         }
         tokio::spawn(Arc::clone(self).follow_metadata_role());
         tokio::spawn(Arc::clone(self).follow_peers());
-        tokio::spawn(Arc::clone(self).look());
-        tokio::spawn(Arc::clone(self).keep_members());
-        tokio::spawn(Arc::clone(self).tell_those_alone());
+        tokio::spawn(Arc::clone(self).run_ticks());
+        tokio::spawn(Arc::clone(self).drive_membership());
+        tokio::spawn(Arc::clone(self).notify_replaced_nodes());
     }
 
     /// Records that the local metadata has caught up with the cluster. Only then may this node lead
@@ -246,8 +246,8 @@ impl ClusterNode {
         self.runtime.get()
     }
 
-    pub(crate) fn remote(&self) -> &Remote {
-        &self.remote
+    pub(crate) fn requests(&self) -> &PendingRequests {
+        &self.requests
     }
 
     pub(crate) fn now_ms(&self) -> u64 {
@@ -268,7 +268,7 @@ impl ClusterNode {
     #[inline]
     pub fn mirrored(&self, group: GroupId) -> Option<&Mirrored> {
         let at = match group.checked_sub(MIRRORED_TRANSIENT) {
-            Some(at) => at.checked_add(self.kinds)?,
+            Some(at) => at.checked_add(self.groups_per_class)?,
             None => group.checked_sub(MIRRORED_DURABLE)?,
         };
         self.groups.get(at as usize)
@@ -287,15 +287,15 @@ impl ClusterNode {
 
     /// Chooses the group of a new queue from the hash of its name, within its durability class.
     /// With `client_local`, prefers the groups that this node leads.
-    pub fn place(&self, hash: u64, durable: bool, client_local: bool) -> GroupId {
+    pub fn choose_group(&self, hash: u64, durable: bool, client_local: bool) -> GroupId {
         let first = if durable {
             MIRRORED_DURABLE
         } else {
             MIRRORED_TRANSIENT
         };
-        let kinds = self.kinds.max(1);
+        let groups_per_class = self.groups_per_class.max(1);
         if client_local {
-            let groups = (first..first + kinds).filter_map(|group| self.mirrored(group));
+            let groups = (first..first + groups_per_class).filter_map(|group| self.mirrored(group));
             let (own, others): (Vec<_>, Vec<_>) = groups.partition(|m| m.group.leads() > 0);
             // A node that has just started leads few groups, and all queues of its clients would
             // stay in those few. Prefer local groups only if this node has its share.
@@ -309,7 +309,7 @@ impl ClusterNode {
                 return mirrored.group.id();
             }
         }
-        first + (hash % u64::from(kinds)) as GroupId
+        first + (hash % u64::from(groups_per_class)) as GroupId
     }
 
     /// Collects consumers that were attached but that no channel took over.
@@ -323,7 +323,7 @@ impl ClusterNode {
     }
 
     /// Whether this node knows a leader for every group.
-    pub fn is_led(&self) -> bool {
+    pub fn knows_all_leaders(&self) -> bool {
         let led = |m: &Mirrored| m.session.leader().is_some();
         self.proposals.leader().is_some() && self.groups.iter().all(led)
     }
@@ -366,14 +366,14 @@ impl ClusterNode {
     }
 
     /// Proposes a metadata command and waits for its outcome, up to the given timeout.
-    pub async fn propose(&self, command: &Command, patience: Duration) -> Result<Outcome, Refusal> {
-        let (tell, told) = oneshot::channel();
-        let told_once = move |result| {
+    pub async fn propose(&self, command: &Command, timeout: Duration) -> Result<Outcome, Refusal> {
+        let (sender, outcome) = oneshot::channel();
+        let on_done = move |result| {
             // The caller may have timed out.
-            let _ = tell.send(result);
+            let _ = sender.send(result);
         };
-        self.proposals().propose(command, Box::new(told_once));
-        match tokio::time::timeout(patience, told).await {
+        self.proposals().propose(command, Box::new(on_done));
+        match tokio::time::timeout(timeout, outcome).await {
             Ok(Ok(result)) => result,
             _ => Err(Refusal::precondition("the cluster did not decide in time")),
         }
@@ -383,9 +383,9 @@ impl ClusterNode {
     pub async fn stop(&self) {
         // Advertise the shutdown first, or a peer that now leads more groups would transfer one
         // back.
-        self.ends.store(true, Ordering::Release);
-        self.say_reach(&self.up_nodes());
-        self.hand_over(|_| true).await;
+        self.shutting_down.store(true, Ordering::Release);
+        self.advertise_reachability(&self.up_nodes());
+        self.transfer_leaderships(|_| true).await;
         // Wait until peers have taken over, so that sessions do not just see their leader vanish.
         // Without peers, wait until this node's proposals are in its log.
         let until = Instant::now() + Duration::from_secs(2);
@@ -405,7 +405,7 @@ impl ClusterNode {
             }
         };
         // The groups do not stop while the disk is stalled, and peers must not wait for this node.
-        let _ = tokio::time::timeout(ENDS, ended).await;
+        let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, ended).await;
         if let Some(peers) = self.peers.get() {
             peers.stop().await;
         }

@@ -10,7 +10,7 @@ use super::{ClusterNode, Mirrored};
 
 impl ClusterNode {
     /// The Raft statistics of each group on this node, by group id. The metadata group has id 0.
-    pub fn figures(&self) -> Vec<(GroupId, Figures)> {
+    pub fn raft_stats(&self) -> Vec<(GroupId, Figures)> {
         let metadata = self
             .metadata
             .get()
@@ -24,7 +24,7 @@ impl ClusterNode {
 
     /// The number of queue group leader changes that this process observed, and a histogram of the
     /// leaderless periods in milliseconds.
-    pub fn changes(&self) -> (u64, Histogram) {
+    pub fn leader_changes(&self) -> (u64, Histogram) {
         let mut sum = (0, Histogram::default());
         for (count, pauses) in self.groups.iter().map(|m| m.changes.read()) {
             sum.0 += count;

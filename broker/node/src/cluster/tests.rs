@@ -25,17 +25,17 @@ use leveret_topology::{Command, NodeDown, Outcome};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 
-use crate::cluster::reachability::THROUGH_ANOTHER;
+use crate::cluster::reachability::RELAYED;
 use crate::cluster::rpc::frames::kind;
 use crate::cluster::{ClusterNode, SessionService};
 
 /// The runtime of node 1, without a `Node` or peers.
-fn mirror() -> Arc<ClusterNode> {
-    mirror_of(1)
+fn cluster() -> Arc<ClusterNode> {
+    cluster_of(1)
 }
 
 /// The runtime of node 1 with the given number of groups per durability class.
-fn mirror_of(kinds: u32) -> Arc<ClusterNode> {
+fn cluster_of(groups_per_class: u32) -> Arc<ClusterNode> {
     let config = JournalConfig {
         segment_size_bytes: 1 << 20,
         ..JournalConfig::new(std::path::Path::new("data"))
@@ -52,7 +52,7 @@ fn mirror_of(kinds: u32) -> Arc<ClusterNode> {
         1 << 20,
         Box::new(|error| panic!("{error}")),
     );
-    ClusterNode::new(1, 5, kinds, &Arc::new(bodies))
+    ClusterNode::new(1, 5, groups_per_class, &Arc::new(bodies))
 }
 
 fn lead(group: &MirrorGroup) {
@@ -72,37 +72,37 @@ fn lead(group: &MirrorGroup) {
 /// No peer can take over its groups, so it must not wait out the two-second transfer timeout.
 #[tokio::test]
 async fn last_node_stops_without_delay() {
-    let mirror = mirror();
-    lead(&mirror.groups()[0].group);
+    let cluster = cluster();
+    lead(&cluster.groups()[0].group);
     let began = Instant::now();
-    mirror.stop().await;
+    cluster.stop().await;
     assert!(began.elapsed() < Duration::from_secs(1));
 }
 
 /// With a remote leader, each message costs an extra wakeup on both nodes.
 #[test]
 fn client_local_placement_prefers_groups_led_here() {
-    let mirror = mirror_of(8);
+    let cluster = cluster_of(8);
     let places = |client_local| {
-        let place = |hash| mirror.place(hash, true, client_local);
+        let place = |hash| cluster.choose_group(hash, true, client_local);
         (0..100).map(place).collect::<BTreeSet<_>>()
     };
     assert_eq!(places(true).len(), 8, "it leads nothing");
-    let led = &mirror.groups()[3].group;
+    let led = &cluster.groups()[3].group;
     lead(led);
     assert_eq!(places(true), BTreeSet::from([led.id()]));
     assert_eq!(places(false).len(), 8);
     let (node, term, era) = (2, 1, 1);
-    for mirrored in &mirror.groups()[..3] {
-        mirror.led_by(mirrored.group.id(), Leader { node, term, era }, 1);
+    for mirrored in &cluster.groups()[..3] {
+        cluster.handle_announcement(mirrored.group.id(), Leader { node, term, era }, 1);
     }
     assert_eq!(places(true).len(), 8, "it has just started");
 }
 
 /// Sends the first frame of a `session` connection.
-struct Greets;
+struct Greeter;
 
-impl Handler for Greets {
+impl Handler for Greeter {
     fn serve(self: Arc<Self>, inbound: Inbound) -> BoxFuture<'static, ()> {
         Arc::new(Nobody).serve(inbound)
     }
@@ -130,8 +130,8 @@ async fn new_inbound_connection_fails_earlier_requests() {
         PeersConfig::new(me, Cookie::new("a secret"))
     };
     let service = Arc::new(SessionService::default());
-    let mirror = mirror();
-    service.0.set(Arc::clone(&mirror)).expect("set once");
+    let cluster = cluster();
+    service.0.set(Arc::clone(&cluster)).expect("set once");
     let handlers = Handlers {
         session: service,
         ..Handlers::default()
@@ -151,13 +151,13 @@ async fn new_inbound_connection_fails_earlier_requests() {
     };
     // Node 2 is a known peer, but dialling it fails.
     here.set_peers([peer(2, 1)]);
-    let (tell, told) = tokio::sync::oneshot::channel();
-    let heard = Box::new(move |answer| {
-        let _ = tell.send(answer);
+    let (sender, told) = tokio::sync::oneshot::channel();
+    let on_response = Box::new(move |answer| {
+        let _ = sender.send(answer);
     });
-    mirror.remote.open(2, heard).ok().expect("room");
+    cluster.requests.open(2, on_response).ok().expect("room");
     let handlers = Handlers {
-        session: Arc::new(Greets),
+        session: Arc::new(Greeter),
         ..Handlers::default()
     };
     let there = Peers::new(config(2), handlers);
@@ -172,18 +172,18 @@ async fn new_inbound_connection_fails_earlier_requests() {
 /// declarations answered, because the real leader does not announce itself again.
 #[test]
 fn announcement_of_earlier_leader_is_ignored() {
-    let mirror = mirror();
+    let cluster = cluster();
     let leader = |node, term| Leader { node, term, era: 1 };
-    let known = |group| match mirror.session(group) {
+    let known = |group| match cluster.session(group) {
         Some(session) => session.leader(),
-        None => mirror.proposals.leader(),
+        None => cluster.proposals.leader(),
     };
     for group in [METADATA_GROUP, MIRRORED_DURABLE] {
-        mirror.led_by(group, leader(3, 5), 1);
-        mirror.lost(3);
-        mirror.led_by(group, leader(2, 4), 2);
+        cluster.handle_announcement(group, leader(3, 5), 1);
+        cluster.handle_peer_lost(3);
+        cluster.handle_announcement(group, leader(2, 4), 2);
         assert_eq!(known(group), None);
-        mirror.led_by(group, leader(3, 5), 1);
+        cluster.handle_announcement(group, leader(3, 5), 1);
         assert_eq!(known(group), Some(leader(3, 5)));
     }
 }
@@ -192,10 +192,10 @@ fn announcement_of_earlier_leader_is_ignored() {
 /// next election.
 #[test]
 fn leader_frames_are_accepted_after_racing_announcements() {
-    let mirror = mirror();
-    let mirrored = mirror.mirrored(MIRRORED_DURABLE).expect("a group");
+    let cluster = cluster();
+    let mirrored = cluster.mirrored(MIRRORED_DURABLE).expect("a group");
     let leader = |node, term| Leader { node, term, era: 1 };
-    mirror.led_by(MIRRORED_DURABLE, leader(2, 6), 2);
+    cluster.handle_announcement(MIRRORED_DURABLE, leader(2, 6), 2);
     // Simulates another thread that passed the check for an earlier leader just before.
     *mirrored.via.lock() = Some((leader(3, 5), (3, 0)));
     let session = SessionId {
@@ -203,16 +203,16 @@ fn leader_frames_are_accepted_after_racing_announcements() {
         incarnation: 7,
     };
     let header = Header {
-        kind: kind::DOWN,
+        kind: kind::FROM_LEADER,
         group: MIRRORED_DURABLE as u16,
         ..Header::default()
     };
-    let head = [6, 1, mirror.session_id().incarnation];
+    let head = [6, 1, cluster.session_id().incarnation];
     let mut body: Vec<u8> = head.into_iter().flat_map(u64::to_le_bytes).collect();
     FromLeader::NotLeading.encode(&mut body);
     let body = body.into();
-    mirror
-        .take(session, 2, &Frame { header, body })
+    cluster
+        .handle_frame(session, 2, &Frame { header, body })
         .expect("a frame");
     assert_eq!(mirrored.session.leader(), None);
 }
@@ -220,51 +220,51 @@ fn leader_frames_are_accepted_after_racing_announcements() {
 /// Its groups would be leaderless for a second after its exit, or until its metadata caught up.
 #[test]
 fn starting_or_stopping_node_declines_leadership() {
-    let mirror = mirror();
-    let told = || mirror.told_of(&BTreeSet::from([1, 2]));
-    assert_eq!(told(), [1 | THROUGH_ANOTHER, 2]);
-    mirror.set_ready();
+    let cluster = cluster();
+    let told = || cluster.reachability_report(&BTreeSet::from([1, 2]));
+    assert_eq!(told(), [1 | RELAYED, 2]);
+    cluster.set_ready();
     assert_eq!(told(), [1, 2]);
-    mirror.ends.store(true, Ordering::Release);
-    assert_eq!(told(), [1 | THROUGH_ANOTHER, 2]);
+    cluster.shutting_down.store(true, Ordering::Release);
+    assert_eq!(told(), [1 | RELAYED, 2]);
 }
 
 /// After the transfer it leads the fewest groups, so balancing would return the group every
 /// second.
 #[tokio::test]
 async fn node_with_unreadable_message_declines_leadership() {
-    let mirror = mirror();
-    mirror.set_ready();
-    let told = || mirror.told_of(&BTreeSet::from([1]));
-    mirror.leave_unreadable().await;
+    let cluster = cluster();
+    cluster.set_ready();
+    let told = || cluster.reachability_report(&BTreeSet::from([1]));
+    cluster.transfer_unreadable_groups().await;
     assert_eq!(told(), [1]);
-    let group = &mirror.groups()[0].group;
+    let group = &cluster.groups()[0].group;
     // A failing disk is slow: the read error arrives after another node has taken over.
     group.cannot_send("a damaged record");
-    mirror.leave_unreadable().await;
+    cluster.transfer_unreadable_groups().await;
     assert_eq!(told(), [1]);
     lead(group);
     assert!(!group.is_unreadable());
     group.cannot_send("a damaged record");
-    mirror.leave_unreadable().await;
+    cluster.transfer_unreadable_groups().await;
     group.step_down();
-    mirror.leave_unreadable().await;
-    assert_eq!(told(), [1 | THROUGH_ANOTHER]);
+    cluster.transfer_unreadable_groups().await;
+    assert_eq!(told(), [1 | RELAYED]);
 }
 
 #[test]
 fn late_frame_of_lost_node_does_not_block_metadata_changes() {
-    let mirror = mirror();
+    let cluster = cluster();
     let told = Arc::new(Mutex::new(false));
-    let tell = Arc::clone(&told);
+    let sender = Arc::clone(&told);
     let command = Command::NodeDown(NodeDown {
         node: 3,
         incarnation: 1,
     });
-    mirror
+    cluster
         .proposals
-        .propose(&command, Box::new(move |_| *tell.lock() = true));
-    mirror.lost(2);
+        .propose(&command, Box::new(move |_| *sender.lock() = true));
+    cluster.handle_peer_lost(2);
     let session = SessionId {
         node: 2,
         incarnation: 7,
@@ -275,12 +275,12 @@ fn late_frame_of_lost_node_does_not_block_metadata_changes() {
     };
     let body = 9_u64.to_le_bytes().to_vec().into();
     let frame = Frame { header, body };
-    mirror.take(session, 1, &frame).expect("a frame");
-    mirror.heard_out(2);
+    cluster.handle_frame(session, 1, &frame).expect("a frame");
+    cluster.handle_inbound_closed(2);
     let outcome = Ok(Outcome::default());
-    mirror
+    cluster
         .proposals
-        .applied(10, mirror.session_id(), 1, outcome);
+        .applied(10, cluster.session_id(), 1, outcome);
     assert!(*told.lock());
-    assert!(mirror.heard_late.lock().contains(&2));
+    assert!(cluster.late_peers.lock().contains(&2));
 }

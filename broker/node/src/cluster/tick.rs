@@ -10,43 +10,45 @@ use leveret_cluster::grid::next_line;
 use leveret_cluster::silence::FENCE;
 
 use crate::cluster::ClusterNode;
-use crate::cluster::disk_watchdog::Standstill;
-use crate::cluster::failure_detector::Away;
+use crate::cluster::disk_watchdog::DiskWatchdog;
+use crate::cluster::failure_detector::DetectorState;
 use crate::cluster::rpc::frames::kind;
-use crate::membership::generations::Word;
-use crate::metadata::lease::Past;
+use crate::membership::generations::LogReport;
+use crate::metadata::lease::AppliedHistory;
 
 /// Poll interval for conditions that should hold soon.
-pub(crate) const LOOK: Duration = Duration::from_millis(50);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval of the slower checks: unknown leaders, lagging members, lost logs and the disk.
-const ASK: Duration = Duration::from_millis(250);
+const SLOW_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval between renewals of the metadata lease. An expired lease is polled on every tick.
-pub(super) const ASK_FENCE: Duration = Duration::from_millis(200);
+pub(super) const LEASE_RENEWAL_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between checks of the leader balance.
-const SPREAD: Duration = Duration::from_secs(1);
+const BALANCE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl ClusterNode {
     /// Runs the periodic checks: lease, majority, group retries, relays, disk and leader balance.
-    pub(crate) async fn look(self: Arc<Self>) {
-        let mut standstill = Standstill::default();
-        let mut spread = Instant::now();
-        let mut away = Away::default();
-        let mut asked = Instant::now();
-        let mut fenced = Instant::now();
-        let mut past = Past::default();
-        let mut behind = BTreeSet::new();
+    pub(crate) async fn run_ticks(self: Arc<Self>) {
+        let mut watchdog = DiskWatchdog::default();
+        let mut balanced_at = Instant::now();
+        let mut detector = DetectorState::default();
+        let mut checked_at = Instant::now();
+        let mut renewed_at = Instant::now();
+        let mut history = AppliedHistory::default();
+        let mut lagging = BTreeSet::new();
         loop {
             tokio::time::sleep_until(next_line()).await;
-            if fenced.elapsed() >= ASK_FENCE || !self.knows_metadata(self.now_ms()) {
-                fenced = Instant::now();
-                self.keep_fence();
+            if renewed_at.elapsed() >= LEASE_RENEWAL_INTERVAL
+                || !self.has_metadata_lease(self.now_ms())
+            {
+                renewed_at = Instant::now();
+                self.renew_lease();
             }
-            past.count_unheard(&*self);
-            if self.hears_majority() {
-                *self.minority.lock() = None;
-                self.release_lost(&mut away);
+            history.advance(&*self);
+            if self.has_majority() {
+                *self.minority_since.lock() = None;
+                self.release_unreachable(&mut detector);
             } else {
-                self.minority.lock().get_or_insert_with(Instant::now);
+                self.minority_since.lock().get_or_insert_with(Instant::now);
             }
             for mirrored in &self.groups {
                 mirrored.group.retry();
@@ -56,21 +58,21 @@ impl ClusterNode {
                     session.release(slot);
                 }
             }
-            self.tell_reach(&mut away);
-            self.find_detours(&mut away.detours);
-            if asked.elapsed() >= ASK {
-                asked = Instant::now();
+            self.review_reachability(&mut detector);
+            self.select_relays(&mut detector.relays);
+            if checked_at.elapsed() >= SLOW_CHECK_INTERVAL {
+                checked_at = Instant::now();
                 self.ask_for_leaders();
-                self.tell_behind(&mut behind);
-                self.keep_generations(|group, generation, word| {
-                    let kind = match word {
-                        Word::Nothing => kind::HAS_NOTHING,
-                        Word::Led => kind::LEADS_MANY,
+                self.report_lagging(&mut lagging);
+                self.report_transient_logs(|group, generation, report| {
+                    let kind = match report {
+                        LogReport::Nothing => kind::LACKS_LOG,
+                        LogReport::Led => kind::LEADS_MAJORITY,
                     };
                     self.broadcast(kind, group, &u64::from(generation).to_le_bytes());
                 });
-                self.watch_disk(&mut standstill);
-                self.leave_unreadable().await;
+                self.watch_disk(&mut watchdog);
+                self.transfer_unreadable_groups().await;
             }
             let without = self.without_majority();
             let stalled = without >= FENCE;
@@ -79,16 +81,16 @@ impl ClusterNode {
             {
                 node.set_minority(stalled);
             }
-            self.tell_down(&mut away);
+            self.propose_nodes_down(&mut detector);
             if let Some(leader) = self.metadata_leader()
                 && self.refused.swap(false, Ordering::AcqRel)
             {
                 self.announce(METADATA_GROUP, leader);
-                self.led_by(METADATA_GROUP, leader, 0);
+                self.handle_announcement(METADATA_GROUP, leader, 0);
             }
-            if spread.elapsed() >= SPREAD {
-                spread = Instant::now();
-                self.spread(false).await;
+            if balanced_at.elapsed() >= BALANCE_INTERVAL {
+                balanced_at = Instant::now();
+                self.balance_step(false).await;
             }
         }
     }

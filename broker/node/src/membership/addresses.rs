@@ -18,7 +18,7 @@ use crate::cluster::ClusterNode;
 use crate::membership::Membership;
 
 /// The sources of peer addresses, and where the address book is stored.
-pub struct Places {
+pub struct AddressSources {
     /// The disk that holds the address book.
     pub disk: Arc<dyn Disk>,
     /// The `cluster` folder of the data directory.
@@ -38,7 +38,7 @@ impl Membership {
     }
 
     fn look_up(&self, peers: &mut [Peer]) {
-        let configured = self.places.get().map_or(&[][..], |p| &p.configured);
+        let configured = self.sources.get().map_or(&[][..], |p| &p.configured);
         for peer in peers {
             let name = &peer.address.name;
             if let Some(listed) = configured.iter().find(|a| a.name == *name) {
@@ -57,10 +57,10 @@ impl Membership {
 
     /// The members from the metadata and the address book, with their advertised addresses.
     pub(super) fn known(&self, topology: &Topology) -> Vec<Peer> {
-        let Some(places) = self.places.get() else {
+        let Some(sources) = self.sources.get() else {
             return Vec::new();
         };
-        let mut peers: BTreeMap<u64, Peer> = places
+        let mut peers: BTreeMap<u64, Peer> = sources
             .known
             .iter()
             .filter(|peer| topology.forgotten_node(peer.node).is_none())
@@ -87,7 +87,7 @@ impl Membership {
 }
 
 impl ClusterNode {
-    pub(super) fn tell_peers(&self, peers: &[Peer], forgotten: BTreeSet<u64>, before: &[Peer]) {
+    pub(super) fn update_peers(&self, peers: &[Peer], forgotten: BTreeSet<u64>, before: &[Peer]) {
         let Some(connections) = self.peers.get() else {
             return;
         };
@@ -96,18 +96,18 @@ impl ClusterNode {
         for peer in before {
             if !peers.iter().any(|p| p.node == peer.node) {
                 tracing::info!(peer = peer.node, name = %peer.address.name, "node was removed from the cluster");
-                self.lost(peer.node);
+                self.handle_peer_lost(peer.node);
                 // The failure detector does not watch a removed node, so release its consumers
                 // here.
-                self.release(peer.node);
+                self.release_consumers(peer.node);
             }
         }
     }
 
-    pub(super) async fn write_peers(self: &Arc<Self>, peers: Vec<Peer>) -> bool {
+    pub(super) async fn write_address_book(self: &Arc<Self>, peers: Vec<Peer>) -> bool {
         let this = Arc::clone(self);
-        let written = tokio::task::spawn_blocking(move || match this.membership.places.get() {
-            Some(places) => address_book::write(&*places.disk, &places.dir, &peers),
+        let written = tokio::task::spawn_blocking(move || match this.membership.sources.get() {
+            Some(sources) => address_book::write(&*sources.disk, &sources.dir, &peers),
             None => Ok(()),
         });
         match written.await {

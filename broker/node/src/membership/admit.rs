@@ -21,7 +21,7 @@ use crate::cluster::ClusterNode;
 use crate::{Node, Presence};
 
 /// Timeout for committing a joining node's admission.
-const ADMIT: Duration = Duration::from_secs(20);
+const ADMIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The highest node id. A connection id has 16 bits for its node.
 const NODE_MAX: u64 = u16::MAX as u64;
 
@@ -31,12 +31,12 @@ impl ClusterNode {
         if !self.ready.load(Ordering::Acquire) {
             return Err("the member that was asked is not there yet itself".into());
         }
-        if let Some(reason) = self.minority() {
+        if let Some(reason) = self.missing_majority() {
             return Err(reason);
         }
         // If this is the last member, it is about to delete the cluster, and the joining node would
         // be left alone in it.
-        if self.membership.leaves.load(Ordering::SeqCst) {
+        if self.membership.is_leaving.load(Ordering::SeqCst) {
             return Err("the member that was asked leaves itself".into());
         }
         let name = joiner.address.name.as_str();
@@ -49,7 +49,7 @@ impl ClusterNode {
                     && known.disk == joiner.incarnation
                     && known.state != NodeState::Leaving
                 {
-                    return self.joined(&topology, known.id);
+                    return self.join_response(&topology, known.id);
                 }
                 topology.last_node() + 1
             };
@@ -62,7 +62,7 @@ impl ClusterNode {
                 address: joiner.address.to_string().as_str().into(),
                 disk: joiner.incarnation,
             });
-            match self.propose(&admit, ADMIT).await {
+            match self.propose(&admit, ADMIT_TIMEOUT).await {
                 Ok(_) => tracing::info!(node = id, name, "let into the cluster"),
                 Err(refusal) if refusal.text.starts_with("the id ") => {}
                 Err(refusal) => return Err(refusal.text),
@@ -70,7 +70,7 @@ impl ClusterNode {
         }
     }
 
-    fn joined(&self, topology: &Topology, node: u64) -> Result<Joined, String> {
+    fn join_response(&self, topology: &Topology, node: u64) -> Result<Joined, String> {
         let cluster = self.peers.get().ok_or("the node starts")?.me().cluster;
         let mut joined = Joined {
             cluster,
@@ -108,10 +108,10 @@ pub struct ClusterHost {
 
 impl Host for ClusterHost {
     fn members(&self) -> Vec<Member> {
-        let Some(mirror) = self.mirror.get() else {
+        let Some(cluster) = self.mirror.get() else {
             return Vec::new();
         };
-        let Some(node) = mirror.node() else {
+        let Some(node) = cluster.node() else {
             return Vec::new();
         };
         let topology = node.topology();
@@ -136,18 +136,18 @@ impl Host for ClusterHost {
 
     fn admits(&self) -> Result<(), String> {
         // Refuse only when cut off: a node that has just started will reach its peers shortly.
-        let cut_off = self.mirror.get().filter(|mirror| mirror.is_cut_off());
-        match cut_off.and_then(|mirror| mirror.minority()) {
+        let cut_off = self.mirror.get().filter(|cluster| cluster.is_cut_off());
+        match cut_off.and_then(|cluster| cluster.missing_majority()) {
             Some(reason) => Err(reason),
             None => Ok(()),
         }
     }
 
     fn admit(&self, joiner: Joiner) -> BoxFuture<'static, Result<Joined, String>> {
-        let mirror = self.mirror.get().cloned();
+        let cluster = self.mirror.get().cloned();
         Box::pin(async move {
-            match mirror {
-                Some(mirror) => mirror.admit(joiner).await,
+            match cluster {
+                Some(cluster) => cluster.admit(joiner).await,
                 None => Err("the member that was asked is not there yet itself".to_owned()),
             }
         })

@@ -21,18 +21,18 @@ use parking_lot::Mutex;
 
 use crate::cluster::ClusterNode;
 use crate::lives_up;
-use crate::membership::plan::{finished, keeps_metadata, next_learner, wanted};
+use crate::membership::plan::{completion, keeps_metadata, next_learner, target_members};
 
 /// Interval at which the groups are reconciled when no change is signalled.
-pub(super) const LOOK: Duration = Duration::from_millis(250);
+pub(super) const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
 /// Retry interval for the command that ends a membership change.
-const AGAIN: Duration = Duration::from_secs(3);
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// Retry interval for writing the address book.
-const WRITE_AGAIN: Duration = Duration::from_secs(10);
+const WRITE_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval at which a node without a majority asks whether it was removed.
-const ASK: Duration = Duration::from_secs(2);
+const FORGOTTEN_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause in a group after a leadership transfer or a failed step.
-const PAUSE: Duration = Duration::from_millis(500);
+const STEP_BACKOFF: Duration = Duration::from_millis(500);
 
 /// The last membership command proposed, kept to rate-limit retries.
 #[derive(Default)]
@@ -41,7 +41,8 @@ pub(super) struct Proposed(Mutex<Option<(Command, Instant)>>);
 impl Proposed {
     fn is_new(&self, command: &Command) -> bool {
         let mut last = self.0.lock();
-        let known = |(seen, at): &(Command, Instant)| seen == command && at.elapsed() < AGAIN;
+        let known =
+            |(seen, at): &(Command, Instant)| seen == command && at.elapsed() < RETRY_INTERVAL;
         let new = !last.as_ref().is_some_and(known);
         if new {
             *last = Some((command.clone(), Instant::now()));
@@ -65,13 +66,14 @@ impl ClusterNode {
 
     /// The membership driver: keeps the peer list, the address book and each group's members in
     /// line with the metadata.
-    pub async fn keep_members(self: Arc<Self>) {
-        let mut told: Option<Vec<Peer>> = None;
+    pub async fn drive_membership(self: Arc<Self>) {
+        let mut connected: Option<Vec<Peer>> = None;
         let mut written: Option<Vec<Peer>> = None;
         let mut failed: Option<Instant> = None;
-        let (mut asked, mut gave) = (Instant::now(), Instant::now());
+        let (mut polled_at, mut transferred_at) = (Instant::now(), Instant::now());
         loop {
-            let waited = tokio::time::timeout(LOOK, self.membership.changed.notified());
+            let waited =
+                tokio::time::timeout(RECONCILE_INTERVAL, self.membership.changed.notified());
             let _ = waited.await;
             let Some(node) = self.node() else { return };
             let (peers, forgotten) = {
@@ -80,37 +82,37 @@ impl ClusterNode {
                 (self.membership.known(&topology), gone)
             };
             if forgotten.contains(&self.id()) {
-                self.is_forgotten();
+                self.mark_forgotten();
             }
             let drained = self.is_drained_node(self.id());
             self.membership.drained.store(drained, Ordering::Release);
-            if self.leads_nothing(self.id()) && gave.elapsed() >= PAUSE {
-                gave = Instant::now();
-                self.give_away().await;
+            if self.must_not_lead(self.id()) && transferred_at.elapsed() >= STEP_BACKOFF {
+                transferred_at = Instant::now();
+                self.transfer_all_leaderships().await;
             }
-            if told.as_ref() != Some(&peers) {
-                self.tell_peers(&peers, forgotten, told.as_deref().unwrap_or_default());
-                told = Some(peers.clone());
+            if connected.as_ref() != Some(&peers) {
+                self.update_peers(&peers, forgotten, connected.as_deref().unwrap_or_default());
+                connected = Some(peers.clone());
             }
             if written.as_ref() != Some(&peers)
-                && failed.is_none_or(|at| at.elapsed() >= WRITE_AGAIN)
+                && failed.is_none_or(|at| at.elapsed() >= WRITE_RETRY_INTERVAL)
             {
-                match self.write_peers(peers.clone()).await {
+                match self.write_address_book(peers.clone()).await {
                     true => (written, failed) = (Some(peers), None),
                     false => failed = Some(Instant::now()),
                 }
             }
             self.follow_generations();
-            self.drive();
-            if self.without_majority() >= FENCE && asked.elapsed() >= ASK {
-                asked = Instant::now();
+            self.reconcile_groups();
+            if self.without_majority() >= FENCE && polled_at.elapsed() >= FORGOTTEN_POLL_INTERVAL {
+                polled_at = Instant::now();
                 self.ask_whether_forgotten().await;
             }
         }
     }
 
     /// Takes the next reconciliation step in each group that this node leads.
-    fn drive(self: &Arc<Self>) {
+    fn reconcile_groups(self: &Arc<Self>) {
         let Some(node) = self.node() else { return };
         let up = self.up_nodes();
         let topology = node.topology();
@@ -119,7 +121,7 @@ impl ClusterNode {
                 continue;
             }
             let members: Vec<u64> = raft.membership().nodes().map(|(id, ())| *id).collect();
-            let wanted = wanted(&topology, raft.group(), members.into_iter());
+            let wanted = target_members(&topology, raft.group(), members.into_iter());
             let mut step = raft.next_step(&wanted);
             let group = raft.group();
             if let (Step::Remove(member), METADATA_GROUP) = (step, group) {
@@ -149,13 +151,13 @@ impl ClusterNode {
                     tracing::debug!(group, ?step, %error, "membership: later again");
                 }
                 if taken.is_err() || matches!(step, Step::HandOver(_)) {
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(STEP_BACKOFF).await;
                 }
                 this.membership.busy.lock().remove(&group);
                 this.membership.changed();
             });
         }
-        let command = self.finished(&topology);
+        let command = self.completion_command(&topology);
         drop(topology);
         if let Some(command) = command
             && self.membership.proposed.is_new(&command)
@@ -166,12 +168,12 @@ impl ClusterNode {
 
     /// On the metadata leader, the command that ends the current change once all groups have
     /// completed it.
-    fn finished(&self, topology: &Topology) -> Option<Command> {
+    fn completion_command(&self, topology: &Topology) -> Option<Command> {
         if self.leads_metadata.load(Ordering::Acquire) == 0 {
             return None;
         }
         let groups = self.rafts();
-        finished(
+        completion(
             topology,
             groups.map(|r| (r.group(), r.committed_membership())),
         )

@@ -27,14 +27,14 @@ use crate::cluster::rpc::RequestKind;
 const FILE: &str = "alone";
 const FILE_BYTES: usize = 33;
 /// Timeout for a metadata command that only this node has to commit.
-const PATIENCE: Duration = Duration::from_secs(10);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the node must have lacked a majority. It also lacks one briefly after a start or a
 /// broken connection.
-const SURE: Duration = Duration::from_secs(5);
+const MINORITY_MIN: Duration = Duration::from_secs(5);
 /// Retry interval for a refused command.
-const LOOK: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout for asking another member which cluster it belongs to.
-const ASK: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Records that this node is to restart as a one-node cluster. Blocks: do not call on a runtime
 /// thread.
@@ -42,49 +42,55 @@ const ASK: Duration = Duration::from_secs(2);
 /// # Errors
 /// Returns the reason why that is unsafe or could not be recorded.
 pub fn prepare(node: &Node) -> Result<(), String> {
-    let Some(mirror) = node.mirror() else {
-        if super::replaced::withdraw(&node.config().node.data_dir)? {
+    let Some(cluster_node) = node.mirror() else {
+        if super::replaced::unmark(&node.config().node.data_dir)? {
             return Ok(());
         }
         return Err("this node is alone already, or has not found its cluster yet".to_owned());
     };
-    if mirror.minority().is_none() {
+    if cluster_node.missing_majority().is_none() {
         return Err(
             "this node hears a majority of the cluster: forget_cluster_node removes those that are gone"
                 .to_owned(),
         );
     }
-    if let Some(name) = gone_on_alone(node, mirror) {
+    if let Some(name) = already_standalone(node, cluster_node) {
         return Err(format!(
             "{name} has gone on as a cluster of its own already: this node joins it with an empty data folder"
         ));
     }
-    if mirror.without_majority() < SURE {
+    if cluster_node.without_majority() < MINORITY_MIN {
         return Err(format!(
             "this node may be about to find the others: it has to be without a majority for {} s",
-            SURE.as_secs()
+            MINORITY_MIN.as_secs()
         ));
     }
     let dir = node.config().node.data_dir.join("cluster");
     let identity = Identity::read(&RealDisk, &dir).map_err(|e| e.to_string())?;
-    if identity.is_none_or(|identity| identity.phase != Phase::Member) || !has_all(mirror) {
+    if identity.is_none_or(|identity| identity.phase != Phase::Member)
+        || !has_all_durable_logs(cluster_node)
+    {
         return Err(
             "this node has not got everything of its cluster yet: use another one".to_owned(),
         );
     }
     // Some groups may have moved on without a leaving node. A node that started without its peers
     // may not know that it is leaving, because its metadata is not applied.
-    if leaves(node, mirror) && mirror.up_nodes().len() > 1 {
+    if leaves(node, cluster_node) && cluster_node.up_nodes().len() > 1 {
         return Err("this node was being removed from its cluster: use another one".to_owned());
     }
     let cluster = random().map_err(|e| e.to_string())?;
-    if let Some(name) = tell_others(mirror) {
+    if let Some(name) = announce_to_peers(cluster_node) {
         return Err(format!(
             "{name} was told the same, and only one node goes on alone. If that one is lost, start this node again first"
         ));
     }
     write(&RealDisk, &dir, &cluster).map_err(|e| {
-        mirror.membership.alone.lock().remove(&mirror.id());
+        cluster_node
+            .membership
+            .forced_standalone
+            .lock()
+            .remove(&cluster_node.id());
         format!("{}: {e}", dir.display())
     })
 }
@@ -92,11 +98,11 @@ pub fn prepare(node: &Node) -> Result<(), String> {
 /// Tells the peers that this node is being forced standalone, since they cannot ask it while it
 /// restarts. Returns the name of a peer that got the same command, in which case this node backs
 /// off. Of two simultaneous attempts, at least one sees the other.
-fn tell_others(mirror: &ClusterNode) -> Option<String> {
-    let own = mirror.id();
-    mirror.membership.alone.lock().insert(own);
-    let answers = mirror.ask_others(RequestKind::Alone, &[]);
-    let mut alone = mirror.membership.alone.lock();
+fn announce_to_peers(cluster_node: &ClusterNode) -> Option<String> {
+    let own = cluster_node.id();
+    cluster_node.membership.forced_standalone.lock().insert(own);
+    let answers = cluster_node.request_all(RequestKind::Alone, &[]);
+    let mut alone = cluster_node.membership.forced_standalone.lock();
     for (node, answer) in answers {
         // A peer that does not respond keeps its earlier state.
         match answer[..] {
@@ -109,18 +115,18 @@ fn tell_others(mirror: &ClusterNode) -> Option<String> {
         alone.remove(&own);
     }
     drop(alone);
-    other.map(|node| mirror.name_of(node))
+    other.map(|node| cluster_node.name_of(node))
 }
 
 /// The name of a member that has already formed a new cluster, if one says so. Clients must not be
 /// served by two clusters.
-fn gone_on_alone(node: &Node, mirror: &ClusterNode) -> Option<String> {
-    let (runtime, connections) = (mirror.runtime()?, mirror.peers()?);
+fn already_standalone(node: &Node, cluster_node: &ClusterNode) -> Option<String> {
+    let (runtime, connections) = (cluster_node.runtime()?, cluster_node.peers()?);
     let own = connections.me().cluster;
-    let members = mirror.membership.peers(&node.topology());
-    let others = members.iter().filter(|peer| peer.node != mirror.id());
+    let members = cluster_node.membership.peers(&node.topology());
+    let others = members.iter().filter(|peer| peer.node != cluster_node.id());
     let asked = others.map(|peer| async move {
-        let asked = connections.ask(&peer.address, kind::ASK, Vec::new(), ASK);
+        let asked = connections.ask(&peer.address, kind::ASK, Vec::new(), REQUEST_TIMEOUT);
         match message::decode_answer(&asked.await.ok()?.1) {
             Ok(Answer::Member { cluster, .. }) if cluster != own => {
                 Some(peer.address.name.to_string())
@@ -134,15 +140,15 @@ fn gone_on_alone(node: &Node, mirror: &ClusterNode) -> Option<String> {
 
 /// Whether this node has the log of the metadata group and of every durable group. Missing
 /// transient groups are recreated.
-fn has_all(mirror: &ClusterNode) -> bool {
+fn has_all_durable_logs(cluster_node: &ClusterNode) -> bool {
     let durable = |group: &u32| is_durable(*group);
-    let wanted = 1 + mirror
+    let wanted = 1 + cluster_node
         .groups()
         .iter()
         .map(|m| m.group.id())
         .filter(durable)
         .count();
-    let logs = mirror.rafts().filter(|raft| {
+    let logs = cluster_node.rafts().filter(|raft| {
         is_durable(raft.group()) && raft.log().with_index(|index| index.last().is_some())
     });
     logs.count() == wanted
@@ -183,9 +189,9 @@ pub fn begin(
 }
 
 /// Whether the local metadata lists this node as leaving.
-fn leaves(node: &Node, mirror: &ClusterNode) -> bool {
+fn leaves(node: &Node, cluster_node: &ClusterNode) -> bool {
     let topology = node.topology();
-    let own = topology.node(mirror.id());
+    let own = topology.node(cluster_node.id());
     own.is_some_and(|info| info.state == NodeState::Leaving)
 }
 
@@ -194,20 +200,23 @@ fn leaves(node: &Node, mirror: &ClusterNode) -> bool {
 /// # Errors
 /// Returns the reason for the failure. The next start tries again.
 pub async fn forget_others(
-    mirror: &ClusterNode,
+    cluster_node: &ClusterNode,
     disk: &dyn Disk,
     dir: &Path,
 ) -> Result<(), String> {
-    let node = mirror.node().ok_or("the node stops")?;
-    if leaves(&node, mirror) {
+    let node = cluster_node.node().ok_or("the node stops")?;
+    if leaves(&node, cluster_node) {
         // The last node stays even if its removal was requested.
-        let keep = Command::KeepNode(ChangeNode { node: mirror.id() });
-        let kept = mirror.propose(&keep, PATIENCE).await;
+        let keep = Command::KeepNode(ChangeNode {
+            node: cluster_node.id(),
+        });
+        let kept = cluster_node.propose(&keep, COMMAND_TIMEOUT).await;
         kept.map_err(|refusal| refusal.text)?;
     }
     let next = || {
         let topology = node.topology();
-        let stays = |info: &&NodeInfo| info.id != mirror.id() && info.state != NodeState::Leaving;
+        let stays =
+            |info: &&NodeInfo| info.id != cluster_node.id() && info.state != NodeState::Leaving;
         // Remove joining nodes first: changes run one at a time, and their join would never finish.
         let first = topology
             .nodes()
@@ -215,16 +224,16 @@ pub async fn forget_others(
             .min_by_key(|info| info.state != NodeState::Joining);
         first.map(|info| info.id)
     };
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + COMMAND_TIMEOUT;
     while let Some(other) = next() {
         let forget = Command::ForgetNode(ChangeNode { node: other });
         // Retry: if this node was still joining, it becomes a member shortly, now that all groups
         // have it.
-        if let Err(refusal) = mirror.propose(&forget, PATIENCE).await {
+        if let Err(refusal) = cluster_node.propose(&forget, COMMAND_TIMEOUT).await {
             if Instant::now() >= until {
                 return Err(refusal.text);
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
     disk.remove(&dir.join(FILE))

@@ -8,8 +8,8 @@ use leveret_cluster::name::NodeAddress;
 use leveret_topology::{ChangeNode, Command, NodeState};
 
 use crate::cluster::ClusterNode;
-use crate::membership::driver::LOOK;
-use crate::membership::plan::current;
+use crate::membership::driver::RECONCILE_INTERVAL;
+use crate::membership::plan::current_change;
 
 /// The error with which a node stops when it learns that it was removed.
 pub const FORGOTTEN: &str = "this node was removed from the cluster (forget_cluster_node): it may join again with an empty data folder";
@@ -20,7 +20,7 @@ impl ClusterNode {
     ///
     /// # Errors
     /// Returns the reason for a refusal, or what the removal still waits for at the timeout.
-    pub fn forget(&self, name: &str, patience: Duration) -> Result<(), String> {
+    pub fn forget(&self, name: &str, timeout: Duration) -> Result<(), String> {
         let node = self.node().ok_or("the node stops")?;
         let known = self.node_named(name);
         let known = known.ok_or_else(|| format!("{name} is no member of this cluster"))?;
@@ -29,14 +29,14 @@ impl ClusterNode {
                 "{name} cannot remove itself: use another member of the cluster"
             ));
         }
-        self.may_go(known.id, name)?;
+        self.check_removable(known.id, name)?;
         let forget = Command::ForgetNode(ChangeNode { node: known.id });
         node.propose_and_wait(&forget)
             .map_err(|refusal| refusal.text)?;
-        let until = Instant::now() + patience;
+        let until = Instant::now() + timeout;
         while node.topology().node(known.id).is_some() {
             if Instant::now() >= until {
-                let under_way = current(&node.topology()).map(|n| (n.name.clone(), n.state));
+                let under_way = current_change(&node.topology()).map(|n| (n.name.clone(), n.state));
                 return Err(match under_way {
                     Some((other, NodeState::Joining)) => format!(
                         "{name} goes when {other} has joined: start that node, or forget it too"
@@ -44,7 +44,7 @@ impl ClusterNode {
                     _ => format!("{name} is being removed; the groups have not all let it go yet"),
                 });
             }
-            std::thread::sleep(LOOK / 5);
+            std::thread::sleep(RECONCILE_INTERVAL / 5);
         }
         Ok(())
     }
@@ -53,8 +53,8 @@ impl ClusterNode {
     ///
     /// # Errors
     /// Returns an error that names the missing nodes.
-    pub(crate) fn may_go(&self, id: u64, name: &str) -> Result<(), String> {
-        if let Some(reason) = self.minority() {
+    pub(crate) fn check_removable(&self, id: u64, name: &str) -> Result<(), String> {
+        if let Some(reason) = self.missing_majority() {
             return Err(reason);
         }
         let (up, mut stay) = (self.up_nodes(), self.voters());
@@ -74,33 +74,33 @@ impl ClusterNode {
     /// Asks the known members whether this node was removed, which would explain why none is
     /// reachable.
     pub(crate) async fn ask_whether_forgotten(&self) {
-        let (Some(peers), Some(identity), Some(places), Some(node)) = (
+        let (Some(peers), Some(identity), Some(sources), Some(node)) = (
             self.peers.get(),
             self.membership.identity.get(),
-            self.membership.places.get(),
+            self.membership.sources.get(),
             self.node(),
         ) else {
             return;
         };
         let known = self.membership.known(&node.topology());
         let mut addresses: Vec<NodeAddress> = known.into_iter().map(|p| p.address).collect();
-        addresses.extend(places.configured.iter().cloned());
+        addresses.extend(sources.configured.iter().cloned());
         if is_forgotten(peers, identity, &addresses).await {
-            self.is_forgotten();
+            self.mark_forgotten();
         }
     }
 
-    pub(super) fn is_forgotten(&self) {
+    pub(super) fn mark_forgotten(&self) {
         // `SeqCst` pairs with `leave`, which accesses the two flags in the opposite order.
         if !self.membership.forgotten.swap(true, Ordering::SeqCst)
-            && !self.membership.leaves.load(Ordering::SeqCst)
+            && !self.membership.is_leaving.load(Ordering::SeqCst)
         {
-            self.end_forgotten();
+            self.stop_as_forgotten();
         }
     }
 
     /// Stops this node because it was removed from its cluster.
-    pub fn end_forgotten(&self) {
+    pub fn stop_as_forgotten(&self) {
         if let Some(node) = self.node() {
             tracing::error!("{FORGOTTEN}");
             node.stop().now(FORGOTTEN);

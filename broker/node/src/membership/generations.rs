@@ -7,11 +7,11 @@
 //!
 //! If a majority has lost the log, the group cannot commit anything. Each node that is not a voter
 //! according to its own log broadcasts that, and a leader with a majority broadcasts that it leads.
-//! When the nodes that have the log are no majority and the group has had no leader for `FORM`, the
-//! metadata leader proposes the next generation: an empty group whose initial members the command
-//! names. Each node that applies it stops the old member, drops its log for good and starts the new
-//! member. Split brain is impossible: the metadata log decides, and once a majority has applied the
-//! command the old generation has no majority.
+//! When the nodes that have the log are no majority and the group has had no leader for
+//! `RECREATE_DELAY`, the metadata leader proposes the next generation: an empty group whose initial
+//! members the command names. Each node that applies it stops the old member, drops its log for
+//! good and starts the new member. Split brain is impossible: the metadata log decides, and once a
+//! majority has applied the command the old generation has no majority.
 //!
 //! A later generation has higher terms ([`lasting_term`]) and message numbers that no earlier one
 //! used, and it lets an unknown session continue at its current position. Sessions on surviving
@@ -42,22 +42,22 @@ use crate::metadata::replicated::QueueMachine;
 
 /// How long a group must be leaderless, with a majority lacking its log, before it is recreated.
 /// This must outlast several elections, so it is scaled with the lease.
-const FORM: Duration = Duration::from_secs(5);
+const RECREATE_DELAY: Duration = Duration::from_secs(5);
 /// How long a node's report about a group stays valid.
-const SAID: Duration = Duration::from_secs(2);
+const REPORT_TTL: Duration = Duration::from_secs(2);
 /// Retry interval for proposing a generation.
-const AGAIN: Duration = Duration::from_secs(3);
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// Timeout for the tasks of a stopped group to finish.
-const END: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Poll interval while those tasks finish.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Holds a group's current Raft instance. Each generation has its own, and there is none between
 /// two generations.
 #[derive(Default)]
-pub struct Slot(RwLock<Option<Arc<NodeGroup>>>);
+pub struct RaftSlot(RwLock<Option<Arc<NodeGroup>>>);
 
-impl Slot {
+impl RaftSlot {
     /// The running instance.
     pub fn get(&self) -> Option<Arc<NodeGroup>> {
         self.0.read().clone()
@@ -80,11 +80,11 @@ impl Slot {
 }
 
 /// A node's report about a group: its content, the generation and the time of receipt.
-type Said = (Word, u32, Instant);
+type TimedReport = (LogReport, u32, Instant);
 
 /// What a node reports about a transient group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Word {
+pub enum LogReport {
     /// The node has no usable log of the group.
     Nothing,
     /// The node leads the group, and a majority follows it.
@@ -93,31 +93,32 @@ pub enum Word {
 
 /// Collects the nodes' reports and decides when a group must be recreated.
 #[derive(Default)]
-pub struct Losses {
-    said: BTreeMap<(GroupId, u64), Said>,
+pub struct LossReports {
+    reports: BTreeMap<(GroupId, u64), TimedReport>,
     /// Per group, since when a majority has lacked its log.
     since: BTreeMap<GroupId, Instant>,
 }
 
-impl Losses {
+impl LossReports {
     /// Records a node's report about one generation of a group.
-    pub fn heard(&mut self, group: GroupId, node: u64, of: (u32, Word), now: Instant) {
-        let (generation, word) = of;
-        self.said.insert((group, node), (word, generation, now));
+    pub fn record(&mut self, group: GroupId, node: u64, of: (u32, LogReport), now: Instant) {
+        let (generation, report) = of;
+        self.reports
+            .insert((group, node), (report, generation, now));
     }
 
     /// Whether any node recently reported that it lacks the group's log.
-    pub fn any(&self, group: GroupId, now: Instant) -> bool {
-        let mut said = self.said.range((group, 0)..=(group, u64::MAX));
-        said.any(|(_, (word, _, at))| {
-            *word == Word::Nothing && now.saturating_duration_since(*at) < SAID
+    pub fn any_lost(&self, group: GroupId, now: Instant) -> bool {
+        let mut reports = self.reports.range((group, 0)..=(group, u64::MAX));
+        reports.any(|(_, (report, _, at))| {
+            *report == LogReport::Nothing && now.saturating_duration_since(*at) < REPORT_TTL
         })
     }
 
     /// Returns the command that recreates a group, if one is due. That requires that the nodes with
     /// the log are no majority, either of all nodes or of those that stay, and that the group has
-    /// had no leader for `FORM`. `leads`: the caller leads the metadata group.
-    pub fn form(
+    /// had no leader for `RECREATE_DELAY`. `leads`: the caller leads the metadata group.
+    pub fn recreation_due(
         &mut self,
         topology: &Topology,
         group: GroupId,
@@ -129,15 +130,16 @@ impl Losses {
         // A joining node that has lost its logs may have voted before, so it counts.
         let counts = |n: &&NodeInfo| n.state != NodeState::Joining || n.epoch > 0;
         let nodes: Vec<&NodeInfo> = topology.nodes().filter(counts).collect();
-        let say = |n: &NodeInfo, word: Word| {
-            let said = self.said.get(&(group, n.id));
-            said.is_some_and(|(what, of, at)| {
-                *what == word && *of == current && now.saturating_duration_since(*at) < SAID
+        let has_reported = |n: &NodeInfo, report: LogReport| {
+            let reports = self.reports.get(&(group, n.id));
+            reports.is_some_and(|(what, of, at)| {
+                *what == report && *of == current && now.saturating_duration_since(*at) < REPORT_TTL
             })
         };
         // A leaving node that is down will not return.
-        let lacks =
-            |n: &&&NodeInfo| say(n, Word::Nothing) || (n.state == NodeState::Leaving && !n.up);
+        let lacks = |n: &&&NodeInfo| {
+            has_reported(n, LogReport::Nothing) || (n.state == NodeState::Leaving && !n.up)
+        };
         // Exactly half is too many as well: lost members count as voters until a majority removes
         // them.
         let too_many = |nodes: &[&NodeInfo]| {
@@ -148,14 +150,14 @@ impl Losses {
         let stay: Vec<&NodeInfo> = nodes.iter().copied().filter(stays).collect();
         // Removing a member needs a majority of both the old and the new configuration.
         let too_many = too_many(&nodes) || too_many(&stay);
-        let led = nodes.iter().any(|n| say(n, Word::Led));
+        let led = nodes.iter().any(|n| has_reported(n, LogReport::Led));
         if led || !too_many || !leads || current >= GENERATION_MAX {
             self.since.remove(&group);
             return None;
         }
         let since = *self.since.entry(group).or_insert(now);
         let slower = silence.lease().div_duration_f64(Silence::SHORTEST.lease());
-        if now.saturating_duration_since(since) < FORM.mul_f64(slower) {
+        if now.saturating_duration_since(since) < RECREATE_DELAY.mul_f64(slower) {
             return None;
         }
         let stay = nodes.iter().filter(|n| n.state == NodeState::Member);
@@ -174,13 +176,13 @@ impl Losses {
 pub struct Generations {
     power: OnceLock<Power>,
     network: OnceLock<(Network, Arc<RaftService>)>,
-    losses: Mutex<Losses>,
+    losses: Mutex<LossReports>,
     proposed: Mutex<BTreeMap<GroupId, Instant>>,
     /// Groups that are between two generations.
     switching: Mutex<BTreeSet<GroupId>>,
     /// Number of groups that are being recreated. No journal segment is removed while it is
     /// nonzero.
-    between: AtomicU32,
+    switching_count: AtomicU32,
 }
 
 impl Generations {
@@ -200,7 +202,7 @@ impl Generations {
     }
 
     /// Records a clean shutdown. Call after the last write of this process is synced.
-    pub fn end_clean(&self) {
+    pub fn mark_clean_shutdown(&self) {
         if let Some(power) = self.power.get()
             && let Err(error) = power.end_clean()
         {
@@ -209,19 +211,19 @@ impl Generations {
     }
 
     /// Whether any group is between two generations.
-    pub fn any_between(&self) -> bool {
-        self.between.load(Ordering::Acquire) > 0
+    pub fn is_switching(&self) -> bool {
+        self.switching_count.load(Ordering::Acquire) > 0
     }
 
     /// Whether any node recently reported that it lacks the group's log.
     fn lacks(&self, group: GroupId) -> bool {
-        self.losses.lock().any(group, Instant::now())
+        self.losses.lock().any_lost(group, Instant::now())
     }
 
     /// Records a node's report about one generation of a group.
-    pub fn heard(&self, group: GroupId, node: u64, generation: u32, word: Word) {
+    pub fn record_report(&self, group: GroupId, node: u64, generation: u32, report: LogReport) {
         let mut losses = self.losses.lock();
-        losses.heard(group, node, (generation, word), Instant::now());
+        losses.record(group, node, (generation, report), Instant::now());
     }
 }
 
@@ -240,14 +242,14 @@ pub fn member(topology: &Topology, group: GroupId, node: &NodeInfo) -> MemberId 
 
 /// Whether this node has no usable log of the group: it is uninitialised, a learner, or not yet a
 /// voter in every configuration.
-pub fn has_nothing<R: AsyncRuntime, M: Machine>(raft: &RaftGroup<R, M>) -> bool {
+pub fn lacks_log<R: AsyncRuntime, M: Machine>(raft: &RaftGroup<R, M>) -> bool {
     let membership = raft.membership();
     let configs = membership.get_joint_config();
     configs.is_empty() || !configs.iter().all(|voters| voters.contains(&raft.member()))
 }
 
-fn transient(mirror: &ClusterNode) -> impl Iterator<Item = &Mirrored> {
-    let groups = mirror.groups().iter();
+fn transient(cluster: &ClusterNode) -> impl Iterator<Item = &Mirrored> {
+    let groups = cluster.groups().iter();
     groups.filter(|mirrored| !is_durable(mirrored.group.id()))
 }
 
@@ -262,7 +264,10 @@ impl ClusterNode {
 
     /// Reports the transient groups whose log this node lacks and those that it leads. On the
     /// metadata leader, also recreates the groups that a majority has lost.
-    pub(crate) fn keep_generations(self: &Arc<Self>, tell: impl Fn(GroupId, u32, Word)) {
+    pub(crate) fn report_transient_logs(
+        self: &Arc<Self>,
+        broadcast: impl Fn(GroupId, u32, LogReport),
+    ) {
         let Some(node) = self.node() else { return };
         if !self.ready.load(Ordering::Acquire) {
             // The local metadata may be stale.
@@ -274,31 +279,38 @@ impl ClusterNode {
                 continue;
             };
             let leads = matches!(raft.role(), Role::Leading { .. } | Role::Elected { .. });
-            let word = match has_nothing(&raft) {
-                true => Some(Word::Nothing),
+            let report = match lacks_log(&raft) {
+                true => Some(LogReport::Nothing),
                 // Report leadership only if some node lacks the log.
-                false => (leads && self.generations.lacks(group) && self.is_sure(mirrored))
-                    .then_some(Word::Led),
+                false => {
+                    (leads && self.generations.lacks(group) && self.has_leader_lease(mirrored))
+                        .then_some(LogReport::Led)
+                }
             };
-            if let Some(word) = word {
+            if let Some(report) = report {
                 let generation = generation_of(raft.member());
-                self.generations.heard(group, self.id(), generation, word);
-                tell(group, generation, word);
+                self.generations
+                    .record_report(group, self.id(), generation, report);
+                broadcast(group, generation, report);
             }
-            self.form(&node, group);
+            self.recreate_if_due(&node, group);
         }
     }
 
-    fn form(&self, node: &Arc<Node>, group: GroupId) {
+    fn recreate_if_due(&self, node: &Arc<Node>, group: GroupId) {
         let known = &self.generations;
         let leads = self.leads_metadata.load(Ordering::Acquire) > 0;
         let mut losses = known.losses.lock();
         let silence = crate::cluster::config::silence(node.config());
-        let command = losses.form(&node.topology(), group, leads, silence, Instant::now());
+        let command =
+            losses.recreation_due(&node.topology(), group, leads, silence, Instant::now());
         drop(losses);
         let Some(command) = command else { return };
         let mut proposed = known.proposed.lock();
-        if proposed.get(&group).is_some_and(|at| at.elapsed() < AGAIN) {
+        if proposed
+            .get(&group)
+            .is_some_and(|at| at.elapsed() < RETRY_INTERVAL)
+        {
             return;
         }
         proposed.insert(group, Instant::now());
@@ -331,9 +343,13 @@ impl ClusterNode {
                 let (this, node) = (Arc::clone(self), Arc::clone(&node));
                 tokio::spawn(async move {
                     if formed.generation > now {
-                        this.generations.between.fetch_add(1, Ordering::AcqRel);
-                        let switched = this.switch(&node, at, formed.generation).await;
-                        this.generations.between.fetch_sub(1, Ordering::AcqRel);
+                        this.generations
+                            .switching_count
+                            .fetch_add(1, Ordering::AcqRel);
+                        let switched = this.switch_generation(&node, at, formed.generation).await;
+                        this.generations
+                            .switching_count
+                            .fetch_sub(1, Ordering::AcqRel);
                         if let Err(reason) = switched {
                             node.stop().now(&format!("group {group}: {reason}"));
                         }
@@ -356,7 +372,12 @@ impl ClusterNode {
     }
 
     /// Stops the group's current generation on this node and starts a later one.
-    async fn switch(&self, node: &Arc<Node>, at: usize, generation: u32) -> Result<(), String> {
+    async fn switch_generation(
+        &self,
+        node: &Arc<Node>,
+        at: usize,
+        generation: u32,
+    ) -> Result<(), String> {
         let mirrored = self.groups().get(at).ok_or("no such group")?;
         let (network, service) = self.generations.network.get().ok_or("the node starts")?;
         let group = mirrored.group.id();
@@ -367,14 +388,14 @@ impl ClusterNode {
         service.remove(u16::try_from(group).unwrap_or(u16::MAX));
         mirrored.group.step_down();
         mirrored.session.lead_by(None);
-        mirrored.unsure();
+        mirrored.clear_leader_lease();
         old.shutdown().await;
-        let until = Instant::now() + END;
+        let until = Instant::now() + STOP_TIMEOUT;
         while old.may_write() {
             if Instant::now() >= until {
                 return Err("its tasks do not end".to_owned());
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         // Drop the log only now: nothing may be applied or appended after the drop.
         old.log().drop_log().map_err(|e| e.to_string())?;
@@ -414,7 +435,7 @@ impl ClusterNode {
             false => Vec::new(),
         };
         let raft = start_group(
-            crate::cluster::config::config_of(node, group, me),
+            crate::cluster::config::group_config(node, group, me),
             Arc::clone(node.store()),
             recovered,
             Box::new(machine),
@@ -438,7 +459,7 @@ impl ClusterNode {
 }
 
 /// Converts a Raft term to one that is ordered across generations, as sessions and leaders use it.
-pub fn lasting(raft: &NodeGroup, term: u64) -> u64 {
+pub fn global_term(raft: &NodeGroup, term: u64) -> u64 {
     lasting_term(generation_of(raft.member()), term)
 }
 
@@ -465,20 +486,21 @@ mod tests {
     /// one reports that it leads.
     fn formed(nodes: u64, nothing: u64, led: bool, more: &[Command]) -> Option<FormGroup> {
         let (topology, start) = (topology(nodes, more), Instant::now());
-        let mut losses = Losses::default();
-        for looks in 0..=FORM.as_millis() as u64 / 250 {
-            let now = start + Duration::from_millis(looks * 250);
+        let mut losses = LossReports::default();
+        for tick in 0..=RECREATE_DELAY.as_millis() as u64 / 250 {
+            let now = start + Duration::from_millis(tick * 250);
             for node in 1..=nothing {
-                losses.heard(GROUP, node, (0, Word::Nothing), now);
+                losses.record(GROUP, node, (0, LogReport::Nothing), now);
             }
             if led {
-                losses.heard(GROUP, nodes, (0, Word::Led), now);
+                losses.record(GROUP, nodes, (0, LogReport::Led), now);
             }
-            let slowly = losses.form(&topology, GROUP, true, Silence::from_millis(1000), now);
+            let slowly =
+                losses.recreation_due(&topology, GROUP, true, Silence::from_millis(1000), now);
             assert!(slowly.is_none(), "elections take longer there");
-            let form = losses.form(&topology, GROUP, true, Silence::SHORTEST, now);
+            let form = losses.recreation_due(&topology, GROUP, true, Silence::SHORTEST, now);
             if form.is_some() {
-                assert_eq!(now, start + FORM);
+                assert_eq!(now, start + RECREATE_DELAY);
                 return form;
             }
         }

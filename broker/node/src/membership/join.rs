@@ -24,7 +24,7 @@ use crate::cluster::config::PORT_DEFAULT;
 
 const FILE: &str = "join";
 /// Timeout for the member's response.
-const ASK: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of [`prepare`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,8 +42,8 @@ pub enum Prepared {
 /// Returns the reason why it cannot.
 pub fn prepare(node: &Node, target: &str) -> Result<Prepared, String> {
     let mut target = NodeAddress::parse(target, PORT_DEFAULT).map_err(|e| e.to_string())?;
-    if let Some(mirror) = node.mirror() {
-        return match mirror.node_named(target.name.as_str()) {
+    if let Some(cluster) = node.mirror() {
+        return match cluster.node_named(target.name.as_str()) {
             Some(_) => Ok(Prepared::AlreadyMember),
             None => Err(format!(
                 "this node is a member of a cluster, and {} is not one of it",
@@ -54,7 +54,7 @@ pub fn prepare(node: &Node, target: &str) -> Result<Prepared, String> {
     if target.name.as_str() == node.name() {
         return Err("a node cannot join itself".to_owned());
     }
-    if has_place(node)? {
+    if is_member(node)? {
         return Err("this node is a member of a cluster, and looks for it".to_owned());
     }
     check_empty(node)?;
@@ -102,15 +102,15 @@ pub(crate) fn note(data_dir: &Path, members: &[NodeAddress]) -> Result<(), Strin
 ///
 /// # Errors
 /// Returns an error if the identity file cannot be read.
-pub fn has_place(node: &Node) -> Result<bool, String> {
-    has_place_in(&node.config().node.data_dir)
+pub fn is_member(node: &Node) -> Result<bool, String> {
+    is_member_dir(&node.config().node.data_dir)
 }
 
 /// Whether the data in `data_dir` belongs to a cluster member.
 ///
 /// # Errors
 /// Returns an error if the identity file cannot be read.
-pub fn has_place_in(data_dir: &Path) -> Result<bool, String> {
+pub fn is_member_dir(data_dir: &Path) -> Result<bool, String> {
     let dir = data_dir.join("cluster");
     let identity = Identity::read(&RealDisk, &dir).map_err(|e| e.to_string())?;
     Ok(identity.is_some_and(|identity| identity.phase != Phase::Candidate))
@@ -142,14 +142,16 @@ fn ask(node: &Node, target: &NodeAddress) -> Result<Vec<String>, String> {
     let name = leveret_cluster::name::NodeName::parse(node.name()).map_err(|e| e.to_string())?;
     let me = Me::without_cluster(name).map_err(|e| e.to_string())?;
     let mut config = PeersConfig::new(me, cookie);
-    config.tls = crate::cluster::listener::tls_between_nodes(node.config())?;
+    config.tls = crate::cluster::listener::inter_node_tls(node.config())?;
     let runtime = tokio::runtime::Handle::current();
     let (asked, admits) = runtime.block_on(async {
         let peers = Peers::new(config, Handlers::default());
-        let asked = peers.ask(target, kind::ASK, Vec::new(), ASK).await;
+        let asked = peers
+            .ask(target, kind::ASK, Vec::new(), REQUEST_TIMEOUT)
+            .await;
         let admits = match &asked {
             Ok(_) => peers
-                .ask(target, kind::ADMITS, Vec::new(), ASK)
+                .ask(target, kind::ADMITS, Vec::new(), REQUEST_TIMEOUT)
                 .await
                 .map(drop),
             Err(_) => Ok(()),

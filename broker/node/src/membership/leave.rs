@@ -15,9 +15,9 @@ use crate::Node;
 use crate::cluster::ClusterNode;
 
 /// Interval between polls of whether the cluster has removed this node.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout for the `KeepNode` command.
-const STAY: Duration = Duration::from_secs(5);
+const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl ClusterNode {
     /// Asks the cluster to forget this node and waits until it has. Returns at once if there are no
@@ -26,15 +26,15 @@ impl ClusterNode {
     ///
     /// # Errors
     /// Returns the reason why the node is still a member.
-    pub fn leave(&self, patience: Duration) -> Result<(), String> {
+    pub fn leave(&self, timeout: Duration) -> Result<(), String> {
         let node = self.node().ok_or("the node stops")?;
-        let until = Instant::now() + patience;
-        self.membership.leaves.store(true, Ordering::SeqCst);
-        let left = self.go(&node, until);
+        let until = Instant::now() + timeout;
+        self.membership.is_leaving.store(true, Ordering::SeqCst);
+        let left = self.try_leave(&node, until);
         if left.is_ok() {
             return Ok(());
         }
-        self.membership.leaves.store(false, Ordering::SeqCst);
+        self.membership.is_leaving.store(false, Ordering::SeqCst);
         // The removal may have completed at the last moment.
         match self.was_forgotten() {
             true => Ok(()),
@@ -42,7 +42,7 @@ impl ClusterNode {
         }
     }
 
-    fn go(&self, node: &Node, until: Instant) -> Result<(), String> {
+    fn try_leave(&self, node: &Node, until: Instant) -> Result<(), String> {
         let stays = |state| state == NodeState::Member;
         loop {
             // Wait for a peer that stays. Peers that are leaving too do not count.
@@ -50,14 +50,14 @@ impl ClusterNode {
                 if !self.has_others(node, |_| true) {
                     return Ok(());
                 }
-                self.wait_on(node, until)?;
+                self.pause_or_fail(node, until)?;
             }
-            self.may_go(self.id(), node.name())?;
+            self.check_removable(self.id(), node.name())?;
             let forget = Command::ForgetNode(ChangeNode { node: self.id() });
-            let Err(why) = self.ask_to_go(node, &forget, until) else {
+            let Err(why) = self.request_removal(node, &forget, until) else {
                 return Ok(());
             };
-            let left = self.stay(&why);
+            let left = self.withdraw_removal(&why);
             // If all peers left at the same time, this node was refused as the last one; try again.
             if left.is_ok() || self.has_others(node, stays) || Instant::now() >= until {
                 return left;
@@ -73,33 +73,33 @@ impl ClusterNode {
 
     /// Sleeps for one poll interval. Fails on shutdown, on loss of the majority, or at the
     /// deadline.
-    fn wait_on(&self, node: &Node, until: Instant) -> Result<(), String> {
+    fn pause_or_fail(&self, node: &Node, until: Instant) -> Result<(), String> {
         if node.stop().ends() {
             return Err("the node was told to stop".to_owned());
         }
         if self.is_cut_off()
-            && let Some(reason) = self.minority()
+            && let Some(reason) = self.missing_majority()
         {
             return Err(reason);
         }
         if Instant::now() >= until {
             return Err("the cluster has not let the node go in time".to_owned());
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
         Ok(())
     }
 
     /// Proposes this node's removal and waits until it is complete.
-    fn ask_to_go(&self, node: &Node, forget: &Command, until: Instant) -> Result<(), String> {
+    fn request_removal(&self, node: &Node, forget: &Command, until: Instant) -> Result<(), String> {
         let runtime = self.runtime().ok_or("the node starts")?;
-        let (tell, told) = std::sync::mpsc::channel();
-        let told_once = move |result: Result<_, leveret_topology::Refusal>| {
+        let (sender, outcome) = std::sync::mpsc::channel();
+        let on_done = move |result: Result<_, leveret_topology::Refusal>| {
             // The caller may have timed out.
-            let _ = tell.send(result.map(drop));
+            let _ = sender.send(result.map(drop));
         };
-        self.proposals().propose(forget, Box::new(told_once));
+        self.proposals().propose(forget, Box::new(on_done));
         loop {
-            if let Ok(Err(refusal)) = told.try_recv() {
+            if let Ok(Err(refusal)) = outcome.try_recv() {
                 return Err(refusal.text);
             }
             if self.was_forgotten() {
@@ -110,16 +110,16 @@ impl ClusterNode {
             if self.was_forgotten() {
                 return Ok(());
             }
-            self.wait_on(node, until)?;
+            self.pause_or_fail(node, until)?;
         }
     }
 
     /// Withdraws the removal. Returns an error with the reason `why`, unless the node has been
     /// removed in the meantime.
-    fn stay(&self, why: &str) -> Result<(), String> {
+    fn withdraw_removal(&self, why: &str) -> Result<(), String> {
         let runtime = self.runtime().ok_or("the node starts")?;
         let keep = Command::KeepNode(ChangeNode { node: self.id() });
-        let kept = runtime.block_on(self.propose(&keep, STAY));
+        let kept = runtime.block_on(self.propose(&keep, WITHDRAW_TIMEOUT));
         if kept.is_err() {
             runtime.block_on(self.ask_whether_forgotten());
         }

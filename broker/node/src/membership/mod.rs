@@ -33,15 +33,15 @@ use tokio::sync::Notify;
 
 use driver::Proposed;
 
-pub use addresses::Places;
+pub use addresses::AddressSources;
 pub use admit::ClusterHost;
 pub use forget::FORGOTTEN;
-pub use plan::{current, finished, leads_nothing, wanted};
+pub use plan::{completion, current_change, must_not_lead, target_members};
 
 /// This node's state for membership changes.
 #[derive(Default)]
 pub struct Membership {
-    places: OnceLock<Places>,
+    sources: OnceLock<AddressSources>,
     identity: OnceLock<Identity>,
     changed: Notify,
     /// Groups with a reconciliation step in flight.
@@ -49,17 +49,17 @@ pub struct Membership {
     proposed: Proposed,
     forgotten: AtomicBool,
     /// This node is leaving at its own request, so it does not stop as soon as it is forgotten.
-    pub(crate) leaves: AtomicBool,
+    pub(crate) is_leaving: AtomicBool,
     /// This node is drained.
     pub(crate) drained: AtomicBool,
     /// The nodes, possibly including this one, that are known to have been forced standalone.
-    pub(crate) alone: Mutex<BTreeSet<u64>>,
+    pub(crate) forced_standalone: Mutex<BTreeSet<u64>>,
 }
 
 impl Membership {
     /// Sets the address sources and this node's identity. Called once at startup.
-    pub fn begin(&self, places: Places, identity: Identity) {
-        let _ = self.places.set(places);
+    pub fn begin(&self, sources: AddressSources, identity: Identity) {
+        let _ = self.sources.set(sources);
         let _ = self.identity.set(identity);
     }
 

@@ -10,14 +10,18 @@ use leveret_topology::{ChangeNode, Command, NodeInfo, NodeState, Topology};
 use crate::membership::generations::member;
 
 /// The node whose join or removal is in progress.
-pub fn current(topology: &Topology) -> Option<&NodeInfo> {
+pub fn current_change(topology: &Topology) -> Option<&NodeInfo> {
     let first = |state| topology.nodes().find(|node| node.state == state);
     first(NodeState::Joining).or_else(|| first(NodeState::Leaving))
 }
 
 /// The target membership of a group whose current members are `present`.
-pub fn wanted(topology: &Topology, group: GroupId, present: impl Iterator<Item = u64>) -> Wanted {
-    let current = current(topology).map(|node| node.id);
+pub fn target_members(
+    topology: &Topology,
+    group: GroupId,
+    present: impl Iterator<Item = u64>,
+) -> Wanted {
+    let current = current_change(topology).map(|node| node.id);
     let votes = |node: &&NodeInfo| match node.state {
         NodeState::Member => true,
         NodeState::Joining => Some(node.id) == current,
@@ -55,11 +59,11 @@ pub(super) fn next_learner(topology: &Topology, present: &Members) -> Option<Mem
 /// Whether a node must not lead: it is drained, leaving, or queued to join. A leaving or queued
 /// node may be in only some groups, so as metadata leader it could not see the progress of the
 /// others.
-pub fn leads_nothing(topology: &Topology, node: u64) -> bool {
+pub fn must_not_lead(topology: &Topology, node: u64) -> bool {
     topology.node(node).is_some_and(|info| match info.state {
         _ if info.maintenance => true,
         NodeState::Member => false,
-        NodeState::Joining => current(topology).is_some_and(|first| first.id != node),
+        NodeState::Joining => current_change(topology).is_some_and(|first| first.id != node),
         NodeState::Leaving => true,
     })
 }
@@ -82,11 +86,11 @@ pub(super) fn keeps_metadata(
 
 /// The command that ends the current change, once all groups have completed it. Each group comes
 /// with its committed membership, or `None` while a change is uncommitted.
-pub fn finished(
+pub fn completion(
     topology: &Topology,
     groups: impl Iterator<Item = (GroupId, Option<Members>)>,
 ) -> Option<Command> {
-    let current = current(topology)?;
+    let current = current_change(topology)?;
     for (group, membership) in groups {
         let membership = membership?;
         let uniform = membership.get_joint_config().len() == 1;
@@ -141,7 +145,7 @@ mod tests {
 
     fn of(topology: &Topology, present: &[u64]) -> (Vec<u64>, Vec<u64>) {
         let members = present.iter().map(|n| member_id(*n, 0));
-        let wanted = wanted(topology, MIRRORED_TRANSIENT, members);
+        let wanted = target_members(topology, MIRRORED_TRANSIENT, members);
         let nodes = |members: BTreeSet<u64>| members.into_iter().map(node_of).collect();
         (nodes(wanted.voters), nodes(wanted.gone))
     }
@@ -199,7 +203,7 @@ mod tests {
         let mut commands = vec![up(1, 0), up(2, 0), up(3, 1)];
         let present = [1, 2, 3].map(|node| member_id(node, 0));
         let of = |commands: &[Command], group: GroupId, present: &[u64]| {
-            let wanted = wanted(&topology(commands), group, present.iter().copied());
+            let wanted = target_members(&topology(commands), group, present.iter().copied());
             let list = |members: BTreeSet<u64>| members.into_iter().collect::<Vec<_>>();
             (list(wanted.voters), list(wanted.gone))
         };
@@ -231,8 +235,8 @@ mod tests {
         commands.push(Command::ForgetNode(ChangeNode { node: 2 }));
         commands.push(admit(4));
         let topology = topology(&commands);
-        assert_eq!(current(&topology).map(|node| node.id), Some(4));
-        let leads = |node: &u64| !leads_nothing(&topology, *node);
+        assert_eq!(current_change(&topology).map(|node| node.id), Some(4));
+        let leads = |node: &u64| !must_not_lead(&topology, *node);
         let leads: Vec<u64> = (1..=4).filter(leads).collect();
         assert_eq!(leads, [1, 3, 4]);
     }
@@ -242,9 +246,9 @@ mod tests {
     #[test]
     fn node_queued_to_join_must_not_lead() {
         let mut commands = vec![up(1, 0), up(2, 0), up(3, 0), admit(4), admit(5)];
-        assert!(!leads_nothing(&topology(&commands), 4) && leads_nothing(&topology(&commands), 5));
+        assert!(!must_not_lead(&topology(&commands), 4) && must_not_lead(&topology(&commands), 5));
         commands.push(Command::NodeJoined(ChangeNode { node: 4 }));
-        assert!(!leads_nothing(&topology(&commands), 5));
+        assert!(!must_not_lead(&topology(&commands), 5));
     }
 
     #[test]

@@ -24,17 +24,17 @@ use leveret_topology::NodeState;
 use super::{join, reset};
 use crate::cluster::ClusterNode;
 use crate::cluster::config::PORT_DEFAULT;
-use crate::cluster::listener::{listen_for_nodes, tls_between_nodes};
+use crate::cluster::listener::{inter_node_tls, listen_for_nodes};
 use crate::{Node, default_name};
 
 const FILE: &str = "replaced";
 /// How long a node without data waits for a notice. This exceeds the members' probe interval plus
 /// their timeout for an unreachable node.
-const PATIENCE: Duration = Duration::from_secs(4);
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Interval at which members probe for absent peers that run standalone.
-const LOOK: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for the no-op command that confirms a majority.
-const PROPOSE: Duration = Duration::from_secs(2);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The inter-node listener of a standalone node.
 struct Listening {
@@ -67,7 +67,7 @@ impl Listening {
         let me = Me::without_cluster(name).map_err(|e| e.to_string())?;
         let alone = Arc::new(Alone::new(me.incarnation, commands));
         let mut peers = PeersConfig::new(me, cookie);
-        peers.tls = tls_between_nodes(config)?;
+        peers.tls = inter_node_tls(config)?;
         let handlers = Handlers {
             founding: alone.clone(),
             ..Handlers::default()
@@ -81,7 +81,7 @@ impl Listening {
 /// On a standalone node, waits until a member with a majority reports that this node has replaced a
 /// member. Never returns if the node cannot have been one. Meanwhile the listener accepts commands
 /// from remote operators who have the cookie.
-pub async fn told(node: &Arc<Node>) -> Replaced {
+pub async fn wait_for_notice(node: &Arc<Node>) -> Replaced {
     let commanded = Arc::downgrade(node);
     let commands: Commands =
         Box::new(move |command| Box::pin(handle_external(commanded.clone(), command)));
@@ -96,7 +96,7 @@ pub async fn told(node: &Arc<Node>) -> Replaced {
 ///
 /// # Errors
 /// Returns an error if the data directory cannot be read.
-pub fn may_be_missed(config: &Config) -> Result<bool, String> {
+pub fn may_be_member(config: &Config) -> Result<bool, String> {
     let cluster = &config.cluster;
     if cluster.cookie_file.is_none() || !cluster.nodes.is_empty() {
         return Ok(false);
@@ -109,27 +109,27 @@ pub fn may_be_missed(config: &Config) -> Result<bool, String> {
 ///
 /// # Errors
 /// Returns an error if the join file cannot be written.
-pub async fn look_around(config: &Config) -> Result<(), String> {
+pub async fn wait_before_first_start(config: &Config) -> Result<(), String> {
     let Some(listening) = Listening::start(config, None).await else {
         return Ok(());
     };
-    let word = tokio::time::timeout(PATIENCE, listening.alone.replaced(false)).await;
+    let notice = tokio::time::timeout(NOTICE_TIMEOUT, listening.alone.replaced(false)).await;
     // Free the address for the next listener.
     listening.peers.stop().await;
-    let Ok(word) = word else {
+    let Ok(notice) = notice else {
         return Ok(());
     };
     tracing::warn!("this node has no data, and is a member of a cluster, which it looks for now");
-    join::note(&config.node.data_dir, &word.members)
+    join::note(&config.node.data_dir, &notice.members)
 }
 
 /// Durably records that this node must refuse clients.
 ///
 /// # Errors
 /// Returns an error if the marker file cannot be written.
-pub fn note(node: &Node, word: &Replaced) -> Result<(), String> {
+pub fn mark(node: &Node, notice: &Replaced) -> Result<(), String> {
     let dir = node.config().node.data_dir.join("cluster");
-    let names: Vec<&str> = word.members.iter().map(|m| m.name.as_str()).collect();
+    let names: Vec<&str> = notice.members.iter().map(|m| m.name.as_str()).collect();
     RealDisk
         .create_dir_all(&dir)
         .and_then(|()| small::replace(&RealDisk, &dir.join(FILE), names.join(", ").as_bytes()))
@@ -160,7 +160,7 @@ pub fn refusal(node: &Node) -> Result<Option<String>, String> {
 ///
 /// # Errors
 /// Returns an error if the marker file cannot be removed.
-pub fn withdraw(data_dir: &Path) -> Result<bool, String> {
+pub fn unmark(data_dir: &Path) -> Result<bool, String> {
     let dir = data_dir.join("cluster");
     match RealDisk.remove(&dir.join(FILE)) {
         Ok(()) => RealDisk.sync_dir(&dir).map(|()| true),
@@ -172,9 +172,9 @@ pub fn withdraw(data_dir: &Path) -> Result<bool, String> {
 
 impl ClusterNode {
     /// Periodically probes the unreachable members, and notifies those that run standalone.
-    pub(crate) async fn tell_those_alone(self: Arc<Self>) {
+    pub(crate) async fn notify_replaced_nodes(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(PROBE_INTERVAL).await;
             let (Some(connections), Some(node)) = (self.peers.get(), self.node()) else {
                 return;
             };
@@ -183,18 +183,20 @@ impl ClusterNode {
             let absent = members.iter().filter(|peer| {
                 peer.node != self.id() && connections.state(peer.node).0 != PeerState::Up
             });
-            join_all(absent.map(|peer| self.tell_if_alone(connections, peer, &members))).await;
+            join_all(absent.map(|peer| self.notify_if_standalone(connections, peer, &members)))
+                .await;
         }
     }
 
-    async fn tell_if_alone(&self, connections: &Peers, peer: &Peer, members: &[Peer]) {
+    async fn notify_if_standalone(&self, connections: &Peers, peer: &Peer, members: &[Peer]) {
         let name = &peer.address.name;
         let Some(incarnation) = alone::who_is_alone(connections, &peer.address).await else {
             return;
         };
         // Commit a no-op first: the member may have been removed before it got that disk, and the
         // local metadata may be stale.
-        let sure = self.minority().is_none() && self.propose(&nothing(), PROPOSE).await.is_ok();
+        let sure = self.missing_majority().is_none()
+            && self.propose(&nothing(), PROPOSE_TIMEOUT).await.is_ok();
         let Some(node) = self.node() else { return };
         let state = node.topology().node(peer.node).map(|info| info.state);
         let stays = match state {
@@ -202,17 +204,17 @@ impl ClusterNode {
             // A node that started without a majority has only its address book.
             None => !sure,
         };
-        let leaves = self.membership.leaves.load(Ordering::SeqCst) || self.was_forgotten();
+        let leaves = self.membership.is_leaving.load(Ordering::SeqCst) || self.was_forgotten();
         if !stays || leaves || (!sure && !self.is_cut_off()) {
             return;
         }
         let others = members.iter().filter(|other| other.node != peer.node);
-        let word = Replaced {
+        let notice = Replaced {
             incarnation,
             sure,
             members: others.map(|other| other.address.clone()).collect(),
         };
-        match alone::tell(connections, &peer.address, &word).await {
+        match alone::tell(connections, &peer.address, &notice).await {
             Ok(()) if sure => tracing::warn!(
                 %name,
                 "a node with another disk ran alone under this member's name, and was told: leveret ctl forget_cluster_node {name} lets it in as a new one"

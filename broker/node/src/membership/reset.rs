@@ -17,11 +17,11 @@ use leveret_storage::disk::{DirLock, Disk, RealDisk, small};
 
 const FILE: &str = "reset";
 /// The marker's content, which distinguishes it from an unrelated file of the same name.
-const ORDER: &[u8] = b"leveret: all data of this node are to go\n";
+const MARKER_CONTENT: &[u8] = b"leveret: all data of this node are to go\n";
 /// The journal folder. Its lock guards the whole data directory.
 const JOURNAL: &str = "journal";
 /// Suffix of the temporary file that a crash during an atomic replace leaves behind.
-const UNFINISHED: &str = "-new";
+const TEMPORARY_SUFFIX: &str = "-new";
 
 /// A folder, and a test for which files in it belong to the node.
 struct Part {
@@ -42,7 +42,7 @@ const STORE: &[Part] = &[
     Part {
         folder: "checkpoints",
         is_own: |name| {
-            let name = name.strip_suffix(UNFINISHED).unwrap_or(name);
+            let name = name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(name);
             name == "round" || name.ends_with(".checkpoint")
         },
     },
@@ -51,7 +51,7 @@ const STORE: &[Part] = &[
 const CLUSTER: &[Part] = &[Part {
     folder: "cluster",
     is_own: |name| {
-        let name = name.strip_suffix(UNFINISHED).unwrap_or(name);
+        let name = name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(name);
         [
             "identity", "boot", "members", "power", "join", "alone", "replaced",
         ]
@@ -91,13 +91,13 @@ pub fn check(dir: &Path) -> Result<(), String> {
 /// # Errors
 /// Returns the I/O error if the marker cannot be written.
 pub fn order(dir: &Path) -> io::Result<()> {
-    small::replace(&RealDisk, &dir.join(FILE), ORDER)
+    small::replace(&RealDisk, &dir.join(FILE), MARKER_CONTENT)
 }
 
 fn is_ordered(dir: &Path) -> Result<bool, String> {
     let path = dir.join(FILE);
     let is_file = match std::fs::symlink_metadata(&path) {
-        Ok(found) => found.is_file() && found.len() == ORDER.len() as u64,
+        Ok(found) => found.is_file() && found.len() == MARKER_CONTENT.len() as u64,
         Err(error) if error.kind() == io::ErrorKind::NotFound => false,
         Err(error) => return Err(format!("{}: {error}", path.display())),
     };
@@ -105,7 +105,7 @@ fn is_ordered(dir: &Path) -> Result<bool, String> {
         return Ok(false);
     }
     let found = std::fs::read(&path).map_err(|e| format!("{}: {e}", path.display()))?;
-    Ok(found == ORDER)
+    Ok(found == MARKER_CONTENT)
 }
 
 /// Deletes the node's data if the marker exists. Returns whether it did.
@@ -169,7 +169,7 @@ pub(crate) fn remove_store(dir: &Path) -> Result<(), String> {
 ///
 /// # Errors
 /// Returns an error that names the directory if it is locked.
-pub fn is_free(dir: &Path) -> Result<(), String> {
+pub fn check_unlocked(dir: &Path) -> Result<(), String> {
     match RealDisk.lock(&dir.join(JOURNAL)) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(in_use(dir)),
         _ => Ok(()),

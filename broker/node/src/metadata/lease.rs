@@ -14,7 +14,7 @@
 //!
 //! If two nodes are partitioned from each other but both reach a third, both route. A change made
 //! on one is acknowledged once the other has learned it through the third, or once the other's
-//! lease must have expired ([`Past`]).
+//! lease must have expired ([`AppliedHistory`]).
 //!
 //! The lease reads all its inputs from a [`ClusterView`], which the simulation also implements.
 
@@ -30,7 +30,7 @@ use parking_lot::Mutex;
 use crate::pending_reply::{Answer, PendingReply};
 
 /// Maximum number of stored responses whose index the local metadata has not reached yet.
-const BEHIND_MAX: usize = 64;
+const PENDING_MAX: usize = 64;
 
 /// A node's view of its peers and of the metadata, as the lease needs it.
 pub trait ClusterView {
@@ -73,35 +73,35 @@ pub trait ClusterView {
 
 /// A node's response to a poll of its metadata progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Told {
+pub struct PollResponse {
     /// Index of the last metadata command that the node has applied.
     pub index: u64,
     /// The node leads the metadata group with a valid leader lease.
     pub leads: bool,
 }
 
-impl Told {
+impl PollResponse {
     /// Builds this node's response to `from`. From now on, metadata changes wait for `from`.
-    pub fn to(from: u64, sight: &impl ClusterView) -> Told {
-        sight.proposals().other_applied(from, 0);
-        Told {
-            index: sight.index().load(Ordering::Acquire),
-            leads: sight.led_since().is_some(),
+    pub fn to(from: u64, view: &impl ClusterView) -> PollResponse {
+        view.proposals().other_applied(from, 0);
+        PollResponse {
+            index: view.index().load(Ordering::Acquire),
+            leads: view.led_since().is_some(),
         }
     }
 }
 
 /// One round of polling the peers.
 #[derive(Clone, Copy, Debug)]
-pub struct Asking {
+pub struct PollRound {
     asked_ms: u64,
     /// Whether the leader's response to this round may restore an expired lease.
-    counts: bool,
+    may_restore: bool,
 }
 
 /// The index that a peer reported, and when it was polled.
 #[derive(Clone, Copy)]
-struct HowFar {
+struct Progress {
     node: u64,
     asked_ms: u64,
     index: u64,
@@ -114,7 +114,7 @@ struct Inner {
     /// Per peer, the send time of the latest poll whose reported index is applied here.
     reached: BTreeMap<u64, u64>,
     /// Responses whose index is not applied here yet.
-    ahead: VecDeque<HowFar>,
+    ahead: VecDeque<Progress>,
     /// Poll time and index of the metadata leader's responses that are not applied here yet.
     behind: VecDeque<(u64, u64)>,
     waiting: Vec<Arc<PendingReply>>,
@@ -127,15 +127,15 @@ const WAITING_SWEEP_MIN: usize = 1024;
 
 /// The metadata lease of one node. All times are those of [`ClusterView::now_ms`].
 #[derive(Default)]
-pub struct Fence {
+pub struct MetadataLease {
     until_ms: AtomicU64,
     inner: Mutex<Inner>,
 }
 
-impl Fence {
+impl MetadataLease {
     /// Whether the lease is valid, so that the node may route.
     #[inline]
-    pub fn is_open(&self, now_ms: u64) -> bool {
+    pub fn is_valid(&self, now_ms: u64) -> bool {
         now_ms < self.until_ms.load(Ordering::Acquire)
     }
 
@@ -150,27 +150,27 @@ impl Fence {
     }
 
     /// Records a peer's response. Responses from a majority renew a lease that is still valid.
-    fn answered(
+    fn record_progress(
         &self,
         (own, voters): (u64, &BTreeSet<u64>),
-        said: HowFar,
+        progress: Progress,
         applied: u64,
         now_ms: u64,
     ) {
         let mut guard = self.inner.lock();
         let inner = &mut *guard;
-        let last = inner.answered.entry(said.node).or_default();
-        *last = said.asked_ms.max(*last);
-        if inner.ahead.len() >= BEHIND_MAX {
+        let last = inner.answered.entry(progress.node).or_default();
+        *last = progress.asked_ms.max(*last);
+        if inner.ahead.len() >= PENDING_MAX {
             inner.ahead.pop_front();
         }
-        inner.ahead.push_back(said);
-        inner.ahead.retain(|said| {
-            if said.index <= applied {
-                let last = inner.reached.entry(said.node).or_default();
-                *last = said.asked_ms.max(*last);
+        inner.ahead.push_back(progress);
+        inner.ahead.retain(|progress| {
+            if progress.index <= applied {
+                let last = inner.reached.entry(progress.node).or_default();
+                *last = progress.asked_ms.max(*last);
             }
-            said.index > applied
+            progress.index > applied
         });
         let time = |voter: &u64| match *voter == own {
             true => now_ms,
@@ -179,55 +179,70 @@ impl Fence {
         let mut times: Vec<u64> = voters.iter().map(time).collect();
         times.sort_unstable_by(|a, b| b.cmp(a));
         if let Some(majority_ms) = times.get(voters.len() / 2)
-            && self.is_open(now_ms)
+            && self.is_valid(now_ms)
         {
-            self.open_from(*majority_ms);
+            self.extend_from(*majority_ms);
         }
     }
 
     /// Records that the metadata leader, polled at `asked_ms`, had applied up to `index`.
-    fn led(&self, asked_ms: u64, index: u64, applied: &AtomicU64) {
+    fn record_leader_index(&self, asked_ms: u64, index: u64, applied: &AtomicU64) {
         let mut inner = self.inner.lock();
         // Read under the lock, so that any later apply sees the entry pushed here.
         if applied.load(Ordering::Acquire) < index {
-            if inner.behind.len() >= BEHIND_MAX {
+            if inner.behind.len() >= PENDING_MAX {
                 inner.behind.pop_front();
             }
             return inner.behind.push_back((asked_ms, index));
         }
-        self.open(inner, asked_ms);
+        self.restore(inner, asked_ms);
     }
 
     /// Starts a round of polling. The caller must send the poll to the returned peers.
-    pub fn ask(&self, sight: &impl ClusterView) -> (Asking, Vec<u64>) {
-        let asked_ms = sight.now_ms();
-        let mut up = sight.others();
-        up.retain(|node| sight.hears(*node));
-        let counts = self.is_waited_for(&up, asked_ms);
-        if let Some(age_ms) = sight.led_since().filter(|_| counts) {
+    pub fn start_poll(&self, view: &impl ClusterView) -> (PollRound, Vec<u64>) {
+        let asked_ms = view.now_ms();
+        let mut up = view.others();
+        up.retain(|node| view.hears(*node));
+        let may_restore = self.is_waited_for(&up, asked_ms);
+        if let Some(age_ms) = view.led_since().filter(|_| may_restore) {
             let since_ms = asked_ms.saturating_sub(age_ms);
-            self.led(since_ms, 0, sight.index());
+            self.record_leader_index(since_ms, 0, view.index());
         }
-        (Asking { asked_ms, counts }, up)
+        (
+            PollRound {
+                asked_ms,
+                may_restore,
+            },
+            up,
+        )
     }
 
-    /// Records a peer's response to the round `asking`.
-    pub fn heard(&self, sight: &impl ClusterView, asking: Asking, node: u64, told: Told) {
-        let Asking { asked_ms, counts } = asking;
-        let Told { index, leads } = told;
+    /// Records a peer's response to the round `round`.
+    pub fn record_response(
+        &self,
+        view: &impl ClusterView,
+        round: PollRound,
+        node: u64,
+        response: PollResponse,
+    ) {
+        let PollRound {
+            asked_ms,
+            may_restore,
+        } = round;
+        let PollResponse { index, leads } = response;
         // A peer that was unreachable reports its index only when it next applies a command, which
         // may take long. Take the index from this response instead.
-        sight.proposals().other_applied(node, index);
-        let said = HowFar {
+        view.proposals().other_applied(node, index);
+        let progress = Progress {
             node,
             asked_ms,
             index,
         };
-        let voters = sight.voters();
-        let applied = sight.index().load(Ordering::Acquire);
-        self.answered((sight.id(), &voters), said, applied, sight.now_ms());
-        if leads && counts {
-            self.led(asked_ms, index, sight.index());
+        let voters = view.voters();
+        let applied = view.index().load(Ordering::Acquire);
+        self.record_progress((view.id(), &voters), progress, applied, view.now_ms());
+        if leads && may_restore {
+            self.record_leader_index(asked_ms, index, view.index());
         }
     }
 
@@ -242,30 +257,30 @@ impl Fence {
             *at > index
         });
         if let Some(asked_ms) = reached {
-            self.open(inner, asked_ms);
+            self.restore(inner, asked_ms);
         }
     }
 
-    fn open_from(&self, ms: u64) {
+    fn extend_from(&self, ms: u64) {
         let until_ms = ms + FENCE.as_millis() as u64;
         self.until_ms.fetch_max(until_ms, Ordering::AcqRel);
     }
 
-    fn open(&self, mut inner: parking_lot::MutexGuard<'_, Inner>, asked_ms: u64) {
-        self.open_from(asked_ms);
+    fn restore(&self, mut inner: parking_lot::MutexGuard<'_, Inner>, asked_ms: u64) {
+        self.extend_from(asked_ms);
         let waiting = std::mem::take(&mut inner.waiting);
         drop(inner);
         // A connection that finds the lease expired again waits again.
-        for ticket in waiting {
-            ticket.answer(Answer::Ended);
+        for reply in waiting {
+            reply.answer(Answer::Ended);
         }
     }
 
     /// Returns an answer at once if the lease is valid. Otherwise completes the pending reply when
     /// the lease is restored.
-    pub fn wait(&self, now_ms: u64, ticket: &Arc<PendingReply>) -> Option<Answer> {
+    pub fn wait(&self, now_ms: u64, reply: &Arc<PendingReply>) -> Option<Answer> {
         let mut inner = self.inner.lock();
-        if self.is_open(now_ms) {
+        if self.is_valid(now_ms) {
             return Some(Answer::Ended);
         }
         // Do not sweep on every call: when the node is cut off, all connections arrive here in
@@ -274,29 +289,29 @@ impl Fence {
             inner.waiting.retain(|other| Arc::strong_count(other) > 1);
             inner.waiting_max = WAITING_SWEEP_MIN.max(2 * inner.waiting.len());
         }
-        inner.waiting.push(Arc::clone(ticket));
+        inner.waiting.push(Arc::clone(reply));
         None
     }
 }
 
 /// The nodes that this node cannot reach but a reachable peer can. They may still hold a lease.
-fn unheard(sight: &impl ClusterView) -> BTreeSet<u64> {
-    let others = sight.others().into_iter();
-    let (up, away): (Vec<u64>, Vec<u64>) = others.partition(|node| sight.hears(*node));
-    let heard = |node: &u64| up.iter().any(|other| sight.reach(*other).contains(node));
+fn reachable_only_by_peers(view: &impl ClusterView) -> BTreeSet<u64> {
+    let others = view.others().into_iter();
+    let (up, away): (Vec<u64>, Vec<u64>) = others.partition(|node| view.hears(*node));
+    let heard = |node: &u64| up.iter().any(|other| view.reach(*other).contains(node));
     away.into_iter().filter(heard).collect()
 }
 
 /// Whether `node` is unreachable from here but reachable from a peer. Metadata changes still wait
 /// for it, and it is not marked down.
-pub fn is_unheard(sight: &impl ClusterView, node: u64) -> bool {
-    unheard(sight).contains(&node)
+pub fn is_reachable_only_by_peers(view: &impl ClusterView, node: u64) -> bool {
+    reachable_only_by_peers(view).contains(&node)
 }
 
 /// Whether metadata changes may stop waiting for a lost node at once. A node that only timed out is
-/// left to [`Past`].
-pub fn is_given_up(sight: &impl ClusterView, node: u64) -> bool {
-    sight.state(node) != PeerState::Silent && !is_unheard(sight, node)
+/// left to [`AppliedHistory`].
+pub fn is_given_up(view: &impl ClusterView, node: u64) -> bool {
+    view.state(node) != PeerState::Silent && !is_reachable_only_by_peers(view, node)
 }
 
 /// A peer's boot number and the nodes that it reports as reachable.
@@ -305,7 +320,7 @@ type Reach = (Option<u64>, BTreeSet<u64>);
 /// History of the index applied on all reachable nodes. It determines when metadata changes may
 /// stop waiting for an unreachable node.
 #[derive(Default)]
-pub struct Past {
+pub struct AppliedHistory {
     applied: VecDeque<(u64, u64)>,
     /// The last report of each reachable peer.
     reach: BTreeMap<u64, Reach>,
@@ -314,15 +329,15 @@ pub struct Past {
     left: BTreeMap<u64, u64>,
 }
 
-impl Past {
+impl AppliedHistory {
     /// The unreachable nodes that were reachable from a process which exited within the last
     /// `FENCE`.
-    fn left(&mut self, sight: &impl ClusterView, now_ms: u64) -> Vec<u64> {
-        let others = sight.others();
-        let heard = others.iter().copied().filter(|node| sight.hears(*node));
-        let reach = heard.map(|node| (node, (sight.boot(node), sight.reach(node))));
+    fn left(&mut self, view: &impl ClusterView, now_ms: u64) -> Vec<u64> {
+        let others = view.others();
+        let heard = others.iter().copied().filter(|node| view.hears(*node));
+        let reach = heard.map(|node| (node, (view.boot(node), view.reach(node))));
         for (node, (boot, reach)) in std::mem::replace(&mut self.reach, reach.collect()) {
-            if sight.state(node) == PeerState::Gone || sight.boot(node) != boot {
+            if view.state(node) == PeerState::Gone || view.boot(node) != boot {
                 self.left
                     .extend(reach.into_iter().map(|node| (node, now_ms)));
             }
@@ -331,7 +346,7 @@ impl Past {
         self.left
             .retain(|_, since_ms| now_ms <= *since_ms + fence_ms);
         let may_route = |node: &u64| {
-            let is_out = matches!(sight.state(*node), PeerState::Up | PeerState::Gone);
+            let is_out = matches!(view.state(*node), PeerState::Up | PeerState::Gone);
             !is_out && self.left.contains_key(node)
         };
         others.into_iter().filter(may_route).collect()
@@ -339,18 +354,18 @@ impl Past {
 
     /// Advances the applied index assumed for unreachable nodes. Once all reachable nodes have had
     /// an index for `FENCE`, the others have it too or have lost their lease. Call frequently.
-    pub fn count_unheard(&mut self, sight: &impl ClusterView) {
-        let (mut nodes, now_ms) = (unheard(sight), sight.now_ms());
-        nodes.extend(self.left(sight, now_ms));
+    pub fn advance(&mut self, view: &impl ClusterView) {
+        let (mut nodes, now_ms) = (reachable_only_by_peers(view), view.now_ms());
+        nodes.extend(self.left(view, now_ms));
         // Stop waiting for all other nodes: a late frame may have registered one again after it was
         // given up.
-        let counts = |node| nodes.contains(&node) || sight.hears(node);
-        sight.proposals().only_others(counts);
+        let is_awaited = |node| nodes.contains(&node) || view.hears(node);
+        view.proposals().only_others(is_awaited);
         if nodes.is_empty() {
             return self.applied.clear();
         }
-        let applied = sight.proposals().applied_without(&nodes);
-        let here = sight.index().load(Ordering::Acquire);
+        let applied = view.proposals().applied_without(&nodes);
+        let here = view.index().load(Ordering::Acquire);
         self.applied.push_back((now_ms, applied.min(here)));
         let mut index = 0;
         let fence_ms = FENCE.as_millis() as u64;
@@ -361,7 +376,7 @@ impl Past {
             index = at;
         }
         for node in &nodes {
-            sight.proposals().other_applied(*node, index);
+            view.proposals().other_applied(*node, index);
         }
     }
 }

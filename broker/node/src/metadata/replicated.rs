@@ -57,7 +57,7 @@ pub trait MetadataHost: Send + Sync + 'static {
 
 impl MetadataHost for Node {
     fn life(&self) -> Option<SessionId> {
-        self.mirror().map(|mirror| mirror.session_id())
+        self.mirror().map(|cluster| cluster.session_id())
     }
 
     fn encoded(&self) -> Vec<u8> {
@@ -69,9 +69,9 @@ impl MetadataHost for Node {
     }
 
     fn refuse_command(&self, index: u64, session: SessionId, number: u64, error: String) {
-        if let Some(mirror) = self.mirror() {
+        if let Some(cluster) = self.mirror() {
             let refused = Err(Refusal::precondition(error));
-            mirror.proposals().applied(index, session, number, refused);
+            cluster.proposals().applied(index, session, number, refused);
         }
     }
 
@@ -85,38 +85,38 @@ impl MetadataHost for Node {
 
     fn take_over(&self, index: u64, topology: Topology, sessions: &Applied) {
         self.replace_topology(index, topology);
-        if let Some(mirror) = self.mirror() {
+        if let Some(cluster) = self.mirror() {
             // This must precede waking the requests that wait for a queue: a snapshot creates no
             // queues in the groups, so the current leader would not find them.
-            mirror.metadata_replaced();
-            mirror.metadata_applied(index);
-            mirror.nodes_changed();
-            let last = sessions.last(mirror.session_id());
-            mirror.proposals().replaced(index, last);
+            cluster.metadata_replaced();
+            cluster.metadata_applied(index);
+            cluster.nodes_changed();
+            let last = sessions.last(cluster.session_id());
+            cluster.proposals().replaced(index, last);
         }
     }
 
     fn told_down(&self) {
-        if let Some(mirror) = self.mirror() {
-            mirror.told_down();
+        if let Some(cluster) = self.mirror() {
+            cluster.handle_marked_down();
         }
     }
 
     fn node_begun(&self, life: SessionId) {
-        if let Some(mirror) = self.mirror() {
-            mirror.node_up(life);
+        if let Some(cluster) = self.mirror() {
+            cluster.node_up(life);
         }
     }
 
     fn nodes_changed(&self) {
-        if let Some(mirror) = self.mirror() {
-            mirror.nodes_changed();
+        if let Some(cluster) = self.mirror() {
+            cluster.nodes_changed();
         }
     }
 
     fn checked(&self, id: CheckId, look: &dyn Fn() -> Seen) {
-        if let Some(mirror) = self.mirror() {
-            mirror.note(id, look);
+        if let Some(cluster) = self.mirror() {
+            cluster.record_metadata_digest(id, look);
         }
     }
 }
@@ -124,7 +124,7 @@ impl MetadataHost for Node {
 /// The state machine of the metadata group. The host owns the topology; this type adds command
 /// deduplication and the applied index.
 pub struct MetadataMachine {
-    keeper: Weak<dyn MetadataHost>,
+    host: Weak<dyn MetadataHost>,
     sessions: Applied,
     /// The last index that was applied.
     index: u64,
@@ -132,10 +132,10 @@ pub struct MetadataMachine {
 
 impl MetadataMachine {
     /// Creates the machine for a host whose metadata is still empty.
-    pub fn new<K: MetadataHost>(keeper: &Arc<K>) -> MetadataMachine {
-        let keeper: Weak<K> = Arc::downgrade(keeper);
+    pub fn new<K: MetadataHost>(host: &Arc<K>) -> MetadataMachine {
+        let host: Weak<K> = Arc::downgrade(host);
         MetadataMachine {
-            keeper,
+            host,
             sessions: Applied::default(),
             index: 0,
         }
@@ -144,22 +144,22 @@ impl MetadataMachine {
     fn encode(&self) -> Vec<u8> {
         let mut out = self.index.to_le_bytes().to_vec();
         self.sessions.encode(&mut out);
-        if let Some(keeper) = self.keeper.upgrade() {
-            out.extend_from_slice(&keeper.encoded());
+        if let Some(host) = self.host.upgrade() {
+            out.extend_from_slice(&host.encoded());
         }
         out
     }
 
     /// Applies a command and its side effects on nodes and their sessions.
-    fn take_command(&mut self, keeper: &dyn MetadataHost, numbered: &Numbered) {
-        keeper.take_command(self.index, numbered);
+    fn take_command(&mut self, host: &dyn MetadataHost, numbered: &Numbered) {
+        host.take_command(self.index, numbered);
         if let Command::NodeDown(down) = &numbered.command {
             let over = SessionId {
                 node: down.node,
                 incarnation: down.incarnation,
             };
-            if keeper.life() == Some(over) {
-                keeper.told_down();
+            if host.life() == Some(over) {
+                host.told_down();
             }
         }
         if let Command::NodeUp(up) = &numbered.command {
@@ -168,11 +168,11 @@ impl MetadataMachine {
                 incarnation: up.incarnation,
             };
             self.sessions.forget_before(life);
-            keeper.node_begun(life);
+            host.node_begun(life);
         }
         // A node whose removal was withdrawn keeps its command numbers.
         if let Command::NodeRemoved(removed) = &numbered.command
-            && keeper.has_removed(removed.node)
+            && host.has_removed(removed.node)
         {
             self.sessions.forget_before(SessionId {
                 node: removed.node,
@@ -180,7 +180,7 @@ impl MetadataMachine {
             });
         }
         if numbered.command.is_about_nodes() {
-            keeper.nodes_changed();
+            host.nodes_changed();
         }
     }
 
@@ -191,8 +191,8 @@ impl MetadataMachine {
         let topology = Topology::restore(rest).map_err(io::Error::other)?;
         self.index = u64::from_le_bytes(*index);
         self.sessions = sessions;
-        if let Some(keeper) = self.keeper.upgrade() {
-            keeper.take_over(self.index, topology, &self.sessions);
+        if let Some(host) = self.host.upgrade() {
+            host.take_over(self.index, topology, &self.sessions);
         }
         Ok(())
     }
@@ -200,13 +200,13 @@ impl MetadataMachine {
 
 impl Machine for MetadataMachine {
     fn apply(&mut self, entries: &mut dyn Iterator<Item = Committed>) {
-        let Some(keeper) = self.keeper.upgrade() else {
+        let Some(host) = self.host.upgrade() else {
             return;
         };
         for entry in entries {
             self.index = entry.log_id.index;
             if let Some(id) = CheckId::decode(&entry.data) {
-                keeper.checked(id, &|| Seen::metadata(self.index, || self.encode()));
+                host.checked(id, &|| Seen::metadata(self.index, || self.encode()));
                 continue;
             }
             let Some((session, number)) = Numbered::head(&entry.data) else {
@@ -215,19 +215,19 @@ impl Machine for MetadataMachine {
             };
             // Skip commands of removed nodes: their numbers are forgotten, so a duplicate would be
             // applied again.
-            if keeper.has_removed(session.node) || !self.sessions.take(session, number) {
+            if host.has_removed(session.node) || !self.sessions.take(session, number) {
                 continue;
             }
             match Numbered::decode(&entry.data) {
-                Ok(numbered) => self.take_command(&*keeper, &numbered),
+                Ok(numbered) => self.take_command(&*host, &numbered),
                 Err(error) => {
                     // The number is consumed, so the session's later commands still apply.
                     tracing::error!(index = self.index, %error, "passed over in the metadata's log");
-                    keeper.refuse_command(self.index, session, number, error);
+                    host.refuse_command(self.index, session, number, error);
                 }
             }
         }
-        keeper.come_to(self.index);
+        host.come_to(self.index);
     }
 
     fn checkpoint(&mut self) -> Vec<u8> {
@@ -337,13 +337,13 @@ mod tests {
 
     /// A host that records the node and number of each applied or refused command.
     #[derive(Default)]
-    struct Kept {
+    struct RecordingHost {
         topology: Mutex<Topology>,
         taken: Mutex<Vec<(u64, u64)>>,
         refused: Mutex<Vec<(u64, u64)>>,
     }
 
-    impl MetadataHost for Kept {
+    impl MetadataHost for RecordingHost {
         fn life(&self) -> Option<SessionId> {
             None
         }
@@ -378,8 +378,8 @@ mod tests {
     }
 
     /// Applies commands, each given with its node and number.
-    fn applied(commands: &[(u64, u64, Command)]) -> Arc<Kept> {
-        let kept = Arc::new(Kept::default());
+    fn applied(commands: &[(u64, u64, Command)]) -> Arc<RecordingHost> {
+        let kept = Arc::new(RecordingHost::default());
         let mut machine = MetadataMachine::new(&kept);
         let committed = |(index, (node, number, command)): (u64, &(u64, u64, Command))| {
             let session = SessionId {
@@ -460,9 +460,9 @@ mod tests {
         let mut config = leveret_config::Config::default();
         config.node.data_dir = dir.path().to_path_buf();
         let (node, _) = Node::start(config, 1 << 30).expect("the node starts");
-        let mirror = ClusterNode::new(1, 5, 1, node.bodies());
-        node.set_mirror(Arc::clone(&mirror));
-        let mirrored = &mirror.groups()[0];
+        let cluster = ClusterNode::new(1, 5, 1, node.bodies());
+        node.set_mirror(Arc::clone(&cluster));
+        let mirrored = &cluster.groups()[0];
         let beginning = Beginning {
             term: 1,
             queues: Vec::new(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
 use leveret_node::cluster::ClusterNode;
-use leveret_node::cluster::compare::{GroupCheck, Mirrors, Verdict};
+use leveret_node::cluster::compare::{GroupCheck, ReplicaCheck, Verdict};
 use serde_json::{Value, json};
 
 use super::cluster::kind_of;
@@ -57,15 +57,15 @@ fn answer(mirror: &ClusterNode, groups: &[GroupCheck]) -> Result {
 }
 
 fn line_of(mirror: &ClusterNode, check: &GroupCheck) -> String {
-    let member = |(node, member): (&u64, &Mirrors)| {
+    let member = |(node, member): (&u64, &ReplicaCheck)| {
         let name = mirror.name_of(*node);
         match member {
-            Mirrors::Seen(seen) => {
+            ReplicaCheck::Seen(seen) => {
                 let digits = seen.digest.get(..DIGITS).unwrap_or(&seen.digest);
                 format!("{name} at index {}: {digits}", seen.index)
             }
-            Mirrors::Behind => format!("{name}: behind, has not come to it in time"),
-            Mirrors::Silent => format!("{name}: does not answer"),
+            ReplicaCheck::Behind => format!("{name}: behind, has not come to it in time"),
+            ReplicaCheck::Silent => format!("{name}: does not answer"),
         }
     };
     let members: Vec<String> = check.members.iter().map(member).collect();
@@ -78,15 +78,15 @@ fn line_of(mirror: &ClusterNode, check: &GroupCheck) -> String {
 }
 
 fn value_of(mirror: &ClusterNode, check: &GroupCheck) -> Value {
-    let member = |(node, member): (&u64, &Mirrors)| {
+    let member = |(node, member): (&u64, &ReplicaCheck)| {
         let name = mirror.name_of(*node);
         match member {
-            Mirrors::Seen(seen) => json!({
+            ReplicaCheck::Seen(seen) => json!({
                 "node": name, "state": "seen", "index": seen.index, "digest": seen.digest,
                 "took_us": seen.took_us,
             }),
-            Mirrors::Behind => json!({"node": name, "state": "behind"}),
-            Mirrors::Silent => json!({"node": name, "state": "silent"}),
+            ReplicaCheck::Behind => json!({"node": name, "state": "behind"}),
+            ReplicaCheck::Silent => json!({"node": name, "state": "silent"}),
         }
     };
     let result = match check.verdict() {

@@ -52,7 +52,7 @@ fn leave(node: &Node) -> Result<()> {
         };
     };
     // A node that has never joined a cluster has nothing to leave.
-    match join::has_place(node).map_err(refused)? {
+    match join::is_member(node).map_err(refused)? {
         false => Ok(()),
         true => Err(refused(format!(
             "its cluster cannot let the node go: {why}. force_reset does not ask it; forget_cluster_node on another node comes after that"

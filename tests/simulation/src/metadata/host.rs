@@ -16,7 +16,7 @@ use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::types::{Payload, Term, node_of};
 use leveret_cluster::silence::{FENCE, SURE};
 use leveret_cluster::{GroupId, LogStore, METADATA_GROUP};
-use leveret_node::metadata::lease::{Asking, ClusterView, Fence, Past};
+use leveret_node::metadata::lease::{AppliedHistory, ClusterView, MetadataLease, PollRound};
 use leveret_node::metadata::replicated::MetadataHost;
 use leveret_queue::{Replica, SessionId, Store};
 use leveret_replication::proposals::{Applied, Carrier, Numbered, Proposals};
@@ -53,7 +53,7 @@ struct Connections {
 }
 
 /// The last number, and to whom and how each open one was asked.
-type Questions = (u64, BTreeMap<u64, (u64, Asking)>);
+type Questions = (u64, BTreeMap<u64, (u64, PollRound)>);
 
 /// See the module.
 pub struct Host {
@@ -71,8 +71,8 @@ pub struct Host {
     bodies: Bodies,
     topology: Mutex<Topology>,
     proposals: Proposals,
-    fence: Fence,
-    past: Mutex<Past>,
+    fence: MetadataLease,
+    past: Mutex<AppliedHistory>,
     latest: AtomicU64,
     applied: AtomicU64,
     leads: AtomicU64,
@@ -170,7 +170,7 @@ impl Host {
             bodies: Bodies(Arc::clone(making.store.journal())),
             topology: Mutex::new(Topology::new()),
             proposals: Proposals::new(id, Arc::clone(&wires) as Arc<dyn Carrier>),
-            fence: Fence::default(),
+            fence: MetadataLease::default(),
             past: Mutex::default(),
             latest: AtomicU64::new(0),
             applied: AtomicU64::new(0),
@@ -202,7 +202,7 @@ impl Host {
         self.topology.lock()
     }
 
-    pub(super) fn fence(&self) -> &Fence {
+    pub(super) fn fence(&self) -> &MetadataLease {
         &self.fence
     }
 

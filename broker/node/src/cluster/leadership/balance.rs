@@ -12,42 +12,42 @@ use leveret_cluster::{GroupId, MIRRORED_TRANSIENT};
 
 use crate::cluster::ClusterNode;
 use crate::cluster::rpc::RequestKind;
-use crate::cluster::tick::LOOK;
+use crate::cluster::tick::POLL_INTERVAL;
 
 /// How long an operator's request waits for one transfer before it re-evaluates the balance.
-const HANDED: Duration = Duration::from_secs(1);
+const TRANSFER_WAIT: Duration = Duration::from_secs(1);
 /// How long the target of a transfer has to become leader. By then the group has some leader.
-const TAKES: Duration = Duration::from_secs(3);
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Initial backoff for a node that failed to take over a leadership.
-const REST: Duration = Duration::from_secs(10);
+const BACKOFF_MIN: Duration = Duration::from_secs(10);
 /// Maximum backoff. The backoff doubles with each failure.
-const REST_MAX: Duration = Duration::from_secs(600);
+const BACKOFF_MAX: Duration = Duration::from_secs(600);
 
 /// The result of one balancing step on this node.
-pub(crate) enum Share {
+pub(crate) enum BalanceStep {
     /// This node has nothing to transfer.
-    Right,
+    Balanced,
     /// Retry later: an election is in progress, or the target lags.
     Later,
     /// A transfer of this group has started.
-    Handed(Arc<NodeGroup>),
+    Transferred(Arc<NodeGroup>),
 }
 
 /// The one-byte response to a request to transfer one leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-enum Told {
-    Right = 0,
+enum BalanceResponse {
+    Balanced = 0,
     Later = 1,
-    Handed = 2,
+    Transferred = 2,
 }
 
-impl Told {
-    fn of(answer: &[u8]) -> Told {
+impl BalanceResponse {
+    fn of(answer: &[u8]) -> BalanceResponse {
         match answer {
-            [0] => Told::Right,
-            [2] => Told::Handed,
-            _ => Told::Later,
+            [0] => BalanceResponse::Balanced,
+            [2] => BalanceResponse::Transferred,
+            _ => BalanceResponse::Later,
         }
     }
 }
@@ -56,53 +56,53 @@ impl Told {
 /// within half a lease, 0.4 s by default. A node with a slow disk does not start the election, and
 /// each attempt leaves the group leaderless for a second or two.
 #[derive(Default)]
-pub(crate) struct Takers {
+pub(crate) struct TransferHistory {
     /// The last transfer: group, target node and time.
-    handed: Option<(GroupId, u64, Instant)>,
+    last_transfer: Option<(GroupId, u64, Instant)>,
     /// Per node that failed a transfer, the end and the length of its backoff.
-    resting: BTreeMap<u64, (Instant, Duration)>,
+    backoffs: BTreeMap<u64, (Instant, Duration)>,
 }
 
-impl Takers {
+impl TransferHistory {
     /// Records the current leader of a group. Returns `false` if the group's last transfer is still
     /// pending or has just been found to have failed.
-    fn is_led(&mut self, group: GroupId, leader: u64, now: Instant) -> bool {
-        let Some((_, to, at)) = self.handed.filter(|(handed, ..)| *handed == group) else {
+    fn observe_leader(&mut self, group: GroupId, leader: u64, now: Instant) -> bool {
+        let Some((_, to, at)) = self.last_transfer.filter(|(handed, ..)| *handed == group) else {
             return true;
         };
         let is_taken = leader == to;
         if is_taken {
-            self.resting.remove(&to);
-        } else if now < at + TAKES {
+            self.backoffs.remove(&to);
+        } else if now < at + TAKEOVER_TIMEOUT {
             return false;
         } else {
-            let rested = self.resting.get(&to).map(|(_, rest)| *rest * 2);
-            let rest = rested.unwrap_or(REST).min(REST_MAX);
-            self.resting.insert(to, (now + rest, rest));
-            tracing::info!(group, node = to, ?rest, "a leadership was not taken");
+            let doubled = self.backoffs.get(&to).map(|(_, backoff)| *backoff * 2);
+            let backoff = doubled.unwrap_or(BACKOFF_MIN).min(BACKOFF_MAX);
+            self.backoffs.insert(to, (now + backoff, backoff));
+            tracing::info!(group, node = to, rest = ?backoff, "a leadership was not taken");
         }
-        self.handed = None;
+        self.last_transfer = None;
         is_taken
     }
 
     /// Clears the history of an exited node. It may have completed the transfer, and its next
     /// process starts without backoff.
     pub(crate) fn forget(&mut self, node: u64) {
-        self.handed.take_if(|(_, to, _)| *to == node);
-        self.resting.remove(&node);
+        self.last_transfer.take_if(|(_, to, _)| *to == node);
+        self.backoffs.remove(&node);
     }
 
-    fn rests(&self, node: u64, now: Instant) -> bool {
-        let until = self.resting.get(&node).map(|(until, _)| *until);
+    fn is_backing_off(&self, node: u64, now: Instant) -> bool {
+        let until = self.backoffs.get(&node).map(|(until, _)| *until);
         until.is_some_and(|until| now < until)
     }
 }
 
 impl ClusterNode {
     /// Transfers at most one leadership to a node that has fewer. Balances the durable groups, then
-    /// the transient groups, then the total. `is_asked` marks an operator's request, which ignores
-    /// the backoff.
-    pub(crate) async fn spread(&self, is_asked: bool) -> Share {
+    /// the transient groups, then the total. `by_operator` marks an operator's request, which
+    /// ignores the backoff.
+    pub(crate) async fn balance_step(&self, by_operator: bool) -> BalanceStep {
         let (up, voters) = (self.up_nodes(), self.voters());
         let now = Instant::now();
         // The groups that each eligible node leads, per durability class. A node is not eligible if
@@ -110,9 +110,9 @@ impl ClusterNode {
         // reaches.
         let mut led: [BTreeMap<u64, Vec<Arc<NodeGroup>>>; 2] = Default::default();
         for node in up.intersection(&voters) {
-            let fit = *node == self.id || self.reach_alone(*node).is_superset(&up);
-            let rests = !is_asked && self.takers.lock().rests(*node, now);
-            if fit && !rests && !self.leads_nothing(*node) {
+            let fit = *node == self.id || self.direct_reach(*node).is_superset(&up);
+            let is_backing_off = !by_operator && self.transfers.lock().is_backing_off(*node, now);
+            if fit && !is_backing_off && !self.must_not_lead(*node) {
                 led.iter_mut().for_each(|kind| {
                     kind.insert(*node, Vec::new());
                 });
@@ -120,16 +120,20 @@ impl ClusterNode {
         }
         for mirrored in &self.groups {
             let Some(raft) = mirrored.raft.get() else {
-                return Share::Later;
+                return BalanceStep::Later;
             };
             let leader = match raft.role() {
                 Role::Leading { .. } => self.id,
                 Role::Following { leader, .. } => node_of(leader),
                 // Do not balance during an election.
-                _ => return Share::Later,
+                _ => return BalanceStep::Later,
             };
-            if !self.takers.lock().is_led(raft.group(), leader, now) {
-                return Share::Later;
+            if !self
+                .transfers
+                .lock()
+                .observe_leader(raft.group(), leader, now)
+            {
+                return BalanceStep::Later;
             }
             let kind = usize::from(mirrored.group.id() >= MIRRORED_TRANSIENT);
             if let Some(groups) = led.get_mut(kind).and_then(|kind| kind.get_mut(&leader)) {
@@ -151,7 +155,7 @@ impl ClusterNode {
             // equals.
             let most = nodes().max_by_key(|node| (count(*node), std::cmp::Reverse(*node)));
             let Some(fewest) = nodes().min_by_key(|node| count(*node)) else {
-                return Share::Right;
+                return BalanceStep::Balanced;
             };
             let uneven = most == Some(self.id) && count(self.id) >= count(fewest) + 2;
             if !uneven || of(kind, self.id) <= of(kind, fewest) {
@@ -167,46 +171,47 @@ impl ClusterNode {
                 .into_iter();
             // A transfer to a lagging member would only stall the group.
             let Some(to) = members.find(|member| node_of(*member) == fewest) else {
-                return Share::Later;
+                return BalanceStep::Later;
             };
             if !raft.is_near(to) {
-                return Share::Later;
+                return BalanceStep::Later;
             }
             return match raft.transfer_leader(to).await {
                 Ok(()) => {
-                    self.takers.lock().handed = Some((raft.group(), fewest, Instant::now()));
-                    Share::Handed(Arc::clone(raft))
+                    self.transfers.lock().last_transfer =
+                        Some((raft.group(), fewest, Instant::now()));
+                    BalanceStep::Transferred(Arc::clone(raft))
                 }
                 Err(error) => {
                     tracing::debug!(%error, "leadership stays");
-                    Share::Later
+                    BalanceStep::Later
                 }
             };
         }
-        Share::Right
+        BalanceStep::Balanced
     }
 
     /// Runs one balancing step for an operator and waits until the transfer completes.
-    async fn spread_one(&self) -> Told {
-        let raft = match self.spread(true).await {
-            Share::Right => return Told::Right,
-            Share::Later => return Told::Later,
-            Share::Handed(raft) => raft,
+    async fn balance_and_wait(&self) -> BalanceResponse {
+        let raft = match self.balance_step(true).await {
+            BalanceStep::Balanced => return BalanceResponse::Balanced,
+            BalanceStep::Later => return BalanceResponse::Later,
+            BalanceStep::Transferred(raft) => raft,
         };
-        let until = Instant::now() + HANDED;
+        let until = Instant::now() + TRANSFER_WAIT;
         while matches!(raft.role(), Role::Leading { .. }) {
             if Instant::now() >= until {
-                return Told::Later;
+                return BalanceResponse::Later;
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        Told::Handed
+        BalanceResponse::Transferred
     }
 
     /// Handles [`RequestKind::Spread`]. Blocks: do not call on a runtime thread.
-    pub(crate) fn answer_spread(&self) -> Option<Vec<u8>> {
-        let told = self.runtime()?.block_on(self.spread_one());
-        Some(vec![told as u8])
+    pub(crate) fn handle_balance_request(&self) -> Option<Vec<u8>> {
+        let response = self.runtime()?.block_on(self.balance_and_wait());
+        Some(vec![response as u8])
     }
 
     /// Makes all nodes transfer leaderships, one at a time, until they are balanced. Returns the
@@ -214,24 +219,28 @@ impl ClusterNode {
     ///
     /// # Errors
     /// Returns the reason why the leaderships are not balanced yet. Background balancing continues.
-    pub fn spread_all(&self, patience: Duration) -> Result<usize, String> {
-        let until = Instant::now() + patience;
+    pub fn rebalance_leaders(&self, timeout: Duration) -> Result<usize, String> {
+        let until = Instant::now() + timeout;
         let mut handed = 0;
         loop {
-            if let Some(reason) = self.minority() {
+            if let Some(reason) = self.missing_majority() {
                 return Err(reason);
             }
-            let own = self.answer_spread();
-            let others = self.ask_others(RequestKind::Spread, &[]);
+            let own = self.handle_balance_request();
+            let others = self.request_all(RequestKind::Spread, &[]);
             let others = others.iter().map(|(_, answer)| &**answer);
-            let told = own.as_deref().into_iter().chain(others).map(Told::of);
-            let (mut right, mut moved) = (true, 0);
-            for told in told {
-                right &= told == Told::Right;
-                moved += usize::from(told == Told::Handed);
+            let response = own
+                .as_deref()
+                .into_iter()
+                .chain(others)
+                .map(BalanceResponse::of);
+            let (mut balanced, mut moved) = (true, 0);
+            for response in response {
+                balanced &= response == BalanceResponse::Balanced;
+                moved += usize::from(response == BalanceResponse::Transferred);
             }
             handed += moved;
-            if right {
+            if balanced {
                 return Ok(handed);
             }
             if Instant::now() >= until {
@@ -239,7 +248,7 @@ impl ClusterNode {
                 return Err(reason.to_owned());
             }
             if moved == 0 {
-                std::thread::sleep(LOOK);
+                std::thread::sleep(POLL_INTERVAL);
             }
         }
     }
@@ -252,36 +261,36 @@ mod tests {
     /// Without backoff, a node with a slow disk keeps a group leaderless most of the time.
     #[test]
     fn backoff_doubles_after_each_failed_transfer() {
-        let mut takers = Takers::default();
+        let mut history = TransferHistory::default();
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
-        takers.handed = Some((256, 3, at(0)));
-        assert!(takers.is_led(257, 1, at(1)));
-        assert!(!takers.is_led(256, 1, at(1)), "it is on its way");
-        assert!(!takers.rests(3, at(1)));
-        assert!(!takers.is_led(256, 2, at(3)));
-        assert!(takers.is_led(256, 2, at(3)));
-        assert!(takers.rests(3, at(12)) && !takers.rests(3, at(13)));
-        takers.handed = Some((257, 3, at(20)));
-        assert!(!takers.is_led(257, 1, at(23)));
-        assert!(takers.rests(3, at(42)) && !takers.rests(3, at(43)));
-        takers.handed = Some((257, 3, at(50)));
-        assert!(takers.is_led(257, 3, at(51)));
-        assert!(takers.resting.is_empty());
+        history.last_transfer = Some((256, 3, at(0)));
+        assert!(history.observe_leader(257, 1, at(1)));
+        assert!(!history.observe_leader(256, 1, at(1)), "it is on its way");
+        assert!(!history.is_backing_off(3, at(1)));
+        assert!(!history.observe_leader(256, 2, at(3)));
+        assert!(history.observe_leader(256, 2, at(3)));
+        assert!(history.is_backing_off(3, at(12)) && !history.is_backing_off(3, at(13)));
+        history.last_transfer = Some((257, 3, at(20)));
+        assert!(!history.observe_leader(257, 1, at(23)));
+        assert!(history.is_backing_off(3, at(42)) && !history.is_backing_off(3, at(43)));
+        history.last_transfer = Some((257, 3, at(50)));
+        assert!(history.observe_leader(257, 3, at(51)));
+        assert!(history.backoffs.is_empty());
     }
 
     /// A node killed three times just after a transfer would otherwise lead nothing for 80 s.
     #[test]
     fn backoff_is_cleared_when_process_exits() {
-        let mut takers = Takers::default();
+        let mut history = TransferHistory::default();
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
-        takers.handed = Some((256, 3, at(0)));
-        takers.is_led(256, 1, at(3));
-        takers.handed = Some((257, 3, at(4)));
-        takers.forget(2);
-        assert!(takers.rests(3, at(4)) && takers.handed.is_some());
-        takers.forget(3);
-        assert!(takers.is_led(257, 1, at(7)) && !takers.rests(3, at(7)));
+        history.last_transfer = Some((256, 3, at(0)));
+        history.observe_leader(256, 1, at(3));
+        history.last_transfer = Some((257, 3, at(4)));
+        history.forget(2);
+        assert!(history.is_backing_off(3, at(4)) && history.last_transfer.is_some());
+        history.forget(3);
+        assert!(history.observe_leader(257, 1, at(7)) && !history.is_backing_off(3, at(7)));
     }
 }

@@ -10,7 +10,7 @@ struct State {
     /// Node and term of the last leader.
     leader: Option<(u64, u64)>,
     /// Since when no leader is known.
-    alone: Option<Instant>,
+    leaderless_since: Option<Instant>,
     count: u64,
 }
 
@@ -26,19 +26,20 @@ pub struct Changes {
 impl Changes {
     /// Records that the leader was lost.
     pub fn lost(&self, now: Instant) {
-        self.state.lock().alone.get_or_insert(now);
+        self.state.lock().leaderless_since.get_or_insert(now);
     }
 
     /// Records that `node` leads in `term`.
     pub fn led(&self, node: u64, term: u64, now: Instant) {
         let mut state = self.state.lock();
-        let alone = state.alone.take();
+        let leaderless_since = state.leaderless_since.take();
         let before = state.leader.replace((node, term));
         if before.is_none() || before == Some((node, term)) {
             return;
         }
         state.count += 1;
-        let pause = alone.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
+        let pause =
+            leaderless_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
         let ms = u64::try_from(pause.as_millis()).unwrap_or(u64::MAX);
         self.pauses_ms.record(ms);
     }

@@ -17,13 +17,13 @@ use leveret_topology::{Command, OtherVoters, SetMaintenance};
 
 use crate::cluster::ClusterNode;
 use crate::membership::generations::member;
-use crate::membership::leads_nothing;
+use crate::membership::must_not_lead;
 
 /// Poll interval while a drain is in progress.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time after which all nodes know that a returning node lags. Leaders check every 250 ms and
 /// report after the second check.
-const TOLD: Duration = Duration::from_millis(800);
+const LAG_REPORT_DELAY: Duration = Duration::from_millis(800);
 
 impl ClusterNode {
     /// Whether this node is drained.
@@ -38,9 +38,9 @@ impl ClusterNode {
     }
 
     /// Whether a node must not lead, because it is drained, leaving or queued to join.
-    pub(crate) fn leads_nothing(&self, id: u64) -> bool {
+    pub(crate) fn must_not_lead(&self, id: u64) -> bool {
         let node = self.node();
-        node.is_some_and(|n| leads_nothing(&n.topology(), id))
+        node.is_some_and(|n| must_not_lead(&n.topology(), id))
     }
 
     /// The number of groups that this node leads.
@@ -51,57 +51,58 @@ impl ClusterNode {
 
     /// Explains why the cluster would lose its majority without this node; `None` if it would keep
     /// it.
-    pub fn critical(&self) -> Option<String> {
-        self.critical_if(true)
+    pub fn quorum_risk(&self) -> Option<String> {
+        self.assess_quorum_risk(true)
     }
 
-    /// Like [`Self::critical`], but first waits for reports of lagging members. Blocks: do not call
-    /// on a runtime thread.
-    pub fn critical_for_sure(&self) -> Option<String> {
-        self.critical_within(TOLD)
+    /// Like [`Self::quorum_risk`], but first waits for reports of lagging members. Blocks: do not
+    /// call on a runtime thread.
+    pub fn settled_quorum_risk(&self) -> Option<String> {
+        self.quorum_risk_within(LAG_REPORT_DELAY)
     }
 
-    fn critical_within(&self, time: Duration) -> Option<String> {
+    fn quorum_risk_within(&self, time: Duration) -> Option<String> {
         let begun = Instant::now();
         loop {
-            let reason = self.critical();
+            let reason = self.quorum_risk();
             if reason.is_some() || begun.elapsed() >= time {
                 return reason;
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
-    /// With `are_away`, lagging members do not count: a quorum that needs them stalls until they
-    /// have caught up.
-    fn critical_if(&self, are_away: bool) -> Option<String> {
-        if let Some(reason) = self.minority() {
+    /// With `exclude_lagging`, lagging members do not count: a quorum that needs them stalls until
+    /// they have caught up.
+    fn assess_quorum_risk(&self, exclude_lagging: bool) -> Option<String> {
+        if let Some(reason) = self.missing_majority() {
             return Some(reason);
         }
         let node = self.node()?;
         let up = self.up_nodes();
         // A node that lost a log in a power cut votes again only after it has resynced, under a new
         // member id.
-        let there = |raft: &NodeGroup| -> BTreeSet<MemberId> {
+        let available = |raft: &NodeGroup| -> BTreeSet<MemberId> {
             let topology = node.topology();
             let others = topology
                 .nodes()
                 .filter(|info| info.id != self.id() && up.contains(&info.id));
-            let is_away = |member: &MemberId| are_away && self.is_behind(raft.group(), *member);
+            let is_excluded =
+                |member: &MemberId| exclude_lagging && self.is_lagging(raft.group(), *member);
             others
                 .map(|info| member(&topology, raft.group(), info))
-                .filter(|member| !is_away(member))
+                .filter(|member| !is_excluded(member))
                 .collect()
         };
         // During a membership change, the old configuration needs a majority too (Raft paper,
         // section 6).
         let (voters, missing) = self.rafts().find_map(|raft| {
-            let (membership, there) = (raft.membership(), there(&raft));
+            let (membership, available) = (raft.membership(), available(&raft));
             let short = |voters: &&BTreeSet<MemberId>| {
-                voters.intersection(&there).count() * 2 <= voters.len()
+                voters.intersection(&available).count() * 2 <= voters.len()
             };
             let voters = membership.get_joint_config().iter().find(short)?;
-            let missing = voters.difference(&there).map(|id| node_of(*id));
+            let missing = voters.difference(&available).map(|id| node_of(*id));
             Some((voters.len(), missing.collect::<BTreeSet<u64>>()))
         })?;
         let others = missing.iter().filter(|id| **id != self.id());
@@ -125,18 +126,18 @@ impl ClusterNode {
     ///
     /// # Errors
     /// Returns the reason why the node must not be stopped now.
-    pub fn drain(&self, patience: Duration) -> Result<(), String> {
+    pub fn drain(&self, timeout: Duration) -> Result<(), String> {
         // A one-node cluster has no majority to preserve and no peer to take over.
         let is_only = self.voters().len() == 1;
         let begun = Instant::now();
-        let told = TOLD.min(patience / 4);
-        while !is_only && let Some(reason) = self.critical_within(told) {
+        let report_wait = LAG_REPORT_DELAY.min(timeout / 4);
+        while !is_only && let Some(reason) = self.quorum_risk_within(report_wait) {
             // Wait for a returning node to catch up, but leave half of the timeout for the drain
             // itself.
-            if self.critical_if(false).is_some() || begun.elapsed() >= patience / 2 {
+            if self.assess_quorum_risk(false).is_some() || begun.elapsed() >= timeout / 2 {
                 return Err(reason);
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
         let (voters, up) = (self.voters(), self.up_nodes());
         let heard = voters.intersection(&up).copied();
@@ -146,7 +147,7 @@ impl ClusterNode {
             of: voters.len() as u64,
         };
         self.set_maintenance(true, Some(beside))?;
-        self.stand_back(patience.saturating_sub(begun.elapsed()), is_only)
+        self.wait_until_drained(timeout.saturating_sub(begun.elapsed()), is_only)
     }
 
     /// Like [`Self::drain`], for a process that keeps running and voting. It does not require a
@@ -154,25 +155,25 @@ impl ClusterNode {
     ///
     /// # Errors
     /// Returns a description of what is not done yet.
-    pub fn stand_down(&self, patience: Duration) -> Result<(), String> {
-        match self.minority() {
+    pub fn drain_keeping_votes(&self, timeout: Duration) -> Result<(), String> {
+        match self.missing_majority() {
             // The clients are already disconnected, and without a majority nothing can be
             // committed.
             Some(_) => Ok(()),
             None => {
                 self.set_maintenance(true, None)?;
-                self.stand_back(patience, true)
+                self.wait_until_drained(timeout, true)
             }
         }
     }
 
     /// Waits until this drained node has no clients and has transferred its leaderships.
-    fn stand_back(&self, patience: Duration, may_lead: bool) -> Result<(), String> {
+    fn wait_until_drained(&self, timeout: Duration, may_lead: bool) -> Result<(), String> {
         let node = self.node().ok_or("the node stops")?;
-        let until = Instant::now() + patience;
+        let until = Instant::now() + timeout;
         loop {
             let (clients, leads) = (node.connections().len(), self.leaderships());
-            let handed_over = leads == 0 || (may_lead && !self.has_takers());
+            let handed_over = leads == 0 || (may_lead && !self.has_undrained_peer());
             if self.is_drained() && clients == 0 && handed_over {
                 return Ok(());
             }
@@ -181,12 +182,12 @@ impl ClusterNode {
                     "the node is drained, but {clients} clients are still there and {leads} groups not handed over yet"
                 ));
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
     /// Whether another voter is reachable and not drained.
-    fn has_takers(&self) -> bool {
+    fn has_undrained_peer(&self) -> bool {
         let up = self.up_nodes();
         let voters = self.voters();
         let takes = |id: &&u64| **id != self.id() && !self.is_drained_node(**id);
@@ -198,7 +199,7 @@ impl ClusterNode {
     /// # Errors
     /// Returns an error if this node lacks a majority or the command is refused.
     pub fn revive(&self) -> Result<(), String> {
-        match self.minority() {
+        match self.missing_majority() {
             Some(reason) => Err(reason),
             None => self.set_maintenance(false, None),
         }
@@ -227,19 +228,23 @@ impl ClusterNode {
         membership.voter_ids().filter(can).min_by_key(|member| {
             let behind = raft.lag(*member).unwrap_or(u64::MAX);
             let node = node_of(*member);
-            (!self.may_lead(node), self.leads_nothing(node), behind)
+            (
+                !self.accepts_leadership(node),
+                self.must_not_lead(node),
+                behind,
+            )
         })
     }
 
     /// Transfers each group that this node leads, unless the best successor must not lead either.
-    pub(crate) async fn give_away(self: &Arc<Self>) {
+    pub(crate) async fn transfer_all_leaderships(self: &Arc<Self>) {
         let up = self.up_nodes();
         for raft in self.rafts() {
             if !matches!(raft.role(), Role::Leading { .. }) {
                 continue;
             }
             let successor = self.successor(&raft, &up);
-            if let Some(to) = successor.filter(|to| !self.leads_nothing(node_of(*to)))
+            if let Some(to) = successor.filter(|to| !self.must_not_lead(node_of(*to)))
                 && let Err(error) = raft.transfer_leader(to).await
             {
                 tracing::debug!(group = raft.group(), %error, "leadership stays");

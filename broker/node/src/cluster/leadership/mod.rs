@@ -25,13 +25,13 @@ use leveret_replication::session::Leader;
 
 use super::{ClusterNode, Mirrored};
 use crate::cluster::rpc::frames::kind;
-use crate::cluster::tick::LOOK;
-use crate::membership::generations::lasting;
+use crate::cluster::tick::POLL_INTERVAL;
+use crate::membership::generations::global_term;
 
 /// How often a non-leader rechecks its role. Role changes also wake it.
-const SELDOM: Duration = Duration::from_secs(1);
+const FOLLOWER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Poll interval while the last proposals of the previous era are in flight.
-const ANSWERS: Duration = Duration::from_millis(2);
+const IN_FLIGHT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 impl ClusterNode {
     /// This node as leader of the metadata group; `None` if it does not lead it.
@@ -57,7 +57,7 @@ impl ClusterNode {
     /// lost, or may have arrived before the previous leader was forgotten.
     pub(crate) fn ask_for_leaders(&self) {
         let ask = |group: GroupId| match self.own_leader(group) {
-            Some(own) => self.led_by(group, own, 0),
+            Some(own) => self.handle_announcement(group, own, 0),
             None => self.broadcast(kind::WHO_LEADS_IT, group, &[]),
         };
         if self.proposals.leader().is_none() {
@@ -71,9 +71,9 @@ impl ClusterNode {
     }
 
     /// Whether this node's leader lease for the group is valid, so that no other node can lead it.
-    pub(crate) fn is_sure(&self, mirrored: &Mirrored) -> bool {
+    pub(crate) fn has_leader_lease(&self, mirrored: &Mirrored) -> bool {
         let now_ms = self.started.elapsed().as_millis() as u64;
-        if now_ms < mirrored.sure_until_ms.load(Ordering::Relaxed) {
+        if now_ms < mirrored.lease_until_ms.load(Ordering::Relaxed) {
             return true;
         }
         let age = mirrored.raft.get().and_then(|raft| raft.quorum_age());
@@ -81,16 +81,17 @@ impl ClusterNode {
             return false;
         };
         let until_ms = now_ms + left.as_millis() as u64;
-        mirrored.sure_until_ms.store(until_ms, Ordering::Relaxed);
+        mirrored.lease_until_ms.store(until_ms, Ordering::Relaxed);
         now_ms < until_ms
     }
 
-    /// Handles a leader's announcement, received on the inbound connection `on` (0 for this node).
+    /// Handles a leader's announcement, received on the inbound connection `connection` (0 for this
+    /// node).
     ///
     /// An earlier leader's announcement is ignored even while the current leader is unreachable:
     /// deposed leaders send no notice, so a session would stay with it. A repeated announcement
     /// means that frames may have been lost, so the session resynchronises.
-    pub(crate) fn led_by(&self, group: GroupId, leader: Leader, on: u64) {
+    pub(crate) fn handle_announcement(&self, group: GroupId, leader: Leader, connection: u64) {
         let earlier = |known: Option<Leader>| {
             known.is_some_and(|l| (l.term, l.era) > (leader.term, leader.era))
         };
@@ -108,7 +109,7 @@ impl ClusterNode {
             && !earlier(session.followed())
         {
             let to = self.outbound.lock().get(&leader.node).copied();
-            let over = Some((leader, (on, to.unwrap_or(0))));
+            let over = Some((leader, (connection, to.unwrap_or(0))));
             if std::mem::replace(&mut *via.lock(), over) == over && session.leader() == Some(leader)
             {
                 // The session has already reattached over these same connections.
@@ -131,12 +132,12 @@ impl ClusterNode {
         // A session resends unapplied commands to the next leader, or when this leader announces
         // itself again. It does so after Raft refused a command for lack of a majority.
         let refused = Arc::clone(&self.refused);
-        let told = move |result: Result<_, _>| {
+        let on_done = move |result: Result<_, _>| {
             if result.is_err() {
                 refused.store(true, Ordering::Release);
             }
         };
-        if raft.propose(term, payload, told).is_err() {
+        if raft.propose(term, payload, on_done).is_err() {
             self.refused.store(true, Ordering::Release);
         }
     }
@@ -150,7 +151,7 @@ impl ClusterNode {
             // There is no Raft instance between two generations.
             match mirrored.raft.get() {
                 Some(raft) => self.follow_role_of(mirrored, &raft).await,
-                None => tokio::time::sleep(LOOK).await,
+                None => tokio::time::sleep(POLL_INTERVAL).await,
             }
             if self.stopping.load(Ordering::Acquire) {
                 return;
@@ -166,17 +167,17 @@ impl ClusterNode {
         loop {
             let role = raft.role();
             // Nothing signals that a leader must start a new era, so a leader polls.
-            let mut again = match role {
+            let mut next_check = match role {
                 Role::Leading { .. } => next_line(),
-                _ => tokio::time::Instant::now() + SELDOM,
+                _ => tokio::time::Instant::now() + FOLLOWER_POLL_INTERVAL,
             };
             match role {
                 _ if !mirrored.raft.is(raft) => return,
                 // Start another era in the same term only with a valid leader lease: each new era
                 // makes all sessions resend everything that is not committed.
                 Role::Leading { term, .. }
-                    if mirrored.group.leads() != lasting(raft, term)
-                        && (began != term || self.is_sure(mirrored))
+                    if mirrored.group.leads() != global_term(raft, term)
+                        && (began != term || self.has_leader_lease(mirrored))
                         && self.ready.load(Ordering::Acquire) =>
                 {
                     if mirrored.group.leads() > 0 {
@@ -184,15 +185,15 @@ impl ClusterNode {
                     }
                     if mirrored.group.is_quiet() {
                         began = term;
-                        self.begin_to_lead(mirrored, lasting(raft, term));
+                        self.begin_to_lead(mirrored, global_term(raft, term));
                     } else {
-                        again = tokio::time::Instant::now() + ANSWERS;
+                        next_check = tokio::time::Instant::now() + IN_FLIGHT_POLL_INTERVAL;
                     }
                 }
                 Role::Leading { .. } => {}
                 Role::Stopped => {
-                    self.ended(raft.group());
-                    return tokio::time::sleep(LOOK).await;
+                    self.handle_group_stopped(raft.group());
+                    return tokio::time::sleep(POLL_INTERVAL).await;
                 }
                 _ if mirrored.group.leads() > 0 => {
                     mirrored.group.step_down();
@@ -202,15 +203,15 @@ impl ClusterNode {
             }
             // The timeout covers a group that was elected before the node was ready, or that needs
             // a new era.
-            if let Ok(false) = tokio::time::timeout_at(again, changed(&mut roles)).await {
-                return tokio::time::sleep(LOOK).await;
+            if let Ok(false) = tokio::time::timeout_at(next_check, changed(&mut roles)).await {
+                return tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
     }
 
     /// Handles a stopped Raft group. Outside a shutdown this means that a write failed, so the node
     /// stops, as it does when the journal fails.
-    pub(crate) fn ended(&self, group: GroupId) {
+    pub(crate) fn handle_group_stopped(&self, group: GroupId) {
         if !self.stopping.load(Ordering::Acquire)
             && let Some(node) = self.node()
         {
@@ -234,11 +235,11 @@ impl ClusterNode {
                 end: Location(node.store().journal().end().to_u64()),
                 now_ms: node.now_ms(),
             };
-            mirrored.group.lead(beginning, || self.living())
+            mirrored.group.lead(beginning, || self.reachable_nodes())
         });
         tracing::info!(group = id, term, era = leader.era, "leading");
         self.announce(id, leader);
-        self.led_by(id, leader, 0);
+        self.handle_announcement(id, leader, 0);
     }
 
     pub(crate) async fn follow_metadata_role(self: Arc<Self>) {
@@ -258,10 +259,10 @@ impl ClusterNode {
                             era: 0,
                         };
                         self.announce(METADATA_GROUP, leader);
-                        self.led_by(METADATA_GROUP, leader, 0);
+                        self.handle_announcement(METADATA_GROUP, leader, 0);
                     }
                 }
-                Role::Stopped => return self.ended(raft.group()),
+                Role::Stopped => return self.handle_group_stopped(raft.group()),
                 _ => {
                     if self.leads_metadata.swap(0, Ordering::AcqRel) > 0 {
                         self.proposals.not_led_by(self.id);
@@ -276,44 +277,44 @@ impl ClusterNode {
 
     /// Starts elections in the groups that an exited node led, without waiting for its leases to
     /// expire.
-    pub(crate) fn end_leases(self: &Arc<Self>, node: u64) {
-        self.succeed(node, PeerState::Gone, &self.up_nodes());
+    pub(crate) fn elect_after_exit(self: &Arc<Self>, node: u64) {
+        self.start_elections(node, PeerState::Gone, &self.up_nodes());
     }
 
     /// Starts elections in the groups that unreachable nodes lead, if this node reaches a majority.
     /// Their leases have expired by now.
-    pub(crate) fn succeed_silent(self: &Arc<Self>) {
+    pub(crate) fn elect_after_timeout(self: &Arc<Self>) {
         let Some(peers) = self.peers.get() else {
             return;
         };
-        let alive = self.living();
+        let alive = self.reachable_nodes();
         if !self.are_majority(&alive) {
             return;
         }
         let is_silent = |node: &u64| peers.state(*node).0 == PeerState::Silent;
         for node in peers.nodes().into_iter().filter(is_silent) {
-            self.succeed(node, PeerState::Silent, &alive);
+            self.start_elections(node, PeerState::Silent, &alive);
         }
     }
 
     /// Starts an election in each group that the exited or unreachable `node` leads. The `alive`
     /// nodes take turns as candidates.
-    fn succeed(&self, node: u64, state: PeerState, alive: &BTreeSet<u64>) {
+    fn start_elections(&self, node: u64, state: PeerState, alive: &BTreeSet<u64>) {
         for raft in self.rafts() {
             let alive = alive.clone();
             tokio::spawn(async move {
-                let stood = match state {
+                let started = match state {
                     PeerState::Gone => raft.leader_is_gone(node, &alive).await,
                     _ => raft.leader_is_silent(node, &alive).await,
                 };
-                if let Err(error) = stood {
+                if let Err(error) = started {
                     tracing::debug!(%error, "no election");
                 }
             });
         }
     }
 
-    pub(crate) async fn leave_to(self: Arc<Self>, node: u64) {
+    pub(crate) async fn transfer_all_to(self: Arc<Self>, node: u64) {
         for raft in self.rafts() {
             let member = raft.membership().voter_ids().find(|m| node_of(*m) == node);
             let member = member.filter(|m| raft.is_near(*m));
@@ -331,7 +332,7 @@ impl ClusterNode {
     }
 
     /// Transfers the leadership of the queue groups that `which` selects.
-    pub(crate) async fn hand_over(&self, which: fn(&MirrorGroup) -> bool) {
+    pub(crate) async fn transfer_leaderships(&self, which: fn(&MirrorGroup) -> bool) {
         let up = self.up_nodes();
         for mirrored in &self.groups {
             let Some(raft) = mirrored.raft.get() else {

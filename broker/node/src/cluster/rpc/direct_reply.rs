@@ -5,38 +5,38 @@ use leveret_cluster::METADATA_GROUP;
 use leveret_queue::{EntryBuf, Message};
 
 use crate::cluster::ClusterNode;
-use crate::cluster::rpc::{RequestKind, Told, kind};
+use crate::cluster::rpc::{OnResponse, RequestKind, kind};
 
 impl ClusterNode {
     /// Sends a direct reply to its consumer's node, without acknowledgement.
     pub fn send_reply(&self, node: u64, token: &str, message: &Message) {
-        if let Some((head, body)) = reply_parts(token, message) {
+        if let Some((head, body)) = encode_reply(token, message) {
             self.push(node, kind::REPLY, METADATA_GROUP, head, Some(body));
         }
     }
 
     /// Sends a direct reply to its consumer's node. The callback learns whether the consumer took
     /// it.
-    pub fn deliver_reply(&self, node: u64, token: &str, message: &Message, told: Told) {
-        match reply_parts(token, message) {
+    pub fn deliver_reply(&self, node: u64, token: &str, message: &Message, on_done: OnResponse) {
+        match encode_reply(token, message) {
             Some((head, body)) => {
-                self.ask_with(node, RequestKind::Deliver, &head, Some(body), told)
+                self.request_with_tail(node, RequestKind::Deliver, &head, Some(body), on_done)
             }
-            None => told(None),
+            None => on_done(None),
         }
     }
 }
 
 /// Encodes a direct reply for another node: `length u8, token`, and the message. Returns `None` if
 /// the token is too long.
-fn reply_parts(token: &str, message: &Message) -> Option<(Vec<u8>, Bytes)> {
+fn encode_reply(token: &str, message: &Message) -> Option<(Vec<u8>, Bytes)> {
     let mut head = vec![u8::try_from(token.len()).ok()?];
     head.extend_from_slice(token.as_bytes());
     Some((head, Bytes::copy_from_slice(message.op_bytes())))
 }
 
 /// Decodes a direct reply into its token and message.
-pub(super) fn reply_in(body: &Bytes) -> Result<(&str, Message), &'static str> {
+pub(super) fn decode_reply(body: &Bytes) -> Result<(&str, Message), &'static str> {
     const SHORT: &str = "a reply is too short";
     let (length, rest) = body.split_first().ok_or(SHORT)?;
     let (token, message) = rest.split_at_checked(usize::from(*length)).ok_or(SHORT)?;

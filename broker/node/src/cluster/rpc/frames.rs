@@ -14,16 +14,16 @@ use leveret_queue::SessionId;
 use leveret_replication::message::{FromLeader, ToLeader};
 use leveret_replication::session::Leader;
 
-use super::transport::reign;
+use super::transport::encode_epoch;
 use crate::cluster::{ClusterNode, rpc};
-use crate::membership::generations::Word;
+use crate::membership::generations::LogReport;
 
 /// Frame kinds on `session` connections.
 pub(crate) mod kind {
     /// Session to leader: `term u64, era u64`, then a `ToLeader`.
-    pub const UP: u8 = 1;
+    pub const TO_LEADER: u8 = 1;
     /// Leader to session: `term u64, era u64, boot u64`, then a `FromLeader`.
-    pub const DOWN: u8 = 2;
+    pub const FROM_LEADER: u8 = 2;
     /// A command for the metadata leader: `term u64`, then the payload.
     pub const PROPOSE: u8 = 3;
     /// The sender has applied the metadata up to `index u64`.
@@ -35,11 +35,11 @@ pub(crate) mod kind {
     /// The sender knows no leader of the group; the leader should announce itself.
     pub const WHO_LEADS_IT: u8 = 7;
     /// The sender has no usable log of the group: `generation u64`.
-    pub const HAS_NOTHING: u8 = 8;
+    pub const LACKS_LOG: u8 = 8;
     /// The sender leads the group and a majority follows it: `generation u64`.
-    pub const LEADS_MANY: u8 = 9;
+    pub const LEADS_MAJORITY: u8 = 9;
     /// A member of a group that the sender leads lags far behind: `member u64`.
-    pub const IS_BEHIND: u8 = 10;
+    pub const IS_LAGGING: u8 = 10;
 }
 
 fn parts(head: Vec<u8>, tail: Option<Bytes>) -> Vec<Bytes> {
@@ -49,7 +49,7 @@ fn parts(head: Vec<u8>, tail: Option<Bytes>) -> Vec<Bytes> {
 }
 
 /// Aborts the connection if it did not accept a frame. Returns whether the frame was accepted.
-fn goes_on(link: &Link, pushed: Result<(), RequestError>) -> bool {
+fn abort_on_error(link: &Link, pushed: Result<(), RequestError>) -> bool {
     let Err(error) = pushed else {
         return true;
     };
@@ -87,7 +87,7 @@ impl ClusterNode {
     ) {
         if let Some(link) = self.peers.get().and_then(|p| p.link(to, Purpose::Session)) {
             let pushed = link.push_later(Lane::Bulk, kind, group as u16, parts(head, tail));
-            goes_on(&link, pushed);
+            abort_on_error(&link, pushed);
         }
     }
 
@@ -101,7 +101,7 @@ impl ClusterNode {
         tail: Option<Bytes>,
     ) -> bool {
         let pushed = link.push(Lane::Bulk, kind, group as u16, parts(head, tail));
-        goes_on(link, pushed)
+        abort_on_error(link, pushed)
     }
 
     pub(crate) fn broadcast(&self, kind: u8, group: GroupId, body: &[u8]) {
@@ -117,7 +117,7 @@ impl ClusterNode {
     /// and the peers.
     pub fn metadata_applied(&self, index: u64) {
         self.applied.fetch_max(index, Ordering::AcqRel);
-        self.fence.applied(index);
+        self.lease.applied(index);
         let now_ms = self.now_ms();
         for mirrored in &self.groups {
             mirrored.group.metadata_applied(index, now_ms);
@@ -131,29 +131,29 @@ impl ClusterNode {
     }
 
     pub(crate) fn announce(&self, group: GroupId, leader: Leader) {
-        self.broadcast(kind::LEADS, group, &reign(leader));
+        self.broadcast(kind::LEADS, group, &encode_epoch(leader));
     }
 
     /// Announces all of this node's leaderships to one peer. Requests the peer's clock first,
     /// because the messages that its sessions then send are stamped by that clock.
     pub(crate) fn announce_all(self: &Arc<Self>, to: &Link) {
-        self.ask_clock(to.peer().node);
-        let tell = |group: GroupId, leader: Option<Leader>| {
+        self.request_clock(to.peer().node);
+        let announce = |group: GroupId, leader: Option<Leader>| {
             if let Some(leader) = leader {
-                self.push_on(to, kind::LEADS, group, reign(leader), None);
+                self.push_on(to, kind::LEADS, group, encode_epoch(leader), None);
             }
         };
-        tell(METADATA_GROUP, self.metadata_leader());
+        announce(METADATA_GROUP, self.metadata_leader());
         for mirrored in &self.groups {
-            tell(mirrored.group.id(), mirrored.group.leader());
+            announce(mirrored.group.id(), mirrored.group.leader());
         }
     }
 
-    /// Handles a frame that arrived on the inbound `session` connection numbered `on`.
-    pub(crate) fn take(
+    /// Handles a frame that arrived on the inbound `session` connection numbered `connection`.
+    pub(crate) fn handle_frame(
         self: &Arc<Self>,
         from: SessionId,
-        on: u64,
+        connection: u64,
         frame: &Frame,
     ) -> Result<(), &'static str> {
         let SessionId {
@@ -161,18 +161,18 @@ impl ClusterNode {
             incarnation,
         } = from;
         let group = GroupId::from(frame.header.group);
-        let word = |at: usize| {
+        let u64_at = |at: usize| {
             let bytes = frame.body.get(at..at + 8).ok_or("a frame is too short")?;
             Ok::<u64, &'static str>(u64::from_le_bytes(
                 bytes.try_into().map_err(|_| "a frame is too short")?,
             ))
         };
         match frame.header.kind {
-            kind::UP => {
+            kind::TO_LEADER => {
                 let leader = Leader {
                     node: self.id,
-                    term: word(0)?,
-                    era: word(8)?,
+                    term: u64_at(0)?,
+                    era: u64_at(8)?,
                 };
                 let up = ToLeader::decode(&frame.body.slice(16..)).map_err(|_| "malformed up")?;
                 let mirrored = self.mirrored(group).ok_or("unknown group")?;
@@ -182,8 +182,8 @@ impl ClusterNode {
                 };
                 mirrored.group.receive(session, leader, up, self.now_ms());
             }
-            kind::DOWN => {
-                let (term, era, to) = (word(0)?, word(8)?, word(16)?);
+            kind::FROM_LEADER => {
+                let (term, era, to) = (u64_at(0)?, u64_at(8)?, u64_at(16)?);
                 if to != self.session.incarnation {
                     // Addressed to an earlier process of this node.
                     return Ok(());
@@ -198,22 +198,22 @@ impl ClusterNode {
                 };
                 let via = *mirrored.via.lock();
                 // `via` may name another leader if two announced themselves at the same moment.
-                if via.is_some_and(|(whose, (there, _))| whose == leader && there != on) {
+                if via.is_some_and(|(whose, (there, _))| whose == leader && there != connection) {
                     // Earlier frames may have been lost with the previous connection. The leader is
                     // about to announce itself on this one and resend everything.
                     return Ok(());
                 }
                 mirrored.session.receive(leader, down);
             }
-            kind::PROPOSE => self.propose_metadata(word(0)?, frame.body.slice(8..)),
-            kind::APPLIED => self.proposals.other_applied(from, word(0)?),
+            kind::PROPOSE => self.propose_metadata(u64_at(0)?, frame.body.slice(8..)),
+            kind::APPLIED => self.proposals.other_applied(from, u64_at(0)?),
             kind::LEADS => {
                 let leader = Leader {
                     node: from,
-                    term: word(0)?,
-                    era: word(8)?,
+                    term: u64_at(0)?,
+                    era: u64_at(8)?,
                 };
-                self.led_by(group, leader, on);
+                self.handle_announcement(group, leader, connection);
             }
             kind::WHO_LEADS => {
                 let peers = self.peers.get();
@@ -226,21 +226,22 @@ impl ClusterNode {
                 if let Some(leader) = self.own_leader(group)
                     && let Some(link) = peers.and_then(|p| p.link(from, Purpose::Session))
                 {
-                    self.push_on(&link, kind::LEADS, group, reign(leader), None);
+                    self.push_on(&link, kind::LEADS, group, encode_epoch(leader), None);
                 }
             }
-            kind::HAS_NOTHING | kind::LEADS_MANY => {
-                let generation = u32::try_from(word(0)?).unwrap_or(u32::MAX);
-                let word = match frame.header.kind {
-                    kind::HAS_NOTHING => Word::Nothing,
-                    _ => Word::Led,
+            kind::LACKS_LOG | kind::LEADS_MAJORITY => {
+                let generation = u32::try_from(u64_at(0)?).unwrap_or(u32::MAX);
+                let report = match frame.header.kind {
+                    kind::LACKS_LOG => LogReport::Nothing,
+                    _ => LogReport::Led,
                 };
                 if self.mirrored(group).is_some() {
-                    self.generations.heard(group, from, generation, word);
+                    self.generations
+                        .record_report(group, from, generation, report);
                 }
             }
-            kind::IS_BEHIND => self.behind.heard((group, word(0)?)),
-            rpc::kind::ASK..=rpc::kind::REPLY => self.take_remote(from, frame)?,
+            kind::IS_LAGGING => self.lagging.record((group, u64_at(0)?)),
+            rpc::kind::REQUEST..=rpc::kind::REPLY => self.handle_rpc_frame(from, frame)?,
             _ => return Err("a frame of an unknown kind"),
         }
         Ok(())
@@ -253,34 +254,34 @@ pub struct SessionService(pub OnceLock<Arc<ClusterNode>>);
 
 impl Handler for SessionService {
     fn serve(self: Arc<Self>, mut inbound: Inbound) -> BoxFuture<'static, ()> {
-        let mirror = self.0.get().cloned();
+        let cluster = self.0.get().cloned();
         Box::pin(async move {
             // A peer that connects too early will reconnect.
-            let Some(mirror) = mirror else { return };
+            let Some(cluster) = cluster else { return };
             let node = inbound.peer().node;
             let session = SessionId {
                 node,
                 incarnation: inbound.peer().boot,
             };
-            let on = mirror.connections.fetch_add(1, Ordering::Relaxed) + 1;
+            let connection = cluster.connections.fetch_add(1, Ordering::Relaxed) + 1;
             let mut is_first = true;
             loop {
                 match inbound.next().await {
                     Ok(Some(frame)) => {
-                        if let Err(error) = mirror.take(session, on, &frame) {
+                        if let Err(error) = cluster.handle_frame(session, connection, &frame) {
                             tracing::error!(peer = node, error, "a session connection is closed");
-                            return mirror.heard_out(node);
+                            return cluster.handle_inbound_closed(node);
                         }
                         if std::mem::take(&mut is_first) {
                             // Responses that the peer sent while it had no connection to this node
                             // are lost. Fail the requests that still wait for them.
-                            mirror.answers_lost(node);
+                            cluster.fail_requests_to(node);
                         }
                     }
-                    Ok(None) => return mirror.heard_out(node),
+                    Ok(None) => return cluster.handle_inbound_closed(node),
                     Err(error) => {
                         tracing::info!(peer = node, %error, "a session connection ended");
-                        return mirror.heard_out(node);
+                        return cluster.handle_inbound_closed(node);
                     }
                 }
             }
@@ -288,31 +289,31 @@ impl Handler for SessionService {
     }
 
     fn replaced(&self, peer: &PeerId) {
-        if let Some(mirror) = self.0.get() {
-            mirror.heard_out(peer.node);
+        if let Some(cluster) = self.0.get() {
+            cluster.handle_inbound_closed(peer.node);
         }
     }
 
     fn connected(&self, link: &Link) {
-        let Some(mirror) = self.0.get() else { return };
-        let number = mirror.connections.fetch_add(1, Ordering::Relaxed) + 1;
-        mirror.outbound.lock().insert(link.peer().node, number);
-        mirror.announce_all(link);
-        if let Some(node) = mirror.node() {
+        let Some(cluster) = self.0.get() else { return };
+        let number = cluster.connections.fetch_add(1, Ordering::Relaxed) + 1;
+        cluster.outbound.lock().insert(link.peer().node, number);
+        cluster.announce_all(link);
+        if let Some(node) = cluster.node() {
             let alarms = node.alarms();
             let alarms = vec![u8::from(alarms.memory()), u8::from(alarms.disk())];
-            mirror.push_on(link, rpc::kind::ALARMS, METADATA_GROUP, alarms, None);
+            cluster.push_on(link, rpc::kind::ALARMS, METADATA_GROUP, alarms, None);
         }
-        let index = mirror.applied().to_le_bytes();
-        mirror.push_on(link, kind::APPLIED, METADATA_GROUP, index.to_vec(), None);
-        mirror.push_on(link, kind::WHO_LEADS, METADATA_GROUP, Vec::new(), None);
+        let index = cluster.applied().to_le_bytes();
+        cluster.push_on(link, kind::APPLIED, METADATA_GROUP, index.to_vec(), None);
+        cluster.push_on(link, kind::WHO_LEADS, METADATA_GROUP, Vec::new(), None);
     }
 
     fn disconnected(&self, link: &Link) {
         let node = link.peer().node;
-        let Some(mirror) = self.0.get() else { return };
-        mirror.answers_lost(node);
-        for mirrored in &mirror.groups {
+        let Some(cluster) = self.0.get() else { return };
+        cluster.fail_requests_to(node);
+        for mirrored in &cluster.groups {
             mirrored.not_led_by(node);
         }
     }

@@ -8,32 +8,32 @@ use leveret_cluster::wire::sender::Lane;
 use leveret_topology::OwnerId;
 
 use crate::cluster::ClusterNode;
-use crate::cluster::rpc::direct_reply::reply_in;
+use crate::cluster::rpc::direct_reply::decode_reply;
 use crate::cluster::rpc::{RequestKind, kind};
 use crate::panic_scope::only_look;
 use crate::{Counts, Node, Taken};
 
 /// Maximum size of a response; a larger one is sent as absent. This is below the frame size limit
 /// between nodes.
-const ANSWER_BYTES_MAX: usize = 48 << 20;
+const RESPONSE_BYTES_MAX: usize = 48 << 20;
 
 impl ClusterNode {
     /// Handles a request, response, alarm or direct reply frame.
-    pub(crate) fn take_remote(&self, from: u64, frame: &Frame) -> Result<(), &'static str> {
+    pub(crate) fn handle_rpc_frame(&self, from: u64, frame: &Frame) -> Result<(), &'static str> {
         const SHORT: &str = "a frame is too short";
         let body = &frame.body;
         match frame.header.kind {
-            kind::ASK => {
+            kind::REQUEST => {
                 let (id, rest) = body.split_first_chunk::<8>().ok_or(SHORT)?;
-                let matter = rest.first().ok_or(SHORT)?;
+                let request_kind = rest.first().ok_or(SHORT)?;
                 let id = u64::from_le_bytes(*id);
-                self.asked(from, id, RequestKind::of(*matter), body.slice(9..));
+                self.handle_request(from, id, RequestKind::of(*request_kind), body.slice(9..));
             }
-            kind::ANSWER => {
+            kind::RESPONSE => {
                 let (id, rest) = body.split_first_chunk::<8>().ok_or(SHORT)?;
-                let there = *rest.first().ok_or(SHORT)?;
-                if let Some(told) = self.remote().take(from, u64::from_le_bytes(*id)) {
-                    told((there == 1).then(|| body.slice(9..)));
+                let present = *rest.first().ok_or(SHORT)?;
+                if let Some(on_done) = self.requests().take(from, u64::from_le_bytes(*id)) {
+                    on_done((present == 1).then(|| body.slice(9..)));
                 }
             }
             kind::ALARMS => {
@@ -45,7 +45,7 @@ impl ClusterNode {
                 }
             }
             kind::REPLY => {
-                let (token, message) = reply_in(body)?;
+                let (token, message) = decode_reply(body)?;
                 if let Some(node) = self.node()
                     && node.take_reply(token, message) != Taken::Yes
                 {
@@ -60,58 +60,61 @@ impl ClusterNode {
     }
 
     /// Handles a request. Slow ones run on the blocking thread pool.
-    fn asked(&self, from: u64, id: u64, matter: Option<RequestKind>, body: Bytes) {
+    fn handle_request(&self, from: u64, id: u64, request_kind: Option<RequestKind>, body: Bytes) {
         let (Some(node), Some(runtime)) = (self.node(), self.runtime()) else {
             return;
         };
-        if matter == Some(RequestKind::Reply) {
+        if request_kind == Some(RequestKind::Reply) {
             let token = std::str::from_utf8(&body).ok();
-            let there = token.is_some_and(|t| node.reply_routes().find(t).is_some());
-            return self.answer(from, id, Some(vec![u8::from(there)]));
+            let present = token.is_some_and(|t| node.reply_routes().find(t).is_some());
+            return self.respond(from, id, Some(vec![u8::from(present)]));
         }
-        if matter == Some(RequestKind::Owner) {
+        if request_kind == Some(RequestKind::Owner) {
             let owner = body.first_chunk::<16>().map(|id| u128::from_le_bytes(*id));
             let open = owner.is_some_and(|owner| node.connections().is_open(OwnerId(owner)));
-            return self.answer(from, id, Some(vec![u8::from(open)]));
+            return self.respond(from, id, Some(vec![u8::from(open)]));
         }
-        if matter == Some(RequestKind::Alone) {
-            let mut alone = self.membership.alone.lock();
+        if request_kind == Some(RequestKind::Alone) {
+            let mut alone = self.membership.forced_standalone.lock();
             let too = alone.contains(&self.id());
             alone.insert(from);
             drop(alone);
-            return self.answer(from, id, Some(vec![u8::from(too)]));
+            return self.respond(from, id, Some(vec![u8::from(too)]));
         }
-        if matter == Some(RequestKind::Deliver) {
+        if request_kind == Some(RequestKind::Deliver) {
             // Deliver inline, so that replies keep their order.
-            let reply = reply_in(&body).ok();
+            let reply = decode_reply(&body).ok();
             let taken = reply.map(|(token, message)| node.take_reply(token, message));
-            return self.answer(from, id, taken.map(|taken| vec![taken as u8]));
+            return self.respond(from, id, taken.map(|taken| vec![taken as u8]));
         }
-        let urgent = match matter {
-            Some(RequestKind::HowFar) => Some(self.how_far(from)),
-            Some(RequestKind::Clock) => Some(self.own_clock()),
+        let urgent = match request_kind {
+            Some(RequestKind::HowFar) => Some(self.encode_lease_response(from)),
+            Some(RequestKind::Clock) => Some(self.encode_clock()),
             Some(RequestKind::InUse) => Some(in_use_here(&node, &body)),
             _ => None,
         };
-        if let Some(said) = urgent {
+        if let Some(response) = urgent {
             let mut answer = id.to_le_bytes().to_vec();
             answer.push(1);
-            answer.extend_from_slice(&said);
+            answer.extend_from_slice(&response);
             let link = self.peers().and_then(|p| p.link(from, Purpose::Session));
             // A failure is ignored: the requester does not wait long for an urgent response.
-            let _ = link.map(|l| l.push(Lane::Urgent, kind::ANSWER, METADATA_GROUP as u16, answer));
+            let _ =
+                link.map(|l| l.push(Lane::Urgent, kind::RESPONSE, METADATA_GROUP as u16, answer));
             return;
         }
         runtime.spawn_blocking(move || {
-            let answer = match matter {
+            let answer = match request_kind {
                 Some(kind @ (RequestKind::Verb | RequestKind::Report)) => {
                     only_look(|| node.handle_admin(kind, &body))
                 }
                 Some(RequestKind::Views) => Some(only_look(|| node.encode_views())),
                 Some(RequestKind::View) => only_look(|| node.encode_view(&body)),
                 Some(RequestKind::Command) => node.handle_admin(RequestKind::Command, &body),
-                Some(RequestKind::Check) => node.mirror().and_then(|m| m.answer_question(&body)),
-                Some(RequestKind::Spread) => node.mirror().and_then(|m| m.answer_spread()),
+                Some(RequestKind::Check) => {
+                    node.mirror().and_then(|m| m.handle_check_request(&body))
+                }
+                Some(RequestKind::Spread) => node.mirror().and_then(|m| m.handle_balance_request()),
                 Some(
                     RequestKind::Reply
                     | RequestKind::Deliver
@@ -123,18 +126,18 @@ impl ClusterNode {
                 )
                 | None => None,
             };
-            if let Some(mirror) = node.mirror() {
-                mirror.answer(from, id, answer);
+            if let Some(cluster) = node.mirror() {
+                cluster.respond(from, id, answer);
             }
         });
     }
 
-    fn answer(&self, to: u64, id: u64, answer: Option<Vec<u8>>) {
-        let answer = answer.filter(|bytes| bytes.len() <= ANSWER_BYTES_MAX);
+    fn respond(&self, to: u64, id: u64, answer: Option<Vec<u8>>) {
+        let answer = answer.filter(|bytes| bytes.len() <= RESPONSE_BYTES_MAX);
         let mut head = id.to_le_bytes().to_vec();
         head.push(u8::from(answer.is_some()));
         let tail = answer.map(Bytes::from);
-        self.push(to, kind::ANSWER, METADATA_GROUP, head, tail);
+        self.push(to, kind::RESPONSE, METADATA_GROUP, head, tail);
     }
 }
 

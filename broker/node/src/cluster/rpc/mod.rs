@@ -27,9 +27,9 @@ use crate::cluster::ClusterNode;
 /// Frame kinds of this module on `session` connections.
 pub(crate) mod kind {
     /// A request: `id u64, kind u8`, then its body.
-    pub const ASK: u8 = 32;
+    pub const REQUEST: u8 = 32;
     /// A response: `id u64, present u8`, then the body if it is present.
-    pub const ANSWER: u8 = 33;
+    pub const RESPONSE: u8 = 33;
     /// The sender's alarms: `memory u8, disk u8`.
     pub const ALARMS: u8 = 34;
     /// A direct reply: `length u8, token`, then the message.
@@ -115,57 +115,58 @@ impl RequestKind {
             RequestKind::Owner,
             RequestKind::Alone,
         ];
-        all.into_iter().find(|matter| *matter as u8 == number)
+        all.into_iter()
+            .find(|request_kind| *request_kind as u8 == number)
     }
 }
 
 /// Callback for a response. It gets `None` if the peer is unreachable or has no response.
-pub type Told = Box<dyn FnOnce(Option<Bytes>) + Send>;
+pub type OnResponse = Box<dyn FnOnce(Option<Bytes>) + Send>;
 
 /// Maximum number of requests in flight.
-const OPEN_MAX: usize = 65_536;
+const IN_FLIGHT_MAX: usize = 65_536;
 /// Timeout for a request to one node, or a command to all, when a reachable node does not respond.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for listings, which can show the other nodes' results, and for requests that are
 /// retried.
-const LIST_PATIENCE: Duration = Duration::from_secs(5);
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a login waits for a peer, unless the failure detector gives the peer up earlier.
-const LOGIN_PATIENCE: Duration = Duration::from_secs(2);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before rechecking whether the exclusive queues of a closed connection are deleted.
-const LEFT: Duration = Duration::from_millis(250);
+const OWNER_RECHECK_DELAY: Duration = Duration::from_millis(250);
 
 #[derive(Default)]
 struct Inner {
     last: u64,
     /// The peer and the callback of each request in flight, by request id.
-    open: BTreeMap<u64, (u64, Told)>,
+    open: BTreeMap<u64, (u64, OnResponse)>,
 }
 
 /// The requests to peers that await a response.
 #[derive(Default)]
-pub struct Remote(Mutex<Inner>);
+pub struct PendingRequests(Mutex<Inner>);
 
-impl Remote {
-    pub(crate) fn open(&self, node: u64, told: Told) -> Result<u64, Told> {
+impl PendingRequests {
+    pub(crate) fn open(&self, node: u64, on_done: OnResponse) -> Result<u64, OnResponse> {
         let mut inner = self.0.lock();
-        if inner.open.len() >= OPEN_MAX {
-            return Err(told);
+        if inner.open.len() >= IN_FLIGHT_MAX {
+            return Err(on_done);
         }
         inner.last += 1;
         let id = inner.last;
-        inner.open.insert(id, (node, told));
+        inner.open.insert(id, (node, on_done));
         Ok(id)
     }
 
-    fn take(&self, node: u64, id: u64) -> Option<Told> {
+    fn take(&self, node: u64, id: u64) -> Option<OnResponse> {
         let mut inner = self.0.lock();
         if inner.open.get(&id)?.0 != node {
             return None;
         }
-        inner.open.remove(&id).map(|(_, told)| told)
+        inner.open.remove(&id).map(|(_, on_done)| on_done)
     }
 
-    fn take_of(&self, node: u64) -> Vec<Told> {
+    fn take_all(&self, node: u64) -> Vec<OnResponse> {
         let mut inner = self.0.lock();
         let ids: Vec<u64> = inner
             .open
@@ -173,26 +174,26 @@ impl Remote {
             .filter(|(_, (asked, _))| *asked == node)
             .map(|(id, _)| *id)
             .collect();
-        let told = ids.iter().filter_map(|id| inner.open.remove(id));
-        told.map(|(_, told)| told).collect()
+        let on_done = ids.iter().filter_map(|id| inner.open.remove(id));
+        on_done.map(|(_, on_done)| on_done).collect()
     }
 }
 
 /// A request in flight to all peers.
-pub(crate) struct Asked {
+pub(crate) struct PendingResponses {
     asked: usize,
-    told: std::sync::mpsc::Receiver<(u64, Option<Bytes>)>,
+    responses: std::sync::mpsc::Receiver<(u64, Option<Bytes>)>,
 }
 
-impl Asked {
+impl PendingResponses {
     /// Returns the responses that arrive within the timeout, sorted by node. Blocks: do not call on
     /// a thread that serves connections.
-    pub(crate) fn wait(self, patience: Duration) -> Vec<(u64, Bytes)> {
-        let until = Instant::now() + patience;
+    pub(crate) fn wait(self, timeout: Duration) -> Vec<(u64, Bytes)> {
+        let until = Instant::now() + timeout;
         let mut answers = Vec::new();
         for _ in 0..self.asked {
             let left = until.saturating_duration_since(Instant::now());
-            match self.told.recv_timeout(left) {
+            match self.responses.recv_timeout(left) {
                 Ok((node, answer)) => answers.extend(answer.map(|bytes| (node, bytes))),
                 Err(_) => break,
             }
@@ -204,52 +205,54 @@ impl Asked {
 
 impl ClusterNode {
     /// Sends a request to a peer. The callback may run on any thread.
-    pub fn ask(&self, node: u64, matter: RequestKind, body: &[u8], told: Told) {
-        self.ask_with(node, matter, body, None, told);
+    pub fn request(&self, node: u64, request_kind: RequestKind, body: &[u8], on_done: OnResponse) {
+        self.request_with_tail(node, request_kind, body, None, on_done);
     }
 
     /// Sends a request with a large payload: `tail` follows `body` and is not copied.
-    fn ask_with(
+    fn request_with_tail(
         &self,
         node: u64,
-        matter: RequestKind,
+        request_kind: RequestKind,
         body: &[u8],
         tail: Option<Bytes>,
-        told: Told,
+        on_done: OnResponse,
     ) {
         let link = self.peers().and_then(|p| p.link(node, Purpose::Session));
-        let Some(link) = link else { return told(None) };
-        let id = match self.remote().open(node, told) {
+        let Some(link) = link else {
+            return on_done(None);
+        };
+        let id = match self.requests().open(node, on_done) {
             Ok(id) => id,
-            Err(told) => return told(None),
+            Err(on_done) => return on_done(None),
         };
         // A hung process keeps its connections, so check that the peer is reachable. Do so after
         // registering the request: the failure detector then fails it if the peer times out later.
-        let heard = matter.is_urgent() || self.hears(node);
-        if !heard
-            && matter.is_for_operators()
-            && let Some(told) = self.remote().take(node, id)
+        let is_reachable = request_kind.is_urgent() || self.hears(node);
+        if !is_reachable
+            && request_kind.is_for_operators()
+            && let Some(on_done) = self.requests().take(node, id)
         {
-            return told(None);
+            return on_done(None);
         }
         let mut bytes = id.to_le_bytes().to_vec();
-        bytes.push(matter as u8);
+        bytes.push(request_kind as u8);
         bytes.extend_from_slice(body);
-        if !matter.is_urgent() {
-            let is_sent = self.push_on(&link, kind::ASK, METADATA_GROUP, bytes, tail);
+        if !request_kind.is_urgent() {
+            let is_sent = self.push_on(&link, kind::REQUEST, METADATA_GROUP, bytes, tail);
             // A direct reply may still arrive, but its publisher must not wait for it.
-            if !(heard && is_sent)
-                && let Some(told) = self.remote().take(node, id)
+            if !(is_reachable && is_sent)
+                && let Some(on_done) = self.requests().take(node, id)
             {
-                told(None);
+                on_done(None);
             }
             return;
         }
-        let asked = link.push(Lane::Urgent, kind::ASK, METADATA_GROUP as u16, bytes);
+        let asked = link.push(Lane::Urgent, kind::REQUEST, METADATA_GROUP as u16, bytes);
         if asked.is_err()
-            && let Some(told) = self.remote().take(node, id)
+            && let Some(on_done) = self.requests().take(node, id)
         {
-            told(None);
+            on_done(None);
         }
     }
 
@@ -260,59 +263,63 @@ impl ClusterNode {
     }
 
     /// Whether a peer may be running even if it does not respond: it may be hung or partitioned.
-    pub fn may_run(&self, node: u64) -> bool {
+    pub fn may_be_running(&self, node: u64) -> bool {
         let state = self.peers().map(|peers| peers.state(node).0);
         matches!(state, Some(PeerState::Up | PeerState::Silent))
     }
 
     /// Whether a peer's process has exited, which also closed its client connections.
-    pub fn has_ended(&self, node: u64) -> bool {
+    pub fn has_exited(&self, node: u64) -> bool {
         let state = self.peers().map(|peers| peers.state(node).0);
         state == Some(PeerState::Gone)
     }
 
     /// Sends a request to all reachable peers and waits for the responses. Blocks: do not call on a
     /// thread that serves connections.
-    pub fn ask_others(&self, matter: RequestKind, body: &[u8]) -> Vec<(u64, Bytes)> {
-        let patience = match matter {
-            RequestKind::Views | RequestKind::Report | RequestKind::Spread => LIST_PATIENCE,
-            _ => PATIENCE,
+    pub fn request_all(&self, request_kind: RequestKind, body: &[u8]) -> Vec<(u64, Bytes)> {
+        let timeout = match request_kind {
+            RequestKind::Views | RequestKind::Report | RequestKind::Spread => LIST_TIMEOUT,
+            _ => REQUEST_TIMEOUT,
         };
-        self.begin_to_ask(matter, body).wait(patience)
+        self.start_request_all(request_kind, body).wait(timeout)
     }
 
     /// Sends a request to all reachable peers without waiting.
-    pub(crate) fn begin_to_ask(&self, matter: RequestKind, body: &[u8]) -> Asked {
-        let (tell, told) = std::sync::mpsc::channel();
+    pub(crate) fn start_request_all(
+        &self,
+        request_kind: RequestKind,
+        body: &[u8],
+    ) -> PendingResponses {
+        let (sender, responses) = std::sync::mpsc::channel();
         let mut asked = 0;
         for node in self.peers().map(|p| p.nodes()).unwrap_or_default() {
-            let tell = tell.clone();
+            let sender = sender.clone();
             asked += 1;
-            let told = move |answer| {
+            let on_done = move |answer| {
                 // The caller may have timed out.
-                let _ = tell.send((node, answer));
+                let _ = sender.send((node, answer));
             };
-            self.ask(node, matter, body, Box::new(told));
+            self.request(node, request_kind, body, Box::new(on_done));
         }
-        Asked { asked, told }
+        PendingResponses { asked, responses }
     }
 
     /// Sends a request to a peer and waits for the response. Returns `None` on failure or timeout.
     /// Blocks: do not call on a thread that serves connections.
-    pub fn ask_and_wait(
+    pub fn request_blocking(
         &self,
         node: u64,
-        matter: RequestKind,
+        request_kind: RequestKind,
         body: &[u8],
-        patience: Duration,
+        timeout: Duration,
     ) -> Option<Bytes> {
-        let (tell, told) = std::sync::mpsc::channel();
-        let told_once = move |answer| {
+        let (sender, responses) = std::sync::mpsc::channel();
+        let on_response = move |answer| {
             // The caller may have timed out.
-            let _ = tell.send(answer);
+            let _ = sender.send(answer);
         };
-        self.ask(node, matter, body, Box::new(told_once));
-        told.recv_timeout(patience).ok().flatten()
+        self.request(node, request_kind, body, Box::new(on_response));
+        responses.recv_timeout(timeout).ok().flatten()
     }
 
     /// Sums what the peers have open for a user and in a virtual host. The callback runs within two
@@ -321,23 +328,23 @@ impl ClusterNode {
         &self,
         user: &str,
         vhost: &str,
-        told: impl FnOnce(InUse) + Send + 'static,
+        on_done: impl FnOnce(InUse) + Send + 'static,
     ) {
         let (Some(runtime), Ok(names)) = (self.runtime(), serde_json::to_vec(&(user, vhost)))
         else {
-            return told(InUse::default());
+            return on_done(InUse::default());
         };
-        let (tell, mut answers) = tokio::sync::mpsc::unbounded_channel();
+        let (sender, mut answers) = tokio::sync::mpsc::unbounded_channel();
         let others = self.up_nodes().into_iter().filter(|n| *n != self.id());
         for node in others {
-            let tell = tell.clone();
-            let heard = move |answer: Option<Bytes>| {
+            let sender = sender.clone();
+            let on_response = move |answer: Option<Bytes>| {
                 // The receiver may have timed out.
-                let _ = tell.send(answer);
+                let _ = sender.send(answer);
             };
-            self.ask(node, RequestKind::InUse, &names, Box::new(heard));
+            self.request(node, RequestKind::InUse, &names, Box::new(on_response));
         }
-        drop(tell);
+        drop(sender);
         runtime.spawn(async move {
             let mut sum = InUse::default();
             let add_up = async {
@@ -347,47 +354,47 @@ impl ClusterNode {
                 }
             };
             // On timeout, use the responses received so far.
-            let _ = tokio::time::timeout(LOGIN_PATIENCE, add_up).await;
-            told(sum);
+            let _ = tokio::time::timeout(LOGIN_TIMEOUT, add_up).await;
+            on_done(sum);
         });
     }
 
     /// Checks whether a connection is open on any node. The callback gets `true` at once. If the
     /// connection is closed or its node does not respond, it gets `false` after a short delay, in
     /// which the connection's exclusive queues should be deleted.
-    pub fn find_owner(&self, owner: OwnerId, told: impl FnOnce(bool) + Send + 'static) {
+    pub fn find_owner(&self, owner: OwnerId, on_done: impl FnOnce(bool) + Send + 'static) {
         let Some(runtime) = self.runtime().cloned() else {
-            return told(true);
+            return on_done(true);
         };
         let found = move |open: bool| {
             if open {
-                return told(true);
+                return on_done(true);
             }
             runtime.spawn(async move {
-                tokio::time::sleep(LEFT).await;
-                told(false);
+                tokio::time::sleep(OWNER_RECHECK_DELAY).await;
+                on_done(false);
             });
         };
         if owner.node() == self.id() {
             let node = self.node();
             return found(node.is_some_and(|node| node.connections().is_open(owner)));
         }
-        let heard = move |answer: Option<Bytes>| found(answer.is_some_and(|a| a[..] == [1]));
+        let on_response = move |answer: Option<Bytes>| found(answer.is_some_and(|a| a[..] == [1]));
         let id = owner.0.to_le_bytes();
-        self.ask(owner.node(), RequestKind::Owner, &id, Box::new(heard));
+        self.request(owner.node(), RequestKind::Owner, &id, Box::new(on_response));
     }
 
     /// Broadcasts this node's alarms.
-    pub fn tell_alarms(&self, memory: bool, disk: bool) {
+    pub fn broadcast_alarms(&self, memory: bool, disk: bool) {
         let alarms = [u8::from(memory), u8::from(disk)];
         self.broadcast(kind::ALARMS, METADATA_GROUP, &alarms);
     }
 
     /// Fails all requests in flight to a peer. Called when a connection to or from it is lost or
     /// replaced.
-    pub(crate) fn answers_lost(&self, node: u64) {
-        for told in self.remote().take_of(node) {
-            told(None);
+    pub(crate) fn fail_requests_to(&self, node: u64) {
+        for on_done in self.requests().take_all(node) {
+            on_done(None);
         }
     }
 }
@@ -400,9 +407,9 @@ mod tests {
 
     #[test]
     fn response_is_accepted_once_and_only_from_requested_peer() {
-        let remote = Remote::default();
+        let remote = PendingRequests::default();
         let heard: Arc<Mutex<Vec<Option<Bytes>>>> = Arc::default();
-        let hear = |heard: &Arc<Mutex<Vec<_>>>| -> Told {
+        let hear = |heard: &Arc<Mutex<Vec<_>>>| -> OnResponse {
             let heard = Arc::clone(heard);
             Box::new(move |answer| heard.lock().push(answer))
         };
@@ -413,9 +420,9 @@ mod tests {
         assert!(remote.take(2, first).is_none());
         assert_eq!(*heard.lock(), [Some(Bytes::from_static(b"x"))]);
         // Losing a peer fails its remaining requests.
-        assert!(remote.take_of(2).is_empty());
-        for told in remote.take_of(3) {
-            told(None);
+        assert!(remote.take_all(2).is_empty());
+        for on_done in remote.take_all(3) {
+            on_done(None);
         }
         assert!(remote.take(3, second).is_none());
         assert_eq!(heard.lock().len(), 2);

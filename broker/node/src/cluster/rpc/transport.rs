@@ -14,46 +14,46 @@ use leveret_replication::session::{Leader, Transport};
 
 use super::frames::kind;
 use crate::cluster::ClusterNode;
-use crate::membership::generations::lasting;
+use crate::membership::generations::global_term;
 
 /// Encodes a leader's term and era as a frame prefix.
-pub(crate) fn reign(leader: Leader) -> Vec<u8> {
+pub(crate) fn encode_epoch(leader: Leader) -> Vec<u8> {
     let mut out = leader.term.to_le_bytes().to_vec();
     out.extend_from_slice(&leader.era.to_le_bytes());
     out
 }
 
 /// Implements the replication crate's transport and host traits on top of the cluster runtime.
-pub(crate) struct Wires(pub(crate) OnceLock<Weak<ClusterNode>>);
+pub(crate) struct ClusterTransport(pub(crate) OnceLock<Weak<ClusterNode>>);
 
-impl Wires {
+impl ClusterTransport {
     fn mirror(&self) -> Option<Arc<ClusterNode>> {
         self.0.get()?.upgrade()
     }
 }
 
-impl Transport for Wires {
+impl Transport for ClusterTransport {
     fn send(&self, to: Leader, group: GroupId, from: SessionId, up: ToLeader) {
-        let Some(mirror) = self.mirror() else { return };
-        if to.node == mirror.id {
-            if let Some(mirrored) = mirror.mirrored(group) {
-                mirrored.group.receive(from, to, up, mirror.now_ms());
+        let Some(cluster) = self.mirror() else { return };
+        if to.node == cluster.id {
+            if let Some(mirrored) = cluster.mirrored(group) {
+                mirrored.group.receive(from, to, up, cluster.now_ms());
             }
             return;
         }
-        let mut head = reign(to);
+        let mut head = encode_epoch(to);
         let tail = up.encode(&mut head);
-        mirror.push(to.node, kind::UP, group, head, tail);
+        cluster.push(to.node, kind::TO_LEADER, group, head, tail);
     }
 
     fn send_later(&self, to: Leader, group: GroupId, from: SessionId, up: ToLeader) {
-        let Some(mirror) = self.mirror() else { return };
-        if to.node == mirror.id {
+        let Some(cluster) = self.mirror() else { return };
+        if to.node == cluster.id {
             return self.send(to, group, from, up);
         }
-        let mut head = reign(to);
+        let mut head = encode_epoch(to);
         let tail = up.encode(&mut head);
-        mirror.push_later(to.node, kind::UP, group, head, tail);
+        cluster.push_later(to.node, kind::TO_LEADER, group, head, tail);
     }
 
     fn wake(&self, waiters: Vec<leveret_queue::Waiter>) {
@@ -64,10 +64,10 @@ impl Transport for Wires {
     }
 
     fn relieve(&self, group: GroupId) -> bool {
-        let Some(mirror) = self.mirror() else {
+        let Some(cluster) = self.mirror() else {
             return false;
         };
-        let (Some(runtime), Some(session)) = (mirror.runtime(), mirror.session(group)) else {
+        let (Some(runtime), Some(session)) = (cluster.runtime(), cluster.session(group)) else {
             return false;
         };
         let session = Arc::clone(session);
@@ -76,28 +76,28 @@ impl Transport for Wires {
     }
 }
 
-impl Carrier for Wires {
+impl Carrier for ClusterTransport {
     fn carry(&self, to: Leader, payload: Bytes) {
-        let Some(mirror) = self.mirror() else { return };
-        if to.node == mirror.id {
-            return mirror.propose_metadata(to.term, payload);
+        let Some(cluster) = self.mirror() else { return };
+        if to.node == cluster.id {
+            return cluster.propose_metadata(to.term, payload);
         }
         let head = to.term.to_le_bytes().to_vec();
-        mirror.push(to.node, kind::PROPOSE, METADATA_GROUP, head, Some(payload));
+        cluster.push(to.node, kind::PROPOSE, METADATA_GROUP, head, Some(payload));
     }
 }
 
-impl GroupHost for Wires {
+impl GroupHost for ClusterTransport {
     fn propose(&self, group: GroupId, term: u64, payload: Bytes) {
-        let Some(mirror) = self.mirror() else { return };
-        let Some(mirrored) = mirror.mirrored(group) else {
+        let Some(cluster) = self.mirror() else { return };
+        let Some(mirrored) = cluster.mirrored(group) else {
             return;
         };
         let (Some(raft), Some(payload)) = (mirrored.raft.get(), Payload::new(payload)) else {
             return mirrored.group.proposal_ended();
         };
         let state = Arc::clone(&mirrored.group);
-        if lasting(&raft, raft_term(term)) != term {
+        if global_term(&raft, raft_term(term)) != term {
             // The proposal belongs to an earlier generation.
             return mirrored.group.proposal_ended();
         }
@@ -119,23 +119,23 @@ impl GroupHost for Wires {
     }
 
     fn tell(&self, to: SessionId, group: GroupId, from: Leader, down: FromLeader) {
-        let Some(mirror) = self.mirror() else { return };
-        if to.node == mirror.id {
-            if to == mirror.session
-                && let Some(mirrored) = mirror.mirrored(group)
+        let Some(cluster) = self.mirror() else { return };
+        if to.node == cluster.id {
+            if to == cluster.session
+                && let Some(mirrored) = cluster.mirrored(group)
             {
                 mirrored.session.receive(from, down);
             }
             return;
         }
-        let mut head = reign(from);
+        let mut head = encode_epoch(from);
         head.extend_from_slice(&to.incarnation.to_le_bytes());
         down.encode(&mut head);
-        mirror.push(to.node, kind::DOWN, group, head, None);
+        cluster.push(to.node, kind::FROM_LEADER, group, head, None);
     }
 
     fn applied(&self, group: GroupId, index: u64, payload: &Bytes, now_ms: u64) {
-        if let Some(node) = self.mirror().and_then(|mirror| mirror.node())
+        if let Some(node) = self.mirror().and_then(|cluster| cluster.node())
             && node.tracing().watches()
         {
             node.tracing().applied(group, index, payload, now_ms);
@@ -149,18 +149,20 @@ impl GroupHost for Wires {
     }
 
     fn unused(&self, group: GroupId, queue: QueueId) {
-        if let Some(mirror) = self.mirror()
-            && let Some(node) = mirror.node()
+        if let Some(cluster) = self.mirror()
+            && let Some(node) = cluster.node()
         {
-            node.delete_unused_mirrored(&mirror, group, queue);
+            node.delete_unused_mirrored(&cluster, group, queue);
         }
     }
 
     fn is_sure(&self, group: GroupId) -> bool {
-        let Some(mirror) = self.mirror() else {
+        let Some(cluster) = self.mirror() else {
             return false;
         };
-        mirror.mirrored(group).is_some_and(|m| mirror.is_sure(m))
+        cluster
+            .mirrored(group)
+            .is_some_and(|m| cluster.has_leader_lease(m))
     }
 
     fn ahead_ms(&self, of: SessionId) -> Option<i64> {
@@ -174,10 +176,10 @@ impl GroupHost for Wires {
     }
 
     fn relieve(&self, group: GroupId) -> bool {
-        let Some(mirror) = self.mirror() else {
+        let Some(cluster) = self.mirror() else {
             return false;
         };
-        let (Some(runtime), Some(mirrored)) = (mirror.runtime(), mirror.mirrored(group)) else {
+        let (Some(runtime), Some(mirrored)) = (cluster.runtime(), cluster.mirrored(group)) else {
             return false;
         };
         let state = Arc::clone(&mirrored.group);

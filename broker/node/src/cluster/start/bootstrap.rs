@@ -15,7 +15,7 @@ use leveret_config::Config;
 use crate::Node;
 use crate::cluster::ClusterNode;
 use crate::cluster::config::silence;
-use crate::cluster::listener::{listen_for_nodes, tls_between_nodes};
+use crate::cluster::listener::{inter_node_tls, listen_for_nodes};
 use crate::cluster::start::Services;
 use crate::cluster::start::files::ClusterFiles;
 use crate::membership::ClusterHost;
@@ -96,7 +96,7 @@ impl Bootstrap {
         let mut peers = PeersConfig::new(self.me(identity), cookie);
         let listen = config.cluster.listen.as_ref();
         peers.port = Some(listen.map_or(port, |address| address.port));
-        peers.tls = tls_between_nodes(config)?;
+        peers.tls = inter_node_tls(config)?;
         peers.timing = leveret_cluster::peers::Timing::of(silence(config));
         let peers = Peers::new(peers, handlers);
         listen_for_nodes(config, &peers, port).await?;
@@ -138,14 +138,14 @@ impl Bootstrap {
                 identity.queue_groups
             );
         }
-        let kinds = identity.queue_groups.into();
-        let mirror = ClusterNode::new(identity.node, self.boot, kinds, node.bodies());
-        node.set_mirror(Arc::clone(&mirror));
+        let groups_per_class = identity.queue_groups.into();
+        let cluster = ClusterNode::new(identity.node, self.boot, groups_per_class, node.bodies());
+        node.set_mirror(Arc::clone(&cluster));
         node.set_waiting(Some("it waits for a majority of the cluster".to_owned()));
         // Cannot fail: this is the only place that sets them.
-        let _ = self.services.session.0.set(Arc::clone(&mirror));
-        let _ = self.host.mirror.set(Arc::clone(&mirror));
-        mirror
+        let _ = self.services.session.0.set(Arc::clone(&cluster));
+        let _ = self.host.mirror.set(Arc::clone(&cluster));
+        cluster
     }
 
     /// Records in the identity file that this node has completed its first start as a member.

@@ -15,103 +15,106 @@ use crate::Node;
 use crate::cluster::ClusterNode;
 
 /// Poll interval during startup.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long the first initial member has to create the default user and virtual host. It waits for
 /// leaders before it does so.
-const FIRST_CONTENT: Duration = Duration::from_secs(10);
+const DEFAULTS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Proposes `NodeUp` and waits until it is applied here, which means that the local metadata has
 /// caught up. `known` lists the members that this node knows.
 ///
 /// # Errors
 /// Returns an error if the cluster refuses the node or has removed it.
-pub async fn join_in(
+pub async fn announce_and_catch_up(
     node: &Arc<Node>,
     identity: &Identity,
     own: &NodeAddress,
     known: &[Peer],
 ) -> Result<(), String> {
-    let Some(mirror) = node.mirror().cloned() else {
+    let Some(cluster) = node.mirror().cloned() else {
         return Ok(());
     };
     // Any initial member may be the first to come up, so each one sends the full list.
     let founders = known.iter().filter(|_| identity.phase == Phase::Planned);
     let founders = founders.map(|peer| (peer.node, peer.address.name.as_str().into()));
     let up = Command::NodeUp(NodeUp {
-        node: mirror.id(),
+        node: cluster.id(),
         name: node.name().into(),
-        incarnation: mirror.session_id().incarnation,
+        incarnation: cluster.session_id().incarnation,
         disk: identity.incarnation,
         address: own.to_string().as_str().into(),
-        epoch: mirror.generations.epoch(),
+        epoch: cluster.generations.epoch(),
         founders: founders.collect(),
     });
     let refused = Arc::new(parking_lot::Mutex::new(None));
     // Once this command is applied here, so is everything that was committed before it.
-    let say = || {
-        let (proposals, told) = (mirror.proposals(), Arc::clone(&refused));
-        proposals.propose(&up, Box::new(move |result| *told.lock() = result.err()));
+    let propose = || {
+        let (proposals, refusal_slot) = (cluster.proposals(), Arc::clone(&refused));
+        proposals.propose(
+            &up,
+            Box::new(move |result| *refusal_slot.lock() = result.err()),
+        );
     };
-    say();
-    let mut said_ms = 0;
+    propose();
+    let mut waited_ms = 0;
     loop {
-        let there = {
+        let is_applied = {
             let topology = node.topology();
-            let known = topology.node(mirror.id());
-            known.is_some_and(|n| n.up && n.incarnation == mirror.session_id().incarnation)
+            let known = topology.node(cluster.id());
+            known.is_some_and(|n| n.up && n.incarnation == cluster.session_id().incarnation)
         };
-        if there {
+        if is_applied {
             break;
         }
         let refusal = refused.lock().take();
         match refusal {
             // A snapshot replaced the metadata, and the command's outcome is unknown. Propose it
             // again.
-            Some(refusal) if refusal.reply_code == ReplyCode::InternalError => say(),
+            Some(refusal) if refusal.reply_code == ReplyCode::InternalError => propose(),
             Some(refusal) => {
                 let reason = refusal.text;
                 return Err(format!("the cluster refuses this node: {reason}"));
             }
             None => {}
         }
-        if mirror.was_forgotten() {
+        if cluster.was_forgotten() {
             return Err(crate::membership::FORGOTTEN.to_owned());
         }
-        said_ms += LOOK.as_millis() as u64;
-        if said_ms.is_multiple_of(5000) {
+        waited_ms += POLL_INTERVAL.as_millis() as u64;
+        if waited_ms.is_multiple_of(5000) {
             tracing::info!("waiting for a majority of the cluster");
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
 /// Waits up to 5 s for all groups to have a leader, so that the first clients need not wait for an
 /// election.
-pub(super) async fn see_leaders(mirror: &ClusterNode) {
-    let patience = tokio::time::Instant::now() + Duration::from_secs(5);
-    while tokio::time::Instant::now() < patience {
+pub(super) async fn wait_for_leaders(cluster: &ClusterNode) {
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(5);
+    while tokio::time::Instant::now() < deadline {
         let led = |m: &crate::cluster::Mirrored| {
             let role = m.raft.get().map(|r| r.role());
             matches!(role, Some(Role::Leading { .. } | Role::Following { .. }))
                 && m.session.leader().is_some()
         };
-        if mirror.groups().iter().all(led) {
+        if cluster.groups().iter().all(led) {
             break;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Waits for the first initial member to create the default user and virtual host. Returns `true`
 /// on timeout: that member has failed, and this node must create them.
-async fn misses_first_content(node: &Node, patience: Duration) -> bool {
-    let until = tokio::time::Instant::now() + patience;
+async fn defaults_time_out(node: &Node, timeout: Duration) -> bool {
+    let until = tokio::time::Instant::now() + timeout;
     while node.lacks_first_content() {
         if tokio::time::Instant::now() >= until {
             return true;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     false
 }
@@ -124,7 +127,7 @@ pub(super) async fn ensure_defaults(
     is_first: bool,
 ) -> Result<(), String> {
     let first = is_first
-        || (identity.phase == Phase::Planned && misses_first_content(node, FIRST_CONTENT).await);
+        || (identity.phase == Phase::Planned && defaults_time_out(node, DEFAULTS_TIMEOUT).await);
     let settling = Arc::clone(node);
     tokio::task::spawn_blocking(move || settling.settle_in_cluster(first))
         .await
@@ -150,8 +153,8 @@ mod tests {
             config
         };
         let (full, _) = Node::start(config("full"), 1 << 30).expect("a node alone");
-        assert!(!misses_first_content(&full, Duration::ZERO).await);
+        assert!(!defaults_time_out(&full, Duration::ZERO).await);
         let (empty, ..) = Node::start_member(config("empty"), 1 << 30).expect("one of a cluster");
-        assert!(misses_first_content(&empty, Duration::ZERO).await);
+        assert!(defaults_time_out(&empty, Duration::ZERO).await);
     }
 }

@@ -14,7 +14,7 @@ use leveret_cluster::{GROUPS_END, METADATA_GROUP, MIRRORED_TRANSIENT, Recovered,
 use leveret_storage::disk::{Disk, RealDisk};
 
 use crate::Node;
-use crate::cluster::start::ran_alone;
+use crate::cluster::start::standalone_data_error;
 use crate::membership::force_standalone;
 
 /// Overrides the system's boot id, for tests. A node that starts with a different boot id assumes
@@ -60,7 +60,7 @@ impl ClusterFiles {
         let mut identity = Identity::open(disk, dir, name, journal).map_err(|e| e.to_string())?;
         let is_forced = force_standalone::begin(disk, dir, &mut identity, node.store(), recovered)?;
         if identity.phase == Phase::Candidate && !fresh {
-            return Err(ran_alone(&node.config().node.data_dir));
+            return Err(standalone_data_error(&node.config().node.data_dir));
         }
         if identity.phase == Phase::Candidate && recovered.has_raft(METADATA_GROUP) {
             // The node would be admitted but could not take part, which would block later
@@ -117,9 +117,9 @@ impl ClusterFiles {
 
 /// The machine's boot id, which changes with every reboot. Empty if the system provides none.
 fn boot_id() -> Vec<u8> {
-    if let Some(told) = std::env::var_os(BOOT_ID_VARIABLE) {
-        return told.into_encoded_bytes();
+    if let Some(id) = std::env::var_os(BOOT_ID_VARIABLE) {
+        return id.into_encoded_bytes();
     }
-    let told = std::fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    told.trim_ascii().to_vec()
+    let id = std::fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    id.trim_ascii().to_vec()
 }

@@ -9,7 +9,7 @@ use leveret_cluster::raft::types::generation_of;
 use leveret_cluster::{METADATA_GROUP, Recovered};
 
 use crate::Node;
-use crate::cluster::config::config_of;
+use crate::cluster::config::group_config;
 use crate::cluster::{ClusterNode, SessionService};
 use crate::membership::generations;
 use crate::metadata::replicated::MetadataMachine;
@@ -36,23 +36,23 @@ pub struct Services {
 ///
 /// # Errors
 /// Returns an error if a group cannot be started.
-pub async fn start(
+pub async fn start_groups(
     node: &Arc<Node>,
     peers: Peers,
     services: &Services,
     mut recovered: Recovered,
     members: &Members,
 ) -> Result<(), String> {
-    let mirror = Arc::clone(node.mirror().ok_or("this node is alone")?);
-    mirror.begin(node, peers.clone());
-    let me = mirror.own_member(METADATA_GROUP, 0);
+    let cluster = Arc::clone(node.mirror().ok_or("this node is alone")?);
+    cluster.begin(node, peers.clone());
+    let me = cluster.own_member(METADATA_GROUP, 0);
     let rate = NetworkConfig {
         snapshot_bytes_per_second: node.config().cluster.catch_up_bytes_per_second,
         ..NetworkConfig::default()
     };
     let network = Network::new(peers, rate);
     let metadata = start_group(
-        config_of(node, METADATA_GROUP, me),
+        group_config(node, METADATA_GROUP, me),
         Arc::clone(node.store()),
         recovered.take_raft(METADATA_GROUP),
         Box::new(MetadataMachine::new(node)),
@@ -61,19 +61,19 @@ pub async fn start(
     .await
     .map_err(|e| e.to_string())?;
     services.raft.add(metadata.clone());
-    mirror.set_metadata(Arc::clone(&metadata));
+    cluster.set_metadata(Arc::clone(&metadata));
     let first = ClusterNode::members(&members.nodes);
-    mirror
+    cluster
         .generations
         .connect(network.clone(), Arc::clone(&services.raft));
-    for mirrored in mirror.groups() {
+    for mirrored in cluster.groups() {
         let id = mirrored.group.id();
         let found = recovered.take_raft(id);
         // The local metadata may be older than the group's log.
         let begun = found.index.member().map_or(0, generation_of);
         let known = generations::generation(&node.topology(), id);
-        let me = mirror.own_member(id, begun.max(known));
-        mirror
+        let me = cluster.own_member(id, begun.max(known));
+        cluster
             .run_group(node, mirrored, me, found, &network, &services.raft)
             .await?;
     }
@@ -81,7 +81,7 @@ pub async fn start(
         // A group that already has a log refuses, which only means that this is not its first
         // start.
         let _ = metadata.initialize(first.clone()).await;
-        for mirrored in mirror.groups() {
+        for mirrored in cluster.groups() {
             if let Some(raft) = mirrored.raft.get() {
                 let _ = raft.initialize(first.clone()).await;
             }

@@ -17,16 +17,16 @@ use leveret_storage::JournalError;
 use leveret_storage::disk::RealDisk;
 
 use crate::cluster::config::{PORT_DEFAULT, founders};
-use crate::membership::{Places, force_standalone};
+use crate::membership::{AddressSources, force_standalone};
 use crate::{Node, Presence, StartError, StartReport};
 use bootstrap::Bootstrap;
-use catch_up::{ensure_defaults, see_leaders};
+use catch_up::{ensure_defaults, wait_for_leaders};
 use files::ClusterFiles;
 
-pub use catch_up::join_in;
-pub use groups::{Members, Services, start};
+pub use catch_up::announce_and_catch_up;
+pub use groups::{Members, Services, start_groups};
 
-fn ran_alone(data_dir: &Path) -> String {
+fn standalone_data_error(data_dir: &Path) -> String {
     format!(
         "{} has the data of a node that ran alone: they do not become a cluster's; start with an empty folder",
         data_dir.display()
@@ -35,8 +35,8 @@ fn ran_alone(data_dir: &Path) -> String {
 
 /// Explains why a member's store did not open. A standalone node's data cannot be replayed in
 /// cluster mode, and must not be reported as damaged.
-fn not_opened(data_dir: &Path, error: &StartError) -> String {
-    let is_strange = matches!(
+fn explain_open_error(data_dir: &Path, error: &StartError) -> String {
+    let is_undecodable = matches!(
         error,
         StartError::Open(
             OpenError::Restore { .. } | OpenError::Journal(JournalError::Replay { .. })
@@ -44,7 +44,7 @@ fn not_opened(data_dir: &Path, error: &StartError) -> String {
     );
     // A cluster member writes its identity before anything else.
     match Identity::read(&RealDisk, &data_dir.join("cluster")) {
-        Ok(None) if is_strange => ran_alone(data_dir),
+        Ok(None) if is_undecodable => standalone_data_error(data_dir),
         _ => error.to_string(),
     }
 }
@@ -55,20 +55,20 @@ pub struct Member {
     fresh: bool,
     recovered: Recovered,
     configured: Vec<NodeAddress>,
-    told: Vec<NodeAddress>,
+    join_targets: Vec<NodeAddress>,
     cookie: Cookie,
 }
 
 impl Member {
-    /// Opens the store of a node that is configured as a cluster member. `told` lists the nodes to
-    /// contact if the configuration names none.
+    /// Opens the store of a node that is configured as a cluster member. `join_targets` lists the
+    /// nodes to contact if the configuration names none.
     ///
     /// # Errors
     /// The cluster settings are invalid, or the store cannot be opened.
     pub fn open(
         config: Config,
         memory_bytes: u64,
-        told: Vec<NodeAddress>,
+        join_targets: Vec<NodeAddress>,
         presence: Presence,
         validator: crate::admin::ParameterValidator,
     ) -> Result<(Member, StartReport), String> {
@@ -78,8 +78,8 @@ impl Member {
             None => return Err("cluster.cookie_file: a cluster needs a secret".to_owned()),
         };
         let data_dir = config.node.data_dir.clone();
-        let (mut node, report, recovered) =
-            Node::start_member(config, memory_bytes).map_err(|e| not_opened(&data_dir, &e))?;
+        let (mut node, report, recovered) = Node::start_member(config, memory_bytes)
+            .map_err(|e| explain_open_error(&data_dir, &e))?;
         node.set_parameter_validator(validator);
         let node = Arc::new(node);
         node.away().set(presence);
@@ -89,7 +89,7 @@ impl Member {
             fresh: report.fresh,
             recovered,
             configured,
-            told,
+            join_targets,
             cookie,
         };
         Ok((member, report))
@@ -110,11 +110,11 @@ impl Member {
             fresh,
             mut recovered,
             configured,
-            told,
+            join_targets,
             cookie,
         } = self;
         let seeds = match configured.is_empty() {
-            true => told,
+            true => join_targets,
             false => configured.clone(),
         };
         let name = NodeName::parse(node.name()).map_err(|e| e.to_string())?;
@@ -138,16 +138,16 @@ impl Member {
         // earlier steps that can fail.
         let power = files.open_power(&recovered)?;
 
-        let mirror = bootstrap.create_runtime(&node, &identity);
-        let places = Places {
+        let cluster = bootstrap.create_runtime(&node, &identity);
+        let sources = AddressSources {
             disk: Arc::clone(&files.disk),
             dir: files.dir.clone(),
             configured,
             known: known.clone(),
         };
-        mirror.membership.begin(places, identity.clone());
-        mirror.generations.begin(power);
-        start(
+        cluster.membership.begin(sources, identity.clone());
+        cluster.generations.begin(power);
+        start_groups(
             &node,
             peers.clone(),
             &bootstrap.services,
@@ -155,19 +155,19 @@ impl Member {
             &members,
         )
         .await?;
-        mirror.membership.connect(&peers, &known);
-        mirror.follow();
+        cluster.membership.connect(&peers, &known);
+        cluster.spawn_tasks();
         tracing::info!(
             node = identity.node,
             "member of the cluster; waiting for the others"
         );
 
-        join_in(&node, &identity, &own, &known).await?;
+        announce_and_catch_up(&node, &identity, &own, &known).await?;
         if is_forced {
-            force_standalone::forget_others(&mirror, &*files.disk, &files.dir).await?;
+            force_standalone::forget_others(&cluster, &*files.disk, &files.dir).await?;
         }
-        mirror.set_ready();
-        see_leaders(&mirror).await;
+        cluster.set_ready();
+        wait_for_leaders(&cluster).await;
         ensure_defaults(&node, &identity, members.new).await?;
         bootstrap.mark_member().await
     }
@@ -202,7 +202,10 @@ mod tests {
             }
             drop(alone);
             let error = begin().expect_err("no data of a cluster's");
-            assert_eq!(not_opened(dir.path(), &error), ran_alone(dir.path()));
+            assert_eq!(
+                explain_open_error(dir.path(), &error),
+                standalone_data_error(dir.path())
+            );
         }
     }
 }

@@ -14,9 +14,9 @@ fn voters() -> BTreeSet<u64> {
 }
 
 /// A response with the index that the local metadata has.
-fn said(node: u64, asked_ms: u64) -> HowFar {
+fn progress(node: u64, asked_ms: u64) -> Progress {
     let index = 7;
-    HowFar {
+    Progress {
         node,
         asked_ms,
         index,
@@ -25,80 +25,80 @@ fn said(node: u64, asked_ms: u64) -> HowFar {
 
 #[test]
 fn majority_renews_lease_but_only_leader_restores_it() {
-    let (fence, applied) = (Fence::default(), AtomicU64::new(7));
+    let (lease, applied) = (MetadataLease::default(), AtomicU64::new(7));
     let voters = voters();
     let me = (1, &voters);
-    fence.answered(me, said(2, 10_000), 7, 10_001);
-    assert!(!fence.is_open(10_001));
-    fence.led(10_000, 7, &applied);
-    assert!(fence.is_open(10_001) && fence.is_open(9_999 + FENCE_MS));
-    assert!(!fence.is_open(10_000 + FENCE_MS));
-    fence.answered(me, said(2, 10_500), 7, 10_501);
-    assert!(fence.is_open(10_499 + FENCE_MS));
+    lease.record_progress(me, progress(2, 10_000), 7, 10_001);
+    assert!(!lease.is_valid(10_001));
+    lease.record_leader_index(10_000, 7, &applied);
+    assert!(lease.is_valid(10_001) && lease.is_valid(9_999 + FENCE_MS));
+    assert!(!lease.is_valid(10_000 + FENCE_MS));
+    lease.record_progress(me, progress(2, 10_500), 7, 10_501);
+    assert!(lease.is_valid(10_499 + FENCE_MS));
     // The process was paused. No number of follower responses restores the expired lease.
     let later = 20_000;
-    fence.answered(me, said(2, 10_600), 7, later);
-    assert!(!fence.is_waited_for(&[2, 3], later));
-    fence.answered(me, said(2, later), 7, later);
-    assert!(fence.is_waited_for(&[2], later) && !fence.is_waited_for(&[2, 3], later));
-    fence.answered(me, said(3, later), 7, later);
-    assert!(fence.is_waited_for(&[2, 3], later) && !fence.is_open(later));
+    lease.record_progress(me, progress(2, 10_600), 7, later);
+    assert!(!lease.is_waited_for(&[2, 3], later));
+    lease.record_progress(me, progress(2, later), 7, later);
+    assert!(lease.is_waited_for(&[2], later) && !lease.is_waited_for(&[2, 3], later));
+    lease.record_progress(me, progress(3, later), 7, later);
+    assert!(lease.is_waited_for(&[2, 3], later) && !lease.is_valid(later));
 }
 
 #[test]
 fn one_peer_of_five_nodes_does_not_renew_lease() {
-    let fence = Fence::default();
+    let lease = MetadataLease::default();
     let voters: BTreeSet<u64> = (1..=5).collect();
     let me = (1, &voters);
-    fence.led(10_000, 0, &AtomicU64::new(0));
-    fence.answered(me, said(2, 10_500), 7, 10_501);
-    assert!(!fence.is_open(10_000 + FENCE_MS));
-    fence.answered(me, said(5, 10_400), 7, 10_501);
-    assert!(fence.is_open(10_399 + FENCE_MS) && !fence.is_open(10_400 + FENCE_MS));
+    lease.record_leader_index(10_000, 0, &AtomicU64::new(0));
+    lease.record_progress(me, progress(2, 10_500), 7, 10_501);
+    assert!(!lease.is_valid(10_000 + FENCE_MS));
+    lease.record_progress(me, progress(5, 10_400), 7, 10_501);
+    assert!(lease.is_valid(10_399 + FENCE_MS) && !lease.is_valid(10_400 + FENCE_MS));
 }
 
 /// Only one peer is reachable. What it learned from the third node must be applied here too.
 #[test]
 fn lease_is_not_renewed_until_peer_index_is_applied() {
-    let fence = Fence::default();
+    let lease = MetadataLease::default();
     let voters = voters();
     let me = (1, &voters);
-    fence.led(10_000, 0, &AtomicU64::new(0));
-    fence.answered(me, said(2, 10_500), 6, 10_501);
-    assert!(!fence.is_open(10_000 + FENCE_MS));
-    let nothing_new = HowFar {
+    lease.record_leader_index(10_000, 0, &AtomicU64::new(0));
+    lease.record_progress(me, progress(2, 10_500), 6, 10_501);
+    assert!(!lease.is_valid(10_000 + FENCE_MS));
+    let nothing_new = Progress {
         index: 9,
-        ..said(2, 10_600)
+        ..progress(2, 10_600)
     };
-    fence.answered(me, nothing_new, 8, 10_601);
-    assert!(fence.is_open(10_499 + FENCE_MS) && !fence.is_open(10_500 + FENCE_MS));
+    lease.record_progress(me, nothing_new, 8, 10_601);
+    assert!(lease.is_valid(10_499 + FENCE_MS) && !lease.is_valid(10_500 + FENCE_MS));
 }
 
 #[test]
 fn lease_is_not_restored_until_leader_index_is_applied() {
-    let (fence, applied) = (Fence::default(), AtomicU64::new(7));
-    let ticket = PendingReply::new(Question::Metadata, Arc::default());
-    assert!(fence.wait(10_000, &ticket).is_none());
-    fence.led(10_000, 9, &applied);
-    fence.applied(8);
-    assert!(!fence.is_open(10_001) && !ticket.is_answered());
-    fence.applied(9);
-    assert!(fence.is_open(10_001) && ticket.is_answered());
-    assert!(fence.wait(10_001, &ticket).is_some());
+    let (lease, applied) = (MetadataLease::default(), AtomicU64::new(7));
+    let reply = PendingReply::new(Question::Metadata, Arc::default());
+    assert!(lease.wait(10_000, &reply).is_none());
+    lease.record_leader_index(10_000, 9, &applied);
+    lease.applied(8);
+    assert!(!lease.is_valid(10_001) && !reply.is_answered());
+    lease.applied(9);
+    assert!(lease.is_valid(10_001) && reply.is_answered());
+    assert!(lease.wait(10_001, &reply).is_some());
 }
 
 #[test]
 fn pending_replies_of_closed_connections_are_swept() {
-    let fence = Fence::default();
-    let ticket = || PendingReply::new(Question::Metadata, Arc::default());
-    let open: Vec<_> = (0..3000).map(|_| ticket()).collect();
+    let lease = MetadataLease::default();
+    let reply = || PendingReply::new(Question::Metadata, Arc::default());
+    let open: Vec<_> = (0..3000).map(|_| reply()).collect();
     for waits in &open {
-        assert!(fence.wait(10_000, waits).is_none());
-        assert!(fence.wait(10_000, &ticket()).is_none());
+        assert!(lease.wait(10_000, waits).is_none());
+        assert!(lease.wait(10_000, &reply()).is_none());
     }
-    let waiting = fence.inner.lock().waiting.len();
+    let waiting = lease.inner.lock().waiting.len();
     assert!((3000..6000).contains(&waiting), "{waiting}");
-    fence.led(10_000, 0, &AtomicU64::new(0));
+    lease.record_leader_index(10_000, 0, &AtomicU64::new(0));
     assert!(open.iter().all(|waits| waits.is_answered()));
 }
 
@@ -175,16 +175,16 @@ fn changes_wait_for_lease_granted_by_exited_node() {
         index: AtomicU64::new(7),
         proposals: Proposals::new(session, Arc::new(Nowhere)),
     };
-    let mut past = Past::default();
-    past.count_unheard(&seen);
+    let mut history = AppliedHistory::default();
+    history.advance(&seen);
     (seen.now_ms, seen.second) = (10_050, PeerState::Gone);
     seen.index.store(8, Ordering::Relaxed);
     assert!(!is_given_up(&seen, 3));
-    past.count_unheard(&seen);
+    history.advance(&seen);
     seen.now_ms += FENCE_MS;
-    past.count_unheard(&seen);
+    history.advance(&seen);
     assert!(!seen.proposals.is_everywhere(8));
     seen.now_ms += 1;
-    past.count_unheard(&seen);
+    history.advance(&seen);
     assert!(seen.proposals.is_everywhere(8));
 }

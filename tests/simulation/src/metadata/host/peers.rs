@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use leveret_cluster::peers::PeerState;
-use leveret_node::metadata::lease::{ClusterView, is_given_up, is_unheard};
+use leveret_node::metadata::lease::{ClusterView, is_given_up, is_reachable_only_by_peers};
 use leveret_node::metadata::replicated::MetadataHost;
 use leveret_topology::{Command, NodeDown, Topology};
 
@@ -160,7 +160,7 @@ impl Host {
             let Some(known) = known.filter(|known| known.up) else {
                 continue;
             };
-            let unheard = is_unheard(self, node);
+            let unheard = is_reachable_only_by_peers(self, node);
             let mut peers = self.peers.lock();
             let Some(peer) = peers.get_mut(&node) else {
                 continue;

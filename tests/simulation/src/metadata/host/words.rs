@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use leveret_node::metadata::lease::{ClusterView, Told};
+use leveret_node::metadata::lease::{ClusterView, PollResponse};
 use leveret_queue::SessionId;
 use leveret_replication::session::Leader;
 
@@ -93,7 +93,7 @@ impl Host {
             (kind::LEADS, [term, ..]) => self.led_by(Leader { node, term, era: 0 }),
             (kind::WHO_LEADS, _) => self.tell_leader(node),
             (kind::HOW_FAR, [question, ..]) => {
-                let Told { index, leads } = Told::to(node, self);
+                let PollResponse { index, leads } = PollResponse::to(node, self);
                 let words = [kind::SO_FAR, question, index, u64::from(leads)];
                 self.push(node, words, &[]);
             }
@@ -103,7 +103,8 @@ impl Host {
                     && asked == node
                 {
                     let leads = leads == 1;
-                    self.fence.heard(self, asking, node, Told { index, leads });
+                    self.fence
+                        .heard(self, asking, node, PollResponse { index, leads });
                 }
             }
             other => self.judge.fail(format_args!("a frame is {other:?}")),
