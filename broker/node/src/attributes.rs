@@ -45,7 +45,7 @@ impl MessageAttributes for Attributes<'_> {
     }
 
     fn random(&self) -> u64 {
-        use std::hash::{BuildHasher, Hasher, RandomState};
-        RandomState::new().build_hasher().finish()
+        // Called per message and needs no secrecy, so it makes no system call.
+        fastrand::u64(..)
     }
 }

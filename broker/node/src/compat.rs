@@ -1,6 +1,7 @@
 //! Methods that programs written against 0.1.0 call, and that new code does not need.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use leveret_cluster::GroupId;
 use leveret_queue::{ConsumerSlot, ConsumerSpec, EntryBuilder, Limiter, SettleRange};
@@ -10,9 +11,13 @@ use leveret_topology::QueueInfo;
 use crate::pending_reply::{Answer, PendingReply};
 use crate::{Node, Submitted, Subscription};
 
-/// Replaced by `Publisher` and `Subscription`.
+/// Most of these are replaced by `Publisher` and `Subscription`.
 #[doc(hidden)]
 impl Node {
+    pub fn next_number(&self) -> u128 {
+        u128::from(self.names.fetch_add(1, Ordering::Relaxed))
+    }
+
     pub fn submit(
         &self,
         group: GroupId,

@@ -19,6 +19,7 @@ use leveret_trace::Tracing;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::Notify;
 
+use crate::Stop;
 use crate::admin::{AdminHandler, ParameterValidator};
 use crate::clock::Clock;
 use crate::cluster::ClusterNode;
@@ -84,64 +85,6 @@ pub struct Node {
     /// The stop request and its reason.
     pub(crate) stop: Arc<Stop>,
     pub(crate) names: AtomicU64,
-    pub(crate) name_seed: u64,
-}
-
-/// The signal that tells the server to stop the node.
-#[derive(Debug, Default)]
-pub struct Stop {
-    reason: Mutex<Option<String>>,
-    bell: Notify,
-    next: Mutex<Next>,
-}
-
-/// What the process does after the node has stopped.
-#[derive(Debug, Default)]
-struct Next {
-    /// The process restarts, in this serving state.
-    anew: Option<Presence>,
-    /// The process exits. This overrides any earlier or later restart request.
-    ends: bool,
-}
-
-impl Stop {
-    /// Requests a stop. Only the first reason is kept.
-    pub fn now(&self, reason: &str) {
-        self.reason.lock().get_or_insert_with(|| reason.to_owned());
-        self.bell.notify_one();
-    }
-
-    /// Makes the process restart in the given serving state after the node has stopped, unless an
-    /// exit is requested too.
-    pub fn begin_anew(&self, presence: Presence) {
-        self.next.lock().anew = Some(presence);
-    }
-
-    /// Makes the process exit after the node has stopped, as a signal or an operator demands.
-    pub fn end(&self) {
-        self.next.lock().ends = true;
-    }
-
-    /// Whether an exit was requested.
-    pub fn ends(&self) -> bool {
-        self.next.lock().ends
-    }
-
-    /// The serving state to restart in, or `None` if the process is not to restart.
-    pub fn anew(&self) -> Option<Presence> {
-        let next = self.next.lock();
-        next.anew.filter(|_| !next.ends)
-    }
-
-    /// Waits for a stop request and returns its reason.
-    pub async fn wait(&self) -> String {
-        loop {
-            if let Some(reason) = self.reason.lock().clone() {
-                return reason;
-            }
-            self.bell.notified().await;
-        }
-    }
 }
 
 impl std::fmt::Debug for Node {
@@ -339,31 +282,9 @@ impl Node {
         self.store.watch().wait(at, notify);
     }
 
-    /// Returns a number that is unique in this process.
-    pub fn next_number(&self) -> u128 {
-        u128::from(self.names.fetch_add(1, Ordering::Relaxed))
-    }
-
     /// Generates a unique name: `prefix` followed by 22 random characters.
     pub fn new_name(&self, prefix: &str) -> String {
-        use std::hash::{BuildHasher, Hasher, RandomState};
-        const ALPHABET: &[u8; 64] =
-            b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-        let number = self.names.fetch_add(1, Ordering::Relaxed);
-        let mut hasher = RandomState::new().build_hasher();
-        hasher.write_u64(number);
-        let mut bits = u128::from(hasher.finish()) << 64
-            | u128::from(
-                self.name_seed
-                    .wrapping_add(number.wrapping_mul(0x9E37_79B9_7F4A_7C15)),
-            );
-        let mut name = String::with_capacity(prefix.len() + 22);
-        name.push_str(prefix);
-        for _ in 0..22 {
-            name.push(char::from(ALPHABET[(bits & 63) as usize]));
-            bits >>= 6;
-        }
-        name
+        crate::random::name(prefix)
     }
 
     /// The cluster runtime, or `None` on a standalone node.
@@ -409,10 +330,5 @@ impl Node {
             }
             None => leveret_topology::OwnerId::of_node(0, self.now_ms(), number),
         }
-    }
-
-    /// Wakes the timer task because a group's next timer moved earlier.
-    pub fn ring_timer(&self) {
-        self.timer.notify_one();
     }
 }

@@ -1,4 +1,8 @@
-//! Memory and disk: alarms, checkpoints and reclaim.
+//! Background work that bounds memory and disk use: alarms, checkpoints, reclaim and timers.
 
 pub(crate) mod alarms;
+pub(crate) mod cgroup;
 pub(crate) mod maintenance;
+mod monitor;
+mod reclaim;
+mod timers;

@@ -1,0 +1,87 @@
+//! Reads the process's memory use and its limit from `/proc` and the cgroup file system.
+
+use std::path::{Path, PathBuf};
+
+/// The memory use of this process. A value that the system does not report is 0.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ProcessMemory {
+    /// Resident memory that no file backs, which the kernel cannot reclaim.
+    pub anonymous_bytes: u64,
+    /// All resident memory, including mapped files.
+    pub resident_bytes: u64,
+}
+
+/// Reads the current memory use of this process.
+pub fn process_memory() -> ProcessMemory {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let bytes = |name: &str| -> Option<u64> {
+        let line = status.lines().find_map(|line| line.strip_prefix(name))?;
+        let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
+        Some(kib * 1024)
+    };
+    ProcessMemory {
+        anonymous_bytes: bytes("RssAnon:").unwrap_or(0),
+        resident_bytes: bytes("VmRSS:").unwrap_or(0),
+    }
+}
+
+/// The host's memory, or the lowest cgroup limit on this process if that is less.
+pub fn machine_memory_bytes() -> u64 {
+    let read = |path: &Path| std::fs::read_to_string(path).ok();
+    let total = read(Path::new("/proc/meminfo")).and_then(|text| {
+        let line = text
+            .lines()
+            .find_map(|l| l.strip_prefix("MemTotal:"))?
+            .trim()
+            .to_owned();
+        Some(line.strip_suffix("kB")?.trim().parse::<u64>().ok()? * 1024)
+    });
+    let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
+    let limits = memory_limits(&groups).into_iter();
+    // An unlimited cgroup reports `max`, or a number larger than any memory.
+    let limits = limits.filter_map(|file| read(&file)?.trim().parse::<u64>().ok());
+    limits.fold(total.unwrap_or(4 << 30), u64::min)
+}
+
+/// The memory limit files of the cgroups in `/proc/self/cgroup` and of their ancestors. In a
+/// container the listed paths may not exist; the root's file then holds the limit.
+fn memory_limits(groups: &str) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for line in groups.lines() {
+        let mut parts = line.splitn(3, ':').skip(1);
+        let (Some(controllers), Some(group)) = (parts.next(), parts.next()) else {
+            continue;
+        };
+        let (root, file) = match controllers {
+            "" => ("/sys/fs/cgroup", "memory.max"),
+            // cgroup v1.
+            "memory" => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"),
+            _ => continue,
+        };
+        let around = Path::new(group.trim_start_matches('/')).ancestors();
+        files.extend(around.map(|group| Path::new(root).join(group).join(file)));
+    }
+    files
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_limits_include_ancestor_cgroups() {
+        let groups = "5:cpu:/x\n4:memory:/docker/1\n0::/system.slice/leveret.service\n";
+        let files = memory_limits(groups);
+        let expected = [
+            "/sys/fs/cgroup/memory/docker/1/memory.limit_in_bytes",
+            "/sys/fs/cgroup/memory/docker/memory.limit_in_bytes",
+            "/sys/fs/cgroup/memory/memory.limit_in_bytes",
+            "/sys/fs/cgroup/system.slice/leveret.service/memory.max",
+            "/sys/fs/cgroup/system.slice/memory.max",
+            "/sys/fs/cgroup/memory.max",
+        ];
+        assert_eq!(files, expected.map(PathBuf::from));
+        assert_eq!(memory_limits("0::/\n").len(), 1);
+        assert!(machine_memory_bytes() > 0);
+    }
+}

@@ -1,0 +1,113 @@
+//! Raises and clears the node's alarms, and announces each change to connections and peers.
+
+use leveret_config::Limit;
+
+use super::cgroup::process_memory;
+use crate::outbox::Event;
+use crate::{Limits, Node};
+
+impl Node {
+    /// The current alarm thresholds.
+    pub fn limits(&self) -> Limits {
+        *self.alarms.limits()
+    }
+
+    /// Changes the memory alarm threshold until the node stops. As in RabbitMQ, 0 blocks all
+    /// publishers.
+    pub fn set_memory_high_watermark(&self, limit: Limit) {
+        self.alarms.limits().memory = limit;
+        let resources = &self.config.resources;
+        if resources.memory_budget_bytes.is_none() {
+            let bytes =
+                Limit::Relative(resources.memory_paging_ratio).bytes(self.limits().memory_bytes());
+            self.bodies.set_budget(bytes);
+        }
+        self.check_memory();
+    }
+
+    /// Changes the disk alarm threshold until the node stops.
+    pub fn set_disk_free_limit(&self, limit: Limit) {
+        self.alarms.limits().disk = limit;
+        self.check_disk();
+    }
+
+    /// Raises or clears the memory alarm according to current use.
+    pub(super) fn check_memory(&self) {
+        let used = process_memory().anonymous_bytes;
+        self.set_alarms(|limits| (used > limits.memory_bytes(), self.alarms.disk()));
+    }
+
+    /// Raises or clears the disk alarm according to current free space. Blocks on a stalled disk.
+    pub(super) fn check_disk(&self) {
+        let _turn = self.alarms.turn();
+        let limit_bytes = self.limits().disk_bytes();
+        let disk = self.is_disk_short(limit_bytes) && {
+            // Spare segments that are kept for reuse can be freed first.
+            for journal in [self.store.journal(), self.store.pager()] {
+                if let Err(error) = journal.remove_spares() {
+                    tracing::warn!(%error, "spare segments were not removed");
+                }
+            }
+            self.is_disk_short(limit_bytes)
+        };
+        self.set_alarms(|_| (self.alarms.memory(), disk));
+    }
+
+    fn is_disk_short(&self, limit_bytes: u64) -> bool {
+        let journal = self.store.journal();
+        match journal.space() {
+            // A limit of 0 disables the alarm. With any other limit, space for less than one
+            // segment raises it too.
+            Ok(space) => {
+                let starved = limit_bytes > 0 && journal.is_starved();
+                starved || space.available_bytes < limit_bytes
+            }
+            Err(_) => self.alarms.disk(),
+        }
+    }
+
+    /// Blocks publishers while this node is cut off from the majority, which carries on without it.
+    pub fn set_minority(&self, minority: bool) {
+        let limits = self.alarms.limits();
+        if self.alarms.set_minority(minority) {
+            self.tell_alarms();
+        }
+        drop(limits);
+    }
+
+    /// Sets this node's (memory, disk) alarms, and notifies connections and peers of a change.
+    fn set_alarms(&self, now: impl FnOnce(&Limits) -> (bool, bool)) {
+        let limits = self.alarms.limits();
+        let (memory, disk) = now(&limits);
+        if self.alarms.set(memory, disk) {
+            self.tell_alarms();
+            if let Some(mirror) = self.mirror() {
+                mirror.tell_alarms(memory, disk);
+            }
+        }
+        drop(limits);
+    }
+
+    /// Records a peer's alarms, or clears them when the peer is gone. As in RabbitMQ, an alarm on
+    /// one node blocks publishers on all.
+    pub fn set_alarms_of(&self, node: u64, memory: bool, disk: bool) {
+        let limits = self.alarms.limits();
+        if self.alarms.set_of(node, memory, disk) {
+            self.tell_alarms();
+        }
+        drop(limits);
+    }
+
+    fn tell_alarms(&self) {
+        let reason = self.alarms.reason();
+        // A starting node that has not reached a majority yet has no publishers, and reports
+        // separately what it waits for.
+        let only_starts = self.waiting().is_some() && !self.alarms.memory() && !self.alarms.disk();
+        match &reason {
+            Some(reason) if only_starts => tracing::debug!(%reason, "no publishers yet"),
+            Some(reason) => tracing::warn!(%reason, "publishers are blocked"),
+            None => tracing::info!("publishers are not blocked any more"),
+        }
+        self.connections.tell(|| Event::Blocked(reason.clone()));
+    }
+}

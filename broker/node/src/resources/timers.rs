@@ -1,0 +1,38 @@
+//! The task that runs the queue groups' timers, such as message and queue expiry.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::Node;
+
+impl Node {
+    /// Wakes the timer task because a group's next timer moved earlier.
+    pub fn ring_timer(&self) {
+        self.timer.notify_one();
+    }
+
+    /// Runs the queue groups' timers until the node stops.
+    pub async fn run_timers(self: Arc<Self>) {
+        loop {
+            let now_ms = self.now_ms();
+            let mut next = u64::MAX;
+            for group in self.group_handles() {
+                if group.next_timer_ms() <= now_ms {
+                    group.tick(now_ms);
+                }
+                next = next.min(group.next_timer_ms());
+            }
+            // `Notify` stores a permit, so a timer that was set since the scan is not missed.
+            let wait = next.saturating_sub(self.now_ms()).min(60_000);
+            if wait == 0 {
+                tokio::task::yield_now().await;
+                continue;
+            }
+            let sleep = tokio::time::sleep(Duration::from_millis(wait));
+            tokio::select! {
+                () = sleep => {}
+                () = self.timer.notified() => {}
+            }
+        }
+    }
+}

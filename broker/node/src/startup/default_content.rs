@@ -1,0 +1,75 @@
+//! The default virtual host and user that an empty node or a new cluster gets.
+
+use leveret_topology::{Command, DefaultContent};
+
+use crate::{Node, random};
+
+impl Node {
+    /// Whether the default virtual host and user still have to be created. As in RabbitMQ, they are
+    /// not created if definitions are configured, because those decide who may log in.
+    pub fn lacks_first_content(&self) -> bool {
+        let topology = self.topology();
+        // The previous start may have been interrupted after it created only the user.
+        let is_default = |user: &str| user == self.config.access.default_user;
+        self.config.definitions.path.is_none()
+            && topology.vhosts().next().is_none()
+            && topology.users().all(|user| is_default(&user.name))
+    }
+
+    /// The commands that create the default virtual host and user.
+    pub(super) fn first_content(&self) -> Vec<Command> {
+        let access = &self.config.access;
+        let content = DefaultContent {
+            vhost: access.default_vhost.clone(),
+            user: access.default_user.clone(),
+            password: access.default_pass.clone(),
+            tags: access.default_user_tags.clone(),
+            configure: access.default_permissions.configure.clone(),
+            write: access.default_permissions.write.clone(),
+            read: access.default_permissions.read.clone(),
+        };
+        let mut commands = content.commands(random::bytes());
+        // An existing user keeps its password and tags.
+        if self.topology().user(&access.default_user).is_some() {
+            commands.retain(|command| !matches!(command, Command::PutUser(_)));
+        }
+        commands
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leveret_config::Config;
+    use leveret_topology::{DeleteVhost, HashingAlgorithm, Name, PasswordHash, PutUser};
+
+    use super::*;
+
+    #[test]
+    fn changed_password_survives_deleting_the_last_vhost() {
+        let dir = tempfile::tempdir().unwrap();
+        let start = || {
+            let mut config = Config::default();
+            config.node.data_dir = dir.path().join("data");
+            Node::start(config, 1 << 30).unwrap().0
+        };
+        let node = start();
+        let password = PasswordHash::new("other", [1; 4], HashingAlgorithm::Sha256);
+        node.propose(&Command::PutUser(PutUser {
+            name: Name::from("guest"),
+            password: Some(password),
+            tags: None,
+            must_be_new: false,
+            must_exist: true,
+        }))
+        .unwrap();
+        let name = Name::from("/");
+        node.propose(&Command::DeleteVhost(DeleteVhost { name }))
+            .unwrap();
+        drop(node);
+        let node = start();
+        let topology = node.topology();
+        assert!(topology.vhost("/").is_some());
+        assert!(topology.authenticate("guest", b"other").is_ok());
+        assert!(topology.authenticate("guest", b"guest").is_err());
+    }
+}

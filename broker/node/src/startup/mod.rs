@@ -1,0 +1,321 @@
+//! Node startup: opens the store, restores the metadata and the queues, and drops everything
+//! transient.
+
+mod default_content;
+pub(crate) mod definitions;
+mod recovery;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use leveret_cluster::{
+    GroupId, LogStore, LogStoreConfig, METADATA_GROUP, Mode, OpenError, Recovered, Replica,
+};
+use leveret_config::Config;
+use leveret_queue::entry::MemoryGauge;
+use leveret_queue::{Effects, Machine, Settings, checkpoint};
+use leveret_replication::BodyStore;
+use leveret_storage::disk::{Disk, RealDisk};
+use leveret_storage::{Location, Record, RecoveryReport, ReplayError};
+use leveret_topology::{
+    Command, DefaultContent, ImportOptions, Name, Outcome, Refusal, SetGlobalParameter,
+    keep_passwords, plan_import,
+};
+use parking_lot::{Mutex, RwLock};
+use sha2::{Digest, Sha256};
+use tokio::sync::Notify;
+
+use self::recovery::Restoring;
+use crate::clock::Clock;
+use crate::metadata::apply::settings;
+use crate::metadata::local::{Metadata, Replayed};
+use crate::queues::local::{self, QueueGroup};
+use crate::{Alarms, Connections, Counters, Node, ReplyRoutes, Stop};
+use leveret_cluster::name::host_name;
+
+/// The reason why a node cannot start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The store cannot be opened.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// The initial metadata cannot be written.
+    #[error("metadata: {0}")]
+    Metadata(Refusal),
+    /// A definitions file cannot be read or imported.
+    #[error("definitions {}: {reason}", path.display())]
+    Definitions {
+        /// The file's path.
+        path: PathBuf,
+        /// The cause.
+        reason: String,
+    },
+    /// A queue is stored in a group that does not exist.
+    #[error("queue '{0}' is in group {1}, which this node does not have")]
+    Group(String, GroupId),
+}
+
+/// A summary of what startup recovered.
+#[derive(Debug)]
+pub struct StartReport {
+    /// The journal's recovery report.
+    pub recovery: RecoveryReport,
+    /// The number of restored queues.
+    pub queues: usize,
+    /// The number of restored messages.
+    pub messages: u64,
+    /// The store was empty.
+    pub fresh: bool,
+}
+
+/// The minimum number of local queue groups. A host with more cores gets one per core.
+const GROUPS_MIN: usize = 4;
+/// The number of local groups for a host with `cores` cores, whose stored queues use groups up to
+/// `highest`. Ids from [`leveret_cluster::MIRRORED_DURABLE`] upwards belong to replicated groups,
+/// whose records a standalone node does not replay.
+fn local_groups(cores: usize, highest: GroupId) -> GroupId {
+    let most = leveret_cluster::MIRRORED_DURABLE as usize - 1;
+    (cores.clamp(GROUPS_MIN, most) as GroupId).max(highest)
+}
+
+impl Node {
+    /// Opens the data directory and recovers a standalone node from it. Starts no task.
+    ///
+    /// # Errors
+    /// Returns an error if the store cannot be opened or is inconsistent, or if the definitions
+    /// cannot be imported.
+    pub fn start(config: Config, memory_bytes: u64) -> Result<(Node, StartReport), StartError> {
+        Self::start_on(config, memory_bytes, Arc::new(RealDisk))
+    }
+
+    /// Opens the store of a cluster member. The caller starts the replicated groups.
+    ///
+    /// # Errors
+    /// As for [`Node::start`].
+    pub fn start_member(
+        config: Config,
+        memory_bytes: u64,
+    ) -> Result<(Node, StartReport, Recovered), StartError> {
+        Self::open_on(config, memory_bytes, Arc::new(RealDisk), true)
+    }
+
+    /// Like [`Node::start`], on any disk, such as a simulated one in tests. Definitions are always
+    /// read from the real file system.
+    ///
+    /// # Errors
+    /// As for [`Node::start`].
+    pub fn start_on(
+        config: Config,
+        memory_bytes: u64,
+        disk: Arc<dyn Disk>,
+    ) -> Result<(Node, StartReport), StartError> {
+        Self::start_with(config, memory_bytes, disk, crate::compat::DEFAULT_VALIDATOR)
+    }
+
+    /// [`Node::start_on`] with a check for the parameters in imported definitions.
+    ///
+    /// # Errors
+    /// As of [`Node::start`].
+    pub fn start_with(
+        config: Config,
+        memory_bytes: u64,
+        disk: Arc<dyn Disk>,
+        validator: crate::admin::ParameterValidator,
+    ) -> Result<(Node, StartReport), StartError> {
+        let (mut node, report, _) = Self::open_on(config, memory_bytes, disk, false)?;
+        node.set_parameter_validator(validator);
+        if let Err(error) = node.settle_in() {
+            // Close cleanly, or the next start would treat this as a crash.
+            node.end_store();
+            return Err(error);
+        }
+        Ok((node, report))
+    }
+
+    fn open_on(
+        config: Config,
+        memory_bytes: u64,
+        disk: Arc<dyn Disk>,
+        clustered: bool,
+    ) -> Result<(Node, StartReport, Recovered), StartError> {
+        let clock = Clock::default();
+        let stop = Arc::new(Stop::default());
+        let told = Arc::clone(&stop);
+        let mut restoring = Restoring::default();
+        let store_config = LogStoreConfig {
+            dir: config.node.data_dir.clone(),
+            segment_size_bytes: u32::try_from(config.journal.segment_size_bytes)
+                .unwrap_or(u32::MAX),
+            sync_interval_ms: config.journal.sync_interval_ms,
+        };
+        let mode = Mode {
+            clustered,
+            manual: false,
+        };
+        let (store, recovered) = LogStore::open_as(
+            &store_config,
+            mode,
+            disk,
+            &mut restoring,
+            Box::new(move |failure| told.now(&failure.to_string())),
+        )?;
+        let Restoring {
+            metadata,
+            mut machines,
+        } = restoring;
+        let Replayed {
+            mut topology,
+            next_index,
+        } = metadata;
+        let fresh = next_index == 0;
+        for queue in topology.drop_transient().queues_deleted {
+            if let Some(machine) = machines.get_mut(&queue.group) {
+                machine.remove(queue.id.0, &leveret_queue::NoStore);
+            }
+        }
+        let told = Arc::clone(&stop);
+        let bodies = Arc::new(BodyStore::new(
+            Arc::clone(store.journal()),
+            Arc::clone(store.pager()),
+            Arc::new(MemoryGauge::default()),
+            config.resources.memory_budget(memory_bytes),
+            Box::new(move |reason| told.now(reason)),
+        ));
+        let cores = std::thread::available_parallelism().map_or(1, |n| n.get());
+        let highest = machines.keys().next_back().copied().unwrap_or(0);
+        let count = local_groups(cores, highest);
+        let now_ms = clock.now_ms();
+        let mut messages = 0;
+        let tracing = Arc::new(leveret_trace::Tracing::default());
+        let mut groups = Vec::with_capacity(count as usize);
+        for id in 1..=count {
+            let mut machine = machines.remove(&id).unwrap_or_else(|| Machine::new(id));
+            let log = store.group_log(id, &recovered);
+            // Messages that expired while the node was down leave work in `effects`. It runs once
+            // the node is constructed.
+            let mut effects = Effects::default();
+            machine.finish_replay(recovered.report.clean, now_ms, &*bodies, &mut effects);
+            messages += machine.queues().map(|q| q.depth().ready).sum::<u64>();
+            groups.push(Arc::new(QueueGroup::new(
+                machine,
+                id,
+                log,
+                Arc::clone(&bodies),
+                effects,
+                Arc::clone(&tracing),
+            )));
+        }
+        if let Some((id, _)) = machines.first_key_value() {
+            return Err(StartError::Group(String::new(), *id));
+        }
+        let queues = topology.queues().count();
+        let metadata = Metadata::new(store.group_log(METADATA_GROUP, &recovered), next_index);
+        let name = config.node.name.clone().unwrap_or_else(default_name);
+        let node = Node {
+            name,
+            clock,
+            bodies,
+            metadata: Mutex::new(metadata),
+            topology: RwLock::new(topology),
+            version: AtomicU64::new(1),
+            version_epoch: AtomicU64::new(0),
+            latest: AtomicU64::new(0),
+            groups,
+            counters: Counters::default(),
+            exchange_flows: crate::ExchangeFlows::default(),
+            reply_routes: ReplyRoutes::default(),
+            connections: Connections::default(),
+            sharers: Default::default(),
+            alarms: Alarms::new(&config.resources, memory_bytes),
+            mirror: OnceLock::new(),
+            settled: AtomicBool::new(false),
+            waiting: Mutex::default(),
+            founders_missing: AtomicBool::new(false),
+            listeners: Mutex::default(),
+            http_listeners: Mutex::default(),
+            extensions: Default::default(),
+            admin: OnceLock::new(),
+            validate_parameter: crate::compat::DEFAULT_VALIDATOR,
+            logins: Default::default(),
+            samples_forgotten: AtomicU64::new(0),
+            away: crate::ServingState::default(),
+            turns: crate::AdminLock::default(),
+            tracing,
+            timer: Notify::new(),
+            stop,
+            names: AtomicU64::new(now_ms),
+            store: Arc::new(store),
+            config,
+        };
+        node.tracing.follow(&node.topology.read());
+        let report = StartReport {
+            recovery: recovered.report.clone(),
+            queues,
+            messages,
+            fresh,
+        };
+        Ok((node, report, recovered))
+    }
+
+    /// Finishes a standalone start: journals the restart marker, creates the default content of an
+    /// empty store, and imports the configured definitions.
+    fn settle_in(&self) -> Result<(), StartError> {
+        self.set_version(&self.topology.read());
+        self.metadata
+            .lock()
+            .log_restart()
+            .map_err(StartError::Metadata)?;
+        for group in &self.groups {
+            // Drop what expired while the node was down.
+            let after = group.tick(self.now_ms());
+            self.after(after, self.now_ms());
+        }
+        if self.lacks_first_content() {
+            let commands = self.first_content();
+            self.propose_first(&commands)
+                .map_err(StartError::Metadata)?;
+        }
+        self.load_definitions()
+    }
+
+    /// Finishes a cluster member's start: creates the default content if `first` is set and it is
+    /// missing, then imports the configured definitions. Blocks until a majority commits.
+    ///
+    /// # Errors
+    /// Returns an error if there is no majority or the definitions cannot be imported.
+    pub fn settle_in_cluster(&self, first: bool) -> Result<(), StartError> {
+        if first && self.lacks_first_content() {
+            for command in self.first_content() {
+                self.propose_and_wait(&command)
+                    .map_err(StartError::Metadata)?;
+            }
+        }
+        self.load_definitions()?;
+        self.settled.store(true, Ordering::Release);
+        Ok(())
+    }
+}
+
+/// The default node name: `leveret@` and the short host name.
+pub(crate) fn default_name() -> String {
+    let host = host_name();
+    format!("leveret@{}", host.split('.').next().unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Replay skips replicated group ids, so a local group with such an id (256 cores or more)
+    /// would lose confirmed messages in a crash.
+    #[test]
+    fn local_group_ids_stay_below_replicated_ones() {
+        let counts = [1, 16, 255, 256, 384].map(|cores| local_groups(cores, 0));
+        assert_eq!(counts, [4, 16, 255, 255, 255]);
+        assert_eq!(local_groups(2, 16), 16, "data of a larger machine");
+    }
+}

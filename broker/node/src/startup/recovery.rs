@@ -1,0 +1,95 @@
+//! Rebuilds the metadata and the local queue machines from checkpoints and the journal.
+
+use std::collections::BTreeMap;
+
+use leveret_cluster::{GroupId, METADATA_GROUP, Replica};
+use leveret_queue::{Machine, Settings, checkpoint};
+use leveret_storage::{Record, ReplayError};
+use leveret_topology::Outcome;
+
+use crate::metadata::apply::settings;
+use crate::metadata::local::Replayed;
+use crate::queues::local;
+
+/// The highest group id that recovery accepts. It bounds what a corrupt record can allocate.
+const GROUPS_MAX: u32 = 1024;
+
+/// The state machines during recovery.
+#[derive(Default)]
+pub(super) struct Restoring {
+    pub(super) metadata: Replayed,
+    pub(super) machines: BTreeMap<GroupId, Machine>,
+}
+
+impl Restoring {
+    fn machine(&mut self, group: GroupId) -> Result<&mut Machine, ReplayError> {
+        if group == METADATA_GROUP || group > GROUPS_MAX {
+            return Err(format!("group {group} cannot hold queues").into());
+        }
+        Ok(self
+            .machines
+            .entry(group)
+            .or_insert_with(|| Machine::new(group)))
+    }
+
+    fn create(&mut self, group: GroupId, id: u64, settings: Settings) -> Result<(), ReplayError> {
+        self.machine(group)?.create(id, settings, 0);
+        Ok(())
+    }
+
+    fn follow(&mut self, outcome: &Outcome) -> Result<(), ReplayError> {
+        for queue in &outcome.queues_created {
+            self.create(queue.group, queue.id.0, settings(queue))?;
+        }
+        for change in &outcome.queues_changed {
+            let new = settings(&change.after);
+            self.machine(change.after.group)?
+                .update(change.after.id.0, new, 0);
+        }
+        for queue in &outcome.queues_deleted {
+            self.machine(queue.group)?
+                .remove(queue.id.0, &leveret_queue::NoStore);
+        }
+        Ok(())
+    }
+}
+
+impl Replica for Restoring {
+    fn restore(&mut self, group: GroupId, state: &[u8]) -> Result<(), ReplayError> {
+        if group == METADATA_GROUP {
+            self.metadata.restore(state)?;
+            let queues: Vec<_> = self
+                .metadata
+                .topology
+                .queues()
+                .map(|q| (q.group, q.id.0, settings(q)))
+                .collect();
+            for (group, id, settings) in queues {
+                self.create(group, id, settings)?;
+            }
+            return Ok(());
+        }
+        let queues = checkpoint::decode(state)?;
+        let machine = self.machine(group)?;
+        for (id, state) in queues {
+            machine.restore(id, state);
+        }
+        Ok(())
+    }
+
+    fn replay(&mut self, group: GroupId, record: Record) -> Result<(), ReplayError> {
+        if group >= leveret_cluster::MIRRORED_DURABLE {
+            // Relocated messages of a replicated group. Its checkpoint refers either to this copy
+            // or to the original.
+            return Ok(());
+        }
+        if group == METADATA_GROUP {
+            if let Some(outcome) = self.metadata.replay(&record)? {
+                self.follow(&outcome)?;
+            }
+            return Ok(());
+        }
+        local::replay(self.machine(group)?, &record)?;
+        Ok(())
+    }
+}
