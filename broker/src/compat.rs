@@ -176,8 +176,8 @@ pub mod mirror {
 pub mod node {
     pub use leveret_cluster::identity::RESTARTING_COMMANDS as BEGIN_ANEW;
     pub use leveret_node::{
-        AdminGuard as Turn, AdminLock as Turns, After, Alarms, Attributes, Committed,
-        ConnectionInfo, Connections, Counters, Counts, ExchangeFlow, ExchangeFlows, Imported,
+        AdminGuard as Turn, AdminLock as Turns, Alarms, Attributes, Committed, ConnectionInfo,
+        Connections, Counters, Counts, ExchangeFlow, ExchangeFlows, FollowUp as After, Imported,
         InUse, Limits, Maintenance, Metadata, Node, Presence, ProcessMemory, QueueGroup,
         ReplyRoutes, ServingState as Away, StartError, StartReport, Stop, Submitted, Taken,
         Traffic, Transaction, machine_memory_bytes, process_memory,

@@ -38,7 +38,7 @@ fn a_queue_that_is_found_takes_messages() {
     std::thread::scope(|scope| {
         scope.spawn(|| {
             for name in names {
-                let group = &node.groups()[node.place("/", &name, true, false) as usize - 1];
+                let group = &node.groups()[node.choose_group("/", &name, true, false) as usize - 1];
                 let takes = loop {
                     if let Some(queue) = node.topology().queue("/", &name) {
                         break group.view(queue.id.0).is_some();
@@ -174,7 +174,7 @@ fn a_queue_that_is_declared_again_as_it_expires_stays() {
             declare_it();
         }
         for after in expired {
-            node.after(after, now_ms);
+            node.run_follow_up(after, now_ms);
         }
         assert_eq!(node.topology().queue("/", "q").is_some(), used_again);
     }
@@ -355,7 +355,7 @@ fn what_a_full_disk_has_no_room_for_is_refused_and_all_else_goes_on() {
     assert_eq!(node.counts(&dead).0, 0);
     let now_ms = node.now_ms() + 10_000;
     for group in node.groups() {
-        node.after(group.tick(now_ms), now_ms);
+        node.run_follow_up(group.tick(now_ms), now_ms);
     }
     assert_eq!(node.counts(&dead).0, 1);
     node.checkpoint().unwrap();
@@ -437,7 +437,7 @@ fn a_disk_that_hangs_holds_up_no_alarm() {
         until(&|| disk.asked.load(Ordering::Acquire));
         scope.spawn(|| node.set_memory_high_watermark(Limit::Relative(0.0)));
         until(&|| node.alarms().memory());
-        scope.spawn(|| node.set_alarms_of(2, false, true));
+        scope.spawn(|| node.set_peer_alarms(2, false, true));
         until(&|| node.alarms().others().len() == 1);
         drop(hangs);
     });

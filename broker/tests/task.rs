@@ -60,7 +60,7 @@ fn a_publisher_that_an_alarm_blocks_need_not_be_heard() {
     runtime.block_on(async {
         let (mut client, broker) = tokio::io::duplex(PIPE_BYTES);
         tokio::spawn(serve_stream(Arc::clone(&node), broker, peer()));
-        node.set_alarms_of(2, true, false);
+        node.set_peer_alarms(2, true, false);
         let mut all = handshake_with(1);
         encode::put_method(&mut all, 1, &ChannelOpen::default().into());
         encode::put_method(&mut all, 1, &declare("q").into());
@@ -68,7 +68,7 @@ fn a_publisher_that_an_alarm_blocks_need_not_be_heard() {
         client.write_all(&all).await.unwrap();
         // Any other is given up after two heartbeats.
         tokio::time::sleep(Duration::from_secs(4)).await;
-        node.set_alarms_of(2, false, false);
+        node.set_peer_alarms(2, false, false);
         let queue = node.topology().queue("/", "q").cloned().unwrap();
         let until = Instant::now() + Duration::from_secs(10);
         while node.counts(&queue).0 == 0 {

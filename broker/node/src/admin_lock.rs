@@ -11,32 +11,32 @@ use leveret_cluster::identity::RESTARTING_COMMANDS;
 use parking_lot::Mutex;
 
 /// The commands that may overlap each other, but not a command that restarts the process.
-const BESIDE: &[&str] = &["start_app", "stop_app", "revive", DRAIN, FORGET];
+const SHARED_COMMANDS: &[&str] = &["start_app", "stop_app", "revive", DRAIN, FORGET];
 const DRAIN: &str = "drain";
 const FORGET: &str = "forget_cluster_node";
 
-fn excludes(one: &str, other: &str) -> bool {
+fn conflicts(one: &str, other: &str) -> bool {
     RESTARTING_COMMANDS.contains(&one)
         || RESTARTING_COMMANDS.contains(&other)
         || [(DRAIN, FORGET), (FORGET, DRAIN)].contains(&(one, other))
 }
 
 #[derive(Debug, Default)]
-struct UnderWay {
-    verbs: Vec<&'static str>,
+struct Running {
+    commands: Vec<&'static str>,
     /// The exclusive command has finished and the process is about to exit or restart.
-    is_last: bool,
+    is_exiting: bool,
 }
 
 /// Tracks the running admin commands and refuses conflicting ones.
 #[derive(Debug, Default)]
-pub struct AdminLock(Mutex<UnderWay>);
+pub struct AdminLock(Mutex<Running>);
 
 /// Marks a command as running until it is dropped.
 #[derive(Debug)]
 pub struct AdminGuard<'a> {
-    turns: &'a AdminLock,
-    verb: &'static str,
+    lock: &'a AdminLock,
+    command: &'static str,
 }
 
 impl AdminLock {
@@ -44,45 +44,52 @@ impl AdminLock {
     ///
     /// # Errors
     /// Returns a message that names the conflicting command.
-    pub fn take(&self, verb: &str) -> Result<Option<AdminGuard<'_>>, String> {
-        let mut known = RESTARTING_COMMANDS.iter().chain(BESIDE);
-        let Some(verb) = known.find(|known| **known == verb).copied() else {
+    pub fn try_acquire(&self, command: &str) -> Result<Option<AdminGuard<'_>>, String> {
+        let mut known = RESTARTING_COMMANDS.iter().chain(SHARED_COMMANDS);
+        let Some(command) = known.find(|known| **known == command).copied() else {
             return Ok(None);
         };
-        let mut under_way = self.0.lock();
-        if let Some(other) = under_way.verbs.iter().find(|other| excludes(verb, other)) {
+        let mut running = self.0.lock();
+        if let Some(other) = running
+            .commands
+            .iter()
+            .find(|other| conflicts(command, other))
+        {
             return Err(format!(
-                "{verb} cannot be done now: {other} is under way on this node"
+                "{command} cannot be done now: {other} is under way on this node"
             ));
         }
-        under_way.verbs.push(verb);
-        Ok(Some(AdminGuard { turns: self, verb }))
+        running.commands.push(command);
+        Ok(Some(AdminGuard {
+            lock: self,
+            command,
+        }))
     }
 
     /// Whether an exclusive command is running and has not finished.
     pub fn is_busy(&self) -> bool {
-        let under_way = self.0.lock();
-        !under_way.is_last
-            && under_way
-                .verbs
+        let running = self.0.lock();
+        !running.is_exiting
+            && running
+                .commands
                 .iter()
-                .any(|verb| RESTARTING_COMMANDS.contains(verb))
+                .any(|command| RESTARTING_COMMANDS.contains(command))
     }
 }
 
 impl AdminGuard<'_> {
     /// Keeps the lock until the process exits or restarts, as this command has requested.
-    pub fn is_last(self) {
-        self.turns.0.lock().is_last = true;
+    pub fn hold_until_exit(self) {
+        self.lock.0.lock().is_exiting = true;
         std::mem::forget(self);
     }
 }
 
 impl Drop for AdminGuard<'_> {
     fn drop(&mut self) {
-        let verbs = &mut self.turns.0.lock().verbs;
-        if let Some(at) = verbs.iter().position(|verb| *verb == self.verb) {
-            verbs.swap_remove(at);
+        let commands = &mut self.lock.0.lock().commands;
+        if let Some(at) = commands.iter().position(|command| *command == self.command) {
+            commands.swap_remove(at);
         }
     }
 }
@@ -93,26 +100,33 @@ mod tests {
 
     #[test]
     fn conflicting_commands_are_refused_by_name() {
-        let turns = AdminLock::default();
-        assert!(turns.take("list_queues").expect("no way").is_none());
-        let reset = turns.take("reset").expect("the first");
-        for verb in RESTARTING_COMMANDS.iter().chain(BESIDE) {
-            let refused = turns.take(verb).expect_err("a reset is under way");
+        let lock = AdminLock::default();
+        assert!(
+            lock.try_acquire("list_queues")
+                .expect("no conflict")
+                .is_none()
+        );
+        let reset = lock.try_acquire("reset").expect("the first");
+        for command in RESTARTING_COMMANDS.iter().chain(SHARED_COMMANDS) {
+            let refused = lock.try_acquire(command).expect_err("a reset is under way");
             assert!(refused.contains("reset is under way"), "{refused}");
         }
-        assert!(turns.is_busy());
+        assert!(lock.is_busy());
         drop(reset);
-        assert!(!turns.is_busy());
-        let two = (turns.take(FORGET), turns.take("stop_app"));
-        assert!(two.0.is_ok() && two.1.is_ok() && turns.take(FORGET).is_ok());
-        assert!(turns.take(DRAIN).is_err());
-        assert!(turns.take("reset").is_err());
+        assert!(!lock.is_busy());
+        let two = (lock.try_acquire(FORGET), lock.try_acquire("stop_app"));
+        assert!(two.0.is_ok() && two.1.is_ok() && lock.try_acquire(FORGET).is_ok());
+        assert!(lock.try_acquire(DRAIN).is_err());
+        assert!(lock.try_acquire("reset").is_err());
         drop(two);
-        let drain = turns.take(DRAIN);
-        assert!(drain.is_ok() && turns.take(FORGET).is_err());
+        let drain = lock.try_acquire(DRAIN);
+        assert!(drain.is_ok() && lock.try_acquire(FORGET).is_err());
         drop(drain);
-        let last = turns.take("force_reset").expect("free").expect("a turn");
-        last.is_last();
-        assert!(!turns.is_busy() && turns.take("start_app").is_err());
+        let last = lock
+            .try_acquire("force_reset")
+            .expect("free")
+            .expect("a guard");
+        last.hold_until_exit();
+        assert!(!lock.is_busy() && lock.try_acquire("start_app").is_err());
     }
 }

@@ -24,7 +24,7 @@ const CHANNELS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The highest port number given to an in-process connection. Ephemeral ports of real clients are
 /// above it.
-const OWN_PORT_MAX: u16 = 32_767;
+const IN_PROCESS_PORT_MAX: u16 = 32_767;
 
 /// The state of a connection that the rest of the node can see.
 #[derive(Debug)]
@@ -72,7 +72,7 @@ pub struct ConnectionInfo {
 }
 
 /// A connection's socket counters and flow state. Only its task writes them, except for the samples
-/// that [`Traffic::look`] takes.
+/// that [`Traffic::sample`] takes.
 #[derive(Debug, Default)]
 pub struct Traffic {
     received_bytes: AtomicU64,
@@ -82,14 +82,14 @@ pub struct Traffic {
     /// The [`Flow`] state at the last poll, as a number.
     flow: AtomicU8,
     /// When the connection was last throttled, in milliseconds since the Unix epoch.
-    held_back_ms: AtomicU64,
+    throttled_ms: AtomicU64,
     /// Samples of the bytes received and sent.
     series: Mutex<Series<2>>,
 }
 
 /// A snapshot of [`Traffic`].
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct TrafficNow {
+pub struct TrafficSnapshot {
     /// Bytes from the client.
     pub received_bytes: Counted,
     /// Bytes to the client.
@@ -112,7 +112,7 @@ impl Traffic {
         self.writes.store(sent.1, Ordering::Relaxed);
         self.flow.store(flow as u8, Ordering::Relaxed);
         if flow == Flow::Flow {
-            self.held_back_ms.store(now_ms, Ordering::Relaxed);
+            self.throttled_ms.store(now_ms, Ordering::Relaxed);
         }
     }
 
@@ -122,7 +122,7 @@ impl Traffic {
     }
 
     /// Samples the byte counters.
-    pub fn look(&self, look: &mut Look) {
+    pub fn sample(&self, look: &mut Look) {
         self.series.lock().look(look, self.bytes());
     }
 
@@ -131,7 +131,7 @@ impl Traffic {
     pub fn flow(&self, now_ms: u64) -> Flow {
         let all = [Flow::Running, Flow::Flow, Flow::Blocking, Flow::Blocked];
         let last = usize::from(self.flow.load(Ordering::Relaxed));
-        let since = now_ms.saturating_sub(self.held_back_ms.load(Ordering::Relaxed));
+        let since = now_ms.saturating_sub(self.throttled_ms.load(Ordering::Relaxed));
         match all.get(last) {
             Some(Flow::Running) if since < FLOW_MS => Flow::Flow,
             found => found.copied().unwrap_or_default(),
@@ -139,10 +139,10 @@ impl Traffic {
     }
 
     /// Takes a snapshot, with the byte samples that fall into `window`.
-    pub fn now(&self, now_ms: u64, window: Option<Window>) -> TrafficNow {
+    pub fn snapshot(&self, now_ms: u64, window: Option<Window>) -> TrafficSnapshot {
         let [received, sent] = self.bytes();
         let series = self.series.lock();
-        TrafficNow {
+        TrafficSnapshot {
             received_bytes: series.counted(0, received, window),
             sent_bytes: series.counted(1, sent, window),
             reads: self.reads.load(Ordering::Relaxed),
@@ -162,7 +162,7 @@ pub struct Connections {
     tally: Mutex<Tally>,
     closing: AtomicBool,
     /// Counts in-process connections, to give each a port number.
-    own: AtomicU16,
+    in_process: AtomicU16,
 }
 
 impl Connections {
@@ -211,7 +211,7 @@ impl Connections {
         if let Some(info) = removed {
             self.set_channels(&info, 0);
             self.tally.lock().connections(&info.user, &info.vhost, -1);
-            vhosts.keep(&info.vhost, of_connection(&info));
+            vhosts.add_closed(&info.vhost, of_connection(&info));
         }
     }
 
@@ -220,14 +220,14 @@ impl Connections {
         let mut vhosts = self.vhosts.lock();
         let removed = info.flows.lock().remove(&number);
         if let Some(flow) = removed {
-            vhosts.keep(&info.vhost, of_channel(&flow.stats()));
+            vhosts.add_closed(&info.vhost, of_channel(&flow.stats()));
         }
     }
 
     /// Samples the counters of all virtual hosts.
-    pub fn look_at_vhosts(&self, look: &mut Look, topology: &Topology) {
+    pub fn sample_vhosts(&self, look: &mut Look, topology: &Topology) {
         let mut vhosts = self.vhosts.lock();
-        vhosts.look(look, &self.list(), topology);
+        vhosts.sample(look, &self.list(), topology);
     }
 
     /// Reports the counters of all virtual hosts, with separate sample windows for bytes and
@@ -238,14 +238,14 @@ impl Connections {
     }
 
     /// Picks a peer address for an in-process connection that no open connection has.
-    pub fn own_address(&self) -> SocketAddr {
+    pub fn in_process_address(&self) -> SocketAddr {
         let next = || {
-            let port = self.own.fetch_add(1, Ordering::Relaxed) % OWN_PORT_MAX + 1;
+            let port = self.in_process.fetch_add(1, Ordering::Relaxed) % IN_PROCESS_PORT_MAX + 1;
             SocketAddr::from((Ipv4Addr::LOCALHOST, port))
         };
         let all = self.all.lock();
         let is_taken = |address| all.values().any(|connection| connection.peer == address);
-        let mut tried = (0..OWN_PORT_MAX).map(|_| next());
+        let mut tried = (0..IN_PROCESS_PORT_MAX).map(|_| next());
         let free = tried.find(|address| !is_taken(*address));
         free.unwrap_or_else(next)
     }
@@ -297,18 +297,18 @@ impl Connections {
             connection.outbox.push(Event::Report(sender.clone()));
         }
         drop(sender);
-        let until = Instant::now() + CHANNELS_TIMEOUT;
-        let mut told = FxHashMap::default();
-        while told.len() < connections.len() {
-            let left = until.saturating_duration_since(Instant::now());
-            match receiver.recv_timeout(left) {
-                Ok((id, channels)) => told.insert(id, channels),
+        let deadline = Instant::now() + CHANNELS_TIMEOUT;
+        let mut reports = FxHashMap::default();
+        while reports.len() < connections.len() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            match receiver.recv_timeout(remaining) {
+                Ok((id, channels)) => reports.insert(id, channels),
                 Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => break,
             };
         }
         let all = connections.into_iter();
         all.filter_map(|connection| {
-            let channels = told.remove(&connection.id)?;
+            let channels = reports.remove(&connection.id)?;
             Some((connection, channels))
         })
         .collect()
@@ -329,7 +329,7 @@ impl Connections {
     }
 
     /// Sends an event to every connection.
-    pub fn tell(&self, mut event: impl FnMut() -> Event) {
+    pub fn broadcast(&self, mut event: impl FnMut() -> Event) {
         for connection in self.list() {
             connection.outbox.push(event());
         }
@@ -345,12 +345,12 @@ mod tests {
         let (traffic, mut look) = (Traffic::default(), Look::default());
         traffic.set((1000, 1), (10, 1), Flow::Running, 5_000);
         look.begin(5_000, false);
-        traffic.look(&mut look);
-        assert_eq!(traffic.now(5_000, None).received_bytes.rate, 0.0);
+        traffic.sample(&mut look);
+        assert_eq!(traffic.snapshot(5_000, None).received_bytes.rate, 0.0);
         traffic.set((11_000, 3), (510, 2), Flow::Running, 10_000);
         look.begin(10_000, false);
-        traffic.look(&mut look);
-        let now = traffic.now(10_000, None);
+        traffic.sample(&mut look);
+        let now = traffic.snapshot(10_000, None);
         let (received, sent) = (now.received_bytes, now.sent_bytes);
         assert_eq!((received.rate, sent.rate), (2000.0, 100.0));
         assert_eq!(

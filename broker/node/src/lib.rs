@@ -1,6 +1,8 @@
 //! A broker node: metadata, queues, resource limits and, in a cluster, membership and failover.
 //!
-//! Protocol crates call [`Node`]. This crate knows no client protocol and no HTTP.
+//! A protocol crate publishes through a [`Publisher`], consumes through a [`Subscription`] and
+//! calls [`Node`] for everything else. These work the same on a standalone node and in a cluster.
+//! This crate contains no client protocol and no HTTP.
 
 #![forbid(unsafe_code)]
 
@@ -46,12 +48,12 @@ pub use leveret_replication::blocking::aside;
 pub use leveret_replication::session::Refused;
 pub(crate) use metadata::apply::lives_up;
 pub use metadata::local::Metadata;
-pub(crate) use node::NO_ROOM;
+pub(crate) use node::DISK_FULL;
 pub use node::Node;
 pub use peers::OwnerStatus;
 pub use publisher::{Publisher, Receipt, Submission};
 pub use queues::CommitPoint;
-pub use queues::follow_up::After;
+pub use queues::follow_up::FollowUp;
 pub use queues::local::{QueueGroup, Submitted};
 pub use queues::transaction::{Committed, Transaction};
 pub use reply_routes::{ReplyRoutes, Taken};
@@ -59,8 +61,7 @@ pub use resources::alarms::{Alarms, Limits};
 pub use resources::cgroup::{ProcessMemory, machine_memory_bytes, process_memory};
 pub use resources::maintenance::Maintenance;
 pub use routing::Route;
-pub use serving_state::STOPPED;
-pub use serving_state::{Presence, ServingState};
+pub use serving_state::{Presence, STOPPED, ServingState};
 pub(crate) use startup::default_name;
 pub use startup::definitions::Imported;
 pub use startup::{StartError, StartReport};

@@ -3,7 +3,7 @@
 //! Connections, the timer task and the maintenance thread call into it.
 //!
 //! Lock order: the metadata lock, the topology, at most one queue group (a transaction locks
-//! several, in ascending order), then an outbox. Follow-up work that a group returns ([`After`])
+//! several, in ascending order), then an outbox. Follow-up work that a group returns (`FollowUp`)
 //! never runs under a group's lock.
 
 use std::net::SocketAddr;
@@ -25,13 +25,13 @@ use crate::clock::Clock;
 use crate::cluster::ClusterNode;
 use crate::extensions::Extensions;
 use crate::{
-    AdminLock, Alarms, Connections, Counters, ExchangeFlows, InFlightBudget, Metadata, Presence,
-    QueueGroup, ReplyRoutes, ServingState,
+    AdminLock, Alarms, Connections, Counters, ExchangeFlows, InFlightBudget, Metadata, QueueGroup,
+    ReplyRoutes, ServingState,
 };
 use leveret_replication::BodyStore;
 
 /// The error text for a client's change that is refused because the disk is full.
-pub(crate) const NO_ROOM: &str = "no room on the disk";
+pub(crate) const DISK_FULL: &str = "no room on the disk";
 
 /// One broker node, standalone or a member of a cluster. All connections share it.
 pub struct Node {
@@ -47,23 +47,23 @@ pub struct Node {
     /// replaced by a snapshot.
     pub(crate) version_epoch: AtomicU64,
     /// Log index of the last replicated metadata command that was applied to the topology.
-    pub(crate) latest: AtomicU64,
+    pub(crate) latest_command: AtomicU64,
     pub(crate) groups: Vec<Arc<QueueGroup>>,
     pub(crate) counters: Counters,
     pub(crate) exchange_flows: ExchangeFlows,
     pub(crate) reply_routes: ReplyRoutes,
     pub(crate) connections: Connections,
-    pub(crate) sharers: InFlightBudget,
+    pub(crate) in_flight_budget: InFlightBudget,
     pub(crate) alarms: Alarms,
     /// The cluster runtime. Unset on a standalone node.
-    pub(crate) mirror: OnceLock<Arc<ClusterNode>>,
+    pub(crate) cluster: OnceLock<Arc<ClusterNode>>,
     /// Cluster startup is complete. From then on a blocking metadata change fails at once without a
     /// majority, instead of waiting for one.
-    pub(crate) settled: AtomicBool,
+    pub(crate) cluster_started: AtomicBool,
     /// The reason why the node does not serve clients yet.
-    pub(crate) waiting: Mutex<Option<String>>,
+    pub(crate) not_ready_reason: Mutex<Option<String>>,
     /// Cluster bootstrap is waiting for other initial members.
-    pub(crate) founders_missing: AtomicBool,
+    pub(crate) awaits_initial_members: AtomicBool,
     /// AMQP listener addresses, each with a flag for TLS.
     pub(crate) listeners: Mutex<Vec<(SocketAddr, bool)>>,
     /// HTTP listener addresses, each with its protocol name.
@@ -76,15 +76,15 @@ pub struct Node {
     pub(crate) validate_parameter: ParameterValidator,
     pub(crate) logins: Logins,
     /// Counts the requests to discard the samples from which rates are computed.
-    pub(crate) samples_forgotten: AtomicU64,
-    pub(crate) away: ServingState,
-    pub(crate) turns: AdminLock,
+    pub(crate) sample_resets: AtomicU64,
+    pub(crate) serving_state: ServingState,
+    pub(crate) admin_lock: AdminLock,
     pub(crate) tracing: Arc<Tracing>,
     /// Notified when a group's next timer moves earlier.
     pub(crate) timer: Notify,
     /// The stop request and its reason.
     pub(crate) stop: Arc<Stop>,
-    pub(crate) names: AtomicU64,
+    pub(crate) next_id: AtomicU64,
 }
 
 impl std::fmt::Debug for Node {
@@ -130,11 +130,11 @@ impl Node {
     /// the heartbeats between nodes.
     pub fn message_bytes_max(&self) -> u64 {
         const CLUSTER_MAX: u64 = 60 << 20;
-        const ALONE_MAX: u64 = 240 << 20;
+        const STANDALONE_MAX: u64 = 240 << 20;
         let configured = self.config.limits.max_message_size;
-        match self.mirror.get() {
+        match self.cluster.get() {
             Some(_) => configured.min(CLUSTER_MAX),
-            None => configured.min(ALONE_MAX),
+            None => configured.min(STANDALONE_MAX),
         }
     }
 
@@ -170,17 +170,17 @@ impl Node {
     pub fn close_store(&self) {
         self.store.close();
         let journal = self.store.journal();
-        if let Some(mirror) = self.mirror()
+        if let Some(cluster) = self.cluster()
             && journal.durable() >= journal.end()
         {
-            mirror.generations.end_clean();
+            cluster.generations.end_clean();
         }
     }
 
     /// Closes the store cleanly. A standalone node first writes a checkpoint, so that the next
     /// start knows which messages were delivered. Blocks.
-    pub fn end_store(&self) {
-        if self.mirror().is_none()
+    pub fn checkpoint_and_close_store(&self) {
+        if self.cluster().is_none()
             && let Err(error) = self.checkpoint()
         {
             tracing::warn!(%error, "no checkpoint at the end: the next start replays more");
@@ -216,8 +216,8 @@ impl Node {
     }
 
     /// The node-wide budget for published bytes that are not yet durable or committed.
-    pub fn sharers(&self) -> &InFlightBudget {
-        &self.sharers
+    pub fn in_flight_budget(&self) -> &InFlightBudget {
+        &self.in_flight_budget
     }
 
     /// The node's resource alarms.
@@ -251,18 +251,18 @@ impl Node {
     }
 
     /// Counts the requests to discard the samples from which the API computes rates.
-    pub fn samples_forgotten(&self) -> &AtomicU64 {
-        &self.samples_forgotten
+    pub fn sample_resets(&self) -> &AtomicU64 {
+        &self.sample_resets
     }
 
     /// Whether the operator wants this node to serve clients.
-    pub fn away(&self) -> &ServingState {
-        &self.away
+    pub fn serving_state(&self) -> &ServingState {
+        &self.serving_state
     }
 
     /// The lock that keeps conflicting admin commands apart.
-    pub fn turns(&self) -> &AdminLock {
-        &self.turns
+    pub fn admin_lock(&self) -> &AdminLock {
+        &self.admin_lock
     }
 
     /// The message tracing state of this node.
@@ -288,44 +288,44 @@ impl Node {
     }
 
     /// The cluster runtime, or `None` on a standalone node.
-    pub fn mirror(&self) -> Option<&Arc<ClusterNode>> {
-        self.mirror.get()
+    pub fn cluster(&self) -> Option<&Arc<ClusterNode>> {
+        self.cluster.get()
     }
 
     /// The reason why this node does not serve clients yet, while it forms or joins a cluster.
-    pub fn waiting(&self) -> Option<String> {
-        self.waiting.lock().clone()
+    pub fn not_ready_reason(&self) -> Option<String> {
+        self.not_ready_reason.lock().clone()
     }
 
     /// Sets the reason why this node does not serve clients yet. `None` means that it serves.
-    pub fn set_waiting(&self, why: Option<String>) {
-        self.founders_missing.store(false, Ordering::Relaxed);
-        *self.waiting.lock() = why;
+    pub fn set_not_ready_reason(&self, why: Option<String>) {
+        self.awaits_initial_members.store(false, Ordering::Relaxed);
+        *self.not_ready_reason.lock() = why;
     }
 
     /// Records that cluster bootstrap is waiting for other initial members.
-    pub fn set_founders_missing(&self, why: String) {
-        self.set_waiting(Some(why));
-        self.founders_missing.store(true, Ordering::Relaxed);
+    pub fn set_awaits_initial_members(&self, why: String) {
+        self.set_not_ready_reason(Some(why));
+        self.awaits_initial_members.store(true, Ordering::Relaxed);
     }
 
     /// Whether this node is ready and bootstrap waits only for other initial members.
-    pub fn founders_missing(&self) -> bool {
-        self.founders_missing.load(Ordering::Relaxed)
+    pub fn awaits_initial_members(&self) -> bool {
+        self.awaits_initial_members.load(Ordering::Relaxed)
     }
 
     /// Makes this node a cluster member.
-    pub fn set_mirror(&self, mirror: Arc<ClusterNode>) {
+    pub fn set_cluster(&self, cluster: Arc<ClusterNode>) {
         // Called once, before any client is served.
-        let _ = self.mirror.set(mirror);
+        let _ = self.cluster.set(cluster);
     }
 
     /// Allocates the id of a new connection.
     pub fn new_owner(&self) -> leveret_topology::OwnerId {
-        let number = self.names.fetch_add(1, Ordering::Relaxed);
-        match self.mirror.get() {
-            Some(mirror) => {
-                let process = mirror.session_id();
+        let number = self.next_id.fetch_add(1, Ordering::Relaxed);
+        match self.cluster.get() {
+            Some(cluster) => {
+                let process = cluster.session_id();
                 leveret_topology::OwnerId::of_node(process.node, process.incarnation, number)
             }
             None => leveret_topology::OwnerId::of_node(0, self.now_ms(), number),

@@ -67,7 +67,7 @@ pub struct Outbox {
     inner: Mutex<Inner>,
     queued_bytes: AtomicUsize,
     /// [`EVENTS_MAX`] events are queued.
-    crowded: AtomicBool,
+    congested: AtomicBool,
     pending: AtomicBool,
     waker: AtomicWaker,
 }
@@ -106,7 +106,7 @@ impl Outbox {
         }
         inner.events.push(event);
         if inner.events.len() >= EVENTS_MAX {
-            self.crowded.store(true, Ordering::Relaxed);
+            self.congested.store(true, Ordering::Relaxed);
         }
         drop(inner);
         self.wake();
@@ -114,8 +114,8 @@ impl Outbox {
 
     /// Whether so many events are queued that the connection should stop reading.
     #[inline]
-    pub fn is_crowded(&self) -> bool {
-        self.crowded.load(Ordering::Relaxed)
+    pub fn is_congested(&self) -> bool {
+        self.congested.load(Ordering::Relaxed)
     }
 
     /// Takes all deliveries and events by swapping them with the given empty vectors.
@@ -123,7 +123,7 @@ impl Outbox {
         let mut inner = self.inner.lock();
         std::mem::swap(&mut inner.deliveries, deliveries);
         std::mem::swap(&mut inner.events, events);
-        self.crowded.store(false, Ordering::Relaxed);
+        self.congested.store(false, Ordering::Relaxed);
         if inner.deliveries.capacity() > DELIVERIES_KEPT {
             inner.deliveries = Vec::new();
         }
@@ -137,7 +137,7 @@ impl Outbox {
 
     /// Returns credit for `bytes` of deliveries that were sent. The result says whether the outbox
     /// is less than half full, so that waiting consumers should be resumed.
-    pub fn left(&self, bytes: usize) -> bool {
+    pub fn return_credit(&self, bytes: usize) -> bool {
         let before = self.queued_bytes.fetch_sub(bytes, Ordering::AcqRel);
         before - bytes < OUTBOX_BYTES_MAX / 2
     }
@@ -169,7 +169,7 @@ impl Outbox {
         inner.deliveries = Vec::new();
         inner.events = Vec::new();
         inner.waiters = VecDeque::new();
-        self.crowded.store(false, Ordering::Relaxed);
+        self.congested.store(false, Ordering::Relaxed);
     }
 }
 
@@ -222,23 +222,23 @@ impl leveret_cluster::Notify for Outbox {
 /// A snapshot of a channel.
 #[derive(Debug)]
 pub struct ChannelReport {
-    /// Its number.
+    /// The channel number.
     pub number: u16,
-    /// It is in confirm mode.
+    /// The channel is in confirm mode.
     pub confirm: bool,
-    /// It is in transaction mode.
+    /// The channel is in transaction mode.
     pub transactional: bool,
-    /// Unacknowledged messages that a consumer to come may have; 0 means unlimited.
+    /// The prefetch limit of each new consumer; 0 means unlimited.
     pub prefetch_count: u32,
-    /// Unacknowledged messages that all consumers together may have; 0 means unlimited.
+    /// The prefetch limit that all consumers share; 0 means unlimited.
     pub global_prefetch_count: u32,
     /// The number of unacknowledged deliveries.
     pub unacknowledged: usize,
     /// Publishes that are not confirmed yet.
     pub unconfirmed: u64,
-    /// Messages published, and deliveries settled, in a transaction that is open.
+    /// The numbers of publishes and of settlements in the open transaction.
     pub uncommitted: (u64, u64),
-    /// Its consumers.
+    /// The channel's consumers.
     pub consumers: Vec<ConsumerReport>,
     /// The channel's message statistics.
     pub flow: Arc<FlowTotals>,
@@ -247,13 +247,13 @@ pub struct ChannelReport {
 /// A snapshot of a consumer.
 #[derive(Debug)]
 pub struct ConsumerReport {
-    /// Its tag.
+    /// The consumer tag.
     pub tag: Box<[u8]>,
     /// The queue that it consumes from.
     pub queue: Arc<QueueInfo>,
-    /// Its place in the queue.
+    /// The consumer's slot in the queue.
     pub slot: ConsumerSlot,
-    /// Deliveries are settled as they leave.
+    /// The consumer uses automatic acknowledgement.
     pub no_ack: bool,
 }
 
@@ -279,15 +279,15 @@ mod tests {
             assert!(outbox.wait_room(waiter(key)));
         }
         assert_eq!(outbox.next_waiter(), None);
-        assert!(!outbox.left(1), "too little to begin");
-        assert!(outbox.left(OUTBOX_BYTES_MAX / 2));
+        assert!(!outbox.return_credit(1), "too little to begin");
+        assert!(outbox.return_credit(OUTBOX_BYTES_MAX / 2));
         assert_eq!(outbox.next_waiter(), Some(waiter(1)));
         // The first consumer fills the outbox again. The others keep their order.
         outbox
             .queued_bytes
             .store(OUTBOX_BYTES_MAX, Ordering::Release);
         assert_eq!(outbox.next_waiter(), None);
-        assert!(outbox.left(OUTBOX_BYTES_MAX));
+        assert!(outbox.return_credit(OUTBOX_BYTES_MAX));
         let rest: Vec<_> = std::iter::from_fn(|| outbox.next_waiter()).collect();
         assert_eq!(rest, [waiter(2), waiter(3)]);
     }

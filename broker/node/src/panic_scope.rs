@@ -6,27 +6,27 @@
 use std::cell::Cell;
 
 thread_local! {
-    static LOOKS: Cell<bool> = const { Cell::new(false) };
+    static READ_ONLY: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Restores the previous value of the thread's flag on drop.
-struct Before(bool);
+struct Restore(bool);
 
-impl Drop for Before {
+impl Drop for Restore {
     fn drop(&mut self) {
-        LOOKS.set(self.0);
+        READ_ONLY.set(self.0);
     }
 }
 
 /// Runs read-only work, typically the rendering of data that clients supplied.
-pub fn only_look<R>(look: impl FnOnce() -> R) -> R {
-    let _before = Before(LOOKS.replace(true));
-    look()
+pub fn only_look<R>(work: impl FnOnce() -> R) -> R {
+    let _restore = Restore(READ_ONLY.replace(true));
+    work()
 }
 
 /// Whether this thread is running read-only work. The panic hook checks it.
 pub fn only_looks() -> bool {
-    LOOKS.get()
+    READ_ONLY.get()
 }
 
 #[cfg(test)]
@@ -36,8 +36,8 @@ mod tests {
     #[test]
     fn panic_ends_the_scope() {
         assert!(only_look(only_looks));
-        let look = || only_look(|| assert!(!only_looks(), "what a client has sent"));
-        assert!(std::panic::catch_unwind(look).is_err());
+        let work = || only_look(|| assert!(!only_looks(), "what a client has sent"));
+        assert!(std::panic::catch_unwind(work).is_err());
         assert!(!only_looks());
     }
 }

@@ -21,7 +21,7 @@ pub enum OwnerStatus {
 impl Node {
     /// Whether this node is connected to a majority of its cluster, or is standalone.
     pub fn has_quorum(&self) -> bool {
-        self.mirror().is_none_or(|cluster| !cluster.is_cut_off())
+        self.cluster().is_none_or(|cluster| !cluster.is_cut_off())
     }
 
     /// Asks the other nodes for their connection and channel counts. The answer is `InUse`.
@@ -31,7 +31,7 @@ impl Node {
         vhost: &str,
         reply: &Arc<PendingReply>,
     ) -> Option<Answer> {
-        let Some(cluster) = self.mirror() else {
+        let Some(cluster) = self.cluster() else {
             return Some(Answer::InUse(InUse::default()));
         };
         let reply = Arc::clone(reply);
@@ -45,7 +45,7 @@ impl Node {
     /// In a cluster the delete of an exclusive queue lags behind the close of its connection, and
     /// the same client may already have reconnected.
     pub fn exclusive_owner_status(&self, vhost: &str, queue: &str) -> OwnerStatus {
-        if self.mirror().is_none() {
+        if self.cluster().is_none() {
             return OwnerStatus::Connected;
         }
         match self.topology().queue(vhost, queue) {
@@ -58,7 +58,7 @@ impl Node {
 
     /// Asks whether a connection, on any node, is still open. The answer is `Found`.
     pub fn find_owner_for(&self, owner: OwnerId, reply: &Arc<PendingReply>) -> Option<Answer> {
-        let Some(cluster) = self.mirror() else {
+        let Some(cluster) = self.cluster() else {
             return Some(Answer::Found(true));
         };
         let reply = Arc::clone(reply);

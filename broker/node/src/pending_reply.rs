@@ -149,7 +149,7 @@ impl PendingReply {
 
     /// Marks this as a request to attach a consumer in `group`. If the answer is never taken, the
     /// consumer is added to `orphans`.
-    pub fn attaches(&self, group: GroupId, orphans: &Arc<Orphans>) {
+    pub fn track_orphan(&self, group: GroupId, orphans: &Arc<Orphans>) {
         // Called once per request.
         let _ = self.orphans.set((group, Arc::clone(orphans)));
     }
@@ -186,8 +186,8 @@ impl PendingReply {
 /// The requests of the method that is being handled, in the order in which it made them.
 #[derive(Debug, Default)]
 pub struct Asked {
-    tickets: Vec<Arc<PendingReply>>,
-    /// The position in `tickets` that the current run of the handler has reached.
+    replies: Vec<Arc<PendingReply>>,
+    /// The position in `replies` that the current run of the handler has reached.
     at: usize,
 }
 
@@ -195,34 +195,34 @@ impl Asked {
     /// The next request of this kind, if an earlier run made it. Requests that the handler does not
     /// repeat are skipped.
     pub fn next(&mut self, question: Question) -> Option<Arc<PendingReply>> {
-        let rest = self.tickets.get(self.at..)?;
+        let rest = self.replies.get(self.at..)?;
         let found = rest.iter().position(|t| t.question == question)?;
         self.at += found + 1;
         rest.get(found).cloned()
     }
 
     /// Whether an earlier run made such a request, and so has passed the checks before it.
-    pub fn before(&self, question: Question) -> bool {
-        self.tickets.iter().any(|t| t.question == question)
+    pub fn was_asked(&self, question: Question) -> bool {
+        self.replies.iter().any(|t| t.question == question)
     }
 
     /// Whether an earlier run has read the metadata and made a request based on it. After
     /// [`Question::Owner`] the metadata is read again, so that request does not count.
-    pub fn has_looked(&self) -> bool {
+    pub fn has_read_metadata(&self) -> bool {
         let again = [Question::Metadata, Question::Owner];
-        self.tickets.iter().any(|t| !again.contains(&t.question))
+        self.replies.iter().any(|t| !again.contains(&t.question))
     }
 
     /// Records a new request.
-    pub fn push(&mut self, ticket: Arc<PendingReply>) {
-        self.tickets.push(ticket);
-        self.at = self.tickets.len();
+    pub fn push(&mut self, reply: Arc<PendingReply>) {
+        self.replies.push(reply);
+        self.at = self.replies.len();
     }
 
     /// Whether the method has made no request.
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.tickets.is_empty()
+        self.replies.is_empty()
     }
 
     /// Rewinds for the next run of the handler.
@@ -232,13 +232,13 @@ impl Asked {
 
     /// Forgets all requests once the method is done.
     pub fn clear(&mut self) {
-        self.tickets.clear();
+        self.replies.clear();
         self.at = 0;
     }
 
     /// Whether the last request still waits for its answer.
-    pub fn waits(&self) -> bool {
-        self.tickets.last().is_some_and(|last| !last.is_answered())
+    pub fn is_waiting(&self) -> bool {
+        self.replies.last().is_some_and(|last| !last.is_answered())
     }
 }
 
@@ -259,10 +259,10 @@ mod tests {
         let slot = machine.consume(1, spec, 0);
         let orphans = Arc::new(Orphans::default());
         let attached = |answer: Option<ConsumerSlot>| {
-            let ticket = PendingReply::new(Question::Attach, Arc::default());
-            ticket.attaches(300, &orphans);
-            ticket.answer(Answer::Attached(answer));
-            ticket
+            let reply = PendingReply::new(Question::Attach, Arc::default());
+            reply.track_orphan(300, &orphans);
+            reply.answer(Answer::Attached(answer));
+            reply
         };
         drop(attached(None));
         let taken = attached(slot);

@@ -78,16 +78,16 @@ fn home_of(token: &str) -> Option<u64> {
 impl Node {
     /// Generates the token for a new reply consumer. In a cluster it contains the node's id.
     pub fn new_reply_token(&self) -> String {
-        match self.mirror() {
-            Some(mirror) => self.new_name(&format!("g{}.", mirror.id())),
+        match self.cluster() {
+            Some(cluster) => self.new_name(&format!("g{}.", cluster.id())),
             None => self.new_name("g1"),
         }
     }
 
     /// The peer that hosts a token's consumer, or `None` if the token is local or names no node.
     pub fn reply_home(&self, token: &str) -> Option<u64> {
-        let mirror = self.mirror()?;
-        home_of(token).filter(|home| *home != mirror.id())
+        let cluster = self.cluster()?;
+        home_of(token).filter(|home| *home != cluster.id())
     }
 
     /// Asks the peer `home` whether a reply consumer exists.
@@ -95,17 +95,22 @@ impl Node {
         &self,
         home: u64,
         token: &str,
-        ticket: &Arc<PendingReply>,
+        reply: &Arc<PendingReply>,
     ) -> Option<Answer> {
-        let Some(mirror) = self.mirror() else {
+        let Some(cluster) = self.cluster() else {
             return Some(Answer::Found(false));
         };
-        let ticket = Arc::clone(ticket);
-        let told = move |answer: Option<bytes::Bytes>| {
-            let there = answer.is_some_and(|bytes| bytes[..] == [1]);
-            ticket.answer(Answer::Found(there));
+        let reply = Arc::clone(reply);
+        let on_done = move |answer: Option<bytes::Bytes>| {
+            let exists = answer.is_some_and(|bytes| bytes[..] == [1]);
+            reply.answer(Answer::Found(exists));
         };
-        mirror.ask(home, RequestKind::Reply, token.as_bytes(), Box::new(told));
+        cluster.ask(
+            home,
+            RequestKind::Reply,
+            token.as_bytes(),
+            Box::new(on_done),
+        );
         None
     }
 
@@ -115,22 +120,22 @@ impl Node {
         home: u64,
         token: &str,
         message: &Message,
-        ticket: &Arc<PendingReply>,
+        reply: &Arc<PendingReply>,
     ) -> Option<Answer> {
-        let Some(mirror) = self.mirror().filter(|mirror| !mirror.has_ended(home)) else {
+        let Some(cluster) = self.cluster().filter(|cluster| !cluster.has_ended(home)) else {
             return Some(Answer::Replied(Taken::Gone));
         };
-        let ticket = Arc::clone(ticket);
-        let told = move |answer: Option<bytes::Bytes>| {
-            ticket.answer(Answer::Replied(Taken::of(answer.as_deref())));
+        let reply = Arc::clone(reply);
+        let on_done = move |answer: Option<bytes::Bytes>| {
+            reply.answer(Answer::Replied(Taken::of(answer.as_deref())));
         };
-        mirror.deliver_reply(home, token, message, Box::new(told));
+        cluster.deliver_reply(home, token, message, Box::new(on_done));
         None
     }
 
     /// Sends a reply to its consumer on the peer `home` without asking for the outcome.
     pub fn send_reply(&self, home: u64, token: &str, message: &Message) {
-        if let Some(cluster) = self.mirror() {
+        if let Some(cluster) = self.cluster() {
             cluster.send_reply(home, token, message);
         }
     }

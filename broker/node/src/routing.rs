@@ -20,15 +20,15 @@ impl Node {
     /// Refuses with 403, 404 or 405, as RabbitMQ does.
     pub fn queue_to_consume(
         &self,
-        session: &Principal,
+        principal: &Principal,
         connection: OwnerId,
         name: &Name,
     ) -> Result<Arc<QueueInfo>, Refusal> {
         let topology = self.topology();
-        let actor = Actor::new(&session.user, connection);
-        let resource = leveret_topology::Resource::queue(&session.vhost, name);
+        let actor = Actor::new(&principal.user, connection);
+        let resource = leveret_topology::Resource::queue(&principal.vhost, name);
         topology.check_permission(&actor, resource, Permission::Read)?;
-        let queue = topology.expect_queue(&session.vhost, name)?;
+        let queue = topology.expect_queue(&principal.vhost, name)?;
         check_exclusive_access(queue, Some(connection))?;
         Ok(queue.clone())
     }
@@ -39,26 +39,26 @@ impl Node {
     /// Refuses with 403 or 404, as RabbitMQ does.
     pub fn route(
         &self,
-        session: &Principal,
+        principal: &Principal,
         exchange: &[u8],
         routing_key: &[u8],
         extra_keys: &[&[u8]],
         attributes: &Attributes<'_>,
     ) -> Result<(Route, bool), Refusal> {
         let exchange = String::from_utf8_lossy(exchange);
-        let variables: Vec<(&str, &str)> = session
+        let variables: Vec<(&str, &str)> = principal
             .client_id
             .iter()
             .map(|id| ("client_id", id.as_str()))
             .collect();
         let actor = Actor {
-            user: &session.user,
+            user: &principal.user,
             connection: None,
             variables: &variables,
         };
         let mut queues = Vec::new();
         let topology = self.topology();
-        topology.check_publish(&actor, &session.vhost, &exchange, routing_key)?;
+        topology.check_publish(&actor, &principal.vhost, &exchange, routing_key)?;
         let mut keys = Vec::with_capacity(1 + extra_keys.len());
         keys.push(routing_key);
         keys.extend_from_slice(extra_keys);
@@ -66,7 +66,7 @@ impl Node {
             routing_keys: &keys,
             attributes,
         };
-        let stable = topology.route(&session.vhost, &exchange, &publication, &mut queues)?;
+        let stable = topology.route(&principal.vhost, &exchange, &publication, &mut queues)?;
         Ok((queues.into(), stable))
     }
 

@@ -26,7 +26,7 @@ pub struct ServingState {
     presence: AtomicU8,
     suspended: AtomicBool,
     listening: AtomicBool,
-    bell: Notify,
+    wakeup: Notify,
 }
 
 impl ServingState {
@@ -53,12 +53,12 @@ impl ServingState {
     /// Suspends or resumes the listeners and wakes the server to apply that.
     pub fn suspend(&self, suspended: bool) {
         self.suspended.store(suspended, Ordering::Release);
-        self.bell.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// Waits until the requested state or the suspension changes.
     pub async fn changed(&self) {
-        self.bell.notified().await;
+        self.wakeup.notified().await;
     }
 
     /// Whether the server accepts connections.

@@ -9,7 +9,7 @@ use crate::Presence;
 #[derive(Debug, Default)]
 pub struct Stop {
     reason: Mutex<Option<String>>,
-    bell: Notify,
+    wakeup: Notify,
     next: Mutex<Next>,
 }
 
@@ -17,38 +17,38 @@ pub struct Stop {
 #[derive(Debug, Default)]
 struct Next {
     /// The process restarts, in this serving state.
-    anew: Option<Presence>,
+    restart: Option<Presence>,
     /// The process exits. This overrides any earlier or later restart request.
-    ends: bool,
+    exit: bool,
 }
 
 impl Stop {
     /// Requests a stop. Only the first reason is kept.
-    pub fn now(&self, reason: &str) {
+    pub fn request(&self, reason: &str) {
         self.reason.lock().get_or_insert_with(|| reason.to_owned());
-        self.bell.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// Makes the process restart in the given serving state after the node has stopped, unless an
     /// exit is requested too.
-    pub fn begin_anew(&self, presence: Presence) {
-        self.next.lock().anew = Some(presence);
+    pub fn request_restart(&self, presence: Presence) {
+        self.next.lock().restart = Some(presence);
     }
 
     /// Makes the process exit after the node has stopped, as a signal or an operator demands.
-    pub fn end(&self) {
-        self.next.lock().ends = true;
+    pub fn request_exit(&self) {
+        self.next.lock().exit = true;
     }
 
     /// Whether an exit was requested.
-    pub fn ends(&self) -> bool {
-        self.next.lock().ends
+    pub fn is_exiting(&self) -> bool {
+        self.next.lock().exit
     }
 
     /// The serving state to restart in, or `None` if the process is not to restart.
-    pub fn anew(&self) -> Option<Presence> {
+    pub fn restart_state(&self) -> Option<Presence> {
         let next = self.next.lock();
-        next.anew.filter(|_| !next.ends)
+        next.restart.filter(|_| !next.exit)
     }
 
     /// Waits for a stop request and returns its reason.
@@ -57,7 +57,7 @@ impl Stop {
             if let Some(reason) = self.reason.lock().clone() {
                 return reason;
             }
-            self.bell.notified().await;
+            self.wakeup.notified().await;
         }
     }
 }

@@ -1,8 +1,8 @@
 //! The interface through which a protocol consumes from a queue, local or replicated.
 //!
 //! A consumer's life is `attach`, `start`, `cancel` or `pause`, and `release`. Deliveries arrive
-//! through the link in its [`ConsumerSpec`]; settlements go through the connection's publisher.
-//! A method that returns `Option<Answer>` returns `None` if the answer comes later, through `reply`.
+//! through the link in its [`ConsumerSpec`]; settlements go through the connection's publisher. A
+//! method that returns `Option<Answer>` returns `None` if the answer comes later, through `reply`.
 
 use std::sync::Arc;
 
@@ -78,7 +78,7 @@ impl Subscription {
     /// A cluster needs one even with `no_ack`: a message in flight from the leader has not reached
     /// the client yet, so this node settles it on arrival.
     pub fn get_needs_holder(node: &Node, no_ack: bool) -> bool {
-        !no_ack || node.mirror().is_some()
+        !no_ack || node.cluster().is_some()
     }
 
     /// Fetches one message, which `holder` keeps until it is settled. The answer is `Got`, or

@@ -1,5 +1,6 @@
 //! Applies metadata changes to the node: the topology's version, the queue machines and the
-//! connections. Queue machines are updated under the metadata lock, so they change in command order.
+//! connections. Queue machines are updated under the metadata lock, so they change in command
+//! order.
 
 use std::sync::atomic::Ordering;
 
@@ -8,7 +9,7 @@ use leveret_queue::{Overflow, SessionId, Settings};
 use leveret_replication::proposals::Numbered;
 use leveret_topology::{NodeInfo, Outcome, QueueInfo, QueueType, Topology};
 
-use crate::{After, Counts, Node};
+use crate::{Counts, FollowUp, Node};
 
 /// Converts a queue's metadata into the settings of its state machine.
 pub(crate) fn settings(queue: &QueueInfo) -> Settings {
@@ -43,7 +44,7 @@ pub(crate) fn settings(queue: &QueueInfo) -> Settings {
 
 /// The metadata that a replicated group's new leader starts from.
 #[derive(Debug)]
-pub struct Known {
+pub struct GroupMetadata {
     /// Index of the last metadata command applied on this node.
     pub index: u64,
     /// The group's queues and their settings.
@@ -59,10 +60,10 @@ pub struct Known {
 /// The current session ids of the nodes that are not marked down.
 pub(crate) fn lives_up(topology: &Topology) -> Vec<SessionId> {
     let up = topology.nodes().filter(|node| node.up);
-    up.map(life).collect()
+    up.map(session_id).collect()
 }
 
-fn life(node: &NodeInfo) -> SessionId {
+fn session_id(node: &NodeInfo) -> SessionId {
     SessionId {
         node: node.id,
         incarnation: node.incarnation,
@@ -72,27 +73,27 @@ fn life(node: &NodeInfo) -> SessionId {
 impl Node {
     /// Applies a committed command of the replicated metadata log.
     pub fn apply_command(&self, index: u64, numbered: &Numbered) {
-        let mut after = After::default();
+        let mut follow_up = FollowUp::default();
         let now_ms = self.now_ms();
         let mut metadata = self.metadata.lock();
         let mut topology = self.topology.write();
         let result = topology.apply(index, &numbered.command);
         metadata.next_index = index + 1;
-        self.latest.store(index, Ordering::Release);
+        self.latest_command.store(index, Ordering::Release);
         if result.as_ref().is_ok_and(|outcome| outcome.changed) {
             self.set_version(&topology);
         }
         drop(topology);
         if let Ok(outcome) = &result {
-            self.follow(outcome, &mut after, now_ms);
+            self.follow(outcome, &mut follow_up, now_ms);
         }
         drop(metadata);
-        self.after(after, now_ms);
+        self.run_follow_up(follow_up, now_ms);
         if let Ok(outcome) = &result {
-            self.tell_connections(outcome);
+            self.close_affected_connections(outcome);
         }
-        if let Some(mirror) = self.mirror() {
-            mirror
+        if let Some(cluster) = self.cluster() {
+            cluster
                 .proposals()
                 .applied(index, numbered.session, numbered.number, result);
         }
@@ -103,12 +104,12 @@ impl Node {
     pub fn replace_topology(&self, index: u64, topology: Topology) {
         let mut metadata = self.metadata.lock();
         metadata.next_index = index + 1;
-        let mut place = self.topology.write();
-        *place = topology;
-        self.latest.store(index, Ordering::Release);
+        let mut current = self.topology.write();
+        *current = topology;
+        self.latest_command.store(index, Ordering::Release);
         // Invalidate every cached route and permission.
         self.version_epoch.fetch_add(1 << 40, Ordering::AcqRel);
-        self.set_version(&place);
+        self.set_version(&current);
     }
 
     /// The index that the next metadata command will have at least. It increases with every command
@@ -119,31 +120,35 @@ impl Node {
 
     /// Index of the last replicated metadata command that is visible in the topology.
     pub fn latest_command(&self) -> u64 {
-        self.latest.load(Ordering::Acquire)
+        self.latest_command.load(Ordering::Acquire)
     }
 
     /// Tells the cluster runtime that the metadata log is applied up to `index`.
     pub fn metadata_applied(&self, index: u64) {
-        if let Some(mirror) = self.mirror() {
-            mirror.metadata_applied(index);
+        if let Some(cluster) = self.cluster() {
+            cluster.metadata_applied(index);
         }
     }
 
     /// Calls `lead` with a group's metadata, under the metadata lock so that it cannot change
     /// meanwhile.
-    pub fn lead_group<R>(&self, group: GroupId, lead: impl FnOnce(Known) -> R) -> R {
+    pub fn with_group_metadata<R>(
+        &self,
+        group: GroupId,
+        lead: impl FnOnce(GroupMetadata) -> R,
+    ) -> R {
         let metadata = self.metadata.lock();
         let topology = self.topology();
         let queues = topology.queues().filter(|q| q.group == group);
-        let known = Known {
+        let group_metadata = GroupMetadata {
             index: metadata.next_index.saturating_sub(1),
             queues: queues.map(|q| (q.id.0, settings(q))).collect(),
             formed: topology.formed(group).map_or(0, |formed| formed.index),
-            lives: topology.nodes().map(life).collect(),
+            lives: topology.nodes().map(session_id).collect(),
             up: lives_up(&topology),
         };
         drop(topology);
-        lead(known)
+        lead(group_metadata)
     }
 
     pub(crate) fn set_version(&self, topology: &Topology) {
@@ -155,14 +160,14 @@ impl Node {
     }
 
     /// Creates, updates and removes queue machines to match a metadata change.
-    pub(super) fn follow(&self, outcome: &Outcome, after: &mut After, now_ms: u64) {
+    pub(super) fn follow(&self, outcome: &Outcome, follow_up: &mut FollowUp, now_ms: u64) {
         for queue in &outcome.queues_created {
             self.counters.add(&mut Counts {
                 queues_created: 1,
                 ..Default::default()
             });
             if let Some(group) = self.group_handle(queue.group) {
-                group.create(queue.id.0, settings(queue), now_ms, after);
+                group.create(queue.id.0, settings(queue), now_ms, follow_up);
             }
         }
         for change in &outcome.queues_changed {
@@ -171,7 +176,7 @@ impl Node {
                 continue;
             }
             if let Some(group) = self.group_handle(change.after.group) {
-                group.update(change.after.id.0, new, now_ms, after);
+                group.update(change.after.id.0, new, now_ms, follow_up);
             }
         }
         for queue in &outcome.queues_deleted {
@@ -181,13 +186,13 @@ impl Node {
                 ..Default::default()
             });
             if let Some(group) = self.group_handle(queue.group) {
-                group.remove(queue.id.0, after);
+                group.remove(queue.id.0, follow_up);
             }
         }
     }
 
     /// Closes the connections of a deleted virtual host or user.
-    pub(super) fn tell_connections(&self, outcome: &Outcome) {
+    pub(super) fn close_affected_connections(&self, outcome: &Outcome) {
         if let Some(vhost) = &outcome.vhost_deleted {
             self.connections.close_where(
                 |c| c.vhost == *vhost,

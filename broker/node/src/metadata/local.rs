@@ -20,7 +20,7 @@ use leveret_topology::{Command, Outcome, Refusal, Topology};
 
 use super::internal;
 use crate::pending_reply::Proposed;
-use crate::{After, Node};
+use crate::{FollowUp, Node};
 
 const COMMAND: u8 = 1;
 const RESTARTED: u8 = 2;
@@ -114,19 +114,19 @@ impl Node {
         self.propose_if(command, || Ok(()))
     }
 
-    /// Like [`Node::propose`], but first calls `holds` under the topology's write lock, where no
-    /// connection can look a queue up. An error from `holds` cancels the command.
+    /// Like [`Node::propose`], but first calls `check` under the topology's write lock, where no
+    /// connection can look a queue up. An error from `check` cancels the command.
     pub(crate) fn propose_if(
         &self,
         command: &Command,
-        holds: impl FnOnce() -> Result<(), Refusal>,
+        check: impl FnOnce() -> Result<(), Refusal>,
     ) -> Result<(Outcome, Option<Location>), Refusal> {
-        let mut after = After::default();
+        let mut follow_up = FollowUp::default();
         let now_ms = self.now_ms();
         let mut metadata = self.metadata.lock();
         let index = metadata.next_index;
         let mut topology = self.topology.write();
-        holds()?;
+        check()?;
         let durable = command.is_durable(&topology);
         let outcome = topology.apply(index, command)?;
         if outcome.changed {
@@ -134,18 +134,18 @@ impl Node {
         }
         // Keep the topology locked until new queues have their machines, so that no publish is
         // routed to them earlier.
-        let hidden = (!outcome.queues_created.is_empty()).then_some(topology);
+        let topology_guard = (!outcome.queues_created.is_empty()).then_some(topology);
         let mut at = None;
         if outcome.changed {
             metadata.next_index += 1;
             let logged = metadata.log(index, command, durable)?;
             at = durable.then_some(logged);
         }
-        self.follow(&outcome, &mut after, now_ms);
-        drop(hidden);
+        self.follow(&outcome, &mut follow_up, now_ms);
+        drop(topology_guard);
         drop(metadata);
-        self.after(after, now_ms);
-        self.tell_connections(&outcome);
+        self.run_follow_up(follow_up, now_ms);
+        self.close_affected_connections(&outcome);
         Ok((outcome, at))
     }
 
@@ -157,7 +157,7 @@ impl Node {
             Command::DeclareExchange(_) | Command::DeclareQueue(_) | Command::Bind(_)
         );
         if creates && !self.store.journal().has_last_room(0) {
-            return Err(Refusal::new(ReplyCode::ResourceError, crate::NO_ROOM));
+            return Err(Refusal::new(ReplyCode::ResourceError, crate::DISK_FULL));
         }
         self.propose(command)
     }
@@ -167,7 +167,7 @@ impl Node {
     ///
     /// # Errors
     /// Returns the topology's refusal.
-    pub(crate) fn propose_first(&self, commands: &[Command]) -> Result<(), Refusal> {
+    pub(crate) fn propose_default_content(&self, commands: &[Command]) -> Result<(), Refusal> {
         let mut metadata = self.metadata.lock();
         let mut topology = self.topology.write();
         let mut unit = Vec::with_capacity(commands.len());
@@ -175,8 +175,8 @@ impl Node {
             let index = metadata.next_index;
             if topology.apply(index, command)?.changed {
                 metadata.next_index += 1;
-                let place = metadata.log.take_index();
-                unit.push((METADATA_GROUP, place, payload(index, command)));
+                let log_index = metadata.log.take_index();
+                unit.push((METADATA_GROUP, log_index, payload(index, command)));
             }
         }
         self.set_version(&topology);

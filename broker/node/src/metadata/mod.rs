@@ -27,11 +27,12 @@ use crate::Node;
 use crate::pending_reply::{Answer, PendingReply, Proposed};
 
 /// Time limit for matching a policy's pattern against all names in its virtual host.
-const PATTERN_PATIENCE: Duration = Duration::from_secs(1);
+const PATTERN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The log that orders a node's metadata changes.
 ///
-/// A method that returns `Option<Answer>` returns `None` if the answer comes later, through `reply`.
+/// A method that returns `Option<Answer>` returns `None` if the answer comes later, through
+/// `reply`.
 #[derive(Clone, Copy)]
 enum MetadataLog<'a> {
     Local(&'a Node),
@@ -114,7 +115,7 @@ impl MetadataLog<'_> {
 impl Node {
     #[inline]
     fn metadata_log(&self) -> MetadataLog<'_> {
-        match self.mirror() {
+        match self.cluster() {
             Some(cluster) => MetadataLog::Replicated(Proposer {
                 node: self,
                 cluster,
@@ -140,13 +141,13 @@ impl Node {
     /// within a minute.
     pub fn propose_and_wait(&self, command: &Command) -> Proposed {
         if let Command::SetPolicy(set) = command {
-            self.try_pattern(set, PATTERN_PATIENCE)?;
+            self.try_pattern(set, PATTERN_TIMEOUT)?;
         }
         self.metadata_log().propose_and_wait(command)
     }
 
-    /// Whether this node may serve a client from its own copy of the metadata. That is false while a
-    /// cluster member holds no metadata lease, since it may have missed a confirmed change.
+    /// Whether this node may serve a client from its own copy of the metadata. That is false while
+    /// a cluster member holds no metadata lease, since it may have missed a confirmed change.
     #[inline]
     pub fn metadata_is_current(&self, now_ms: u64) -> bool {
         self.metadata_log().is_current(now_ms)
@@ -157,8 +158,8 @@ impl Node {
         self.metadata_log().await_current(reply)
     }
 
-    /// Returns the index of a command if some node may still serve clients without it. An `index` of
-    /// `None` stands for the last command applied here.
+    /// Returns the index of a command if some node may still serve clients without it. An `index`
+    /// of `None` stands for the last command applied here.
     pub fn unpropagated_command(&self, index: Option<u64>) -> Option<u64> {
         self.metadata_log().unpropagated(index)
     }
@@ -185,16 +186,16 @@ impl Node {
     }
 
     /// Like [`Node::close_owner`], but answers once the queues are deleted.
-    pub fn close_owner_for(&self, owner: OwnerId, ticket: &Arc<PendingReply>) -> Option<Answer> {
+    pub fn close_owner_for(&self, owner: OwnerId, reply: &Arc<PendingReply>) -> Option<Answer> {
         if self.topology().queues_of_owner(owner).is_empty() {
             return Some(Answer::Ended);
         }
         let command = Command::CloseConnection(CloseConnection { connection: owner });
-        self.propose_for(&command, ticket)
+        self.propose_for(&command, reply)
     }
 
     /// Chooses the group for a new queue. `by_client` says that a client of this node declares it.
-    pub fn place(&self, vhost: &str, name: &str, durable: bool, by_client: bool) -> GroupId {
+    pub fn choose_group(&self, vhost: &str, name: &str, durable: bool, by_client: bool) -> GroupId {
         let mut hasher = FxHasher::default();
         hasher.write(vhost.as_bytes());
         hasher.write_u8(0);
@@ -212,7 +213,7 @@ impl Node {
     ///
     /// # Errors
     /// Refuses with 406 if matching exceeds the time limit.
-    fn try_pattern(&self, set: &SetPolicy, patience: Duration) -> Result<(), Refusal> {
+    fn try_pattern(&self, set: &SetPolicy, timeout: Duration) -> Result<(), Refusal> {
         let (queues, exchanges) = match self.topology().vhost(&set.vhost) {
             Some(vhost) => (vhost.queues(), vhost.exchanges()),
             None => return Ok(()),
@@ -221,11 +222,11 @@ impl Node {
             // The topology reports the syntax error when the command is applied.
             return Ok(());
         };
-        let until = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         let queues = queues.iter().map(|queue| &queue.name);
         for name in queues.chain(exchanges.iter().map(|exchange| &exchange.name)) {
             pattern.is_match(name);
-            if Instant::now() >= until {
+            if Instant::now() >= deadline {
                 let text = "the pattern takes too long for the names of queues and exchanges";
                 return Err(Refusal::precondition(text));
             }

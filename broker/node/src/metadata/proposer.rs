@@ -48,7 +48,7 @@ impl Proposer<'_> {
     /// Proposes a command and blocks until its outcome is known or the majority is lost.
     pub(super) fn propose_and_wait(self, command: &Command) -> Proposed {
         let is_in_minority =
-            || self.node.settled.load(Ordering::Acquire) && self.cluster.is_cut_off();
+            || self.node.cluster_started.load(Ordering::Acquire) && self.cluster.is_cut_off();
         if is_in_minority() {
             // The majority may be back without the failure detector having noticed yet.
             std::thread::sleep(POLL_INTERVAL);

@@ -48,7 +48,7 @@ pub struct Receipt {
     pub settled: Option<Location>,
     /// Indexes of the entry's operations that were refused at once.
     pub refused: Vec<u32>,
-    /// Receives the indexes of operations that are refused later. Complete once `commit` is reached.
+    /// Collects the indexes of operations refused later. Complete once `commit` is reached.
     pub refused_later: Option<Refused>,
     /// A target queue's consumers lag behind, so the publisher should be throttled.
     pub congested: bool,

@@ -14,32 +14,32 @@ use leveret_trace::event::{Ids, QUEUES_MAX, What};
 use parking_lot::Mutex;
 
 use super::x_death::{add_death, is_cycle, original_keys};
-use crate::{After, Attributes, Counts, Node};
+use crate::{Attributes, Counts, FollowUp, Node};
 
 impl Node {
     /// Publishes a local queue's dead letter to its targets, then settles it at its source.
-    pub(crate) fn dead_letter(&self, dead: DeadLetter, now_ms: u64) -> After {
+    pub(super) fn dead_letter(&self, dead: DeadLetter, now_ms: u64) -> FollowUp {
         let source = self.topology().queue_by_id(QueueId(dead.queue)).cloned();
         // A deleted queue has nothing to settle, and RabbitMQ does not dead-letter its messages.
         let Some(source) = source else {
-            return After::default();
+            return FollowUp::default();
         };
         let (journal, bytes) = (self.store.journal(), dead.message.encoded_len() as u64);
-        let is_kept = dead.held && dead.message.is_persistent();
-        let (missed, mut after) = match is_kept && !journal.has_room(bytes) {
+        let is_journaled = dead.held && dead.message.is_persistent();
+        let (missed, mut follow_up) = match is_journaled && !journal.has_room(bytes) {
             // The message stays in its source queue and is retried when the disk has space.
-            true => (Some(dead.done.clone()), After::default()),
+            true => (Some(dead.done.clone()), FollowUp::default()),
             false => self.publish_dead(&source, &dead, now_ms),
         };
         if dead.held
             && let Some(group) = self.group(source.group)
         {
-            after.merge(match missed {
+            follow_up.merge(match missed {
                 Some(done) => group.dead_refused(dead.queue, dead.seq, done, now_ms),
                 None => group.dead_lettered(dead.queue, dead.seq, dead.reason, now_ms),
             });
         }
-        after
+        follow_up
     }
 
     /// Routes a dead letter and builds one entry per target group. An at-least-once dead letter
@@ -76,7 +76,7 @@ impl Node {
             queues.retain(|queue| !is_cycle(&headers, queue.name.as_bytes()));
         }
         if self.tracing().watches() {
-            self.note_dead(source, dead, exchange.as_str(), &queues, now_ms);
+            self.trace_dead(source, dead, exchange.as_str(), &queues, now_ms);
         }
         let message = NewMessage {
             exchange: exchange.as_bytes(),
@@ -88,16 +88,16 @@ impl Node {
             priority: dead.message.priority(),
             time_ms: now_ms,
         };
-        let apart = |q: &QueueInfo| if dead.sure { q.id.0 } else { 0 };
-        let part = |q: &Arc<QueueInfo>| (q.group, apart(q));
+        let single_target = |q: &QueueInfo| if dead.sure { q.id.0 } else { 0 };
+        let part = |q: &Arc<QueueInfo>| (q.group, single_target(q));
         queues.sort_by_key(part);
         let mut entries = Vec::new();
-        for here in queues.chunk_by(|a, b| part(a) == part(b)) {
-            let Some((group, queue)) = here.first().map(part) else {
+        for targets in queues.chunk_by(|a, b| part(a) == part(b)) {
+            let Some((group, queue)) = targets.first().map(part) else {
                 continue;
             };
-            let ids: Vec<u64> = here.iter().map(|q| q.id.0).collect();
-            let journal = message.persistent && here.iter().any(|q| q.durable);
+            let ids: Vec<u64> = targets.iter().map(|q| q.id.0).collect();
+            let journal = message.persistent && targets.iter().any(|q| q.durable);
             let entry = (!dead.done.contains(&queue)).then(|| {
                 let mut entry = EntryBuilder::with_capacity(256 + body.len() + properties.len());
                 entry.enqueue(&ids, &message, journal);
@@ -127,7 +127,7 @@ impl Node {
     }
 
     /// Records the dead letter's targets for message tracing.
-    fn note_dead(
+    fn trace_dead(
         &self,
         source: &QueueInfo,
         dead: &DeadLetter,
@@ -136,11 +136,11 @@ impl Node {
         now_ms: u64,
     ) {
         let properties = dead.message.properties();
-        let is_near = |name: &str| {
+        let involves = |name: &str| {
             source.name.as_str() == name || queues.iter().any(|q| q.name.as_str() == name)
         };
         let tracing = self.tracing();
-        if !tracing.wants(source.vhost.as_str(), now_ms, properties, is_near) {
+        if !tracing.wants(source.vhost.as_str(), now_ms, properties, involves) {
             return;
         }
         let names = queues.iter().take(QUEUES_MAX);
@@ -161,18 +161,18 @@ impl Node {
         source: &QueueInfo,
         dead: &DeadLetter,
         now_ms: u64,
-    ) -> (Option<Vec<u64>>, After) {
-        let mut after = After::default();
+    ) -> (Option<Vec<u64>>, FollowUp) {
+        let mut follow_up = FollowUp::default();
         let (mut done, mut missed) = (Vec::new(), false);
         let entries = self.dead_entries(source, dead, now_ms);
-        let nowhere = entries.is_empty();
+        let is_unroutable = entries.is_empty();
         for target in entries {
-            let took = match (target.entry, self.group(target.group)) {
+            let accepted = match (target.entry, self.group(target.group)) {
                 (None, _) => true,
                 (_, None) => false,
                 (entry, Some(group)) => match group.submit(entry, &[], false, now_ms) {
                     Ok((submitted, more)) => {
-                        after.merge(more);
+                        follow_up.merge(more);
                         submitted.refused.is_empty()
                     }
                     Err(error) => {
@@ -181,22 +181,22 @@ impl Node {
                     }
                 },
             };
-            match took {
+            match accepted {
                 true => done.push(target.queue),
                 false => missed = true,
             }
         }
-        let missed = dead.sure && (missed || nowhere);
-        (missed.then_some(done), after)
+        let missed = dead.sure && (missed || is_unroutable);
+        (missed.then_some(done), follow_up)
     }
 
     /// Publishes a replicated queue's dead letter. The source settles it once every target has
     /// committed it.
-    pub fn dead_letter_mirrored(self: &Arc<Self>, group: u32, mut dead: DeadLetter) {
+    pub fn dead_letter_replicated(self: &Arc<Self>, group: u32, mut dead: DeadLetter) {
         let now_ms = self.now_ms();
         let source = self.topology().queue_by_id(QueueId(dead.queue)).cloned();
         let Some(source) = source else { return };
-        let way = Arc::new(DeadLetterWay {
+        let pending = Arc::new(PendingDeadLetter {
             node: Arc::downgrade(self),
             group,
             queue: dead.queue,
@@ -213,8 +213,8 @@ impl Node {
             if let Some(entry) = target.entry
                 && let Some(session) = self.session(target.group)
             {
-                let who: Arc<dyn Notify> = way.clone();
-                number = session.submit(Some(entry), &[], Some(who), refused.as_ref());
+                let waker: Arc<dyn Notify> = pending.clone();
+                number = session.submit(Some(entry), &[], Some(waker), refused.as_ref());
             }
             targets.push(Sent {
                 group: target.group,
@@ -224,8 +224,8 @@ impl Node {
             });
         }
         if dead.held {
-            *way.targets.lock() = Some(targets);
-            way.notify();
+            *pending.targets.lock() = Some(targets);
+            pending.notify();
         }
     }
 }
@@ -250,7 +250,7 @@ struct Sent {
 }
 
 /// A replicated dead letter that waits for its targets to commit.
-struct DeadLetterWay {
+struct PendingDeadLetter {
     node: Weak<Node>,
     group: u32,
     queue: u64,
@@ -263,7 +263,7 @@ struct DeadLetterWay {
     targets: Mutex<Option<Vec<Sent>>>,
 }
 
-impl Notify for DeadLetterWay {
+impl Notify for PendingDeadLetter {
     fn notify(&self) {
         let Some(node) = self.node.upgrade() else {
             return;
@@ -274,11 +274,15 @@ impl Notify for DeadLetterWay {
             return;
         };
         drop(guard);
-        let took = |sent: &&Sent| {
+        let accepted = |sent: &&Sent| {
             let refused = sent.refused.as_ref();
             refused.is_none_or(|refused| refused.lock().is_empty())
         };
-        let done: Vec<u64> = targets.iter().filter(took).map(|sent| sent.queue).collect();
+        let done: Vec<u64> = targets
+            .iter()
+            .filter(accepted)
+            .map(|sent| sent.queue)
+            .collect();
         let missed = self.sure && (targets.is_empty() || done.len() < targets.len());
         let Some(source) = node.replicated_group(self.group) else {
             return;

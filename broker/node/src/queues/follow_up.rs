@@ -8,7 +8,7 @@ use crate::Node;
 
 /// Follow-up work that must run after the group's lock is released.
 #[derive(Debug, Default)]
-pub struct After {
+pub struct FollowUp {
     /// Messages to route to dead-letter exchanges.
     pub dead: Vec<DeadLetter>,
     /// Queues to delete if they are still unused.
@@ -19,7 +19,7 @@ pub struct After {
     pub timer: bool,
 }
 
-impl After {
+impl FollowUp {
     /// Whether there is no follow-up work.
     #[inline]
     pub fn is_empty(&self) -> bool {
@@ -27,7 +27,7 @@ impl After {
     }
 
     /// Adds the follow-up work of another call.
-    pub fn merge(&mut self, other: After) {
+    pub fn merge(&mut self, other: FollowUp) {
         self.dead.extend(other.dead);
         self.unused.extend(other.unused);
         self.wakes.extend(other.wakes);
@@ -38,37 +38,37 @@ impl After {
 impl Node {
     /// Runs the follow-up work that a group returned, and any further work that it causes.
     #[inline]
-    pub fn after(&self, after: After, now_ms: u64) {
-        if !after.is_empty() {
-            self.do_after(after, now_ms);
+    pub fn run_follow_up(&self, follow_up: FollowUp, now_ms: u64) {
+        if !follow_up.is_empty() {
+            self.run_follow_up_slow(follow_up, now_ms);
         }
     }
 
-    fn do_after(&self, mut after: After, now_ms: u64) {
+    fn run_follow_up_slow(&self, mut follow_up: FollowUp, now_ms: u64) {
         // Consumers that wake each other cannot loop forever: each wakeup moves a message.
-        while !after.is_empty() {
-            if std::mem::take(&mut after.timer) {
+        while !follow_up.is_empty() {
+            if std::mem::take(&mut follow_up.timer) {
                 self.timer.notify_one();
             }
-            let mut more = After::default();
-            for waiter in std::mem::take(&mut after.wakes) {
+            let mut more = FollowUp::default();
+            for waiter in std::mem::take(&mut follow_up.wakes) {
                 if let Some(group) = self.group(waiter.group) {
                     more.merge(group.resume(waiter, now_ms));
                 }
             }
-            for dead in std::mem::take(&mut after.dead) {
+            for dead in std::mem::take(&mut follow_up.dead) {
                 more.merge(self.dead_letter(dead, now_ms));
             }
-            for queue in std::mem::take(&mut after.unused) {
+            for queue in std::mem::take(&mut follow_up.unused) {
                 self.delete_unused(queue);
             }
-            after = more;
+            follow_up = more;
         }
     }
 
     /// Deletes a local queue that lost its last consumer or expired, if it is still unused.
     pub fn delete_unused(&self, id: u64) {
-        let Some((queue, command)) = self.delete_of(id) else {
+        let Some((queue, command)) = self.delete_command(id) else {
             return;
         };
         let is_unused = || {

@@ -23,7 +23,7 @@ use leveret_topology::{QueueInfo, Refusal};
 use leveret_trace::Tracing;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::follow_up::After;
+use super::follow_up::FollowUp;
 use super::transaction::{Committed, Part};
 use crate::Node;
 
@@ -120,7 +120,7 @@ impl QueueGroup {
     }
 
     /// Logs the settlements that the machine made itself, unlocks, and returns the follow-up work.
-    fn finish(&self, mut guard: MutexGuard<'_, State>) -> After {
+    fn finish(&self, mut guard: MutexGuard<'_, State>) -> FollowUp {
         let state = &mut *guard;
         Self::log_settles(state);
         if let Some(failure) = state.effects.failure.take() {
@@ -129,7 +129,7 @@ impl QueueGroup {
         let next = state.machine.next_timer_ms().unwrap_or(u64::MAX);
         let before = self.next_timer_ms.swap(next, Ordering::Relaxed);
         let effects = &mut state.effects;
-        let after = After {
+        let follow_up = FollowUp {
             dead: std::mem::take(&mut effects.dead),
             unused: std::mem::take(&mut effects.unused),
             wakes: std::mem::take(&mut effects.wakes),
@@ -145,17 +145,20 @@ impl QueueGroup {
                     .gone(gone.queue, range, gone.reason, None, gone.at_ms);
             }
         }
-        after
+        follow_up
     }
 
     /// Reports an applied entry to message tracing.
-    fn note(&self, entry: Option<Arc<EntryBuf>>, now_ms: u64) {
+    fn trace_entry(&self, entry: Option<Arc<EntryBuf>>, now_ms: u64) {
         if let Some(entry) = entry {
             self.tracing.entry(self.id, None, &entry, now_ms);
         }
     }
 
-    fn with<R>(&self, f: impl FnOnce(&mut Machine, &BodyStore, &mut Effects) -> R) -> (R, After) {
+    fn with<R>(
+        &self,
+        f: impl FnOnce(&mut Machine, &BodyStore, &mut Effects) -> R,
+    ) -> (R, FollowUp) {
         let mut guard = self.state.lock();
         let state = &mut *guard;
         let result = f(&mut state.machine, &self.store, &mut state.effects);
@@ -163,7 +166,7 @@ impl QueueGroup {
     }
 
     /// Whether any part of `entry` would be journaled.
-    pub(crate) fn keeps(&self, entry: &EntryBuilder) -> bool {
+    pub(super) fn keeps(&self, entry: &EntryBuilder) -> bool {
         self.state.lock().machine.keeps(entry)
     }
 
@@ -178,7 +181,7 @@ impl QueueGroup {
         settles: &[SettleRange],
         sync: bool,
         now_ms: u64,
-    ) -> Result<(Submitted, After), AppendError> {
+    ) -> Result<(Submitted, FollowUp), AppendError> {
         let mut guard = self.state.lock();
         let state = &mut *guard;
         let mut submitted = Submitted::default();
@@ -209,7 +212,7 @@ impl QueueGroup {
             watched = self.tracing.watches().then_some(entry);
         }
         // Trace the enqueues before `finish` traces the messages that have already left.
-        self.note(watched, now_ms);
+        self.trace_entry(watched, now_ms);
         Ok((submitted, self.finish(guard)))
     }
 
@@ -240,11 +243,11 @@ impl QueueGroup {
     ///
     /// # Errors
     /// Returns an error if the journal is poisoned. No publish was applied.
-    pub(crate) fn commit(
+    pub(super) fn commit(
         parts: Vec<(&QueueGroup, Part)>,
         journal: &Journal,
         now_ms: u64,
-    ) -> Result<(Committed, After), AppendError> {
+    ) -> Result<(Committed, FollowUp), AppendError> {
         let mut committed = Committed::default();
         // On a full disk, a transaction that only settles is left to the next checkpoint, like
         // settlements outside a transaction.
@@ -278,42 +281,42 @@ impl QueueGroup {
         }
         let locations = journal.append_unit(records, true)?;
         committed.at = locations.last().copied();
-        let mut after = After::default();
+        let mut follow_up = FollowUp::default();
         for (group, mut guard, entry, record) in ready {
             let at = record.and_then(|record| locations.get(record));
             let location = at.map_or(Location::NONE, |at| Location(at.to_u64()));
             Self::apply(&mut guard, &group.store, &entry, location, now_ms);
-            group.note(group.tracing.watches().then_some(entry), now_ms);
-            after.merge(group.finish(guard));
+            group.trace_entry(group.tracing.watches().then_some(entry), now_ms);
+            follow_up.merge(group.finish(guard));
         }
-        Ok((committed, after))
+        Ok((committed, follow_up))
     }
 
     /// Subjects a consumer to its channel's shared prefetch window.
-    pub fn share_window(&self, id: QueueId, slot: ConsumerSlot, limiter: &Arc<Limiter>) {
+    pub fn set_limiter(&self, id: QueueId, slot: ConsumerSlot, limiter: &Arc<Limiter>) {
         self.state.lock().machine.share_window(id, slot, limiter);
     }
 
     /// Creates a queue.
-    pub fn create(&self, id: QueueId, settings: Settings, now_ms: u64) -> After {
+    pub fn create(&self, id: QueueId, settings: Settings, now_ms: u64) -> FollowUp {
         self.with(|machine, _, _| machine.create(id, settings, now_ms))
             .1
     }
 
     /// Applies changed queue settings.
-    pub fn update(&self, id: QueueId, settings: Settings, now_ms: u64) -> After {
+    pub fn update(&self, id: QueueId, settings: Settings, now_ms: u64) -> FollowUp {
         self.with(|machine, _, _| machine.update(id, settings, now_ms))
             .1
     }
 
     /// Removes a queue and returns how many ready messages it held.
-    pub fn remove(&self, id: QueueId) -> (u64, After) {
-        let (removed, mut after) = self.with(|machine, store, _| machine.remove(id, store));
+    pub fn remove(&self, id: QueueId) -> (u64, FollowUp) {
+        let (removed, mut follow_up) = self.with(|machine, store, _| machine.remove(id, store));
         let Some(removed) = removed else {
-            return (0, after);
+            return (0, follow_up);
         };
-        after.wakes.extend(removed.wakes);
-        (removed.depth.ready, after)
+        follow_up.wakes.extend(removed.wakes);
+        (removed.depth.ready, follow_up)
     }
 
     /// Attaches a consumer. Returns `None` if exclusivity forbids it or the queue is gone.
@@ -323,25 +326,25 @@ impl QueueGroup {
     }
 
     /// Delivers a queue's ready messages to its consumers.
-    pub fn run(&self, id: QueueId, now_ms: u64) -> After {
+    pub fn run(&self, id: QueueId, now_ms: u64) -> FollowUp {
         self.with(|machine, store, effects| machine.run(id, now_ms, store, effects))
             .1
     }
 
     /// Cancels a consumer (`basic.cancel`).
-    pub fn cancel(&self, id: QueueId, slot: ConsumerSlot, now_ms: u64) -> After {
+    pub fn cancel(&self, id: QueueId, slot: ConsumerSlot, now_ms: u64) -> FollowUp {
         self.with(|machine, store, effects| machine.cancel(id, slot, now_ms, store, effects))
             .1
     }
 
     /// Stops deliveries to a consumer whose channel is closing.
-    pub fn silence(&self, id: QueueId, slot: ConsumerSlot, now_ms: u64) -> After {
+    pub fn pause(&self, id: QueueId, slot: ConsumerSlot, now_ms: u64) -> FollowUp {
         self.with(|machine, store, effects| machine.silence(id, slot, now_ms, store, effects))
             .1
     }
 
     /// Removes a consumer whose channel has closed, and requeues its unacknowledged messages.
-    pub fn release(&self, id: QueueId, slot: ConsumerSlot, now_ms: u64) -> After {
+    pub fn release(&self, id: QueueId, slot: ConsumerSlot, now_ms: u64) -> FollowUp {
         self.with(|machine, store, effects| machine.release(id, slot, now_ms, store, effects))
             .1
     }
@@ -353,7 +356,7 @@ impl QueueGroup {
         id: QueueId,
         holder: Option<ConsumerSlot>,
         now_ms: u64,
-    ) -> (ControlFlow<Option<GetResult>>, After) {
+    ) -> (ControlFlow<Option<GetResult>>, FollowUp) {
         self.with(|machine, store, effects| {
             let got = machine.get(id, holder, now_ms, store, effects);
             match std::mem::take(&mut effects.is_unfinished) {
@@ -364,7 +367,7 @@ impl QueueGroup {
     }
 
     /// Removes a queue's ready messages and returns their number.
-    pub fn purge(&self, id: QueueId, now_ms: u64) -> (u64, After) {
+    pub fn purge(&self, id: QueueId, now_ms: u64) -> (u64, FollowUp) {
         self.with(|machine, store, effects| machine.purge(id, now_ms, store, effects))
     }
 
@@ -374,25 +377,31 @@ impl QueueGroup {
     }
 
     /// Resumes deliveries to a consumer that was waiting.
-    pub fn resume(&self, waiter: Waiter, now_ms: u64) -> After {
+    pub fn resume(&self, waiter: Waiter, now_ms: u64) -> FollowUp {
         self.with(|machine, store, effects| machine.resume(waiter, now_ms, store, effects))
             .1
     }
 
     /// Settles a dead letter that has reached its target queues.
-    pub fn dead_lettered(&self, id: QueueId, seq: Seq, reason: DeadReason, now_ms: u64) -> After {
+    pub fn dead_lettered(
+        &self,
+        id: QueueId,
+        seq: Seq,
+        reason: DeadReason,
+        now_ms: u64,
+    ) -> FollowUp {
         self.with(|m, store, effects| m.dead_lettered(id, seq, reason, now_ms, store, effects))
             .1
     }
 
     /// Records that an at-least-once dead letter reached only the queues in `done`.
-    pub fn dead_refused(&self, id: QueueId, seq: Seq, done: Vec<QueueId>, now_ms: u64) -> After {
+    pub fn dead_refused(&self, id: QueueId, seq: Seq, done: Vec<QueueId>, now_ms: u64) -> FollowUp {
         self.with(|m, store, effects| m.dead_refused(id, seq, done, now_ms, store, effects))
             .1
     }
 
     /// Runs the timers that are due.
-    pub fn tick(&self, now_ms: u64) -> After {
+    pub fn tick(&self, now_ms: u64) -> FollowUp {
         /// The maximum number of queues handled per lock acquisition.
         const TIMERS_MAX: usize = 256;
         self.with(|machine, store, effects| machine.tick(now_ms, TIMERS_MAX, store, effects))
@@ -451,7 +460,7 @@ impl QueueGroup {
 
     /// Rewrites some of the bodies in the given pager segments, so that the segments can be
     /// removed. `segments` is sorted in ascending order.
-    pub fn page_anew(&self, segments: &[u32]) {
+    pub fn compact_pages(&self, segments: &[u32]) {
         /// Keeps the group locked for a few milliseconds at most.
         const BYTES: usize = 1 << 20;
         let leaves = |location| self.store.is_paged_in(segments, location);
@@ -549,19 +558,19 @@ impl Node {
     ) -> Result<Submitted, AppendError> {
         let journal = self.store.journal();
         let refused = entry.take_if(|e| !journal.has_room(e.len() as u64) && group.keeps(e));
-        let (mut submitted, after) = group.submit(entry, settles, sync, now_ms)?;
+        let (mut submitted, follow_up) = group.submit(entry, settles, sync, now_ms)?;
         if let Some(refused) = refused {
             if !journal.is_starved() {
                 // A starved journal has already logged the cause.
                 tracing::warn!(
                     bytes = refused.len(),
                     "a publish was refused: {}",
-                    crate::NO_ROOM
+                    crate::DISK_FULL
                 );
             }
             submitted.refused = (0..refused.ops()).collect();
         }
-        self.after(after, now_ms);
+        self.run_follow_up(follow_up, now_ms);
         Ok(submitted)
     }
 
@@ -574,8 +583,8 @@ impl Node {
         now_ms: u64,
     ) -> Option<GetResult> {
         let get = |now_ms| {
-            let (got, after) = group.get(id, holder, now_ms);
-            self.after(after, now_ms);
+            let (got, follow_up) = group.get(id, holder, now_ms);
+            self.run_follow_up(follow_up, now_ms);
             got
         };
         match get(now_ms) {
@@ -618,7 +627,7 @@ impl Node {
         queue: &QueueInfo,
         check: impl FnOnce(u64, u32) -> Result<(), Refusal>,
     ) -> Result<(u64, Option<leveret_storage::Location>), Refusal> {
-        let Some((_, command)) = self.delete_of(queue.id.0) else {
+        let Some((_, command)) = self.delete_command(queue.id.0) else {
             return Ok((0, None));
         };
         let mut messages = 0;

@@ -24,7 +24,7 @@ use leveret_queue::{
 };
 use leveret_storage::{AppendError, Location};
 
-use self::follow_up::After;
+use self::follow_up::FollowUp;
 use self::local::QueueGroup;
 use self::replicated::ReplicatedGroup;
 use crate::outbox::Outbox;
@@ -50,7 +50,8 @@ pub enum CommitPoint {
 
 /// A queue group of either kind. It only borrows, so getting one costs no reference count.
 ///
-/// A method that returns `Option<Answer>` returns `None` if the answer comes later, through `reply`.
+/// A method that returns `Option<Answer>` returns `None` if the answer comes later, through
+/// `reply`.
 #[derive(Clone, Copy)]
 pub(crate) enum GroupHandle<'a> {
     /// A local group, and the node that runs its follow-up work.
@@ -113,14 +114,16 @@ impl GroupHandle<'_> {
     /// unprompted.
     pub(crate) fn deliver(self, queue: QueueId, now_ms: u64) {
         if let Self::Local(node, group) = self {
-            node.after(group.run(queue, now_ms), now_ms);
+            node.run_follow_up(group.run(queue, now_ms), now_ms);
         }
     }
 
     /// Stops deliveries to a consumer whose channel is closing.
     pub(crate) fn pause(self, queue: QueueId, slot: ConsumerSlot, now_ms: u64) {
         match self {
-            Self::Local(node, group) => node.after(group.silence(queue, slot, now_ms), now_ms),
+            Self::Local(node, group) => {
+                node.run_follow_up(group.pause(queue, slot, now_ms), now_ms)
+            }
             Self::Replicated(group) => group.session().silence(slot),
         }
     }
@@ -135,7 +138,7 @@ impl GroupHandle<'_> {
     ) -> Option<Answer> {
         match self {
             Self::Local(node, group) => {
-                node.after(group.cancel(queue, slot, now_ms), now_ms);
+                node.run_follow_up(group.cancel(queue, slot, now_ms), now_ms);
                 Some(Answer::Ended)
             }
             Self::Replicated(group) => {
@@ -148,7 +151,9 @@ impl GroupHandle<'_> {
     /// Detaches a consumer and requeues its unacknowledged messages.
     fn release(self, queue: QueueId, slot: ConsumerSlot, now_ms: u64) {
         match self {
-            Self::Local(node, group) => node.after(group.release(queue, slot, now_ms), now_ms),
+            Self::Local(node, group) => {
+                node.run_follow_up(group.release(queue, slot, now_ms), now_ms)
+            }
             Self::Replicated(group) => group.session().release(slot),
         }
     }
@@ -156,7 +161,7 @@ impl GroupHandle<'_> {
     /// Subjects a consumer to a shared prefetch window.
     pub(crate) fn set_limiter(self, queue: QueueId, slot: ConsumerSlot, limiter: &Arc<Limiter>) {
         match self {
-            Self::Local(_, group) => group.share_window(queue, slot, limiter),
+            Self::Local(_, group) => group.set_limiter(queue, slot, limiter),
             Self::Replicated(group) => group.session().share_window(slot, limiter),
         }
     }
@@ -184,8 +189,8 @@ impl GroupHandle<'_> {
     fn purge(self, queue: QueueId, now_ms: u64, reply: &Arc<PendingReply>) -> Option<Answer> {
         match self {
             Self::Local(node, group) => {
-                let (purged, after) = group.purge(queue, now_ms);
-                node.after(after, now_ms);
+                let (purged, follow_up) = group.purge(queue, now_ms);
+                node.run_follow_up(follow_up, now_ms);
                 Some(Answer::Purged(purged))
             }
             Self::Replicated(group) => {
@@ -220,25 +225,37 @@ impl GroupHandle<'_> {
 }
 
 /// Changes that follow the metadata. The caller holds the metadata lock, so follow-up work is added
-/// to `after` instead of being run.
+/// to `follow_up` instead of being run.
 impl GroupHandle<'_> {
-    pub(crate) fn create(self, queue: QueueId, settings: Settings, now_ms: u64, after: &mut After) {
+    pub(crate) fn create(
+        self,
+        queue: QueueId,
+        settings: Settings,
+        now_ms: u64,
+        follow_up: &mut FollowUp,
+    ) {
         match self {
-            Self::Local(_, group) => after.merge(group.create(queue, settings, now_ms)),
+            Self::Local(_, group) => follow_up.merge(group.create(queue, settings, now_ms)),
             Self::Replicated(group) => group.replica().create(queue, settings, now_ms),
         }
     }
 
-    pub(crate) fn update(self, queue: QueueId, settings: Settings, now_ms: u64, after: &mut After) {
+    pub(crate) fn update(
+        self,
+        queue: QueueId,
+        settings: Settings,
+        now_ms: u64,
+        follow_up: &mut FollowUp,
+    ) {
         match self {
-            Self::Local(_, group) => after.merge(group.update(queue, settings, now_ms)),
+            Self::Local(_, group) => follow_up.merge(group.update(queue, settings, now_ms)),
             Self::Replicated(group) => group.replica().update(queue, settings, now_ms),
         }
     }
 
-    pub(crate) fn remove(self, queue: QueueId, after: &mut After) {
+    pub(crate) fn remove(self, queue: QueueId, follow_up: &mut FollowUp) {
         match self {
-            Self::Local(_, group) => after.merge(group.remove(queue).1),
+            Self::Local(_, group) => follow_up.merge(group.remove(queue).1),
             Self::Replicated(group) => group.replica().remove(queue),
         }
     }
@@ -257,7 +274,7 @@ impl GroupHandle<'_> {
     /// Runs the timers that are due.
     pub(crate) fn tick(self, now_ms: u64) {
         match self {
-            Self::Local(node, group) => node.after(group.tick(now_ms), now_ms),
+            Self::Local(node, group) => node.run_follow_up(group.tick(now_ms), now_ms),
             Self::Replicated(group) => group.replica().tick(now_ms),
         }
     }
@@ -310,7 +327,7 @@ impl Node {
             .groups
             .iter()
             .map(|group| GroupHandle::Local(self, group));
-        let replicated = self.mirror().into_iter().flat_map(|cluster| {
+        let replicated = self.cluster().into_iter().flat_map(|cluster| {
             let members = cluster.groups().iter();
             members.map(|member| GroupHandle::Replicated(ReplicatedGroup { cluster, member }))
         });
@@ -334,13 +351,13 @@ impl Node {
 
     /// Resumes consumers that waited for outbox credit or for a prefetch window.
     pub fn resume(&self, waiters: impl IntoIterator<Item = Waiter>, now_ms: u64) {
-        let mut after = After::default();
+        let mut follow_up = FollowUp::default();
         for waiter in waiters {
             match self.replicated_group(waiter.group) {
                 Some(group) => group.session().resume(waiter.consumer),
-                None => after.wakes.push(waiter),
+                None => follow_up.wakes.push(waiter),
             }
         }
-        self.after(after, now_ms);
+        self.run_follow_up(follow_up, now_ms);
     }
 }

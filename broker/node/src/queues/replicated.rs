@@ -18,7 +18,7 @@ use crate::pending_reply::PendingReply;
 use crate::{CommitPoint, Node, Receipt, Submission};
 
 /// Delay before the delete of a queue that still has to go is proposed again.
-const DELETE_AGAIN: Duration = Duration::from_millis(100);
+const DELETE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A replicated queue group, as seen from this node.
 #[derive(Clone, Copy)]
@@ -80,7 +80,7 @@ impl<'a> ReplicatedGroup<'a> {
         cancel_on_failover: bool,
         reply: &Arc<PendingReply>,
     ) {
-        reply.attaches(self.replica().id(), self.cluster.orphans());
+        reply.track_orphan(self.replica().id(), self.cluster.orphans());
         self.session()
             .attach(queue, spec, cancel_on_failover, reply);
     }
@@ -90,7 +90,7 @@ impl Node {
     /// The replicated group with this id. `None` on a standalone node.
     #[inline]
     pub(super) fn replicated_group(&self, id: GroupId) -> Option<ReplicatedGroup<'_>> {
-        let cluster = self.mirror()?;
+        let cluster = self.cluster()?;
         let member = cluster.mirrored(id)?;
         Some(ReplicatedGroup { cluster, member })
     }
@@ -98,47 +98,54 @@ impl Node {
     /// This node's session with a replicated group. `None` for a local group.
     #[inline]
     pub fn session(&self, group: GroupId) -> Option<&Arc<Session>> {
-        self.mirror.get()?.session(group)
+        self.cluster()?.session(group)
     }
 
     /// Proposes the delete of a replicated queue that this node leads, because it is unused or a
     /// client deleted it conditionally. The group defers requests for the queue meanwhile.
-    pub fn delete_unused_mirrored(self: &Arc<Self>, mirror: &ClusterNode, group: GroupId, id: u64) {
-        let Some(mirrored) = mirror.mirrored(group) else {
+    pub fn delete_unused_replicated(
+        self: &Arc<Self>,
+        cluster: &ClusterNode,
+        group: GroupId,
+        id: u64,
+    ) {
+        let Some(mirrored) = cluster.mirrored(group) else {
             return;
         };
-        let state = Arc::clone(&mirrored.group);
-        let command = self.delete_of(id).map(|(_, command)| command);
-        let Some(command) = command.filter(|_| state.is_to_go(id)) else {
-            return self.left(state, id);
+        let replica = Arc::clone(&mirrored.group);
+        let command = self.delete_command(id).map(|(_, command)| command);
+        let Some(command) = command.filter(|_| replica.is_to_go(id)) else {
+            return self.finish_delete(replica, id);
         };
         let node = Arc::downgrade(self);
-        let told = move |result: Result<Outcome, Refusal>| {
+        let on_done = move |result: Result<Outcome, Refusal>| {
             let Some(node) = node.upgrade() else { return };
             match result {
                 Ok(_) if node.topology().queue_by_id(QueueId(id)).is_some() => {
-                    return state.leave_again(id);
+                    return replica.leave_again(id);
                 }
                 Ok(_) => {}
                 Err(error) => {
                     tracing::debug!(queue = id, %error, "a queue was not deleted");
                 }
             }
-            node.left(state, id);
+            node.finish_delete(replica, id);
         };
         // Never proposed again: if this node is cut off first, a new leader may have put the queue
         // back in use.
-        mirror.proposals().propose_once(&command, Box::new(told));
+        cluster
+            .proposals()
+            .propose_once(&command, Box::new(on_done));
     }
 
     /// Reports the end of a delete proposal to the group, and schedules a retry if the group asks
     /// for one.
-    fn left(&self, group: Arc<MirrorGroup>, id: u64) {
+    fn finish_delete(&self, group: Arc<MirrorGroup>, id: u64) {
         if !group.left(id, self.now_ms())
-            && let Some(runtime) = self.mirror().and_then(|mirror| mirror.runtime())
+            && let Some(runtime) = self.cluster().and_then(|cluster| cluster.runtime())
         {
             runtime.spawn(async move {
-                tokio::time::sleep(DELETE_AGAIN).await;
+                tokio::time::sleep(DELETE_RETRY_DELAY).await;
                 group.leave_again(id);
             });
         }

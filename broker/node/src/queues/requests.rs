@@ -57,14 +57,15 @@ impl Node {
         queue: &QueueInfo,
         check: impl FnOnce(u64, u32) -> Result<(), Refusal>,
     ) -> Option<Result<(u64, Option<Location>), Refusal>> {
-        self.mirror()
+        self.cluster()
             .is_none()
             .then(|| self.delete_if(queue, check))
     }
 
     /// Asks a replicated queue's leader to delete it if it is empty or unused.
     ///
-    /// The answer is `Purged` once the queue is deleted, or `Counts` if the condition does not hold.
+    /// The answer is `Purged` once the queue is deleted, or `Counts` if the condition does not
+    /// hold.
     pub fn delete_for(
         &self,
         queue: &QueueInfo,
@@ -80,8 +81,8 @@ impl Node {
     /// The numbers of ready messages and consumers of any queue. Blocks.
     pub fn counts_and_wait(&self, queue: &QueueInfo) -> Option<(u64, u32)> {
         let now_ms = self.now_ms();
-        match wait_for(Question::Counts, |ticket| {
-            self.counts_for(queue, false, now_ms, ticket)
+        match wait_for(Question::Counts, |reply| {
+            self.counts_for(queue, false, now_ms, reply)
         })? {
             Answer::Counts(ready, consumers) => Some((ready, consumers)),
             _ => None,
@@ -91,8 +92,8 @@ impl Node {
     /// Purges any queue and returns the number of removed messages. Blocks.
     pub fn purge_and_wait(&self, queue: &QueueInfo) -> Option<u64> {
         let now_ms = self.now_ms();
-        match wait_for(Question::Purge, |ticket| {
-            self.purge_for(queue, now_ms, ticket)
+        match wait_for(Question::Purge, |reply| {
+            self.purge_for(queue, now_ms, reply)
         })? {
             Answer::Purged(messages) => Some(messages),
             _ => None,
@@ -106,13 +107,13 @@ impl Node {
         if_empty: bool,
         if_unused: bool,
     ) -> Option<Answer> {
-        wait_for(Question::Delete, |ticket| {
-            self.delete_for(queue, if_empty, if_unused, ticket)
+        wait_for(Question::Delete, |reply| {
+            self.delete_for(queue, if_empty, if_unused, reply)
         })
     }
 
     /// A queue and the command that deletes it, or `None` if it is gone.
-    pub(super) fn delete_of(&self, id: u64) -> Option<(Arc<QueueInfo>, Command)> {
+    pub(super) fn delete_command(&self, id: u64) -> Option<(Arc<QueueInfo>, Command)> {
         let queue = self.topology().queue_by_id(QueueId(id)).cloned()?;
         let command = Command::DeleteQueue(DeleteQueue {
             vhost: queue.vhost.clone(),

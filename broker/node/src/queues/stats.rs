@@ -23,8 +23,8 @@ impl Node {
     /// Stats snapshots of all queues of the cluster. Blocks, so runtime threads must not call it.
     pub fn views_everywhere(&self) -> Vec<QueueView> {
         let mut views = self.views();
-        if let Some(mirror) = self.mirror() {
-            for (_, bytes) in mirror.ask_others(RequestKind::Views, &[]) {
+        if let Some(cluster) = self.cluster() {
+            for (_, bytes) in cluster.ask_others(RequestKind::Views, &[]) {
                 views.extend(decode_views(&bytes));
             }
         }
@@ -94,7 +94,7 @@ impl Node {
     /// The names of the nodes that hold a replica of a queue, and of those among them that are up.
     pub fn members_of(&self, _queue: &QueueInfo) -> (Vec<String>, Vec<String>) {
         let topology = self.topology();
-        if self.mirror().is_none() {
+        if self.cluster().is_none() {
             return (vec![self.name().to_owned()], vec![self.name().to_owned()]);
         }
         let name = |node: &NodeInfo| node.name.to_string();

@@ -17,7 +17,7 @@ use crate::queues::local::QueueGroup;
 
 /// The part of a transaction that belongs to one group.
 #[derive(Debug, Default)]
-pub(crate) struct Part {
+pub(super) struct Part {
     pub entry: Option<EntryBuilder>,
     pub settles: Vec<SettleRange>,
 }
@@ -37,9 +37,9 @@ impl Transaction {
         groups.sort_unstable();
         groups.dedup();
         for group in groups {
-            let mine = || queues.iter().filter(|q| q.group == group);
-            let ids: Vec<u64> = mine().map(|q| q.id.0).collect();
-            let journal = message.persistent && mine().any(|q| q.durable);
+            let in_group = || queues.iter().filter(|q| q.group == group);
+            let ids: Vec<u64> = in_group().map(|q| q.id.0).collect();
+            let journal = message.persistent && in_group().any(|q| q.durable);
             let part = self.parts.entry(group).or_default();
             let entry = part.entry.get_or_insert_default();
             if !entry.has_slots(ids.len()) {
@@ -79,7 +79,7 @@ impl Transaction {
     }
 
     /// Sets the enqueue time of all messages. RabbitMQ counts their age from the commit.
-    fn date(&mut self, now_ms: u64) {
+    fn set_time(&mut self, now_ms: u64) {
         for entry in self.parts.values_mut().filter_map(|p| p.entry.as_mut()) {
             entry.date(now_ms);
         }
@@ -102,7 +102,7 @@ impl Node {
         const STANDALONE_MAX: usize = 192 << 20;
         /// Each group's part must fit into one frame between nodes.
         const CLUSTER_MAX: usize = 48 << 20;
-        match self.mirror() {
+        match self.cluster() {
             Some(_) => CLUSTER_MAX,
             None => STANDALONE_MAX,
         }
@@ -120,12 +120,12 @@ impl Node {
                 parts.push((group.as_ref(), part));
             }
         }
-        let (committed, after) = QueueGroup::commit(parts, self.store.journal(), now_ms)?;
-        self.after(after, now_ms);
+        let (committed, follow_up) = QueueGroup::commit(parts, self.store.journal(), now_ms)?;
+        self.run_follow_up(follow_up, now_ms);
         Ok(committed)
     }
 
-    /// Commits a client's transaction. The answer may come later, through `ticket`.
+    /// Commits a client's transaction. The answer may come later, through `reply`.
     ///
     /// In a cluster the commit is atomic per group only. Publishes go first, then settlements, and
     /// the answer comes when all groups have committed. As in RabbitMQ, a node that dies earlier
@@ -134,16 +134,16 @@ impl Node {
         self: &Arc<Self>,
         mut transaction: Transaction,
         now_ms: u64,
-        ticket: &Arc<PendingReply>,
+        reply: &Arc<PendingReply>,
     ) -> Option<Answer> {
-        transaction.date(now_ms);
-        if self.mirror().is_some() {
-            self.commit_replicated(transaction, ticket);
+        transaction.set_time(now_ms);
+        if self.cluster().is_some() {
+            self.commit_replicated(transaction, reply);
             return None;
         }
         let bytes = transaction.bytes();
         if bytes > 0 && !self.store.journal().has_room(bytes) {
-            return Some(Answer::Unavailable(crate::NO_ROOM.to_owned()));
+            return Some(Answer::Unavailable(crate::DISK_FULL.to_owned()));
         }
         Some(match self.commit(transaction, now_ms) {
             Ok(committed) => Answer::Committed(committed),
@@ -151,39 +151,39 @@ impl Node {
         })
     }
 
-    /// Submits each part to its group. `ticket` is answered when all have committed.
+    /// Submits each part to its group. `reply` is answered when all have committed.
     fn commit_replicated(
         self: &Arc<Self>,
         mut transaction: Transaction,
-        ticket: &Arc<PendingReply>,
+        reply: &Arc<PendingReply>,
     ) {
-        let way = Arc::new_cyclic(|way| CommitWay {
+        let pending = Arc::new_cyclic(|pending| PendingCommit {
             node: Arc::downgrade(self),
-            ticket: Arc::clone(ticket),
-            way: way.clone(),
+            reply: Arc::clone(reply),
+            this: pending.clone(),
             settles: Mutex::new(transaction.take_settles()),
             parts: Mutex::new(None),
         });
         let mut parts = Vec::with_capacity(transaction.parts.len());
         for (group, part) in transaction.parts {
             if let Some(session) = self.session(group) {
-                let who: Arc<dyn Notify> = way.clone();
+                let waker: Arc<dyn Notify> = pending.clone();
                 let refused = Refused::default();
-                let number = session.submit(part.entry, &part.settles, Some(who), Some(&refused));
+                let number = session.submit(part.entry, &part.settles, Some(waker), Some(&refused));
                 parts.push((group, number, refused));
             }
         }
-        *way.parts.lock() = Some(parts);
-        way.notify();
+        *pending.parts.lock() = Some(parts);
+        pending.notify();
     }
 }
 
 /// A replicated transaction that waits for its groups to commit.
-struct CommitWay {
+struct PendingCommit {
     node: Weak<Node>,
-    ticket: Arc<PendingReply>,
+    reply: Arc<PendingReply>,
     /// A reference to itself, to be notified when the deferred settlements commit.
-    way: Weak<CommitWay>,
+    this: Weak<PendingCommit>,
     /// Settlements that are submitted, and added to `parts`, once all publishes have committed.
     settles: Mutex<Vec<(GroupId, Vec<SettleRange>)>>,
     /// For each submission: its group, its session number and its refusals. `None` until all are
@@ -191,7 +191,7 @@ struct CommitWay {
     parts: Mutex<Option<Vec<(GroupId, u64, Refused)>>>,
 }
 
-impl Notify for CommitWay {
+impl Notify for PendingCommit {
     fn notify(&self) {
         let Some(node) = self.node.upgrade() else {
             return;
@@ -206,9 +206,9 @@ impl Notify for CommitWay {
         let settles = std::mem::take(&mut *self.settles.lock());
         if !settles.is_empty() {
             for (group, settles) in settles {
-                if let (Some(session), Some(way)) = (node.session(group), self.way.upgrade()) {
-                    let who: Arc<dyn Notify> = way;
-                    let number = session.submit(None, &settles, Some(who), None);
+                if let (Some(session), Some(pending)) = (node.session(group), self.this.upgrade()) {
+                    let waker: Arc<dyn Notify> = pending;
+                    let number = session.submit(None, &settles, Some(waker), None);
                     done.push((group, number, Refused::default()));
                 }
             }
@@ -218,7 +218,7 @@ impl Notify for CommitWay {
         let refused = done
             .iter()
             .any(|(_, _, refused)| !refused.lock().is_empty());
-        self.ticket
+        self.reply
             .answer(Answer::Committed(Committed { at: None, refused }));
     }
 }
@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     /// The groups whose settlements are deferred until the publishes have committed.
-    fn second(publishes: &[GroupId], settles: &[GroupId]) -> Vec<GroupId> {
+    fn deferred(publishes: &[GroupId], settles: &[GroupId]) -> Vec<GroupId> {
         let mut transaction = Transaction::default();
         for group in publishes {
             let part = transaction.parts.entry(*group).or_default();
@@ -251,10 +251,10 @@ mod tests {
     /// Otherwise a node crash could acknowledge a message and lose what was published for it.
     #[test]
     fn settlements_wait_for_publishes_in_other_groups() {
-        assert_eq!(second(&[512], &[256]), [256]);
-        assert_eq!(second(&[256, 512], &[256]), [256]);
+        assert_eq!(deferred(&[512], &[256]), [256]);
+        assert_eq!(deferred(&[256, 512], &[256]), [256]);
         // A single group commits both atomically.
-        assert!(second(&[256], &[256]).is_empty());
-        assert!(second(&[], &[256, 512]).is_empty());
+        assert!(deferred(&[256], &[256]).is_empty());
+        assert!(deferred(&[], &[256, 512]).is_empty());
     }
 }

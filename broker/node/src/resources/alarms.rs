@@ -38,9 +38,9 @@ pub struct Alarms {
     /// (memory, disk) alarms of other nodes by node id. They block publishers here too.
     others: Mutex<BTreeMap<u64, (bool, bool)>>,
     /// `others` is not empty.
-    elsewhere: AtomicBool,
+    any_peer: AtomicBool,
     limits: Mutex<Limits>,
-    turn: Mutex<()>,
+    disk_check: Mutex<()>,
 }
 
 impl Alarms {
@@ -51,25 +51,25 @@ impl Alarms {
             disk: AtomicBool::new(false),
             minority: AtomicBool::new(false),
             others: Mutex::default(),
-            elsewhere: AtomicBool::new(false),
+            any_peer: AtomicBool::new(false),
             limits: Mutex::new(Limits {
                 memory: resources.memory_high_watermark,
                 disk: resources.disk_free_limit,
                 machine_bytes,
             }),
-            turn: Mutex::default(),
+            disk_check: Mutex::default(),
         }
     }
 
     /// Serializes disk checks, from the free-space query to the alarm update. The query blocks on a
     /// stalled disk, so runtime threads must not take this lock.
-    pub(crate) fn turn(&self) -> MutexGuard<'_, ()> {
-        self.turn.lock()
+    pub(super) fn lock_disk_check(&self) -> MutexGuard<'_, ()> {
+        self.disk_check.lock()
     }
 
     /// Locks the limits. The lock is also held while alarm changes are broadcast, so that
     /// connections receive them in order.
-    pub(crate) fn limits(&self) -> MutexGuard<'_, Limits> {
+    pub(super) fn limits(&self) -> MutexGuard<'_, Limits> {
         self.limits.lock()
     }
 
@@ -79,17 +79,17 @@ impl Alarms {
         self.memory.load(Ordering::Acquire)
             || self.disk.load(Ordering::Acquire)
             || self.minority.load(Ordering::Acquire)
-            || self.elsewhere.load(Ordering::Acquire)
+            || self.any_peer.load(Ordering::Acquire)
     }
 
     /// Sets another node's alarms. Returns whether they changed.
-    pub fn set_of(&self, node: u64, memory: bool, disk: bool) -> bool {
+    pub fn set_peer(&self, node: u64, memory: bool, disk: bool) -> bool {
         let mut others = self.others.lock();
         let before = match memory || disk {
             true => others.insert(node, (memory, disk)),
             false => others.remove(&node),
         };
-        self.elsewhere.store(!others.is_empty(), Ordering::Release);
+        self.any_peer.store(!others.is_empty(), Ordering::Release);
         before.unwrap_or_default() != (memory, disk)
     }
 
@@ -156,15 +156,15 @@ mod tests {
     #[test]
     fn alarms_of_other_nodes_block_and_clear_independently() {
         let alarms = Alarms::new(&ResourcesConfig::default(), 1 << 30);
-        assert!(alarms.set_of(2, true, false));
-        assert!(!alarms.set_of(2, true, false));
-        assert!(alarms.set_of(3, false, true));
+        assert!(alarms.set_peer(2, true, false));
+        assert!(!alarms.set_peer(2, true, false));
+        assert!(alarms.set_peer(3, false, true));
         assert!(alarms.any() && !alarms.memory() && !alarms.disk());
         assert_eq!(alarms.reason().as_deref(), Some("low on disk & memory"));
-        assert!(alarms.set_of(2, false, false));
+        assert!(alarms.set_peer(2, false, false));
         assert_eq!(alarms.reason().as_deref(), Some("low on disk"));
-        assert!(alarms.set_of(3, false, false));
-        assert!(!alarms.set_of(3, false, false));
+        assert!(alarms.set_peer(3, false, false));
+        assert!(!alarms.set_peer(3, false, false));
         assert!(!alarms.any() && alarms.reason().is_none());
     }
 }

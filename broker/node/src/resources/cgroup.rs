@@ -58,8 +58,8 @@ fn memory_limits(groups: &str) -> Vec<PathBuf> {
             "memory" => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"),
             _ => continue,
         };
-        let around = Path::new(group.trim_start_matches('/')).ancestors();
-        files.extend(around.map(|group| Path::new(root).join(group).join(file)));
+        let ancestors = Path::new(group.trim_start_matches('/')).ancestors();
+        files.extend(ancestors.map(|group| Path::new(root).join(group).join(file)));
     }
     files
 }

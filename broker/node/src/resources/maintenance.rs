@@ -1,20 +1,15 @@
 //! The background threads that check the alarms and write checkpoints.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use leveret_cluster::reclaim::{self, RELOCATE_BYTES_MAX, Reclaim};
-use leveret_config::Limit;
-use leveret_storage::Location;
 use parking_lot::{Condvar, Mutex};
 
 use super::reclaim::Reclaimer;
-use crate::outbox::Event;
+use crate::Node;
 use crate::queues::GroupHandle;
-use crate::{Limits, Node};
 
 /// The background threads: one for checkpoints and reclaim, one each for the memory and disk
 /// alarms.
@@ -27,24 +22,24 @@ pub struct Maintenance {
 struct Shared {
     stop: AtomicBool,
     lock: Mutex<()>,
-    bell: Condvar,
+    wakeup: Condvar,
 }
 
 impl Shared {
     /// Sleeps for `time`, or until the threads are stopped.
-    fn rest(&self, time: Duration) {
+    fn sleep(&self, time: Duration) {
         let mut guard = self.lock.lock();
         if !self.stop.load(Ordering::Acquire) {
-            self.bell.wait_for(&mut guard, time);
+            self.wakeup.wait_for(&mut guard, time);
         }
     }
 
-    fn end(&self) {
+    fn request_stop(&self) {
         // Set under the lock, so that no thread is between its check of `stop` and its wait.
         let guard = self.lock.lock();
         self.stop.store(true, Ordering::Release);
         drop(guard);
-        self.bell.notify_all();
+        self.wakeup.notify_all();
     }
 }
 
@@ -55,9 +50,9 @@ impl std::fmt::Debug for Maintenance {
 }
 
 /// The poll interval of the maintenance thread.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The upper bound on the interval between alarm checks.
-const ALARMS: Duration = Duration::from_secs(10);
+const ALARM_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 impl Maintenance {
     /// Starts the threads.
@@ -71,10 +66,10 @@ impl Maintenance {
         };
         let (first, second) = (Arc::clone(&node), Arc::clone(&node));
         started.spawn("memory", move |shared| {
-            watch(&first, Node::check_memory, shared)
+            monitor(&first, Node::check_memory, shared)
         })?;
         started.spawn("disk", move |shared| {
-            watch(&second, Node::check_disk, shared)
+            monitor(&second, Node::check_disk, shared)
         })?;
         started.spawn("maintenance", move |shared| maintain(&node, shared))?;
         Ok(started)
@@ -95,7 +90,7 @@ impl Maintenance {
 
     /// Stops the threads and waits for them.
     pub fn stop(&mut self) {
-        self.shared.end();
+        self.shared.request_stop();
         for thread in self.threads.drain(..) {
             let _ = thread.join();
         }
@@ -110,11 +105,11 @@ impl Drop for Maintenance {
 
 /// Runs one alarm check periodically. Memory and disk each have their own thread: a stalled disk
 /// blocks checkpoints and the disk check, and memory fills meanwhile.
-fn watch(node: &Node, look: fn(&Node), shared: &Shared) {
+fn monitor(node: &Node, check: fn(&Node), shared: &Shared) {
     let interval = Duration::from_millis(node.config().resources.monitor_interval_ms);
     while !shared.stop.load(Ordering::Acquire) {
-        look(node);
-        shared.rest(interval.min(ALARMS));
+        check(node);
+        shared.sleep(interval.min(ALARM_INTERVAL_MAX));
     }
 }
 
@@ -128,6 +123,6 @@ fn maintain(node: &Arc<Node>, shared: &Shared) {
         node.trim_pager();
         node.tracing().tick(node.now_ms());
         reclaimer.run_if_due();
-        shared.rest(LOOK);
+        shared.sleep(POLL_INTERVAL);
     }
 }

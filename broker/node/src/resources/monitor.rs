@@ -39,21 +39,21 @@ impl Node {
 
     /// Raises or clears the disk alarm according to current free space. Blocks on a stalled disk.
     pub(super) fn check_disk(&self) {
-        let _turn = self.alarms.turn();
+        let _guard = self.alarms.lock_disk_check();
         let limit_bytes = self.limits().disk_bytes();
-        let disk = self.is_disk_short(limit_bytes) && {
+        let disk = self.is_disk_low(limit_bytes) && {
             // Spare segments that are kept for reuse can be freed first.
             for journal in [self.store.journal(), self.store.pager()] {
                 if let Err(error) = journal.remove_spares() {
                     tracing::warn!(%error, "spare segments were not removed");
                 }
             }
-            self.is_disk_short(limit_bytes)
+            self.is_disk_low(limit_bytes)
         };
         self.set_alarms(|_| (self.alarms.memory(), disk));
     }
 
-    fn is_disk_short(&self, limit_bytes: u64) -> bool {
+    fn is_disk_low(&self, limit_bytes: u64) -> bool {
         let journal = self.store.journal();
         match journal.space() {
             // A limit of 0 disables the alarm. With any other limit, space for less than one
@@ -70,7 +70,7 @@ impl Node {
     pub fn set_minority(&self, minority: bool) {
         let limits = self.alarms.limits();
         if self.alarms.set_minority(minority) {
-            self.tell_alarms();
+            self.broadcast_alarms();
         }
         drop(limits);
     }
@@ -80,9 +80,9 @@ impl Node {
         let limits = self.alarms.limits();
         let (memory, disk) = now(&limits);
         if self.alarms.set(memory, disk) {
-            self.tell_alarms();
-            if let Some(mirror) = self.mirror() {
-                mirror.tell_alarms(memory, disk);
+            self.broadcast_alarms();
+            if let Some(cluster) = self.cluster() {
+                cluster.tell_alarms(memory, disk);
             }
         }
         drop(limits);
@@ -90,24 +90,26 @@ impl Node {
 
     /// Records a peer's alarms, or clears them when the peer is gone. As in RabbitMQ, an alarm on
     /// one node blocks publishers on all.
-    pub fn set_alarms_of(&self, node: u64, memory: bool, disk: bool) {
+    pub fn set_peer_alarms(&self, node: u64, memory: bool, disk: bool) {
         let limits = self.alarms.limits();
-        if self.alarms.set_of(node, memory, disk) {
-            self.tell_alarms();
+        if self.alarms.set_peer(node, memory, disk) {
+            self.broadcast_alarms();
         }
         drop(limits);
     }
 
-    fn tell_alarms(&self) {
+    fn broadcast_alarms(&self) {
         let reason = self.alarms.reason();
         // A starting node that has not reached a majority yet has no publishers, and reports
         // separately what it waits for.
-        let only_starts = self.waiting().is_some() && !self.alarms.memory() && !self.alarms.disk();
+        let is_starting =
+            self.not_ready_reason().is_some() && !self.alarms.memory() && !self.alarms.disk();
         match &reason {
-            Some(reason) if only_starts => tracing::debug!(%reason, "no publishers yet"),
+            Some(reason) if is_starting => tracing::debug!(%reason, "no publishers yet"),
             Some(reason) => tracing::warn!(%reason, "publishers are blocked"),
             None => tracing::info!("publishers are not blocked any more"),
         }
-        self.connections.tell(|| Event::Blocked(reason.clone()));
+        self.connections
+            .broadcast(|| Event::Blocked(reason.clone()));
     }
 }

@@ -14,18 +14,18 @@ const ROUND_BYTES: u64 = 256 << 20;
 /// gets recycled segments, on which fsync is faster than on new ones.
 const CHEAP_ROUND_BYTES: u64 = 64 << 20;
 /// Rounds count as cheap once the time since the last one is this many times its duration.
-const ROUND_REST: u32 = 8;
+const CHEAP_ROUND_FACTOR: u32 = 8;
 /// A round that runs before its interval relocates at most one byte for this many bytes written
 /// since the last round. Its purpose is only to free segments for the writer.
-const RELOCATE_SHARE: u64 = 2;
+const RELOCATE_DIVISOR: u64 = 2;
 /// The interval between rounds while disk space is low.
-const URGENT: Duration = Duration::from_secs(1);
+const LOW_DISK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Schedules checkpoint rounds by the time and the bytes written since the last one.
 pub(super) struct Reclaimer {
     node: Arc<Node>,
     last_round: Instant,
-    last_took: Duration,
+    last_duration: Duration,
     last_end: Location,
     last_bytes: u64,
     last_failed: bool,
@@ -45,7 +45,7 @@ impl Reclaimer {
         Reclaimer {
             node,
             last_round: Instant::now(),
-            last_took: Duration::ZERO,
+            last_duration: Duration::ZERO,
             last_end,
             last_bytes: 0,
             last_failed: false,
@@ -58,36 +58,36 @@ impl Reclaimer {
         let journal = self.node.store().journal();
         let end = journal.end();
         let is_new = end != self.last_end;
-        let is_disk_short = self.node.alarms().disk() || journal.is_starved();
+        let is_disk_low = self.node.alarms().disk() || journal.is_starved();
         // Without new writes, run only if disk space is low or the last round failed. Blocked
         // publishers write nothing, but a failed checkpoint may fit by now, and a snapshot transfer
         // that pinned segments may have ended.
-        if !is_new && !is_disk_short && !self.last_failed {
+        if !is_new && !is_disk_low && !self.last_failed {
             return;
         }
         let bytes = journal.stats().append_bytes;
         let mut interval = Duration::from_millis(self.node.config().journal.checkpoint_interval_ms);
-        if is_disk_short && is_new {
+        if is_disk_low && is_new {
             // Publishers are waiting for the space that a round may free.
-            interval = interval.min(URGENT);
+            interval = interval.min(LOW_DISK_INTERVAL);
         }
-        let rested = self.last_round.elapsed();
-        let due = match rested >= self.last_took * ROUND_REST {
+        let elapsed = self.last_round.elapsed();
+        let due = match elapsed >= self.last_duration * CHEAP_ROUND_FACTOR {
             true => CHEAP_ROUND_BYTES,
             false => ROUND_BYTES,
         };
         let written = bytes - self.last_bytes;
-        if written < due && rested < interval {
+        if written < due && elapsed < interval {
             return;
         }
         self.last_end = end;
-        let begun = Instant::now();
-        let relocate_bytes_max = match rested < interval {
-            true => RELOCATE_BYTES_MAX.min(written / RELOCATE_SHARE),
+        let started = Instant::now();
+        let relocate_bytes_max = match elapsed < interval {
+            true => RELOCATE_BYTES_MAX.min(written / RELOCATE_DIVISOR),
             false => RELOCATE_BYTES_MAX,
         };
-        let done = match self.node.mirror() {
-            Some(mirror) => mirror
+        let done = match self.node.cluster() {
+            Some(cluster) => cluster
                 .reclaim(relocate_bytes_max)
                 .map(|removed| tracing::debug!(removed, "checkpoint")),
             None => self
@@ -101,7 +101,7 @@ impl Reclaimer {
             tracing::error!(%error, "checkpoint failed; the journal grows until one succeeds");
         }
         self.last_round = Instant::now();
-        self.last_took = self.last_round - begun;
+        self.last_duration = self.last_round - started;
         // The round's own writes do not count towards the next one.
         self.last_bytes = self.node.store().journal().stats().append_bytes;
     }
@@ -116,7 +116,7 @@ impl Node {
         if !sparse.is_empty() {
             self.groups
                 .iter()
-                .for_each(|group| group.page_anew(&sparse));
+                .for_each(|group| group.compact_pages(&sparse));
         }
     }
 

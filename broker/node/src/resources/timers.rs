@@ -7,7 +7,7 @@ use crate::Node;
 
 impl Node {
     /// Wakes the timer task because a group's next timer moved earlier.
-    pub fn ring_timer(&self) {
+    pub fn wake_timers(&self) {
         self.timer.notify_one();
     }
 

@@ -7,7 +7,7 @@ use crate::{Node, random};
 impl Node {
     /// Whether the default virtual host and user still have to be created. As in RabbitMQ, they are
     /// not created if definitions are configured, because those decide who may log in.
-    pub fn lacks_first_content(&self) -> bool {
+    pub fn needs_default_content(&self) -> bool {
         let topology = self.topology();
         // The previous start may have been interrupted after it created only the user.
         let is_default = |user: &str| user == self.config.access.default_user;
@@ -17,7 +17,7 @@ impl Node {
     }
 
     /// The commands that create the default virtual host and user.
-    pub(super) fn first_content(&self) -> Vec<Command> {
+    pub(super) fn default_content(&self) -> Vec<Command> {
         let access = &self.config.access;
         let content = DefaultContent {
             vhost: access.default_vhost.clone(),

@@ -79,7 +79,7 @@ impl Node {
         for mut step in steps {
             if let Command::DeclareQueue(declare) = &mut step.command {
                 let durable = declare.durable && declare.exclusive_owner.is_none();
-                let group = self.place(&declare.vhost, &declare.name, durable, false);
+                let group = self.choose_group(&declare.vhost, &declare.name, durable, false);
                 declare.placement.local = group;
                 declare.placement.mirrored = group;
             }
@@ -186,7 +186,7 @@ mod tests {
         let mut config = Config::default();
         config.node.data_dir = dir.path().join("data");
         let start = |config: &Config| Node::start(config.clone(), 1 << 30);
-        start(&config).unwrap().0.end_store();
+        start(&config).unwrap().0.checkpoint_and_close_store();
         let mut wrong = config.clone();
         wrong.definitions.path = Some(dir.path().join("definitions.json"));
         assert!(start(&wrong).is_err());

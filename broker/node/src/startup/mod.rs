@@ -5,35 +5,27 @@ mod default_content;
 pub(crate) mod definitions;
 mod recovery;
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use leveret_cluster::{
-    GroupId, LogStore, LogStoreConfig, METADATA_GROUP, Mode, OpenError, Recovered, Replica,
+    GroupId, LogStore, LogStoreConfig, METADATA_GROUP, Mode, OpenError, Recovered,
 };
 use leveret_config::Config;
 use leveret_queue::entry::MemoryGauge;
-use leveret_queue::{Effects, Machine, Settings, checkpoint};
+use leveret_queue::{Effects, Machine};
 use leveret_replication::BodyStore;
+use leveret_storage::RecoveryReport;
 use leveret_storage::disk::{Disk, RealDisk};
-use leveret_storage::{Location, Record, RecoveryReport, ReplayError};
-use leveret_topology::{
-    Command, DefaultContent, ImportOptions, Name, Outcome, Refusal, SetGlobalParameter,
-    keep_passwords, plan_import,
-};
+use leveret_topology::Refusal;
 use parking_lot::{Mutex, RwLock};
-use sha2::{Digest, Sha256};
 use tokio::sync::Notify;
 
-use self::recovery::Restoring;
+use self::recovery::Recovery;
 use crate::clock::Clock;
-use crate::metadata::apply::settings;
 use crate::metadata::local::{Metadata, Replayed};
-use crate::queues::local::{self, QueueGroup};
+use crate::queues::local::QueueGroup;
 use crate::{Alarms, Connections, Counters, Node, ReplyRoutes, Stop};
 use leveret_cluster::name::host_name;
 
@@ -119,7 +111,7 @@ impl Node {
     /// [`Node::start_on`] with a check for the parameters in imported definitions.
     ///
     /// # Errors
-    /// As of [`Node::start`].
+    /// As for [`Node::start`].
     pub fn start_with(
         config: Config,
         memory_bytes: u64,
@@ -128,9 +120,9 @@ impl Node {
     ) -> Result<(Node, StartReport), StartError> {
         let (mut node, report, _) = Self::open_on(config, memory_bytes, disk, false)?;
         node.set_parameter_validator(validator);
-        if let Err(error) = node.settle_in() {
+        if let Err(error) = node.finish_standalone_start() {
             // Close cleanly, or the next start would treat this as a crash.
-            node.end_store();
+            node.checkpoint_and_close_store();
             return Err(error);
         }
         Ok((node, report))
@@ -144,8 +136,8 @@ impl Node {
     ) -> Result<(Node, StartReport, Recovered), StartError> {
         let clock = Clock::default();
         let stop = Arc::new(Stop::default());
-        let told = Arc::clone(&stop);
-        let mut restoring = Restoring::default();
+        let on_failure = Arc::clone(&stop);
+        let mut recovery = Recovery::default();
         let store_config = LogStoreConfig {
             dir: config.node.data_dir.clone(),
             segment_size_bytes: u32::try_from(config.journal.segment_size_bytes)
@@ -160,13 +152,13 @@ impl Node {
             &store_config,
             mode,
             disk,
-            &mut restoring,
-            Box::new(move |failure| told.now(&failure.to_string())),
+            &mut recovery,
+            Box::new(move |failure| on_failure.request(&failure.to_string())),
         )?;
-        let Restoring {
+        let Recovery {
             metadata,
             mut machines,
-        } = restoring;
+        } = recovery;
         let Replayed {
             mut topology,
             next_index,
@@ -177,13 +169,13 @@ impl Node {
                 machine.remove(queue.id.0, &leveret_queue::NoStore);
             }
         }
-        let told = Arc::clone(&stop);
+        let on_failure = Arc::clone(&stop);
         let bodies = Arc::new(BodyStore::new(
             Arc::clone(store.journal()),
             Arc::clone(store.pager()),
             Arc::new(MemoryGauge::default()),
             config.resources.memory_budget(memory_bytes),
-            Box::new(move |reason| told.now(reason)),
+            Box::new(move |reason| on_failure.request(reason)),
         ));
         let cores = std::thread::available_parallelism().map_or(1, |n| n.get());
         let highest = machines.keys().next_back().copied().unwrap_or(0);
@@ -223,31 +215,31 @@ impl Node {
             topology: RwLock::new(topology),
             version: AtomicU64::new(1),
             version_epoch: AtomicU64::new(0),
-            latest: AtomicU64::new(0),
+            latest_command: AtomicU64::new(0),
             groups,
             counters: Counters::default(),
             exchange_flows: crate::ExchangeFlows::default(),
             reply_routes: ReplyRoutes::default(),
             connections: Connections::default(),
-            sharers: Default::default(),
+            in_flight_budget: Default::default(),
             alarms: Alarms::new(&config.resources, memory_bytes),
-            mirror: OnceLock::new(),
-            settled: AtomicBool::new(false),
-            waiting: Mutex::default(),
-            founders_missing: AtomicBool::new(false),
+            cluster: OnceLock::new(),
+            cluster_started: AtomicBool::new(false),
+            not_ready_reason: Mutex::default(),
+            awaits_initial_members: AtomicBool::new(false),
             listeners: Mutex::default(),
             http_listeners: Mutex::default(),
             extensions: Default::default(),
             admin: OnceLock::new(),
             validate_parameter: crate::compat::DEFAULT_VALIDATOR,
             logins: Default::default(),
-            samples_forgotten: AtomicU64::new(0),
-            away: crate::ServingState::default(),
-            turns: crate::AdminLock::default(),
+            sample_resets: AtomicU64::new(0),
+            serving_state: crate::ServingState::default(),
+            admin_lock: crate::AdminLock::default(),
             tracing,
             timer: Notify::new(),
             stop,
-            names: AtomicU64::new(now_ms),
+            next_id: AtomicU64::new(now_ms),
             store: Arc::new(store),
             config,
         };
@@ -263,7 +255,7 @@ impl Node {
 
     /// Finishes a standalone start: journals the restart marker, creates the default content of an
     /// empty store, and imports the configured definitions.
-    fn settle_in(&self) -> Result<(), StartError> {
+    fn finish_standalone_start(&self) -> Result<(), StartError> {
         self.set_version(&self.topology.read());
         self.metadata
             .lock()
@@ -271,12 +263,12 @@ impl Node {
             .map_err(StartError::Metadata)?;
         for group in &self.groups {
             // Drop what expired while the node was down.
-            let after = group.tick(self.now_ms());
-            self.after(after, self.now_ms());
+            let follow_up = group.tick(self.now_ms());
+            self.run_follow_up(follow_up, self.now_ms());
         }
-        if self.lacks_first_content() {
-            let commands = self.first_content();
-            self.propose_first(&commands)
+        if self.needs_default_content() {
+            let commands = self.default_content();
+            self.propose_default_content(&commands)
                 .map_err(StartError::Metadata)?;
         }
         self.load_definitions()
@@ -287,15 +279,15 @@ impl Node {
     ///
     /// # Errors
     /// Returns an error if there is no majority or the definitions cannot be imported.
-    pub fn settle_in_cluster(&self, first: bool) -> Result<(), StartError> {
-        if first && self.lacks_first_content() {
-            for command in self.first_content() {
+    pub fn finish_cluster_start(&self, first: bool) -> Result<(), StartError> {
+        if first && self.needs_default_content() {
+            for command in self.default_content() {
                 self.propose_and_wait(&command)
                     .map_err(StartError::Metadata)?;
             }
         }
         self.load_definitions()?;
-        self.settled.store(true, Ordering::Release);
+        self.cluster_started.store(true, Ordering::Release);
         Ok(())
     }
 }

@@ -16,12 +16,12 @@ const GROUPS_MAX: u32 = 1024;
 
 /// The state machines during recovery.
 #[derive(Default)]
-pub(super) struct Restoring {
+pub(super) struct Recovery {
     pub(super) metadata: Replayed,
     pub(super) machines: BTreeMap<GroupId, Machine>,
 }
 
-impl Restoring {
+impl Recovery {
     fn machine(&mut self, group: GroupId) -> Result<&mut Machine, ReplayError> {
         if group == METADATA_GROUP || group > GROUPS_MAX {
             return Err(format!("group {group} cannot hold queues").into());
@@ -54,7 +54,7 @@ impl Restoring {
     }
 }
 
-impl Replica for Restoring {
+impl Replica for Recovery {
     fn restore(&mut self, group: GroupId, state: &[u8]) -> Result<(), ReplayError> {
         if group == METADATA_GROUP {
             self.metadata.restore(state)?;

@@ -19,7 +19,7 @@ use crate::{ExchangeFlow, Node, Route};
 
 /// Maximum number of exchanges, and of queues, with their own statistics per channel. Further ones
 /// count only in the totals.
-const TOLD_MAX: usize = 256;
+const TRACKED_MAX: usize = 256;
 /// Number of single-queue runs that a channel buffers before it adds them to the exchange's
 /// statistics.
 const SINGLE_MAX: usize = 1024;
@@ -47,10 +47,10 @@ impl<const N: usize> Tally<N> {
     /// Always inlined, so that additions of a constant 0 are compiled away.
     #[inline(always)]
     fn add(&self, values: [u64; N]) {
-        for (place, value) in self.values.iter().zip(values) {
+        for (counter, value) in self.values.iter().zip(values) {
             if value > 0 {
-                let sum = place.load(Ordering::Relaxed) + value;
-                place.store(sum, Ordering::Relaxed);
+                let sum = counter.load(Ordering::Relaxed) + value;
+                counter.store(sum, Ordering::Relaxed);
             }
         }
     }
@@ -59,7 +59,7 @@ impl<const N: usize> Tally<N> {
         std::array::from_fn(|at| self.values[at].load(Ordering::Relaxed))
     }
 
-    fn look(&self, look: &mut Look) {
+    fn sample(&self, look: &mut Look) {
         self.series.lock().look(look, self.values());
     }
 
@@ -120,13 +120,13 @@ pub struct FlowTotals {
 
 impl FlowTotals {
     /// Records a sample of every counter in its history.
-    pub fn look(&self, look: &mut Look) {
-        self.all.look(look);
+    pub fn sample(&self, look: &mut Look) {
+        self.all.sample(look);
         for exchange in self.exchanges.lock().iter() {
-            exchange.tally.look(look);
+            exchange.tally.sample(look);
         }
         for queue in self.queues.lock().iter() {
-            queue.tally.look(look);
+            queue.tally.sample(look);
         }
     }
 
@@ -151,7 +151,7 @@ impl FlowTotals {
 struct Publishes {
     exchange: Arc<ExchangeFlow>,
     /// The per-exchange statistics; `None` if the channel has too many exchanges.
-    told: Option<Arc<ToExchange>>,
+    tracked: Option<Arc<ToExchange>>,
     /// The route of the last publish; `run` counts the consecutive publishes that took it.
     route: Route,
     run: u64,
@@ -189,7 +189,7 @@ impl Publishes {
 struct Deliveries {
     queue: QueueId,
     /// The per-queue statistics; `None` if the channel has too many queues.
-    told: Option<Arc<OfQueue>>,
+    tracked: Option<Arc<OfQueue>>,
     /// This counter and the following ones cover the time since the last flush.
     delivered: u64,
     delivered_no_ack: u64,
@@ -232,34 +232,34 @@ impl Flow {
     pub fn published(&mut self, node: &Node, vhost: &str, exchange: &[u8], route: &Route) -> bool {
         match &mut self.publishes {
             Some(last) if Arc::ptr_eq(&last.route, route) => last.run += 1,
-            _ => self.another_way(node, vhost, exchange, route),
+            _ => self.switch_route(node, vhost, exchange, route),
         }
         self.mark()
     }
 
-    fn another_way(&mut self, node: &Node, vhost: &str, exchange: &[u8], route: &Route) {
+    fn switch_route(&mut self, node: &Node, vhost: &str, exchange: &[u8], route: &Route) {
         match &mut self.publishes {
             Some(last) if last.exchange.name() == exchange && !last.exchange.is_gone() => {
                 last.end_run();
                 last.route = Arc::clone(route);
                 last.run = 1;
             }
-            _ => self.another_exchange(node, vhost, exchange, route),
+            _ => self.switch_exchange(node, vhost, exchange, route),
         }
     }
 
     #[cold]
-    fn another_exchange(&mut self, node: &Node, vhost: &str, exchange: &[u8], route: &Route) {
+    fn switch_exchange(&mut self, node: &Node, vhost: &str, exchange: &[u8], route: &Route) {
         self.end_publishes();
         let known = self.exchanges.get(exchange);
         let is_known = known.is_some();
-        let mut told = known.filter(|told| !told.exchange.is_gone()).cloned();
-        let flow = match &told {
-            Some(told) => Arc::clone(&told.exchange),
+        let mut tracked = known.filter(|tracked| !tracked.exchange.is_gone()).cloned();
+        let flow = match &tracked {
+            Some(tracked) => Arc::clone(&tracked.exchange),
             // This is the first publish to the exchange, or it was deleted and redeclared.
             None => node.exchange_flows().of(vhost, exchange),
         };
-        if told.is_none() && (is_known || self.exchanges.len() < TOLD_MAX) {
+        if tracked.is_none() && (is_known || self.exchanges.len() < TRACKED_MAX) {
             let to = Arc::new(ToExchange {
                 exchange: Arc::clone(&flow),
                 tally: Tally::default(),
@@ -269,11 +269,11 @@ impl Flow {
             all.retain(|to| to.name() != exchange);
             all.push(Arc::clone(&to));
             drop(all);
-            told = Some(to);
+            tracked = Some(to);
         }
         self.publishes = Some(Publishes {
             exchange: flow,
-            told,
+            tracked,
             route: Arc::clone(route),
             run: 1,
             count: 0,
@@ -293,14 +293,14 @@ impl Flow {
         self.stats.publish += count;
         last.exchange.add(count);
         last.add_single();
-        if let Some(told) = &last.told {
-            told.tally.add([count, 0, 0, 0]);
+        if let Some(tracked) = &last.tracked {
+            tracked.tally.add([count, 0, 0, 0]);
         }
         if let Some(unconfirmed) = &mut self.unconfirmed {
-            let of = |told: &Option<Arc<ToExchange>>| told.as_ref().map(Arc::as_ptr);
+            let of = |tracked: &Option<Arc<ToExchange>>| tracked.as_ref().map(Arc::as_ptr);
             match unconfirmed.back_mut() {
-                Some((told, sum)) if of(told) == of(&last.told) => *sum += count,
-                _ => unconfirmed.push_back((last.told.clone(), count)),
+                Some((tracked, sum)) if of(tracked) == of(&last.tracked) => *sum += count,
+                _ => unconfirmed.push_back((last.tracked.clone(), count)),
             }
         }
     }
@@ -320,11 +320,11 @@ impl Flow {
         let mut left = count;
         while left > 0
             && let Some(unconfirmed) = &mut self.unconfirmed
-            && let Some((told, waiting)) = unconfirmed.front_mut()
+            && let Some((tracked, waiting)) = unconfirmed.front_mut()
         {
             let part = left.min(*waiting);
-            if let Some(told) = told.as_ref().filter(|_| confirmed) {
-                told.tally.add([0, part, 0, 0]);
+            if let Some(tracked) = tracked.as_ref().filter(|_| confirmed) {
+                tracked.tally.add([0, part, 0, 0]);
             }
             left -= part;
             *waiting -= part;
@@ -337,9 +337,13 @@ impl Flow {
 
     /// Counts the last publish as unroutable.
     pub fn unroutable(&mut self, returned: bool) -> bool {
-        if let Some(told) = self.publishes.as_ref().and_then(|last| last.told.as_ref()) {
+        if let Some(tracked) = self
+            .publishes
+            .as_ref()
+            .and_then(|last| last.tracked.as_ref())
+        {
             let returned = u64::from(returned);
-            told.tally.add([0, 0, 1 - returned, returned]);
+            tracked.tally.add([0, 0, 1 - returned, returned]);
         }
         match returned {
             true => self.stats.return_unroutable += 1,
@@ -352,27 +356,27 @@ impl Flow {
     fn of_queue(&mut self, queue: &Arc<QueueInfo>) -> &mut Deliveries {
         match &mut self.deliveries {
             Some(last) if last.queue == queue.id.0 => {}
-            _ => self.another_queue(queue),
+            _ => self.switch_queue(queue),
         }
         self.deliveries.get_or_insert_with(Deliveries::default)
     }
 
-    fn another_queue(&mut self, queue: &Arc<QueueInfo>) {
+    fn switch_queue(&mut self, queue: &Arc<QueueInfo>) {
         self.end_deliveries();
         let id = queue.id.0;
-        let mut told = self.queues.get(&id).cloned();
-        if told.is_none() && self.queues.len() < TOLD_MAX {
+        let mut tracked = self.queues.get(&id).cloned();
+        if tracked.is_none() && self.queues.len() < TRACKED_MAX {
             let of_queue = Arc::new(OfQueue {
                 queue: Arc::clone(queue),
                 tally: Tally::default(),
             });
             self.queues.insert(id, Arc::clone(&of_queue));
             self.totals.queues.lock().push(Arc::clone(&of_queue));
-            told = Some(of_queue);
+            tracked = Some(of_queue);
         }
         self.deliveries = Some(Deliveries {
             queue: id,
-            told,
+            tracked,
             ..Deliveries::default()
         });
     }
@@ -410,8 +414,8 @@ impl Flow {
 
     fn fetched(&mut self, queue: &Arc<QueueInfo>, one: MessageStats) -> bool {
         self.stats.add(&one);
-        if let Some(told) = &self.of_queue(queue).told {
-            told.tally.add(one.values());
+        if let Some(tracked) = &self.of_queue(queue).tracked {
+            tracked.tally.add(one.values());
         }
         self.mark()
     }
@@ -428,12 +432,12 @@ impl Flow {
 
     fn acked_of_another(&mut self, queue: QueueId) {
         self.stats.ack += 1;
-        if let Some(told) = self.queues.get(&queue) {
+        if let Some(tracked) = self.queues.get(&queue) {
             let one = MessageStats {
                 ack: 1,
                 ..MessageStats::default()
             };
-            told.tally.add(one.values());
+            tracked.tally.add(one.values());
         }
     }
 
@@ -452,8 +456,8 @@ impl Flow {
             ..MessageStats::default()
         };
         self.stats.add(&done);
-        if let Some(told) = &last.told {
-            told.tally.add(done.values());
+        if let Some(tracked) = &last.tracked {
+            tracked.tally.add(done.values());
         }
     }
 
@@ -476,7 +480,7 @@ impl Flow {
     }
 
     /// Adds the buffered counts to the shared statistics. Called at the end of a poll.
-    pub fn settle(&mut self) {
+    pub fn flush(&mut self) {
         if std::mem::take(&mut self.dirty) {
             self.end_publishes();
             self.end_deliveries();

@@ -76,13 +76,13 @@ impl ExchangeFlow {
     }
 
     fn add_to(&self, queues: impl Iterator<Item = (QueueId, u64)>) {
-        let mut told = self.queues.lock();
+        let mut counters = self.queues.lock();
         for (id, count) in queues {
-            let is_full = told.len() >= QUEUES_MAX;
-            match told.get_mut(&id) {
+            let is_full = counters.len() >= QUEUES_MAX;
+            match counters.get_mut(&id) {
                 Some(queue) => queue.count += count,
                 None if is_full => {}
-                None => drop(told.insert(
+                None => drop(counters.insert(
                     id,
                     ToQueue {
                         count,
@@ -97,10 +97,10 @@ impl ExchangeFlow {
         [&self.incoming, &self.outgoing].map(|count| count.load(Ordering::Relaxed))
     }
 
-    fn look(&self, look: &mut Look, is_there: impl Fn(u64) -> bool) {
+    fn sample(&self, look: &mut Look, exists: impl Fn(u64) -> bool) {
         self.series.lock().look(look, self.totals());
         let mut queues = self.queues.lock();
-        queues.retain(|id, _| is_there(*id));
+        queues.retain(|id, _| exists(*id));
         for queue in queues.values_mut() {
             queue.series.look(look, [queue.count]);
         }
@@ -124,18 +124,18 @@ impl ExchangeFlow {
 }
 
 /// Exchange counters by virtual host and exchange name.
-type Known = FxHashMap<(Name, Box<[u8]>), Arc<ExchangeFlow>>;
+type FlowsByName = FxHashMap<(Name, Box<[u8]>), Arc<ExchangeFlow>>;
 
 /// The counters of all exchanges that were published to on this node.
 #[derive(Debug, Default)]
-pub struct ExchangeFlows(Mutex<Known>);
+pub struct ExchangeFlows(Mutex<FlowsByName>);
 
 impl ExchangeFlows {
     /// Returns an exchange's counters, creating them on first use.
     pub fn of(&self, vhost: &str, name: &[u8]) -> Arc<ExchangeFlow> {
-        let mut known = self.0.lock();
+        let mut flows = self.0.lock();
         let key = (Name::from(vhost), Box::from(name));
-        if let Some(flow) = known.get(&key) {
+        if let Some(flow) = flows.get(&key) {
             return Arc::clone(flow);
         }
         let flow = Arc::new(ExchangeFlow {
@@ -147,42 +147,42 @@ impl ExchangeFlows {
             series: Mutex::default(),
             queues: Mutex::default(),
         });
-        if known.len() < EXCHANGES_MAX {
-            known.insert(key, Arc::clone(&flow));
+        if flows.len() < EXCHANGES_MAX {
+            flows.insert(key, Arc::clone(&flow));
         }
         flow
     }
 
     /// Samples all counters, and drops those of deleted exchanges and queues.
-    pub fn look(&self, look: &mut Look, topology: &Topology) {
-        let mut known = self.0.lock();
-        known.retain(|(vhost, name), flow| {
+    pub fn sample(&self, look: &mut Look, topology: &Topology) {
+        let mut flows = self.0.lock();
+        flows.retain(|(vhost, name), flow| {
             let name = String::from_utf8_lossy(name);
-            let is_there = topology.exchange(vhost, &name).is_some();
-            flow.gone.store(!is_there, Ordering::Relaxed);
-            is_there
+            let exists = topology.exchange(vhost, &name).is_some();
+            flow.gone.store(!exists, Ordering::Relaxed);
+            exists
         });
-        let is_there = |id| {
+        let exists = |id| {
             topology
                 .queue_by_id(leveret_topology::QueueId(id))
                 .is_some()
         };
-        for flow in known.values() {
-            flow.look(look, is_there);
+        for flow in flows.values() {
+            flow.sample(look, exists);
         }
     }
 
     /// Reports the counters of the exchanges that `which` selects.
     pub fn reports(&self, which: &Exchanges, window: Option<Window>) -> Vec<ExchangeReport> {
-        let known: Vec<_> = self.0.lock().values().cloned().collect();
-        let known = known.iter();
+        let flows: Vec<_> = self.0.lock().values().cloned().collect();
+        let flows = flows.iter();
         match which {
-            Exchanges::All => known.map(|flow| flow.report(|_| false, window)).collect(),
-            Exchanges::Named(vhost, name) => known
+            Exchanges::All => flows.map(|flow| flow.report(|_| false, window)).collect(),
+            Exchanges::Named(vhost, name) => flows
                 .filter(|flow| *flow.vhost == **vhost && *flow.name == *name.as_bytes())
                 .map(|flow| flow.report(|_| true, window))
                 .collect(),
-            Exchanges::ToQueue(queue) => known
+            Exchanges::ToQueue(queue) => flows
                 .filter(|flow| flow.queues.lock().contains_key(queue))
                 .map(|flow| flow.report(|id| id == *queue, window))
                 .collect(),

@@ -44,7 +44,7 @@ fn add(sum: &mut Numbers, more: Numbers) {
 #[derive(Debug, Default)]
 struct VhostFlow {
     /// The totals of closed connections and channels.
-    ended: Numbers,
+    closed: Numbers,
     /// Samples of the sums over closed and open ones.
     series: Series<5>,
 }
@@ -55,12 +55,15 @@ pub struct VhostFlows(FxHashMap<Name, VhostFlow>);
 
 impl VhostFlows {
     /// Adds the totals of a closing connection or channel.
-    pub fn keep(&mut self, vhost: &Name, numbers: Numbers) {
-        add(&mut self.0.entry(vhost.clone()).or_default().ended, numbers);
+    pub fn add_closed(&mut self, vhost: &Name, numbers: Numbers) {
+        add(
+            &mut self.0.entry(vhost.clone()).or_default().closed,
+            numbers,
+        );
     }
 
     /// Each virtual host's current sums, including the `open` connections.
-    fn now(&mut self, open: &[Arc<ConnectionInfo>]) -> Vec<(&Name, &mut VhostFlow, Numbers)> {
+    fn current(&mut self, open: &[Arc<ConnectionInfo>]) -> Vec<(&Name, &mut VhostFlow, Numbers)> {
         let mut sums: FxHashMap<Name, Numbers> = FxHashMap::default();
         for connection in open {
             let sum = sums.entry(connection.vhost.clone()).or_default();
@@ -70,7 +73,7 @@ impl VhostFlows {
             self.0.entry(vhost.clone()).or_default();
         }
         let all = self.0.iter_mut().map(|(vhost, flow)| {
-            let mut sum = flow.ended;
+            let mut sum = flow.closed;
             add(&mut sum, sums.get(vhost).copied().unwrap_or_default());
             (vhost, flow, sum)
         });
@@ -78,9 +81,9 @@ impl VhostFlows {
     }
 
     /// Samples all counters, and drops those of deleted virtual hosts.
-    pub fn look(&mut self, look: &mut Look, open: &[Arc<ConnectionInfo>], topology: &Topology) {
+    pub fn sample(&mut self, look: &mut Look, open: &[Arc<ConnectionInfo>], topology: &Topology) {
         self.0.retain(|vhost, _| topology.vhost(vhost).is_some());
-        for (_, flow, numbers) in self.now(open) {
+        for (_, flow, numbers) in self.current(open) {
             flow.series.look(look, numbers);
         }
     }
@@ -92,7 +95,7 @@ impl VhostFlows {
         bytes: Option<Window>,
         messages: Option<Window>,
     ) -> Vec<VhostReport> {
-        let all = self.now(open).into_iter();
+        let all = self.current(open).into_iter();
         all.map(|(vhost, flow, numbers)| {
             let [received, sent, confirmed, dropped, returned] = numbers;
             let series = &flow.series;
