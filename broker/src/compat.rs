@@ -218,7 +218,7 @@ pub mod trace {
     }
 
     pub mod way {
-        pub use leveret_node::trace::Look;
+        pub use leveret_node::trace::TracePoll as Look;
         pub use leveret_trace::timeline::{
             NodeEvent as SeenAt, NodeEvents as Seen, QueueName, Timeline as Way,
         };

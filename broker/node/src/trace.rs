@@ -10,16 +10,16 @@ use crate::Node;
 
 /// A poll of a node: starts or renews a watch, and fetches new events.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct Look {
+pub struct TracePoll {
     /// The watch to start or renew. Ignored if its duration is 0.
     pub asked: WatchRequest,
     /// The number of the last event already fetched, by node name.
     pub after: BTreeMap<String, u64>,
 }
 
-impl Look {
+impl TracePoll {
     /// Executes the poll on this node.
-    pub fn here(&self, node: &Node) -> NodeEvents {
+    pub fn execute(&self, node: &Node) -> NodeEvents {
         if self.asked.seconds > 0 {
             let id = self.asked.queue.as_deref().and_then(|name| {
                 let topology = node.topology();
@@ -33,4 +33,14 @@ impl Look {
             page: node.tracing().page(after),
         }
     }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `execute`")]
+    pub fn here(&self, node: &Node) -> NodeEvents {
+        self.execute(node)
+    }
 }
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `TracePoll`")]
+pub type Look = TracePoll;
