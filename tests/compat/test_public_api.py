@@ -1,0 +1,20 @@
+"""Rust code that was written against the release still compiles. Collected only with `--long`."""
+
+import pytest
+from public_api import ROOT, Workspace, default_target_dir
+
+# The first run checks every dependency of the workspace.
+pytestmark = pytest.mark.timeout(3600)
+
+
+@pytest.fixture(scope="module")
+def result():
+    return Workspace(ROOT, default_target_dir(ROOT)).check()
+
+
+def test_released_examples_benches_and_tests_compile(result):
+    assert not result.program_errors, "\n".join(result.program_errors)
+
+
+def test_released_public_paths_resolve(result):
+    assert not result.broken_paths, "\n".join(result.broken_paths)
