@@ -1,0 +1,190 @@
+"""Data folders that a release wrote open whole, and the nodes go on working with them.
+
+The fixtures are in `data/`; `write_stored_data.py` wrote them. The nodes get new ports and another
+folder. Their names and the machine's boot id are given to them, so nothing depends on this host.
+"""
+
+import json
+import tarfile
+import time
+
+import pytest
+from harness.cluster import equal_mirrors
+from harness.options import passed
+from stored_data import BOOT_ID, DATA, Nodes, digest
+from wire import Refused
+
+pytestmark = pytest.mark.leveret_only
+
+VERSIONS = ["v1"]
+# A fixture, and whether the machine has rebooted since it was written. Only a cluster reads the boot id.
+CASES = [
+    ("standalone-stopped", True),
+    ("standalone-killed", True),
+    ("cluster-stopped", True),
+    ("cluster-killed", False),
+    ("cluster-killed", True),
+]
+
+
+@pytest.fixture
+def unpack(request, pytestconfig, tmp_path):
+    """Unpacks a fixture. Returns its nodes, not started, and what they must hold."""
+    made = []
+
+    def unpack(version, fixture, rebooted):
+        expected = json.loads((DATA / version / f"{fixture}.json").read_text())
+        with tarfile.open(DATA / version / f"{fixture}.tar.xz") as archive:
+            archive.extraction_filter = getattr(tarfile, "data_filter", None)
+            archive.extractall(tmp_path)
+        boot_id = "another-boot" if rebooted else BOOT_ID
+        made.append(Nodes(pytestconfig.getoption("--binary"), tmp_path, expected["nodes"], boot_id))
+        return made[-1], expected
+
+    yield unpack
+    for nodes in made:
+        if not passed(request):
+            print(*(node.report() for node in nodes.nodes), sep="\n")
+        nodes.close()
+
+
+def restricted(actual, expected):
+    """`actual` without the keys that `expected` lacks: a later release may add fields."""
+    if isinstance(actual, dict) and isinstance(expected, dict):
+        return {key: restricted(actual[key], value) for key, value in expected.items() if key in actual}
+    if isinstance(actual, list) and isinstance(expected, list):
+        return [*map(restricted, actual, expected), *actual[len(expected) :]]
+    return actual
+
+
+def same_objects(actual, expected):
+    """Compares two lists of the HTTP API, in any order. A later release may add fields to the objects."""
+    fields = {field for item in expected for field in item}
+
+    def texts(items):
+        return sorted(json.dumps({field: item.get(field) for field in fields}, sort_keys=True) for item in items)
+
+    assert texts(actual) == texts(expected)
+
+
+def check_definitions(nodes, expected):
+    for api in nodes.apis:
+        for path, stored in expected["listings"].items():
+            listed = api.get(path).json
+            parts = [(listed[key], stored[key]) for key in stored] if isinstance(stored, dict) else [(listed, stored)]
+            for found, value in parts:
+                if isinstance(value, list):
+                    same_objects(found, value)
+                else:
+                    assert found == value, path
+        assert {queue["name"] for queue in api.get("/queues/%2F").json} == set(expected["queues"])
+
+
+def check_logins(nodes, expected):
+    for login in expected["logins"]:
+        wire = nodes.connect(2, login["user"], login["password"], login["vhost"])
+        channel = wire.channel()
+        channel.declare(login["may_declare"], durable=True)
+        channel.delete(login["may_declare"])
+        with pytest.raises(Refused, match="403"):
+            channel.declare(login["may_not_declare"], durable=True)
+        wire.close()
+
+
+def take_all(channel, name, queue):
+    """Empties a queue, or reads a stream from its first message."""
+    if not queue["stream"]:
+        messages = list(iter(lambda: channel.get(name, no_ack=False), None))
+        if messages:
+            channel.ack(messages[-1].delivery_tag, multiple=True)
+        return messages
+    reader = channel.wire.channel()
+    count = reader.declare(name, passive=True).message_count
+    reader.qos(count + 1)
+    reader.consume(name, arguments={"x-stream-offset": "first"})
+    messages = reader.deliveries(count)
+    reader.close()
+    return messages
+
+
+def described(message):
+    """A message as the fixture's JSON describes one."""
+    return {
+        "id": message.properties["message_id"],
+        "digest": digest(message.raw_properties, message.body),
+        "redelivered": message.redelivered,
+        "headers": message.headers,
+    }
+
+
+def check_messages(channel, expected):
+    for name, queue in expected["queues"].items():
+        found = [described(message) for message in take_all(channel, name, queue)]
+        assert restricted(found, queue["messages"]) == queue["messages"], name
+
+
+def publish_new_messages(channel, expected):
+    """Publishes to the queues and through the stored bindings. Returns the ids that each queue must have."""
+    channel.confirm()
+    ids = {}
+    for name, queue in expected["queues"].items():
+        ids[name] = [message["id"] for message in queue["messages"]] if queue["stream"] else []
+        if "dead_letters_to" not in queue:
+            channel.put(name, b"", delivery_mode=2, message_id="new")
+            ids[name].append("new")
+    for number, route in enumerate(expected["routes"]):
+        name = f"route-{number}"
+        channel.publish(route["exchange"], route["key"], delivery_mode=2, message_id=name, headers=route["headers"])
+        channel.settled()
+        for queue in route["queues"]:
+            ids[queue].append(name)
+    return ids
+
+
+def check_new_messages(channel, expected, ids):
+    for name, queue in expected["queues"].items():
+        messages = take_all(channel, name, queue)
+        assert [message.properties["message_id"] for message in messages] == ids[name], name
+        if queue["stream"]:
+            offsets = [message.headers["x-stream-offset"] for message in messages]
+            assert offsets == sorted(set(offsets)), name
+
+
+def check_expiry(channel, expected):
+    """A queue's stored TTL and dead-letter exchange act on a new message."""
+    for name, queue in expected["queues"].items():
+        if "dead_letters_to" in queue:
+            channel.consume(queue["dead_letters_to"], no_ack=True)
+            channel.publish("", name, b"expires")
+            assert channel.deliveries(1)[0].body == b"expires"
+
+
+@pytest.mark.parametrize(("fixture", "rebooted"), CASES, ids=[f + "-rebooted" * r for f, r in CASES])
+@pytest.mark.parametrize("version", VERSIONS)
+def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture, rebooted):
+    nodes, expected = unpack(version, fixture, rebooted)
+    # A reboot after a kill is a power cut: the non-durable queues of a cluster stay declared, and are empty.
+    power_cut = rebooted and fixture.endswith("killed")
+    for queue in expected["queues"].values():
+        if (power_cut and not queue["durable"]) or time.time() > queue.get("expires_s", float("inf")):
+            queue["messages"] = []
+
+    nodes.start()
+    check_definitions(nodes, expected)
+    check_logins(nodes, expected)
+    if len(nodes.nodes) > 1:
+        assert equal_mirrors(nodes.nodes)
+    # On one channel, so the confirms also prove that the acknowledgements before them are durable.
+    channel = nodes.connect(2).channel()
+    check_messages(channel, expected)
+    ids = publish_new_messages(channel, expected)
+    channel.wire.close()
+
+    # The folders now hold records of both the release and the binary under test.
+    nodes.stop()
+    nodes.start()
+    check_definitions(nodes, expected)
+    channel = nodes.connect(0).channel()
+    check_new_messages(channel, expected, ids)
+    check_expiry(channel, expected)
+    channel.wire.close()
