@@ -51,8 +51,7 @@ def run_suite(url, source, alone=IMPATIENT, only_those=False):
     common = {"cwd": source, "env": environment, "stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE}
 
     def run(*options):
-        # The clients give way to the brokers, which must not miss a heartbeat.
-        command = ["nice", *stestr, "run", *options]
+        command = [*stestr, "run", *options]
         subprocess.run(command, **common, stderr=subprocess.STDOUT, timeout=SUITE_DEADLINE_S)
         # What is printed mixes the lines of workers; the stored stream does not.
         return statuses(subprocess.run([*stestr, "last", "--subunit"], **common).stdout)

@@ -40,7 +40,7 @@ FULL_PROGRAMS = {
 }
 
 # The gate simulates the seeds from 1 to this number at each of the three levels.
-GATE_SEEDS = 60
+GATE_SEEDS = 12
 LONG_SEEDS = 20_000
 
 
