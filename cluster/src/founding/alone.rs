@@ -1,5 +1,5 @@
 //! A node that runs alone and has no list of founders may be a member whose disk was lost: it has the member's name and address, and knows
-//! nothing of its cluster. Members ask who is there, and tell it. `docs/cluster.md` section 4.
+//! nothing of its cluster. Members ask who is there, and tell it. See `docs/internals/bootstrap.md`.
 
 use std::sync::Arc;
 use std::time::Duration;

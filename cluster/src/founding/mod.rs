@@ -1,4 +1,4 @@
-//! How nodes that have nothing become a cluster, once. `docs/cluster.md` section 4.
+//! How nodes that have nothing become a cluster, once. See `docs/internals/bootstrap.md`.
 //!
 //! A node asks all founders what they are, in rounds, and [`decide`]s from one round's answers and its own identity. Nothing else is
 //! kept between rounds, so a crash between any two steps is a new round. What makes it safe:

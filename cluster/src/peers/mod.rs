@@ -7,7 +7,7 @@
 //!
 //! Over its `raft` connections a node sends a heartbeat each 100 ms, and at once when its status changes: a few bytes that the owner
 //! sets and the others are given. From them, and from how connections end, comes what is known of a peer:
-//! [`PeerState`]. `docs/cluster.md` section 8 is about what follows from that.
+//! [`PeerState`]. `docs/internals/failover.md` is about what follows from that.
 //!
 //! Before a node is a member it has peers of purpose [`Purpose::Founding`] only: [`Peers::ask`], and the handler's part.
 

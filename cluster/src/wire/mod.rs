@@ -1,4 +1,4 @@
-//! The wire between nodes: connections that both sides have proved, and frames on them. `docs/cluster.md` section 3.
+//! The wire between nodes: connections that both sides have proved, and frames on them. See `docs/internals/transport.md`.
 //!
 //! - [`hello`]: who somebody says that it is, and the proof that it knows the cookie: pure bytes.
 //! - [`handshake`]: both of these over a stream, within its bounds.

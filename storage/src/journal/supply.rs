@@ -2,7 +2,7 @@
 //!
 //! A fresh file is allocated, filled with zeros and synced, so that a later `fdatasync` of records has no metadata to write. That pays for small
 //! batches, whose syncs it halves. While the writer itself keeps the disk busy, or waits, the rest is left unfilled: zeros would take more from it
-//! than they give back (docs/design.md has the figures). The file of a removed segment is reused as it is, since the checksums of its old records
+//! than they give back (docs/internals/journal.md has the figures). The file of a removed segment is reused as it is, since the checksums of its old records
 //! hold no more under the new number. Either way the file gets its header while it still has a spare's name, is synced, renamed, and the directory
 //! is synced.
 //!

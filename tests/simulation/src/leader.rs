@@ -1,4 +1,4 @@
-//! A group on a node: the replica, and the machine while the node leads. The rules are docs/cluster.md, section 5, without consumers.
+//! A group on a node: the replica, and the machine while the node leads. The rules are docs/internals/sessions.md, without consumers.
 //!
 //! A leader takes the batches of a session in the order of their numbers, has the machine give their messages numbers, and proposes what
 //! came meanwhile as one entry. It tells a session what is committed when it has applied it. When a proposal fails it leads no

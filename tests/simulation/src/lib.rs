@@ -6,7 +6,7 @@
 //!
 //! - [`runtime`]: tasks of processes that can be stopped and killed; [`random`]: the seed's numbers.
 //! - [`network`]: packets and connections; [`node`]: a node's disk and its lives.
-//! - [`leader`], [`store`], [`snapshot`], [`session`]: level one, a model of what runs on the groups, by docs/cluster.md, section 5, without consumers.
+//! - [`leader`], [`store`], [`snapshot`], [`session`]: level one, a model of what runs on the groups, by docs/internals/sessions.md, without consumers.
 //! - [`broker`]: level two, the broker's own leaders and sessions, with clients; [`deliveries`], [`streams`]: what must hold of what these get.
 //! - [`metadata`]: level three, group 0 with the broker's own machine, and clients that declare, bind and delete.
 //! - [`hosted`]: what a run does with each.

@@ -1,6 +1,6 @@
 //! A node's part in changes of members: it follows the metadata, and takes the steps of the groups that it leads.
 //!
-//! By docs/cluster.md, section 10, as `broker/src/mirror/membership.rs` does it; what is wanted, and when it is reached, is decided there, and each step in
+//! By docs/internals/membership.md, as `broker/node/src/membership` does it; what is wanted, and when it is reached, is decided there, and each step in
 //! [`leveret_cluster::raft::reconcile`].
 
 use std::collections::{BTreeMap, BTreeSet};

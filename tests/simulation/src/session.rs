@@ -1,4 +1,4 @@
-//! A node's end of what its clients do with the queues of one group: docs/cluster.md, section 5, without consumers.
+//! A node's end of what its clients do with the queues of one group: docs/internals/sessions.md, without consumers.
 //!
 //! Batches are numbered and kept until they are committed, and everything that is not is sent again, in order, to a new leader and whenever
 //! nothing was heard for a while. Frames may be lost, come twice or late.

@@ -1,6 +1,6 @@
 //! What a node has besides its groups: who leads, who is heard, and the session connections to the others.
 //!
-//! By docs/cluster.md, sections 3, 5 and 8, as `broker/src/mirror/cluster.rs` does it with sockets. Each node dials each other one; what
+//! By docs/internals/{transport,sessions,failover}.md, as `broker/node/src/cluster` does it with sockets. Each node dials each other one; what
 //! a leader announces goes over the announcer's connection, and a session begins anew with a leader when either way between them
 //! is another one than it claimed on.
 

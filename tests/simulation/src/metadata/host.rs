@@ -1,6 +1,6 @@
 //! What a node has besides group 0 itself: who leads it, who is heard, who counts as down, and the session connections to the others.
 //!
-//! By docs/cluster.md, sections 6 and 8, as `broker/src/mirror/cluster` does it with sockets.
+//! By docs/internals/{metadata,failover}.md, as `broker/node/src/cluster` does it with sockets.
 
 mod peers;
 mod words;
