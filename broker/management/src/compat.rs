@@ -7,18 +7,10 @@ pub use leveret_stats::{
     Series, ShovelReport, VhostReport, Window,
 };
 
-pub(crate) mod amqp {
-    use crate::amqp::{Channel, REQUEST_TIMEOUT};
-
+impl crate::amqp::Channel {
     #[doc(hidden)]
-    #[deprecated(note = "renamed to `REQUEST_TIMEOUT`")]
-    pub const PATIENCE: std::time::Duration = REQUEST_TIMEOUT;
-
-    impl Channel {
-        #[doc(hidden)]
-        #[deprecated(note = "renamed to `clear_deadline`")]
-        pub fn stay(&mut self) {
-            self.clear_deadline();
-        }
+    #[deprecated(note = "renamed to `clear_deadline`")]
+    pub fn stay(&mut self) {
+        self.clear_deadline();
     }
 }
