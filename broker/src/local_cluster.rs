@@ -25,28 +25,28 @@ pub struct LocalCluster {
 }
 
 /// Offset of a node's inter-node port from its AMQP port.
-const CLUSTER_PORT_DISTANCE: u16 = 20_000;
+const CLUSTER_PORT_OFFSET: u16 = 20_000;
 /// Offsets of a node's HTTP API and metrics ports from its AMQP port.
-const HTTP_DISTANCE: u16 = 10_000;
-const METRICS_DISTANCE: u16 = 10_020;
+const HTTP_PORT_OFFSET: u16 = 10_000;
+const METRICS_PORT_OFFSET: u16 = 10_020;
 /// How long nodes may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl LocalCluster {
-    fn name(at: u16) -> String {
-        format!("leveret{}@127.0.0.1", at + 1)
+    fn name(index: u16) -> String {
+        format!("leveret{}@127.0.0.1", index + 1)
     }
 
     /// The command line of one node.
-    fn arguments(&self, at: u16) -> Vec<String> {
-        let port = |at: u16| self.base_port + at;
+    fn arguments(&self, index: u16) -> Vec<String> {
+        let port = |index: u16| self.base_port + index;
         let mut arguments = vec![
             "server".to_owned(),
             "--node-name".to_owned(),
-            Self::name(at),
+            Self::name(index),
             "--data-dir".to_owned(),
             self.dir
-                .join(format!("node{}", at + 1))
+                .join(format!("node{}", index + 1))
                 .display()
                 .to_string(),
         ];
@@ -54,13 +54,16 @@ impl LocalCluster {
             arguments.push("--set".to_owned());
             arguments.push(format!("{key}={value}"));
         };
-        set("listeners.tcp.local", format!("127.0.0.1:{}", port(at)));
-        let (http, metrics) = (port(at) + HTTP_DISTANCE, port(at) + METRICS_DISTANCE);
+        set("listeners.tcp.local", format!("127.0.0.1:{}", port(index)));
+        let (http, metrics) = (
+            port(index) + HTTP_PORT_OFFSET,
+            port(index) + METRICS_PORT_OFFSET,
+        );
         set("management.tcp.port", http.to_string());
         set("prometheus.tcp.port", metrics.to_string());
         set(
             "cluster.listen",
-            format!("127.0.0.1:{}", port(at) + CLUSTER_PORT_DISTANCE),
+            format!("127.0.0.1:{}", port(index) + CLUSTER_PORT_OFFSET),
         );
         set(
             "cluster.cookie_file",
@@ -72,7 +75,7 @@ impl LocalCluster {
                 format!(
                     "{}:{}",
                     Self::name(other),
-                    port(other) + CLUSTER_PORT_DISTANCE
+                    port(other) + CLUSTER_PORT_OFFSET
                 ),
             );
         }
@@ -92,11 +95,11 @@ impl LocalCluster {
             return Err("--nodes: 1 to 9".to_owned());
         }
         let highest =
-            u32::from(self.base_port) + u32::from(self.nodes) + u32::from(CLUSTER_PORT_DISTANCE);
+            u32::from(self.base_port) + u32::from(self.nodes) + u32::from(CLUSTER_PORT_OFFSET);
         if highest > u32::from(u16::MAX) {
             return Err(format!(
                 "--base-port: at most {}",
-                u16::MAX - CLUSTER_PORT_DISTANCE - self.nodes
+                u16::MAX - CLUSTER_PORT_OFFSET - self.nodes
             ));
         }
         std::fs::create_dir_all(&self.dir).map_err(|e| format!("{}: {e}", self.dir.display()))?;
@@ -107,36 +110,36 @@ impl LocalCluster {
             .build()
             .map_err(|e| format!("cannot start the runtime: {e}"))?;
         runtime.block_on(async {
-            let mut ends = signals()?;
+            let mut signals = signals()?;
             let mut children = Vec::new();
-            for at in 0..self.nodes {
+            for index in 0..self.nodes {
                 let child = Command::new(&program)
-                    .args(self.arguments(at))
+                    .args(self.arguments(index))
                     .env(ENDS_WITH_VARIABLE, std::process::id().to_string())
                     .stdin(Stdio::null())
                     .spawn()
-                    .map_err(|e| format!("cannot start node {}: {e}", at + 1))?;
+                    .map_err(|e| format!("cannot start node {}: {e}", index + 1))?;
                 println!(
                     "{}: amqp://guest:guest@127.0.0.1:{}/ (process {}, data in {})",
-                    Self::name(at),
-                    self.base_port + at,
+                    Self::name(index),
+                    self.base_port + index,
                     child.id(),
-                    self.dir.join(format!("node{}", at + 1)).display()
+                    self.dir.join(format!("node{}", index + 1)).display()
                 );
                 children.push(child);
             }
             let mut ended = vec![false; children.len()];
             loop {
                 tokio::select! {
-                    _ = ends.recv() => break,
+                    _ = signals.recv() => break,
                     () = tokio::time::sleep(Duration::from_millis(200)) => {}
                 }
-                for (at, child) in children.iter_mut().enumerate() {
-                    if !ended[at]
+                for (index, child) in children.iter_mut().enumerate() {
+                    if !ended[index]
                         && let Ok(Some(status)) = child.try_wait()
                     {
-                        ended[at] = true;
-                        println!("{} has ended: {status}", Self::name(at as u16));
+                        ended[index] = true;
+                        println!("{} has ended: {status}", Self::name(index as u16));
                     }
                 }
                 if ended.iter().all(|e| *e) {
@@ -173,17 +176,17 @@ fn write_cookie(path: &Path) -> Result<(), String> {
 }
 
 fn signals() -> Result<tokio::sync::mpsc::Receiver<()>, String> {
-    let (tell, told) = tokio::sync::mpsc::channel(1);
+    let (sender, receiver) = tokio::sync::mpsc::channel(1);
     for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
         let mut signal = signal(kind).map_err(|e| format!("cannot listen for signals: {e}"))?;
-        let tell = tell.clone();
+        let sender = sender.clone();
         tokio::spawn(async move {
             signal.recv().await;
             // The receiver is gone when a second signal arrives.
-            let _ = tell.send(()).await;
+            let _ = sender.send(()).await;
         });
     }
-    Ok(told)
+    Ok(receiver)
 }
 
 /// Sends SIGTERM to all nodes, and kills those still running after the timeout.

@@ -41,7 +41,7 @@ pub fn main(words: &[String]) -> Result<ExitCode, String> {
             }
         }
     }
-    let is_child = std::env::var_os(DETACHED).is_some();
+    let is_child = std::env::var_os(DETACHED_VARIABLE).is_some();
     let environment = Environment::read()?;
     let config = configure(&environment, detached || is_child)?;
     if detached {
@@ -52,7 +52,7 @@ pub fn main(words: &[String]) -> Result<ExitCode, String> {
 }
 
 /// The environment variable that tells the detached child that it has no console.
-const DETACHED: &str = "LEVERET_DETACHED";
+const DETACHED_VARIABLE: &str = "LEVERET_DETACHED";
 
 /// Starts this program again without a terminal, in its own process group.
 fn detach() -> Result<ExitCode, String> {
@@ -60,7 +60,7 @@ fn detach() -> Result<ExitCode, String> {
     let program = std::env::current_exe().map_err(|e| e.to_string())?;
     let started = Command::new(program)
         .arg0(NAME)
-        .env(DETACHED, "1")
+        .env(DETACHED_VARIABLE, "1")
         .process_group(0)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
@@ -93,7 +93,7 @@ fn configure(environment: &Environment, no_console: bool) -> Result<Config, Stri
             http.ip = None;
         }
     }
-    between_nodes(&mut config, environment)?;
+    configure_inter_node(&mut config, environment)?;
     let unused = environment.unused().map(|(key, path)| IgnoredSetting {
         key: key.to_owned(),
         origin: path.display().to_string(),
@@ -120,7 +120,7 @@ fn settings(
 ) -> Result<Vec<(String, String)>, String> {
     let mut settings = Vec::new();
     let mut set = |key: &str, value: String| settings.push((key.to_owned(), value));
-    let says = |name: &str| given.iter().any(|(key, _)| key == name);
+    let is_given = |name: &str| given.iter().any(|(key, _)| key == name);
     let shown = |path: PathBuf| path.display().to_string();
     if !given
         .iter()
@@ -133,23 +133,23 @@ fn settings(
         ("default_pass", "DEFAULT_PASS"),
         ("default_vhost", "DEFAULT_VHOST"),
     ] {
-        if let Some(value) = environment.get(variable).filter(|_| !says(key)) {
+        if let Some(value) = environment.get(variable).filter(|_| !is_given(key)) {
             set(key, value.to_owned());
         }
     }
-    if !says("log.file")
+    if !is_given("log.file")
         && let Some(log) = environment.log_file(no_console)
     {
-        make_folder_of(&log)?;
+        create_parent_dir(&log)?;
         set("log.file", shown(log));
     }
-    if !says("log.file.formatter") {
+    if !is_given("log.file.formatter") {
         set("log.file.formatter", "rabbitmq".to_owned());
     }
     if no_console {
         set("log.console", "false".to_owned());
     }
-    if !says("cluster.cookie_file")
+    if !is_given("cluster.cookie_file")
         && let Some(cookie) = environment.keep_cookie()?
     {
         set("cluster.cookie_file", shown(cookie));
@@ -159,11 +159,11 @@ fn settings(
     let own = std::env::var(leveret_ctl::DATA_VARIABLE).ok();
     if let Some(dir) = own.filter(|dir| !dir.is_empty()) {
         set("leveret.data_dir", dir);
-    } else if !says("leveret.data_dir") {
+    } else if !is_given("leveret.data_dir") {
         set("leveret.data_dir", shown(environment.data_dir()));
     }
     let pid_file = environment.pid_file();
-    make_folder_of(&pid_file)?;
+    create_parent_dir(&pid_file)?;
     set("leveret.pid_file", shown(pid_file));
     set("leveret.node_name", environment.node_name());
     Ok(settings)
@@ -171,7 +171,7 @@ fn settings(
 
 /// Sets the inter-node addresses. All nodes use the same port by default, because there is no epmd
 /// to look up another.
-fn between_nodes(config: &mut Config, environment: &Environment) -> Result<(), String> {
+fn configure_inter_node(config: &mut Config, environment: &Environment) -> Result<(), String> {
     let port = environment.dist_port()?;
     for node in &mut config.cluster.nodes {
         let address = NodeAddress::parse(node, port).map_err(|e| e.to_string())?;
@@ -196,7 +196,7 @@ fn is_enabled(environment: &Environment, plugin: &str) -> bool {
         .any(|word| word == plugin)
 }
 
-fn make_folder_of(path: &Path) -> Result<(), String> {
+fn create_parent_dir(path: &Path) -> Result<(), String> {
     let Some(dir) = path.parent() else {
         return Ok(());
     };

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use super::tools::Tool;
-use super::verbs::Verb;
+use crate::tools::Tool;
+use crate::verbs::Verb;
 
 /// The type of value that a switch takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! The informational line that rabbitmqctl prints before a command's result.
 
-use super::protocol::Request;
+use crate::protocol::Request;
 
 /// Returns the command's banner in rabbitmqctl's wording, if it has one. `node` is the node's name.
 pub fn banner(request: &Request, node: &str) -> Option<String> {

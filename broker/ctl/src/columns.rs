@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::protocol::Request;
+use crate::protocol::Request;
 
 /// A list's available columns, then its default columns.
 type Columns = (&'static [&'static str], &'static [&'static str]);
@@ -213,7 +213,7 @@ pub fn columns(verb: &str) -> Option<Columns> {
 ///
 /// # Errors
 /// Returns the unknown column names, sorted.
-pub fn columns_of(request: &Request) -> Result<Vec<String>, Vec<String>> {
+pub fn selected_columns(request: &Request) -> Result<Vec<String>, Vec<String>> {
     let Some((all, default)) = columns(&request.verb) else {
         return Ok(Vec::new());
     };
@@ -247,7 +247,7 @@ mod tests {
     #[test]
     fn columns_are_separated_by_spaces_or_commas() {
         let asked = |args: &[&str]| {
-            columns_of(&Request {
+            selected_columns(&Request {
                 verb: "list_queues".to_owned(),
                 args: args.iter().map(|arg| (*arg).to_owned()).collect(),
                 ..Request::default()

@@ -15,7 +15,7 @@ use leveret_cluster::name::host_name;
 use leveret_cluster::wire::hello::Cookie;
 
 /// Offset of the default inter-node port from the AMQP port.
-const DIST_PORT_ABOVE: u16 = 20_000;
+const DIST_PORT_OFFSET: u16 = 20_000;
 /// The default AMQP port.
 const PORT: u16 = 5672;
 
@@ -23,7 +23,7 @@ const PORT: u16 = 5672;
 #[derive(Debug, Default)]
 pub struct Environment {
     /// The variables of the process.
-    own: BTreeMap<String, String>,
+    process: BTreeMap<String, String>,
     /// The variables that the file added or changed.
     file: BTreeMap<String, String>,
     /// The path of the file, if it exists.
@@ -38,30 +38,30 @@ impl Environment {
     /// # Errors
     /// Fails if the file exists and cannot be run.
     pub fn read() -> Result<Environment, String> {
-        let own = std::env::vars_os().filter_map(|(name, value)| {
+        let process = std::env::vars_os().filter_map(|(name, value)| {
             Some((name.into_string().ok()?, value.into_string().ok()?))
         });
         let mut environment = Environment {
-            own: own.collect(),
+            process: process.collect(),
             is_root: std::fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0),
             ..Environment::default()
         };
         let named = environment
             .get("CONF_ENV_FILE")
-            .or_else(|| environment.own("CONF_ENV_FILE"));
+            .or_else(|| environment.process("CONF_ENV_FILE"));
         let path = match named {
             Some(path) => PathBuf::from(path),
             None => environment.folder("etc/rabbitmq").join("rabbitmq-env.conf"),
         };
         if path.is_file() {
-            environment.file = run(&path, &environment.own)?;
+            environment.file = run(&path, &environment.process)?;
             environment.path = Some(path);
         }
         Ok(environment)
     }
 
-    fn own(&self, name: &str) -> Option<&str> {
-        let value = self.own.get(name).map(String::as_str);
+    fn process(&self, name: &str) -> Option<&str> {
+        let value = self.process.get(name).map(String::as_str);
         value.filter(|value| !value.is_empty())
     }
 
@@ -71,7 +71,7 @@ impl Environment {
         let whole = format!("RABBITMQ_{name}");
         let of_file = |name: &str| self.file.get(name).map(String::as_str);
         let set = |value: &&str| !value.is_empty();
-        let found = of_file(&whole).or_else(|| self.own(&whole)).filter(set);
+        let found = of_file(&whole).or_else(|| self.process(&whole)).filter(set);
         found.or_else(|| of_file(name).filter(set))
     }
 
@@ -81,7 +81,7 @@ impl Environment {
 
     /// A system directory, with `SYS_PREFIX` prepended.
     pub fn folder(&self, below_root: &str) -> PathBuf {
-        let root = self.own("SYS_PREFIX").unwrap_or("/");
+        let root = self.process("SYS_PREFIX").unwrap_or("/");
         Path::new(root).join(below_root)
     }
 
@@ -121,7 +121,7 @@ impl Environment {
 
     /// The path of the pid file.
     pub fn pid_file(&self) -> PathBuf {
-        let first = self.own("RABBITMQ_PID_FILE").map(PathBuf::from);
+        let first = self.process("RABBITMQ_PID_FILE").map(PathBuf::from);
         first
             .or_else(|| self.path("PID_FILE"))
             .unwrap_or_else(|| self.data_base().join(format!("{}.pid", self.node_name())))
@@ -192,15 +192,15 @@ impl Environment {
         }
         let clients = self.port("NODE_PORT")?.unwrap_or(PORT);
         clients
-            .checked_add(DIST_PORT_ABOVE)
+            .checked_add(DIST_PORT_OFFSET)
             .ok_or_else(|| "RABBITMQ_DIST_PORT has to be given".to_owned())
     }
 
     /// The inter-node interface: `ERL_EPMD_ADDRESS`, if that is a single IP address.
     pub fn dist_interface(&self) -> Option<IpAddr> {
         let name = "ERL_EPMD_ADDRESS";
-        let said = self.file.get(name).or_else(|| self.own.get(name))?;
-        said.parse().ok()
+        let address = self.file.get(name).or_else(|| self.process.get(name))?;
+        address.parse().ok()
     }
 
     /// The value of `RABBITMQ_ERLANG_COOKIE`.
@@ -210,7 +210,7 @@ impl Environment {
 
     /// The cookie file, if one exists.
     fn cookie_file(&self) -> Option<PathBuf> {
-        let home = self.own("HOME").map(PathBuf::from);
+        let home = self.process("HOME").map(PathBuf::from);
         let mut dirs = [home, Some(self.folder("var/lib/rabbitmq"))];
         // Called by root, RabbitMQ's scripts switch to the rabbitmq user. Root's own cookie belongs
         // to something else.
@@ -243,8 +243,8 @@ impl Environment {
         };
         let dir = self.folder("var/lib/rabbitmq");
         let path = dir.join(COOKIE);
-        let there = std::fs::read_to_string(&path).unwrap_or_default();
-        if there.trim() != text.trim() {
+        let stored = std::fs::read_to_string(&path).unwrap_or_default();
+        if stored.trim() != text.trim() {
             write_secret(&dir, &path, text.trim())
                 .map_err(|e| format!("RABBITMQ_ERLANG_COOKIE: {}: {e}", path.display()))?;
         }
@@ -328,13 +328,13 @@ fn run(path: &Path, before: &BTreeMap<String, String>) -> Result<BTreeMap<String
     let all = text.split('\0').filter_map(|line| line.split_once('='));
     let set = all.filter(|(name, value)| before.get(*name).is_none_or(|known| known != value));
     Ok(set
-        .filter(|(name, _)| !OF_SHELL.contains(name))
+        .filter(|(name, _)| !SHELL_VARIABLES.contains(name))
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .collect())
 }
 
 /// Variables that the shell sets by itself.
-const OF_SHELL: &[&str] = &["_", "OLDPWD", "PWD", "SHLVL"];
+const SHELL_VARIABLES: &[&str] = &["_", "OLDPWD", "PWD", "SHLVL"];
 
 /// Writes a file that has mode 0600 from its creation.
 fn write_secret(dir: &Path, path: &Path, text: &str) -> std::io::Result<()> {
@@ -361,7 +361,7 @@ fn write_secret(dir: &Path, path: &Path, text: &str) -> std::io::Result<()> {
 mod tests {
     use super::*;
 
-    fn of(own: &[(&str, &str)], file: &[(&str, &str)]) -> Environment {
+    fn of(process: &[(&str, &str)], file: &[(&str, &str)]) -> Environment {
         let map = |pairs: &[(&str, &str)]| {
             let pairs = pairs
                 .iter()
@@ -369,7 +369,7 @@ mod tests {
             pairs.collect()
         };
         Environment {
-            own: map(own),
+            process: map(process),
             file: map(file),
             ..Environment::default()
         }

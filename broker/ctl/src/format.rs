@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::protocol::Output;
+use crate::protocol::Output;
 
 /// The value of `--formatter`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,7 +30,7 @@ impl Format {
     }
 
     /// Whether the format is machine-readable. Banners and hints are then suppressed.
-    pub fn is_for_programs(self) -> bool {
+    pub fn is_machine_readable(self) -> bool {
         matches!(self, Format::Csv | Format::Json)
     }
 }

@@ -3,13 +3,14 @@
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
-use super::banner::banner;
-use super::client::{Console, no_answer, print};
-use super::dial::{Target, ask};
-use super::protocol::{Answer, Failure, Output, Request, exit};
+use crate::banner::banner;
+use crate::console::{Console, print};
+use crate::protocol::{Answer, Failure, Output, Request, exit};
+use crate::reply::no_reply_error;
+use crate::transport::{Target, send};
 
 /// Interval between polls.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout of one poll.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -20,16 +21,16 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub fn run(target: &Target, request: &Request, console: &mut Console<'_>) -> Result<(), Failure> {
     let seconds = request.option("duration").and_then(|s| s.parse().ok());
     let until = seconds.map(|s| Instant::now() + Duration::from_secs(s));
-    let mut question = request.clone();
+    let mut poll = request.clone();
     loop {
-        let reply = ask(target, &question, TIMEOUT).map_err(|none| no_answer(request, none))?;
+        let reply = send(target, &poll, TIMEOUT).map_err(|none| no_reply_error(request, none))?;
         let (text, value) = match reply.result {
             Answer::Error(failure) => return Err(failure),
             Answer::Ok(Output::Report { text, value }) => (text, value),
             Answer::Ok(_) => return Err(Failure::new(exit::SOFTWARE, "no reply of a log")),
         };
         let quiet = request.flag("quiet") || request.flag("silent");
-        let is_first = !question.flag("after");
+        let is_first = !poll.flag("after");
         if let Some(banner) = banner(request, &reply.node).filter(|_| is_first && !quiet) {
             print(console, &format!("{banner}\n"))?;
         }
@@ -44,13 +45,13 @@ pub fn run(target: &Target, request: &Request, console: &mut Console<'_>) -> Res
             Ok(()) => {}
         }
         let next = value["next"].to_string();
-        question.options.insert("after".to_owned(), next);
+        poll.options.insert("after".to_owned(), next);
         let left = until.map(|until| until.saturating_duration_since(Instant::now()));
         if left.is_some_and(|left| left.is_zero()) {
             return Ok(());
         }
         if text.is_empty() {
-            std::thread::sleep(left.map_or(LOOK, |left| left.min(LOOK)));
+            std::thread::sleep(left.map_or(POLL_INTERVAL, |left| left.min(POLL_INTERVAL)));
         }
     }
 }

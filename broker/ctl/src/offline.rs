@@ -9,7 +9,7 @@ use crate::protocol::{Failure, Output, Request, exit};
 
 type Result<T> = std::result::Result<T, Failure>;
 
-/// An argument that the client has made sure is there.
+/// A required argument. The CLI checks the count, but other clients may not.
 ///
 /// # Errors
 /// The argument is missing.
@@ -28,7 +28,7 @@ pub fn salt() -> [u8; 4] {
 }
 
 /// RabbitMQ's plugins that are built in.
-pub const BUILT_IN: &[&str] = &[
+pub const BUILT_IN_PLUGINS: &[&str] = &[
     "rabbitmq_auth_mechanism_ssl",
     "rabbitmq_consistent_hash_exchange",
     "rabbitmq_management",
@@ -40,7 +40,7 @@ pub const BUILT_IN: &[&str] = &[
     "rabbitmq_web_dispatch",
 ];
 
-fn unknown(verb: &str, names: &[String]) -> Failure {
+fn plugins_not_found(verb: &str, names: &[String]) -> Failure {
     if verb == "set" {
         let text = format!("The following plugins were not found: {}", names.join(", "));
         return Failure::new(exit::DATA_ERROR, text);
@@ -54,21 +54,21 @@ fn unknown(verb: &str, names: &[String]) -> Failure {
 ///
 /// # Errors
 /// Lists the other names, in RabbitMQ's wording.
-pub fn known_plugins(request: &Request) -> Result<()> {
+pub fn check_plugins_exist(request: &Request) -> Result<()> {
     let missing = request
         .args
         .iter()
-        .filter(|name| !BUILT_IN.contains(&name.as_str()));
+        .filter(|name| !BUILT_IN_PLUGINS.contains(&name.as_str()));
     let missing: Vec<String> = missing.cloned().collect();
     match missing.is_empty() {
         true => Ok(()),
-        false => Err(unknown(&request.verb, &missing)),
+        false => Err(plugins_not_found(&request.verb, &missing)),
     }
 }
 
 /// `resolve_hostname NAME [--address-family ipv4|ipv6]`. Runs on the node, or in the CLI with
 /// `--offline`.
-pub fn resolve(asked: &str, request: &Request) -> Result<Output> {
+pub fn resolve(node: &str, request: &Request) -> Result<Output> {
     let name = arg(request, 0)?;
     let family = request.option("address-family").unwrap_or("IPv4");
     let wanted = |ip: &IpAddr| ip.is_ipv6() == family.eq_ignore_ascii_case("ipv6");
@@ -84,10 +84,10 @@ pub fn resolve(asked: &str, request: &Request) -> Result<Output> {
     let addresses = found.unwrap_or_default();
     if addresses.is_empty() {
         let text = "Hostname does not resolve (resolution failed with an nxdomain)";
-        let value = json!({"result": "error", "node": asked, "message": text});
+        let value = json!({"result": "error", "node": node, "message": text});
         return Err(Failure::new(exit::DATA_ERROR, text).with_value(value));
     }
     let text = addresses.iter().map(|ip| format!("{ip}\n")).collect();
-    let value = json!({"result": "ok", "node": asked, "hostname": name, "address_family": family, "addresses": addresses});
+    let value = json!({"result": "ok", "node": node, "hostname": name, "address_family": family, "addresses": addresses});
     Ok(Output::Report { text, value })
 }

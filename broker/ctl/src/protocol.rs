@@ -176,7 +176,7 @@ pub const SOCKET_NAME: &str = "ctl.sock";
 
 /// Commands that stop the process or need its files. They are accepted only on the node's control
 /// socket.
-pub const ONLY_HERE: &[&str] = &[
+pub const SOCKET_ONLY_COMMANDS: &[&str] = &[
     "stop",
     "shutdown",
     "join_cluster",

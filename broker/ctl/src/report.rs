@@ -3,18 +3,19 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::banner::banner;
-use super::client::{Console, no_answer, print};
-use super::columns::columns;
-use super::dial::{Target, ask};
-use super::format::{Format, Style, render};
-use super::protocol::{Answer, Failure, Output, Reply, Request, VERSION};
+use crate::banner::banner;
+use crate::columns::columns;
+use crate::console::{Console, print};
+use crate::format::{Format, Style, render};
+use crate::protocol::{Answer, Failure, Output, Reply, Request, VERSION};
+use crate::reply::no_reply_error;
+use crate::transport::{Target, send};
 
 /// Timeout of each command.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Commands run once.
-const OF_NODE: &[&str] = &[
+const NODE_COMMANDS: &[&str] = &[
     "status",
     "cluster_status",
     "environment",
@@ -29,7 +30,7 @@ const OF_NODE: &[&str] = &[
 ];
 
 /// Commands run for each virtual host.
-const OF_VHOST: &[&str] = &[
+const VHOST_COMMANDS: &[&str] = &[
     "list_queues",
     "list_exchanges",
     "list_bindings",
@@ -46,8 +47,8 @@ const OF_VHOST: &[&str] = &[
 ///
 /// # Errors
 /// Fails if the node does not answer.
-pub fn run(socket: &Target, request: &Request, console: &mut Console<'_>) -> Result<(), Failure> {
-    let ask_for = |verb: &str, vhost: Option<&str>| {
+pub fn run(target: &Target, request: &Request, console: &mut Console<'_>) -> Result<(), Failure> {
+    let send_command = |verb: &str, vhost: Option<&str>| {
         let mut options = BTreeMap::new();
         if let Some(node) = request.option("node") {
             options.insert("node".to_owned(), node.to_owned());
@@ -63,22 +64,23 @@ pub fn run(socket: &Target, request: &Request, console: &mut Console<'_>) -> Res
             args: all.iter().map(|column| (*column).to_owned()).collect(),
             options,
         };
-        let reply = ask(socket, &request, TIMEOUT).map_err(|none| no_answer(&request, none))?;
+        let reply =
+            send(target, &request, TIMEOUT).map_err(|none| no_reply_error(&request, none))?;
         Ok::<(Request, Reply), Failure>((request, reply))
     };
-    let (_, first) = ask_for("ping", None)?;
+    let (_, first) = send_command("ping", None)?;
     print(
         console,
         &format!("Reporting server status of node {} ...\n\n", first.node),
     )?;
-    for verb in OF_NODE {
-        let (request, reply) = ask_for(verb, None)?;
+    for verb in NODE_COMMANDS {
+        let (request, reply) = send_command(verb, None)?;
         show(&request, reply, console)?;
     }
-    let (_, vhosts) = ask_for("list_vhosts", None)?;
+    let (_, vhosts) = send_command("list_vhosts", None)?;
     for vhost in names(vhosts) {
-        for verb in OF_VHOST {
-            let (request, reply) = ask_for(verb, Some(&vhost))?;
+        for verb in VHOST_COMMANDS {
+            let (request, reply) = send_command(verb, Some(&vhost))?;
             show(&request, reply, console)?;
         }
     }

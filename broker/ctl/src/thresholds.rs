@@ -2,7 +2,7 @@
 
 use leveret_config::Limit;
 
-use super::protocol::{Failure, Request, exit};
+use crate::protocol::{Failure, Request, exit};
 
 /// The threshold of a resource alarm.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -22,33 +22,33 @@ pub fn read(request: &Request) -> Option<Result<Threshold, Failure>> {
     })
 }
 
-fn bad(why: &str) -> Failure {
+fn bad_argument(why: &str) -> Failure {
     Failure::plain(exit::DATA_ERROR, format!("Bad argument{why}"))
 }
 
-fn few() -> Failure {
+fn too_few_arguments() -> Failure {
     Failure::plain(exit::USAGE, "not enough arguments.")
 }
 
-fn many() -> Failure {
+fn too_many_arguments() -> Failure {
     Failure::plain(exit::USAGE, "too many arguments.")
 }
 
 fn memory(request: &Request) -> Result<Limit, Failure> {
     match (request.arg(0), request.arg(1)) {
         (Some("absolute"), Some(value)) => {
-            let bytes = bytes(value).ok_or_else(|| bad(": Invalid units."))?;
+            let bytes = bytes(value).ok_or_else(|| bad_argument(": Invalid units."))?;
             Ok(Limit::Absolute(bytes))
         }
-        (Some("absolute") | None, None) => Err(few()),
+        (Some("absolute") | None, None) => Err(too_few_arguments()),
         (Some(fraction), None) => match fraction.parse::<f64>() {
             Ok(fraction) if (0.0..=1.0).contains(&fraction) => Ok(Limit::Relative(fraction)),
-            Ok(_) => Err(bad(
+            Ok(_) => Err(bad_argument(
                 ": The threshold should be a fraction between 0.0 and 1.0",
             )),
-            Err(_) => Err(bad(".")),
+            Err(_) => Err(bad_argument(".")),
         },
-        _ => Err(many()),
+        _ => Err(too_many_arguments()),
     }
 }
 
@@ -56,11 +56,13 @@ fn disk(request: &Request) -> Result<Limit, Failure> {
     match (request.arg(0), request.arg(1)) {
         (Some("mem_relative"), Some(factor)) => match factor.parse::<f64>() {
             Ok(factor) if factor >= 0.0 => Ok(Limit::Relative(factor)),
-            _ => Err(bad(".")),
+            _ => Err(bad_argument(".")),
         },
-        (Some("mem_relative") | None, None) => Err(few()),
-        (Some(value), None) => Ok(Limit::Absolute(bytes(value).ok_or_else(|| bad("."))?)),
-        _ => Err(many()),
+        (Some("mem_relative") | None, None) => Err(too_few_arguments()),
+        (Some(value), None) => Ok(Limit::Absolute(
+            bytes(value).ok_or_else(|| bad_argument("."))?,
+        )),
+        _ => Err(too_many_arguments()),
     }
 }
 

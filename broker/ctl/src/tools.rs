@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::verbs::{self, Verb};
+use crate::verbs::{self, Verb};
 
 /// The name under which the CLI was invoked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,7 +56,7 @@ impl Tool {
             Tool::Leveret => true,
             // `rabbitmqctl` has the shared commands and those that no other tool has.
             Tool::Ctl => {
-                let others = [DIAGNOSTICS, QUEUES, UPGRADE, PLUGINS, STREAMS, OWN];
+                let others = [DIAGNOSTICS, QUEUES, UPGRADE, PLUGINS, STREAMS, LEVERET_ONLY];
                 SHARED.contains(&verb) || !others.iter().any(|names| names.contains(&verb))
             }
             Tool::Diagnostics => SHARED.contains(&verb) || DIAGNOSTICS.contains(&verb),
@@ -194,7 +194,7 @@ const PLUGINS: &[&str] = &[
 const STREAMS: &[&str] = &["help", "stream_status", "add_replica", "delete_replica"];
 
 /// Commands that only `leveret ctl` has.
-const OWN: &[&str] = &["trace"];
+const LEVERET_ONLY: &[&str] = &["trace"];
 
 #[cfg(test)]
 mod tests {
@@ -211,7 +211,15 @@ mod tests {
 
     #[test]
     fn every_listed_command_exists() {
-        for names in [SHARED, DIAGNOSTICS, QUEUES, UPGRADE, PLUGINS, STREAMS, OWN] {
+        for names in [
+            SHARED,
+            DIAGNOSTICS,
+            QUEUES,
+            UPGRADE,
+            PLUGINS,
+            STREAMS,
+            LEVERET_ONLY,
+        ] {
             for name in names {
                 assert!(verbs::find(name).is_some(), "{name}");
             }

@@ -9,20 +9,21 @@ use leveret_trace::way::{QueueName, Seen, SeenAt, Way};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::client::{Console, no_answer, print};
-use super::dial::{Target, ask};
-use super::format::Format;
-use super::protocol::{Answer, Failure, Output, Request, exit};
+use crate::console::{Console, print};
+use crate::format::Format;
+use crate::protocol::{Answer, Failure, Output, Request, exit};
+use crate::reply::no_reply_error;
+use crate::transport::{Target, send};
 
 /// Interval between polls.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout of one poll.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Seconds by which a watch outlives the poll that renewed it. The next poll comes sooner.
 const GRACE_S: u64 = 5;
 
 #[derive(Deserialize)]
-struct Told {
+struct TraceReply {
     nodes: Vec<Seen>,
     queues: BTreeMap<QueueId, QueueName>,
     /// Nodes that did not answer.
@@ -55,7 +56,7 @@ pub fn run(
     format: Format,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {
-    let lasts = match request.option("for") {
+    let duration_s = match request.option("for") {
         None => 0,
         Some(text) => seconds(text).filter(|s| *s <= SECONDS_MAX).ok_or_else(|| {
             let text =
@@ -63,12 +64,12 @@ pub fn run(
             Failure::new(exit::DATA_ERROR, text)
         })?,
     };
-    if request.flag("record") && lasts == 0 {
+    if request.flag("record") && duration_s == 0 {
         let text = "--record needs --for: for how long";
         return Err(Failure::new(exit::DATA_ERROR, text));
     }
     let text = |name: &str| request.option(name).map(str::to_owned);
-    let asked = Asked {
+    let filter = Asked {
         number: std::process::id().into(),
         vhost: request.vhost().to_owned(),
         message_id: text("message-id"),
@@ -80,50 +81,47 @@ pub fn run(
     let mut way = Way::default();
     let mut passed_over = BTreeMap::new();
     let mut silent;
-    let until = Instant::now() + Duration::from_secs(lasts);
+    let until = Instant::now() + Duration::from_secs(duration_s);
     let salt = u32::from_le_bytes(super::salt());
     let mut count = 0;
     loop {
         let left = until.saturating_duration_since(Instant::now());
         let watch = match request.flag("record") {
-            true => lasts,
-            false if lasts > 0 => (left.as_secs() + 1).min(GRACE_S) + GRACE_S,
+            true => duration_s,
+            false if duration_s > 0 => (left.as_secs() + 1).min(GRACE_S) + GRACE_S,
             false => 0,
         };
-        let mut question = request.clone();
+        let mut poll = request.clone();
         let numbers = serde_json::to_string(&next).unwrap_or_default();
-        question.options.insert("after".to_owned(), numbers);
-        question
-            .options
-            .insert("seconds".to_owned(), watch.to_string());
-        let number = asked.number << 32 | u64::from(salt);
-        question
-            .options
-            .insert("number".to_owned(), number.to_string());
-        let reply = ask(target, &question, TIMEOUT).map_err(|none| no_answer(request, none))?;
+        poll.options.insert("after".to_owned(), numbers);
+        poll.options.insert("seconds".to_owned(), watch.to_string());
+        let number = filter.number << 32 | u64::from(salt);
+        poll.options.insert("number".to_owned(), number.to_string());
+        let reply = send(target, &poll, TIMEOUT).map_err(|none| no_reply_error(request, none))?;
         let value = match reply.result {
             Answer::Error(failure) => return Err(failure),
             Answer::Ok(Output::Report { value, .. }) => value,
             Answer::Ok(_) => return Err(Failure::new(exit::SOFTWARE, "no reply to a trace")),
         };
         if request.flag("record") {
-            let text =
-                format!("Recording for {lasts} s; 'trace' without --for shows what was recorded\n");
+            let text = format!(
+                "Recording for {duration_s} s; 'trace' without --for shows what was recorded\n"
+            );
             return print(console, &text);
         }
-        let told: Told = serde_json::from_value(value)
+        let reply: TraceReply = serde_json::from_value(value)
             .map_err(|error| Failure::new(exit::SOFTWARE, format!("no reply: {error}")))?;
-        way.name(told.queues);
-        silent = told.silent;
+        way.name(reply.queues);
+        silent = reply.silent;
         let mut seen: Vec<SeenAt> = Vec::new();
         let mut more = false;
-        for Seen { node, page } in told.nodes {
+        for Seen { node, page } in reply.nodes {
             more |= page.events.len() >= leveret_trace::ring::PAGE_MAX;
             next.insert(node.clone(), page.next);
             passed_over.insert(node.clone(), page.passed_over);
             seen.extend(page.events.into_iter().map(|event| (node.clone(), event)));
         }
-        let picked = way.pick(&asked, seen);
+        let picked = way.pick(&filter, seen);
         count += picked.len();
         show(&way, &picked, format, console)?;
         if more {
@@ -132,22 +130,22 @@ pub fn run(
         if left.is_zero() {
             break;
         }
-        std::thread::sleep(LOOK.min(left));
+        std::thread::sleep(POLL_INTERVAL.min(left));
     }
-    if count == 0 && !format.is_for_programs() {
-        let text = match lasts {
+    if count == 0 && !format.is_machine_readable() {
+        let text = match duration_s {
             0 => "Nothing was recorded of that; --for 60s watches for a minute\n",
             _ => "Nothing was seen of that\n",
         };
         print(console, text)?;
     }
-    if !silent.is_empty() && !format.is_for_programs() {
+    if !silent.is_empty() && !format.is_machine_readable() {
         let silent = silent.join(", ");
         let text = format!("No answer from {silent}: what was seen there is missing\n");
         print(console, &text)?;
     }
     for (node, count) in passed_over {
-        if count > 0 && !format.is_for_programs() {
+        if count > 0 && !format.is_machine_readable() {
             let text = format!(
                 "{node} passed over {count} events since its start: there were too many a second\n"
             );

@@ -2,32 +2,33 @@
 //!
 //! A cluster bootstraps only when all initial members are up. Kolla-Ansible starts them one at a
 //! time and waits for each, which would deadlock. A node that has waited only for the other initial
-//! members for [`FOUNDERS`] therefore counts as started, and the output says so.
+//! members for [`BOOTSTRAP_GRACE`] therefore counts as started, and the output says so.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::client::{Console, STARTUP_POLL, print};
-use super::dial::{Target, ask};
-use super::protocol::{Answer, Failure, Reply, Request, exit};
+use crate::console::{Console, print};
 use crate::protocol::FOUNDERS_MISSING;
+use crate::protocol::{Answer, Failure, Reply, Request, exit};
+use crate::timeouts::STARTUP_POLL;
+use crate::transport::{Target, send};
 
 /// Default for `--timeout`, the same as RabbitMQ's.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Grace period for initial members that start concurrently. It is capped at half of `--timeout`.
-const FOUNDERS: Duration = Duration::from_secs(10);
+const BOOTSTRAP_GRACE: Duration = Duration::from_secs(10);
 
 /// Waits for the pid file, then for the node, as long as its process exists.
 ///
 /// # Errors
 /// Fails on timeout or if the process exits.
-pub fn run(socket: &Target, request: &Request, console: &mut Console<'_>) -> Result<(), Failure> {
+pub fn run(target: &Target, request: &Request, console: &mut Console<'_>) -> Result<(), Failure> {
     let seconds = request.option("timeout").and_then(|t| t.parse().ok());
     let limit = seconds
         .filter(|s| *s > 0)
         .map_or(TIMEOUT, Duration::from_secs);
     let until = Instant::now() + limit;
-    let late = || {
+    let timed_out = || {
         let text = format!(
             "Error: operation wait on the node timed out. Timeout value used: {}",
             limit.as_millis()
@@ -45,29 +46,29 @@ pub fn run(socket: &Target, request: &Request, console: &mut Console<'_>) -> Res
                 if let Some(pid) = pid_in(Path::new(path)) {
                     break pid;
                 }
-                pause(until).ok_or_else(late)?;
+                pause(until).ok_or_else(timed_out)?;
             };
             print(console, &format!("pid is {pid}\n"))?;
             Some(pid)
         }
     };
-    let gone = || Failure::new(exit::UNAVAILABLE, "process_not_running");
-    let pid: u32 = pid.ok_or_else(gone)?;
+    let exited = || Failure::new(exit::UNAVAILABLE, "process_not_running");
+    let pid: u32 = pid.ok_or_else(exited)?;
     print(
         console,
         &format!(
             "Waiting for the node at '{}' while OS process '{pid}' is running\n",
-            socket.place()
+            target.address()
         ),
     )?;
-    let patience = FOUNDERS.min(limit / 2);
-    let mut alone_since: Option<Instant> = None;
+    let grace = BOOTSTRAP_GRACE.min(limit / 2);
+    let mut waiting_since: Option<Instant> = None;
     loop {
         if !Path::new("/proc").join(pid.to_string()).exists() {
-            return Err(gone());
+            return Err(exited());
         }
         let left = until.saturating_duration_since(Instant::now());
-        let reply = ask(socket, request, left.max(Duration::from_millis(1)));
+        let reply = send(target, request, left.max(Duration::from_millis(1)));
         let (node, result) = match reply {
             Ok(Reply { node, result, .. }) => (node, Some(result)),
             Err(_) => (String::new(), None),
@@ -77,16 +78,16 @@ pub fn run(socket: &Target, request: &Request, console: &mut Console<'_>) -> Res
             return print(console, &text);
         }
         match result.as_ref().and_then(missing_founders) {
-            Some(why) if alone_since.get_or_insert_with(Instant::now).elapsed() >= patience => {
+            Some(why) if waiting_since.get_or_insert_with(Instant::now).elapsed() >= grace => {
                 let text = format!(
                     "Node '{node}' has started, and serves clients when its cluster is founded: {why}\n"
                 );
                 return print(console, &text);
             }
             Some(_) => {}
-            None => alone_since = None,
+            None => waiting_since = None,
         }
-        pause(until).ok_or_else(late)?;
+        pause(until).ok_or_else(timed_out)?;
     }
 }
 

@@ -40,7 +40,7 @@ impl Drop for Running {
 #[derive(Default)]
 pub struct Shovels {
     running: Mutex<BTreeMap<Key, Running>>,
-    bell: Notify,
+    restart_requested: Notify,
 }
 
 impl std::fmt::Debug for Shovels {
@@ -73,7 +73,7 @@ impl Shovels {
 
     /// Waits for a call of [`Shovels::restart`].
     pub async fn restart_requested(&self) {
-        self.bell.notified().await;
+        self.restart_requested.notified().await;
     }
 
     /// The status of each shovel on this node.
@@ -87,7 +87,7 @@ impl Shovels {
     pub fn restart(&self, vhost: &str, name: &str) -> bool {
         let key = (Name::from(vhost), Name::from(name));
         let found = self.running.lock().remove(&key).is_some();
-        self.bell.notify_one();
+        self.restart_requested.notify_one();
         found
     }
 }
@@ -107,12 +107,12 @@ pub fn check(
     if set.component != COMPONENT {
         return Ok(());
     }
-    let wrong = validate(&set.name, &set.value, may_enter);
-    match wrong.is_empty() {
+    let errors = validate(&set.name, &set.value, may_enter);
+    match errors.is_empty() {
         true => Ok(()),
         false => Err(Refusal::new(
             ReplyCode::PreconditionFailed,
-            format!("Validation failed\n\n{}\n", wrong.join("\n")),
+            format!("Validation failed\n\n{}\n", errors.join("\n")),
         )),
     }
 }
@@ -120,7 +120,7 @@ pub fn check(
 /// [`check`] for a definitions import, which may use every virtual host.
 ///
 /// # Errors
-/// As of [`check`].
+/// As [`check`].
 pub fn check_import(command: &Command) -> Result<(), Refusal> {
     check(command, &|_| Ok(()))
 }

@@ -9,27 +9,30 @@ use leveret_node::cluster::rpc::RequestKind;
 use leveret_storage::Location;
 
 use super::handlers::Handled;
-use crate::admin::socket::{handle, note};
-use leveret_ctl::protocol::ONLY_HERE;
+use crate::admin::socket::{handle, log_command};
+use leveret_ctl::protocol::SOCKET_ONLY_COMMANDS;
 
 /// Default `--timeout` of a forwarded command.
-const PATIENCE: Duration = Duration::from_secs(300);
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Forwards a request to the node named by `--node`, and returns that node's name and result.
 /// Returns `None` if the request is for this node.
 ///
 /// # Errors
 /// Fails if the node is unknown, does not answer or rejects the command.
-pub fn passed_on(node: &Node, request: &Request) -> Result<Option<(String, Handled)>, Failure> {
+pub fn forward_if_remote(
+    node: &Node,
+    request: &Request,
+) -> Result<Option<(String, Handled)>, Failure> {
     let Some(wanted) = request.option("node") else {
         return Ok(None);
     };
-    if is_called(node.name(), wanted) {
+    if name_matches(node.name(), wanted) {
         return Ok(None);
     }
     let found = node.mirror().and_then(|mirror| {
         let topology = node.topology();
-        let found = topology.nodes().find(|n| is_called(&n.name, wanted))?;
+        let found = topology.nodes().find(|n| name_matches(&n.name, wanted))?;
         Some((mirror, found.id, found.name.to_string()))
     });
     let Some((mirror, id, name)) = found else {
@@ -39,7 +42,7 @@ pub fn passed_on(node: &Node, request: &Request) -> Result<Option<(String, Handl
             "it is no node of this cluster",
         ));
     };
-    if ONLY_HERE.contains(&request.verb.as_str()) {
+    if SOCKET_ONLY_COMMANDS.contains(&request.verb.as_str()) {
         let text = format!(
             "'{}' is for the machine that node {name} runs on",
             request.verb
@@ -50,10 +53,10 @@ pub fn passed_on(node: &Node, request: &Request) -> Result<Option<(String, Handl
     request.options.remove("node");
     let body = serde_json::to_vec(&request).unwrap_or_default();
     let seconds = request.option("timeout").and_then(|t| t.parse().ok());
-    let patience = seconds
+    let timeout = seconds
         .filter(|s| *s > 0)
-        .map_or(PATIENCE, Duration::from_secs);
-    let answer = mirror.ask_and_wait(id, RequestKind::Command, &body, patience);
+        .map_or(FORWARD_TIMEOUT, Duration::from_secs);
+    let answer = mirror.ask_and_wait(id, RequestKind::Command, &body, timeout);
     let answer = answer.and_then(|bytes| serde_json::from_slice::<Answer>(&bytes).ok());
     match answer {
         Some(Answer::Ok(output)) => Ok(Some((name, output.into()))),
@@ -63,7 +66,7 @@ pub fn passed_on(node: &Node, request: &Request) -> Result<Option<(String, Handl
 }
 
 /// Whether `wanted` is the node's full name or the part before the `@`.
-fn is_called(name: &str, wanted: &str) -> bool {
+fn name_matches(name: &str, wanted: &str) -> bool {
     name == wanted
         || name
             .split_once('@')
@@ -85,10 +88,10 @@ fn unreachable(wanted: &str, asked: &str, why: &str) -> Failure {
 /// Returns `None` if the request is malformed or may not be forwarded.
 pub fn answer_command(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
     let request: Request = serde_json::from_slice(request).ok()?;
-    if ONLY_HERE.contains(&request.verb.as_str()) || request.flag("node") {
+    if SOCKET_ONLY_COMMANDS.contains(&request.verb.as_str()) || request.flag("node") {
         return None;
     }
-    note(&request, "another node");
+    log_command(&request, "another node");
     let answer = match handle(node, &request) {
         Ok(handled) => match handled.durable {
             Some(at) if !becomes_durable(node, at) => Answer::Error(Failure::new(
@@ -104,7 +107,7 @@ pub fn answer_command(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
 
 /// Commands open to users tagged `monitoring`. Parameters and settings are excluded because they
 /// can contain passwords.
-const SHOWN: &[&str] = &[
+const MONITORING_COMMANDS: &[&str] = &[
     "alarms",
     "await_online_nodes",
     "certificates",
@@ -143,12 +146,12 @@ pub fn only_shows(verb: &str) -> bool {
     // The excluded check reveals the policies of all virtual hosts.
     let is_check =
         verb != "check_if_cluster_has_classic_queue_mirroring_policy" && verb.starts_with("check_");
-    SHOWN.contains(&verb) || is_check
+    MONITORING_COMMANDS.contains(&verb) || is_check
 }
 
 /// Whether the command's output is limited to the virtual host given by `--vhost`.
 pub fn is_of_vhost(verb: &str) -> bool {
-    const OF_ALL: &[&str] = &[
+    const ACROSS_VHOSTS: &[&str] = &[
         "list_channels",
         "list_connections",
         "list_deprecated_features",
@@ -157,15 +160,15 @@ pub fn is_of_vhost(verb: &str) -> bool {
         "list_vhosts",
     ];
     matches!(verb, "quorum_status" | "stream_status")
-        || verb.starts_with("list_") && !OF_ALL.contains(&verb)
+        || verb.starts_with("list_") && !ACROSS_VHOSTS.contains(&verb)
 }
 
 /// Runs a command that did not arrive on the control socket, and replies once the change is
-/// durable. `over` names the transport for the log. The caller must have authorized the sender.
-pub fn answer_remote(node: &Node, request: &Request, over: &str) -> Reply {
-    note(request, over);
+/// durable. `transport` names the transport for the log. The caller must have authorized the sender.
+pub fn answer_remote(node: &Node, request: &Request, transport: &str) -> Reply {
+    log_command(request, transport);
     let mut name = node.name().to_owned();
-    let mut done = || -> Result<Handled, Failure> {
+    let mut run = || -> Result<Handled, Failure> {
         if request.v != VERSION {
             let text = format!(
                 "bad request: version {} where {VERSION} is spoken",
@@ -173,14 +176,14 @@ pub fn answer_remote(node: &Node, request: &Request, over: &str) -> Reply {
             );
             return Err(Failure::new(exit::SOFTWARE, text));
         }
-        if ONLY_HERE.contains(&request.verb.as_str()) {
+        if SOCKET_ONLY_COMMANDS.contains(&request.verb.as_str()) {
             let text = format!(
                 "'{}' is for the machine that the node runs on",
                 request.verb
             );
             return Err(Failure::new(exit::UNAVAILABLE, text));
         }
-        let handled = match passed_on(node, request)? {
+        let handled = match forward_if_remote(node, request)? {
             Some((other, handled)) => {
                 name = other;
                 handled
@@ -195,7 +198,7 @@ pub fn answer_remote(node: &Node, request: &Request, over: &str) -> Reply {
             _ => Ok(handled),
         }
     };
-    let result = match done() {
+    let result = match run() {
         Ok(handled) => Answer::Ok(handled.output),
         Err(failure) => Answer::Error(failure),
     };
@@ -207,14 +210,14 @@ pub fn answer_remote(node: &Node, request: &Request, over: &str) -> Reply {
 }
 
 fn becomes_durable(node: &Node, at: Location) -> bool {
-    const LOOK: Duration = Duration::from_millis(5);
-    const LIMIT: Duration = Duration::from_secs(120);
-    let until = Instant::now() + LIMIT;
+    const POLL_INTERVAL: Duration = Duration::from_millis(5);
+    const DURABLE_TIMEOUT: Duration = Duration::from_secs(120);
+    let until = Instant::now() + DURABLE_TIMEOUT;
     while node.durable() <= at {
         if Instant::now() >= until {
             return false;
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
     true
 }
@@ -225,9 +228,9 @@ mod tests {
 
     #[test]
     fn monitoring_commands_exist_and_are_read_only() {
-        for verb in SHOWN {
+        for verb in MONITORING_COMMANDS {
             assert!(leveret_ctl::verbs::find(verb).is_some(), "{verb}");
-            assert!(!ONLY_HERE.contains(verb), "{verb}");
+            assert!(!SOCKET_ONLY_COMMANDS.contains(verb), "{verb}");
         }
         for verb in [
             "add_user",
@@ -240,7 +243,7 @@ mod tests {
             assert!(!only_shows(verb), "{verb}");
         }
         let checks = leveret_ctl::verbs::all().filter(|verb| only_shows(verb.name));
-        assert!(checks.count() > SHOWN.len());
+        assert!(checks.count() > MONITORING_COMMANDS.len());
     }
 
     #[test]
@@ -253,7 +256,7 @@ mod tests {
             ("host1", false),
             ("", false),
         ] {
-            assert_eq!(is_called("rabbit@host1", wanted), is, "{wanted}");
+            assert_eq!(name_matches("rabbit@host1", wanted), is, "{wanted}");
         }
     }
 }

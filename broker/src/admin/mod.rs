@@ -28,7 +28,7 @@ impl AdminHandler for Admin {
     fn handle(&self, node: &Node, kind: RequestKind, request: &[u8]) -> Option<Vec<u8>> {
         match kind {
             RequestKind::Verb => answer_here(node, request),
-            RequestKind::Report => crate::management::everywhere::answer_here(node, request),
+            RequestKind::Report => crate::management::queries::answer_here(node, request),
             RequestKind::Command => answer_command(node, request),
             _ => None,
         }
@@ -45,9 +45,9 @@ impl AdminHandler for Admin {
 /// if the command is not cluster-wide or fails.
 pub fn answer_here(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
     let request: protocol::Request = serde_json::from_slice(request).ok()?;
-    if !handlers::everywhere::concerns(&request.verb) {
+    if !handlers::cluster_wide::is_cluster_wide(&request.verb) {
         return None;
     }
-    let handled = handlers::handle_here(node, &request).ok()?;
+    let handled = handlers::handle_local(node, &request).ok()?;
     serde_json::to_vec(&handled.output).ok()
 }

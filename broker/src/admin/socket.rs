@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_ctl::dial::reachable;
 use leveret_ctl::protocol::{Answer, Failure, REQUEST_BYTES_MAX, Reply, Request, VERSION, exit};
+use leveret_ctl::short_socket_path;
 use leveret_node::Node;
 use leveret_node::panic_scope::only_look;
 use leveret_storage::Location;
@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::handlers::{self, Handled};
-use crate::admin::forward::passed_on;
+use crate::admin::forward::forward_if_remote;
 use leveret_ctl::protocol::SOCKET_NAME;
 
 /// Maximum concurrent clients. Further clients wait in the listen backlog.
@@ -106,7 +106,7 @@ fn listen(path: &std::path::Path) -> std::io::Result<UnixListener> {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let (short, _dir) = reachable(path)?;
+    let (short, _dir) = short_socket_path(path)?;
     let listener = UnixListener::bind(short)?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))?;
     Ok(listener)
@@ -120,7 +120,7 @@ fn own_uid(path: &std::path::Path) -> Option<u32> {
 
 async fn accept(listener: UnixListener, node: Arc<Node>, stop: Arc<Notify>) {
     /// Backoff after a failed accept, which usually means too many open files.
-    const PAUSE: Duration = Duration::from_millis(200);
+    const ACCEPT_BACKOFF: Duration = Duration::from_millis(200);
     let uid = own_uid(&node.config().node.data_dir.join(SOCKET_NAME));
     let sessions = Arc::new(Semaphore::new(SESSIONS_MAX));
     loop {
@@ -131,7 +131,7 @@ async fn accept(listener: UnixListener, node: Arc<Node>, stop: Arc<Notify>) {
             Ok((stream, _)) => stream,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept on the control socket");
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
                 continue;
             }
         };
@@ -211,17 +211,17 @@ fn is_read_only(verb: &str) -> bool {
     READ_ONLY.iter().any(|start| verb.starts_with(start))
 }
 
-/// Logs a command without its arguments, which may be passwords. `over` names the transport.
-pub(crate) fn note(request: &Request, over: &str) {
+/// Logs a command without its arguments, which may be passwords. `transport` names the transport.
+pub(crate) fn log_command(request: &Request, transport: &str) {
     let verb = request.verb.as_str();
     if verb == "log_tail_stream" && request.flag("after") {
         // Each poll would otherwise appear in the log that it streams.
         return;
     }
     if is_read_only(verb) {
-        tracing::debug!(verb, over, "control command");
+        tracing::debug!(verb, over = transport, "control command");
     } else {
-        tracing::info!(verb, over, "control command");
+        tracing::info!(verb, over = transport, "control command");
     }
 }
 
@@ -239,11 +239,11 @@ pub(crate) fn handle(node: &Node, request: &Request) -> Result<Handled, Failure>
 /// Runs or forwards a command. The result includes the other node's name if it was forwarded.
 async fn answer(node: Arc<Node>, request: Request) -> Result<(Option<String>, Handled), Failure> {
     let verb = request.verb.clone();
-    note(&request, "the control socket");
+    log_command(&request, "the control socket");
     let worker = Arc::clone(&node);
     // Long queue lists and large imports would block a runtime worker.
     let handled = tokio::task::spawn_blocking(move || -> Result<_, Failure> {
-        Ok(match passed_on(&worker, &request)? {
+        Ok(match forward_if_remote(&worker, &request)? {
             Some((name, handled)) => (Some(name), handled),
             None => (None, handle(&worker, &request)?),
         })
@@ -260,9 +260,9 @@ async fn answer(node: Arc<Node>, request: Request) -> Result<(Option<String>, Ha
 
 /// Wakes a task when the awaited journal record is durable.
 #[derive(Default)]
-struct Bell(Notify);
+struct DurableWakeup(Notify);
 
-impl leveret_cluster::Notify for Bell {
+impl leveret_cluster::Notify for DurableWakeup {
     fn notify(&self) {
         self.0.notify_one();
     }
@@ -270,9 +270,9 @@ impl leveret_cluster::Notify for Bell {
 
 /// Waits until the record at `at` is durable.
 async fn durable(node: &Node, at: Location) -> Result<(), Failure> {
-    let bell = Arc::new(Bell::default());
-    node.wait_durable(at, bell.clone());
-    if node.durable() <= at && timeout(DURABLE_TIMEOUT, bell.0.notified()).await.is_err() {
+    let wakeup = Arc::new(DurableWakeup::default());
+    node.wait_durable(at, wakeup.clone());
+    if node.durable() <= at && timeout(DURABLE_TIMEOUT, wakeup.0.notified()).await.is_err() {
         let text = "the change was made but is not on disk yet";
         return Err(Failure::new(exit::TEMPORARY, text));
     }

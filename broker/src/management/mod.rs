@@ -1,24 +1,26 @@
 //! Starts the listeners of the HTTP API and of Prometheus metrics.
 //!
 //! Both run on a separate runtime with one worker and a few blocking threads, so that no HTTP
-//! request delays an AMQP connection. `view` gives the API access to the node.
+//! request delays an AMQP connection. `broker` gives the API access to the node.
 
-pub mod everywhere;
+mod broker;
+pub mod queries;
 mod report;
-mod view;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use broker::NodeBroker;
 use leveret_config::{Config, HttpConfig, TlsConfig};
 use leveret_management::{Api, Http, NodeReport};
 use leveret_net::{Listeners, Serving};
 use leveret_node::Node;
 use leveret_node::cluster::config::port_between_nodes;
+#[doc(hidden)]
+pub use queries as everywhere;
 pub use report::descriptors;
 use tokio::runtime::{Builder, Handle, Runtime};
-use view::View;
 
 /// Name of the threads that handle HTTP requests.
 pub const THREADS: &str = "management";
@@ -75,8 +77,8 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
         .enable_all()
         .build()
         .map_err(|e| format!("cannot start the runtime of the HTTP API: {e}"))?;
-    let there = runtime.handle().clone();
-    let api = Api::new(Arc::new(View::new(Arc::clone(node), amqp.clone())));
+    let handle = runtime.handle().clone();
+    let api = Api::new(Arc::new(NodeBroker::new(Arc::clone(node), amqp.clone())));
     node.extension::<leveret_management::ApiSlot>().set(&api);
     // From here on an early return shuts the runtime down in the background. A plain drop would
     // block, which is not allowed on a thread of another runtime.
@@ -98,28 +100,29 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
             "http/prometheus",
         ),
     ];
-    let _entered = there.enter();
+    let _entered = handle.enter();
     let mut addresses: Vec<(SocketAddr, String)> = Vec::new();
     for (http, service, protocol) in both {
         let config = listener(config, http);
         if config.net.tcp_listeners.is_empty() && config.net.tls_listeners.is_empty() {
             continue;
         }
-        let usual = *http == Config::default().management || *http == Config::default().prometheus;
+        let is_default =
+            *http == Config::default().management || *http == Config::default().prometheus;
         // Bind in a task of the HTTP runtime, and block until it is done.
-        let (tell, told) = std::sync::mpsc::channel();
-        there.spawn(async move {
+        let (sender, receiver) = std::sync::mpsc::channel();
+        handle.spawn(async move {
             // The receiver waits below, so the send cannot fail.
-            let _ = tell.send(Listeners::bind(&config).await);
+            let _ = sender.send(Listeners::bind(&config).await);
         });
-        let listeners = told
+        let listeners = receiver
             .recv()
             .map_err(|_| "the runtime of the HTTP API ended".to_owned())?;
         let listeners = match listeners {
             Ok(listeners) => listeners,
             // A taken default port is not fatal, so that a second broker on the host needs no
             // settings.
-            Err(error) if usual => {
+            Err(error) if is_default => {
                 tracing::warn!(%error, "{protocol} is not served, as nothing asks for it by name");
                 continue;
             }
@@ -144,7 +147,7 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
     }
     node.set_http_listeners(addresses);
     if !management.serving.is_empty() {
-        there.spawn(api.sample());
+        handle.spawn(api.sample());
     }
     Ok(management)
 }
@@ -180,11 +183,11 @@ pub fn tls_files(node: &Node) -> Vec<TlsFiles> {
     );
     // Inter-node connections outlive their certificate, so its expiry goes unnoticed until one
     // breaks.
-    let between = &config.cluster.tls;
-    all.extend(between.cert_file.clone().map(|certificate| TlsFiles {
+    let inter_node = &config.cluster.tls;
+    all.extend(inter_node.cert_file.clone().map(|certificate| TlsFiles {
         port: port_between_nodes(config, node.name()),
         certificate,
-        authorities: between.ca_file.clone(),
+        authorities: inter_node.ca_file.clone(),
     }));
     all
 }

@@ -12,7 +12,7 @@ use leveret_management::{
     ShovelReport, Window,
 };
 use leveret_node::cluster::ClusterNode;
-use leveret_node::outbox::ChannelReport as Told;
+use leveret_node::outbox::ChannelReport as ChannelState;
 use leveret_node::{ConnectionInfo, Node, Presence, process_memory};
 use leveret_queue::{ConsumerView, QueueId, QueueView};
 use leveret_topology::QueueInfo;
@@ -121,7 +121,7 @@ pub fn connections(node: &Node, samples: Option<&Samples>) -> Vec<ConnectionRepo
 
 /// This node's channels that match `which`, with their consumers.
 pub fn channels(node: &Node, which: &Channels, window: Option<Window>) -> Vec<ChannelReport> {
-    let told = node.connections().channels_where(|c| match which {
+    let states = node.connections().channels_where(|c| match which {
         Channels::OfConnections(names) => names.contains(&c.name),
         Channels::ToExchange(vhost, _) => *c.vhost == **vhost,
         Channels::All | Channels::FromQueue(_) => true,
@@ -132,7 +132,7 @@ pub fn channels(node: &Node, which: &Channels, window: Option<Window>) -> Vec<Ch
     let views: HashMap<(QueueId, u64), ConsumerView> = views
         .map(|(queue, view)| ((queue, view.slot.key()), view))
         .collect();
-    let exchanges = |channel: &Told| {
+    let exchanges = |channel: &ChannelState| {
         let mut all = channel.flow.exchanges();
         all.retain(|to| match which {
             Channels::ToExchange(_, name) => to.name() == name.as_bytes(),
@@ -141,7 +141,7 @@ pub fn channels(node: &Node, which: &Channels, window: Option<Window>) -> Vec<Ch
         });
         all
     };
-    let queues = |channel: &Told| {
+    let queues = |channel: &ChannelState| {
         let mut all = channel.flow.queues();
         all.retain(|of| match which {
             Channels::FromQueue(id) => of.queue.id.0 == *id,
@@ -150,7 +150,7 @@ pub fn channels(node: &Node, which: &Channels, window: Option<Window>) -> Vec<Ch
         });
         all
     };
-    let is_wanted = |channel: &&Told| match which {
+    let is_wanted = |channel: &&ChannelState| match which {
         Channels::All | Channels::OfConnections(_) => true,
         Channels::ToExchange(..) => !exchanges(channel).is_empty(),
         Channels::FromQueue(id) => {
@@ -160,12 +160,12 @@ pub fn channels(node: &Node, which: &Channels, window: Option<Window>) -> Vec<Ch
     };
     // Limit the samples to what one response can hold.
     let window = window.and_then(|window| {
-        let channels = told.iter().flat_map(|(_, channels)| channels);
+        let channels = states.iter().flat_map(|(_, channels)| channels);
         let parts = |channel| exchanges(channel).len() + queues(channel).len() + 1;
         window.for_each(channels.filter(is_wanted).map(parts).sum())
     });
     let mut all = Vec::new();
-    for (connection, channels) in &told {
+    for (connection, channels) in &states {
         let flow = connection.traffic.flow(node.now_ms());
         all.extend(channels.iter().filter(is_wanted).map(|channel| {
             // Skip a consumer that is missing from its queue: it has just been cancelled.
@@ -233,8 +233,8 @@ pub fn descriptors() -> (u64, u64) {
     let line = limits
         .lines()
         .find_map(|line| line.strip_prefix("Max open files"));
-    let most = line.and_then(|line| line.split_whitespace().next()?.parse().ok());
-    (open, most.unwrap_or(0))
+    let limit = line.and_then(|line| line.split_whitespace().next()?.parse().ok());
+    (open, limit.unwrap_or(0))
 }
 
 fn histogram(from: &leveret_storage::Histogram, unit: f64) -> Histogram {

@@ -23,7 +23,7 @@ pub fn dial(
     caller: Option<SocketAddr>,
     trusted: bool,
 ) -> DuplexStream {
-    let (here, there) = tokio::io::duplex(PIPE_BYTES);
+    let (client, server) = tokio::io::duplex(PIPE_BYTES);
     // The address pair is the connection's name, so it must be unique among open connections.
     let peer = caller.unwrap_or_else(|| node.connections().own_address());
     let local = match caller {
@@ -39,6 +39,6 @@ pub fn dial(
         within: true,
         for_http: caller.is_some(),
     };
-    amqp.spawn(serve_stream(Arc::clone(node), there, peer));
-    here
+    amqp.spawn(serve_stream(Arc::clone(node), server, peer));
+    client
 }

@@ -117,7 +117,7 @@ pub fn set_level(level: LogLevel) {
 }
 
 /// A filter that [`set_level`] changes.
-fn changing(level: LogLevel) -> reload::Layer<Targets, Registry> {
+fn reloadable_filter(level: LogLevel) -> reload::Layer<Targets, Registry> {
     let (filter, handle) = reload::Layer::new(filter(level));
     FILTERS.lock().push(handle);
     filter
@@ -175,7 +175,7 @@ where
         LogFormat::RabbitMq => fmt::layer()
             .with_writer(OneLine(writer))
             .with_ansi(false)
-            .event_format(AsRabbitMq)
+            .event_format(RabbitMqFormat)
             .with_filter(level)
             .boxed(),
     }
@@ -183,9 +183,9 @@ where
 
 /// RabbitMQ's line format, which its log collectors parse: `2026-01-31 12:00:00.000000+00:00 [info]
 /// message`.
-struct AsRabbitMq;
+struct RabbitMqFormat;
 
-impl<S, N> FormatEvent<S, N> for AsRabbitMq
+impl<S, N> FormatEvent<S, N> for RabbitMqFormat
 where
     S: Subscriber + for<'s> LookupSpan<'s>,
     N: for<'w> FormatFields<'w> + 'static,
@@ -218,7 +218,7 @@ where
 pub fn start(config: &LogConfig) -> Result<(), String> {
     let mut layers: Vec<Boxed> = Vec::new();
     if config.console {
-        let level = changing(config.console_level.max(config.level));
+        let level = reloadable_filter(config.console_level.max(config.level));
         let colors = config.console_colors && std::io::stdout().is_terminal();
         let stderr = config.console_stderr;
         let writer = move || -> Box<dyn std::io::Write> {
@@ -239,7 +239,7 @@ pub fn start(config: &LogConfig) -> Result<(), String> {
         let open = LogFile::open(&path);
         let open = open.map_err(|e| format!("cannot open the log file {}: {e}", path.display()))?;
         let writer = std::sync::Mutex::new(open);
-        let level = changing(config.file_level.max(config.level));
+        let level = reloadable_filter(config.file_level.max(config.level));
         let writer = LogThread::start(writer)?;
         layers.push(layer(config.file_format, false, writer, level));
     }
@@ -256,9 +256,9 @@ mod tests {
     use super::*;
 
     #[derive(Clone, Default)]
-    struct Kept(Arc<Mutex<Vec<u8>>>);
+    struct Captured(Arc<Mutex<Vec<u8>>>);
 
-    impl Write for Kept {
+    impl Write for Captured {
         fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
             self.0.lock().extend_from_slice(bytes);
             Ok(bytes.len())
@@ -271,12 +271,12 @@ mod tests {
 
     /// Returns what `work` logs in this format.
     fn logged(format: LogFormat, work: impl FnOnce()) -> String {
-        let kept = Kept::default();
-        let writer = kept.clone();
+        let captured = Captured::default();
+        let writer = captured.clone();
         let (level, _handle) = reload::Layer::new(filter(LogLevel::Info));
         let made = layer(format, true, move || writer.clone(), level);
         tracing::subscriber::with_default(tracing_subscriber::registry().with(made), work);
-        String::from_utf8(kept.0.lock().clone()).unwrap()
+        String::from_utf8(captured.0.lock().clone()).unwrap()
     }
 
     #[test]

@@ -27,13 +27,13 @@ const LARGE_FRAME_BYTES: usize = 2 * READ_BYTES;
 /// An output buffer with more capacity than this is freed when it is empty.
 const OUTPUT_KEEP_BYTES: usize = 256 << 10;
 /// Maximum iterations in one poll before the task yields.
-const TURNS_MAX: usize = 16;
+const ITERATIONS_MAX: usize = 16;
 /// Time budget of one poll of all connections; each yields after its share. Inter-node heartbeats
 /// run on the same workers and pass through several tasks in sequence, so they would be late if a
 /// hundred publishers took 10 ms each.
-const ROUND_TIME: Duration = Duration::from_millis(10);
+const ROUND_TIME_BUDGET: Duration = Duration::from_millis(10);
 /// The minimum time share of a connection.
-const TURNS_TIME_MIN: Duration = Duration::from_micros(250);
+const TIME_SLICE_MIN: Duration = Duration::from_micros(250);
 /// Timeout for the peer to answer connection.close, to read more of the output before close-ok, and
 /// to disconnect afterwards.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -42,9 +42,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Without this the backlog grows until bodies must be evicted from memory, which costs more than
 /// all other work together. The publisher wins easily when clients and broker share processors,
 /// because it has the lighter work.
-const REST: Duration = Duration::from_millis(1);
+const THROTTLE: Duration = Duration::from_millis(1);
 /// Interval between timeout checks of a connection without heartbeats.
-const TICK: Duration = Duration::from_secs(30);
+const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 thread_local! {
     /// The read buffer shared by the connections of a thread. It holds nothing between polls.
@@ -67,21 +67,21 @@ struct Task<S> {
     /// An incomplete frame, or input that was read while the connection was waiting.
     partial: Vec<u8>,
     /// Part of `partial` has not been passed to the connection yet.
-    unseen: bool,
+    has_unprocessed: bool,
     /// The peer has closed its side. Its earlier input is still processed.
-    ended: bool,
+    peer_closed: bool,
     written: usize,
     /// The stream may still buffer written bytes.
     unflushed: bool,
     stage: Stage,
     timer: Pin<Box<Sleep>>,
     /// While this timer runs, the publisher is throttled and the socket is not read.
-    rest: Option<Pin<Box<Sleep>>>,
+    throttle: Option<Pin<Box<Sleep>>>,
     /// The time of the last input, in milliseconds on the node's clock.
-    heard_ms: u64,
-    spoke_ms: u64,
+    last_read_ms: u64,
+    last_write_ms: u64,
     opened_ms: u64,
-    over_ms: Option<u64>,
+    closing_since_ms: Option<u64>,
     /// Bytes received and number of reads.
     received: (u64, u64),
     /// Bytes sent and number of writes.
@@ -116,17 +116,17 @@ where
         connection: Connection::new(Arc::clone(&node), peer),
         stream,
         partial: Vec::new(),
-        unseen: false,
-        ended: false,
+        has_unprocessed: false,
+        peer_closed: false,
         written: 0,
         unflushed: false,
         stage: Stage::Open,
         timer: Box::pin(sleep(Duration::from_secs(1))),
-        rest: None,
-        heard_ms: now_ms,
-        spoke_ms: now_ms,
+        throttle: None,
+        last_read_ms: now_ms,
+        last_write_ms: now_ms,
         opened_ms: now_ms,
-        over_ms: None,
+        closing_since_ms: None,
         received: (0, 0),
         sent: (0, 0),
         node,
@@ -143,12 +143,12 @@ impl<S> Drop for Task<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let begun = Instant::now();
-        for _ in 0..TURNS_MAX {
+        let started = Instant::now();
+        for _ in 0..ITERATIONS_MAX {
             self.connection.outbox().register(cx.waker());
             self.connection.outbox().take_pending();
             let before = self.connection.reading();
-            let mut progress = !self.rests(cx) && self.read(cx);
+            let mut progress = !self.is_throttled(cx) && self.read(cx);
             if self.stage == Stage::Open {
                 self.connection.poll();
             }
@@ -156,15 +156,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
             progress |= self.tick(cx);
             // Backpressure has just ended: poll the socket again before sleeping.
             progress |= before != Reading::Yes && self.connection.reading() == Reading::Yes;
-            if self.is_over(cx) {
+            if self.poll_finished(cx) {
                 return Poll::Ready(());
             }
             if !progress && !self.connection.outbox().is_pending() {
                 self.connection.set_traffic(self.received, self.sent);
                 return Poll::Pending;
             }
-            let taken = begun.elapsed();
-            if taken >= TURNS_TIME_MIN && taken * self.node.connections().len() as u32 >= ROUND_TIME
+            let elapsed = started.elapsed();
+            if elapsed >= TIME_SLICE_MIN
+                && elapsed * self.node.connections().len() as u32 >= ROUND_TIME_BUDGET
             {
                 break;
             }
@@ -175,18 +176,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
     }
 
     /// Whether the publisher is throttled. Starts the throttle if a queue reported congestion.
-    fn rests(&mut self, cx: &mut Context<'_>) -> bool {
+    fn is_throttled(&mut self, cx: &mut Context<'_>) -> bool {
         if self.connection.take_congested() {
-            self.rest = Some(Box::pin(sleep(REST)));
+            self.throttle = Some(Box::pin(sleep(THROTTLE)));
         }
-        let rests = self
-            .rest
+        let is_throttled = self
+            .throttle
             .as_mut()
             .is_some_and(|r| r.as_mut().poll(cx).is_pending());
-        if !rests {
-            self.rest = None;
+        if !is_throttled {
+            self.throttle = None;
         }
-        rests
+        is_throttled
     }
 
     fn count_read(&mut self, read: usize) {
@@ -203,28 +204,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
         if self.stage == Stage::Draining {
             return self.drain(cx);
         }
-        let working = match self.connection.reading() {
+        let accepts_input = match self.connection.reading() {
             Reading::Yes => true,
             Reading::No => false,
             Reading::Over => return false,
         };
-        if !working && (self.ended || self.is_full()) {
+        if !accepts_input && (self.peer_closed || self.backlog_is_full()) {
             return false;
         }
         // Input buffered while the connection waited may contain a complete frame.
-        let again =
-            working && (std::mem::take(&mut self.unseen) | self.connection.take_input_deferred());
-        if again && self.is_full() {
+        let has_backlog = accepts_input
+            && (std::mem::take(&mut self.has_unprocessed) | self.connection.take_input_deferred());
+        if has_backlog && self.backlog_is_full() {
             // Process the backlog before reading more. With methods that each wait, the buffer
             // would otherwise grow without bound. Heartbeats cannot be read meanwhile, so the
             // client counts as alive.
-            self.heard_ms = self.node.now_ms();
-            self.work_on_partial();
+            self.last_read_ms = self.node.now_ms();
+            self.process_partial();
             return true;
         }
-        if working
-            && !again
-            && !self.ended
+        if accepts_input
+            && !has_backlog
+            && !self.peer_closed
             // Before the connection is open, input is the protocol header or a small frame.
             && self.connection.is_open()
             && let Some(size) = frame_size(&self.partial)
@@ -241,35 +242,37 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
                 return false;
             };
             let mut buf = ReadBuf::new(free.get_mut(..READ_BYTES).unwrap_or_default());
-            let ready = match self.ended {
+            let ready = match self.peer_closed {
                 true => Poll::Ready(Ok(())),
                 false => Pin::new(&mut self.stream).poll_read(cx, &mut buf),
             };
             let read = buf.filled().len();
             self.count_read(read);
             match ready {
-                Poll::Pending if start == 0 || !again => return false,
+                Poll::Pending if start == 0 || !has_backlog => return false,
                 Poll::Pending => {}
-                Poll::Ready(Ok(())) if read == 0 && (working || self.connection.is_blocked()) => {
-                    if !again {
+                Poll::Ready(Ok(()))
+                    if read == 0 && (accepts_input || self.connection.is_blocked()) =>
+                {
+                    if !has_backlog {
                         self.hung_up("client unexpectedly closed TCP connection");
                         return true;
                     }
-                    self.ended = true;
+                    self.peer_closed = true;
                 }
-                Poll::Ready(Ok(())) if read == 0 => self.ended = true,
-                Poll::Ready(Ok(())) => self.heard_ms = self.node.now_ms(),
+                Poll::Ready(Ok(())) if read == 0 => self.peer_closed = true,
+                Poll::Ready(Ok(())) => self.last_read_ms = self.node.now_ms(),
                 Poll::Ready(Err(error)) => {
                     self.hung_up(&format!("socket: {error}"));
                     return true;
                 }
             }
-            if self.ended {
+            if self.peer_closed {
                 self.connection.set_hung_up();
             }
-            if !working {
+            if !accepts_input {
                 self.partial.extend_from_slice(buf.filled());
-                self.unseen = true;
+                self.has_unprocessed = true;
                 return true;
             }
             kept.copy_from_slice(&self.partial);
@@ -282,7 +285,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
                 self.partial = Vec::new();
             }
             // Report no progress if nothing was read or consumed, or the task would spin.
-            read > 0 || used > 0 || self.ended
+            read > 0 || used > 0 || self.peer_closed
         })
     }
 
@@ -305,9 +308,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
                 self.hung_up("client unexpectedly closed TCP connection");
             }
             Poll::Ready(Ok(())) => {
-                self.heard_ms = self.node.now_ms();
+                self.last_read_ms = self.node.now_ms();
                 if self.partial.len() == size {
-                    self.work_on_partial();
+                    self.process_partial();
                 }
             }
             Poll::Ready(Err(error)) => self.hung_up(&format!("socket: {error}")),
@@ -316,7 +319,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
     }
 
     /// Feeds `partial` to the connection without copying it.
-    fn work_on_partial(&mut self) {
+    fn process_partial(&mut self) {
         let used = self.connection.input(&self.partial);
         self.partial.drain(..used);
         if self.partial.is_empty() {
@@ -325,7 +328,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
     }
 
     /// Whether the input backlog is at its limit. The socket is not read until the backlog shrinks.
-    fn is_full(&self) -> bool {
+    fn backlog_is_full(&self) -> bool {
         self.partial.len() >= READ_BYTES
     }
 
@@ -340,7 +343,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
                 Poll::Pending => false,
                 Poll::Ready(Ok(())) if !buf.filled().is_empty() => true,
                 Poll::Ready(_) => {
-                    self.over_ms = Some(0);
+                    self.closing_since_ms = Some(0);
                     true
                 }
             }
@@ -351,7 +354,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
         self.connection.abort(why);
         self.connection.output().clear();
         self.stage = Stage::Draining;
-        self.over_ms = Some(0);
+        self.closing_since_ms = Some(0);
     }
 
     /// Writes pending output. Returns whether there was progress.
@@ -373,7 +376,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
                 Poll::Ready(Ok(n)) if n > 0 => {
                     self.written += n;
                     self.sent = (self.sent.0 + n as u64, self.sent.1 + 1);
-                    self.spoke_ms = self.node.now_ms();
+                    self.last_write_ms = self.node.now_ms();
                     progress = true;
                 }
                 Poll::Ready(_) => {
@@ -408,15 +411,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
     fn tick(&mut self, cx: &mut Context<'_>) -> bool {
         let mut progress = false;
         let connection = &self.connection;
-        let ends =
-            connection.is_closing() || connection.is_closing_by_client() || connection.is_closed();
-        if ends && self.over_ms.is_none() {
+        let ends = connection.is_closing() || connection.is_closing_by_client() || connection.is_closed();
+        if ends && self.closing_since_ms.is_none() {
             // The close timeout starts now.
-            self.over_ms = Some(self.node.now_ms());
+            self.closing_since_ms = Some(self.node.now_ms());
             self.timer.as_mut().reset(Instant::now() + CLOSE_TIMEOUT);
         }
         while self.timer.as_mut().poll(cx).is_ready() {
-            progress |= self.look_at_the_clock();
+            progress |= self.check_timeouts();
             let next = self.tick_interval();
             self.timer.as_mut().reset(Instant::now() + next);
         }
@@ -424,10 +426,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
     }
 
     fn tick_interval(&self) -> Duration {
-        if !self.connection.is_open() || self.connection.is_closing() || self.over_ms.is_some() {
+        if !self.connection.is_open()
+            || self.connection.is_closing()
+            || self.closing_since_ms.is_some()
+        {
             return Duration::from_secs(1);
         }
-        let mut interval = TICK;
+        let mut interval = TIMEOUT_CHECK_INTERVAL;
         if self.connection.heartbeat_s() > 0 {
             interval = interval.min(Duration::from_millis(
                 u64::from(self.connection.heartbeat_s()) * 500,
@@ -439,9 +444,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
         interval
     }
 
-    fn look_at_the_clock(&mut self) -> bool {
+    fn check_timeouts(&mut self) -> bool {
         let now_ms = self.node.now_ms();
-        let silent_ms = now_ms.saturating_sub(self.heard_ms);
+        let idle_ms = now_ms.saturating_sub(self.last_read_ms);
         if !self.connection.is_open() {
             let timeout = self
                 .node
@@ -456,7 +461,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
             return false;
         }
         if self.connection.is_closing() {
-            let since = *self.over_ms.get_or_insert(now_ms);
+            let since = *self.closing_since_ms.get_or_insert(now_ms);
             if now_ms.saturating_sub(since) >= CLOSE_TIMEOUT.as_millis() as u64 {
                 self.hung_up("no close-ok");
                 return true;
@@ -466,7 +471,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
         if self.connection.is_closed() && self.stage == Stage::Open {
             // A client that has closed may send no heartbeats, so time out on write progress
             // instead.
-            let is_stuck = now_ms.saturating_sub(self.spoke_ms) >= CLOSE_TIMEOUT.as_millis() as u64;
+            let is_stuck =
+                now_ms.saturating_sub(self.last_write_ms) >= CLOSE_TIMEOUT.as_millis() as u64;
             if is_stuck {
                 self.hung_up("the client does not take what was sent");
             }
@@ -483,18 +489,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
         // Under backpressure the client's heartbeats cannot be read. RabbitMQ also expects none
         // from a publisher blocked by an alarm, and some clients send none while blocked. Closing
         // the connection would lose their unconfirmed publishes.
-        if self.connection.reading() != Reading::Yes && self.is_full()
+        if self.connection.reading() != Reading::Yes && self.backlog_is_full()
             || self.connection.is_blocked_and_idle()
         {
-            self.heard_ms = now_ms;
-        } else if silent_ms >= heartbeat_ms * 2 {
+            self.last_read_ms = now_ms;
+        } else if idle_ms >= heartbeat_ms * 2 {
             self.hung_up(&format!(
                 "missed heartbeats from client, timeout: {}s",
                 heartbeat_ms / 1000
             ));
             return true;
         }
-        if now_ms.saturating_sub(self.spoke_ms) >= heartbeat_ms / 2
+        if now_ms.saturating_sub(self.last_write_ms) >= heartbeat_ms / 2
             && self.connection.output().is_empty()
         {
             put_heartbeat(self.connection.output());
@@ -508,27 +514,27 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
 
     /// Once all output is written, shuts down the write side and waits for the peer to close.
     /// Returns whether the task is finished.
-    fn is_over(&mut self, cx: &mut Context<'_>) -> bool {
+    fn poll_finished(&mut self, cx: &mut Context<'_>) -> bool {
         if self.connection.reading() != Reading::Over || !self.connection.output().is_empty() {
             return false;
         }
-        if self.over_ms == Some(0) {
+        if self.closing_since_ms == Some(0) {
             return true;
         }
         let now_ms = self.node.now_ms();
         if self.stage == Stage::Open {
             self.stage = Stage::Draining;
-            self.over_ms = Some(now_ms);
+            self.closing_since_ms = Some(now_ms);
             let _ = Pin::new(&mut self.stream).poll_shutdown(cx);
             self.timer.as_mut().reset(Instant::now() + CLOSE_TIMEOUT);
             // Read once more to register the waker for remaining input.
             self.drain(cx);
-            return self.over_ms == Some(0) || {
+            return self.closing_since_ms == Some(0) || {
                 let _ = self.timer.as_mut().poll(cx);
                 false
             };
         }
-        let since = self.over_ms.unwrap_or(now_ms);
+        let since = self.closing_since_ms.unwrap_or(now_ms);
         now_ms.saturating_sub(since) >= CLOSE_TIMEOUT.as_millis() as u64
     }
 }

@@ -29,9 +29,9 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use host::InProcess;
 
 /// Interval between checks of the parameters and of leadership.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay before retrying to delete the parameter of a finished shovel.
-const AGAIN: Duration = Duration::from_secs(2);
+const CLEAR_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The shovels that run on this node.
 pub(crate) fn of(node: &Node) -> &Shovels {
@@ -68,7 +68,7 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Supervisor, String> {
         .enable_all()
         .build()
         .map_err(|e| format!("cannot start the runtime of shovels: {e}"))?;
-    runtime.spawn(look(Arc::clone(node), amqp.clone()));
+    runtime.spawn(supervise(Arc::clone(node), amqp.clone()));
     Ok(Supervisor {
         node: Arc::clone(node),
         runtime: Some(runtime),
@@ -76,7 +76,7 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Supervisor, String> {
 }
 
 /// Whether shovels are to run on this node.
-fn is_ours(node: &Node) -> bool {
+fn runs_shovels(node: &Node) -> bool {
     let leads = match node.mirror() {
         Some(mirror) => {
             let leader = mirror.proposals().leader();
@@ -103,26 +103,26 @@ fn all(node: &Node) -> BTreeMap<Key, Value> {
     all.collect()
 }
 
-async fn look(node: Arc<Node>, amqp: Handle) {
+async fn supervise(node: Arc<Node>, amqp: Handle) {
     let host = Arc::new(InProcess::new(Arc::clone(&node), amqp));
     let mut seen = None;
     loop {
-        let now = (is_ours(&node), node.metadata_index());
+        let now = (runs_shovels(&node), node.metadata_index());
         if seen != Some(now) {
             seen = Some(now);
             let wanted = if now.0 { all(&node) } else { BTreeMap::new() };
             of(&node).reconcile(wanted, |(vhost, name), value| {
-                begin(&node, &host, vhost, name, value)
+                spawn_shovel(&node, &host, vhost, name, value)
             });
         }
-        let rung = of(&node).restart_requested();
-        if tokio::time::timeout(LOOK, rung).await.is_ok() {
+        let restart = of(&node).restart_requested();
+        if tokio::time::timeout(POLL_INTERVAL, restart).await.is_ok() {
             seen = None;
         }
     }
 }
 
-fn begin(
+fn spawn_shovel(
     node: &Arc<Node>,
     host: &Arc<InProcess>,
     vhost: Name,
@@ -184,7 +184,7 @@ async fn clear(node: Arc<Node>, vhost: Name, name: Name, value: Value) {
         match cleared.await {
             Ok(Err(refusal)) => {
                 tracing::warn!(%refusal, "the parameter of a shovel that is done cannot be deleted");
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(CLEAR_RETRY_DELAY).await;
             }
             _ => return,
         }

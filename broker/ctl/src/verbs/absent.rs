@@ -1,17 +1,17 @@
 //! RabbitMQ commands that Leveret does not implement, each with the reason or an alternative.
 
-use super::super::tools::Tool;
+use crate::tools::Tool;
 
 /// RabbitMQ's tool, the command, and the explanation to print.
 const ABSENT: &[(Tool, &str, &str)] = &[
-    (Tool::Ctl, "eval", ERLANG),
-    (Tool::Ctl, "eval_file", ERLANG),
-    (Tool::Ctl, "exec", ERLANG),
-    (Tool::Ctl, "hipe_compile", ERLANG),
-    (Tool::Ctl, "encode", PLAIN),
-    (Tool::Ctl, "decode", PLAIN),
-    (Tool::Ctl, "list_ciphers", PLAIN),
-    (Tool::Ctl, "list_hashes", PLAIN),
+    (Tool::Ctl, "eval", NO_ERLANG),
+    (Tool::Ctl, "eval_file", NO_ERLANG),
+    (Tool::Ctl, "exec", NO_ERLANG),
+    (Tool::Ctl, "hipe_compile", NO_ERLANG),
+    (Tool::Ctl, "encode", NO_ENCRYPTION),
+    (Tool::Ctl, "decode", NO_ENCRYPTION),
+    (Tool::Ctl, "list_ciphers", NO_ENCRYPTION),
+    (Tool::Ctl, "list_hashes", NO_ENCRYPTION),
     (
         Tool::Ctl,
         "change_cluster_node_type",
@@ -27,13 +27,13 @@ const ABSENT: &[(Tool, &str, &str)] = &[
         "update_cluster_nodes",
         "a node knows the members of its cluster, and finds them again by itself",
     ),
-    (Tool::Diagnostics, "list_ciphers", PLAIN),
-    (Tool::Diagnostics, "list_hashes", PLAIN),
-    (Tool::Diagnostics, "erlang_version", ERLANG),
-    (Tool::Diagnostics, "maybe_stuck", ERLANG),
-    (Tool::Diagnostics, "observer", ERLANG),
-    (Tool::Diagnostics, "remote_shell", ERLANG),
-    (Tool::Diagnostics, "runtime_thread_stats", ERLANG),
+    (Tool::Diagnostics, "list_ciphers", NO_ENCRYPTION),
+    (Tool::Diagnostics, "list_hashes", NO_ENCRYPTION),
+    (Tool::Diagnostics, "erlang_version", NO_ERLANG),
+    (Tool::Diagnostics, "maybe_stuck", NO_ERLANG),
+    (Tool::Diagnostics, "observer", NO_ERLANG),
+    (Tool::Diagnostics, "remote_shell", NO_ERLANG),
+    (Tool::Diagnostics, "runtime_thread_stats", NO_ERLANG),
     (
         Tool::Diagnostics,
         "schema_info",
@@ -66,17 +66,18 @@ const ABSENT: &[(Tool, &str, &str)] = &[
     ),
 ];
 
-const ERLANG: &str = "it is about Erlang's run-time system, which is not here";
-const PLAIN: &str = "settings are not encrypted here: keep their file readable for its owner alone";
+const NO_ERLANG: &str = "it is about Erlang's run-time system, which is not here";
+const NO_ENCRYPTION: &str =
+    "settings are not encrypted here: keep their file readable for its owner alone";
 
 /// Explains why `tool` lacks a command that its RabbitMQ namesake has. `leveret ctl` covers every
 /// tool.
-pub fn why(tool: Tool, name: &str) -> Option<&'static str> {
-    let is_meant = |of: Tool| of == tool || tool == Tool::Leveret;
+pub fn reason(tool: Tool, name: &str) -> Option<&'static str> {
+    let applies = |of: Tool| of == tool || tool == Tool::Leveret;
     let found = ABSENT
         .iter()
-        .find(|(of, verb, _)| *verb == name && is_meant(*of));
-    found.map(|(_, _, why)| *why)
+        .find(|(of, verb, _)| *verb == name && applies(*of));
+    found.map(|(_, _, reason)| *reason)
 }
 
 #[cfg(test)]
@@ -87,9 +88,9 @@ mod tests {
     fn unsupported_commands_are_explained_and_not_in_the_table() {
         for (tool, name, _) in ABSENT {
             assert!(super::super::find(name).is_none(), "{name}");
-            assert!(why(*tool, name).is_some() && why(Tool::Leveret, name).is_some());
+            assert!(reason(*tool, name).is_some() && reason(Tool::Leveret, name).is_some());
         }
-        assert_eq!(why(Tool::Ctl, "observer"), None);
-        assert_eq!(why(Tool::Leveret, "no_such_thing"), None);
+        assert_eq!(reason(Tool::Ctl, "observer"), None);
+        assert_eq!(reason(Tool::Leveret, "no_such_thing"), None);
     }
 }

@@ -1,7 +1,7 @@
 //! Command table for health checks and node diagnostics.
 
-use super::super::args::{Switch, Takes, switch};
 use super::{Verb, verb, with};
+use crate::args::{Switch, Takes, switch};
 
 const RESOLVE: &[Switch] = &[
     switch("address-family", Some('a'), Takes::Text),

@@ -1,7 +1,7 @@
 //! Command table for lifecycle, upgrades, queue replicas, shovels and plugins.
 
-use super::super::args::{Switch, Takes, switch};
 use super::{ANY, Verb, verb, with};
+use crate::args::{Switch, Takes, switch};
 
 const WAIT: &[Switch] = &[switch("pid", Some('P'), Takes::Integer)];
 const USED: &[Switch] = &[switch("used", None, Takes::Nothing)];

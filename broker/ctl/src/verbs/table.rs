@@ -1,8 +1,8 @@
 //! Command table for the core of `rabbitmqctl`: users, permissions, policies, lists and the
 //! cluster.
 
-use super::super::args::{Switch, Takes, switch};
 use super::{ANY, Verb, verb, with};
+use crate::args::{Switch, Takes, switch};
 
 const POLICY: &[Switch] = &[
     switch("priority", None, Takes::Integer),

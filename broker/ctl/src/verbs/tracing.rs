@@ -1,7 +1,7 @@
 //! Command table for RabbitMQ's firehose, message tracing and logging.
 
-use super::super::args::{Switch, Takes, switch};
 use super::{Verb, verb, with};
+use crate::args::{Switch, Takes, switch};
 
 const TRACE: &[Switch] = &[
     switch("message-id", None, Takes::Text),

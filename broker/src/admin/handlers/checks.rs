@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::{Result, arg, node as this_node};
 
 /// Timeout for connecting to one of the node's own listeners.
-const CONNECT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A passed check: `text`, or `{"result": "ok"}` in JSON.
 pub(super) fn passed(text: String) -> Result {
@@ -30,13 +30,13 @@ pub(super) fn failed(text: impl AsRef<str>, value: Value) -> Failure {
 /// same check, because every node has a replica of every queue.
 pub fn critical(node: &Node) -> Result {
     let name = node.name();
-    let alone = |text: String| {
+    let standalone = |text: String| {
         let message = "Target node seems to be the only one in a single node cluster, the check does not apply";
         let value = json!({"result": "ok", "message": message});
         Ok(Output::Report { text, value }.into())
     };
     let Some(mirror) = node.mirror().filter(|mirror| mirror.voters().len() > 1) else {
-        return alone(format!(
+        return standalone(format!(
             "Node {name} seems to be the only one in a single node cluster, the check does not apply\n"
         ));
     };
@@ -56,7 +56,7 @@ pub fn critical(node: &Node) -> Result {
                         "readable_name": format!("queue '{}' in vhost '{}'", queue.name, queue.vhost),
                     })
                 };
-                topology.queues().take(NAMED_MAX).map(one).collect()
+                topology.queues().take(LISTED_QUEUES_MAX).map(one).collect()
             };
             let value =
                 json!({"result": "error", "queues": queues, "message": message, "reason": reason});
@@ -69,11 +69,11 @@ pub fn critical(node: &Node) -> Result {
 }
 
 /// Maximum queues listed by a failed quorum check. The failure applies to all queues.
-const NAMED_MAX: usize = 100;
+const LISTED_QUEUES_MAX: usize = 100;
 
 /// `await_online_quorum_plus_one`: succeeds if the node can stop without costing a quorum. The
 /// client polls.
-pub fn await_spare(node: &Node) -> Result {
+pub fn await_quorum_plus_one(node: &Node) -> Result {
     let Some(mirror) = node.mirror().filter(|mirror| mirror.voters().len() > 1) else {
         let text = "Target node seems to be the only one in a single node cluster, the command does not apply\n";
         let message = "Target node seems to be the only one in a single node cluster, the check does not apply";
@@ -160,7 +160,7 @@ fn joined<T: ToString>(all: &[T]) -> String {
 }
 
 /// The address to connect to for a local listener: a wildcard address becomes loopback.
-fn reached(address: SocketAddr) -> SocketAddr {
+fn local_address(address: SocketAddr) -> SocketAddr {
     let ip = match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
         IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
@@ -174,7 +174,7 @@ pub fn connectivity(node: &Node) -> Result {
     let name = node.name();
     let all = crate::management::listeners(node);
     let refuses = |listener: &&ListenerReport| {
-        TcpStream::connect_timeout(&reached(listener.address), CONNECT).is_err()
+        TcpStream::connect_timeout(&local_address(listener.address), CONNECT_TIMEOUT).is_err()
     };
     let refusing: Vec<u16> = all
         .iter()

@@ -17,18 +17,18 @@ use leveret_node::{Node, Presence};
 use leveret_topology::{NodeState, RABBITMQ_VERSION};
 use serde_json::{Map, Value, json};
 
-use super::{Handled, Result, app, arg, node as this_node};
+use super::{Handled, Result, arg, node as this_node, serving};
 
 /// Timeout for removing a node from all groups. The client's timeout is longer.
-const FORGET: Duration = Duration::from_secs(120);
+const FORGET_TIMEOUT: Duration = Duration::from_secs(120);
 
 fn refused(reason: impl AsRef<str>) -> Failure {
     Failure::new(exit::UNAVAILABLE, reason)
 }
 
 fn mirror(node: &Node) -> Result<&ClusterNode> {
-    let alone = || refused("this node is alone: it is no member of a cluster");
-    node.mirror().map(|mirror| &**mirror).ok_or_else(alone)
+    let standalone = || refused("this node is alone: it is no member of a cluster");
+    node.mirror().map(|mirror| &**mirror).ok_or_else(standalone)
 }
 
 /// `forget_cluster_node NODE`.
@@ -39,7 +39,9 @@ pub fn forget(node: &Node, request: &Request) -> Result {
             "a stopped node cannot remove another one: a majority of the cluster has to agree. Run this on a member that runs, without --offline",
         ));
     }
-    mirror(node)?.forget(name, FORGET).map_err(refused)?;
+    mirror(node)?
+        .forget(name, FORGET_TIMEOUT)
+        .map_err(refused)?;
     Ok(Output::Done.into())
 }
 
@@ -53,7 +55,7 @@ pub fn join(node: &Node, request: &Request) -> Result {
         }
     };
     let before = node.away().presence();
-    let stopped = app::stop(node).and_then(|_| join::begin(node, member).map_err(refused));
+    let stopped = serving::stop(node).and_then(|_| join::begin(node, member).map_err(refused));
     if stopped.is_err() {
         node.away().set(before);
     }
@@ -66,7 +68,7 @@ pub fn join(node: &Node, request: &Request) -> Result {
 }
 
 /// `force_standalone_boot`: restarts the process as a cluster of one.
-pub fn stand_alone(node: &Node) -> Result {
+pub fn force_standalone(node: &Node) -> Result {
     force_standalone::prepare(node).map_err(refused)?;
     node.stop().begin_anew(Presence::Here);
     Ok(Handled {
@@ -94,7 +96,7 @@ pub fn await_online_nodes(node: &Node, request: &Request) -> Result {
     }
 }
 
-struct OneNode {
+struct NodeStatus {
     id: u64,
     name: String,
     running: bool,
@@ -103,9 +105,9 @@ struct OneNode {
 }
 
 /// All nodes, including this one.
-fn nodes(node: &Node) -> Vec<OneNode> {
+fn nodes(node: &Node) -> Vec<NodeStatus> {
     let Some(mirror) = node.mirror() else {
-        return vec![OneNode {
+        return vec![NodeStatus {
             id: 0,
             name: node.name().to_owned(),
             running: true,
@@ -115,7 +117,7 @@ fn nodes(node: &Node) -> Vec<OneNode> {
     };
     let up = mirror.up_nodes();
     let topology = node.topology();
-    let one = |info: &leveret_topology::NodeInfo| OneNode {
+    let one = |info: &leveret_topology::NodeInfo| NodeStatus {
         id: info.id,
         name: info.name.to_string(),
         // A node is running if this node can reach it and the metadata marks it as up.
@@ -127,7 +129,7 @@ fn nodes(node: &Node) -> Vec<OneNode> {
 }
 
 /// This node's view of a Raft group.
-struct OneGroup {
+struct GroupStatus {
     number: u32,
     kind: &'static str,
     leader: Option<u64>,
@@ -135,12 +137,12 @@ struct OneGroup {
     generation: u32,
     /// The range of entry indexes in the local log.
     log: std::ops::Range<u64>,
-    members: Vec<OneMember>,
+    members: Vec<MemberStatus>,
     /// The group is in joint consensus: it needs a majority of both the old and the new voters.
     changes: bool,
 }
 
-struct OneMember {
+struct MemberStatus {
     node: u64,
     epoch: u16,
     votes: bool,
@@ -157,7 +159,7 @@ pub fn kind_of(group: GroupId) -> &'static str {
     }
 }
 
-fn group(mirror: &ClusterNode, raft: &NodeGroup) -> OneGroup {
+fn group(mirror: &ClusterNode, raft: &NodeGroup) -> GroupStatus {
     let (leader, term) = match raft.role() {
         Role::Leading { term, .. } | Role::Elected { term } => (Some(mirror.id()), term),
         Role::Following { term, leader } => (Some(node_of(leader)), term),
@@ -167,14 +169,14 @@ fn group(mirror: &ClusterNode, raft: &NodeGroup) -> OneGroup {
     let leads = leader == Some(mirror.id());
     let membership = raft.membership();
     let voters: Vec<u64> = membership.voter_ids().collect();
-    let members = membership.nodes().map(|(member, ())| OneMember {
+    let members = membership.nodes().map(|(member, ())| MemberStatus {
         node: node_of(*member),
         epoch: epoch_of(*member),
         votes: voters.contains(member),
         lag: raft.lag(*member).filter(|_| leads),
     });
     let number = raft.group();
-    OneGroup {
+    GroupStatus {
         number,
         kind: kind_of(number),
         leader: leader.filter(|_| !mirror.is_cut_off()),
@@ -198,7 +200,7 @@ fn section(out: &mut String, title: &str, lines: impl Iterator<Item = String>) {
     let _ = write!(out, "{title}\n\n{body}\n\n");
 }
 
-fn maintenance(node: &OneNode) -> &'static str {
+fn maintenance(node: &NodeStatus) -> &'static str {
     match node.maintenance {
         true => "under maintenance",
         false => "not under maintenance",
@@ -222,7 +224,7 @@ pub fn status(node: &Node) -> Result {
         let known = nodes.iter().find(|n| n.id == id);
         known.map_or_else(|| format!("node {id}"), |n| n.name.clone())
     };
-    let groups: Vec<OneGroup> = match node.mirror() {
+    let groups: Vec<GroupStatus> = match node.mirror() {
         Some(mirror) => mirror.rafts().map(|raft| group(mirror, &raft)).collect(),
         None => Vec::new(),
     };
@@ -230,7 +232,7 @@ pub fn status(node: &Node) -> Result {
     let lost: Vec<String> = match node.mirror() {
         Some(mirror) => {
             let up = mirror.up_nodes();
-            let silent = |n: &&OneNode| n.running_in_metadata(node) && !up.contains(&n.id);
+            let silent = |n: &&NodeStatus| n.running_in_metadata(node) && !up.contains(&n.id);
             nodes
                 .iter()
                 .filter(silent)
@@ -241,7 +243,7 @@ pub fn status(node: &Node) -> Result {
     };
     let minority = node.mirror().and_then(|mirror| mirror.minority());
     // A node that does not answer has an empty report.
-    let reports = crate::management::everywhere::nodes(node);
+    let reports = crate::management::queries::nodes(node);
 
     let mut text = format!("Basics\n\nCluster name: {cluster}\n\n");
     section(
@@ -350,7 +352,7 @@ pub fn status(node: &Node) -> Result {
     Ok(Output::Report { text, value }.into())
 }
 
-impl OneNode {
+impl NodeStatus {
     /// Whether the node announced itself as up and has not been marked down since.
     fn running_in_metadata(&self, node: &Node) -> bool {
         node.topology().node(self.id).is_some_and(|info| info.up)

@@ -160,12 +160,12 @@ pub fn close_all(node: &Node, request: &Request) -> Result {
     let limit = request.option("limit").and_then(|n| n.parse().ok());
     // As in RabbitMQ, 0 means no limit.
     let limit = limit.filter(|n| *n > 0).unwrap_or(usize::MAX);
-    let everywhere = request.flag("global");
+    let all_vhosts = request.flag("global");
     let wanted = node
         .connections()
         .sorted()
         .into_iter()
-        .filter(|c| everywhere || *c.vhost == *request.vhost())
+        .filter(|c| all_vhosts || *c.vhost == *request.vhost())
         .take(limit);
     let closed = close_each(wanted, arg(request, 0)?);
     Ok(Output::Value(format!("Closed {closed} connections")).into())

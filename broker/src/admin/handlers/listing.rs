@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use leveret_ctl::columns::columns_of;
+use leveret_ctl::columns::selected_columns;
 use leveret_ctl::protocol::{Failure, Output, Request, cell, exit};
 use leveret_node::Node;
 use leveret_protocol::{FieldTable, FieldValue};
@@ -18,7 +18,7 @@ pub(super) fn pick<T>(
     items: impl IntoIterator<Item = T>,
     value: impl Fn(&T, &str) -> Value,
 ) -> Result {
-    let columns = columns_of(request).map_err(|unknown| {
+    let columns = selected_columns(request).map_err(|unknown| {
         let names = unknown.join(",");
         let text = format!("Info key(s) {names} are not supported");
         Failure::plain(exit::USAGE, text)
@@ -153,7 +153,7 @@ pub fn queues(node: &Node, request: &Request) -> Result {
 }
 
 /// Columns of a queue that only its leader knows.
-const FROM_THE_LEADER: &[&str] = &[
+const LEADER_COLUMNS: &[&str] = &[
     "messages",
     "messages_ready",
     "messages_unacknowledged",
@@ -175,7 +175,7 @@ fn queue_cell(
     definition: Option<&Value>,
     column: &str,
 ) -> Value {
-    if view.is_none() && FROM_THE_LEADER.contains(&column) {
+    if view.is_none() && LEADER_COLUMNS.contains(&column) {
         // No leader answered. RabbitMQ also prints an empty cell for a queue that is down.
         return json!("");
     }

@@ -4,25 +4,25 @@
 //! Error texts and exit codes are those of rabbitmqctl 3.10.8, oddities included, because tools
 //! match on them.
 
-mod access;
-mod app;
-pub(crate) mod around;
+mod check_mirrors;
 mod checks;
 mod cluster;
-mod compare;
+pub(crate) mod cluster_wide;
 mod connections;
 mod definitions;
-pub(crate) mod everywhere;
+mod diagnostics;
+pub(crate) mod environment;
 mod listing;
 pub(crate) mod node;
 mod parameters;
 mod peek;
+mod permissions;
 mod plugins;
 mod policies;
 mod queues;
 mod replicas;
-mod report;
 mod reset;
+mod serving;
 mod shovels;
 mod tls;
 mod tracing;
@@ -65,17 +65,19 @@ type Result<T = Handled> = std::result::Result<T, Failure>;
 
 /// The time within which the node must answer to beat the client's `--timeout`, or `None` if that
 /// switch is absent.
-fn patience_of(request: &Request) -> Option<Duration> {
+fn reply_timeout(request: &Request) -> Option<Duration> {
     /// Seconds reserved for the reply to reach the client.
-    const EARLIER_S: u64 = 2;
-    let told = request.option("timeout")?.parse().ok();
+    const REPLY_MARGIN_S: u64 = 2;
+    let seconds = request.option("timeout")?.parse().ok();
     // The client treats 0 as absent.
-    let told = told.filter(|seconds: &u64| *seconds > 0)?;
-    Some(Duration::from_secs(told.saturating_sub(EARLIER_S).max(1)))
+    let seconds = seconds.filter(|seconds: &u64| *seconds > 0)?;
+    Some(Duration::from_secs(
+        seconds.saturating_sub(REPLY_MARGIN_S).max(1),
+    ))
 }
 
 /// Commands that work before the node has started to serve.
-const WHILE_WAITING: &[&str] = &[
+const ALLOWED_WHILE_STARTING: &[&str] = &[
     "ping",
     "stop",
     "shutdown",
@@ -114,10 +116,10 @@ pub fn handle(node: &Node, request: &Request) -> Result {
         return Ok(replicas::as_stream(handle(node, &of_group)?.output).into());
     }
     // `cluster_status` shows the local view even while the node waits for its peers.
-    let seen = request.verb == "cluster_status" && node.mirror().is_some();
+    let is_status = request.verb == "cluster_status" && node.mirror().is_some();
     if let Some(why) = node.waiting()
-        && !seen
-        && !WHILE_WAITING.contains(&request.verb.as_str())
+        && !is_status
+        && !ALLOWED_WHILE_STARTING.contains(&request.verb.as_str())
     {
         let text = format!("node {} does not serve yet: {why}", node.name());
         let failure = Failure::new(exit::UNAVAILABLE, text);
@@ -126,17 +128,17 @@ pub fn handle(node: &Node, request: &Request) -> Result {
             false => failure,
         });
     }
-    let turn = node.turns().take(&request.verb);
-    let turn = turn.map_err(|why| Failure::new(exit::UNAVAILABLE, why))?;
-    let own = handle_here(node, request)?;
+    let guard = node.turns().take(&request.verb);
+    let guard = guard.map_err(|why| Failure::new(exit::UNAVAILABLE, why))?;
+    let own = handle_local(node, request)?;
     if own.stop
-        && let Some(turn) = turn
+        && let Some(guard) = guard
     {
-        turn.is_last();
+        guard.is_last();
     }
     match node.mirror() {
-        Some(mirror) if everywhere::concerns(&request.verb) => {
-            let all = everywhere::gather(mirror, request, own)?;
+        Some(mirror) if cluster_wide::is_cluster_wide(&request.verb) => {
+            let all = cluster_wide::gather(mirror, request, own)?;
             Ok(match request.verb.as_str() {
                 "quorum_status" => replicas::complete(node, request, all.output).into(),
                 _ => all,
@@ -150,7 +152,7 @@ pub fn handle(node: &Node, request: &Request) -> Result {
 ///
 /// # Errors
 /// Returns the client's error message and exit code.
-pub fn handle_here(node: &Node, request: &Request) -> Result {
+pub fn handle_local(node: &Node, request: &Request) -> Result {
     match request.verb.as_str() {
         "add_user" => users::add(node, request),
         "delete_user" => users::delete(node, request),
@@ -172,14 +174,14 @@ pub fn handle_here(node: &Node, request: &Request) -> Result {
         "set_vhost_limits" => vhosts::set_limits(node, request),
         "clear_vhost_limits" => vhosts::clear_limits(node, request),
         "list_vhost_limits" => vhosts::list_limits(node, request),
-        "set_permissions" => access::set(node, request),
-        "clear_permissions" => access::clear(node, request),
-        "list_permissions" => access::list(node, request),
-        "list_user_permissions" => access::list_of_user(node, request),
-        "set_topic_permissions" => access::set_topic(node, request),
-        "clear_topic_permissions" => access::clear_topic(node, request),
-        "list_topic_permissions" => access::list_topic(node, request),
-        "list_user_topic_permissions" => access::list_topic_of_user(node, request),
+        "set_permissions" => permissions::set(node, request),
+        "clear_permissions" => permissions::clear(node, request),
+        "list_permissions" => permissions::list(node, request),
+        "list_user_permissions" => permissions::list_of_user(node, request),
+        "set_topic_permissions" => permissions::set_topic(node, request),
+        "clear_topic_permissions" => permissions::clear_topic(node, request),
+        "list_topic_permissions" => permissions::list_topic(node, request),
+        "list_user_topic_permissions" => permissions::list_topic_of_user(node, request),
         "set_policy" => policies::set(node, request, false),
         "set_operator_policy" => policies::set(node, request, true),
         "clear_policy" => policies::clear(node, request, false),
@@ -215,22 +217,22 @@ pub fn handle_here(node: &Node, request: &Request) -> Result {
         "join_cluster" => cluster::join(node, request),
         "reset" => reset::reset(node, true),
         "force_reset" => reset::reset(node, false),
-        "force_standalone_boot" => cluster::stand_alone(node),
-        "drain" => app::drain(node, request),
-        "revive" => app::revive(node),
-        "stop_app" => app::stop(node),
-        "start_app" => app::start(node),
-        "suspend_listeners" => app::suspend(node),
-        "resume_listeners" => app::resume(node),
-        "is_running" => app::is_running(node),
-        "is_booting" => app::is_booting(node),
-        "check_running" => app::check_running(node),
-        "node_health_check" => app::health_check(node),
-        "wait" => app::waited_for(node),
+        "force_standalone_boot" => cluster::force_standalone(node),
+        "drain" => serving::drain(node, request),
+        "revive" => serving::revive(node),
+        "stop_app" => serving::stop(node),
+        "start_app" => serving::start(node),
+        "suspend_listeners" => serving::suspend(node),
+        "resume_listeners" => serving::resume(node),
+        "is_running" => serving::is_running(node),
+        "is_booting" => serving::is_booting(node),
+        "check_running" => serving::check_running(node),
+        "node_health_check" => serving::health_check(node),
+        "wait" => serving::wait(node),
         "forget_cluster_node" => cluster::forget(node, request),
         "await_online_nodes" => cluster::await_online_nodes(node, request),
         "await_online_quorum_plus_one" | "await_online_synchronized_mirror" => {
-            checks::await_spare(node)
+            checks::await_quorum_plus_one(node)
         }
         "check_if_node_is_quorum_critical" | "check_if_node_is_mirror_sync_critical" => {
             checks::critical(node)
@@ -242,7 +244,7 @@ pub fn handle_here(node: &Node, request: &Request) -> Result {
         "check_port_connectivity" => checks::connectivity(node),
         "check_port_listener" => checks::port(node, request),
         "check_protocol_listener" => checks::protocol(node, request),
-        "check_mirrors" => compare::check(node, request),
+        "check_mirrors" => check_mirrors::check(node, request),
         "check_virtual_hosts" => checks::virtual_hosts(node),
         "check_certificate_expiration" => checks::certificates(node, request),
         "check_if_any_deprecated_features_are_used" => checks::deprecated(),
@@ -254,13 +256,13 @@ pub fn handle_here(node: &Node, request: &Request) -> Result {
             policies::list_mirroring(node, true)
         }
         "check_if_cluster_has_classic_queue_mirroring_policy" => policies::check_mirroring(node),
-        "server_version" => report::version(),
-        "memory_breakdown" => report::memory(node, request),
-        "environment" => report::environment(node),
-        "os_env" => report::variables(node),
-        "log_location" => report::log(node),
-        "log_tail" => report::log_tail(node, request),
-        "log_tail_stream" => report::log_after(node, request),
+        "server_version" => diagnostics::version(),
+        "memory_breakdown" => diagnostics::memory(node, request),
+        "environment" => diagnostics::environment(node),
+        "os_env" => diagnostics::variables(node),
+        "log_location" => diagnostics::log(node),
+        "log_tail" => diagnostics::log_tail(node, request),
+        "log_tail_stream" => diagnostics::log_after(node, request),
         "certificates" => tls::certificates(node),
         "tls_versions" => tls::versions(),
         "list_node_auth_attempt_stats" => users::attempts(node, request),
@@ -273,16 +275,16 @@ pub fn handle_here(node: &Node, request: &Request) -> Result {
             exit::UNAVAILABLE,
             "nothing was done: where logins come from is always counted",
         )),
-        "command_line_arguments" => around::arguments(),
-        "discover_peers" => around::peers(node),
-        "erlang_cookie_hash" => around::cookie_hash(node),
+        "command_line_arguments" => environment::arguments(),
+        "discover_peers" => environment::peers(node),
+        "erlang_cookie_hash" => environment::cookie_hash(node),
         "resolve_hostname" => {
             leveret_ctl::offline::resolve(node.name(), request).map(Handled::from)
         }
-        "cipher_suites" => around::cipher_suites(),
+        "cipher_suites" => environment::cipher_suites(),
         "trace_on" => tracing::switch(node, request, true),
         "trace_off" => tracing::switch(node, request, false),
-        "trace" => tracing::look(node, request),
+        "trace" => tracing::poll(node, request),
         "set_log_level" => node::set_log_level(request),
         "restart_vhost" => node::restart_vhost(node, request),
         "rotate_logs" | "force_gc" => Ok(Output::Done.into()),

@@ -156,7 +156,7 @@ pub fn listeners(node: &Node) -> Vec<ListenerReport> {
 }
 
 /// A listener's interface, port and purpose, in RabbitMQ's wording.
-fn told(listener: &ListenerReport) -> (String, u16, &'static str) {
+fn describe_listener(listener: &ListenerReport) -> (String, u16, &'static str) {
     let interface = match listener.address.ip() {
         std::net::IpAddr::V6(ip) => format!("[{ip}]"),
         std::net::IpAddr::V4(ip) => ip.to_string(),
@@ -177,7 +177,7 @@ fn told(listener: &ListenerReport) -> (String, u16, &'static str) {
 /// The named node's listeners as JSON.
 pub fn listeners_value(name: &str, listeners: &[ListenerReport]) -> Value {
     let one = |l: &ListenerReport| {
-        let (interface, port, purpose) = told(l);
+        let (interface, port, purpose) = describe_listener(l);
         json!({"node": name, "interface": interface, "port": port,
                "protocol": l.protocol, "purpose": purpose})
     };
@@ -244,7 +244,10 @@ pub fn status(node: &Node) -> Result {
     let pid = std::process::id();
     let maintenance = node.away().presence() != Presence::Here
         || node.mirror().is_some_and(|mirror| mirror.is_drained());
-    let (active, logs) = (super::plugins::on(node), super::report::log_places(node));
+    let (active, logs) = (
+        super::plugins::enabled(node),
+        super::diagnostics::log_destinations(node),
+    );
     let (fd_used, fd_total) = crate::management::descriptors();
     let (watermark, disk_limit) = (limits.memory_bytes(), limits.disk_bytes());
 
@@ -332,7 +335,7 @@ pub fn status(node: &Node) -> Result {
 /// Formats listeners for `status` and `listeners`, one per line.
 pub fn listener_lines(listeners: &[ListenerReport]) -> String {
     let line = |l: &ListenerReport| {
-        let (interface, port, purpose) = told(l);
+        let (interface, port, purpose) = describe_listener(l);
         let protocol = &l.protocol;
         format!("Interface: {interface}, port: {port}, protocol: {protocol}, purpose: {purpose}\n")
     };
@@ -342,7 +345,7 @@ pub fn listener_lines(listeners: &[ListenerReport]) -> String {
 /// Formats the named node's listeners for `cluster_status`.
 pub fn listeners_text(name: &str, listeners: &[ListenerReport]) -> Vec<String> {
     let line = |l: &ListenerReport| {
-        let (interface, port, purpose) = told(l);
+        let (interface, port, purpose) = describe_listener(l);
         let protocol = &l.protocol;
         format!(
             "Node: {name}, interface: {interface}, port: {port}, protocol: {protocol}, purpose: {purpose}"

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{Result, arg, expect_vhost, json, propose, propose_or, refused, rows};
 
-fn not_by_this_method(component: &str, what: &str) -> Result<()> {
+fn reject_policy_component(component: &str, what: &str) -> Result<()> {
     let kind = match component {
         "policy" => "policies",
         "operator_policy" => "operator policies",
@@ -26,7 +26,7 @@ fn no_parameter() -> Failure {
 
 pub fn set(node: &Node, request: &Request) -> Result {
     let component = arg(request, 0)?;
-    not_by_this_method(component, "set")?;
+    reject_policy_component(component, "set")?;
     let vhost = request.vhost();
     expect_vhost(&node.topology(), vhost)?;
     let set = SetParameter {
@@ -43,7 +43,7 @@ pub fn set(node: &Node, request: &Request) -> Result {
 
 pub fn clear(node: &Node, request: &Request) -> Result {
     let component = arg(request, 0)?;
-    not_by_this_method(component, "cleared")?;
+    reject_policy_component(component, "cleared")?;
     let clear = ClearParameter {
         vhost: Name::from(request.vhost()),
         component: Name::from(component),

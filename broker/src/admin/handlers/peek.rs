@@ -8,7 +8,7 @@ use leveret_node::Node;
 use serde_json::{Map, Value, json};
 
 use super::{Result, arg};
-use crate::management::everywhere;
+use crate::management::queries;
 
 /// Bytes of the body that are shown, as in RabbitMQ.
 const BODY_BYTES_MAX: usize = 64;
@@ -52,7 +52,7 @@ pub fn peek(node: &Node, request: &Request) -> Result {
         truncate: BODY_BYTES_MAX,
         auto: true,
     };
-    let found = everywhere::peek(node, &queue, &look);
+    let found = queries::peek(node, &queue, &look);
     let found = found.ok_or_else(|| refused("nobody leads the queue at the moment".into()))?;
     let Some(message) = found.first() else {
         let text = "Target queue does not have a message at that position";

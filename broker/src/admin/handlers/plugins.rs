@@ -7,16 +7,18 @@ use leveret_topology::{Pattern, RABBITMQ_VERSION};
 use serde_json::{Value, json};
 
 use super::{Result, arg};
-use leveret_ctl::offline::{BUILT_IN, known_plugins};
+use leveret_ctl::offline::{BUILT_IN_PLUGINS, check_plugins_exist};
 
 /// The enabled plugins.
-pub fn on(node: &Node) -> Vec<&'static str> {
-    let on = BUILT_IN.iter().filter(|name| is_on(node, name));
+pub fn enabled(node: &Node) -> Vec<&'static str> {
+    let on = BUILT_IN_PLUGINS
+        .iter()
+        .filter(|name| plugin_is_enabled(node, name));
     on.copied().collect()
 }
 
 /// Whether a built-in plugin is enabled. An HTTP plugin is enabled if it has a listener.
-fn is_on(node: &Node, name: &str) -> bool {
+fn plugin_is_enabled(node: &Node, name: &str) -> bool {
     let serves = |plain: &str| {
         let listeners = node.http_listeners();
         listeners.iter().any(|(_, protocol)| {
@@ -40,10 +42,10 @@ pub fn list(node: &Node, request: &Request) -> Result {
     })?;
     let only_on = request.flag("enabled") || request.flag("implicitly-enabled");
     let version = RABBITMQ_VERSION;
-    let shown: Vec<(&str, bool)> = BUILT_IN
+    let shown: Vec<(&str, bool)> = BUILT_IN_PLUGINS
         .iter()
         .filter(|name| pattern.is_match(name))
-        .map(|name| (*name, is_on(node, name)))
+        .map(|name| (*name, plugin_is_enabled(node, name)))
         .filter(|(_, on)| *on || !only_on)
         .collect();
     let width = shown.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
@@ -81,7 +83,9 @@ pub fn list(node: &Node, request: &Request) -> Result {
 /// `is_enabled NAME...`.
 pub fn is_enabled(node: &Node, request: &Request) -> Result {
     let name = node.name();
-    let is_off = |plugin: &&String| !BUILT_IN.contains(&plugin.as_str()) || !is_on(node, plugin);
+    let is_off = |plugin: &&String| {
+        !BUILT_IN_PLUGINS.contains(&plugin.as_str()) || !plugin_is_enabled(node, plugin)
+    };
     let off: Vec<&str> = request
         .args
         .iter()
@@ -96,7 +100,7 @@ pub fn is_enabled(node: &Node, request: &Request) -> Result {
         };
         return Ok(Output::Message(text).into());
     }
-    let on = on(node);
+    let on = enabled(node);
     let (off, verb) = match off.as_slice() {
         [one] => (format!("Plugin {one}"), "is"),
         many => (format!("Plugins {}", many.join(", ")), "are"),
@@ -112,12 +116,12 @@ pub fn is_enabled(node: &Node, request: &Request) -> Result {
 /// `enable NAME...`: succeeds only if the plugins are built in and already enabled.
 pub fn enable(node: &Node, request: &Request) -> Result {
     arg(request, 0)?;
-    known_plugins(request)?;
+    check_plugins_exist(request)?;
     let off: Vec<&str> = request
         .args
         .iter()
         .map(String::as_str)
-        .filter(|name| !is_on(node, name))
+        .filter(|name| !plugin_is_enabled(node, name))
         .collect();
     if off.is_empty() {
         let text = "Plugin configuration unchanged.";
@@ -135,7 +139,8 @@ pub fn enable(node: &Node, request: &Request) -> Result {
 /// `disable NAME...`: succeeds only if the plugins are already disabled or unknown.
 pub fn disable(node: &Node, request: &Request) -> Result {
     arg(request, 0)?;
-    let is_there = |name: &&String| BUILT_IN.contains(&name.as_str()) && is_on(node, name);
+    let is_there =
+        |name: &&String| BUILT_IN_PLUGINS.contains(&name.as_str()) && plugin_is_enabled(node, name);
     match request.args.iter().find(is_there) {
         None => Ok(Output::Message("Plugin configuration unchanged.".to_owned()).into()),
         Some(on) => Err(Failure::new(

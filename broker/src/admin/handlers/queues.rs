@@ -14,14 +14,14 @@ pub fn delete(node: &Node, request: &Request) -> Result {
         return Err(Failure::new(exit::USAGE, "Queue not found"));
     };
     let (if_empty, if_unused) = (request.flag("if-empty"), request.flag("if-unused"));
-    let may_go =
+    let check_deletable =
         |ready: u64, consumers: u32| match (if_unused && consumers > 0, if_empty && ready > 0) {
             (true, _) => Err(Refusal::precondition("Queue is in use")),
             (_, true) => Err(Refusal::precondition("Queue is not empty")),
             _ => Ok(()),
         };
     if node.mirror().is_none() {
-        let (messages, durable) = node.delete_if(&queue, may_go).map_err(refused)?;
+        let (messages, durable) = node.delete_if(&queue, check_deletable).map_err(refused)?;
         return Ok(Handled {
             durable,
             ..deleted(messages).into()
@@ -32,7 +32,7 @@ pub fn delete(node: &Node, request: &Request) -> Result {
         return match node.delete_and_wait(&queue, if_empty, if_unused) {
             Some(Answer::Purged(messages)) => Ok(deleted(messages).into()),
             Some(Answer::Counts(ready, consumers)) => {
-                may_go(ready, consumers).map_err(refused)?;
+                check_deletable(ready, consumers).map_err(refused)?;
                 let text = "the queue could not be deleted";
                 Err(Failure::new(exit::SOFTWARE, text))
             }

@@ -127,7 +127,7 @@ pub fn as_stream(output: Output) -> Output {
 }
 
 /// How long `rebalance` waits for leadership transfers. Balancing continues in the background.
-const SPREAD: Duration = Duration::from_secs(10);
+const REBALANCE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `rebalance KIND`: balances all groups, because a group holds queues of every type.
 pub fn rebalance(node: &Node, request: &Request) -> Result {
@@ -137,22 +137,24 @@ pub fn rebalance(node: &Node, request: &Request) -> Result {
             "type {kind} is not supported. Try one of all, classic, quorum."
         )));
     }
-    let spread = node.mirror().map(|mirror| mirror.spread_all(SPREAD));
+    let spread = node
+        .mirror()
+        .map(|mirror| mirror.spread_all(REBALANCE_TIMEOUT));
     // Without a majority, balancing cannot continue in the background.
     if let Some(reason) = node.mirror().and_then(|mirror| mirror.minority()) {
         return Err(refused(reason));
     }
-    let led = led(node);
-    let rows = led
+    let leader_counts = leader_counts(node);
+    let rows = leader_counts
         .iter()
         .map(|(name, [quorum, others])| vec![json!(name), json!(quorum), json!(others)]);
     let table = Output::Rows {
-        columns: LED.map(str::to_owned).to_vec(),
+        columns: REBALANCE_COLUMNS.map(str::to_owned).to_vec(),
         rows: rows.collect(),
     };
-    let objects = led
+    let objects = leader_counts
         .iter()
-        .map(|(name, [quorum, others])| json!({LED[0]: name, LED[1]: quorum, LED[2]: others}));
+        .map(|(name, [quorum, others])| json!({REBALANCE_COLUMNS[0]: name, REBALANCE_COLUMNS[1]: quorum, REBALANCE_COLUMNS[2]: others}));
     let value = objects.collect();
     let style = Style {
         format: Format::PrettyTable,
@@ -170,18 +172,18 @@ pub fn rebalance(node: &Node, request: &Request) -> Result {
 }
 
 /// The columns of `rebalance`, as in RabbitMQ.
-const LED: [&str; 3] = [
+const REBALANCE_COLUMNS: [&str; 3] = [
     "Node name",
     "Number of quorum queues",
     "Number of replicated classic queues",
 ];
 
 /// The number of quorum queues and of other queues that each node leads.
-fn led(node: &Node) -> BTreeMap<String, [usize; 2]> {
+fn leader_counts(node: &Node) -> BTreeMap<String, [usize; 2]> {
     let topology = node.topology();
     let names = topology.nodes().map(|info| (info.id, &*info.name));
     let names: BTreeMap<u64, &str> = names.collect();
-    let mut led: BTreeMap<String, [usize; 2]> = match names.is_empty() {
+    let mut leader_counts: BTreeMap<String, [usize; 2]> = match names.is_empty() {
         true => [(node.name().to_owned(), [0; 2])].into(),
         false => names.values().map(|n| ((*n).to_owned(), [0; 2])).collect(),
     };
@@ -192,11 +194,11 @@ fn led(node: &Node) -> BTreeMap<String, [usize; 2]> {
                 .and_then(|id| names.get(&id).copied()),
             None => Some(node.name()),
         };
-        if let Some(counts) = name.and_then(|name| led.get_mut(name)) {
+        if let Some(counts) = name.and_then(|name| leader_counts.get_mut(name)) {
             counts[usize::from(queue.kind != QueueType::Quorum)] += 1;
         }
     }
-    led
+    leader_counts
 }
 
 /// Whether the named node is a voter, and so has a replica of every queue.

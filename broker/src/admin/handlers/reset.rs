@@ -9,7 +9,7 @@ use leveret_node::{Node, Presence};
 use super::{Handled, Result};
 
 /// Timeout for the cluster to remove this node.
-const PATIENCE: Duration = Duration::from_secs(60);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn refused(reason: impl AsRef<str>) -> Failure {
     Failure::new(exit::UNAVAILABLE, reason)
@@ -17,7 +17,7 @@ fn refused(reason: impl AsRef<str>) -> Failure {
 
 /// Resets the node. For `reset`, as opposed to `force_reset`, the cluster must remove the node
 /// before any data is deleted.
-pub fn reset(node: &Node, polite: bool) -> Result {
+pub fn reset(node: &Node, leave_cluster: bool) -> Result {
     if node.waiting().is_none() && node.away().presence() != Presence::Stopped {
         // RabbitMQ's wording and exit code.
         let text = "Error: this command requires the 'rabbit' app to be stopped on the target node. Stop it with 'rabbitmqctl stop_app'.";
@@ -25,7 +25,7 @@ pub fn reset(node: &Node, polite: bool) -> Result {
     }
     let dir = &node.config().node.data_dir;
     reset::check(dir).map_err(refused)?;
-    if polite {
+    if leave_cluster {
         leave(node)?;
     } else if node.stop().ends() {
         return Err(refused("the node was told to stop"));
@@ -47,7 +47,7 @@ pub fn reset(node: &Node, polite: bool) -> Result {
 fn leave(node: &Node) -> Result<()> {
     let Some(why) = node.waiting() else {
         return match node.mirror() {
-            Some(mirror) => mirror.leave(PATIENCE).map_err(refused),
+            Some(mirror) => mirror.leave(LEAVE_TIMEOUT).map_err(refused),
             None => Ok(()),
         };
     };

@@ -6,7 +6,7 @@ use leveret_topology::{ClearParameter, Command, Name};
 use serde_json::json;
 
 use super::{Result, arg, propose_or, rows};
-use crate::management::everywhere;
+use crate::management::queries;
 use crate::shovels::COMPONENT;
 
 const COLUMNS: &[&str] = &[
@@ -23,7 +23,7 @@ const COLUMNS: &[&str] = &[
 
 /// `shovel_status`: lists the shovels of all nodes. RabbitMQ lists those of one node.
 pub fn status(node: &Node) -> Result {
-    let mut all = everywhere::shovels(node);
+    let mut all = queries::shovels(node);
     all.sort_unstable_by(|a, b| (&a.vhost, &a.name).cmp(&(&b.vhost, &b.name)));
     let row = |shovel: leveret_management::ShovelReport| {
         vec![
@@ -63,7 +63,7 @@ pub fn delete(node: &Node, request: &Request) -> Result {
 
 pub fn restart(node: &Node, request: &Request) -> Result {
     let vhost = request.vhost();
-    match everywhere::restart_shovel(node, vhost, arg(request, 0)?) {
+    match queries::restart_shovel(node, vhost, arg(request, 0)?) {
         true => Ok(Output::Done.into()),
         false => Err(not_found(node, vhost)),
     }

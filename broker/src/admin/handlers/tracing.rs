@@ -11,7 +11,7 @@ use leveret_trace::way::Seen;
 use serde_json::{Map, Value, json};
 
 use super::{Handled, Result, expect_vhost, propose};
-use crate::management::everywhere::{Ask, ask_all};
+use crate::management::queries::{Ask, ask_all};
 
 /// Turns the firehose of a virtual host on or off.
 pub fn switch(node: &Node, request: &Request, on: bool) -> Result {
@@ -24,9 +24,9 @@ pub fn switch(node: &Node, request: &Request, on: bool) -> Result {
             ..PutVhost::unchanged(vhost)
         }
     };
-    let word = if on { "enabled" } else { "disabled" };
+    let state = if on { "enabled" } else { "disabled" };
     Ok(Handled {
-        output: Output::Value(format!("Trace {word} for vhost {name}")),
+        output: Output::Value(format!("Trace {state} for vhost {name}")),
         ..propose(node, Command::PutVhost(put))?
     })
 }
@@ -53,7 +53,7 @@ fn asked(node: &Node, request: &Request) -> Result<Asked> {
 }
 
 /// `trace`: renews the watch and returns each node's events after its sequence number in `after`.
-pub fn look(node: &Node, request: &Request) -> Result {
+pub fn poll(node: &Node, request: &Request) -> Result {
     let asked = asked(node, request)?;
     let after = request.option("after").unwrap_or("{}");
     let after: BTreeMap<String, u64> = serde_json::from_str(after)

@@ -200,7 +200,7 @@ fn tail(path: &Path, lines: usize) -> std::io::Result<String> {
 }
 
 /// The log's destinations: the file and the console.
-pub fn log_places(node: &Node) -> Vec<String> {
+pub fn log_destinations(node: &Node) -> Vec<String> {
     let log = &node.config().log;
     let file = log_file(node).map(|path| path.display().to_string());
     let mut paths: Vec<String> = file.into_iter().collect();
@@ -217,7 +217,7 @@ pub fn log_places(node: &Node) -> Vec<String> {
 
 /// `log_location`.
 pub fn log(node: &Node) -> Result {
-    let paths = log_places(node);
+    let paths = log_destinations(node);
     let text: String = paths.iter().map(|path| format!("{path}\n")).collect();
     let value = json!({"result": "ok", "node_name": node.name(), "paths": paths});
     Ok(Output::Report { text, value }.into())

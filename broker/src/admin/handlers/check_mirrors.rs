@@ -9,14 +9,14 @@ use leveret_node::cluster::compare::{GroupCheck, ReplicaCheck, Verdict};
 use serde_json::{Value, json};
 
 use super::cluster::kind_of;
-use super::{Result, patience_of};
+use super::{Result, reply_timeout};
 
 /// How long to wait for lagging replicas if `--timeout` is absent.
-const PATIENCE: Duration = Duration::from_secs(30);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Upper bound on the wait for lagging replicas.
-const PATIENCE_MAX: Duration = Duration::from_secs(3600);
+const CATCH_UP_TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 /// Digest digits shown in the text output.
-const DIGITS: usize = 16;
+const DIGEST_DIGITS: usize = 16;
 
 /// `check_mirrors`.
 pub fn check(node: &Node, request: &Request) -> Result {
@@ -26,8 +26,10 @@ pub fn check(node: &Node, request: &Request) -> Result {
         let text = format!("{message}\n");
         return Ok(Output::Report { text, value }.into());
     };
-    let patience = patience_of(request).unwrap_or(PATIENCE).min(PATIENCE_MAX);
-    answer(mirror, &mirror.compare(patience))
+    let timeout = reply_timeout(request)
+        .unwrap_or(CATCH_UP_TIMEOUT)
+        .min(CATCH_UP_TIMEOUT_MAX);
+    answer(mirror, &mirror.compare(timeout))
 }
 
 fn answer(mirror: &ClusterNode, groups: &[GroupCheck]) -> Result {
@@ -61,7 +63,7 @@ fn line_of(mirror: &ClusterNode, check: &GroupCheck) -> String {
         let name = mirror.name_of(*node);
         match member {
             ReplicaCheck::Seen(seen) => {
-                let digits = seen.digest.get(..DIGITS).unwrap_or(&seen.digest);
+                let digits = seen.digest.get(..DIGEST_DIGITS).unwrap_or(&seen.digest);
                 format!("{name} at index {}: {digits}", seen.index)
             }
             ReplicaCheck::Behind => format!("{name}: behind, has not come to it in time"),

@@ -22,7 +22,7 @@ use rustc_hash::FxHashMap;
 use tokio::io::DuplexStream;
 use tokio::runtime::Handle;
 
-use super::everywhere::{self, Ask};
+use super::queries::{self, Ask};
 use super::report;
 use crate::admin::FEATURE_FLAGS;
 
@@ -30,9 +30,9 @@ use crate::admin::FEATURE_FLAGS;
 const DURABLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Wakes a blocked thread when the awaited journal record is durable.
-struct Bell(SyncSender<()>);
+struct DurableWakeup(SyncSender<()>);
 
-impl leveret_cluster::Notify for Bell {
+impl leveret_cluster::Notify for DurableWakeup {
     fn notify(&self) {
         // A full channel already holds a wakeup.
         let _ = self.0.try_send(());
@@ -40,7 +40,7 @@ impl leveret_cluster::Notify for Bell {
 }
 
 /// Gives the HTTP API access to a node.
-pub struct View {
+pub struct NodeBroker {
     node: Arc<Node>,
     /// The runtime that serves AMQP connections.
     amqp: Handle,
@@ -49,10 +49,10 @@ pub struct View {
     look: Mutex<(Look, u64)>,
 }
 
-impl View {
+impl NodeBroker {
     /// Wraps a node. `amqp` is the runtime that serves AMQP connections.
-    pub fn new(node: Arc<Node>, amqp: Handle) -> View {
-        View {
+    pub fn new(node: Arc<Node>, amqp: Handle) -> NodeBroker {
+        NodeBroker {
             node,
             amqp,
             look: Mutex::default(),
@@ -62,11 +62,11 @@ impl View {
     /// Waits until a change is durable.
     fn wait(&self, at: Option<Location>) -> Result<(), Refusal> {
         let Some(at) = at else { return Ok(()) };
-        let (ring, rung) = sync_channel(1);
-        self.node.wait_durable(at, Arc::new(Bell(ring)));
+        let (sender, receiver) = sync_channel(1);
+        self.node.wait_durable(at, Arc::new(DurableWakeup(sender)));
         if self.node.durable() <= at {
             // The durable position is checked below, whether or not this times out.
-            let _ = rung.recv_timeout(DURABLE_TIMEOUT);
+            let _ = receiver.recv_timeout(DURABLE_TIMEOUT);
         }
         match self.node.durable() > at {
             true => Ok(()),
@@ -78,7 +78,7 @@ impl View {
     }
 }
 
-impl Broker for View {
+impl Broker for NodeBroker {
     fn node_name(&self) -> &str {
         self.node.name()
     }
@@ -141,11 +141,11 @@ impl Broker for View {
     }
 
     fn logins_of(&self, node: &str, by_source: bool) -> Option<Vec<LoginReport>> {
-        everywhere::logins_of(&self.node, node, by_source)
+        queries::logins_of(&self.node, node, by_source)
     }
 
     fn forget_logins(&self, node: &str) -> bool {
-        everywhere::forget_logins(&self.node, node)
+        queries::forget_logins(&self.node, node)
     }
 
     fn consumer_timeout_ms(&self) -> u64 {
@@ -162,7 +162,7 @@ impl Broker for View {
         node: &str,
         question: TraceQuestion,
     ) -> Option<Result<serde_json::Value, String>> {
-        everywhere::traces_of(&self.node, node, question)
+        queries::traces_of(&self.node, node, question)
     }
 
     fn trace_folder(&self) -> PathBuf {
@@ -170,7 +170,7 @@ impl Broker for View {
     }
 
     fn forget_samples(&self, node: Option<&str>) {
-        everywhere::forget_samples(&self.node, node);
+        queries::forget_samples(&self.node, node);
     }
 
     fn samples_forgotten(&self) -> u64 {
@@ -182,7 +182,7 @@ impl Broker for View {
     }
 
     fn nodes(&self) -> Vec<NodeReport> {
-        everywhere::nodes(&self.node)
+        queries::nodes(&self.node)
     }
 
     fn queues(&self, reach: Reach) -> FxHashMap<u64, QueueReport> {
@@ -222,7 +222,7 @@ impl Broker for View {
         let own = report::connections(&self.node, samples.as_ref());
         match reach {
             Reach::Here => own,
-            Reach::Everywhere => everywhere::gather(&self.node, &Ask::Connections(samples), own),
+            Reach::Everywhere => queries::gather(&self.node, &Ask::Connections(samples), own),
         }
     }
 
@@ -235,26 +235,26 @@ impl Broker for View {
         let own = report::channels(&self.node, &which, window);
         match reach {
             Reach::Here => own,
-            Reach::Everywhere => everywhere::gather(&self.node, &Ask::Channels(which, window), own),
+            Reach::Everywhere => queries::gather(&self.node, &Ask::Channels(which, window), own),
         }
     }
 
     fn exchanges(&self, which: Exchanges, window: Option<Window>) -> Vec<ExchangeReport> {
         let own = self.node.exchange_flows().reports(&which, window);
-        everywhere::gather(&self.node, &Ask::Exchanges(which, window), own)
+        queries::gather(&self.node, &Ask::Exchanges(which, window), own)
     }
 
     fn vhosts(&self, bytes: Option<Window>, messages: Option<Window>) -> Vec<VhostReport> {
         let own = self.node.connections().vhosts(bytes, messages);
-        everywhere::gather(&self.node, &Ask::Vhosts { bytes, messages }, own)
+        queries::gather(&self.node, &Ask::Vhosts { bytes, messages }, own)
     }
 
     fn peek(&self, queue: &QueueInfo, peek: &Peek) -> Option<Vec<serde_json::Value>> {
-        everywhere::peek(&self.node, queue, peek)
+        queries::peek(&self.node, queue, peek)
     }
 
     fn close_connection(&self, id: OwnerId, reason: &str) {
-        everywhere::close(&self.node, id, reason);
+        queries::close(&self.node, id, reason);
     }
 
     fn dial(&self, caller: Option<SocketAddr>, trusted: bool) -> DuplexStream {
@@ -266,11 +266,11 @@ impl Broker for View {
     }
 
     fn shovels(&self) -> Vec<ShovelReport> {
-        everywhere::shovels(&self.node)
+        queries::shovels(&self.node)
     }
 
     fn restart_shovel(&self, vhost: &str, name: &str) -> bool {
-        everywhere::restart_shovel(&self.node, vhost, name)
+        queries::restart_shovel(&self.node, vhost, name)
     }
 
     fn feature_flags(&self) -> &'static [(&'static str, &'static str)] {

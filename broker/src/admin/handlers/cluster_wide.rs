@@ -11,7 +11,7 @@ use super::{Handled, Result};
 const CLOSED: (&str, &str) = ("Closed ", " connections");
 
 /// Whether the command runs on every node.
-pub fn concerns(verb: &str) -> bool {
+pub fn is_cluster_wide(verb: &str) -> bool {
     matches!(
         verb,
         "list_connections"

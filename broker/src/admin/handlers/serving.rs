@@ -7,31 +7,31 @@ use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::{Node, Presence};
 use serde_json::json;
 
-use super::{Result, node as this_node, patience_of};
+use super::{Result, node as this_node, reply_timeout};
 
 /// Timeout for clients to disconnect, leadership to move, or listeners to reopen.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between checks of the awaited condition.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 fn refused(reason: impl AsRef<str>) -> Failure {
     Failure::new(exit::UNAVAILABLE, reason)
 }
 
 /// Polls until `done` holds. Returns false on timeout.
-fn until(done: impl Fn() -> bool) -> bool {
-    let end = Instant::now() + PATIENCE;
+fn wait_until(done: impl Fn() -> bool) -> bool {
+    let end = Instant::now() + TIMEOUT;
     while !done() {
         if Instant::now() >= end {
             return false;
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
     true
 }
 
-fn clients_go(node: &Node) -> Result<()> {
-    match until(|| !node.away().is_listening() && node.connections().is_empty()) {
+fn await_disconnects(node: &Node) -> Result<()> {
+    match wait_until(|| !node.away().is_listening() && node.connections().is_empty()) {
         true => Ok(()),
         false => Err(refused(format!(
             "{} clients are still there",
@@ -46,13 +46,13 @@ pub fn drain(node: &Node, request: &Request) -> Result {
         Some(mirror) => {
             // Give up before the client does: after a timeout the operator does not expect a late
             // drain.
-            let patience = patience_of(request).unwrap_or(2 * PATIENCE);
-            mirror.drain(patience.min(2 * PATIENCE)).map_err(refused)?;
+            let timeout = reply_timeout(request).unwrap_or(2 * TIMEOUT);
+            mirror.drain(timeout.min(2 * TIMEOUT)).map_err(refused)?;
             "it serves no clients and leads nothing, and is safe to stop"
         }
         None => {
             node.away().set(Presence::Drained);
-            clients_go(node)?;
+            await_disconnects(node)?;
             "it serves no clients, and is safe to stop"
         }
     };
@@ -70,11 +70,11 @@ pub fn revive(node: &Node) -> Result {
     node.away().set(Presence::Here);
     // Do not wait for a node in a minority: it serves once it reaches a majority. Do wait for a
     // node that is still looking for its cluster.
-    let is_away = || {
+    let is_unavailable = || {
         let mirror = node.mirror().filter(|_| node.waiting().is_none());
         mirror.is_some_and(|mirror| mirror.minority().is_some())
     };
-    match until(|| node.away().is_listening() || is_away()) {
+    match wait_until(|| node.away().is_listening() || is_unavailable()) {
         true => Ok(Output::Done.into()),
         false => Err(refused(match node.waiting() {
             Some(why) => format!("the node does not serve yet: {why}"),
@@ -86,7 +86,7 @@ pub fn revive(node: &Node) -> Result {
 /// `suspend_listeners`: refuses new connections and keeps the open ones.
 pub fn suspend(node: &Node) -> Result {
     node.away().suspend(true);
-    match until(|| !node.away().is_listening()) {
+    match wait_until(|| !node.away().is_listening()) {
         true => Ok(Output::Done.into()),
         false => Err(refused("the listeners are still open")),
     }
@@ -95,12 +95,12 @@ pub fn suspend(node: &Node) -> Result {
 /// `resume_listeners`. A node that is drained, stopped or in a minority still does not listen.
 pub fn resume(node: &Node) -> Result {
     node.away().suspend(false);
-    let serves_nobody = || {
+    let stays_closed = || {
         let mirror = node.mirror();
-        let is_away = mirror.is_some_and(|m| m.is_drained() || m.minority().is_some());
-        is_away || node.away().presence() != Presence::Here
+        let is_unavailable = mirror.is_some_and(|m| m.is_drained() || m.minority().is_some());
+        is_unavailable || node.away().presence() != Presence::Here
     };
-    match until(|| node.away().is_listening() || serves_nobody()) {
+    match wait_until(|| node.away().is_listening() || stays_closed()) {
         true => Ok(Output::Done.into()),
         false => Err(refused("the node does not listen again yet")),
     }
@@ -110,9 +110,9 @@ pub fn resume(node: &Node) -> Result {
 pub fn stop(node: &Node) -> Result {
     node.away().set(Presence::Stopped);
     if let Some(mirror) = node.mirror() {
-        mirror.stand_down(PATIENCE).map_err(refused)?;
+        mirror.stand_down(TIMEOUT).map_err(refused)?;
     }
-    clients_go(node)?;
+    await_disconnects(node)?;
     Ok(Output::Done.into())
 }
 
@@ -123,7 +123,7 @@ pub fn start(node: &Node) -> Result {
 
 /// Whether the node has started, reaches a majority and is not stopped. Under `pause_minority`
 /// RabbitMQ stops its application in a minority, so its health checks fail there too.
-fn runs(node: &Node) -> bool {
+fn is_up(node: &Node) -> bool {
     node.waiting().is_none()
         && !node.alarms().minority()
         && node.away().presence() != Presence::Stopped
@@ -131,12 +131,12 @@ fn runs(node: &Node) -> bool {
 
 /// `is_running`: succeeds whatever the answer is.
 pub fn is_running(node: &Node) -> Result {
-    let (name, runs) = (node.name(), runs(node));
-    let text = match runs {
+    let (name, is_up) = (node.name(), is_up(node));
+    let text = match is_up {
         true => format!("RabbitMQ on node {name} is fully booted and running"),
         false => format!("RabbitMQ on node {name} is not running or has not fully booted yet"),
     };
-    let value = json!({"result": runs, "message": text});
+    let value = json!({"result": is_up, "message": text});
     let text = format!("{text}\n");
     Ok(Output::Report { text, value }.into())
 }
@@ -144,14 +144,14 @@ pub fn is_running(node: &Node) -> Result {
 /// `is_booting`: succeeds whatever the answer is.
 pub fn is_booting(node: &Node) -> Result {
     let stopped = node.away().presence() == Presence::Stopped;
-    let (name, boots) = (node.name(), node.waiting().is_some() && !stopped);
-    let text = match boots {
+    let (name, booting) = (node.name(), node.waiting().is_some() && !stopped);
+    let text = match booting {
         true => format!("RabbitMQ on node {name} is booting"),
         false => format!(
             "RabbitMQ on node {name} is fully booted (check with is_running), stopped or has not started booting yet"
         ),
     };
-    let value = json!({"result": boots, "message": text});
+    let value = json!({"result": booting, "message": text});
     let text = format!("{text}\n");
     Ok(Output::Report { text, value }.into())
 }
@@ -159,7 +159,7 @@ pub fn is_booting(node: &Node) -> Result {
 /// `check_running`.
 pub fn check_running(node: &Node) -> Result {
     let name = node.name();
-    if runs(node) {
+    if is_up(node) {
         let text = format!("RabbitMQ on node {name} is fully booted and running");
         return Ok(Output::Message(text).into());
     }
@@ -181,8 +181,8 @@ pub fn health_check(node: &Node) -> Result {
 }
 
 /// `wait`: succeeds once the node is running. The client polls.
-pub fn waited_for(node: &Node) -> Result {
-    match runs(node) {
+pub fn wait(node: &Node) -> Result {
+    match is_up(node) {
         true => Ok(Output::Done.into()),
         false => Err(Failure::new(exit::TEMPORARY, "the node does not run yet")),
     }

@@ -10,14 +10,14 @@ use rustls::crypto::ring;
 use serde_json::json;
 
 use super::Result;
-use super::report::is_secret;
+use super::diagnostics::is_secret;
 
 fn lines(all: &[String]) -> String {
     all.iter().map(|line| format!("{line}\n")).collect()
 }
 
 /// Masks the value of a secret setting in a command line word.
-fn shown(word: &str) -> String {
+fn mask_secret(word: &str) -> String {
     let setting = word.strip_prefix("--set=").unwrap_or(word);
     match setting.split_once('=') {
         Some((key, _)) if is_secret(key) => format!("{key}=********"),
@@ -27,7 +27,7 @@ fn shown(word: &str) -> String {
 
 /// `command_line_arguments`.
 pub fn arguments() -> Result {
-    let words = std::env::args_os().map(|word| shown(&word.to_string_lossy()));
+    let words = std::env::args_os().map(|word| mask_secret(&word.to_string_lossy()));
     let words: Vec<String> = words.collect();
     let text = lines(&words);
     Ok(Output::Report {
@@ -97,10 +97,10 @@ mod tests {
     #[test]
     fn passwords_on_the_command_line_are_not_shown() {
         for word in ["default_pass=hare", "--set=default_pass=hare"] {
-            assert_eq!(shown(word), "default_pass=********");
+            assert_eq!(mask_secret(word), "default_pass=********");
         }
-        assert_eq!(shown("--set=heartbeat=60"), "--set=heartbeat=60");
-        assert_eq!(shown("server"), "server");
+        assert_eq!(mask_secret("--set=heartbeat=60"), "--set=heartbeat=60");
+        assert_eq!(mask_secret("server"), "server");
     }
 
     #[test]

@@ -24,9 +24,9 @@ use super::report;
 
 /// Minimum interval between warnings about undecodable reports. The management page polls every few
 /// seconds.
-const TELL_MS: u64 = 600_000;
+const WARNING_INTERVAL_MS: u64 = 600_000;
 /// The time of the last such warning, on the node's clock.
-static TOLD_MS: AtomicU64 = AtomicU64::new(0);
+static LAST_WARNING_MS: AtomicU64 = AtomicU64::new(0);
 
 /// A query about one node's local state. The variant names are part of the wire format.
 #[derive(Debug, Serialize, Deserialize)]
@@ -90,9 +90,9 @@ pub fn answer_here(node: &Node, body: &[u8]) -> Option<Vec<u8>> {
         Ask::RestartShovel(vhost, name) => {
             serde_json::to_vec(&crate::shovels::of(node).restart(&vhost, &name))
         }
-        Ask::Close(id, reason) => serde_json::to_vec(&close_here(node, id, &reason)),
+        Ask::Close(id, reason) => serde_json::to_vec(&close_local(node, id, &reason)),
         Ask::Logins { by_source } => serde_json::to_vec(&node.logins().report(by_source)),
-        Ask::Peek(group, queue, peek) => serde_json::to_vec(&peek_here(node, group, queue, &peek)),
+        Ask::Peek(group, queue, peek) => serde_json::to_vec(&peek_local(node, group, queue, &peek)),
         Ask::Traces(question) => serde_json::to_vec(&Traces::answer(
             &node.extension::<leveret_management::ApiSlot>().get()?,
             question,
@@ -120,9 +120,9 @@ pub fn ask_all<T: DeserializeOwned>(node: &Node, ask: &Ask) -> BTreeMap<u64, T> 
         Err(error) => {
             // The peer runs another version. Its reports are omitted until the versions match.
             let now_ms = node.now_ms();
-            let last_ms = TOLD_MS.load(Ordering::Relaxed);
-            if now_ms.saturating_sub(last_ms) >= TELL_MS {
-                TOLD_MS.store(now_ms, Ordering::Relaxed);
+            let last_ms = LAST_WARNING_MS.load(Ordering::Relaxed);
+            if now_ms.saturating_sub(last_ms) >= WARNING_INTERVAL_MS {
+                LAST_WARNING_MS.store(now_ms, Ordering::Relaxed);
                 tracing::warn!(node = id, %error, "a node reports what is not understood");
             }
             None
@@ -171,7 +171,7 @@ pub fn nodes(node: &Node) -> Vec<NodeReport> {
     all
 }
 
-fn close_here(node: &Node, id: OwnerId, reason: &str) -> bool {
+fn close_local(node: &Node, id: OwnerId, reason: &str) -> bool {
     let mut found = false;
     for connection in node.connections().list() {
         if connection.id == id {
@@ -184,7 +184,7 @@ fn close_here(node: &Node, id: OwnerId, reason: &str) -> bool {
 
 /// Closes a connection on whichever node has it.
 pub fn close(node: &Node, id: OwnerId, reason: &str) {
-    if !close_here(node, id, reason) {
+    if !close_local(node, id, reason) {
         let _: BTreeMap<u64, bool> = ask_all(node, &Ask::Close(id, reason.to_owned()));
     }
 }
@@ -200,7 +200,7 @@ pub fn restart_shovel(node: &Node, vhost: &str, name: &str) -> bool {
 }
 
 /// Peeks at the ready messages of a queue that this node leads.
-fn peek_here(node: &Node, group: u32, queue: u64, peek: &Peek) -> Option<Vec<serde_json::Value>> {
+fn peek_local(node: &Node, group: u32, queue: u64, peek: &Peek) -> Option<Vec<serde_json::Value>> {
     let found = match node.peek(group, queue, peek.skip, peek.count)? {
         Ok(found) => found,
         Err(error) => {
@@ -231,7 +231,7 @@ fn peek_here(node: &Node, group: u32, queue: u64, peek: &Peek) -> Option<Vec<ser
 pub fn peek(node: &Node, queue: &QueueInfo, peek: &Peek) -> Option<Vec<serde_json::Value>> {
     let leader = node.leader_of(queue)?;
     match leader == node.name() {
-        true => peek_here(node, queue.group, queue.id.0, peek),
+        true => peek_local(node, queue.group, queue.id.0, peek),
         false => ask_one(node, &leader, &Ask::Peek(queue.group, queue.id.0, *peek))?,
     }
 }

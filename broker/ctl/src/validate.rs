@@ -2,27 +2,27 @@
 
 use std::path::Path;
 
-use super::columns::columns_of;
-use super::protocol::{Failure, Request, exit};
-use super::thresholds;
+use crate::columns::selected_columns;
+use crate::protocol::{Failure, Request, exit};
+use crate::thresholds;
 
 /// Values of `--unit` for `status` and `memory_breakdown`.
 const UNITS: &[&str] = &["bytes", "kb", "mb", "gb", "tb"];
 /// Values of `--unit` for `check_certificate_expiration`.
 const PERIODS: &[&str] = &["days", "weeks", "months", "years"];
 
-fn wrong(what: impl Into<String>) -> Result<(), Failure> {
+fn usage_error(what: impl Into<String>) -> Result<(), Failure> {
     Err(Failure::plain(exit::USAGE, what))
 }
 
-fn bad(what: &str) -> Result<(), Failure> {
+fn bad_argument(what: &str) -> Result<(), Failure> {
     let text = format!("Bad argument: {what}");
     Err(Failure::plain(exit::DATA_ERROR, text))
 }
 
 fn check_unit(request: &Request, units: &[&str]) -> Result<(), Failure> {
     match request.option("unit") {
-        Some(unit) if !units.contains(&&*unit.to_lowercase()) => wrong(format!(
+        Some(unit) if !units.contains(&&*unit.to_lowercase()) => usage_error(format!(
             "\"unit '{unit}' is not supported. Please use one of: {}\"",
             units.join(", ")
         )),
@@ -35,9 +35,9 @@ fn check_unit(request: &Request, units: &[&str]) -> Result<(), Failure> {
 /// # Errors
 /// Returns the problem. The caller appends the usage text.
 pub fn check(request: &Request) -> Result<(), Failure> {
-    if let Err(unknown) = columns_of(request) {
+    if let Err(unknown) = selected_columns(request) {
         let unknown = unknown.join(",");
-        return wrong(format!("Info key(s) {unknown} are not supported"));
+        return usage_error(format!("Info key(s) {unknown} are not supported"));
     }
     if let Some(Err(failure)) = thresholds::read(request) {
         return Err(failure);
@@ -46,36 +46,38 @@ pub fn check(request: &Request) -> Result<(), Failure> {
     let is_position = |position: &str| position.parse::<u64>().is_ok_and(|at| at > 0);
     match request.verb.as_str() {
         "wait" => match (request.arg(0), request.option("pid")) {
-            (None, None) => wrong("\"No pid or pidfile specified\""),
-            (Some(_), Some(_)) => wrong("\"Cannot specify both pid and pidfile\""),
+            (None, None) => usage_error("\"No pid or pidfile specified\""),
+            (Some(_), Some(_)) => usage_error("\"Cannot specify both pid and pidfile\""),
             _ => Ok(()),
         },
         "check_port_listener" if !request.arg(0).is_some_and(is_port) => {
-            bad("Argument must be a positive integer")
+            bad_argument("Argument must be a positive integer")
         }
         "peek" if !request.arg(1).is_some_and(is_position) => {
-            wrong("\"position value must be a positive integer\"")
+            usage_error("\"position value must be a positive integer\"")
         }
         "status" | "memory_breakdown" => check_unit(request, UNITS),
         "check_certificate_expiration" => check_unit(request, PERIODS),
         "grow" => match request.arg(1) {
             Some("all" | "even") | None => Ok(()),
-            Some(strategy) => wrong(format!("\"strategy '{strategy}' is not recognised.\"")),
+            Some(strategy) => usage_error(format!("\"strategy '{strategy}' is not recognised.\"")),
         },
         "cipher_suites" => match request.option("format").map(str::to_lowercase).as_deref() {
             Some("openssl" | "erlang" | "map") | None => Ok(()),
-            Some(_) => bad("Format should be either openssl, erlang or map"),
+            Some(_) => bad_argument("Format should be either openssl, erlang or map"),
         },
         "resolve_hostname" => match request.option("address-family") {
-            Some(family) if !matches!(&*family.to_lowercase(), "ipv4" | "ipv6") => bad(&format!(
-                "unsupported IP address family {family}. Valid values are: ipv4, ipv6"
-            )),
+            Some(family) if !matches!(&*family.to_lowercase(), "ipv4" | "ipv6") => bad_argument(
+                &format!("unsupported IP address family {family}. Valid values are: ipv4, ipv6"),
+            ),
             _ => Ok(()),
         },
         "export_definitions" => {
             let folder = request.arg(0).and_then(|path| Path::new(path).parent());
             match folder.filter(|folder| !folder.as_os_str().is_empty() && !folder.is_dir()) {
-                Some(folder) => bad(&format!("Directory {} does not exist", folder.display())),
+                Some(folder) => {
+                    bad_argument(&format!("Directory {} does not exist", folder.display()))
+                }
                 None => Ok(()),
             }
         }

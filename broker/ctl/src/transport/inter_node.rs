@@ -11,50 +11,53 @@ use leveret_cluster::name::{NodeAddress, NodeName, host_name};
 use leveret_cluster::peers::{Handlers, Me, Peers, PeersConfig};
 use leveret_cluster::wire::hello::Cookie;
 
-use super::args::Invocation;
-use super::protocol::{Reply, Request};
+use crate::args::Invocation;
 use crate::environment::Environment;
+use crate::protocol::{Reply, Request};
 
 /// A node's inter-node address and the cookie that authenticates to it.
-pub struct Distant {
+pub struct InterNodeTarget {
     address: NodeAddress,
     cookie: Cookie,
 }
 
-impl std::fmt::Debug for Distant {
+impl std::fmt::Debug for InterNodeTarget {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}", self.address)
     }
 }
 
-impl Distant {
+impl InterNodeTarget {
     /// The node named by `--node`, or else the node that would run on this host.
     ///
     /// # Errors
     /// Fails if the name or port is invalid, or if there is no usable cookie.
-    pub fn of(environment: &Environment, invocation: &Invocation) -> Result<Distant, String> {
+    pub fn of(
+        environment: &Environment,
+        invocation: &Invocation,
+    ) -> Result<InterNodeTarget, String> {
         let name = match invocation.option("node") {
             Some(name) => environment.whole_name(name),
             None => environment.node_name(),
         };
         let port = environment.dist_port()?;
         let address = NodeAddress::parse(&name, port).map_err(|e| e.to_string())?;
-        let told = invocation.option("erlang-cookie").map(Cookie::new);
-        let cookie = match told {
+        let explicit = invocation.option("erlang-cookie").map(Cookie::new);
+        let cookie = match explicit {
             Some(cookie) => Some(cookie),
             None => environment.cookie()?,
         };
         let cookie = cookie.ok_or(
             "no cookie: neither RABBITMQ_ERLANG_COOKIE nor a file .erlang.cookie, in HOME or in RabbitMQ's folder",
         )?;
-        Ok(Distant { address, cookie })
+        Ok(InterNodeTarget { address, cookie })
     }
 
     /// Sends a request and waits up to `limit` for the reply.
     ///
     /// # Errors
     /// Returns the reason why there is no reply.
-    pub fn ask(&self, request: &Request, limit: Duration) -> Result<Reply, String> {
+    pub fn send(&self, request: &Request, limit: Duration) -> Result<Reply, String> {
         let mut request = request.clone();
         request.options.remove("node");
         let body = serde_json::to_vec(&request).map_err(|e| e.to_string())?;
@@ -65,12 +68,12 @@ impl Distant {
             .enable_all()
             .build()
             .map_err(|e| e.to_string())?;
-        let asked = runtime.block_on(async {
+        let response = runtime.block_on(async {
             let config = PeersConfig::new(me, self.cookie.clone());
             let peers = Peers::new(config, Handlers::default());
             peers.ask(&self.address, kind::COMMAND, body, limit).await
         });
-        let (_, reply) = asked.map_err(|e| e.to_string())?;
+        let (_, reply) = response.map_err(|e| e.to_string())?;
         serde_json::from_slice(&reply).map_err(|e| format!("no reply: {e}"))
     }
 }

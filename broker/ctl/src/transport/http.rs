@@ -17,9 +17,9 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use serde_json::Value;
 
-use super::args::Invocation;
-use super::dial::NoReply;
-use super::protocol::{Failure, REPLY_BYTES_MAX, Reply, Request, exit};
+use super::NoReply;
+use crate::args::Invocation;
+use crate::protocol::{Failure, REPLY_BYTES_MAX, Reply, Request, exit};
 
 /// The environment variable with the default for `--uri`.
 pub const URI_VARIABLE: &str = "LEVERET_CTL_URI";
@@ -41,7 +41,7 @@ const HEAD_BYTES_MAX: usize = 64 << 10;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A node's HTTP API and the credentials for it.
-pub struct Remote {
+pub struct HttpTarget {
     host: String,
     port: u16,
     /// The path before `/api`.
@@ -50,10 +50,10 @@ pub struct Remote {
     authorization: String,
 }
 
-impl std::fmt::Debug for Remote {
+impl std::fmt::Debug for HttpTarget {
     /// Omits the credentials.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.place())
+        f.write_str(&self.address())
     }
 }
 
@@ -198,7 +198,7 @@ fn tls(file: Option<&str>) -> Result<Arc<ClientConfig>, Failure> {
 ///
 /// # Errors
 /// Fails if the URI or the CA bundle is invalid, or if the user or password is missing.
-pub fn of(invocation: &Invocation) -> Result<Option<Remote>, Failure> {
+pub fn from_invocation(invocation: &Invocation) -> Result<Option<HttpTarget>, Failure> {
     let named = invocation.option("uri").map(str::to_owned);
     let local = invocation.has("socket") || invocation.has("data-dir");
     let uri = match (named, local) {
@@ -232,7 +232,7 @@ pub fn of(invocation: &Invocation) -> Result<Option<Remote>, Failure> {
         true => Some(tls(ca.as_deref())?),
         false => None,
     };
-    Ok(Some(Remote {
+    Ok(Some(HttpTarget {
         host: address.host,
         port: address.port,
         prefix: address.prefix,
@@ -244,9 +244,9 @@ pub fn of(invocation: &Invocation) -> Result<Option<Remote>, Failure> {
 trait Stream: Read + Write {}
 impl<T: Read + Write> Stream for T {}
 
-impl Remote {
+impl HttpTarget {
     /// The base URL without credentials.
-    pub fn place(&self) -> String {
+    pub fn address(&self) -> String {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
         format!("{scheme}://{}:{}{}", self.host, self.port, self.prefix)
     }
@@ -278,12 +278,12 @@ impl Remote {
     ///
     /// # Errors
     /// Fails if there is no reply or the API rejects the request.
-    pub fn ask(&self, request: &Request, limit: Duration) -> Result<Reply, NoReply> {
+    pub fn send(&self, request: &Request, limit: Duration) -> Result<Reply, NoReply> {
         let limit = limit.max(Duration::from_millis(1));
         let started = Instant::now();
-        let unreachable = |error| NoReply::Unreachable(self.place(), error);
+        let unreachable = |error| NoReply::Unreachable(self.address(), error);
         let mut stream = self.connect(limit).map_err(unreachable)?;
-        let body = serde_json::to_vec(request).map_err(|e| NoReply::Garbled(e.to_string()))?;
+        let body = serde_json::to_vec(request).map_err(|e| NoReply::Malformed(e.to_string()))?;
         let host = match self.host.contains(':') {
             true => format!("[{}]:{}", self.host, self.port),
             false => format!("{}:{}", self.host, self.port),
@@ -313,21 +313,21 @@ impl Remote {
             // Some servers end TLS without saying so; the length tells whether all is there.
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => {}
             Err(error) if is_late(&error) || started.elapsed() >= limit => {
-                return Err(NoReply::Late);
+                return Err(NoReply::Timeout);
             }
             Err(error) if answer.is_empty() => return Err(unreachable(error)),
-            Err(error) => return Err(NoReply::Garbled(error.to_string())),
+            Err(error) => return Err(NoReply::Malformed(error.to_string())),
             Ok(_) => {}
         }
         if answer.is_empty() {
             sent.map_err(unreachable)?;
-            return Err(NoReply::Garbled("the node hung up".to_owned()));
+            return Err(NoReply::Malformed("the node hung up".to_owned()));
         }
         self.read(&answer)
     }
 
     fn read(&self, answer: &[u8]) -> Result<Reply, NoReply> {
-        let garbled = |why: &str| NoReply::Garbled(format!("{}: {why}", self.place()));
+        let garbled = |why: &str| NoReply::Malformed(format!("{}: {why}", self.address()));
         let head = answer
             .get(..answer.len().min(HEAD_BYTES_MAX))
             .unwrap_or_default();
@@ -370,7 +370,7 @@ impl Remote {
             429 => (exit::TEMPORARY, "not now"),
             _ => (exit::SOFTWARE, "the request failed"),
         };
-        let text = format!("{}: {what} ({status}): {reason}", self.place());
+        let text = format!("{}: {what} ({status}): {reason}", self.address());
         Failure::new(code, text)
     }
 }
@@ -420,8 +420,8 @@ mod tests {
         }
     }
 
-    fn remote() -> Remote {
-        Remote {
+    fn remote() -> HttpTarget {
+        HttpTarget {
             host: "h".to_owned(),
             port: 1,
             prefix: String::new(),
@@ -443,9 +443,9 @@ mod tests {
         let whole = format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n{body}");
         assert!(read(&whole).is_ok_and(|reply| reply.node == "n@h"));
         let cut = &whole[..whole.len() - 1];
-        assert!(matches!(read(cut), Err(NoReply::Garbled(_))));
+        assert!(matches!(read(cut), Err(NoReply::Malformed(_))));
         for bad in ["", "x", "HTTP/1.1\r\n\r\n", "HTTP/1.1 200 OK\r\n\r\n[]"] {
-            assert!(matches!(read(bad), Err(NoReply::Garbled(_))), "{bad}");
+            assert!(matches!(read(bad), Err(NoReply::Malformed(_))), "{bad}");
         }
         let refused = "HTTP/1.1 401 No\r\n\r\n{\"error\":\"not_authorised\",\"reason\":\"Not administrator user\"}";
         let Err(NoReply::Refused(failure)) = read(refused) else {

@@ -1,0 +1,90 @@
+//! The passwords and definitions that commands read from standard input or exchange with files.
+
+use std::fs::{File, Permissions};
+use std::io::{BufRead, BufReader, ErrorKind, IsTerminal, Read, Write};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+
+use crate::console::Console;
+use crate::protocol::{Failure, Output, REQUEST_BYTES_MAX, Request, exit};
+use crate::usage::{CommandLine, usage_error};
+
+/// Reads a password as one line of standard input. A terminal echoes it: the standard library
+/// cannot turn echo off.
+pub(crate) fn read_password(
+    request: &Request,
+    console: &mut Console<'_>,
+) -> Result<String, Failure> {
+    /// Maximum password length in bytes.
+    const PASSWORD_BYTES_MAX: u64 = 64 << 10;
+    if std::io::stdin().is_terminal() {
+        let _ = write!(console.err, "Password: ");
+        let _ = console.err.flush();
+    }
+    let mut line = String::new();
+    let read = BufReader::new((&mut *console.input).take(PASSWORD_BYTES_MAX)).read_line(&mut line);
+    let password = line.trim_end_matches(['\r', '\n']);
+    if read.is_err() || password.is_empty() {
+        let code = match request.verb.as_str() {
+            "add_user" => exit::DATA_ERROR,
+            _ => exit::SOFTWARE,
+        };
+        let text = "Password is not provided via argument or stdin";
+        return Err(Failure::new(code, text));
+    }
+    Ok(password.to_owned())
+}
+
+pub(crate) fn read_definitions(
+    request: &Request,
+    line: &CommandLine<'_>,
+    console: &mut Console<'_>,
+) -> Result<String, Failure> {
+    let bytes_max = REQUEST_BYTES_MAX as u64;
+    let mut text = String::new();
+    let path = request.arg(0).unwrap_or("-");
+    let read = if path == "-" {
+        (&mut *console.input)
+            .take(bytes_max)
+            .read_to_string(&mut text)
+    } else {
+        File::open(path).and_then(|file| file.take(bytes_max).read_to_string(&mut text))
+    };
+    match read {
+        Ok(_) => Ok(text),
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            let what = format!("Bad argument: File {path} does not exist");
+            Err(usage_error(line, exit::DATA_ERROR, &what))
+        }
+        Err(error) => Err(Failure::new(
+            exit::DATA_ERROR,
+            format!("cannot read {path}: {error}"),
+        )),
+    }
+}
+
+pub(crate) fn write_definitions(request: &Request, output: &Output) -> Result<(), Failure> {
+    let path = request.arg(0).unwrap_or_default();
+    let text = match output {
+        Output::Report { text, .. } => text.as_str(),
+        _ => "",
+    };
+    write_file(path, text, request.flag("secrets")).map_err(|error| {
+        Failure::new(
+            exit::CANNOT_CREATE,
+            format!("cannot write to {path}: {error}"),
+        )
+    })
+}
+
+/// Writes a file. If `is_secret`, its mode becomes 0600 even if it already existed.
+fn write_file(path: &str, text: &str, is_secret: bool) -> std::io::Result<()> {
+    let mode = if is_secret { 0o600 } else { 0o666 };
+    let mut options = File::options();
+    let options = options.write(true).create(true).truncate(true).mode(mode);
+    let mut file = options.open(path)?;
+    // Leave the mode of a device or pipe unchanged.
+    if is_secret && file.metadata()?.is_file() {
+        file.set_permissions(Permissions::from_mode(mode))?;
+    }
+    file.write_all(text.as_bytes())
+}

@@ -1,0 +1,182 @@
+//! Turns a node's reply, or the lack of one, into the command's output or error.
+
+use serde_json::json;
+
+use crate::args::Invocation;
+use crate::banner::banner;
+use crate::console::{Console, print};
+use crate::files::write_definitions;
+use crate::format::{Format, Style, render};
+use crate::offline::check_plugins_exist;
+use crate::protocol::{Answer, Failure, Output, Reply, Request, exit};
+use crate::transport::{NoReply, SOCKET_VARIABLE};
+
+/// Commands whose failures become a JSON object with exit code 69 under `--formatter json`.
+/// RabbitMQ's tools do this for these commands only.
+const JSON_ERROR_COMMANDS: &[&str] = &[
+    "add_user",
+    "change_password",
+    "clear_permissions",
+    "clear_topic_permissions",
+    "delete_user",
+    "peek",
+    "reclaim_quorum_memory",
+    "set_permissions",
+    "set_topic_permissions",
+    "set_user_tags",
+    "set_vhost_tags",
+];
+
+/// Checks that print nothing under `--silent` when they pass.
+const SILENT_CHECKS: &[&str] = &[
+    "check_local_alarms",
+    "check_alarms",
+    "check_virtual_hosts",
+    "check_mirrors",
+    "check_if_node_is_quorum_critical",
+    "check_if_node_is_mirror_sync_critical",
+    "check_if_any_deprecated_features_are_used",
+    "check_certificate_expiration",
+    "await_online_quorum_plus_one",
+    "await_online_synchronized_mirror",
+];
+
+/// Lists that print nothing, rather than a blank line, when they are empty.
+const STREAMED_LISTS: &[&str] = &[
+    "list_queues",
+    "list_exchanges",
+    "list_bindings",
+    "list_connections",
+    "list_channels",
+    "list_consumers",
+    "list_unresponsive_queues",
+    "list_deprecated_features",
+];
+
+/// Prints the banner and the result in the chosen format, or returns the failure to report.
+pub(crate) fn show(
+    request: &Request,
+    reply: Result<Reply, NoReply>,
+    invocation: &Invocation,
+    format: Format,
+    console: &mut Console<'_>,
+) -> Result<(), Failure> {
+    let reply = match reply {
+        Ok(reply) => reply,
+        Err(NoReply::Unreachable(..)) if matches!(&*request.verb, "enable" | "set") => {
+            // Like `rabbitmq-plugins`, these commands work without a running node.
+            check_plugins_exist(request)?;
+            return print(console, "Plugin configuration unchanged.\n");
+        }
+        Err(no_reply) => return Err(no_reply_error(request, no_reply)),
+    };
+    let quiet = invocation.has("quiet") || invocation.has("silent") || format.is_machine_readable();
+    if let Some(banner) = banner(request, &reply.node).filter(|_| !quiet) {
+        print(console, &format!("{banner}\n"))?;
+    }
+    let mut output = match reply.result {
+        Answer::Error(failure) => {
+            return Err(format_failure(request, failure, format, &reply.node));
+        }
+        Answer::Ok(output) => output,
+    };
+    if invocation.has("silent")
+        && format == Format::Table
+        && SILENT_CHECKS.contains(&request.verb.as_str())
+    {
+        return Ok(());
+    }
+    match request.verb.as_str() {
+        "export_definitions" if request.arg(0) != Some("-") => {
+            write_definitions(request, &output)?;
+            output = Output::Done;
+        }
+        "add_user" if !quiet && output == Output::Done => {
+            let text = "Done. Don't forget to grant the user permissions to some virtual hosts! See 'help set_permissions' to learn more.";
+            output = Output::Message(text.to_owned());
+        }
+        _ => {}
+    }
+    let style = Style {
+        format,
+        headers: !(invocation.has("silent")
+            || invocation.has("no-table-headers")
+            || request.verb == "list_user_topic_permissions"),
+        line_when_empty: !STREAMED_LISTS.contains(&request.verb.as_str()),
+        node: &reply.node,
+    };
+    print(console, &render(&output, style))
+}
+
+/// Rewrites a failure for display: wait timeouts get RabbitMQ's wording, and `--formatter json`
+/// gets an object.
+fn format_failure(request: &Request, failure: Failure, format: Format, node: &str) -> Failure {
+    if failure.code == exit::TEMPORARY {
+        let reason = failure.text.trim_start_matches("Error:\n");
+        match request.verb.as_str() {
+            "await_online_nodes" => {
+                let text = format!(
+                    "Error: timed out while waiting. Not enough nodes joined {node}'s cluster: {reason}"
+                );
+                return Failure::new(exit::SOFTWARE, text);
+            }
+            "await_online_quorum_plus_one" | "await_online_synchronized_mirror" => {
+                let text = format!("time is up, the node cannot be spared: {reason}");
+                return Failure::new(exit::UNAVAILABLE, text);
+            }
+            _ => {}
+        }
+    }
+    if format != Format::Json {
+        return failure;
+    }
+    match failure.value {
+        Some(value) => Failure::plain(failure.code, value.to_string()),
+        None if JSON_ERROR_COMMANDS.contains(&&*request.verb)
+            && failure.code != exit::TEMPORARY =>
+        {
+            let message = failure.text.trim_start_matches("Error:\n");
+            let value = json!({"result": "error", "node": node, "message": message});
+            Failure::plain(exit::UNAVAILABLE, value.to_string())
+        }
+        None => failure,
+    }
+}
+
+/// The error for a request that got no reply.
+pub(crate) fn no_reply_error(request: &Request, no_reply: NoReply) -> Failure {
+    match no_reply {
+        NoReply::Refused(failure) => failure,
+        NoReply::Unreachable(address, error) if address.starts_with("http") => {
+            let text = format!(
+                "Error: unable to perform an operation on the node at '{address}'. Please see diagnostics \
+                 information and suggestions below.\n\n\
+                 Most common reasons for this are:\n\n \
+                 * Target node is not running, or cannot be reached from here\n \
+                 * It serves its HTTP API at another address, or on loopback only: see management.tcp.ip\n \
+                 * Its certificate is not trusted: see --cacert\n\n\
+                 DIAGNOSTICS\n===========\n\n{address}: {error}"
+            );
+            Failure::plain(exit::UNAVAILABLE, text)
+        }
+        NoReply::Unreachable(path, error) => {
+            let text = format!(
+                "Error: unable to perform an operation on the node at '{path}'. Please see \
+                 diagnostics information and suggestions below.\n\n\
+                 Most common reasons for this are:\n\n \
+                 * Target node is not running\n \
+                 * It has another data directory: see --data-dir, --socket and the environment \
+                 variable {SOCKET_VARIABLE}\n \
+                 * It runs as another user: only the node's own user and root may use its \
+                 socket\n\n\
+                 DIAGNOSTICS\n===========\n\n{path}: {error}"
+            );
+            Failure::plain(exit::UNAVAILABLE, text)
+        }
+        NoReply::Timeout => {
+            let text = format!("operation {} on the node timed out", request.verb);
+            Failure::plain(exit::TEMPORARY, format!("Error: {text}"))
+        }
+        NoReply::Malformed(why) => Failure::new(exit::SOFTWARE, format!("no reply: {why}")),
+    }
+}

@@ -1,0 +1,120 @@
+//! Accepts AMQP clients while the node may serve them, and disconnects them when it may not.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_config::PartitionHandling;
+use leveret_net::{Listeners, Serving};
+use leveret_node::{ConnectionInfo, Node, Presence, STOPPED};
+
+use super::task;
+
+/// The connection.close text when a node pauses in a minority.
+const MINORITY_REASON: &str = "broker forced connection closure with reason 'partition: this node hears no majority of the cluster'";
+
+/// The connection.close text when a node is drained.
+const DRAINED_REASON: &str =
+    "broker forced connection closure with reason 'maintenance: this node is drained'";
+/// Interval between checks for a majority.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long an opening connection may wait for the metadata before it is registered as open.
+const OPENING_MAX_MS: u64 = 2_000;
+
+/// Opens and closes the AMQP listeners as the node's state changes. Never returns.
+///
+/// Clients are disconnected while the node cannot reach a majority (`cluster_partition_handling =
+/// pause_minority`), or while an operator has stopped or drained it.
+pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<Serving>) {
+    let ignores_partitions = node.config().cluster.partition_handling == PartitionHandling::Ignore;
+    let grace = Duration::from_millis(node.config().cluster.minority_grace_ms);
+    let mut disconnected_ms = 0;
+    let mut stopped = None;
+    let mut failed = None;
+    loop {
+        node.away().set_listening(serving.is_some());
+        let polls = node.mirror().is_some() || serving.is_none();
+        let tick = polls.then(|| tokio::time::sleep(POLL_INTERVAL));
+        match tick {
+            Some(tick) => tokio::select! {
+                () = tick => {}
+                () = node.away().changed() => {}
+            },
+            // On a standalone node only an operator changes the state.
+            None => node.away().changed().await,
+        }
+        let mirror = node.mirror();
+        let cut_off =
+            mirror.is_some_and(|mirror| !ignores_partitions && mirror.without_majority() >= grace);
+        let reason = match node.away().presence() {
+            _ if cut_off => Some(MINORITY_REASON),
+            Presence::Stopped => Some(STOPPED),
+            Presence::Drained => Some(DRAINED_REASON),
+            Presence::Here if mirror.is_some_and(|mirror| mirror.is_drained()) => {
+                Some(DRAINED_REASON)
+            }
+            Presence::Here => None,
+        };
+        let suspended = node.away().is_suspended();
+        match (serving.take(), reason) {
+            (Some(open), None) if suspended => {
+                tracing::warn!("new clients are refused until the listeners are resumed");
+                stopped = Some(open.stop().await);
+            }
+            (open, Some(reason)) => {
+                // The first pass closes all connections. Later passes close those that were in the
+                // handshake when the listeners closed.
+                let last_ms = std::mem::replace(&mut disconnected_ms, node.now_ms());
+                let mut since_ms = last_ms.saturating_sub(OPENING_MAX_MS);
+                if let Some(open) = open {
+                    tracing::warn!("clients are sent away: {reason}");
+                    stopped = Some(open.stop().await);
+                    since_ms = 0;
+                }
+                // Connections made for HTTP API requests stay open on a drained node.
+                let may_stay = |c: &ConnectionInfo| c.for_http && reason == DRAINED_REASON;
+                let must_close = |c: &ConnectionInfo| c.opened_ms >= since_ms && !may_stay(c);
+                node.connections().close_where(must_close, reason);
+                if let Some(mirror) = mirror.filter(|_| cut_off) {
+                    mirror.clients_left();
+                }
+            }
+            (None, None)
+                if !suspended
+                    && mirror.is_none_or(|m| {
+                        ignores_partitions || m.is_led() && m.knows_metadata(node.now_ms())
+                    }) =>
+            {
+                let listeners = match &stopped {
+                    Some(stopped) => Listeners::again(stopped).await,
+                    None => Listeners::bind(node.config()).await,
+                };
+                match listeners {
+                    Ok(listeners) => {
+                        tracing::info!("listening again");
+                        failed = None;
+                        *serving = Some(serve_listeners(listeners, node));
+                    }
+                    // After a network failure, an address or DNS may come back later than the
+                    // peers.
+                    Err(error) => {
+                        let error = error.to_string();
+                        if failed.as_ref() != Some(&error) {
+                            tracing::error!(%error, "no clients are taken yet; it is tried again");
+                            failed = Some(error);
+                        }
+                    }
+                }
+            }
+            (unchanged, _) => *serving = unchanged,
+        }
+    }
+}
+
+pub(super) fn serve_listeners(listeners: Listeners, node: &Arc<Node>) -> Serving {
+    let node = Arc::clone(node);
+    listeners.serve(move |accepted| {
+        let node = Arc::clone(&node);
+        async move { task::serve(node, accepted).await }
+    })
+}

@@ -1,0 +1,47 @@
+//! Restarts the process in place, after commands such as `join_cluster` and `reset`.
+
+use leveret_node::Presence;
+
+use super::log_thread;
+
+/// Set across the restart after `reset`, so that the node serves no clients until `start_app`. A
+/// process started from outside does not have it, and serves.
+const STOPPED_VARIABLE: &str = "LEVERET_BEGINS_STOPPED";
+
+/// The serving state in which this process starts.
+pub(super) fn initial_presence() -> Presence {
+    match std::env::var_os(STOPPED_VARIABLE) {
+        Some(_) => Presence::Stopped,
+        None => Presence::Here,
+    }
+}
+
+/// Restarts the process into `presence`. Returns only on failure, with the error text.
+pub(super) fn restart(presence: Presence) -> String {
+    format!("cannot begin anew: {}", exec(presence))
+}
+
+/// Replaces this process with the same program and arguments (`exec`). Returns only on failure.
+fn exec(presence: Presence) -> std::io::Error {
+    use std::os::unix::process::CommandExt;
+    let program = match std::env::current_exe() {
+        Ok(program) if program.exists() => program,
+        // An upgrade has replaced the file. Keep running the build that the peers know until an
+        // operator restarts the node.
+        Ok(_) => "/proc/self/exe".into(),
+        Err(error) => return error,
+    };
+    let mut command = std::process::Command::new(program);
+    let mut words = std::env::args_os();
+    // Keep `argv[0]`, which selects the binary's mode.
+    if let Some(name) = words.next() {
+        command.arg0(name);
+    }
+    command.args(words);
+    match presence {
+        Presence::Stopped => command.env(STOPPED_VARIABLE, "1"),
+        _ => command.env_remove(STOPPED_VARIABLE),
+    };
+    log_thread::finish();
+    command.exec()
+}

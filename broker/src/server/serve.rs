@@ -1,0 +1,224 @@
+//! Runs a started node: brings up its services, waits for a reason to stop, and shuts down in order.
+
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_net::Listeners;
+use leveret_node::membership::replaced;
+use leveret_node::{Maintenance, Node, Presence, STOPPED};
+
+use super::Signals;
+use super::listeners::{follow_serving_state, serve_listeners};
+use super::panic_hook::AbortOnPanic;
+use crate::admin::CtlServer;
+use crate::management::{self, Management};
+use crate::shovels::Supervisor;
+
+/// How long shutdown waits for the command that holds the admin lock to notice it and roll back.
+const ADMIN_ROLLBACK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a failed node waits for its store to close.
+const FAILED_STORE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The services that run beside the AMQP listeners.
+struct Services {
+    management: Management,
+    maintenance: Maintenance,
+    shovels: Supervisor,
+    ctl: CtlServer,
+}
+
+/// Records the AMQP listener addresses in the node and starts the HTTP listeners.
+fn listen(node: &Arc<Node>, listeners: Listeners) -> Result<(Listeners, Management), String> {
+    let local = listeners.local_addrs();
+    for local in &local {
+        tracing::info!(address = %local.address, tls = local.tls, "listening");
+    }
+    let addresses = local.iter().map(|local| (local.address, local.tls));
+    node.set_listeners(addresses.collect());
+    let management = management::start(node, &tokio::runtime::Handle::current())?;
+    Ok((listeners, management))
+}
+
+/// Starts all services. On failure, those already started are stopped.
+fn start_services(
+    node: &Arc<Node>,
+    listeners: Listeners,
+    ctl: Option<CtlServer>,
+) -> Result<(Listeners, Services), String> {
+    let (listeners, management) = listen(node, listeners)?;
+    let services = Services {
+        management,
+        maintenance: Maintenance::start(Arc::clone(node))
+            .map_err(|e| format!("cannot start the maintenance thread: {e}"))?,
+        shovels: crate::shovels::start(node, &tokio::runtime::Handle::current())?,
+        ctl: match ctl {
+            Some(ctl) => ctl,
+            None => CtlServer::start(node)
+                .map_err(|e| format!("cannot listen for control commands: {e}"))?,
+        },
+    };
+    Ok((listeners, services))
+}
+
+/// Serves clients until the node must stop, then shuts it down. `ctl` is the control socket, if
+/// start-up has already opened it.
+pub(super) async fn serve(
+    node: Arc<Node>,
+    ctl: Option<CtlServer>,
+    mut signals: Signals,
+    panic_guard: AbortOnPanic,
+) -> Result<ExitCode, String> {
+    let started = match Listeners::bind(node.config()).await {
+        Ok(listeners) => start_services(&node, listeners, ctl),
+        Err(error) => Err(error.to_string()),
+    };
+    let (listeners, services) = match started {
+        Ok(started) => started,
+        // Close the store, or the next start would treat this exit as a crash.
+        Err(error) => return shut_down(&node).await.and(Err(error)),
+    };
+    let Services {
+        management,
+        mut maintenance,
+        shovels,
+        ctl,
+    } = services;
+    let timers = tokio::spawn(Arc::clone(&node).run_timers());
+    // Accept clients last, so that they find all services running. A node that was reset waits for
+    // `start_app`.
+    let accepts_clients = node.away().presence() != Presence::Stopped;
+    let mut serving = accepts_clients.then(|| serve_listeners(listeners, &node));
+    node.away().set_listening(accepts_clients);
+    node.set_waiting(None);
+    // This does nothing unless systemd has set NOTIFY_SOCKET.
+    let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
+    let mut signalled = false;
+    let is_replaced = async {
+        match node.mirror() {
+            Some(_) => std::future::pending().await,
+            None => replaced::wait_for_notice(&node).await,
+        }
+    };
+    let failure = tokio::select! {
+        signal = &mut signals => {
+            tracing::info!(signal = signal?, "stopping");
+            signalled = true;
+            None
+        }
+        () = follow_serving_state(&node, &mut serving) => None,
+        () = ctl.stop_requested() => {
+            tracing::info!("stopping: a control command asks for it");
+            None
+        }
+        reason = node.stop().wait() => {
+            tracing::error!(%reason, "the node must stop: nothing is confirmed any more");
+            Some(reason)
+        }
+        notice = is_replaced => {
+            tracing::error!("stopping: this node is a member of a cluster, with another disk");
+            let noted = replaced::mark(&node, &notice);
+            if noted.is_ok() {
+                node.stop().begin_anew(node.away().presence());
+            }
+            noted.err()
+        }
+    };
+    drop(panic_guard);
+    if signalled {
+        node.stop().end();
+    } else {
+        // A signal during a shutdown for restart turns the restart into an exit.
+        let stop = Arc::clone(node.stop());
+        tokio::spawn(async move {
+            if let Ok(signal) = signals.await {
+                tracing::info!(signal, "the process is to end");
+                stop.end();
+            }
+        });
+    }
+    // Do not announce a restart as stopping: systemd would kill the process after its stop timeout.
+    if node.stop().anew().is_none() {
+        let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
+    }
+    // Let a command that was removing this node from its cluster roll back.
+    let until = tokio::time::Instant::now() + ADMIN_ROLLBACK_TIMEOUT;
+    while node.turns().is_busy() && tokio::time::Instant::now() < until {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    drop((ctl, management, shovels));
+    if let Some(serving) = serving {
+        serving.stop().await;
+    }
+    node.connections().close_all(STOPPED);
+    let timeout = Duration::from_millis(node.config().node.shutdown_timeout_ms);
+    let until = tokio::time::Instant::now() + timeout;
+    while !node.connections().is_empty() && tokio::time::Instant::now() < until {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    timers.abort();
+    // Wait, so that a dead letter that has reached its target is settled before the journal closes.
+    let _ = timers.await;
+    if let Some(mirror) = node.mirror() {
+        mirror.stop().await;
+    }
+    let stopping = Arc::clone(&node);
+    let failed = failure.clone();
+    let closed = tokio::task::spawn_blocking(move || {
+        maintenance.stop();
+        if failure.is_none() {
+            stopping.end_store();
+        }
+        failure
+    });
+    let closed = match failed {
+        // After a failure the store's threads may be blocked on a stalled disk.
+        Some(reason) => match tokio::time::timeout(FAILED_STORE_TIMEOUT, closed).await {
+            Ok(closed) => closed,
+            Err(_) => return Err(reason),
+        },
+        None => closed.await,
+    };
+    match closed {
+        Ok(None) => {
+            tracing::info!("stopped");
+            Ok(ExitCode::SUCCESS)
+        }
+        Ok(Some(reason)) => Err(reason),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+/// Serves only the control socket, for a node that has standalone data but the name of a cluster
+/// member. The operator sees `why` and decides.
+pub(super) async fn serve_control_only(
+    node: &Arc<Node>,
+    why: String,
+    mut signals: Signals,
+) -> Result<(), String> {
+    tracing::error!("clients are not served: {why}");
+    node.set_waiting(Some(why));
+    let ctl =
+        CtlServer::start(node).map_err(|e| format!("cannot listen for control commands: {e}"))?;
+    tokio::select! {
+        signal = &mut signals => {
+            tracing::info!(signal = signal?, "stopping");
+            node.stop().end();
+        }
+        () = ctl.stop_requested() => {}
+        reason = node.stop().wait() => return Err(reason),
+    }
+    drop(ctl);
+    shut_down(node).await
+}
+
+/// Gracefully shuts down a node that serves no clients.
+async fn shut_down(node: &Arc<Node>) -> Result<(), String> {
+    if let Some(mirror) = node.mirror() {
+        mirror.stop().await;
+    }
+    let node = Arc::clone(node);
+    let ended = tokio::task::spawn_blocking(move || node.end_store());
+    ended.await.map_err(|e| e.to_string())
+}
