@@ -154,21 +154,14 @@ impl LocalCluster {
 
 /// Writes a random cookie, unless the file exists.
 fn write_cookie(path: &Path) -> Result<(), String> {
-    use std::hash::{BuildHasher, Hasher, RandomState};
     use std::os::unix::fs::OpenOptionsExt;
+    let mut secret = [0; 32];
+    getrandom::fill(&mut secret).map_err(|e| format!("cannot generate a cookie: {e}"))?;
+    let cookie = secret.map(|byte| format!("{byte:02x}")).concat();
     let mut options = std::fs::OpenOptions::new();
     let file = options.write(true).create_new(true).mode(0o600).open(path);
     match file {
-        Ok(mut file) => {
-            let mut cookie = String::new();
-            for _ in 0..4 {
-                // Each state is seeded by the system.
-                let mut hasher = RandomState::new().build_hasher();
-                hasher.write_u32(std::process::id());
-                cookie.push_str(&format!("{:016x}", hasher.finish()));
-            }
-            std::io::Write::write_all(&mut file, cookie.as_bytes())
-        }
+        Ok(mut file) => std::io::Write::write_all(&mut file, cookie.as_bytes()),
         Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => Ok(()),
         Err(error) => Err(error),
     }

@@ -173,7 +173,7 @@ fn version(tool: Tool) -> &'static str {
 }
 
 fn hash_password(request: &Request, console: &mut Console<'_>) -> Result<(), Failure> {
-    let salt = crate::salt();
+    let salt = offline::try_salt()?;
     let password = request.arg(0).unwrap_or_default();
     if password.is_empty() {
         return Err(Failure::new(

@@ -19,12 +19,23 @@ pub fn arg(request: &Request, at: usize) -> Result<&str> {
         .ok_or_else(|| Failure::plain(exit::USAGE, "not enough arguments."))
 }
 
-/// A random four-byte password salt.
+/// A password salt from the operating system's random source.
+///
+/// # Errors
+/// The random source is unavailable.
+pub fn try_salt() -> Result<[u8; 4]> {
+    getrandom::u32().map(u32::to_le_bytes).map_err(|error| {
+        let text = format!("cannot read the system's random source: {error}");
+        Failure::new(exit::SOFTWARE, text)
+    })
+}
+
+/// Like [`try_salt`], for a caller that cannot return an error.
+///
+/// # Panics
+/// Panics if the random source is unavailable, because a predictable salt must not be stored.
 pub fn salt() -> [u8; 4] {
-    use std::hash::{BuildHasher, Hasher, RandomState};
-    let mut hasher = RandomState::new().build_hasher();
-    hasher.write_u8(0);
-    (hasher.finish() as u32).to_le_bytes()
+    try_salt().unwrap_or_else(|failure| panic!("{}", failure.text))
 }
 
 /// RabbitMQ's plugins that are built in.

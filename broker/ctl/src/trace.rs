@@ -82,7 +82,7 @@ pub fn run(
     let mut passed_over = BTreeMap::new();
     let mut silent;
     let until = Instant::now() + Duration::from_secs(duration_s);
-    let salt = u32::from_le_bytes(super::salt());
+    let nonce = u32::from_le_bytes(crate::offline::try_salt()?);
     let mut count = 0;
     loop {
         let left = until.saturating_duration_since(Instant::now());
@@ -95,7 +95,7 @@ pub fn run(
         let numbers = serde_json::to_string(&next).unwrap_or_default();
         poll.options.insert("after".to_owned(), numbers);
         poll.options.insert("seconds".to_owned(), watch.to_string());
-        let number = filter.number << 32 | u64::from(salt);
+        let number = filter.number << 32 | u64::from(nonce);
         poll.options.insert("number".to_owned(), number.to_string());
         let reply = send(target, &poll, TIMEOUT).map_err(|none| no_reply_error(request, none))?;
         let value = match reply.result {

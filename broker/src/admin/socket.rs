@@ -211,7 +211,7 @@ fn is_read_only(verb: &str) -> bool {
     READ_ONLY.iter().any(|start| verb.starts_with(start))
 }
 
-/// Logs a command without its arguments, which may be passwords. `transport` names the transport.
+/// Logs a command without its arguments, which may be passwords.
 pub(crate) fn log_command(request: &Request, transport: &str) {
     let verb = request.verb.as_str();
     if verb == "log_tail_stream" && request.flag("after") {

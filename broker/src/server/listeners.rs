@@ -15,6 +15,7 @@ const MINORITY_REASON: &str = "broker forced connection closure with reason 'par
 /// The connection.close text when a node is drained.
 const DRAINED_REASON: &str =
     "broker forced connection closure with reason 'maintenance: this node is drained'";
+
 /// Interval between checks for a majority.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -411,7 +411,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
     fn tick(&mut self, cx: &mut Context<'_>) -> bool {
         let mut progress = false;
         let connection = &self.connection;
-        let ends = connection.is_closing() || connection.is_closing_by_client() || connection.is_closed();
+        let ends =
+            connection.is_closing() || connection.is_closing_by_client() || connection.is_closed();
         if ends && self.closing_since_ms.is_none() {
             // The close timeout starts now.
             self.closing_since_ms = Some(self.node.now_ms());

@@ -4,17 +4,13 @@
 //! TLS certificate is verified against the system's CA bundle or `--cacert`.
 
 use std::fs::File;
-use std::io::{ErrorKind, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
+use std::io::Read;
 use std::path::Path;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use leveret_client::http::{Error, Limits, Method, Server};
+use leveret_client::tls::{Connector, system_ca_file};
+use leveret_client::uri::{self, Parts, SyntaxError};
 use serde_json::Value;
 
 use super::NoReply;
@@ -27,27 +23,20 @@ pub const URI_VARIABLE: &str = "LEVERET_CTL_URI";
 const PASSWORD_VARIABLE: &str = "LEVERET_CTL_PASSWORD";
 /// The environment variable with the default for `--cacert`.
 const CA_VARIABLE: &str = "LEVERET_CTL_CACERT";
-/// Usual locations of the system's CA bundle.
-const SYSTEM_CA: &[&str] = &[
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/cert.pem",
-];
-/// Maximum bytes read from a CA bundle or a password file.
+/// The management API's default port.
+const HTTP_PORT: u16 = 15672;
+/// The management API's default port with TLS.
+const HTTPS_PORT: u16 = 15671;
+/// Maximum bytes read from a password file.
 const FILE_BYTES_MAX: u64 = 4 << 20;
-/// Maximum size of a response's status line and headers.
-const HEAD_BYTES_MAX: usize = 64 << 10;
-/// Timeout of the TCP connect to each address of the host.
+/// Timeout for resolving the host, and for connecting to each of its addresses.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A node's HTTP API and the credentials for it.
 pub struct HttpTarget {
-    host: String,
-    port: u16,
+    server: Server,
     /// The path before `/api`.
     prefix: String,
-    tls: Option<Arc<ClientConfig>>,
-    authorization: String,
 }
 
 impl std::fmt::Debug for HttpTarget {
@@ -59,24 +48,6 @@ impl std::fmt::Debug for HttpTarget {
 
 fn bad(text: impl Into<String>) -> Failure {
     Failure::new(exit::DATA_ERROR, text.into())
-}
-
-/// `%41` is `A`.
-fn decoded(text: &str) -> Option<String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((first, tail)) = rest.split_first() {
-        rest = tail;
-        if *first != b'%' {
-            bytes.push(*first);
-            continue;
-        }
-        let (digits, tail) = tail.split_at_checked(2)?;
-        let digits = std::str::from_utf8(digits).ok()?;
-        bytes.push(u8::from_str_radix(digits, 16).ok()?);
-        rest = tail;
-    }
-    String::from_utf8(bytes).ok()
 }
 
 /// The parts of an address.
@@ -92,106 +63,62 @@ struct Address {
 
 /// Parses `http[s]://[USER[:PASSWORD]@]HOST[:PORT][/PREFIX]`. Errors never echo the URI, which may
 /// contain a password.
-fn parse(uri: &str) -> Result<Address, Failure> {
-    let wrong = |why: &str| {
+fn parse(text: &str) -> Result<Address, Failure> {
+    let invalid = |why: &str| {
         bad(format!(
             "--uri: {why}; http://USER:PASSWORD@HOST:15672 is expected"
         ))
     };
-    let (scheme, rest) = uri.split_once("://").ok_or_else(|| wrong("no address"))?;
-    let tls = match scheme {
+    let parts = Parts::parse_without_query(text).map_err(|error| match error {
+        SyntaxError::NoScheme => invalid("no address"),
+        SyntaxError::Host(_) => invalid("no end of the host"),
+        SyntaxError::Port(_) => invalid("the port is no number"),
+    })?;
+    let tls = match parts.scheme.as_str() {
         "http" => false,
         "https" => true,
-        _ => return Err(wrong("neither http nor https")),
+        _ => return Err(invalid("neither http nor https")),
     };
-    let (place, path) = match rest.find('/') {
-        Some(at) => rest.split_at(at),
-        None => (rest, ""),
-    };
-    let (login, place) = match place.rsplit_once('@') {
-        Some((login, place)) => (Some(login), place),
-        None => (None, place),
-    };
-    let (user, password) = match login.map(|login| login.split_once(':').unwrap_or((login, ""))) {
-        Some((user, password)) => (Some(user), Some(password).filter(|p| !p.is_empty())),
-        None => (None, None),
-    };
-    let text = |text: &str| decoded(text).ok_or_else(|| wrong("not percent-encoded"));
-    let (host, port) = match place.strip_prefix('[') {
-        Some(rest) => {
-            let (host, rest) = rest
-                .split_once(']')
-                .ok_or_else(|| wrong("no end of the host"))?;
-            (host, rest.strip_prefix(':'))
-        }
-        None => match place.split_once(':') {
-            Some((host, port)) => (host, Some(port)),
-            None => (place, None),
-        },
-    };
-    let port = match port {
-        None | Some("") => 15672 - u16::from(tls),
-        Some(port) => port.parse().map_err(|_| wrong("the port is no number"))?,
-    };
+    let host = parts.host.as_str();
     if host.is_empty() {
-        return Err(wrong("no host"));
+        return Err(invalid("no host"));
     }
     // Reject characters that would break the request line or a header.
-    let prefix = path.trim_end_matches('/');
+    let prefix = parts.path.trim_end_matches('/');
     if [host, prefix]
         .iter()
         .any(|part| part.contains(|c: char| c.is_control() || c == ' '))
     {
-        return Err(wrong("not an address"));
+        return Err(invalid("not an address"));
     }
+    let decode = |part: String| uri::decode(&part).map_err(|_| invalid("not percent-encoded"));
+    let password = parts.password.filter(|password| !password.is_empty());
     Ok(Address {
         tls,
-        user: user.map(text).transpose()?,
-        password: password.map(text).transpose()?,
+        user: parts.user.map(decode).transpose()?,
+        password: password.map(decode).transpose()?,
         host: host.to_owned(),
-        port,
+        port: parts
+            .port
+            .unwrap_or(if tls { HTTPS_PORT } else { HTTP_PORT }),
         prefix: prefix.to_owned(),
     })
 }
 
-fn read_file(path: &str) -> Result<Vec<u8>, Failure> {
+fn read_password_file(path: &str) -> Result<String, Failure> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
     read.map_err(|error| bad(format!("{path}: {error}")))?;
-    Ok(bytes)
+    let text = String::from_utf8(bytes).map_err(|_| bad(format!("{path}: no text")))?;
+    Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-fn tls(file: Option<&str>) -> Result<Arc<ClientConfig>, Failure> {
-    let system = || {
-        SYSTEM_CA
-            .iter()
-            .copied()
-            .find(|path| Path::new(path).exists())
-    };
-    let Some(path) = file.or_else(system) else {
-        return Err(bad(
-            "no authorities are known: give a file of them with --cacert",
-        ));
-    };
-    let pem = read_file(path)?;
-    let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(&pem) {
-        let certificate = certificate.map_err(|error| bad(format!("{path}: {error}")))?;
-        // A bundle may contain certificates that rustls cannot use.
-        if let Err(error) = roots.add(certificate) {
-            tracing::debug!(path, %error, "an authority is not used");
-        }
-    }
-    if roots.is_empty() {
-        return Err(bad(format!("{path}: has no certificate of an authority")));
-    }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| Failure::new(exit::SOFTWARE, error.to_string()))?;
-    Ok(Arc::new(
-        builder.with_root_certificates(roots).with_no_client_auth(),
-    ))
+/// A TLS client that trusts the CA bundle `file`, or else the system's.
+fn connector(file: Option<&str>) -> Result<Connector, Failure> {
+    let path = file.map(Path::new).or(system_ca_file());
+    let path =
+        path.ok_or_else(|| bad("no authorities are known: give a file of them with --cacert"))?;
+    Connector::trusting(path).map_err(bad)
 }
 
 /// The target named by `--uri` or the environment, or `None` if the control socket is to be used.
@@ -199,9 +126,9 @@ fn tls(file: Option<&str>) -> Result<Arc<ClientConfig>, Failure> {
 /// # Errors
 /// Fails if the URI or the CA bundle is invalid, or if the user or password is missing.
 pub fn from_invocation(invocation: &Invocation) -> Result<Option<HttpTarget>, Failure> {
-    let named = invocation.option("uri").map(str::to_owned);
+    let explicit = invocation.option("uri").map(str::to_owned);
     let local = invocation.has("socket") || invocation.has("data-dir");
-    let uri = match (named, local) {
+    let uri = match (explicit, local) {
         (Some(uri), _) => uri,
         (None, true) => return Ok(None),
         (None, false) => match std::env::var(URI_VARIABLE) {
@@ -210,15 +137,12 @@ pub fn from_invocation(invocation: &Invocation) -> Result<Option<HttpTarget>, Fa
         },
     };
     let address = parse(&uri)?;
-    let named = invocation.option("username").map(str::to_owned);
-    let user = named
+    let explicit = invocation.option("username").map(str::to_owned);
+    let user = explicit
         .or(address.user)
         .ok_or_else(|| bad("whose name? It is in --uri, or --username says it"))?;
     let password = match invocation.option("password-file") {
-        Some(path) => {
-            let text = String::from_utf8(read_file(path)?).map_err(|_| bad(format!("{path}: no text")))?;
-            text.trim_end_matches(['\r', '\n']).to_owned()
-        }
+        Some(path) => read_password_file(path)?,
         None => address
             .password
             .or_else(|| std::env::var(PASSWORD_VARIABLE).ok())
@@ -229,49 +153,30 @@ pub fn from_invocation(invocation: &Invocation) -> Result<Option<HttpTarget>, Fa
     let ca = invocation.option("cacert").map(str::to_owned);
     let ca = ca.or_else(|| std::env::var(CA_VARIABLE).ok());
     let tls = match address.tls {
-        true => Some(tls(ca.as_deref())?),
+        true => Some(connector(ca.as_deref())?),
         false => None,
     };
-    Ok(Some(HttpTarget {
+    let server = Server {
         host: address.host,
         port: address.port,
-        prefix: address.prefix,
         tls,
-        authorization: format!("Basic {}", STANDARD.encode(format!("{user}:{password}"))),
+        user,
+        password,
+    };
+    Ok(Some(HttpTarget {
+        server,
+        prefix: address.prefix,
     }))
 }
-
-trait Stream: Read + Write {}
-impl<T: Read + Write> Stream for T {}
 
 impl HttpTarget {
     /// The base URL without credentials.
     pub fn address(&self) -> String {
-        let scheme = if self.tls.is_some() { "https" } else { "http" };
-        format!("{scheme}://{}:{}{}", self.host, self.port, self.prefix)
-    }
-
-    fn connect(&self, limit: Duration) -> std::io::Result<Box<dyn Stream>> {
-        let mut last = std::io::Error::new(ErrorKind::NotFound, "the host has no address");
-        for address in (self.host.as_str(), self.port).to_socket_addrs()? {
-            match TcpStream::connect_timeout(&address, limit.min(CONNECT_TIMEOUT)) {
-                Ok(socket) => {
-                    socket.set_nodelay(true)?;
-                    socket.set_read_timeout(Some(limit))?;
-                    socket.set_write_timeout(Some(limit))?;
-                    let Some(tls) = &self.tls else {
-                        return Ok(Box::new(socket));
-                    };
-                    let name = ServerName::try_from(self.host.clone())
-                        .map_err(|error| std::io::Error::new(ErrorKind::InvalidInput, error))?;
-                    let session = ClientConnection::new(Arc::clone(tls), name)
-                        .map_err(std::io::Error::other)?;
-                    return Ok(Box::new(StreamOwned::new(session, socket)));
-                }
-                Err(error) => last = error,
-            }
-        }
-        Err(last)
+        let Server {
+            host, port, tls, ..
+        } = &self.server;
+        let scheme = if tls.is_some() { "https" } else { "http" };
+        format!("{scheme}://{host}:{port}{}", self.prefix)
     }
 
     /// Sends a request and waits up to about `limit` for the reply.
@@ -280,79 +185,28 @@ impl HttpTarget {
     /// Fails if there is no reply or the API rejects the request.
     pub fn send(&self, request: &Request, limit: Duration) -> Result<Reply, NoReply> {
         let limit = limit.max(Duration::from_millis(1));
-        let started = Instant::now();
-        let unreachable = |error| NoReply::Unreachable(self.address(), error);
-        let mut stream = self.connect(limit).map_err(unreachable)?;
-        let body = serde_json::to_vec(request).map_err(|e| NoReply::Malformed(e.to_string()))?;
-        let host = match self.host.contains(':') {
-            true => format!("[{}]:{}", self.host, self.port),
-            false => format!("{}:{}", self.host, self.port),
+        let limits = Limits {
+            connect_timeout: limit.min(CONNECT_TIMEOUT),
+            response_timeout: limit,
+            body_bytes_max: REPLY_BYTES_MAX,
         };
-        let head = format!(
-            "POST {}/api/ctl HTTP/1.0\r\nHost: {host}\r\nAuthorization: {}\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
-            self.prefix,
-            self.authorization,
-            body.len()
-        );
-        let sent = stream
-            .write_all(head.as_bytes())
-            .and_then(|()| stream.write_all(&body))
-            .and_then(|()| stream.flush());
-        // TLS shakes hands while it writes: a certificate that is not trusted is told here.
-        if let Err(error) = &sent
-            && error.kind() == ErrorKind::InvalidData
-        {
-            return Err(unreachable(std::io::Error::new(
-                error.kind(),
-                error.to_string(),
-            )));
+        let malformed = |why: &str| NoReply::Malformed(format!("{}: {why}", self.address()));
+        let body = serde_json::to_vec(request).map_err(|e| NoReply::Malformed(e.to_string()))?;
+        let path = format!("{}/api/ctl", self.prefix);
+        let response = self
+            .server
+            .send_blocking(Method::POST, &path, body.into(), limits);
+        let response = response.map_err(|error| match error {
+            Error::Unreachable(error) => NoReply::Unreachable(self.address(), error),
+            Error::Timeout => NoReply::Timeout,
+            Error::Closed => NoReply::Malformed("the node hung up".to_owned()),
+            Error::Invalid(why) => malformed(&why),
+        })?;
+        match response.status {
+            200 => serde_json::from_slice(&response.body)
+                .map_err(|_| malformed("not the API of a Leveret node")),
+            status => Err(NoReply::Refused(self.refusal(status, &response.body))),
         }
-        let mut answer = Vec::new();
-        let read = stream.take(REPLY_BYTES_MAX as u64).read_to_end(&mut answer);
-        match read {
-            // Some servers end TLS without saying so; the length tells whether all is there.
-            Err(error) if error.kind() == ErrorKind::UnexpectedEof => {}
-            Err(error) if is_late(&error) || started.elapsed() >= limit => {
-                return Err(NoReply::Timeout);
-            }
-            Err(error) if answer.is_empty() => return Err(unreachable(error)),
-            Err(error) => return Err(NoReply::Malformed(error.to_string())),
-            Ok(_) => {}
-        }
-        if answer.is_empty() {
-            sent.map_err(unreachable)?;
-            return Err(NoReply::Malformed("the node hung up".to_owned()));
-        }
-        self.read(&answer)
-    }
-
-    fn read(&self, answer: &[u8]) -> Result<Reply, NoReply> {
-        let garbled = |why: &str| NoReply::Malformed(format!("{}: {why}", self.address()));
-        let head = answer
-            .get(..answer.len().min(HEAD_BYTES_MAX))
-            .unwrap_or_default();
-        let end = head.windows(4).position(|four| four == b"\r\n\r\n");
-        let end = end.ok_or_else(|| garbled("not HTTP"))?;
-        let head = String::from_utf8_lossy(&answer[..end]).into_owned();
-        let body = &answer[end + 4..];
-        let mut lines = head.split("\r\n");
-        let status = lines
-            .next()
-            .and_then(|line| line.split(' ').nth(1)?.parse::<u16>().ok());
-        let status = status.ok_or_else(|| garbled("not HTTP"))?;
-        let length = lines.find_map(|line| {
-            let (name, value) = line.split_once(':')?;
-            let is_length = name.eq_ignore_ascii_case("content-length");
-            is_length.then(|| value.trim().parse::<usize>().ok())?
-        });
-        if length.is_some_and(|length| length != body.len()) {
-            return Err(garbled("the answer is not whole"));
-        }
-        if status == 200 {
-            return serde_json::from_slice(body)
-                .map_err(|_| garbled("not the API of a Leveret node"));
-        }
-        Err(NoReply::Refused(self.refusal(status, body)))
     }
 
     /// Converts an HTTP error response to a failure that quotes the API's reason.
@@ -375,12 +229,11 @@ impl HttpTarget {
     }
 }
 
-fn is_late(error: &std::io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut)
-}
-
 #[cfg(test)]
 mod tests {
+    use std::io::Write;
+    use std::net::TcpListener;
+
     use super::*;
 
     #[test]
@@ -420,35 +273,56 @@ mod tests {
         }
     }
 
-    fn remote() -> HttpTarget {
-        HttpTarget {
-            host: "h".to_owned(),
-            port: 1,
-            prefix: String::new(),
+    fn target(port: u16) -> HttpTarget {
+        let server = Server {
+            host: "127.0.0.1".to_owned(),
+            port,
             tls: None,
-            authorization: "Basic c2VjcmV0".to_owned(),
-        }
+            user: "ann".to_owned(),
+            password: "secret".to_owned(),
+        };
+        let prefix = "/rabbit".to_owned();
+        HttpTarget { server, prefix }
+    }
+
+    /// Sends a request to a server that answers with `response` and closes the connection.
+    fn exchange(response: &str) -> Result<Reply, NoReply> {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let target = target(listener.local_addr().unwrap().port());
+        let body = serde_json::to_vec(&Request::default()).unwrap();
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                let (mut socket, _) = listener.accept().unwrap();
+                let (mut request, mut byte) = (Vec::new(), [0]);
+                while !request.ends_with(&body) {
+                    socket.read_exact(&mut byte).unwrap();
+                    request.extend(byte);
+                }
+                assert!(request.starts_with(b"POST /rabbit/api/ctl "));
+                socket.write_all(response.as_bytes()).unwrap();
+            });
+            target.send(&Request::default(), Duration::from_secs(60))
+        })
     }
 
     #[test]
     fn debug_omits_credentials() {
-        assert_eq!(format!("{:?}", remote()), "http://h:1");
+        assert_eq!(format!("{:?}", target(1)), "http://127.0.0.1:1/rabbit");
     }
 
     #[test]
     fn truncated_and_error_responses_are_failures() {
-        let read = |answer: &str| remote().read(answer.as_bytes());
         let body = r#"{"v":1,"node":"n@h","ok":"done"}"#;
         let length = body.len();
         let whole = format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n{body}");
-        assert!(read(&whole).is_ok_and(|reply| reply.node == "n@h"));
+        assert!(exchange(&whole).is_ok_and(|reply| reply.node == "n@h"));
         let cut = &whole[..whole.len() - 1];
-        assert!(matches!(read(cut), Err(NoReply::Malformed(_))));
+        assert!(matches!(exchange(cut), Err(NoReply::Malformed(_))));
         for bad in ["", "x", "HTTP/1.1\r\n\r\n", "HTTP/1.1 200 OK\r\n\r\n[]"] {
-            assert!(matches!(read(bad), Err(NoReply::Malformed(_))), "{bad}");
+            assert!(matches!(exchange(bad), Err(NoReply::Malformed(_))), "{bad}");
         }
         let refused = "HTTP/1.1 401 No\r\n\r\n{\"error\":\"not_authorised\",\"reason\":\"Not administrator user\"}";
-        let Err(NoReply::Refused(failure)) = read(refused) else {
+        let Err(NoReply::Refused(failure)) = exchange(refused) else {
             panic!("no refusal");
         };
         assert_eq!(failure.code, exit::UNAVAILABLE);

@@ -1,8 +1,8 @@
 //! Users and their limits.
 
 use leveret_ctl::format::table;
+use leveret_ctl::offline::try_salt;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
-use leveret_ctl::salt;
 use leveret_management::LoginReport;
 use leveret_node::Node;
 use leveret_topology::{
@@ -12,8 +12,12 @@ use serde_json::{Map, Value, json};
 
 use super::{Result, arg, json_object, propose, propose_or, refused, rows};
 
-fn hash(password: &str) -> PasswordHash {
-    PasswordHash::new(password, salt(), HashingAlgorithm::Sha256)
+fn hash(password: &str) -> Result<PasswordHash> {
+    Ok(PasswordHash::new(
+        password,
+        try_salt()?,
+        HashingAlgorithm::Sha256,
+    ))
 }
 
 fn put(name: &str) -> PutUser {
@@ -51,7 +55,7 @@ pub fn add(node: &Node, request: &Request) -> Result {
         return Err(Failure::new(exit::SOFTWARE, exists));
     }
     let put = PutUser {
-        password: Some(hash(password)),
+        password: Some(hash(password)?),
         tags: Some(Vec::new()),
         must_be_new: true,
         must_exist: false,
@@ -73,7 +77,7 @@ pub fn change_password(node: &Node, request: &Request) -> Result {
     let (name, password) = (arg(request, 0)?, arg(request, 1)?);
     user(node, name, no_user)?;
     let put = PutUser {
-        password: Some(hash(password)),
+        password: Some(hash(password)?),
         ..put(name)
     };
     propose(node, Command::PutUser(put))
