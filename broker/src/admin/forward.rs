@@ -164,7 +164,8 @@ pub fn is_of_vhost(verb: &str) -> bool {
 }
 
 /// Runs a command that did not arrive on the control socket, and replies once the change is
-/// durable. `transport` says how it arrived, for the log. The caller must have authorized the sender.
+/// durable. `transport` says how it arrived, for the log. The caller must have authorized the
+/// sender.
 pub fn answer_remote(node: &Node, request: &Request, transport: &str) -> Reply {
     log_command(request, transport);
     let mut name = node.name().to_owned();

@@ -1,4 +1,5 @@
-//! Runs a started node: brings up its services, waits for a reason to stop, and shuts down in order.
+//! Runs a started node: brings up its services, waits for a reason to stop, and shuts down in
+//! order.
 
 use std::process::ExitCode;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Finds the control socket of a node on this host, and falls back to the inter-node port if nothing
-//! listens on it.
+//! Finds the control socket of a node on this host, and falls back to the inter-node port if
+//! nothing listens on it.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

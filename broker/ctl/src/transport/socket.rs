@@ -36,8 +36,8 @@ pub fn short_socket_path(path: &Path) -> std::io::Result<(PathBuf, Option<File>)
     Ok((short, Some(dir)))
 }
 
-/// Sends a request and waits up to `limit` for the reply. After a command that stops or restarts the
-/// node, it also waits for that to complete.
+/// Sends a request and waits up to `limit` for the reply. After a command that stops or restarts
+/// the node, it also waits for that to complete.
 pub fn send(socket: &Path, request: &Request, limit: Duration) -> Result<Reply, NoReply> {
     let started = Instant::now();
     let unreachable = |error| NoReply::Unreachable(socket.display().to_string(), error);
