@@ -3,9 +3,10 @@
 //! Everything read is bounded: bytes of a file, number of files, depth of inclusion.
 
 use std::fs::File;
-use std::io::Read;
+use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
+use crate::config::IgnoredSetting;
 use crate::error::Problem;
 use crate::reader::{Item, Key, read};
 
@@ -24,8 +25,22 @@ pub(crate) const PROBLEMS_MAX: usize = 20;
 pub(crate) struct Setting {
     pub(crate) key: Key,
     pub(crate) value: String,
-    /// `file:line`, or `--set`.
+    /// `file:line`, a file of Erlang terms, a variable, or `--set`.
     pub(crate) origin: String,
+    /// Whether `$(NAME)` in the value is plain text.
+    pub(crate) is_literal: bool,
+}
+
+impl Setting {
+    /// A setting whose value is not interpolated.
+    pub(crate) fn literal(key: Key, value: String, origin: &str) -> Self {
+        Self {
+            key,
+            value,
+            origin: origin.to_owned(),
+            is_literal: true,
+        }
+    }
 }
 
 /// What was read so far, in the order in which later settings replace earlier ones.
@@ -33,6 +48,10 @@ pub(crate) struct Setting {
 pub(crate) struct Settings {
     pub(crate) all: Vec<Setting>,
     pub(crate) problems: Vec<Problem>,
+    /// Erlang parameters and flags without effect.
+    pub(crate) ignored: Vec<IgnoredSetting>,
+    /// Lines for the log at level WARN.
+    pub(crate) warnings: Vec<String>,
     text_only: bool,
     files: usize,
 }
@@ -61,14 +80,7 @@ impl Settings {
     pub(crate) fn add_overrides(&mut self, overrides: &[(String, String)]) {
         for (key, value) in overrides {
             match Key::parse(key) {
-                Some(key) => {
-                    let origin = "--set".to_owned();
-                    self.all.push(Setting {
-                        key,
-                        value: value.clone(),
-                        origin,
-                    });
-                }
+                Some(key) => self.all.push(Setting::literal(key, value.clone(), "--set")),
                 None => self.problem("--set", format!("`{key}` is not a key")),
             }
         }
@@ -86,8 +98,14 @@ impl Settings {
         for line in lines {
             let origin = format!("{}:{}", path.display(), line.number);
             match line.item {
-                Item::Setting(key, value) => match self.expand(value, path) {
-                    Ok(value) => self.all.push(Setting { key, value, origin }),
+                Item::Setting(key, value) => match self.read_value_file(&value, path) {
+                    Ok(Some(text)) => self.all.push(Setting::literal(key, text, &origin)),
+                    Ok(None) => self.all.push(Setting {
+                        key,
+                        value,
+                        origin,
+                        is_literal: false,
+                    }),
                     Err(reason) => self.problem(&origin, format!("`{key}`: {reason}")),
                 },
                 Item::Include(_) if self.text_only => {
@@ -118,13 +136,14 @@ impl Settings {
         }
     }
 
-    /// `$(<name)` is the text of that file, without one line end at its end.
-    fn expand(&self, value: String, path: &Path) -> Result<String, String> {
+    /// `$(<name)` is the text of that file, without one line end at its end. Returns `None` for
+    /// any other value.
+    fn read_value_file(&self, value: &str, path: &Path) -> Result<Option<String>, String> {
         let Some(name) = value
             .strip_prefix("$(<")
             .and_then(|rest| rest.strip_suffix(')'))
         else {
-            return Ok(value);
+            return Ok(None);
         };
         if self.text_only {
             return Err(TEXT_ONLY.to_owned());
@@ -132,7 +151,7 @@ impl Settings {
         let path = directory_of(path).join(name.trim());
         let text = read_text(&path).map_err(|reason| format!("{}: {reason}", path.display()))?;
         let line = text.strip_suffix('\n').unwrap_or(&text);
-        Ok(line.strip_suffix('\r').unwrap_or(line).to_owned())
+        Ok(Some(line.strip_suffix('\r').unwrap_or(line).to_owned()))
     }
 
     fn add_file(&mut self, path: &Path, depth: usize) {
@@ -150,9 +169,21 @@ impl Settings {
     }
 
     /// Adds the files of `directory` whose names match; none, and no directory, is no problem.
-    fn add_matching(&mut self, directory: &Path, pattern: &str, depth: usize) {
-        let Ok(entries) = std::fs::read_dir(directory) else {
-            return;
+    pub(crate) fn add_matching(&mut self, directory: &Path, pattern: &str, depth: usize) {
+        let entries = match std::fs::read_dir(directory) {
+            Ok(entries) => entries,
+            Err(error)
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
+            {
+                return;
+            }
+            Err(error) => {
+                let warning = format!(
+                    "{}: cannot be listed: {error}; starting without its settings",
+                    directory.display()
+                );
+                return self.warnings.push(warning);
+            }
         };
         let matching = entries.filter_map(|entry| {
             let path = entry.ok()?.path();
@@ -170,7 +201,7 @@ impl Settings {
     }
 }
 
-fn directory_of(path: &Path) -> &Path {
+pub(crate) fn directory_of(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
         Some(parent) => parent,
@@ -178,7 +209,7 @@ fn directory_of(path: &Path) -> &Path {
     }
 }
 
-fn read_text(path: &Path) -> Result<String, String> {
+pub(crate) fn read_text(path: &Path) -> Result<String, String> {
     let mut bytes = Vec::new();
     let file = File::open(path).map_err(|error| format!("cannot be read: {error}"))?;
     file.take(FILE_BYTES_MAX + 1)

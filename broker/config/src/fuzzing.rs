@@ -1,6 +1,7 @@
 //! What must hold for any bytes that are given as a configuration. Run by the fuzzer
-//! (`fuzz/fuzz_targets/config.rs`) and, on its corpus, by the tests.
+//! (`fuzz/fuzz_targets`) and, on its corpus, by the tests.
 
+use crate::files::Settings;
 use crate::reader::{Item, read};
 use crate::{Config, ConfigError};
 
@@ -35,6 +36,29 @@ pub fn config(data: &[u8]) {
                 problems
                     .iter()
                     .all(|problem| problem.origin.starts_with("fuzz.conf:"))
+            );
+        }
+    }
+}
+
+/// Reads `data` as a file of Erlang terms and as Erlang arguments. Checks that every problem names
+/// its source.
+///
+/// # Panics
+/// When one does not.
+pub fn terms(data: &[u8]) {
+    let Ok(text) = std::str::from_utf8(data) else {
+        return;
+    };
+    for add in [Settings::add_terms, Settings::add_arguments] {
+        let mut settings = Settings::text_only();
+        add(&mut settings, text, "fuzz");
+        if let Err(ConfigError { problems }) = crate::load::apply(settings, &|_| None) {
+            assert!(!problems.is_empty());
+            assert!(
+                problems
+                    .iter()
+                    .all(|problem| problem.origin.starts_with("fuzz"))
             );
         }
     }

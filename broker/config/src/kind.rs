@@ -95,7 +95,7 @@ impl Kind {
             }
             Self::Bytes(low, high, _) => {
                 format!(
-                    "bytes, {}, with `kB`, `KiB`, `MB`, `MiB`, `GB`, `GiB` or no unit",
+                    "bytes, {}, with a unit such as `kB`, `MiB`, `Gi`, `TB` or none",
                     range(low, high)
                 )
             }
@@ -205,12 +205,16 @@ fn bytes(text: &str) -> Result<u64, WrongForm> {
     let (number, unit) = with_unit(text)?;
     let factor = match unit {
         "" => 1,
-        "k" | "K" | "kiB" | "KiB" | "kib" | "KIB" => 1 << 10,
-        "m" | "M" | "MiB" | "mib" | "MIB" => 1 << 20,
-        "g" | "G" | "GiB" | "gib" | "GIB" => 1 << 30,
+        "k" | "K" | "Ki" | "kiB" | "KiB" | "kib" | "KIB" => 1 << 10,
+        "m" | "M" | "Mi" | "MiB" | "mib" | "MIB" => 1 << 20,
+        "g" | "G" | "Gi" | "GiB" | "gib" | "GIB" => 1 << 30,
+        "t" | "T" | "Ti" | "TiB" | "tib" | "TIB" => 1 << 40,
+        "p" | "P" | "Pi" | "PiB" | "pib" | "PIB" => 1 << 50,
         "kB" | "KB" | "kb" | "Kb" => 1_000,
         "MB" | "mb" | "Mb" => 1_000_000,
         "GB" | "gb" | "Gb" => 1_000_000_000,
+        "TB" | "tb" | "Tb" => 1_000_000_000_000,
+        "PB" | "pb" | "Pb" => 1_000_000_000_000_000,
         _ => return Err(WrongForm),
     };
     number.checked_mul(factor).ok_or(WrongForm)
@@ -299,6 +303,8 @@ mod tests {
             ("3MiB", 3 << 20),
             ("4GB", 4_000_000_000),
             ("4gib", 4 << 30),
+            ("4Gi", 4 << 30),
+            ("2Ti", 2 << 40),
         ] {
             assert_eq!(bytes(text), Ok(expected), "{text}");
         }
@@ -307,7 +313,7 @@ mod tests {
             "MB",
             "1.5GB",
             "1 GB",
-            "1TB",
+            "1XB",
             "-1",
             "+1",
             "99999999999GiB",

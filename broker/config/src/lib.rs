@@ -1,26 +1,31 @@
 //! The configuration of a node: `rabbitmq.conf`, read, checked and typed.
 //!
-//! [`Config::load`] is called once by the server, before anything else is started; what it returns is
-//! plain data that everybody may read. The keys and their meanings are one table, [`keys`]; the page
-//! `docs/configuration.md` is generated from it.
+//! The server calls [`Loaded::for_server`] or [`Loaded::for_rabbitmq_server`] before it starts anything
+//! else. They combine the files, those of Erlang terms included, with the environment, and return
+//! plain data. [`Config::load`] reads only files in the syntax of `rabbitmq.conf`. The keys and their
+//! meanings are one table, [`keys`]; the page `docs/configuration.md` is generated from it.
 //!
-//! Deliberately absent: reading the environment, RabbitMQ's older Erlang-term files
-//! (`rabbitmq.config`, `advanced.config`), and changing anything while the node runs.
+//! Deliberately absent: changing anything while the node runs.
 
 #![forbid(unsafe_code)]
 
 mod config;
 mod defaults;
+mod erlang;
 mod error;
 mod files;
 #[doc(hidden)]
 pub mod fuzzing;
+mod guards;
 pub mod keys;
 mod kind;
 mod load;
 mod page;
 pub mod reader;
+mod sources;
+mod values;
 
 pub use config::*;
 pub use error::{ConfigError, Problem};
 pub use page::reference;
+pub use sources::{Loaded, Variables};

@@ -8,11 +8,17 @@ use crate::config::{Config, IgnoredSetting};
 use crate::error::ConfigError;
 use crate::files::{Setting, Settings};
 use crate::keys::{Effect, find, similar};
+use crate::sources::Variables;
+use crate::values;
 
 impl Config {
     /// Reads the configuration file at `path`, `conf.d/*.conf` beside it in the order of their names,
     /// and then `overrides` (the `--set key=value` of the command line). Later settings replace earlier
-    /// ones. Without a path there are the defaults and the overrides.
+    /// ones. Without a path there are the defaults and the overrides. `$(NAME)` is looked up in the
+    /// environment of the process.
+    ///
+    /// If a limit is given in both forms, the relative one counts here. A node starts with
+    /// [`Loaded`](crate::Loaded), where the absolute one counts.
     ///
     /// # Errors
     /// Everything that is wrong, each with its file and line: lines that cannot be read, unknown keys
@@ -23,24 +29,20 @@ impl Config {
             settings.add_files(path);
         }
         settings.add_overrides(overrides);
-        let mut config = apply(settings)?;
-        let whole = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        config.files = path
-            .map(|path| whole(path).display().to_string())
-            .into_iter()
-            .collect();
+        let mut config = apply(settings, &|name| std::env::var(name).ok())?;
+        config.files = path.map(absolute).into_iter().collect();
         Ok(config)
     }
 
     /// Reads a configuration from `text`, as if it were the file `name`. Other files are not read:
-    /// `include` and `$(<file)` are errors.
+    /// `include` and `$(<file)` are errors, and `$(NAME)` can only name a key.
     ///
     /// # Errors
     /// As [`Config::load`].
     pub fn from_text(text: &str, name: &str) -> Result<Self, ConfigError> {
         let mut settings = Settings::text_only();
         settings.add_text(text, Path::new(name), 0);
-        apply(settings)
+        apply(settings, &|_| None)
     }
 
     /// Every setting with its value as it would be written: what was given, and the defaults of keys that were not. Keys that have no
@@ -59,10 +61,17 @@ impl Config {
     }
 }
 
-fn apply(mut settings: Settings) -> Result<Config, ConfigError> {
+/// A path as [`Config::files`] shows it.
+pub(crate) fn absolute(path: &Path) -> String {
+    let whole = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    whole.display().to_string()
+}
+
+pub(crate) fn apply(mut settings: Settings, variables: Variables) -> Result<Config, ConfigError> {
     let mut config = Config::default();
     let mut known = Vec::new();
-    for setting in last_of_each_key(std::mem::take(&mut settings.all)) {
+    let all = last_of_each_key(std::mem::take(&mut settings.all));
+    for setting in values::resolve(&all, variables, &mut settings) {
         match find(&setting.key) {
             Some((place, spec)) => known.push((place, spec, setting)),
             None => settings.problem(&setting.origin, unknown(&setting)),
@@ -80,6 +89,7 @@ fn apply(mut settings: Settings) -> Result<Config, ConfigError> {
             });
         }
     }
+    config.ignored.append(&mut settings.ignored);
     known.sort_by_key(|(place, ..)| *place);
     let given = known.iter();
     config.given = given
@@ -93,7 +103,9 @@ fn apply(mut settings: Settings) -> Result<Config, ConfigError> {
         last_place = Some(*place);
         let name = spec.free_word(&setting.key);
         if spec.kind.set(&mut config, name, &setting.value).is_err() {
-            let Setting { key, value, origin } = setting;
+            let Setting {
+                key, value, origin, ..
+            } = setting;
             let expected = spec.kind.expected();
             settings.problem(origin, format!("`{key} = {value}`: expected {expected}"));
         }
@@ -173,6 +185,17 @@ fn check(config: &Config, mut problem: impl FnMut(&str, &str)) {
         problem(
             "frame_max",
             "`frame_max`: expected 0 (unlimited) or at least 4096 bytes",
+        );
+    }
+    let mut given = config.given.iter();
+    if given
+        .clone()
+        .any(|(key, value)| key.starts_with("auth_mechanisms.") && value == "ANONYMOUS")
+        && !given.any(|(key, _)| key == "anonymous_login_user")
+    {
+        problem(
+            "auth_mechanisms.$name",
+            "`auth_mechanisms`: Leveret has no anonymous login. Remove `ANONYMOUS`, or set `anonymous_login_user = none`",
         );
     }
     if config.access.default_user.is_empty() {

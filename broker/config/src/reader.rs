@@ -10,7 +10,7 @@
 //! ```
 //!
 //! A value in single quotes, as RabbitMQ 3.13 reads it, may hold `#` and outer spaces, and may be empty.
-//! Escapes, continued lines and environment variables do not exist in the format.
+//! Lines end with LF, CR LF or CR. Escapes and continued lines do not exist in the format.
 
 /// A line that says something.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,6 +54,26 @@ impl Key {
     pub fn words(&self) -> &[String] {
         &self.0
     }
+
+    /// The key of one word.
+    pub(crate) fn single(word: &str) -> Self {
+        Self(vec![word.to_owned()])
+    }
+
+    /// The key whose words are separated by the dots of `name`.
+    pub(crate) fn dotted(name: &str) -> Self {
+        Self(name.split('.').map(str::to_owned).collect())
+    }
+
+    /// This key with one more word.
+    pub(crate) fn child(&self, word: &str) -> Self {
+        Self([self.words(), &[word.to_owned()]].concat())
+    }
+
+    /// Whether the first words are those of `prefix`.
+    pub(crate) fn starts_with(&self, prefix: &Self) -> bool {
+        self.0.starts_with(&prefix.0)
+    }
 }
 
 impl std::fmt::Display for Key {
@@ -69,9 +89,13 @@ impl std::fmt::Display for Key {
 /// Reads a file's text: its lines in order, and every line that is wrong.
 pub fn read(text: &str) -> (Vec<Line>, Vec<SyntaxError>) {
     let (mut lines, mut errors) = (Vec::new(), Vec::new());
-    for (index, line) in text.split('\n').enumerate() {
+    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let all = text
+        .split('\n')
+        .flat_map(|line| line.strip_suffix('\r').unwrap_or(line).split('\r'));
+    for (index, line) in all.enumerate() {
         let number = index + 1;
-        match read_line(line.strip_suffix('\r').unwrap_or(line)) {
+        match read_line(line) {
             Ok(Some(item)) => lines.push(Line { number, item }),
             Ok(None) => {}
             Err(reason) => errors.push(SyntaxError {
@@ -236,7 +260,7 @@ mod tests {
         #[test]
         fn any_text_is_read_without_panic(text in "\\PC*|[a-z.='# \t\r\n\\\\]*") {
             let (lines, errors) = read(&text);
-            prop_assert!(lines.len() + errors.len() <= text.split('\n').count());
+            prop_assert!(lines.len() + errors.len() <= text.split(['\n', '\r']).count());
         }
 
         #[test]

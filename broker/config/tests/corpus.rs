@@ -17,6 +17,16 @@ fn corpus() {
     assert!(files >= 10, "{files} files in {}", directory.display());
 }
 
+#[test]
+fn corpus_of_terms() {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus/terms");
+    let files: Vec<_> = fs::read_dir(directory).unwrap().collect();
+    assert!(files.len() >= 3);
+    for entry in files {
+        leveret_config::fuzzing::terms(&fs::read(entry.unwrap().path()).unwrap());
+    }
+}
+
 proptest! {
     #[test]
     fn any_bytes(bytes in prop::collection::vec(any::<u8>(), 0..200)) {

@@ -24,9 +24,21 @@ pub(super) const KEYS: &[KeySpec] = &[
                 ("EXTERNAL", |c| {
                     c.access.mechanisms.push(Mechanism::External)
                 }),
+                ("ANONYMOUS", |_| ()),
             ]),
         ),
-        "SASL mechanisms, in the order they are offered.",
+        "SASL mechanisms, in the order they are offered. `ANONYMOUS` is never offered, and needs `anonymous_login_user = none`.",
+    ),
+    KeySpec::used(
+        "anonymous_login_user",
+        "none",
+        Kind::Choice(&[("none", |_| ())]),
+        "Leveret has no anonymous login, so a user's name is refused.",
+    ),
+    KeySpec::accepted(
+        "anonymous_login_pass",
+        Kind::Text(|_, _| ()),
+        "Leveret has no anonymous login.",
     ),
     KeySpec::used(
         "auth_backends.$num",

@@ -5,8 +5,8 @@ use super::net::TIME_MS_MAX;
 use crate::config::{LeaderLocator, Limit};
 use crate::kind::Kind;
 
-/// A month: a consumer may hold a message for a long time.
-const CONSUMER_TIMEOUT_MS_MAX: u64 = 31 * 86_400_000;
+/// A century. Longer timeouts count as this one, so that adding one to a time cannot overflow.
+const CONSUMER_TIMEOUT_MS_MAX: u64 = 100 * 365 * 86_400_000;
 
 const LEADER_LOCATOR: Kind = Kind::Choice(&[
     ("client-local", |c| {
@@ -81,7 +81,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::Ratio(0.0, 100.0, |c, n| {
             c.resources.memory_high_watermark = Limit::Relative(n)
         }),
-        "The same as a share of the machine's (or control group's) memory. Goes before `absolute`.",
+        "The same as a share of the machine's (or control group's) memory. A node ignores it, with a warning, if `absolute` is set too.",
     ),
     KeySpec::used(
         "vm_memory_high_watermark_paging_ratio",
@@ -117,13 +117,13 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::Ratio(0.0, 1000.0, |c, n| {
             c.resources.disk_free_limit = Limit::Relative(n)
         }),
-        "The same as a multiple of the machine's memory. Goes before `absolute`.",
+        "The same as a multiple of the machine's memory. A node ignores it, with a warning, if `absolute` is set too.",
     ),
     KeySpec::used(
         "consumer_timeout",
         "1800000",
-        Kind::IntOrInfinity(1, CONSUMER_TIMEOUT_MS_MAX, "milliseconds", |c, ms| {
-            c.queues.consumer_timeout_ms = ms;
+        Kind::IntOrInfinity(1, u64::MAX, "milliseconds", |c, ms| {
+            c.queues.consumer_timeout_ms = ms.map(|ms| ms.min(CONSUMER_TIMEOUT_MS_MAX));
         }),
         "How long a delivery may stay unacknowledged before its channel is closed. A queue's own time, `x-consumer-timeout` or a policy's `consumer-timeout`, goes before it.",
     ),

@@ -6,7 +6,8 @@ use super::*;
 use crate::reader::Key;
 
 /// Keys that exist to refuse what is not there: every value they take means the same.
-const REFUSING: [&str; 6] = [
+const REFUSING: [&str; 7] = [
+    "anonymous_login_user",
     "auth_backends.$num",
     "auth_backends.$num.authn",
     "auth_backends.$num.authz",

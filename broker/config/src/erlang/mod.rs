@@ -1,0 +1,215 @@
+//! RabbitMQ's settings in Erlang syntax: `rabbitmq.config`, `advanced.config` and `-rabbit`
+//! arguments.
+//!
+//! A parameter that has a key in `rabbitmq.conf` becomes that setting. Any other parameter stops
+//! the start if it concerns access, and is logged as ignored otherwise.
+
+mod term;
+mod translate;
+
+use crate::config::{Config, IgnoredSetting};
+use crate::files::{Setting, Settings};
+use crate::guards;
+use crate::keys::{Effect, find};
+use crate::reader::Key;
+use term::Term;
+pub(crate) use term::looks_like_terms;
+use translate::{Translation, elements, pair};
+
+/// The applications whose parameters are translated, with the first word of their keys.
+const APPLICATIONS: &[(&str, Option<&str>)] = &[
+    ("rabbit", None),
+    ("rabbitmq_management", Some("management")),
+    ("rabbitmq_prometheus", Some("prometheus")),
+    ("rabbitmq_trust_store", Some("trust_store")),
+    ("rabbitmq_web_dispatch", Some("http_dispatch")),
+];
+
+/// Words that mark a parameter as concerning who may connect or what they may do.
+const ACCESS_WORDS: &str = "auth authentication credential definitions interceptors ip ifaddr \
+    limits listener listeners login loopback oauth oauth2 pass password permissions proxy \
+    restrictions ssl tls trust user users";
+
+/// Parameters that contain one of [`ACCESS_WORDS`] and restrict nothing.
+const HARMLESS: &[&str] = &[
+    "config_entry_decoder",
+    "cluster_formation",
+    "default_users",
+    "definitions.hashing_algorithm",
+    "log",
+    "ssl_apps",
+    "track_auth_attempt_source",
+];
+
+/// Maximum length of a parameter's name. The limit bounds the keys made from nested names.
+const NAME_BYTES_MAX: usize = 255;
+const NO_EQUIVALENT: &str = "Tunes Erlang, or a part of RabbitMQ that Leveret does not have.";
+
+impl Settings {
+    /// Adds the settings of a file of the form `[{Application, [{Parameter, Value}]}].`
+    pub(crate) fn add_terms(&mut self, text: &str, origin: &str) {
+        const FORM: &str = "expected `[{application, [{parameter, Value}, ...]}, ...].`";
+        let document = match term::parse(text) {
+            Ok(Some(document)) => document,
+            Ok(None) => return,
+            Err(error) => {
+                let message = format!("invalid Erlang term: {}", error.reason);
+                return self.problem(&format!("{origin}:{}", error.line), message);
+            }
+        };
+        let Some(applications) = elements(&document) else {
+            return self.problem(origin, FORM.to_owned());
+        };
+        for application in applications {
+            let entry = pair(application).and_then(|(name, list)| Some((name, elements(list)?)));
+            let Some((application, parameters)) = entry else {
+                return self.problem(origin, FORM.to_owned());
+            };
+            for parameter in parameters {
+                match pair(parameter) {
+                    Some((name, value)) => self.add_parameter(application, name, value, origin),
+                    None => self.problem(origin, FORM.to_owned()),
+                }
+            }
+        }
+    }
+
+    /// Adds the `-application parameter Value` arguments of an Erlang command line.
+    pub(crate) fn add_arguments(&mut self, line: &str, origin: &str) {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        let is_flag = |word: &str| {
+            let name = word.strip_prefix(['-', '+']);
+            name.is_some_and(|name| name.starts_with(char::is_alphabetic))
+        };
+        for group in words.chunk_by(|_, next| !is_flag(next)) {
+            let Some((flag, mut rest)) = group.split_first() else {
+                continue;
+            };
+            if *flag == "-proto_dist" && rest.iter().any(|word| word.contains("tls")) {
+                self.warnings.push(format!(
+                    "{origin}: `-proto_dist` has no effect: traffic between nodes is not \
+                     encrypted unless `cluster.ssl_options.*` is set"
+                ));
+            }
+            let Some(application) = flag.strip_prefix('-').filter(|_| rest.len() > 1) else {
+                self.ignore((*flag).to_owned(), origin, NO_EQUIVALENT);
+                continue;
+            };
+            while let [name, value, after @ ..] = rest {
+                // A value that is not a term by itself contains spaces and takes all that is left.
+                let (value, after) = match term::parse(value) {
+                    Ok(value) => (value, after),
+                    Err(_) => {
+                        let whole = [&[*value], after].concat().join(" ");
+                        (term::parse(&whole).ok().flatten(), [].as_slice())
+                    }
+                };
+                match is_translated(application) {
+                    true => {
+                        let value = value.unwrap_or(Term::Opaque);
+                        self.add_parameter(application, name, &value, origin);
+                    }
+                    // The words after another flag may be secrets, so only the flag is logged.
+                    false => self.ignore((*flag).to_owned(), origin, NO_EQUIVALENT),
+                }
+                rest = after;
+            }
+        }
+    }
+
+    fn add_parameter(&mut self, application: &str, name: &str, value: &Term, origin: &str) {
+        if application.len().max(name.len()) > NAME_BYTES_MAX || has_long_atom(value) {
+            let message = format!("an atom is longer than {NAME_BYTES_MAX} bytes");
+            return self.problem(origin, message);
+        }
+        let parameter = format!("{application}.{name}").escape_debug().to_string();
+        let versions = Key::dotted("ssl_options.versions");
+        let path = match APPLICATIONS.iter().find(|(known, _)| *known == application) {
+            Some((_, Some(prefix))) => Key::dotted(prefix).child(name),
+            Some((_, None)) => Key::single(name),
+            // The versions of Erlang's TLS library are the default of the listeners.
+            None if matches!(parameter.as_str(), "ssl.versions" | "ssl.protocol_version")
+                && !self.all.iter().any(|set| set.key.starts_with(&versions)) =>
+            {
+                versions
+            }
+            None => return self.ignore(parameter, origin, NO_EQUIVALENT),
+        };
+        let Translation { replaces, values } = Translation::of(&path, value);
+        for prefix in replaces {
+            self.all.retain(|set| !set.key.starts_with(&prefix));
+        }
+        for (key, value) in values {
+            self.add_translated(key, value, &parameter, origin);
+        }
+    }
+
+    fn add_translated(&mut self, key: Key, value: Option<String>, parameter: &str, origin: &str) {
+        let name = key.to_string().escape_debug().to_string();
+        let spec = find(&key).map(|(_, spec)| spec);
+        let failure = match (spec, value) {
+            (Some(spec), value) if spec.effect == Effect::NoEffect && guards::is_guard(&key) => {
+                let value = value.unwrap_or_default();
+                return self.all.push(Setting::literal(key, value, origin));
+            }
+            (Some(spec), Some(value)) if spec.effect == Effect::Used => {
+                let mut scratch = Config::default();
+                if spec.kind.set(&mut scratch, "", &value).is_ok() {
+                    return self.all.push(Setting::literal(key, value, origin));
+                }
+                format!("`{name}` takes {}", spec.form())
+            }
+            (Some(spec), None) if spec.effect == Effect::Used => {
+                format!("`{name}` takes {}", spec.form())
+            }
+            (Some(spec), Some(_)) if !spec.name.ends_with("**") => {
+                return self.ignore(name, origin, spec.meaning);
+            }
+            _ if concerns_access(&key) => format!("Leveret cannot apply `{name}`"),
+            _ => return self.ignore(name, origin, NO_EQUIVALENT),
+        };
+        if concerns_access(&key) {
+            let message = format!(
+                "`{parameter}` controls access and cannot be followed: {failure}. Change or remove it"
+            );
+            self.problem(origin, message);
+        } else {
+            let warning = format!("{origin}: `{parameter}` has no effect: {failure}");
+            self.warnings.push(warning);
+        }
+    }
+
+    fn ignore(&mut self, key: String, origin: &str, why: &'static str) {
+        let origin = origin.to_owned();
+        self.ignored.push(IgnoredSetting { key, origin, why });
+    }
+}
+
+fn is_translated(application: &str) -> bool {
+    application == "ssl" || APPLICATIONS.iter().any(|(known, _)| *known == application)
+}
+
+fn has_long_atom(term: &Term) -> bool {
+    match term {
+        Term::Atom(name) => name.len() > NAME_BYTES_MAX,
+        Term::List(items) | Term::Tuple(items) => items.iter().any(has_long_atom),
+        _ => false,
+    }
+}
+
+fn concerns_access(key: &Key) -> bool {
+    let mut harmless = HARMLESS.iter().map(|prefix| Key::dotted(prefix));
+    let words = key.words();
+    // A TLS option of an HTTP listener is harmless if the same option of AMQP listeners is.
+    let is_tls_tuning = matches!(words, [_, ssl, option] if ssl == "ssl"
+        && find(&Key::single("ssl_options").child(option))
+            .is_some_and(|(_, spec)| spec.effect == Effect::NoEffect));
+    if is_tls_tuning
+        || harmless.any(|prefix| key.starts_with(&prefix))
+        || words.iter().any(|word| word == "cowboy_opts")
+    {
+        return false;
+    }
+    let mut parts = words.iter().flat_map(|word| word.split('_'));
+    parts.any(|part| ACCESS_WORDS.split(' ').any(|word| word == part))
+}

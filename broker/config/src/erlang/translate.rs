@@ -1,0 +1,221 @@
+//! Translates one parameter of an Erlang application into keys of `rabbitmq.conf`.
+//!
+//! Most parameters follow one rule: the names of nested property lists, joined with dots, are the
+//! key. The others have a function here.
+
+use super::term::Term;
+use crate::reader::Key;
+
+/// Parameters whose key has another name, as (path, key).
+const RENAMED: &[(&str, &str)] = &[
+    ("num_tcp_acceptors", "num_acceptors.tcp"),
+    ("num_ssl_acceptors", "num_acceptors.ssl"),
+    ("definitions.local_path", "definitions.local.path"),
+    ("management.tcp_config", "management.tcp"),
+    ("management.ssl_config", "management.ssl"),
+    ("management.listener.ssl_opts", "management.ssl"),
+    ("management.ssl.ssl_opts", "management.ssl"),
+    ("prometheus.tcp_config", "prometheus.tcp"),
+    ("prometheus.ssl_config", "prometheus.ssl"),
+    ("prometheus.ssl.ssl_opts", "prometheus.ssl"),
+];
+
+/// The keys that one parameter stands for.
+#[derive(Debug, Default)]
+pub(super) struct Translation {
+    /// Prefixes of earlier keys that the parameter replaces: a list replaces a whole list.
+    pub(super) replaces: Vec<Key>,
+    /// Keys with their values; `None` if the term has no equivalent value.
+    pub(super) values: Vec<(Key, Option<String>)>,
+}
+
+impl Translation {
+    /// Translates `term`, the value of the parameter at `path`.
+    pub(super) fn of(path: &Key, term: &Term) -> Self {
+        let mut translation = Self::default();
+        translation.add(path, term);
+        translation
+    }
+
+    fn add(&mut self, path: &Key, term: &Term) {
+        let name = path.to_string();
+        let renamed = RENAMED.iter().find(|(from, _)| *from == name);
+        let path = &renamed.map_or_else(|| path.clone(), |(_, to)| Key::dotted(to));
+        let translated = match (name.as_str(), term) {
+            ("tcp_listeners", _) => self.listeners("listeners.tcp", term),
+            ("ssl_listeners", _) => self.listeners("listeners.ssl", term),
+            ("loopback_users", _) => self.names(path, term, "guest"),
+            ("default_user_tags", _) => self.names(path, term, "administrator"),
+            ("default_permissions", _) => self.permissions(path, term),
+            ("auth_backends", _) => self.backends(path, term),
+            ("cluster_nodes", _) => self.nodes(term),
+            ("vm_memory_high_watermark", _) => self.limit(path, term, "relative"),
+            ("disk_free_limit", _) => self.limit(path, term, "absolute"),
+            ("consumer_timeout", Term::Atom(off)) if off == "undefined" || off == "false" => {
+                self.set(path.clone(), "infinity")
+            }
+            ("load_definitions" | "management.load_definitions", Term::Atom(off))
+                if off == "none" =>
+            {
+                Some(())
+            }
+            ("auth_mechanisms", _) => self.list(path, term),
+            (_, Term::List(items)) if items.is_empty() => Some(()),
+            (_, Term::List(items)) if items.iter().any(|item| pair(item).is_some()) => {
+                self.properties(path, items);
+                Some(())
+            }
+            (_, Term::List(_)) => self.list(path, term),
+            _ => scalar(term).and_then(|value| self.set(path.clone(), &value)),
+        };
+        if translated.is_none() {
+            self.values.push((path.clone(), None));
+        }
+    }
+
+    fn set(&mut self, key: Key, value: &str) -> Option<()> {
+        self.values.push((key, Some(value.to_owned())));
+        Some(())
+    }
+
+    /// Adds a property list. In Erlang the first of two equal names counts, so it is added last.
+    fn properties(&mut self, path: &Key, items: &[Term]) {
+        for item in items.iter().rev() {
+            match (pair(item), item) {
+                (Some((name, value)), _) => self.add(&path.child(name), value),
+                (None, Term::Atom(flag)) => {
+                    self.set(path.child(flag), "true");
+                }
+                (None, _) => self.values.push((path.child("?"), None)),
+            }
+        }
+    }
+
+    /// Adds the values as `path.1`, `path.2` and so on.
+    fn numbered(&mut self, path: &Key, values: impl Iterator<Item = Option<String>>) {
+        self.replaces.push(path.clone());
+        let keys = (1..).map(|number: usize| path.child(&number.to_string()));
+        self.values.extend(keys.zip(values));
+    }
+
+    fn list(&mut self, path: &Key, term: &Term) -> Option<()> {
+        let items = elements(term).filter(|items| !items.is_empty())?;
+        self.numbered(path, items.iter().map(scalar));
+        Some(())
+    }
+
+    fn listeners(&mut self, key: &str, term: &Term) -> Option<()> {
+        let address = |item: &Term| match item {
+            Term::Tuple(parts) => match parts.as_slice() {
+                [host, port] | [host, port, Term::Atom(_)] => {
+                    Some(format!("{}:{}", scalar(host)?, scalar(port)?))
+                }
+                _ => None,
+            },
+            port => scalar(port),
+        };
+        let (path, items) = (Key::dotted(key), elements(term)?);
+        self.numbered(&path, items.iter().map(address));
+        match items.is_empty() {
+            true => self.set(path, "none"),
+            false => Some(()),
+        }
+    }
+
+    /// Adds a set of names as `path.name = true`. An empty set turns `default` off.
+    fn names(&mut self, path: &Key, term: &Term, default: &str) -> Option<()> {
+        let items = elements(term)?;
+        self.replaces.push(path.clone());
+        if items.is_empty() {
+            return self.set(path.child(default), "false");
+        }
+        let mut names = items.iter().map(scalar);
+        names.try_for_each(|name| self.set(path.child(&name?), "true"))
+    }
+
+    fn permissions(&mut self, path: &Key, term: &Term) -> Option<()> {
+        let items = elements(term).filter(|items| items.len() == 3)?;
+        let mut named = ["configure", "write", "read"].into_iter().zip(items);
+        named.try_for_each(|(name, item)| self.set(path.child(name), &scalar(item)?))
+    }
+
+    /// Adds every backend that the term names, for authentication or for authorization.
+    fn backends(&mut self, path: &Key, term: &Term) -> Option<()> {
+        let items = elements(term).filter(|items| !items.is_empty())?;
+        let modules = items.iter().flat_map(|item| match item {
+            Term::Tuple(both) if both.len() == 2 => both.as_slice(),
+            one => std::slice::from_ref(one),
+        });
+        let modules = modules.flat_map(|module| {
+            let several = elements(module).filter(|several| !several.is_empty());
+            several.unwrap_or(std::slice::from_ref(module))
+        });
+        self.numbered(path, modules.map(scalar));
+        Some(())
+    }
+
+    /// Adds `{Nodes, disc}`, or a plain list of nodes.
+    fn nodes(&mut self, term: &Term) -> Option<()> {
+        let nodes = match term {
+            Term::Tuple(parts) => elements(parts.first()?)?,
+            list => elements(list)?,
+        };
+        let path = Key::dotted("cluster_formation.classic_config.nodes");
+        self.numbered(&path, nodes.iter().map(scalar));
+        Some(())
+    }
+
+    /// Adds a memory or disk limit. `plain` is the kind of a value without a tag.
+    fn limit(&mut self, path: &Key, term: &Term, plain: &str) -> Option<()> {
+        let (kind, value) = match pair(term) {
+            Some(("absolute", value)) => ("absolute", value),
+            Some(("relative" | "mem_relative", value)) => ("relative", value),
+            _ => (plain, term),
+        };
+        self.set(path.child(kind), &scalar(value)?)?;
+        self.replaces.push(path.clone());
+        Some(())
+    }
+}
+
+/// The parts of `{name, Value}`.
+pub(super) fn pair(term: &Term) -> Option<(&str, &Term)> {
+    match term {
+        Term::Tuple(parts) => match parts.as_slice() {
+            [Term::Atom(name), value] => Some((name, value)),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+/// The elements of a list.
+pub(super) fn elements(term: &Term) -> Option<&[Term]> {
+    match term {
+        Term::List(items) => Some(items),
+        _ => None,
+    }
+}
+
+/// A term as `rabbitmq.conf` would write it. Tuples of four or eight numbers are IP addresses.
+fn scalar(term: &Term) -> Option<String> {
+    match term {
+        Term::Atom(text) | Term::Number(text) | Term::Text(text) => Some(text.clone()),
+        Term::Tuple(_) if matches!(pair(term), Some(("encrypted", _))) => {
+            Some(crate::values::ENCRYPTED.to_owned())
+        }
+        Term::Tuple(parts) => {
+            let numbers = parts.iter().map(|part| match part {
+                Term::Number(number) => number.parse().ok(),
+                _ => None,
+            });
+            let numbers: Vec<u16> = numbers.collect::<Option<_>>()?;
+            if let [a, b, c, d] = numbers.as_slice() {
+                return Some(format!("{a}.{b}.{c}.{d}"));
+            }
+            let groups = <[u16; 8]>::try_from(numbers).ok()?;
+            Some(std::net::Ipv6Addr::from(groups).to_string())
+        }
+        Term::List(_) | Term::Opaque => None,
+    }
+}

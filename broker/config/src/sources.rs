@@ -1,0 +1,274 @@
+//! The configuration of a starting node: finds its files and combines them with the environment.
+//!
+//! Later sources replace earlier ones: `rabbitmq.conf`, `conf.d`, `advanced.config`,
+//! `rabbitmq.config`, Erlang arguments, `RABBITMQ_DEFAULT_*`, overrides.
+
+use std::path::{Path, PathBuf};
+
+use crate::config::Config;
+use crate::error::ConfigError;
+use crate::files::{Setting, Settings, directory_of};
+use crate::reader::Key;
+use crate::{erlang, files, guards, load};
+
+/// Looks up an environment variable by its full name.
+pub type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+/// The variables with Erlang arguments, in the order of RabbitMQ's command line.
+const ARGUMENT_VARIABLES: [&str; 3] = [
+    "RABBITMQ_SERVER_ERL_ARGS",
+    "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS",
+    "RABBITMQ_SERVER_START_ARGS",
+];
+
+/// A configuration, with the warnings that the node logs once its log is open.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct Loaded {
+    /// The settings in effect.
+    pub config: Config,
+    /// One line for each setting or file that does not do what its author may expect.
+    pub warnings: Vec<String>,
+}
+
+impl Loaded {
+    /// Loads the configuration of `leveret server`: `path` with `conf.d` and `advanced.config`
+    /// beside it, the environment, and `overrides`.
+    ///
+    /// # Errors
+    /// As [`Config::load`].
+    pub fn for_server(
+        path: Option<&Path>,
+        variables: Variables,
+        overrides: &[(String, String)],
+    ) -> Result<Self, ConfigError> {
+        let mut sources = Sources::default();
+        match path {
+            Some(path) if path.is_dir() => sources.add_additional(&path.join("*.conf")),
+            Some(path) => {
+                let directory = directory_of(path);
+                sources.add_main(path);
+                sources.add_additional(&directory.join("conf.d/*.conf"));
+                sources.add_advanced(&directory.join("advanced.config"));
+            }
+            None => {}
+        }
+        sources.files = path.map(Path::to_owned).into_iter().collect();
+        sources.finish(variables, overrides)
+    }
+
+    /// Loads the configuration of `rabbitmq-server` from the files that RabbitMQ would read.
+    /// `directory` is RabbitMQ's configuration directory, normally `/etc/rabbitmq`.
+    ///
+    /// # Errors
+    /// As [`Config::load`]. Also fails if `RABBITMQ_CONFIG_FILE` names a missing file and no other
+    /// file has settings, because the node would start with the user `guest`.
+    pub fn for_rabbitmq_server(
+        directory: &Path,
+        variables: Variables,
+        overrides: &[(String, String)],
+    ) -> Result<Self, ConfigError> {
+        let path_of = |name| non_empty(variables, name).map(PathBuf::from);
+        let mut sources = Sources::default();
+
+        let named = path_of("RABBITMQ_CONFIG_FILE");
+        let stem = named.clone().unwrap_or_else(|| directory.join("rabbitmq"));
+        let mut main = [with_suffix(&stem, ".conf")]
+            .into_iter()
+            .chain(named.clone());
+        let main = main.find(|path| path.is_file());
+        let classic = Some(with_suffix(&stem, ".config")).filter(|path| path.is_file());
+        if let (Some(main), Some(classic)) = (&main, &classic) {
+            sources.settings.warnings.push(format!(
+                "{} and {} are both read, and the second takes precedence; RabbitMQ reads only \
+                 one of them. Merge them into one file",
+                main.display(),
+                classic.display()
+            ));
+        }
+        for path in main.iter().chain(&classic) {
+            sources.add_main(path);
+        }
+        let is_main_missing = sources.files.is_empty();
+
+        if let Some(pattern) = path_of("RABBITMQ_CONFIG_FILES") {
+            sources.add_named_additional(&pattern);
+        } else {
+            let candidates = [directory_of(&stem), directory].map(|base| base.join("conf.d"));
+            if let Some(additional) = candidates.into_iter().find(|path| path.is_dir()) {
+                sources.add_additional(&additional.join("*.conf"));
+                if is_main_missing {
+                    sources.files.push(additional);
+                }
+            }
+        }
+        if let Some(named) = named.filter(|_| is_main_missing) {
+            let missing = format!(
+                "RABBITMQ_CONFIG_FILE = {}: there is no such file",
+                named.display()
+            );
+            match sources.settings.all.is_empty() {
+                true => sources.settings.problem("", missing),
+                false => sources
+                    .settings
+                    .warnings
+                    .push(format!("{missing}; starting with the other files")),
+            }
+        }
+
+        match path_of("RABBITMQ_ADVANCED_CONFIG_FILE") {
+            None => sources.add_advanced(&directory.join("advanced.config")),
+            Some(named) => {
+                let candidates = [named.clone(), with_suffix(&named, ".config")];
+                match candidates.iter().find(|path| path.is_file()) {
+                    Some(path) => sources.add_advanced(path),
+                    None => sources.settings.warnings.push(format!(
+                        "RABBITMQ_ADVANCED_CONFIG_FILE = {}: there is no such file; starting without it",
+                        named.display()
+                    )),
+                }
+            }
+        }
+        sources.finish(variables, overrides)
+    }
+}
+
+#[derive(Default)]
+struct Sources {
+    settings: Settings,
+    /// The value of [`Config::files`].
+    files: Vec<PathBuf>,
+    /// The files of Erlang terms, highest precedence first. They apply after all other files.
+    term_files: Vec<PathBuf>,
+}
+
+impl Sources {
+    /// Adds a main file, which may have either syntax.
+    fn add_main(&mut self, path: &Path) {
+        self.files.push(path.to_owned());
+        match files::read_text(path) {
+            Ok(text) if erlang::looks_like_terms(&text) => self.term_files.push(path.to_owned()),
+            Ok(text) => self.settings.add_text(&text, path, 0),
+            Err(reason) => self.settings.problem(&path.display().to_string(), reason),
+        }
+    }
+
+    fn add_advanced(&mut self, path: &Path) {
+        if path.is_file() && !self.files.iter().any(|known| known == path) {
+            self.files.push(path.to_owned());
+            self.term_files.push(path.to_owned());
+        }
+    }
+
+    /// Adds the files that match a pattern with `*` in its last component.
+    fn add_additional(&mut self, pattern: &Path) {
+        let name = pattern.file_name().unwrap_or_default().to_string_lossy();
+        self.settings.add_matching(directory_of(pattern), &name, 0);
+    }
+
+    /// Adds the files of `RABBITMQ_CONFIG_FILES`: a directory or a pattern.
+    fn add_named_additional(&mut self, pattern: &Path) {
+        let variable = format!("RABBITMQ_CONFIG_FILES = {}", pattern.display());
+        let before = self.settings.all.len();
+        if pattern.is_dir() {
+            self.settings.add_matching(pattern, "*", 0);
+        } else if pattern.to_string_lossy().contains(['?', '[', '{'])
+            || directory_of(pattern).to_string_lossy().contains('*')
+        {
+            let message = format!("{variable}: the only wildcard is `*` in the file name");
+            return self.settings.problem("", message);
+        } else {
+            self.add_additional(pattern);
+        }
+        if self.settings.all.len() == before {
+            let warning =
+                format!("{variable}: no file with settings matches; starting without them");
+            self.settings.warnings.push(warning);
+        }
+    }
+
+    fn finish(
+        self,
+        variables: Variables,
+        overrides: &[(String, String)],
+    ) -> Result<Loaded, ConfigError> {
+        let Self {
+            mut settings,
+            files,
+            term_files,
+        } = self;
+        for path in term_files.iter().rev() {
+            let origin = path.display().to_string();
+            match files::read_text(path) {
+                Ok(text) => settings.add_terms(&text, &origin),
+                Err(reason) => settings.problem(&origin, reason),
+            }
+        }
+        for name in ARGUMENT_VARIABLES {
+            settings.add_arguments(&variables(name).unwrap_or_default(), name);
+        }
+        for (key, name) in [
+            ("default_user", "RABBITMQ_DEFAULT_USER"),
+            ("default_pass", "RABBITMQ_DEFAULT_PASS"),
+            ("default_vhost", "RABBITMQ_DEFAULT_VHOST"),
+        ] {
+            if let Some(value) = non_empty(variables, name) {
+                settings
+                    .all
+                    .push(Setting::literal(Key::single(key), value, name));
+            }
+        }
+        settings.add_overrides(overrides);
+        prefer_absolute(&mut settings);
+
+        let mut warnings = std::mem::take(&mut settings.warnings);
+        let mut config = load::apply(settings, variables)?;
+        config.files = files.iter().map(|path| load::absolute(path)).collect();
+        warnings.extend(take_guards(&mut config));
+        Ok(Loaded { config, warnings })
+    }
+}
+
+/// Drops a relative limit if the absolute one is set too, as RabbitMQ 3.13 does.
+fn prefer_absolute(settings: &mut Settings) {
+    for limit in ["vm_memory_high_watermark", "disk_free_limit"] {
+        let [absolute, relative] =
+            ["absolute", "relative"].map(|kind| Key::single(limit).child(kind));
+        let last = |key: &Key| settings.all.iter().rfind(|setting| setting.key == *key);
+        if let (Some(_), Some(dropped)) = (last(&absolute), last(&relative)) {
+            settings.warnings.push(format!(
+                "{}: `{relative}` has no effect, because `{absolute}` is set too. Remove one of them",
+                dropped.origin
+            ));
+            settings.all.retain(|setting| setting.key != relative);
+        }
+    }
+}
+
+/// Removes the unenforced restrictions from the ignored settings and returns a warning for each.
+fn take_guards(config: &mut Config) -> Vec<String> {
+    let given = config.given.iter().map(|(key, value)| (key, value));
+    let given: std::collections::HashMap<_, _> = given.collect();
+    let mut warnings = Vec::new();
+    config.ignored.retain(|ignored| {
+        let value = given.get(&ignored.key);
+        let open = value.and_then(|value| guards::consequence(&Key::dotted(&ignored.key), value));
+        let (origin, key) = (&ignored.origin, ignored.key.escape_debug());
+        warnings.extend(open.map(|open| format!("{origin}: `{key}` is not enforced: {open}")));
+        open.is_none()
+    });
+    warnings
+}
+
+fn non_empty(variables: Variables, name: &str) -> Option<String> {
+    variables(name).filter(|value| !value.is_empty())
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut path = path.as_os_str().to_owned();
+    path.push(suffix);
+    path.into()
+}
+
+#[cfg(test)]
+mod tests;

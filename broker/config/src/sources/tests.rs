@@ -1,0 +1,381 @@
+//! Whole configurations: files in a directory, and an environment.
+
+use super::*;
+use crate::{Limit, Mechanism, TlsVersion};
+
+type Pairs<'a> = &'a [(&'a str, &'a str)];
+
+/// Loads `files` as `rabbitmq-server` does. `DIR` in a variable is their directory.
+fn load(files: Pairs, environment: Pairs) -> Result<Loaded, String> {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path().to_str().unwrap();
+    for (name, text) in files {
+        let path = directory.path().join(name);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, text).unwrap();
+    }
+    let variables = |name: &str| {
+        let found = environment.iter().find(|(known, _)| *known == name);
+        found.map(|(_, value)| value.replace("DIR", root))
+    };
+    Loaded::for_rabbitmq_server(directory.path(), &variables, &[])
+        .map_err(|error| error.to_string().replace(root, "DIR"))
+}
+
+fn conf(text: &str, environment: Pairs) -> Result<Loaded, String> {
+    load(&[("rabbitmq.conf", text)], environment)
+}
+
+fn advanced(parameters: &str) -> Result<Loaded, String> {
+    load(
+        &[("advanced.config", &format!("[{{rabbit, [{parameters}]}}]."))],
+        &[],
+    )
+}
+
+const ARGUMENTS: &str = "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS";
+
+#[test]
+fn references_take_keys_then_variables() {
+    let text = "default_user = a-$(U)-$( U )\ndefault_vhost = $(default_user)\n\
+                default_pass = $(P)\nheartbeat = $(N)0\ncluster_name = open$(\n";
+    let environment = [
+        ("U", "u"),
+        ("P", "$(U)#"),
+        ("N", "3"),
+        ("default_user", "no"),
+    ];
+    let config = conf(text, &environment).unwrap().config;
+    assert_eq!(config.access.default_user, "a-u-u");
+    assert_eq!(config.access.default_vhost, "a-u-u");
+    assert_eq!(config.access.default_pass, "$(U)#");
+    assert_eq!(config.limits.heartbeat_s, 30);
+    assert_eq!(config.node.cluster_name.as_deref(), Some("open$("));
+}
+
+#[test]
+fn values_from_files_are_literal() {
+    let files = [("rabbitmq.conf", "default_pass = $(<p)"), ("p", "$(x)")];
+    assert_eq!(
+        load(&files, &[]).unwrap().config.access.default_pass,
+        "$(x)"
+    );
+}
+
+#[test]
+fn unset_cyclic_and_explosive_references_stop_the_start() {
+    let error = conf("default_pass = $(SEED)", &[]).unwrap_err();
+    assert!(
+        error.starts_with("DIR/rabbitmq.conf:1: `default_pass`: `$(SEED)`"),
+        "{error}"
+    );
+    assert!(
+        conf("default_pass = $(default_pass)", &[])
+            .unwrap_err()
+            .contains("cycle")
+    );
+    let [a, b, c] = ["$(default_user)", "$(default_vhost)", "x"].map(|text| text.repeat(1000));
+    let text = format!("default_pass = {a}\ndefault_user = {b}\ndefault_vhost = {c}");
+    assert!(conf(&text, &[]).unwrap_err().contains("insert more than"));
+}
+
+#[test]
+fn encrypted_values_stop_the_start_and_are_not_shown() {
+    for result in [
+        conf("default_pass = encrypted:AAAA", &[]),
+        conf("default_pass = $(P)", &[("P", "encrypted:AAAA")]),
+        advanced(r#"{default_pass, {encrypted, <<"AAAA">>}}"#),
+    ] {
+        let error = result.unwrap_err();
+        assert!(
+            error.contains("`default_pass`: the value is encrypted"),
+            "{error}"
+        );
+        assert!(!error.contains("AAAA"), "{error}");
+    }
+}
+
+#[test]
+fn values_of_keys_without_effect_never_stop_the_start() {
+    let text = "ssl_options.password = encrypted:AAAA\nmqtt.default_pass = $(UNSET)";
+    assert_eq!(conf(text, &[]).unwrap().config.ignored.len(), 2);
+}
+
+#[test]
+fn each_source_replaces_the_ones_before_it() {
+    let term = |user| format!(r#"[{{rabbit, [{{default_user, <<"{user}">>}}]}}]."#);
+    let (third, fourth) = (term(3), term(4));
+    let files = [
+        ("rabbitmq.conf", "default_user = 1"),
+        ("conf.d/a.conf", "default_user = 2"),
+        ("advanced.config", &third),
+        ("rabbitmq.config", &fourth),
+    ];
+    let environment = [
+        (ARGUMENTS, r#"-rabbit default_user <<"5">>"#),
+        ("RABBITMQ_DEFAULT_USER", "6"),
+    ];
+    for count in 1..=6usize {
+        let loaded = load(
+            &files[..count.min(4)],
+            &environment[..count.saturating_sub(4)],
+        )
+        .unwrap();
+        assert_eq!(loaded.config.access.default_user, count.to_string());
+        assert_eq!(loaded.warnings.len(), usize::from(count >= 4));
+    }
+}
+
+#[test]
+fn server_takes_default_variables_and_overrides_replace_them() {
+    let variables = |name: &str| {
+        name.strip_prefix("RABBITMQ_DEFAULT_")
+            .map(str::to_lowercase)
+    };
+    let overrides = [("default_vhost".to_owned(), "set".to_owned())];
+    let access = Loaded::for_server(None, &variables, &overrides)
+        .unwrap()
+        .config
+        .access;
+    assert_eq!(
+        [
+            access.default_user,
+            access.default_pass,
+            access.default_vhost
+        ],
+        ["user", "pass", "set"]
+    );
+    assert_eq!(
+        Loaded::for_server(None, &|_| None, &[]).unwrap().config,
+        Config::default()
+    );
+}
+
+#[test]
+fn classic_file_gives_the_same_settings() {
+    let text = r#"%% -*- mode: erlang -*-
+        [{ssl, [{versions, ['tlsv1.2']}]},
+         {rabbit, [
+           {tcp_listeners, [5673, {"127.0.0.1", 5674}, {{0,0,0,0,0,0,0,1}, 5675}]},
+           {ssl_listeners, []}, {num_ssl_acceptors, 1},
+           {tcp_listen_options, [binary, {packet, raw}, {backlog, 7}, {linger, {true, 0}}]},
+           {loopback_users, [<<"a.b">>]}, {default_user_tags, []},
+           {default_permissions, [<<"c">>, <<"w">>, <<"r">>]},
+           {auth_mechanisms, ['PLAIN']}, {auth_backends, [rabbit_auth_backend_internal]},
+           {cluster_nodes, {['rabbit@a', rabbit@b], disc}}, {consumer_timeout, undefined},
+           {vm_memory_high_watermark, {absolute, "1GiB"}}, {disk_free_limit, {mem_relative, 1.5}}]},
+         {rabbitmq_management, [{listener, [{port, 1}, {ip, {10,0,0,1}}, {ssl, true},
+           {ssl_opts, [{verify, verify_peer}, {depth, 2}]}]}]}]."#;
+    let Loaded { config, warnings } = load(&[("rabbitmq.config", text)], &[]).unwrap();
+    assert_eq!(warnings, [""; 0]);
+    let listeners: Vec<_> = config
+        .net
+        .tcp_listeners
+        .iter()
+        .map(ToString::to_string)
+        .collect();
+    assert_eq!(listeners, ["5673", "127.0.0.1:5674", "[::1]:5675"]);
+    assert_eq!(config.net.tcp.backlog, 7);
+    assert_eq!(config.tls.versions, [TlsVersion::V1_2]);
+    assert_eq!(config.access.loopback_users, ["a.b"]);
+    assert!(config.access.default_user_tags.is_empty());
+    assert_eq!(config.access.default_permissions.write, "w");
+    assert_eq!(config.access.mechanisms, [Mechanism::Plain]);
+    assert_eq!(config.cluster.nodes, ["rabbit@a", "rabbit@b"]);
+    assert_eq!(config.queues.consumer_timeout_ms, None);
+    assert_eq!(
+        config.resources.memory_high_watermark,
+        Limit::Absolute(1 << 30)
+    );
+    assert_eq!(config.resources.disk_free_limit, Limit::Relative(1.5));
+    assert_eq!(
+        config.management.tls_listener().unwrap().to_string(),
+        "10.0.0.1:1"
+    );
+    assert!(config.management.verify_peer && config.management.port.is_none());
+}
+
+#[test]
+fn advanced_file_adds_tls_options_and_replaces_lists() {
+    let main = "ssl_options.cacertfile = /\nloopback_users = none\nlisteners.tcp.a = 1";
+    let terms = r#"[{rabbit, [{ssl_options, [{verify, verify_peer}, {fail_if_no_peer_cert, true}]},
+        {loopback_users, [<<"guest">>]}, {tcp_listeners, []}]}]."#;
+    let config = load(&[("rabbitmq.conf", main), ("advanced.config", terms)], &[])
+        .unwrap()
+        .config;
+    assert!(config.tls.verify_peer && config.tls.require_peer_cert && config.tls.ca_file.is_some());
+    assert_eq!(config.access.loopback_users, ["guest"]);
+    assert!(config.net.tcp_listeners.is_empty());
+}
+
+#[test]
+fn access_terms_that_cannot_be_followed_stop_the_start_by_name() {
+    for (name, value) in [
+        ("auth_backends", "[rabbit_auth_backend_ldap]"),
+        (
+            "auth_backends",
+            "[{rabbit_auth_backend_internal, [rabbit_auth_backend_ip_range]}]",
+        ),
+        ("auth_backends", "[]"),
+        ("auth_mechanisms", "[]"),
+        ("ssl_options", "[{verify_fun, {m, f}}]"),
+        ("ssl_options", "[{crl_check, true}]"),
+        ("tcp_listen_options", "[{ip, {127,0,0,1}}]"),
+        ("tcp_listeners", "[{a, b, c, d}]"),
+        ("loopback_users", "guest"),
+        ("default_pass", "<<255>>"),
+        ("load_definitions", r#""/no/such/file""#),
+    ] {
+        let error = advanced(&format!("{{{name}, {value}}}")).unwrap_err();
+        let expected = format!("DIR/advanced.config: `rabbit.{name}` controls access");
+        assert!(error.starts_with(&expected), "{error}");
+    }
+    assert!(
+        advanced("\n{a, }")
+            .unwrap_err()
+            .starts_with("DIR/advanced.config:2: invalid")
+    );
+}
+
+#[test]
+fn tuning_is_ignored() {
+    let terms =
+        "[{kernel, [{inet_dist_use_interface, {10,0,0,1}}]}, {mnesia, [{dc_dump_limit, 40}]},
+        {rabbit, [{channel_tick_interval, 1}, {heartbeat, often}]}].";
+    let arguments = "-kernel inetrc '/etc/erl_inetrc' +S 2:2 -setcookie secret";
+    let Loaded { config, warnings } =
+        load(&[("advanced.config", terms)], &[(ARGUMENTS, arguments)]).unwrap();
+    let ignored: Vec<_> = config.ignored.iter().map(|ignored| &ignored.key).collect();
+    assert_eq!(
+        ignored,
+        [
+            "kernel.inet_dist_use_interface",
+            "mnesia.dc_dump_limit",
+            "channel_tick_interval",
+            "-kernel",
+            "+S",
+            "-setcookie"
+        ]
+    );
+    assert!(matches!(&warnings[..], [one] if one.contains("`rabbit.heartbeat` has no effect")));
+    assert!(config.given.is_empty());
+}
+
+#[test]
+fn erlang_arguments_are_followed() {
+    let line = r#"+P 9 -rabbitmq_management load_definitions "/" -rabbit consumer_timeout 36 tcp_listeners [1, 2]"#;
+    let config = load(&[], &[(ARGUMENTS, line)]).unwrap().config;
+    assert_eq!(config.definitions.path, Some("/".into()));
+    assert_eq!(config.queues.consumer_timeout_ms, Some(36));
+    assert_eq!(config.net.tcp_listeners.len(), 2);
+    let error = load(&[], &[(ARGUMENTS, "-rabbit default_pass Secret!")]).unwrap_err();
+    assert!(
+        error.contains("rabbit.default_pass") && !error.contains("Secret"),
+        "{error}"
+    );
+}
+
+#[test]
+fn byte_order_mark_and_cr_line_ends_are_read() {
+    let files = [
+        (
+            "rabbitmq.conf",
+            "\u{feff}# comment\rdefault_user = a\rheartbeat = 1\r",
+        ),
+        (
+            "advanced.config",
+            "\u{feff}% comment\r[{rabbit, [{default_pass, \"b\"}]}].\r",
+        ),
+    ];
+    let access = load(&files, &[]).unwrap().config.access;
+    assert_eq!([access.default_user, access.default_pass], ["a", "b"]);
+    assert!(conf("#\r\n#\rwrong", &[]).unwrap_err().contains("conf:3:"));
+}
+
+#[test]
+fn values_that_rabbitmq_takes_are_taken() {
+    let anonymous = "auth_mechanisms.1 = PLAIN\nauth_mechanisms.2 = ANONYMOUS\n";
+    let text = format!(
+        "consumer_timeout = 31622400000\nvm_memory_high_watermark.absolute = 512Mi\n\
+         disk_free_limit.absolute = 1TB\n{anonymous}anonymous_login_user = none"
+    );
+    let config = conf(&text, &[]).unwrap().config;
+    assert_eq!(config.queues.consumer_timeout_ms, Some(31_622_400_000));
+    assert_eq!(
+        config.resources.memory_high_watermark,
+        Limit::Absolute(512 << 20)
+    );
+    assert_eq!(
+        config.resources.disk_free_limit,
+        Limit::Absolute(1_000_000_000_000)
+    );
+    assert_eq!(config.access.mechanisms, [Mechanism::Plain]);
+    assert!(
+        conf(anonymous, &[])
+            .unwrap_err()
+            .contains("anonymous_login_user = none")
+    );
+    assert!(conf("anonymous_login_user = guest", &[]).is_err());
+}
+
+#[test]
+fn additional_files_are_found_without_a_main_file() {
+    let files = [
+        ("more/a", "heartbeat = 1"),
+        ("conf.d/b.conf", "heartbeat = 2"),
+    ];
+    let heartbeat = |variable, value| {
+        load(&files, &[(variable, value)])
+            .map(|loaded| (loaded.config.limits.heartbeat_s, loaded.warnings.len()))
+    };
+    assert_eq!(heartbeat("RABBITMQ_CONFIG_FILES", "DIR/more"), Ok((1, 0)));
+    assert_eq!(
+        heartbeat("RABBITMQ_CONFIG_FILES", "DIR/more/a*"),
+        Ok((1, 0))
+    );
+    assert_eq!(heartbeat("RABBITMQ_CONFIG_FILES", "DIR/none"), Ok((60, 1)));
+    assert!(heartbeat("RABBITMQ_CONFIG_FILES", "DIR/*/a").is_err());
+    assert_eq!(heartbeat("RABBITMQ_CONFIG_FILE", "DIR/missing"), Ok((2, 1)));
+    let error = load(&[], &[("RABBITMQ_CONFIG_FILE", "DIR/missing")]).unwrap_err();
+    assert!(error.contains("there is no such file"), "{error}");
+}
+
+#[test]
+fn absolute_limit_beats_relative_with_a_warning() {
+    let text = "vm_memory_high_watermark.absolute = 1\nvm_memory_high_watermark.relative = 0.6\n\
+                disk_free_limit.relative = 2\ndisk_free_limit.absolute = 3";
+    let Loaded { config, warnings } = conf(text, &[]).unwrap();
+    assert_eq!(config.resources.memory_high_watermark, Limit::Absolute(1));
+    assert_eq!(config.resources.disk_free_limit, Limit::Absolute(3));
+    assert_eq!(warnings.len(), 2);
+}
+
+#[test]
+fn each_unenforced_restriction_has_a_warning() {
+    let keys = [
+        "management.disable_basic_auth",
+        "management.ssl.versions.1",
+        "ssl_options.ciphers.1",
+        "credential_validator.min_length",
+        "default_limits.vhosts.1.max_queues",
+        "vhost_max",
+        "prometheus.authentication.enabled",
+    ];
+    for key in keys {
+        let warnings = conf(&format!("{key} = 1"), &[]).unwrap().warnings;
+        let expected = format!("conf:1: `{key}` is not enforced: ");
+        assert!(
+            matches!(&warnings[..], [one] if one.contains(&expected)),
+            "{warnings:?}"
+        );
+    }
+    assert!(
+        conf("management.disable_basic_auth = false", &[])
+            .unwrap()
+            .warnings
+            .is_empty()
+    );
+    let terms =
+        advanced(r#"{ssl_options, [{ciphers, [{rsa, aes_256_gcm, aead}]}]}, {vhost_max, 2}"#);
+    assert_eq!(terms.unwrap().warnings.len(), 2);
+}

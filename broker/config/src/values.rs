@@ -1,0 +1,98 @@
+//! Resolves values: replaces `$(NAME)` and refuses encrypted values.
+
+use std::collections::HashMap;
+
+use crate::files::{Setting, Settings};
+use crate::keys::{Effect, find};
+use crate::reader::Key;
+use crate::sources::Variables;
+
+/// The prefix of a value that RabbitMQ would decrypt.
+pub(crate) const ENCRYPTED: &str = "encrypted:";
+/// Maximum length of a chain of keys that refer to each other.
+const DEPTH_MAX: usize = 8;
+/// Maximum bytes that the substitutions of one configuration may insert.
+const INSERTED_BYTES_MAX: usize = 4 << 20;
+
+/// Returns `all` with final values. A setting that cannot be resolved is reported to `settings`.
+///
+/// A key without effect is never reported, because its value is not used.
+pub(crate) fn resolve(
+    all: &[Setting],
+    variables: Variables,
+    settings: &mut Settings,
+) -> Vec<Setting> {
+    let mut resolver = Resolver {
+        keys: all.iter().map(|setting| (&setting.key, setting)).collect(),
+        variables,
+        budget: INSERTED_BYTES_MAX,
+    };
+    let mut resolved = Vec::with_capacity(all.len());
+    for setting in all {
+        let value = resolver.value(setting, 0).and_then(|value| {
+            match value.starts_with(ENCRYPTED) {
+                true => Err(
+                    "the value is encrypted, and Leveret cannot decrypt it. Give the plain value, \
+                for example with `$(<file)` or `$(VARIABLE)`"
+                        .to_owned(),
+                ),
+                false => Ok(value),
+            }
+        });
+        let is_unused =
+            || find(&setting.key).is_some_and(|(_, spec)| spec.effect == Effect::NoEffect);
+        match value {
+            Ok(value) => resolved.push(Setting {
+                value,
+                ..setting.clone()
+            }),
+            Err(_) if is_unused() => resolved.push(setting.clone()),
+            Err(reason) => {
+                settings.problem(&setting.origin, format!("`{}`: {reason}", setting.key))
+            }
+        }
+    }
+    resolved
+}
+
+struct Resolver<'a> {
+    keys: HashMap<&'a Key, &'a Setting>,
+    variables: Variables<'a>,
+    /// Bytes that substitutions may still insert.
+    budget: usize,
+}
+
+impl Resolver<'_> {
+    /// As in RabbitMQ, a name is a key of the configuration, or else an environment variable.
+    fn value(&mut self, setting: &Setting, depth: usize) -> Result<String, String> {
+        if setting.is_literal {
+            return Ok(setting.value.clone());
+        }
+        if depth > DEPTH_MAX {
+            return Err("`$(...)` references form a cycle, or too long a chain".to_owned());
+        }
+        let (mut value, mut rest) = (String::new(), setting.value.as_str());
+        while let Some((before, reference)) = rest.split_once("$(")
+            && let Some((name, after)) = reference.split_once(')')
+        {
+            if self.budget == 0 {
+                return Err(format!(
+                    "`$(...)` references insert more than {INSERTED_BYTES_MAX} bytes"
+                ));
+            }
+            let name = name.trim();
+            let other = Key::parse(name).and_then(|key| self.keys.get(&key).copied());
+            let inserted = match other {
+                Some(other) => self.value(other, depth + 1)?,
+                None => (self.variables)(name).ok_or_else(|| {
+                    let name = name.escape_debug();
+                    format!("`$({name})` is neither a key nor an environment variable that is set")
+                })?,
+            };
+            self.budget = self.budget.saturating_sub(inserted.len() + 1);
+            value.extend([before, &inserted]);
+            rest = after;
+        }
+        Ok(value + rest)
+    }
+}
