@@ -29,8 +29,11 @@ pub(crate) fn resolve(
     };
     let mut resolved = Vec::with_capacity(all.len());
     for setting in all {
-        let value = resolver.value(setting, 0).and_then(|value| {
-            match value.starts_with(ENCRYPTED) {
+        let value =
+            resolver
+                .value(setting, 0)
+                .and_then(|value| {
+                    match value.starts_with(ENCRYPTED) {
                 true => Err(
                     "the value is encrypted, and Leveret cannot decrypt it. Give the plain value, \
                 for example with `$(<file)` or `$(VARIABLE)`"
@@ -38,7 +41,7 @@ pub(crate) fn resolve(
                 ),
                 false => Ok(value),
             }
-        });
+                });
         let is_unused =
             || find(&setting.key).is_some_and(|(_, spec)| spec.effect == Effect::NoEffect);
         match value {

@@ -38,6 +38,7 @@ const HARMLESS: &[&str] = &[
     "definitions.hashing_algorithm",
     "log",
     "ssl_apps",
+    "ssl_hibernate_after",
     "track_auth_attempt_source",
 ];
 
@@ -89,6 +90,12 @@ impl Settings {
                 self.warnings.push(format!(
                     "{origin}: `-proto_dist` has no effect: traffic between nodes is not \
                      encrypted unless `cluster.ssl_options.*` is set"
+                ));
+            }
+            if matches!(*flag, "-config" | "-args_file") {
+                self.warnings.push(format!(
+                    "{origin}: the file of `{flag}` is not read, and its restrictions do not \
+                     apply. Move its settings to advanced.config"
                 ));
             }
             let Some(application) = flag.strip_prefix('-').filter(|_| rest.len() > 1) else {

@@ -107,6 +107,7 @@ impl Translation {
     fn listeners(&mut self, key: &str, term: &Term) -> Option<()> {
         let address = |item: &Term| match item {
             Term::Tuple(parts) => match parts.as_slice() {
+                [Term::Text(host), port] if host == "auto" => scalar(port),
                 [host, port] | [host, port, Term::Atom(_)] => {
                     Some(format!("{}:{}", scalar(host)?, scalar(port)?))
                 }

@@ -156,7 +156,7 @@ fn classic_file_gives_the_same_settings() {
     let text = r#"%% -*- mode: erlang -*-
         [{ssl, [{versions, ['tlsv1.2']}]},
          {rabbit, [
-           {tcp_listeners, [5673, {"127.0.0.1", 5674}, {{0,0,0,0,0,0,0,1}, 5675}]},
+           {tcp_listeners, [{"auto", 5673}, {"127.0.0.1", 5674}, {{0,0,0,0,0,0,0,1}, 5675}]},
            {ssl_listeners, []}, {num_ssl_acceptors, 1},
            {tcp_listen_options, [binary, {packet, raw}, {backlog, 7}, {linger, {true, 0}}]},
            {loopback_users, [<<"a.b">>]}, {default_user_tags, []},
@@ -273,6 +273,12 @@ fn erlang_arguments_are_followed() {
         error.contains("rabbit.default_pass") && !error.contains("Secret"),
         "{error}"
     );
+}
+
+#[test]
+fn erlang_flags_that_may_restrict_access_have_a_warning() {
+    let loaded = load(&[], &[(ARGUMENTS, "-proto_dist inet_tls -config /more")]);
+    assert_eq!(loaded.unwrap().warnings.len(), 2);
 }
 
 #[test]
