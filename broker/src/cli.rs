@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use leveret_config::Config;
+use leveret_config::Loaded;
 use leveret_ctl::Tool;
 
 use crate::local_cluster::LocalCluster;
@@ -241,7 +241,7 @@ fn local_cluster(matches: &ArgMatches) -> Result<ExitCode, String> {
 }
 
 fn run(config: Option<&Path>, overrides: &[(String, String)]) -> Result<ExitCode, String> {
-    let config = Config::load(config, overrides).map_err(|e| e.to_string())?;
-    crate::server::logging::start(&config.log)?;
-    crate::server::run(config)
+    let variables = |name: &str| std::env::var(name).ok();
+    let loaded = Loaded::for_server(config, &variables, overrides).map_err(|e| e.to_string())?;
+    crate::server::run_loaded(loaded)
 }

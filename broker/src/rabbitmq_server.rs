@@ -2,18 +2,16 @@
 //! script.
 //!
 //! The files that Kolla-Ansible, openstack-helm and others write for RabbitMQ work unchanged:
-//! `rabbitmq.conf`, `conf.d`, `rabbitmq-env.conf`, the environment ([`Environment`]), the cookie,
-//! and RabbitMQ's data, log and pid file locations. Listeners default to all interfaces, as in
-//! RabbitMQ, whereas `leveret server` defaults to loopback. The CLI tools look for the node in the
-//! same locations.
-//!
-//! Not supported, by design: `advanced.config` and Erlang options.
+//! `rabbitmq.conf`, `conf.d`, `advanced.config`, `rabbitmq.config`, `rabbitmq-env.conf`, the
+//! environment ([`Environment`]), the cookie, and RabbitMQ's data, log and pid file locations.
+//! Listeners default to all interfaces, as in RabbitMQ, whereas `leveret server` defaults to
+//! loopback. The CLI tools look for the node in the same locations.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
 use leveret_cluster::name::NodeAddress;
-use leveret_config::{Config, IgnoredSetting, ListenAddr, ListenHost};
+use leveret_config::{Config, IgnoredSetting, ListenAddr, ListenHost, Loaded};
 
 pub use leveret_ctl::environment::Environment;
 
@@ -43,12 +41,11 @@ pub fn main(words: &[String]) -> Result<ExitCode, String> {
     }
     let is_child = std::env::var_os(DETACHED_VARIABLE).is_some();
     let environment = Environment::read()?;
-    let config = configure(&environment, detached || is_child)?;
+    let loaded = configure(&environment, detached || is_child)?;
     if detached {
         return detach();
     }
-    crate::server::logging::start(&config.log)?;
-    crate::server::run(config)
+    crate::server::run_loaded(loaded)
 }
 
 /// The environment variable that tells the detached child that it has no console.
@@ -75,13 +72,15 @@ fn detach() -> Result<ExitCode, String> {
 ///
 /// # Errors
 /// Fails if a file is unreadable or a setting is invalid.
-fn configure(environment: &Environment, no_console: bool) -> Result<Config, String> {
-    let file = environment.config_file()?;
+fn configure(environment: &Environment, no_console: bool) -> Result<Loaded, String> {
+    let directory = environment.folder("etc/rabbitmq");
+    let variables = |name: &str| environment.variable(name).map(str::to_owned);
     let load = |settings: &[(String, String)]| {
-        Config::load(file.as_deref(), settings).map_err(|e| e.to_string())
+        Loaded::for_rabbitmq_server(&directory, &variables, settings).map_err(|e| e.to_string())
     };
-    let given = load(&[])?.given;
-    let mut config = load(&settings(environment, &given, no_console)?)?;
+    let given = load(&[])?.config.given;
+    let mut loaded = load(&settings(environment, &given, no_console)?)?;
+    let config = &mut loaded.config;
     for (plugin, keys, http) in [
         ("rabbitmq_management", "management.", &mut config.management),
         ("rabbitmq_prometheus", "prometheus.", &mut config.prometheus),
@@ -93,22 +92,14 @@ fn configure(environment: &Environment, no_console: bool) -> Result<Config, Stri
             http.ip = None;
         }
     }
-    configure_inter_node(&mut config, environment)?;
+    configure_inter_node(config, environment)?;
     let unused = environment.unused().map(|(key, path)| IgnoredSetting {
         key: key.to_owned(),
         origin: path.display().to_string(),
         why: "It is for Erlang, or for what Leveret does not have.",
     });
     config.ignored.extend(unused);
-    let advanced = environment.folder("etc/rabbitmq/advanced.config");
-    if advanced.exists() {
-        config.ignored.push(IgnoredSetting {
-            key: "advanced.config".to_owned(),
-            origin: advanced.display().to_string(),
-            why: "Erlang terms are not read. Where nodes listen for each other say ERL_EPMD_ADDRESS and RABBITMQ_DIST_PORT.",
-        });
-    }
-    Ok(config)
+    Ok(loaded)
 }
 
 /// The settings derived from the environment. Most apply only if `given`, the configuration file's
@@ -127,15 +118,6 @@ fn settings(
         .any(|(key, _)| key.starts_with("listeners.tcp"))
     {
         set("listeners.tcp.default", environment.listener()?);
-    }
-    for (key, variable) in [
-        ("default_user", "DEFAULT_USER"),
-        ("default_pass", "DEFAULT_PASS"),
-        ("default_vhost", "DEFAULT_VHOST"),
-    ] {
-        if let Some(value) = environment.get(variable).filter(|_| !is_given(key)) {
-            set(key, value.to_owned());
-        }
     }
     if !is_given("log.file")
         && let Some(log) = environment.log_file(no_console)

@@ -75,6 +75,15 @@ impl Environment {
         found.or_else(|| of_file(name).filter(set))
     }
 
+    /// The value of any variable by its full name. `RABBITMQ_*` is looked up as in [`Self::get`].
+    pub fn variable(&self, name: &str) -> Option<&str> {
+        let of_rabbitmq = name
+            .strip_prefix("RABBITMQ_")
+            .and_then(|short| self.get(short));
+        let exact = self.file.get(name).or_else(|| self.process.get(name));
+        of_rabbitmq.or(exact.map(String::as_str))
+    }
+
     fn path(&self, name: &str) -> Option<PathBuf> {
         self.get(name).map(PathBuf::from)
     }
@@ -132,6 +141,7 @@ impl Environment {
     /// # Errors
     /// Fails if a named file is missing or uses the Erlang term format, or if
     /// `RABBITMQ_CONFIG_FILES` is set.
+    #[deprecated(note = "use `leveret_config::Loaded::for_rabbitmq_server`")]
     pub fn config_file(&self) -> Result<Option<PathBuf>, String> {
         if let Some(files) = self.get("CONFIG_FILES") {
             return Err(format!(
@@ -281,6 +291,7 @@ const COOKIE: &str = ".erlang.cookie";
 
 /// The variables that Leveret reads, without the `RABBITMQ_` prefix.
 const USED: &[&str] = &[
+    "ADVANCED_CONFIG_FILE",
     "CONFIG_FILE",
     "CONFIG_FILES",
     "DEFAULT_PASS",
@@ -296,18 +307,14 @@ const USED: &[&str] = &[
     "NODE_IP_ADDRESS",
     "NODE_PORT",
     "PID_FILE",
+    "SERVER_ADDITIONAL_ERL_ARGS",
+    "SERVER_ERL_ARGS",
+    "SERVER_START_ARGS",
     "USE_LONGNAME",
 ];
 
 /// Erlang variables that such files commonly set without the prefix.
-const ERLANG: &[&str] = &[
-    "CTL_ERL_ARGS",
-    "ERL_EPMD_PORT",
-    "ERL_INETRC",
-    "SERVER_ADDITIONAL_ERL_ARGS",
-    "SERVER_ERL_ARGS",
-    "SERVER_START_ARGS",
-];
+const ERLANG: &[&str] = &["CTL_ERL_ARGS", "ERL_EPMD_PORT", "ERL_INETRC"];
 
 /// Runs a shell script and returns the variables that it adds to or changes in `before`.
 fn run(path: &Path, before: &BTreeMap<String, String>) -> Result<BTreeMap<String, String>, String> {

@@ -23,7 +23,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_config::{Config, PeerDiscovery};
+use leveret_config::{Config, Loaded, PeerDiscovery};
 use leveret_node::membership::{join, replaced, reset};
 use leveret_node::{Node, machine_memory_bytes};
 use leveret_shovel::registry::check_import;
@@ -49,6 +49,15 @@ const DISCOVERY_NEEDS_NODE_LIST: &str = "cluster_formation.peer_discovery_backen
 /// standalone.
 const MEMBER_NEEDS_NODE_LIST: &str = "cluster_formation.classic_config.nodes: the data are those of a member of a cluster, and no node of it is named: \
     name its nodes, the same on each. To run alone it needs an empty data folder";
+
+/// Opens the log, writes the configuration's warnings to it, and calls [`run`].
+pub(crate) fn run_loaded(loaded: Loaded) -> Result<ExitCode, String> {
+    logging::start(&loaded.config.log)?;
+    for warning in &loaded.warnings {
+        tracing::warn!("{warning}");
+    }
+    run(loaded.config)
+}
 
 /// Runs a node until it is told to stop.
 ///

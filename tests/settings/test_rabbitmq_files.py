@@ -1,0 +1,115 @@
+"""RabbitMQ's files and variables decide who can log in to the real binary."""
+
+import os
+import subprocess
+import time
+from contextlib import contextmanager
+
+import pika
+import pytest
+from harness.options import kind
+from harness.servers import free_port, serves
+from wire import DEADLINE_S
+
+pytestmark = pytest.mark.leveret_only
+
+CLERK = {"RABBITMQ_DEFAULT_USER": "clerk", "RABBITMQ_DEFAULT_PASS": "tulip"}
+GUEST = "default_user = guest\ndefault_pass = guest\n"
+TERMS = '[{rabbit, [{default_user, <<"clerk">>}, {default_pass, <<"tulip">>}]}].\n'
+ARGUMENTS = '+S 1:1 -rabbit default_user <<"clerk">> -rabbit default_pass <<"tulip">>'
+
+
+class Node:
+    """A node whose files are all below one directory, and whose listeners are on loopback."""
+
+    def __init__(self, binary, root):
+        self.binary, self.root, self.port = binary, root, free_port()
+        self.etc, self.log = root / "etc/rabbitmq", root / "console"
+        (self.etc / "conf.d").mkdir(parents=True)
+        listeners = f"listeners.tcp.1 = 127.0.0.1:{self.port}\nmanagement.tcp = none\nprometheus.tcp = none\n"
+        (self.etc / "conf.d/listeners.conf").write_text(listeners)
+
+    @contextmanager
+    def process(self, files, variables, command=("rabbitmq-server",)):
+        for name, text in files.items():
+            (self.etc / name).write_bytes(text.encode())
+        environment = {"SYS_PREFIX": str(self.root), "HOME": str(self.root), "RABBITMQ_NODENAME": "a@localhost", **variables}
+        with self.log.open("wb") as log:
+            process = subprocess.Popen(command, executable=self.binary, cwd=self.root, env=environment, stdout=log, stderr=log)
+        try:
+            yield process
+        finally:
+            process.kill()
+            process.wait()
+
+    def wait_for(self, condition):
+        deadline = time.monotonic() + DEADLINE_S
+        while not condition():
+            assert time.monotonic() < deadline, self.log.read_text()
+            time.sleep(0.02)
+
+    def logins(self):
+        """The users that can log in, of clerk and guest."""
+        self.wait_for(lambda: serves(self.port))
+        accepted = []
+        for user, password in (("clerk", "tulip"), ("guest", "guest")):
+            parameters = pika.ConnectionParameters("127.0.0.1", self.port, credentials=pika.PlainCredentials(user, password))
+            try:
+                pika.BlockingConnection(parameters).close()
+            except pika.exceptions.ProbableAuthenticationError:
+                continue
+            accepted.append(user)
+        return accepted
+
+
+@pytest.fixture
+def node(pytestconfig, tmp_path):
+    if kind(pytestconfig) != "leveret" or pytestconfig.getoption("--broker"):
+        pytest.skip("the test starts the leveret binary")
+    return Node(os.path.abspath(pytestconfig.getoption("--binary")), tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("files", "variables"),
+    [
+        pytest.param({"rabbitmq.conf": "default_user = $(U)\ndefault_pass = tu$(P)\n"}, {"U": "clerk", "P": "lip"}, id="interpolation"),
+        pytest.param({"rabbitmq.conf": GUEST}, CLERK, id="variables"),
+        pytest.param({"rabbitmq.config": TERMS}, {}, id="classic"),
+        pytest.param({"rabbitmq.conf": GUEST, "advanced.config": TERMS}, {}, id="advanced"),
+        pytest.param({"rabbitmq-env.conf": f"SERVER_ADDITIONAL_ERL_ARGS='{ARGUMENTS}'\n"}, {}, id="arguments"),
+        pytest.param({"rabbitmq.conf": "\ufeff# users\rdefault_user = clerk\rdefault_pass = tulip\r"}, {}, id="cr"),
+    ],
+)
+def test_configured_user_replaces_guest(node, files, variables):
+    with node.process(files, variables):
+        assert node.logins() == ["clerk"]
+
+
+def test_leveret_server_takes_the_default_user_from_variables(node):
+    with node.process({"rabbitmq.conf": GUEST}, CLERK, ("leveret", "server", "--config", str(node.etc / "rabbitmq.conf"))):
+        assert node.logins() == ["clerk"]
+
+
+@pytest.mark.parametrize(
+    ("file", "text", "name"),
+    [
+        ("rabbitmq.conf", "default_pass = $(UNSET)", "UNSET"),
+        ("rabbitmq.conf", "default_pass = encrypted:c2VjcmV0", "default_pass"),
+        ("advanced.config", "[{rabbit, [{auth_backends, [rabbit_auth_backend_ldap]}]}].", "auth_backends"),
+    ],
+)
+def test_access_setting_that_cannot_be_followed_stops_the_start(node, file, text, name):
+    with node.process({file: text}, {}) as process:
+        node.wait_for(lambda: process.poll() is not None or serves(node.port))
+        assert process.poll() == 1
+    assert name in node.log.read_text()
+    assert "c2VjcmV0" not in node.log.read_text()
+
+
+def test_unenforced_restriction_is_a_warning(node):
+    def lines():
+        return [line for line in node.log.read_text().splitlines() if "vhost_max" in line]
+
+    with node.process({"rabbitmq.conf": "vhost_max = 2"}, {}):
+        node.wait_for(lines)
+    assert "WARN" in lines()[0]
