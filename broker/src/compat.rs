@@ -148,8 +148,15 @@ pub mod mirror {
     pub mod replaced {
         pub use leveret_node::membership::replaced::{
             mark as note, may_be_member as may_be_missed, refusal, unmark as withdraw,
-            wait_before_first_start as look_around, wait_for_notice as told,
+            wait_before_first_start as look_around,
         };
+
+        pub async fn told(
+            node: &std::sync::Arc<leveret_node::Node>,
+        ) -> leveret_cluster::founding::alone::Replaced {
+            crate::admin::register(node);
+            leveret_node::membership::replaced::wait_for_notice(node).await
+        }
     }
 
     pub mod reset {
@@ -168,8 +175,20 @@ pub mod mirror {
         pub use crate::server::cluster_start::{Begun, run};
         pub use leveret_node::cluster::config::{founders, port_between_nodes};
         pub use leveret_node::cluster::start::{
-            Members, Services, announce_and_catch_up as join_in, start_groups as start,
+            Members, Services, announce_and_catch_up as join_in,
         };
+
+        pub async fn start(
+            node: &std::sync::Arc<leveret_node::Node>,
+            peers: leveret_cluster::peers::Peers,
+            services: &Services,
+            recovered: leveret_cluster::Recovered,
+            members: &Members,
+        ) -> Result<(), String> {
+            crate::admin::register(node);
+            leveret_node::cluster::start::start_groups(node, peers, services, recovered, members)
+                .await
+        }
     }
 }
 

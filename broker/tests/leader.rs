@@ -18,7 +18,7 @@ use leveret_queue::{
 };
 use leveret_replication::BodyStore;
 use leveret_replication::leader::{
-    Beginning, GroupHost, MirrorGroup, SETTLES_HELD_BYTES, SETTLES_HELD_MS,
+    GroupHost, LeaderInit, ReplicatedGroup, SETTLES_HELD_BYTES, SETTLES_HELD_MS,
 };
 use leveret_replication::message::{Attach, Claim, FromLeader, SettleSeqs, ToLeader};
 use leveret_replication::session::{Leader, Refused, Session, Transport};
@@ -62,7 +62,7 @@ struct World {
     /// How far the clock here is ahead of that of node 2.
     ahead_ms: AtomicI64,
     /// Whenever somebody is told something he asks this group again, until [`BUSY_TOLD`].
-    busy: OnceLock<(Weak<MirrorGroup>, Leader)>,
+    busy: OnceLock<(Weak<ReplicatedGroup>, Leader)>,
 }
 
 impl GroupHost for World {
@@ -109,7 +109,7 @@ impl GroupHost for World {
 }
 
 struct Group {
-    group: Arc<MirrorGroup>,
+    group: Arc<ReplicatedGroup>,
     world: Arc<World>,
     leader: Leader,
     index: Mutex<u64>,
@@ -140,7 +140,7 @@ impl Group {
         );
         let surroundings = world.clone() as Arc<dyn GroupHost>;
         let replica = Replica::new();
-        let group = MirrorGroup::new(256, 1, replica, Arc::new(bodies), surroundings);
+        let group = ReplicatedGroup::new(256, 1, replica, Arc::new(bodies), surroundings);
         Group {
             group: Arc::new(group),
             world,
@@ -166,7 +166,7 @@ impl Group {
     }
 
     /// The same; `up` is what is asked which nodes are up.
-    fn leads_with(&mut self, up: impl FnOnce(&Arc<MirrorGroup>) -> BTreeSet<u64>) {
+    fn leads_with(&mut self, up: impl FnOnce(&Arc<ReplicatedGroup>) -> BTreeSet<u64>) {
         let durable = Settings {
             durable: true,
             ..Settings::default()
@@ -202,7 +202,7 @@ impl Group {
             ..durable
         };
         self.group.step_down();
-        let beginning = Beginning {
+        let beginning = LeaderInit {
             term: self.leader.term + 1,
             queues: vec![
                 (QUEUE, durable),
@@ -221,7 +221,7 @@ impl Group {
             end: Location(0),
             now_ms: NOW_MS,
         };
-        self.leader = self.group.lead(beginning, || up(&self.group));
+        self.leader = self.group.become_leader(beginning, || up(&self.group));
         self.commit();
     }
 
@@ -297,7 +297,7 @@ impl Group {
 
     /// The last batch of a session that is committed.
     fn last_number(&self, of: SessionId) -> u64 {
-        self.group.lend().last_number(of)
+        self.group.pin_replica().last_number(of)
     }
 
     fn publishes(&self, from: SessionId, number: u64) {
@@ -362,14 +362,14 @@ impl Group {
     fn deleted(&self) -> Vec<QueueId> {
         let mut found = std::mem::take(&mut *self.world.unused.lock());
         for queue in &found {
-            self.group.left(*queue, NOW_MS);
+            self.group.delete_finished(*queue, NOW_MS);
         }
         found.retain(|queue| self.group.is_unused(*queue));
         found
     }
 
     fn messages(&self) -> u64 {
-        let replica = self.group.lend();
+        let replica = self.group.pin_replica();
         replica.queue(QUEUE).map_or(0, |queue| queue.messages())
     }
 }
@@ -486,7 +486,7 @@ fn the_first_consumer_of_an_auto_delete_queue_is_there_when_the_next_leader_woul
     assert_eq!(attached(), [3], "nothing is committed");
     group.commit();
     assert_eq!(attached(), [1, 2]);
-    assert!(group.group.lend().was_used(SHORT_LIVED));
+    assert!(group.group.pin_replica().was_used(SHORT_LIVED));
     attach(4, SHORT_LIVED);
     assert_eq!(attached(), [4], "it is known");
     // Who asked is gone before: nobody would let go of what a consumer of his got.
@@ -514,7 +514,7 @@ fn a_consumer_that_is_refused_is_no_use_of_an_auto_delete_queue() {
         let request = 1;
         group.hears(own, ToLeader::Attach { request, attach });
         group.commit();
-        assert_eq!(group.group.lend().was_used(SHORT_SINGLE), !exclusive);
+        assert_eq!(group.group.pin_replica().was_used(SHORT_SINGLE), !exclusive);
     }
 }
 
@@ -751,7 +751,7 @@ fn consuming(
 ) -> (Session, Arc<Line>, Arc<PendingReply>) {
     let line = Arc::new(Line::default());
     let consumes = Session::new(id, 256, line.clone() as Arc<dyn Transport>);
-    consumes.lead_by(Some(group.leader));
+    consumes.set_leader(Some(group.leader));
     let spec = ConsumerSpec {
         no_ack,
         ..ConsumerSpec::new(client.clone(), 1)
@@ -789,10 +789,10 @@ fn nothing_is_delivered_while_no_majority_is_heard() {
     group.world.is_alone.store(true, Ordering::Relaxed);
     group.publishes(session, 1);
     group.commit();
-    group.group.retry();
+    group.group.retry_blocked_actions();
     assert_eq!(group.delivered(), []);
     group.world.is_alone.store(false, Ordering::Relaxed);
-    group.group.retry();
+    group.group.retry_blocked_actions();
     assert_eq!(group.delivered(), [(session, 1)]);
 }
 
@@ -807,7 +807,7 @@ fn nobody_begins_to_read_while_no_majority_is_heard() {
         ..consumer(7)
     };
     group.hears(session, ToLeader::Attach { request: 1, attach });
-    group.group.retry();
+    group.group.retry_blocked_actions();
     let is_told = || {
         let told = group.world.told.lock();
         let mut told = told.iter().map(|(_, down)| down);
@@ -815,7 +815,7 @@ fn nobody_begins_to_read_while_no_majority_is_heard() {
     };
     assert!(!is_told());
     group.world.is_alone.store(false, Ordering::Relaxed);
-    group.group.retry();
+    group.group.retry_blocked_actions();
     assert!(is_told());
 }
 
@@ -829,7 +829,7 @@ fn what_waits_for_a_majority_does_not_go_to_a_node_that_was_given_up_since() {
     group.commit();
     group.group.node_down(2, NOW_MS);
     group.world.is_alone.store(false, Ordering::Relaxed);
-    group.group.retry();
+    group.group.retry_blocked_actions();
     assert_eq!(group.delivered(), []);
 }
 
@@ -852,7 +852,7 @@ fn what_uses_an_expired_queue_waits_until_its_delete_is_answered() {
         told.iter().filter(|told| of(told)).count()
     };
     assert_eq!(answers(), 0);
-    group.group.left(EXPIRING, NOW_MS + EXPIRES_MS);
+    group.group.delete_finished(EXPIRING, NOW_MS + EXPIRES_MS);
     assert_eq!(answers(), 1);
 }
 
@@ -888,7 +888,7 @@ fn nothing_is_published_to_a_queue_that_is_being_deleted_as_it_is_empty() {
         group.hears(deletes, delete(QUEUE, true));
         group.commit();
         assert_eq!(*group.world.unused.lock(), [QUEUE]);
-        assert!(group.group.is_to_go(QUEUE));
+        assert!(group.group.should_delete(QUEUE));
         group.publishes(publisher, 1);
         // It goes to another queue, but comes behind the other one.
         group.publishes_to(SINGLE, publisher, 2);
@@ -898,15 +898,15 @@ fn nothing_is_published_to_a_queue_that_is_being_deleted_as_it_is_empty() {
         group.commit();
         if is_refused {
             // The proposal of an earlier leader may be under way still.
-            assert!(!group.group.left(QUEUE, NOW_MS));
-            group.group.leave_again(QUEUE);
+            assert!(!group.group.delete_finished(QUEUE, NOW_MS));
+            group.group.retry_delete(QUEUE);
             assert_eq!(*group.world.unused.lock(), [QUEUE, QUEUE]);
             group.commit();
         }
         assert_eq!(group.last_number(publisher), 0);
         assert_eq!(told_of_delete(&group), []);
         group.group.remove(QUEUE);
-        assert!(group.group.left(QUEUE, NOW_MS));
+        assert!(group.group.delete_finished(QUEUE, NOW_MS));
         assert_eq!(told_of_delete(&group), [(true, 0)]);
         group.commit();
         assert_eq!(group.last_number(publisher), 2);
@@ -932,7 +932,7 @@ fn the_next_leader_knows_that_a_queue_is_being_deleted() {
         group.leads(&[]);
         // The last one may have gone before its word was out.
         assert_eq!(*group.world.unused.lock(), [QUEUE]);
-        assert!(group.group.is_to_go(QUEUE));
+        assert!(group.group.should_delete(QUEUE));
         group.world.told.lock().clear();
         group.claims(publisher, 0, Vec::new());
         group.claims(consumer, 0, Vec::new());
@@ -945,7 +945,7 @@ fn the_next_leader_knows_that_a_queue_is_being_deleted() {
             |(_, down): &(SessionId, FromLeader)| matches!(down, FromLeader::Committed { .. });
         assert!(group.world.told.lock().iter().all(is_confirm));
         group.group.remove(QUEUE);
-        group.group.left(QUEUE, NOW_MS);
+        group.group.delete_finished(QUEUE, NOW_MS);
         group.commit();
         assert_eq!((group.last_number(publisher), group.messages()), (1, 0));
         assert_eq!(told_of_delete(&group), [(true, 0)]);
@@ -995,7 +995,7 @@ fn nobody_consumes_from_a_queue_that_is_being_deleted_as_it_is_unused() {
     assert_eq!(group.messages(), 2);
     assert_eq!(group.delivered(), []);
     group.group.remove(QUEUE);
-    group.group.left(QUEUE, NOW_MS);
+    group.group.delete_finished(QUEUE, NOW_MS);
     let told = std::mem::take(&mut *group.world.told.lock());
     let is_gone = |down: &FromLeader| matches!(down, FromLeader::Ended { request: 7 });
     assert!(told.iter().any(|(_, down)| is_gone(down)), "{told:?}");
@@ -1015,7 +1015,7 @@ fn a_node_that_is_lost_while_a_leader_begins_is_not_awaited() {
         let up = [2].into();
         let (group, (told, waits)) = (Arc::clone(group), mpsc::channel());
         lost = Some(std::thread::spawn(move || {
-            group.not_awaited(2, NOW_MS);
+            group.stop_awaiting(2, NOW_MS);
             let _ = told.send(());
         }));
         // It comes to an end only if nothing holds it up until the leader has begun.
@@ -1089,7 +1089,7 @@ fn what_was_refused_under_the_last_leader_is_known_to_the_next() {
     assert_eq!(answers(&group), refused);
 
     // A mirror that got its state as a snapshot does not know it: nothing counts as safe.
-    let replica = Replica::clone(&group.group.lend());
+    let replica = Replica::clone(&group.group.pin_replica());
     group.group.replace(replica);
     group.leads(&[2]);
     group.claims(session, 3, Vec::new());
@@ -1110,7 +1110,7 @@ impl Publisher {
     fn new(group: &Group) -> Publisher {
         let (id, line) = (session(2, 1), Arc::new(Line::default()));
         let session = Session::new(id, 256, line.clone() as Arc<dyn Transport>);
-        session.lead_by(Some(group.leader));
+        session.set_leader(Some(group.leader));
         Publisher { id, session, line }
     }
 
@@ -1131,8 +1131,8 @@ impl Publisher {
 
     /// Its link to the leader is another one.
     fn claims_again(&self, group: &Group) {
-        self.session.lead_by(None);
-        self.session.lead_by(Some(group.leader));
+        self.session.set_leader(None);
+        self.session.set_leader(Some(group.leader));
     }
 }
 
@@ -1332,7 +1332,7 @@ fn who_claims_again_over_a_new_link_was_never_gone() {
     };
     let of_holder = [(7, SINGLE), (9, SHORT_LIVED)];
     group.claims(holder, 0, claims(&of_holder));
-    if group.group.leads() == 0 {
+    if group.group.leader_term() == 0 {
         group.leads(&[1, 2]);
         group.claims(next, 0, claims(&[(8, SINGLE)]));
         group.claims(holder, 0, claims(&of_holder));
@@ -1353,7 +1353,7 @@ fn a_queue_that_somebody_is_about_to_consume_from_is_not_unused() {
     let ticket = PendingReply::new(Question::Attach, Arc::default());
     consumes.attach(SHORT_LIVED, spec, false, &ticket);
     for _ in 0..2 {
-        consumes.lead_by(Some(group.leader));
+        consumes.set_leader(Some(group.leader));
         group.group.nodes_up(vec![id], NOW_MS);
         let said = std::mem::take(&mut *line.0.lock());
         for up in said {
@@ -1361,7 +1361,7 @@ fn a_queue_that_somebody_is_about_to_consume_from_is_not_unused() {
             assert!(group.deleted().is_empty());
         }
         group.commit();
-        assert!(group.group.lend().was_used(SHORT_LIVED));
+        assert!(group.group.pin_replica().was_used(SHORT_LIVED));
         group.leads(&[2]);
     }
 }
@@ -1374,10 +1374,10 @@ fn no_queue_is_unused_while_no_majority_is_heard() {
     group.consumes(consumes, 7, SHORT_LIVED);
     group.world.is_alone.store(true, Ordering::Relaxed);
     group.hears(consumes, ToLeader::Release { key: 7 });
-    group.group.retry();
+    group.group.retry_blocked_actions();
     assert!(group.deleted().is_empty());
     group.world.is_alone.store(false, Ordering::Relaxed);
-    group.group.retry();
+    group.group.retry_blocked_actions();
     assert_eq!(group.deleted(), [SHORT_LIVED]);
 }
 
@@ -1395,7 +1395,7 @@ fn no_dead_letter_leaves_while_no_majority_is_heard() {
             group.group.step_down();
         }
         group.world.is_alone.store(false, Ordering::Relaxed);
-        group.group.retry();
+        group.group.retry_blocked_actions();
         assert_eq!(group.world.dead.lock().is_empty(), is_deposed);
     }
 }
@@ -1443,8 +1443,8 @@ fn who_is_the_single_active_consumer_by_a_policy_can_claim() {
         group.group.update(QUEUE, settings, NOW_MS);
         group.told_to(&consumes, id);
         line.0.lock().clear();
-        consumes.lead_by(None);
-        consumes.lead_by(Some(group.leader));
+        consumes.set_leader(None);
+        consumes.set_leader(Some(group.leader));
         let claim = line.0.lock().remove(0);
         let mut sent = Vec::new();
         assert_eq!(claim.encode(&mut sent), None);

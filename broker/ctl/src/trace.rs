@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use leveret_queue::QueueId;
-use leveret_trace::watch::{Asked, SECONDS_MAX};
-use leveret_trace::way::{QueueName, Seen, SeenAt, Way};
+use leveret_trace::timeline::{NodeEvent, NodeEvents, QueueName, Timeline};
+use leveret_trace::watch::{SECONDS_MAX, WatchRequest};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -24,7 +24,7 @@ const GRACE_S: u64 = 5;
 
 #[derive(Deserialize)]
 struct TraceReply {
-    nodes: Vec<Seen>,
+    nodes: Vec<NodeEvents>,
     queues: BTreeMap<QueueId, QueueName>,
     /// Nodes that did not answer.
     #[serde(default)]
@@ -69,7 +69,7 @@ pub fn run(
         return Err(Failure::new(exit::DATA_ERROR, text));
     }
     let text = |name: &str| request.option(name).map(str::to_owned);
-    let filter = Asked {
+    let filter = WatchRequest {
         number: std::process::id().into(),
         vhost: request.vhost().to_owned(),
         message_id: text("message-id"),
@@ -78,7 +78,7 @@ pub fn run(
         seconds: 0,
     };
     let mut next: BTreeMap<String, u64> = BTreeMap::new();
-    let mut way = Way::default();
+    let mut way = Timeline::default();
     let mut passed_over = BTreeMap::new();
     let mut silent;
     let until = Instant::now() + Duration::from_secs(duration_s);
@@ -111,17 +111,17 @@ pub fn run(
         }
         let reply: TraceReply = serde_json::from_value(value)
             .map_err(|error| Failure::new(exit::SOFTWARE, format!("no reply: {error}")))?;
-        way.name(reply.queues);
+        way.add_queue_names(reply.queues);
         silent = reply.silent;
-        let mut seen: Vec<SeenAt> = Vec::new();
+        let mut seen: Vec<NodeEvent> = Vec::new();
         let mut more = false;
-        for Seen { node, page } in reply.nodes {
+        for NodeEvents { node, page } in reply.nodes {
             more |= page.events.len() >= leveret_trace::ring::PAGE_MAX;
             next.insert(node.clone(), page.next);
             passed_over.insert(node.clone(), page.passed_over);
             seen.extend(page.events.into_iter().map(|event| (node.clone(), event)));
         }
-        let picked = way.pick(&filter, seen);
+        let picked = way.select(&filter, seen);
         count += picked.len();
         show(&way, &picked, format, console)?;
         if more {
@@ -156,8 +156,8 @@ pub fn run(
 }
 
 fn show(
-    way: &Way,
-    picked: &[SeenAt],
+    way: &Timeline,
+    picked: &[NodeEvent],
     format: Format,
     console: &mut Console<'_>,
 ) -> Result<(), Failure> {

@@ -44,7 +44,7 @@ pub use in_flight::InFlightBudget;
 pub use in_use::InUse;
 pub use leveret_cluster::GroupId;
 pub use leveret_queue::Settle;
-pub use leveret_replication::blocking::aside;
+pub use leveret_replication::blocking::run_blocking;
 pub use leveret_replication::session::Refused;
 pub(crate) use metadata::apply::lives_up;
 pub use metadata::local::Metadata;

@@ -173,7 +173,7 @@ impl Node {
         if let Some(cluster) = self.cluster()
             && journal.durable() >= journal.end()
         {
-            cluster.generations.end_clean();
+            cluster.generations.mark_clean_shutdown();
         }
     }
 

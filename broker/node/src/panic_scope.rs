@@ -19,13 +19,13 @@ impl Drop for Restore {
 }
 
 /// Runs read-only work, typically the rendering of data that clients supplied.
-pub fn only_look<R>(work: impl FnOnce() -> R) -> R {
+pub fn read_only<R>(work: impl FnOnce() -> R) -> R {
     let _restore = Restore(READ_ONLY.replace(true));
     work()
 }
 
 /// Whether this thread is running read-only work. The panic hook checks it.
-pub fn only_looks() -> bool {
+pub fn is_read_only() -> bool {
     READ_ONLY.get()
 }
 
@@ -35,9 +35,9 @@ mod tests {
 
     #[test]
     fn panic_ends_the_scope() {
-        assert!(only_look(only_looks));
-        let work = || only_look(|| assert!(!only_looks(), "what a client has sent"));
+        assert!(read_only(is_read_only));
+        let work = || read_only(|| assert!(!is_read_only(), "what a client has sent"));
         assert!(std::panic::catch_unwind(work).is_err());
-        assert!(!only_looks());
+        assert!(!is_read_only());
     }
 }

@@ -105,7 +105,7 @@ impl Node {
             let exists = answer.is_some_and(|bytes| bytes[..] == [1]);
             reply.answer(Answer::Found(exists));
         };
-        cluster.ask(
+        cluster.request(
             home,
             RequestKind::Reply,
             token.as_bytes(),
@@ -122,7 +122,7 @@ impl Node {
         message: &Message,
         reply: &Arc<PendingReply>,
     ) -> Option<Answer> {
-        let Some(cluster) = self.cluster().filter(|cluster| !cluster.has_ended(home)) else {
+        let Some(cluster) = self.cluster().filter(|cluster| !cluster.has_exited(home)) else {
             return Some(Answer::Replied(Taken::Gone));
         };
         let reply = Arc::clone(reply);

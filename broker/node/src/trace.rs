@@ -40,7 +40,3 @@ impl TracePoll {
         self.execute(node)
     }
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `TracePoll`")]
-pub type Look = TracePoll;

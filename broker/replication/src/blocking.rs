@@ -22,10 +22,3 @@ pub fn run_blocking<R>(bytes: usize, work: impl FnOnce() -> R) -> R {
 fn is_multi_threaded() -> bool {
     Handle::try_current().is_ok_and(|h| h.runtime_flavor() == RuntimeFlavor::MultiThread)
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `run_blocking`")]
-#[inline]
-pub fn aside<R>(bytes: usize, work: impl FnOnce() -> R) -> R {
-    run_blocking(bytes, work)
-}

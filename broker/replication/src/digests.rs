@@ -147,14 +147,6 @@ impl RecentDigests {
     }
 }
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to `ReplicaDigest`")]
-pub type Seen = ReplicaDigest;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `RecentDigests`")]
-pub type Noted = RecentDigests;
-
 #[cfg(test)]
 mod tests {
     use leveret_queue::Location;

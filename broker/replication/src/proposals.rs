@@ -405,24 +405,6 @@ impl Applied {
     }
 }
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to `NumberedCommand`")]
-pub type Numbered = NumberedCommand;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `OnOutcome`")]
-pub type Told = OnOutcome;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `StillWanted`")]
-pub type Wanted = StillWanted;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `no_op`")]
-pub fn nothing() -> Command {
-    no_op()
-}
-
 #[cfg(test)]
 mod tests {
     use leveret_topology::{CloseConnection, OwnerId};

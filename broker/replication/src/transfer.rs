@@ -352,18 +352,6 @@ pub fn install(group: &ReplicatedGroup, received: Box<dyn Any + Send>) -> io::Re
     Ok(())
 }
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to `staged_records`")]
-pub fn staged(recovered: &RecoveredGroup) -> Vec<leveret_storage::Location> {
-    staged_records(recovered)
-}
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `restage`")]
-pub fn take_up(group: &ReplicatedGroup, records: &[leveret_storage::Location]) -> usize {
-    restage(group, records)
-}
-
 #[cfg(test)]
 mod tests {
     use std::path::Path;

@@ -30,7 +30,7 @@ pub fn forward_if_remote(
     if name_matches(node.name(), wanted) {
         return Ok(None);
     }
-    let found = node.mirror().and_then(|mirror| {
+    let found = node.cluster().and_then(|mirror| {
         let topology = node.topology();
         let found = topology.nodes().find(|n| name_matches(&n.name, wanted))?;
         Some((mirror, found.id, found.name.to_string()))
@@ -56,7 +56,7 @@ pub fn forward_if_remote(
     let timeout = seconds
         .filter(|s| *s > 0)
         .map_or(FORWARD_TIMEOUT, Duration::from_secs);
-    let answer = mirror.ask_and_wait(id, RequestKind::Command, &body, timeout);
+    let answer = mirror.request_blocking(id, RequestKind::Command, &body, timeout);
     let answer = answer.and_then(|bytes| serde_json::from_slice::<Answer>(&bytes).ok());
     match answer {
         Some(Answer::Ok(output)) => Ok(Some((name, output.into()))),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use leveret_ctl::protocol::{Answer, Failure, REQUEST_BYTES_MAX, Reply, Request, VERSION, exit};
 use leveret_ctl::short_socket_path;
 use leveret_node::Node;
-use leveret_node::panic_scope::only_look;
+use leveret_node::panic_scope::read_only;
 use leveret_storage::Location;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
@@ -231,7 +231,7 @@ pub(crate) fn log_command(request: &Request, transport: &str) {
 /// As [`handlers::handle`].
 pub(crate) fn handle(node: &Node, request: &Request) -> Result<Handled, Failure> {
     match is_read_only(&request.verb) {
-        true => only_look(|| handlers::handle(node, request)),
+        true => read_only(|| handlers::handle(node, request)),
         false => handlers::handle(node, request),
     }
 }

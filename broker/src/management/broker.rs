@@ -88,7 +88,7 @@ impl Broker for NodeBroker {
     }
 
     fn is_heard(&self, node: u64) -> bool {
-        let mirror = self.node.mirror();
+        let mirror = self.node.cluster();
         mirror.is_none_or(|mirror| mirror.up_nodes().contains(&node))
     }
 
@@ -174,7 +174,7 @@ impl Broker for NodeBroker {
     }
 
     fn samples_forgotten(&self) -> u64 {
-        self.node.samples_forgotten().load(Ordering::Relaxed)
+        self.node.sample_resets().load(Ordering::Relaxed)
     }
 
     fn node(&self) -> NodeReport {
@@ -208,14 +208,14 @@ impl Broker for NodeBroker {
         let (look, forgotten) = &mut *last;
         look.begin(now_ms, std::mem::replace(forgotten, times) != times);
         for connection in self.node.connections().list() {
-            connection.traffic.look(look);
+            connection.traffic.sample(look);
             for flow in connection.flows.lock().values() {
-                flow.look(look);
+                flow.sample(look);
             }
         }
         let topology = self.node.topology();
-        self.node.exchange_flows().look(look, &topology);
-        self.node.connections().look_at_vhosts(look, &topology);
+        self.node.exchange_flows().sample(look, &topology);
+        self.node.connections().sample_vhosts(look, &topology);
     }
 
     fn connections(&self, reach: Reach, samples: Option<Samples>) -> Vec<ConnectionReport> {

@@ -13,7 +13,7 @@ use leveret_management::{
 use leveret_node::Node;
 use leveret_node::cluster::rpc::{REQUEST_TIMEOUT, RequestKind};
 use leveret_node::outbox::Event;
-use leveret_node::trace::Look;
+use leveret_node::trace::TracePoll;
 use leveret_protocol::{BasicProperties, FieldValue};
 use leveret_queue::GetResult;
 use leveret_topology::{OwnerId, QueueInfo};
@@ -47,7 +47,7 @@ pub enum Ask {
         messages: Option<Window>,
     },
     /// Renews a message watch and returns the node's trace events.
-    Trace(Look),
+    Trace(TracePoll),
     /// Closes this connection with this reason. Returns whether the node has the connection.
     Close(OwnerId, String),
     /// Returns a list of `ShovelReport`.
@@ -85,7 +85,7 @@ pub fn answer_here(node: &Node, body: &[u8]) -> Option<Vec<u8>> {
         Ask::Vhosts { bytes, messages } => {
             serde_json::to_vec(&node.connections().vhosts(bytes, messages))
         }
-        Ask::Trace(look) => serde_json::to_vec(&look.here(node)),
+        Ask::Trace(look) => serde_json::to_vec(&look.execute(node)),
         Ask::Shovels => serde_json::to_vec(&report::shovels(node)),
         Ask::RestartShovel(vhost, name) => {
             serde_json::to_vec(&crate::shovels::of(node).restart(&vhost, &name))
@@ -98,7 +98,7 @@ pub fn answer_here(node: &Node, body: &[u8]) -> Option<Vec<u8>> {
             question,
         )),
         Ask::ForgetSamples => {
-            node.samples_forgotten().fetch_add(1, Ordering::Relaxed);
+            node.sample_resets().fetch_add(1, Ordering::Relaxed);
             serde_json::to_vec(&())
         }
         Ask::ForgetLogins => {
@@ -111,10 +111,10 @@ pub fn answer_here(node: &Node, body: &[u8]) -> Option<Vec<u8>> {
 
 /// Sends a query to all peers and returns their answers by node id.
 pub fn ask_all<T: DeserializeOwned>(node: &Node, ask: &Ask) -> BTreeMap<u64, T> {
-    let (Some(mirror), Ok(body)) = (node.mirror(), serde_json::to_vec(ask)) else {
+    let (Some(mirror), Ok(body)) = (node.cluster(), serde_json::to_vec(ask)) else {
         return BTreeMap::new();
     };
-    let answers = mirror.ask_others(RequestKind::Report, &body).into_iter();
+    let answers = mirror.request_all(RequestKind::Report, &body).into_iter();
     let read = |(id, bytes): (u64, bytes::Bytes)| match serde_json::from_slice(&bytes) {
         Ok(answer) => Some((id, answer)),
         Err(error) => {
@@ -133,10 +133,10 @@ pub fn ask_all<T: DeserializeOwned>(node: &Node, ask: &Ask) -> BTreeMap<u64, T> 
 
 /// Sends a query to the named peer. Returns `None` if the peer is unknown or does not answer.
 fn ask_one<T: DeserializeOwned>(node: &Node, name: &str, ask: &Ask) -> Option<T> {
-    let mirror = node.mirror()?;
+    let mirror = node.cluster()?;
     let found = node.topology().nodes().find(|n| *n.name == *name)?.id;
     let body = serde_json::to_vec(ask).ok()?;
-    let answer = mirror.ask_and_wait(found, RequestKind::Report, &body, REQUEST_TIMEOUT)?;
+    let answer = mirror.request_blocking(found, RequestKind::Report, &body, REQUEST_TIMEOUT)?;
     serde_json::from_slice(&answer).ok()
 }
 
@@ -152,7 +152,7 @@ pub fn gather<T: DeserializeOwned>(node: &Node, what: &Ask, own: Vec<T>) -> Vec<
 pub fn nodes(node: &Node) -> Vec<NodeReport> {
     let mut others: BTreeMap<u64, NodeReport> = ask_all(node, &Ask::Node);
     let own = report::own(node);
-    let Some(mirror) = node.mirror() else {
+    let Some(mirror) = node.cluster() else {
         return vec![own];
     };
     let topology = node.topology();
@@ -161,7 +161,7 @@ pub fn nodes(node: &Node) -> Vec<NodeReport> {
         let answered = others.remove(&info.id);
         answered.unwrap_or_else(|| NodeReport {
             name: info.name.to_string(),
-            silent: mirror.may_run(info.id),
+            silent: mirror.may_be_running(info.id),
             maintenance: info.maintenance,
             ..NodeReport::default()
         })
@@ -266,7 +266,7 @@ pub fn forget_logins(node: &Node, name: &str) -> bool {
 pub fn forget_samples(node: &Node, name: Option<&str>) {
     let other = name.filter(|name| *name != node.name());
     if other.is_none() {
-        node.samples_forgotten().fetch_add(1, Ordering::Relaxed);
+        node.sample_resets().fetch_add(1, Ordering::Relaxed);
     }
     // Failures are ignored: a node that is down has no samples.
     match (name, other) {

@@ -56,14 +56,14 @@ pub fn queues(views: &[QueueView]) -> FxHashMap<u64, QueueReport> {
 
 /// The ids of the reachable nodes. Empty on a standalone node.
 fn up(node: &Node) -> BTreeSet<u64> {
-    node.mirror()
+    node.cluster()
         .map_or_else(BTreeSet::new, |mirror| mirror.up_nodes())
 }
 
 /// A queue's leader and replicas. An unreachable leader is reported as no leader.
 pub fn place(node: &Node, queue: &QueueInfo) -> Place {
     let own = || node.name().to_owned();
-    let (Some(mirror), Some(_)) = (node.mirror(), node.session(queue.group)) else {
+    let (Some(mirror), Some(_)) = (node.cluster(), node.session(queue.group)) else {
         return Place {
             leader: Some(own()),
             members: vec![own()],
@@ -91,7 +91,9 @@ pub fn connections(node: &Node, samples: Option<&Samples>) -> Vec<ConnectionRepo
     let now_ms = node.now_ms();
     let of = |c: &Arc<ConnectionInfo>| {
         let wanted = samples.filter(|samples| samples.of.contains(&c.name));
-        let traffic = c.traffic.now(now_ms, wanted.map(|samples| samples.window));
+        let traffic = c
+            .traffic
+            .snapshot(now_ms, wanted.map(|samples| samples.window));
         ConnectionReport {
             id: c.id,
             node: node.name().to_owned(),
@@ -277,10 +279,10 @@ fn group(mirror: &ClusterNode, up: &BTreeSet<u64>, number: u32, figures: &Figure
 /// A report for each Raft group, and their combined commit latency histogram.
 fn groups(node: &Node) -> (Vec<GroupReport>, leveret_storage::Histogram) {
     let mut commit_us = leveret_storage::Histogram::default();
-    let Some(mirror) = node.mirror() else {
+    let Some(mirror) = node.cluster() else {
         return (Vec::new(), commit_us);
     };
-    let (up, all) = (up(node), mirror.figures());
+    let (up, all) = (up(node), mirror.raft_stats());
     let one = |(number, figures): &(u32, Figures)| {
         commit_us.add(&figures.commit_us);
         group(mirror, &up, *number, figures)
@@ -304,9 +306,9 @@ pub fn listeners(node: &Node) -> Vec<ListenerReport> {
 
 /// The reason why stopping this node would cost a quorum. Always `None` without other nodes.
 fn critical(node: &Node) -> Option<String> {
-    let mirror = node.mirror()?;
+    let mirror = node.cluster()?;
     let others = node.topology().nodes().count() > 1;
-    others.then(|| mirror.critical()).flatten()
+    others.then(|| mirror.quorum_risk()).flatten()
 }
 
 /// The number of a connection's channels that have published.
@@ -330,10 +332,10 @@ pub fn own(node: &Node) -> NodeReport {
         .map(|c| c.channels.load(Ordering::Relaxed));
     let mut listeners = listeners(node);
     // A node that is drained, stopped, suspended or in a minority has no AMQP listeners.
-    let takes_clients = node.away().is_listening();
+    let takes_clients = node.serving_state().is_listening();
     listeners.retain(|l| takes_clients || !l.protocol.starts_with("amqp"));
     let (groups, commit_us) = groups(node);
-    let changes = node.mirror().map(|mirror| mirror.changes());
+    let changes = node.cluster().map(|mirror| mirror.leader_changes());
     let (failovers, pauses_ms) = changes.unwrap_or_default();
     let (got, got_no_ack) = (counts.messages_got_manual_ack, counts.messages_got_auto_ack);
     let delivered = counts.messages_delivered_manual_ack;
@@ -342,8 +344,8 @@ pub fn own(node: &Node) -> NodeReport {
         name: node.name().to_owned(),
         running: true,
         silent: false,
-        maintenance: node.away().presence() != Presence::Here
-            || node.mirror().is_some_and(|mirror| mirror.is_drained()),
+        maintenance: node.serving_state().presence() != Presence::Here
+            || node.cluster().is_some_and(|mirror| mirror.is_drained()),
         critical: critical(node),
         uptime_ms: u64::from(node.uptime_s()) * 1000,
         os_pid: std::process::id(),

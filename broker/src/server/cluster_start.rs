@@ -50,7 +50,7 @@ pub async fn run(
         },
         () = ctl.stop_requested() => {
             close(&node).await?;
-            return Ok(match node.stop().anew() {
+            return Ok(match node.stop().restart_state() {
                 Some(presence) => Begun::Anew(presence),
                 None => Begun::Ended,
             });
@@ -67,7 +67,7 @@ pub async fn run(
 
 /// Shuts down a partly started node cleanly, since the machine may be switched off next.
 async fn close(node: &Arc<Node>) -> Result<(), String> {
-    if let Some(mirror) = node.mirror() {
+    if let Some(mirror) = node.cluster() {
         mirror.stop().await;
     }
     let node = Arc::clone(node);

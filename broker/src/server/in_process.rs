@@ -25,7 +25,7 @@ pub fn dial(
 ) -> DuplexStream {
     let (client, server) = tokio::io::duplex(PIPE_BYTES);
     // The address pair is the connection's name, so it must be unique among open connections.
-    let peer = caller.unwrap_or_else(|| node.connections().own_address());
+    let peer = caller.unwrap_or_else(|| node.connections().in_process_address());
     let local = match caller {
         Some(_) => node.http_listeners().first().map(|(address, _)| *address),
         None => node.listeners().first().map(|(address, _)| *address),

@@ -33,21 +33,21 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
     let mut stopped = None;
     let mut failed = None;
     loop {
-        node.away().set_listening(serving.is_some());
-        let polls = node.mirror().is_some() || serving.is_none();
+        node.serving_state().set_listening(serving.is_some());
+        let polls = node.cluster().is_some() || serving.is_none();
         let tick = polls.then(|| tokio::time::sleep(POLL_INTERVAL));
         match tick {
             Some(tick) => tokio::select! {
                 () = tick => {}
-                () = node.away().changed() => {}
+                () = node.serving_state().changed() => {}
             },
             // On a standalone node only an operator changes the state.
-            None => node.away().changed().await,
+            None => node.serving_state().changed().await,
         }
-        let mirror = node.mirror();
+        let mirror = node.cluster();
         let cut_off =
             mirror.is_some_and(|mirror| !ignores_partitions && mirror.without_majority() >= grace);
-        let reason = match node.away().presence() {
+        let reason = match node.serving_state().presence() {
             _ if cut_off => Some(MINORITY_REASON),
             Presence::Stopped => Some(STOPPED),
             Presence::Drained => Some(DRAINED_REASON),
@@ -56,7 +56,7 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
             }
             Presence::Here => None,
         };
-        let suspended = node.away().is_suspended();
+        let suspended = node.serving_state().is_suspended();
         match (serving.take(), reason) {
             (Some(open), None) if suspended => {
                 tracing::warn!("new clients are refused until the listeners are resumed");
@@ -83,7 +83,8 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
             (None, None)
                 if !suspended
                     && mirror.is_none_or(|m| {
-                        ignores_partitions || m.is_led() && m.knows_metadata(node.now_ms())
+                        ignores_partitions
+                            || m.knows_all_leaders() && m.has_metadata_lease(node.now_ms())
                     }) =>
             {
                 let listeners = match &stopped {

@@ -121,11 +121,11 @@ pub fn run(config: Config) -> Result<ExitCode, String> {
             Node::start_with(config, memory_bytes, Arc::new(RealDisk), check_import)
                 .map_err(|e| e.to_string())?;
         crate::admin::register(&node);
-        node.away().set(presence);
+        node.serving_state().set(presence);
         let node = Arc::new(node);
         if let Some(why) = replaced::refusal(&node)? {
             runtime.block_on(serve_control_only(&node, why, signals))?;
-            return match node.stop().anew() {
+            return match node.stop().restart_state() {
                 Some(presence) => Err(restart(presence)),
                 None => Ok(ExitCode::SUCCESS),
             };
@@ -171,7 +171,7 @@ pub fn run(config: Config) -> Result<ExitCode, String> {
     let code = runtime.block_on(serve(node, ctl, signals, panic_guard));
     // Restart at once: from here on a termination signal would not be handled.
     if code.is_ok()
-        && let Some(presence) = stop.anew()
+        && let Some(presence) = stop.restart_state()
     {
         return Err(restart(presence));
     }

@@ -1,7 +1,7 @@
 //! Decides which panics abort the process.
 
 use leveret_management::TRACE_THREADS;
-use leveret_node::panic_scope::only_looks;
+use leveret_node::panic_scope::is_read_only;
 
 use super::log_thread;
 use crate::management;
@@ -22,7 +22,7 @@ pub(super) struct AbortOnPanic;
 /// Whether a panic on this thread fails only the current work, not the process.
 fn panic_is_recoverable() -> bool {
     let thread = std::thread::current();
-    only_looks() || matches!(thread.name(), Some(management::THREADS | TRACE_THREADS))
+    is_read_only() || matches!(thread.name(), Some(management::THREADS | TRACE_THREADS))
 }
 
 impl AbortOnPanic {

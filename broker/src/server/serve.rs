@@ -89,15 +89,15 @@ pub(super) async fn serve(
     let timers = tokio::spawn(Arc::clone(&node).run_timers());
     // Accept clients last, so that they find all services running. A node that was reset waits for
     // `start_app`.
-    let accepts_clients = node.away().presence() != Presence::Stopped;
+    let accepts_clients = node.serving_state().presence() != Presence::Stopped;
     let mut serving = accepts_clients.then(|| serve_listeners(listeners, &node));
-    node.away().set_listening(accepts_clients);
-    node.set_waiting(None);
+    node.serving_state().set_listening(accepts_clients);
+    node.set_not_ready_reason(None);
     // This does nothing unless systemd has set NOTIFY_SOCKET.
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
     let mut signalled = false;
     let is_replaced = async {
-        match node.mirror() {
+        match node.cluster() {
             Some(_) => std::future::pending().await,
             None => replaced::wait_for_notice(&node).await,
         }
@@ -121,31 +121,31 @@ pub(super) async fn serve(
             tracing::error!("stopping: this node is a member of a cluster, with another disk");
             let noted = replaced::mark(&node, &notice);
             if noted.is_ok() {
-                node.stop().begin_anew(node.away().presence());
+                node.stop().request_restart(node.serving_state().presence());
             }
             noted.err()
         }
     };
     drop(panic_guard);
     if signalled {
-        node.stop().end();
+        node.stop().request_exit();
     } else {
         // A signal during a shutdown for restart turns the restart into an exit.
         let stop = Arc::clone(node.stop());
         tokio::spawn(async move {
             if let Ok(signal) = signals.await {
                 tracing::info!(signal, "the process is to end");
-                stop.end();
+                stop.request_exit();
             }
         });
     }
     // Do not announce a restart as stopping: systemd would kill the process after its stop timeout.
-    if node.stop().anew().is_none() {
+    if node.stop().restart_state().is_none() {
         let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
     }
     // Let a command that was removing this node from its cluster roll back.
     let until = tokio::time::Instant::now() + ADMIN_ROLLBACK_TIMEOUT;
-    while node.turns().is_busy() && tokio::time::Instant::now() < until {
+    while node.admin_lock().is_busy() && tokio::time::Instant::now() < until {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     drop((ctl, management, shovels));
@@ -161,7 +161,7 @@ pub(super) async fn serve(
     timers.abort();
     // Wait, so that a dead letter that has reached its target is settled before the journal closes.
     let _ = timers.await;
-    if let Some(mirror) = node.mirror() {
+    if let Some(mirror) = node.cluster() {
         mirror.stop().await;
     }
     let stopping = Arc::clone(&node);
@@ -169,7 +169,7 @@ pub(super) async fn serve(
     let closed = tokio::task::spawn_blocking(move || {
         maintenance.stop();
         if failure.is_none() {
-            stopping.end_store();
+            stopping.checkpoint_and_close_store();
         }
         failure
     });
@@ -199,13 +199,13 @@ pub(super) async fn serve_control_only(
     mut signals: Signals,
 ) -> Result<(), String> {
     tracing::error!("clients are not served: {why}");
-    node.set_waiting(Some(why));
+    node.set_not_ready_reason(Some(why));
     let ctl =
         CtlServer::start(node).map_err(|e| format!("cannot listen for control commands: {e}"))?;
     tokio::select! {
         signal = &mut signals => {
             tracing::info!(signal = signal?, "stopping");
-            node.stop().end();
+            node.stop().request_exit();
         }
         () = ctl.stop_requested() => {}
         reason = node.stop().wait() => return Err(reason),
@@ -216,10 +216,10 @@ pub(super) async fn serve_control_only(
 
 /// Gracefully shuts down a node that serves no clients.
 async fn shut_down(node: &Arc<Node>) -> Result<(), String> {
-    if let Some(mirror) = node.mirror() {
+    if let Some(mirror) = node.cluster() {
         mirror.stop().await;
     }
     let node = Arc::clone(node);
-    let ended = tokio::task::spawn_blocking(move || node.end_store());
+    let ended = tokio::task::spawn_blocking(move || node.checkpoint_and_close_store());
     ended.await.map_err(|e| e.to_string())
 }

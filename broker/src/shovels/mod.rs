@@ -77,14 +77,14 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Supervisor, String> {
 
 /// Whether shovels are to run on this node.
 fn runs_shovels(node: &Node) -> bool {
-    let leads = match node.mirror() {
+    let leads = match node.cluster() {
         Some(mirror) => {
             let leader = mirror.proposals().leader();
             leader.is_some_and(|leader| leader.node == mirror.id())
         }
         None => true,
     };
-    let away = node.away();
+    let away = node.serving_state();
     // Suspended listeners refuse only new clients, which shovels are not.
     let serves = away.is_listening() || away.is_suspended();
     leads && away.presence() == Presence::Here && serves

@@ -225,7 +225,3 @@ pub fn reason(byte: u8) -> &'static str {
         }
     }
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `EventKind`")]
-pub type What = EventKind;

@@ -166,10 +166,6 @@ pub fn carbon_copies(raw: &[u8]) -> Vec<Vec<u8>> {
         .collect()
 }
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to `Origin`")]
-pub type Place<'a> = Origin<'a>;
-
 #[cfg(test)]
 mod tests {
     use leveret_protocol::ShortStr;

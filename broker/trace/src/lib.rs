@@ -32,9 +32,6 @@ use leveret_topology::{Name, Topology};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
-#[doc(hidden)]
-pub use timeline as way;
-
 use self::event::{EventKind, Ids};
 use self::ring::{Page, Ring};
 use self::watch::{Watch, WatchRequest};

@@ -297,15 +297,3 @@ fn settle_label(how: &str) -> &'static str {
         _ => "returned",
     }
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `Timeline`")]
-pub type Way = Timeline;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `NodeEvents`")]
-pub type Seen = NodeEvents;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `NodeEvent`")]
-pub type SeenAt = NodeEvent;

@@ -100,7 +100,3 @@ impl Watch {
             && is(&self.correlation_id, properties.correlation_id())
     }
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `WatchRequest`")]
-pub type Asked = WatchRequest;

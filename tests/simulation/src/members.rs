@@ -138,7 +138,7 @@ impl Members {
             LogReport::Led
         };
         let of = (u32::from_le_bytes([*a, *b, *c, *d]), word);
-        self.losses.lock().heard(group, from, of, self.now());
+        self.losses.lock().record(group, from, of, self.now());
     }
 
     /// Says of which groups this node has nothing and which it leads, and, as the leader of the first, forms anew what too many have
@@ -154,7 +154,7 @@ impl Members {
             let Some(raft) = state.raft() else { continue };
             let group = state.group();
             let leads = matches!(raft.role(), Role::Leading { .. } | Role::Elected { .. });
-            let wondered = self.losses.lock().any(group, now);
+            let wondered = self.losses.lock().any_lost(group, now);
             let word = match lacks_log(&raft) {
                 true => Some(LogReport::Nothing),
                 false => (leads && wondered && state.is_sure()).then_some(LogReport::Led),
@@ -176,10 +176,13 @@ impl Members {
 
     fn form(&self, view: &View, groups: &[Arc<dyn Hosted>], group: GroupId, now: Instant) {
         let leads = self.leads_first(groups) && self.hears_a_majority();
-        let form = self
-            .losses
-            .lock()
-            .form(view.topology(), group, leads, Silence::SHORTEST, now);
+        let form = self.losses.lock().recreation_due(
+            view.topology(),
+            group,
+            leads,
+            Silence::SHORTEST,
+            now,
+        );
         let Some(form) = form else { return };
         let mut formed = self.formed_ms.lock();
         let now_ms = self.judge.now_ms();

@@ -372,7 +372,7 @@ impl Start {
         members: &Members,
         found: RecoveredGroup,
     ) -> bool {
-        kept.group.in_generation(generation);
+        kept.group.set_generation(generation);
         let clock = Arc::downgrade(host);
         let now_ms = Box::new(move || clock.upgrade().map_or(0, |host| host.now_ms()));
         let machine = QueueMachine::new(Arc::clone(&kept.group), now_ms, generation);
@@ -436,7 +436,7 @@ impl Start {
         kept.slot().set(None);
         self.net.remove_group(id, group);
         kept.group.step_down();
-        kept.session.lead_by(None);
+        kept.session.set_leader(None);
         old.shutdown().await;
         for _ in 0..END_LOOKS {
             if !old.may_write() {
@@ -453,7 +453,7 @@ impl Start {
             return false;
         }
         drop(old);
-        kept.group.begin_anew(generation);
+        kept.group.recreate(generation);
         let found = RecoveredGroup::default();
         let runs = self.run_kept(host, kept, generation, store, members, found);
         let runs = runs.await;

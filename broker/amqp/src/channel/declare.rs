@@ -122,7 +122,7 @@ impl Core {
     /// Whether an earlier run of the handler has passed its checks and made its proposal, directly
     /// or through a queue's leader.
     fn has_proposed(&self) -> bool {
-        self.asked.before(Question::Proposal) || self.asked.before(Question::Delete)
+        self.asked.was_asked(Question::Proposal) || self.asked.was_asked(Question::Delete)
     }
 
     /// Deletes a queue if it exists. Returns the number of deleted messages and the journal record
@@ -366,7 +366,7 @@ impl Channel {
             clean_name(&m.queue)
         };
         let durable = m.durable && !m.exclusive;
-        let group = core.node.place(&vhost, &queue, durable, true);
+        let group = core.node.choose_group(&vhost, &queue, durable, true);
         let declare = DeclareQueue {
             server_named,
             // An exclusive queue is never durable, whatever the client asked for.

@@ -305,7 +305,7 @@ impl Channel {
             // Uncommitted acknowledgements have no effect.
             tx.restore_settled(&mut self.tags);
         }
-        self.flow.settle();
+        self.flow.flush();
         if let Some(reply_to) = self.reply_to.take() {
             core.node.reply_routes().remove(reply_to.token());
         }

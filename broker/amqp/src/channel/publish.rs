@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leveret_node::aside;
+use leveret_node::run_blocking;
 use leveret_node::{Attributes, Route};
 use leveret_protocol::encode::{self, Return};
 use leveret_protocol::properties::{PropertiesEdit, Property};
@@ -89,7 +89,7 @@ impl Channel {
         }
         self.count_publish(core, publish, &route);
         let enqueue = || self.enqueue_routed(core, &route, &message, publish.mandatory);
-        aside(publish.body.len(), enqueue)?;
+        run_blocking(publish.body.len(), enqueue)?;
         core.routes.give_back(route);
         Ok(())
     }
@@ -125,7 +125,7 @@ impl Channel {
         }
         self.count_publish(core, publish, &route);
         let enqueue = || self.enqueue_routed(core, &route, &message, publish.mandatory);
-        aside(publish.body.len(), enqueue)
+        run_blocking(publish.body.len(), enqueue)
     }
 
     /// Validates and interprets the special properties, in the same order as RabbitMQ.

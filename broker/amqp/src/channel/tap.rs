@@ -10,8 +10,8 @@ use leveret_node::Attributes;
 use leveret_protocol::{BasicProperties, FieldTable, PropertiesRef};
 use leveret_queue::{ConsumerSlot, Message, NewMessage, Seq, Settle};
 use leveret_topology::QueueInfo;
-use leveret_trace::event::{Client, Ids, QUEUES_MAX, What};
-use leveret_trace::firehose::{self, Content, EXCHANGE, Place};
+use leveret_trace::event::{Client, EventKind, Ids, QUEUES_MAX};
+use leveret_trace::firehose::{self, Content, EXCHANGE, Origin};
 
 use super::Channel;
 use super::settle::Unacked;
@@ -55,10 +55,10 @@ fn publish(
     channel: u16,
     key: &[u8],
     body: &[&[u8]],
-    build_headers: impl FnOnce(&Place<'_>) -> FieldTable,
+    build_headers: impl FnOnce(&Origin<'_>) -> FieldTable,
 ) {
     let Some(tap) = &core.tap else { return };
-    let headers = build_headers(&Place {
+    let headers = build_headers(&Origin {
         node: core.node.name(),
         vhost: core.session.vhost.as_str(),
         connection: &tap.connection,
@@ -143,7 +143,7 @@ impl Channel {
             .iter()
             .take(QUEUES_MAX)
             .map(|queue| queue.name.to_string());
-        let what = What::Published {
+        let what = EventKind::Published {
             client: client(core, self.number),
             exchange: text(message.exchange),
             routing_keys: keys.take(QUEUES_MAX).map(text).collect(),
@@ -197,7 +197,7 @@ pub(super) fn delivered(core: &mut Core, channel: u16, sent: &SentMessage<'_>) {
 
 fn record_delivery(core: &mut Core, channel: u16, sent: &SentMessage<'_>) {
     let ids = Ids::of(&PropertiesRef::new(sent.properties));
-    let what = What::Delivered {
+    let what = EventKind::Delivered {
         client: client(core, channel),
         consumer_tag: sent.tag.map(text),
         queue: sent.queue.id.0,
@@ -227,7 +227,7 @@ pub(super) fn settled(core: &mut Core, channel: u16, how: &str, unacked: &Unacke
     let Some((seq, ids)) = core.tap.as_mut().and_then(|tap| tap.take(key)) else {
         return;
     };
-    let what = What::Settled {
+    let what = EventKind::Settled {
         client: client(core, channel),
         how: how.to_owned(),
         queue: unacked.queue,

@@ -60,7 +60,7 @@ impl Core {
 
     #[cold]
     fn ask_for_metadata(&mut self) -> Result<(), Fault> {
-        if self.asked.has_looked() {
+        if self.asked.has_read_metadata() {
             // An earlier run of the handler has read the metadata and asked a follow-up question.
             return Ok(());
         }
@@ -81,7 +81,7 @@ impl Core {
     /// As [`Core::ask`].
     pub fn await_propagation(&mut self, index: Option<u64>) -> Result<(), Fault> {
         let lagging = self.node.unpropagated_command(index);
-        if lagging.is_some() || self.asked.before(Question::Everywhere) {
+        if lagging.is_some() || self.asked.was_asked(Question::Everywhere) {
             self.ask(Question::Everywhere, |node, reply| {
                 node.await_propagation(lagging.or(index), reply)
             })?;

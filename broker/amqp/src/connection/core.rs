@@ -97,7 +97,7 @@ impl Core {
         frame_max: u32,
     ) -> Core {
         let now_ms = node.now_ms();
-        let confirms = Confirms::new(node.sharers().clone());
+        let confirms = Confirms::new(node.in_flight_budget().clone());
         Core {
             publisher: Publisher::new(Arc::clone(&node), Arc::clone(&outbox)),
             node,
@@ -192,7 +192,7 @@ impl Core {
 
     /// Returns `bytes` of credit to the outbox, and resumes consumers that waited for it.
     pub fn return_credit(&mut self, bytes: usize) {
-        if !self.outbox.left(bytes) {
+        if !self.outbox.return_credit(bytes) {
             return;
         }
         while let Some(waiter) = self.outbox.next_waiter() {

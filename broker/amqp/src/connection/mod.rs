@@ -17,9 +17,9 @@ mod routes;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use leveret_node::aside;
 use leveret_node::outbox::{Event, Outbox};
 use leveret_node::pending_reply::Question;
+use leveret_node::run_blocking;
 use leveret_node::{ConnectionInfo, Node};
 use leveret_protocol::method::{
     ConnectionBlocked, ConnectionClose, ConnectionCloseOk, ConnectionUnblocked,
@@ -226,7 +226,7 @@ impl Connection {
     /// Whether a reply waits for the journal, or a method waits for an answer from the node.
     #[inline]
     fn is_held(&self) -> bool {
-        self.core.hold.is_some() || self.core.asked.waits()
+        self.core.hold.is_some() || self.core.asked.is_waiting()
     }
 
     /// Whether the socket should be read.
@@ -237,7 +237,7 @@ impl Connection {
             || self.core.out.len() >= OUTPUT_BYTES_MAX
             || self.core.confirms.is_full()
             // A method that has its answer must finish, because deliveries wait for it.
-            || (self.is_blocked() || self.core.outbox.is_crowded()) && self.core.asked.is_empty()
+            || (self.is_blocked() || self.core.outbox.is_congested()) && self.core.asked.is_empty()
         {
             Reading::No
         } else {
@@ -261,7 +261,7 @@ impl Connection {
     fn end_poll(&mut self) {
         for number in self.core.counted.drain(..) {
             if let Some(Some(channel)) = self.channels.get_mut(usize::from(number)) {
-                channel.stats_mut().settle();
+                channel.stats_mut().flush();
             }
         }
         self.core.end_poll();
@@ -340,7 +340,7 @@ impl Connection {
             return;
         }
         // Encoding copies the body, which can take long for a large one.
-        aside(delivery.message.body_len() as usize, || {
+        run_blocking(delivery.message.body_len() as usize, || {
             channel.deliver_any(&mut self.core, index, delivery);
         });
     }
@@ -479,7 +479,7 @@ impl Connection {
     /// output.
     pub fn release(&mut self) {
         // A proposal in flight may declare one more exclusive queue.
-        let proposed = self.core.asked.before(Question::Proposal);
+        let proposed = self.core.asked.was_asked(Question::Proposal);
         if self.release_all_but_queues() {
             self.core.node.close_owner(self.core.id, proposed);
         }
@@ -519,7 +519,7 @@ impl Connection {
     /// Handles the client's connection.close. Sends close-ok once its exclusive queues are deleted
     /// on every node, or earlier if the node has no quorum.
     fn close_for_client(&mut self) -> Result<(), Fault> {
-        if !self.core.asked.before(Question::Proposal) {
+        if !self.core.asked.was_asked(Question::Proposal) {
             self.flush();
             self.release_all_but_queues();
         }

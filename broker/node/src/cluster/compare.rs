@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use leveret_cluster::raft::types::{Payload, node_of};
 use leveret_cluster::{GroupId, METADATA_GROUP};
-use leveret_replication::digests::{CheckId, Noted, Seen};
+use leveret_replication::digests::{CheckId, RecentDigests, ReplicaDigest};
 use leveret_replication::session::Leader;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -33,7 +33,7 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 #[derive(Debug, Default)]
 pub struct CheckState {
     last: AtomicU64,
-    metadata: Mutex<Noted>,
+    metadata: Mutex<RecentDigests>,
 }
 
 /// A request to run one check on the given groups.
@@ -45,13 +45,13 @@ struct CheckRequest {
 }
 
 /// The digests that a node's replicas recorded, by group.
-type CheckResponse = BTreeMap<GroupId, Seen>;
+type CheckResponse = BTreeMap<GroupId, ReplicaDigest>;
 
 /// The result of a check for one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicaCheck {
     /// The replica applied the check and recorded this digest.
-    Seen(Seen),
+    Seen(ReplicaDigest),
     /// The node responded, but the replica did not apply the check in time.
     Behind,
     /// The node did not respond or is unreachable.
@@ -95,7 +95,7 @@ impl GroupCheck {
         }
     }
 
-    fn seen(&self) -> impl Iterator<Item = &Seen> {
+    fn seen(&self) -> impl Iterator<Item = &ReplicaDigest> {
         self.members.values().filter_map(|member| match member {
             ReplicaCheck::Seen(seen) => Some(seen),
             ReplicaCheck::Behind | ReplicaCheck::Silent => None,
@@ -119,13 +119,17 @@ impl GroupCheck {
 
 impl ClusterNode {
     /// Records the metadata digest when the metadata group applies a check.
-    pub(crate) fn record_metadata_digest(&self, id: CheckId, digest: impl FnOnce() -> Seen) {
+    pub(crate) fn record_metadata_digest(
+        &self,
+        id: CheckId,
+        digest: impl FnOnce() -> ReplicaDigest,
+    ) {
         self.checks.metadata.lock().note(id, digest);
     }
 
-    fn recorded_digest(&self, group: GroupId, id: CheckId) -> Option<Seen> {
+    fn recorded_digest(&self, group: GroupId, id: CheckId) -> Option<ReplicaDigest> {
         match self.mirrored(group) {
-            Some(mirrored) => mirrored.group.noted(id),
+            Some(mirrored) => mirrored.group.digest_at(id),
             None if group == METADATA_GROUP => self.checks.metadata.lock().get(id).cloned(),
             None => None,
         }
@@ -258,7 +262,7 @@ mod tests {
     fn check(members: &[(u64, Option<(u64, &str)>)]) -> Verdict {
         let nodes = members.iter().map(|(node, _)| *node).collect();
         let answers = members.iter().map(|(node, seen)| {
-            let seen = seen.map(|(index, digest)| Seen {
+            let seen = seen.map(|(index, digest)| ReplicaDigest {
                 index,
                 digest: digest.to_owned(),
                 took_us: node * 7,

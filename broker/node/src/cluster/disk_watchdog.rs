@@ -68,13 +68,13 @@ impl ClusterNode {
         let sync_checks = (node.config().journal.sync_interval_ms / CHECK_INTERVAL_MS) as u32;
         if watchdog.is_stalled(journal.durable(), journal.end(), committed, sync_checks) {
             node.stop()
-                .now("the disk has taken nothing for 20 s, and the other nodes go on");
+                .request("the disk has taken nothing for 20 s, and the other nodes go on");
         }
         let metadata = self.metadata.get();
         let waits =
             metadata.is_some_and(|raft| raft.waits_for_room()) && self.has_majority_without_self();
         if watchdog.is_full(waits) {
-            node.stop().now(
+            node.stop().request(
                 "the disk has had no room for the metadata for 20 s, and the other nodes wait for it",
             );
         }

@@ -69,7 +69,7 @@ impl ClusterNode {
                 PeerEvent::Up { node, .. } => {
                     tracing::info!(peer = node, "node is up");
                     // The peer serves clients again, so metadata changes must wait for it.
-                    self.proposals.other_applied(node, 0);
+                    self.proposals.peer_applied(node, 0);
                     // This peer may complete the majority that an election needs.
                     self.elect_after_timeout();
                 }
@@ -91,18 +91,18 @@ impl ClusterNode {
     /// Stops waiting for a lost node. Metadata changes still wait for it if it may hold a lease.
     pub(crate) fn handle_peer_lost(&self, node: u64) {
         if is_given_up(self, node) {
-            self.proposals.other_gone(node);
+            self.proposals.remove_peer(node);
         }
         self.fail_requests_to(node);
         if let Some(own) = self.node() {
-            own.set_alarms_of(node, false, false);
+            own.set_peer_alarms(node, false, false);
         }
         let now_ms = self.now_ms();
         for mirrored in &self.groups {
             mirrored.not_led_by(node);
-            mirrored.group.not_awaited(node, now_ms);
+            mirrored.group.stop_awaiting(node, now_ms);
         }
-        self.proposals.not_led_by(node);
+        self.proposals.clear_leader_on(node);
     }
 
     /// Handles the end of a peer's inbound `session` connection. If the peer was already lost, its
@@ -214,7 +214,7 @@ impl ClusterNode {
     pub(crate) fn metadata_replaced(&self) {
         for mirrored in &self.groups {
             // The set of queues may have changed, so the leader starts a new era.
-            if mirrored.group.leads() > 0 {
+            if mirrored.group.leader_term() > 0 {
                 mirrored.group.step_down();
             }
         }

@@ -107,7 +107,7 @@ impl ClusterNode {
             return;
         };
         if let Some(own) = self.node() {
-            own.set_alarms_of(node, *memory == 1, *disk == 1);
+            own.set_peer_alarms(node, *memory == 1, *disk == 1);
         }
         let response = PollResponse {
             index: u64::from_le_bytes(*index),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use leveret_replication::leader::MirrorGroup;
+use leveret_replication::leader::ReplicatedGroup;
 
 use crate::cluster::ClusterNode;
 use crate::cluster::failure_detector::DetectorState;
@@ -58,10 +58,11 @@ impl ClusterNode {
     /// node also declines leaderships for a while, or balancing would soon return them.
     pub(super) async fn transfer_unreadable_groups(&self) {
         // Ignore groups that this node has stopped leading: a read may have been in flight.
-        let mut led = self.groups.iter().filter(|m| m.group.leads() > 0);
+        let mut led = self.groups.iter().filter(|m| m.group.leader_term() > 0);
         if led.any(|m| m.group.is_unreadable()) {
             *self.last_read_failure.lock() = Some(Instant::now());
-            self.transfer_leaderships(MirrorGroup::is_unreadable).await;
+            self.transfer_leaderships(ReplicatedGroup::is_unreadable)
+                .await;
         }
     }
 

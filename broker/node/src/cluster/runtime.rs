@@ -10,7 +10,7 @@ use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::member_id;
 use leveret_cluster::{GroupId, MIRRORED_DURABLE, MIRRORED_TRANSIENT};
 use leveret_queue::SessionId;
-use leveret_replication::leader::{GroupHost, MirrorGroup};
+use leveret_replication::leader::{GroupHost, ReplicatedGroup};
 use leveret_replication::proposals::{Carrier, Proposals};
 use leveret_replication::session::{Leader, Session, Transport};
 use leveret_topology::{Command, NodeInfo, Outcome, Refusal};
@@ -33,7 +33,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// This node's part in one replicated queue group.
 pub struct Mirrored {
     /// The replica's state, and the leader logic that runs while this node leads.
-    pub group: Arc<MirrorGroup>,
+    pub group: Arc<ReplicatedGroup>,
     /// The group's Raft instance.
     pub raft: RaftSlot,
     /// This node's session with the group's leader.
@@ -138,7 +138,7 @@ impl ClusterNode {
             .chain((0..groups_per_class).map(|at| MIRRORED_TRANSIENT + at));
         let groups = numbers
             .map(|number| Mirrored {
-                group: Arc::new(MirrorGroup::new(
+                group: Arc::new(ReplicatedGroup::new(
                     number,
                     id,
                     leveret_queue::Replica::new(),
@@ -296,7 +296,7 @@ impl ClusterNode {
         let groups_per_class = self.groups_per_class.max(1);
         if client_local {
             let groups = (first..first + groups_per_class).filter_map(|group| self.mirrored(group));
-            let (own, others): (Vec<_>, Vec<_>) = groups.partition(|m| m.group.leads() > 0);
+            let (own, others): (Vec<_>, Vec<_>) = groups.partition(|m| m.group.leader_term() > 0);
             // A node that has just started leads few groups, and all queues of its clients would
             // stay in those few. Prefer local groups only if this node has its share.
             let mut led: BTreeMap<u64, usize> = BTreeMap::new();
@@ -339,7 +339,7 @@ impl ClusterNode {
     /// Tells all sessions that the clients were disconnected because this node is cut off.
     pub fn clients_left(&self) {
         for mirrored in &self.groups {
-            mirrored.session.clients_left();
+            mirrored.session.clients_disconnected();
         }
     }
 
@@ -390,7 +390,8 @@ impl ClusterNode {
         // Without peers, wait until this node's proposals are in its log.
         let until = Instant::now() + Duration::from_secs(2);
         let is_awaited = |m: &Mirrored| {
-            m.group.leads() > 0 && (self.up_nodes().len() > 1 || !m.group.is_quiet())
+            m.group.leader_term() > 0
+                && (self.up_nodes().len() > 1 || !m.group.no_proposals_in_flight())
         };
         while self.groups.iter().any(is_awaited) && Instant::now() < until {
             tokio::time::sleep(Duration::from_millis(10)).await;

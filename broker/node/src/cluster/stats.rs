@@ -37,7 +37,7 @@ impl ClusterNode {
 impl Mirrored {
     /// Forgets the group's leader if it is `node`.
     pub(crate) fn not_led_by(&self, node: u64) {
-        if self.session.not_led_by(node) {
+        if self.session.clear_leader_on(node) {
             self.changes.lost(Instant::now());
         }
     }

@@ -16,7 +16,7 @@ use leveret_cluster::wire::sender::Lane;
 use leveret_cluster::{METADATA_GROUP, MIRRORED_DURABLE};
 use leveret_queue::SessionId;
 use leveret_replication::BodyStore;
-use leveret_replication::leader::{Beginning, MirrorGroup};
+use leveret_replication::leader::{LeaderInit, ReplicatedGroup};
 use leveret_replication::message::FromLeader;
 use leveret_replication::session::Leader;
 use leveret_storage::disk::sim::SimDisk;
@@ -55,8 +55,8 @@ fn cluster_of(groups_per_class: u32) -> Arc<ClusterNode> {
     ClusterNode::new(1, 5, groups_per_class, &Arc::new(bodies))
 }
 
-fn lead(group: &MirrorGroup) {
-    let beginning = Beginning {
+fn lead(group: &ReplicatedGroup) {
+    let beginning = LeaderInit {
         term: 1,
         queues: Vec::new(),
         metadata: 0,
@@ -66,15 +66,15 @@ fn lead(group: &MirrorGroup) {
         end: leveret_queue::Location(0),
         now_ms: 0,
     };
-    group.lead(beginning, BTreeSet::new);
+    group.become_leader(beginning, BTreeSet::new);
 }
 
 /// No peer can take over its groups, so it must not wait out the two-second transfer timeout.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn last_node_stops_without_delay() {
     let cluster = cluster();
     lead(&cluster.groups()[0].group);
-    let began = Instant::now();
+    let began = tokio::time::Instant::now();
     cluster.stop().await;
     assert!(began.elapsed() < Duration::from_secs(1));
 }
@@ -240,12 +240,12 @@ async fn node_with_unreadable_message_declines_leadership() {
     assert_eq!(told(), [1]);
     let group = &cluster.groups()[0].group;
     // A failing disk is slow: the read error arrives after another node has taken over.
-    group.cannot_send("a damaged record");
+    group.mark_unreadable("a damaged record");
     cluster.transfer_unreadable_groups().await;
     assert_eq!(told(), [1]);
     lead(group);
     assert!(!group.is_unreadable());
-    group.cannot_send("a damaged record");
+    group.mark_unreadable("a damaged record");
     cluster.transfer_unreadable_groups().await;
     group.step_down();
     cluster.transfer_unreadable_groups().await;

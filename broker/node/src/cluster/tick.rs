@@ -51,7 +51,7 @@ impl ClusterNode {
                 self.minority_since.lock().get_or_insert_with(Instant::now);
             }
             for mirrored in &self.groups {
-                mirrored.group.retry();
+                mirrored.group.retry_blocked_actions();
             }
             for (group, slot) in self.orphans.take() {
                 if let Some(session) = self.session(group) {

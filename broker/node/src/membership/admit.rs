@@ -131,7 +131,7 @@ impl Host for ClusterHost {
 
     fn may_join(&self) -> bool {
         let node = self.node.upgrade();
-        node.is_some_and(|node| node.away().presence() != Presence::Stopped)
+        node.is_some_and(|node| node.serving_state().presence() != Presence::Stopped)
     }
 
     fn admits(&self) -> Result<(), String> {

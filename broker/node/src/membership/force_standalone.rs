@@ -42,7 +42,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// # Errors
 /// Returns the reason why that is unsafe or could not be recorded.
 pub fn prepare(node: &Node) -> Result<(), String> {
-    let Some(cluster_node) = node.mirror() else {
+    let Some(cluster_node) = node.cluster() else {
         if super::replaced::unmark(&node.config().node.data_dir)? {
             return Ok(());
         }

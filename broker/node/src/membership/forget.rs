@@ -103,7 +103,7 @@ impl ClusterNode {
     pub fn stop_as_forgotten(&self) {
         if let Some(node) = self.node() {
             tracing::error!("{FORGOTTEN}");
-            node.stop().now(FORGOTTEN);
+            node.stop().request(FORGOTTEN);
         }
     }
 

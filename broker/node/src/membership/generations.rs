@@ -351,7 +351,7 @@ impl ClusterNode {
                             .switching_count
                             .fetch_sub(1, Ordering::AcqRel);
                         if let Err(reason) = switched {
-                            node.stop().now(&format!("group {group}: {reason}"));
+                            node.stop().request(&format!("group {group}: {reason}"));
                         }
                     }
                     this.initialise(at, formed.members.into_iter().collect())
@@ -387,7 +387,7 @@ impl ClusterNode {
         tracing::warn!(group, generation, "the group is formed anew");
         service.remove(u16::try_from(group).unwrap_or(u16::MAX));
         mirrored.group.step_down();
-        mirrored.session.lead_by(None);
+        mirrored.session.set_leader(None);
         mirrored.clear_leader_lease();
         old.shutdown().await;
         let until = Instant::now() + STOP_TIMEOUT;
@@ -400,7 +400,7 @@ impl ClusterNode {
         // Drop the log only now: nothing may be applied or appended after the drop.
         old.log().drop_log().map_err(|e| e.to_string())?;
         drop(old);
-        mirrored.group.begin_anew(generation);
+        mirrored.group.recreate(generation);
         let me = self.own_member(group, generation);
         self.run_group(
             node,
@@ -425,13 +425,13 @@ impl ClusterNode {
     ) -> Result<(), String> {
         let group = mirrored.group.id();
         let generation = generation_of(me);
-        mirrored.group.in_generation(generation);
+        mirrored.group.set_generation(generation);
         let clock = Arc::downgrade(node);
         let now_ms = Box::new(move || clock.upgrade().map_or(0, |node| node.now_ms()));
         let machine = QueueMachine::new(Arc::clone(&mirrored.group), now_ms, generation);
         let whose = recovered.index.member();
         let staged = match whose == Some(me) {
-            true => leveret_replication::transfer::staged(&recovered),
+            true => leveret_replication::transfer::staged_records(&recovered),
             false => Vec::new(),
         };
         let raft = start_group(
@@ -447,7 +447,7 @@ impl ClusterNode {
             // Load the staged messages before a leader can offer a snapshot.
             let state = Arc::clone(&mirrored.group);
             tokio::task::spawn_blocking(move || {
-                leveret_replication::transfer::take_up(&state, &staged)
+                leveret_replication::transfer::restage(&state, &staged)
             })
             .await
             .map_err(|e| e.to_string())?;

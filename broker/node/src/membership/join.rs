@@ -42,7 +42,7 @@ pub enum Prepared {
 /// Returns the reason why it cannot.
 pub fn prepare(node: &Node, target: &str) -> Result<Prepared, String> {
     let mut target = NodeAddress::parse(target, PORT_DEFAULT).map_err(|e| e.to_string())?;
-    if let Some(cluster) = node.mirror() {
+    if let Some(cluster) = node.cluster() {
         return match cluster.node_named(target.name.as_str()) {
             Some(_) => Ok(Prepared::AlreadyMember),
             None => Err(format!(

@@ -74,7 +74,7 @@ impl ClusterNode {
     /// Sleeps for one poll interval. Fails on shutdown, on loss of the majority, or at the
     /// deadline.
     fn pause_or_fail(&self, node: &Node, until: Instant) -> Result<(), String> {
-        if node.stop().ends() {
+        if node.stop().is_exiting() {
             return Err("the node was told to stop".to_owned());
         }
         if self.is_cut_off()

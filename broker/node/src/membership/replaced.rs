@@ -17,7 +17,7 @@ use leveret_cluster::name::NodeName;
 use leveret_cluster::peers::{Handlers, Me, Peer, PeerState, Peers, PeersConfig};
 use leveret_cluster::wire::hello::Cookie;
 use leveret_config::Config;
-use leveret_replication::proposals::nothing;
+use leveret_replication::proposals::no_op;
 use leveret_storage::disk::{Disk, RealDisk, small};
 use leveret_topology::NodeState;
 
@@ -196,7 +196,7 @@ impl ClusterNode {
         // Commit a no-op first: the member may have been removed before it got that disk, and the
         // local metadata may be stale.
         let sure = self.missing_majority().is_none()
-            && self.propose(&nothing(), PROPOSE_TIMEOUT).await.is_ok();
+            && self.propose(&no_op(), PROPOSE_TIMEOUT).await.is_ok();
         let Some(node) = self.node() else { return };
         let state = node.topology().node(peer.node).map(|info| info.state);
         let stays = match state {

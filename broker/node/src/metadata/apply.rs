@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use leveret_cluster::GroupId;
 use leveret_queue::{Overflow, SessionId, Settings};
-use leveret_replication::proposals::Numbered;
+use leveret_replication::proposals::NumberedCommand;
 use leveret_topology::{NodeInfo, Outcome, QueueInfo, QueueType, Topology};
 
 use crate::{Counts, FollowUp, Node};
@@ -72,7 +72,7 @@ fn session_id(node: &NodeInfo) -> SessionId {
 
 impl Node {
     /// Applies a committed command of the replicated metadata log.
-    pub fn apply_command(&self, index: u64, numbered: &Numbered) {
+    pub fn apply_command(&self, index: u64, numbered: &NumberedCommand) {
         let mut follow_up = FollowUp::default();
         let now_ms = self.now_ms();
         let mut metadata = self.metadata.lock();
@@ -156,7 +156,7 @@ impl Node {
         let epoch = self.version_epoch.load(Ordering::Acquire);
         let version = epoch + topology.version() + topology.access_version();
         self.version.store(version, Ordering::Release);
-        self.tracing().follow(topology);
+        self.tracing().sync_firehose(topology);
     }
 
     /// Creates, updates and removes queue machines to match a metadata change.

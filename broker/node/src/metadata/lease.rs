@@ -83,7 +83,7 @@ pub struct PollResponse {
 impl PollResponse {
     /// Builds this node's response to `from`. From now on, metadata changes wait for `from`.
     pub fn to(from: u64, view: &impl ClusterView) -> PollResponse {
-        view.proposals().other_applied(from, 0);
+        view.proposals().peer_applied(from, 0);
         PollResponse {
             index: view.index().load(Ordering::Acquire),
             leads: view.led_since().is_some(),
@@ -232,7 +232,7 @@ impl MetadataLease {
         let PollResponse { index, leads } = response;
         // A peer that was unreachable reports its index only when it next applies a command, which
         // may take long. Take the index from this response instead.
-        view.proposals().other_applied(node, index);
+        view.proposals().peer_applied(node, index);
         let progress = Progress {
             node,
             asked_ms,
@@ -360,7 +360,7 @@ impl AppliedHistory {
         // Stop waiting for all other nodes: a late frame may have registered one again after it was
         // given up.
         let is_awaited = |node| nodes.contains(&node) || view.hears(node);
-        view.proposals().only_others(is_awaited);
+        view.proposals().retain_peers(is_awaited);
         if nodes.is_empty() {
             return self.applied.clear();
         }
@@ -376,7 +376,7 @@ impl AppliedHistory {
             index = at;
         }
         for node in &nodes {
-            view.proposals().other_applied(*node, index);
+            view.proposals().peer_applied(*node, index);
         }
     }
 }

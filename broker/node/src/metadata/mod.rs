@@ -73,7 +73,7 @@ impl MetadataLog<'_> {
     fn is_current(self, now_ms: u64) -> bool {
         match self {
             Self::Local(_) => true,
-            Self::Replicated(log) => log.cluster.knows_metadata(now_ms),
+            Self::Replicated(log) => log.cluster.has_metadata_lease(now_ms),
         }
     }
 
@@ -89,7 +89,7 @@ impl MetadataLog<'_> {
             return None;
         };
         let index = index.unwrap_or_else(|| log.node.latest_command());
-        (!log.cluster.proposals().is_everywhere(index)).then_some(index)
+        (!log.cluster.proposals().is_propagated(index)).then_some(index)
     }
 
     fn await_propagation(self, index: Option<u64>, reply: &Arc<PendingReply>) -> Option<Answer> {
@@ -99,7 +99,7 @@ impl MetadataLog<'_> {
         let index = index.unwrap_or_else(|| log.node.latest_command());
         let reply = Arc::clone(reply);
         let on_done = move || reply.answer(Answer::Ended);
-        log.cluster.proposals().await_everywhere(index, on_done);
+        log.cluster.proposals().await_propagation(index, on_done);
         None
     }
 
@@ -107,7 +107,7 @@ impl MetadataLog<'_> {
     fn choose_group(self, hash: u64, durable: bool, client_local: bool) -> GroupId {
         match self {
             Self::Local(node) => 1 + (hash % node.groups.len().max(1) as u64) as GroupId,
-            Self::Replicated(log) => log.cluster.place(hash, durable, client_local),
+            Self::Replicated(log) => log.cluster.choose_group(hash, durable, client_local),
         }
     }
 }

@@ -10,9 +10,9 @@ use leveret_cluster::raft::snapshot::{MemorySink, SnapshotSink, SnapshotSource, 
 use leveret_cluster::raft::state_machine::{Committed, Machine};
 use leveret_cluster::raft::types::lasting_term;
 use leveret_queue::{Location, SessionId};
-use leveret_replication::digests::{CheckId, Seen};
-use leveret_replication::leader::MirrorGroup;
-use leveret_replication::proposals::{Applied, Numbered};
+use leveret_replication::digests::{CheckId, ReplicaDigest};
+use leveret_replication::leader::ReplicatedGroup;
+use leveret_replication::proposals::{Applied, NumberedCommand};
 use leveret_topology::{Command, Refusal, Topology};
 
 use crate::Node;
@@ -27,7 +27,7 @@ pub trait MetadataHost: Send + Sync + 'static {
     fn encoded(&self) -> Vec<u8>;
 
     /// Applies a committed command and notifies its proposer.
-    fn take_command(&self, index: u64, numbered: &Numbered);
+    fn take_command(&self, index: u64, numbered: &NumberedCommand);
 
     /// Notifies the proposer that its committed command cannot be decoded.
     fn refuse_command(&self, index: u64, session: SessionId, number: u64, error: String);
@@ -52,24 +52,24 @@ pub trait MetadataHost: Send + Sync + 'static {
     fn nodes_changed(&self);
 
     /// Called when a `check_mirrors` entry is applied. The closure computes the metadata digest.
-    fn checked(&self, _id: CheckId, _look: &dyn Fn() -> Seen) {}
+    fn checked(&self, _id: CheckId, _look: &dyn Fn() -> ReplicaDigest) {}
 }
 
 impl MetadataHost for Node {
     fn life(&self) -> Option<SessionId> {
-        self.mirror().map(|cluster| cluster.session_id())
+        self.cluster().map(|cluster| cluster.session_id())
     }
 
     fn encoded(&self) -> Vec<u8> {
         self.topology().snapshot()
     }
 
-    fn take_command(&self, index: u64, numbered: &Numbered) {
+    fn take_command(&self, index: u64, numbered: &NumberedCommand) {
         self.apply_command(index, numbered);
     }
 
     fn refuse_command(&self, index: u64, session: SessionId, number: u64, error: String) {
-        if let Some(cluster) = self.mirror() {
+        if let Some(cluster) = self.cluster() {
             let refused = Err(Refusal::precondition(error));
             cluster.proposals().applied(index, session, number, refused);
         }
@@ -85,37 +85,37 @@ impl MetadataHost for Node {
 
     fn take_over(&self, index: u64, topology: Topology, sessions: &Applied) {
         self.replace_topology(index, topology);
-        if let Some(cluster) = self.mirror() {
+        if let Some(cluster) = self.cluster() {
             // This must precede waking the requests that wait for a queue: a snapshot creates no
             // queues in the groups, so the current leader would not find them.
             cluster.metadata_replaced();
             cluster.metadata_applied(index);
             cluster.nodes_changed();
             let last = sessions.last(cluster.session_id());
-            cluster.proposals().replaced(index, last);
+            cluster.proposals().snapshot_installed(index, last);
         }
     }
 
     fn told_down(&self) {
-        if let Some(cluster) = self.mirror() {
+        if let Some(cluster) = self.cluster() {
             cluster.handle_marked_down();
         }
     }
 
     fn node_begun(&self, life: SessionId) {
-        if let Some(cluster) = self.mirror() {
+        if let Some(cluster) = self.cluster() {
             cluster.node_up(life);
         }
     }
 
     fn nodes_changed(&self) {
-        if let Some(cluster) = self.mirror() {
+        if let Some(cluster) = self.cluster() {
             cluster.nodes_changed();
         }
     }
 
-    fn checked(&self, id: CheckId, look: &dyn Fn() -> Seen) {
-        if let Some(cluster) = self.mirror() {
+    fn checked(&self, id: CheckId, look: &dyn Fn() -> ReplicaDigest) {
+        if let Some(cluster) = self.cluster() {
             cluster.record_metadata_digest(id, look);
         }
     }
@@ -151,7 +151,7 @@ impl MetadataMachine {
     }
 
     /// Applies a command and its side effects on nodes and their sessions.
-    fn take_command(&mut self, host: &dyn MetadataHost, numbered: &Numbered) {
+    fn take_command(&mut self, host: &dyn MetadataHost, numbered: &NumberedCommand) {
         host.take_command(self.index, numbered);
         if let Command::NodeDown(down) = &numbered.command {
             let over = SessionId {
@@ -206,10 +206,12 @@ impl Machine for MetadataMachine {
         for entry in entries {
             self.index = entry.log_id.index;
             if let Some(id) = CheckId::decode(&entry.data) {
-                host.checked(id, &|| Seen::metadata(self.index, || self.encode()));
+                host.checked(id, &|| {
+                    ReplicaDigest::metadata(self.index, || self.encode())
+                });
                 continue;
             }
-            let Some((session, number)) = Numbered::head(&entry.data) else {
+            let Some((session, number)) = NumberedCommand::head(&entry.data) else {
                 tracing::error!(index = self.index, "passed over in the metadata's log");
                 continue;
             };
@@ -218,7 +220,7 @@ impl Machine for MetadataMachine {
             if host.has_removed(session.node) || !self.sessions.take(session, number) {
                 continue;
             }
-            match Numbered::decode(&entry.data) {
+            match NumberedCommand::decode(&entry.data) {
                 Ok(numbered) => self.take_command(&*host, &numbered),
                 Err(error) => {
                     // The number is consumed, so the session's later commands still apply.
@@ -259,7 +261,7 @@ pub type NowMs = Box<dyn Fn() -> u64 + Send + Sync>;
 
 /// The state machine of a replicated queue group.
 pub struct QueueMachine {
-    group: Arc<MirrorGroup>,
+    group: Arc<ReplicatedGroup>,
     now_ms: NowMs,
     generation: u32,
     barrier: Location,
@@ -267,7 +269,7 @@ pub struct QueueMachine {
 
 impl QueueMachine {
     /// Creates the machine for a replica in the given generation of its group.
-    pub fn new(group: Arc<MirrorGroup>, now_ms: NowMs, generation: u32) -> QueueMachine {
+    pub fn new(group: Arc<ReplicatedGroup>, now_ms: NowMs, generation: u32) -> QueueMachine {
         QueueMachine {
             group,
             now_ms,
@@ -333,7 +335,7 @@ mod tests {
     use crate::cluster::ClusterNode;
     use crate::cluster::node_up as up;
     use crate::pending_reply::{PendingReply, Question};
-    use leveret_replication::leader::Beginning;
+    use leveret_replication::leader::LeaderInit;
 
     /// A host that records the node and number of each applied or refused command.
     #[derive(Default)]
@@ -352,7 +354,7 @@ mod tests {
             self.topology.lock().snapshot()
         }
 
-        fn take_command(&self, index: u64, numbered: &Numbered) {
+        fn take_command(&self, index: u64, numbered: &NumberedCommand) {
             let _ = self.topology.lock().apply(index, &numbered.command);
             let of = (numbered.session.node, numbered.number);
             self.taken.lock().push(of);
@@ -390,7 +392,7 @@ mod tests {
                 log_id: log_id(1, index),
                 location: leveret_storage::Location::ZERO,
                 follows: true,
-                data: Numbered::encode(session, *number, command),
+                data: NumberedCommand::encode(session, *number, command),
             }
         };
         machine.apply(&mut (1..).zip(commands).map(committed));
@@ -461,9 +463,9 @@ mod tests {
         config.node.data_dir = dir.path().to_path_buf();
         let (node, _) = Node::start(config, 1 << 30).expect("the node starts");
         let cluster = ClusterNode::new(1, 5, 1, node.bodies());
-        node.set_mirror(Arc::clone(&cluster));
+        node.set_cluster(Arc::clone(&cluster));
         let mirrored = &cluster.groups()[0];
-        let beginning = Beginning {
+        let beginning = LeaderInit {
             term: 1,
             queues: Vec::new(),
             metadata: 6,
@@ -473,18 +475,18 @@ mod tests {
             end: Location(0),
             now_ms: 0,
         };
-        let leader = mirrored.group.lead(beginning, BTreeSet::new);
+        let leader = mirrored.group.become_leader(beginning, BTreeSet::new);
         let first = BatchBuilder::default().finish(None);
         let applied = mirrored
             .group
             .apply((1, 1), &first, Location(1), Location(0), 0);
         applied.expect("a well-formed entry");
-        mirrored.session.lead_by(Some(leader));
+        mirrored.session.set_leader(Some(leader));
         let spec = ConsumerSpec::new(Arc::new(()), 1);
         let ticket = PendingReply::new(Question::Attach, Arc::default());
         mirrored.session.attach(7, spec, false, &ticket);
         node.take_over(9, Topology::default(), &Applied::default());
         assert!(!ticket.is_answered(), "{:?}", ticket.get());
-        assert_eq!(mirrored.group.leads(), 0);
+        assert_eq!(mirrored.group.leader_term(), 0);
     }
 }

@@ -10,7 +10,7 @@ use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_queue::{DeadLetter, DeadReason, EntryBuilder, NewMessage, Share};
 use leveret_replication::session::Refused;
 use leveret_topology::{QueueId, QueueInfo};
-use leveret_trace::event::{Ids, QUEUES_MAX, What};
+use leveret_trace::event::{EventKind, Ids, QUEUES_MAX};
 use parking_lot::Mutex;
 
 use super::x_death::{add_death, is_cycle, original_keys};
@@ -75,7 +75,7 @@ impl Node {
         if dead.reason != DeadReason::Rejected {
             queues.retain(|queue| !is_cycle(&headers, queue.name.as_bytes()));
         }
-        if self.tracing().watches() {
+        if self.tracing().has_watches() {
             self.trace_dead(source, dead, exchange.as_str(), &queues, now_ms);
         }
         let message = NewMessage {
@@ -144,7 +144,7 @@ impl Node {
             return;
         }
         let names = queues.iter().take(QUEUES_MAX);
-        let what = What::DeadLettered {
+        let what = EventKind::DeadLettered {
             why: dead.reason.as_str().to_owned(),
             exchange: exchange.to_owned(),
             queues: names.map(|queue| queue.name.to_string()).collect(),
@@ -290,7 +290,7 @@ impl Notify for PendingDeadLetter {
         let (group, now_ms) = (source.replica(), node.now_ms());
         let (queue, seq) = (self.queue, self.seq);
         if missed {
-            group.dead_refused(queue, seq, done, now_ms);
+            group.dead_letter_refused(queue, seq, done, now_ms);
         } else if !group.dead_lettered(queue, seq, self.reason, now_ms) {
             // This node is not the leader any more, so the settlement goes through the session.
             source.session().dead_lettered(queue, seq, self.reason);

@@ -16,7 +16,7 @@ use leveret_queue::{
     ConsumerSlot, ConsumerSpec, ConsumerView, DeadReason, Effects, EntryBuf, EntryBuilder,
     GetResult, Limiter, Location, Machine, QueueId, QueueView, Seq, Settings, StoreError, Waiter,
 };
-use leveret_replication::blocking::{LONG_BYTES, aside};
+use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_replication::{BodyStore, Relocate};
 use leveret_storage::{AppendError, Journal, Record};
 use leveret_topology::{QueueInfo, Refusal};
@@ -135,14 +135,14 @@ impl QueueGroup {
             wakes: std::mem::take(&mut effects.wakes),
             timer: next < before,
         };
-        effects.watched = self.tracing.watches();
+        effects.watched = self.tracing.has_watches();
         if !effects.gone.is_empty() {
             let gone = std::mem::take(&mut effects.gone);
             drop(guard);
             for gone in gone {
                 let range = (gone.first, gone.count);
                 self.tracing
-                    .gone(gone.queue, range, gone.reason, None, gone.at_ms);
+                    .removed(gone.queue, range, gone.reason, None, gone.at_ms);
             }
         }
         follow_up
@@ -209,7 +209,7 @@ impl QueueGroup {
             }
             Self::apply(state, &self.store, &entry, location, now_ms);
             submitted.crowded = std::mem::take(&mut state.effects.crowded);
-            watched = self.tracing.watches().then_some(entry);
+            watched = self.tracing.has_watches().then_some(entry);
         }
         // Trace the enqueues before `finish` traces the messages that have already left.
         self.trace_entry(watched, now_ms);
@@ -286,7 +286,7 @@ impl QueueGroup {
             let at = record.and_then(|record| locations.get(record));
             let location = at.map_or(Location::NONE, |at| Location(at.to_u64()));
             Self::apply(&mut guard, &group.store, &entry, location, now_ms);
-            group.trace_entry(group.tracing.watches().then_some(entry), now_ms);
+            group.trace_entry(group.tracing.has_watches().then_some(entry), now_ms);
             follow_up.merge(group.finish(guard));
         }
         Ok((committed, follow_up))
@@ -590,7 +590,7 @@ impl Node {
         match get(now_ms) {
             ControlFlow::Break(got) => got,
             // Dropping millions of expired messages can take seconds.
-            ControlFlow::Continue(()) => aside(LONG_BYTES, || {
+            ControlFlow::Continue(()) => run_blocking(LONG_BYTES, || {
                 loop {
                     if let ControlFlow::Break(got) = get(self.now_ms()) {
                         break got;

@@ -26,7 +26,7 @@ use leveret_storage::{AppendError, Location};
 
 use self::follow_up::FollowUp;
 use self::local::QueueGroup;
-use self::replicated::ReplicatedGroup;
+use self::replicated::GroupMember;
 use crate::outbox::Outbox;
 use crate::pending_reply::{Answer, PendingReply};
 use crate::{Node, Receipt, Submission};
@@ -56,7 +56,7 @@ pub enum CommitPoint {
 pub(crate) enum GroupHandle<'a> {
     /// A local group, and the node that runs its follow-up work.
     Local(&'a Node, &'a QueueGroup),
-    Replicated(ReplicatedGroup<'a>),
+    Replicated(GroupMember<'a>),
 }
 
 /// Operations of clients. The caller must hold no lock of the node.
@@ -124,7 +124,7 @@ impl GroupHandle<'_> {
             Self::Local(node, group) => {
                 node.run_follow_up(group.pause(queue, slot, now_ms), now_ms)
             }
-            Self::Replicated(group) => group.session().silence(slot),
+            Self::Replicated(group) => group.session().stop_deliveries(slot),
         }
     }
 
@@ -329,7 +329,7 @@ impl Node {
             .map(|group| GroupHandle::Local(self, group));
         let replicated = self.cluster().into_iter().flat_map(|cluster| {
             let members = cluster.groups().iter();
-            members.map(|member| GroupHandle::Replicated(ReplicatedGroup { cluster, member }))
+            members.map(|member| GroupHandle::Replicated(GroupMember { cluster, member }))
         });
         local.chain(replicated)
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use leveret_cluster::{GroupId, Notify};
 use leveret_queue::ConsumerSpec;
-use leveret_replication::leader::MirrorGroup;
+use leveret_replication::leader::ReplicatedGroup;
 use leveret_replication::session::{Refused, Session};
 use leveret_topology::{Outcome, QueueId, Refusal};
 
@@ -22,12 +22,12 @@ const DELETE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A replicated queue group, as seen from this node.
 #[derive(Clone, Copy)]
-pub(crate) struct ReplicatedGroup<'a> {
+pub(crate) struct GroupMember<'a> {
     pub(super) cluster: &'a ClusterNode,
     pub(super) member: &'a Mirrored,
 }
 
-impl<'a> ReplicatedGroup<'a> {
+impl<'a> GroupMember<'a> {
     /// This node's session with the group's leader.
     #[inline]
     pub(super) fn session(self) -> &'a Arc<Session> {
@@ -35,7 +35,7 @@ impl<'a> ReplicatedGroup<'a> {
     }
 
     /// This node's replica of the group.
-    pub(super) fn replica(self) -> &'a Arc<MirrorGroup> {
+    pub(super) fn replica(self) -> &'a Arc<ReplicatedGroup> {
         &self.member.group
     }
 
@@ -57,7 +57,8 @@ impl<'a> ReplicatedGroup<'a> {
         let refused = Refused::default();
         let waker: Arc<dyn Notify> = outbox.clone();
         let session = self.session();
-        let number = session.submit_as(entry, settles, Some(waker), Some(&refused), is_awaited);
+        let number =
+            session.submit_for_client(entry, settles, Some(waker), Some(&refused), is_awaited);
         let commit = match number {
             0 => CommitPoint::Now,
             _ => CommitPoint::Group {
@@ -89,10 +90,10 @@ impl<'a> ReplicatedGroup<'a> {
 impl Node {
     /// The replicated group with this id. `None` on a standalone node.
     #[inline]
-    pub(super) fn replicated_group(&self, id: GroupId) -> Option<ReplicatedGroup<'_>> {
+    pub(super) fn replicated_group(&self, id: GroupId) -> Option<GroupMember<'_>> {
         let cluster = self.cluster()?;
         let member = cluster.mirrored(id)?;
-        Some(ReplicatedGroup { cluster, member })
+        Some(GroupMember { cluster, member })
     }
 
     /// This node's session with a replicated group. `None` for a local group.
@@ -114,7 +115,7 @@ impl Node {
         };
         let replica = Arc::clone(&mirrored.group);
         let command = self.delete_command(id).map(|(_, command)| command);
-        let Some(command) = command.filter(|_| replica.is_to_go(id)) else {
+        let Some(command) = command.filter(|_| replica.should_delete(id)) else {
             return self.finish_delete(replica, id);
         };
         let node = Arc::downgrade(self);
@@ -122,7 +123,7 @@ impl Node {
             let Some(node) = node.upgrade() else { return };
             match result {
                 Ok(_) if node.topology().queue_by_id(QueueId(id)).is_some() => {
-                    return replica.leave_again(id);
+                    return replica.retry_delete(id);
                 }
                 Ok(_) => {}
                 Err(error) => {
@@ -140,13 +141,13 @@ impl Node {
 
     /// Reports the end of a delete proposal to the group, and schedules a retry if the group asks
     /// for one.
-    fn finish_delete(&self, group: Arc<MirrorGroup>, id: u64) {
-        if !group.left(id, self.now_ms())
+    fn finish_delete(&self, group: Arc<ReplicatedGroup>, id: u64) {
+        if !group.delete_finished(id, self.now_ms())
             && let Some(runtime) = self.cluster().and_then(|cluster| cluster.runtime())
         {
             runtime.spawn(async move {
                 tokio::time::sleep(DELETE_RETRY_DELAY).await;
-                group.leave_again(id);
+                group.retry_delete(id);
             });
         }
     }

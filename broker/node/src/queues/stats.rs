@@ -24,7 +24,7 @@ impl Node {
     pub fn views_everywhere(&self) -> Vec<QueueView> {
         let mut views = self.views();
         if let Some(cluster) = self.cluster() {
-            for (_, bytes) in cluster.ask_others(RequestKind::Views, &[]) {
+            for (_, bytes) in cluster.request_all(RequestKind::Views, &[]) {
                 views.extend(decode_views(&bytes));
             }
         }
@@ -45,7 +45,7 @@ impl Node {
         }
         let mut request = id.to_le_bytes().to_vec();
         request.extend_from_slice(&queue.group.to_le_bytes());
-        let answer = cluster.ask_and_wait(leader, RequestKind::View, &request, VIEW_TIMEOUT)?;
+        let answer = cluster.request_blocking(leader, RequestKind::View, &request, VIEW_TIMEOUT)?;
         decode_views(&answer).pop()
     }
 

@@ -82,7 +82,7 @@ impl Node {
         if self.alarms.set(memory, disk) {
             self.broadcast_alarms();
             if let Some(cluster) = self.cluster() {
-                cluster.tell_alarms(memory, disk);
+                cluster.broadcast_alarms(memory, disk);
             }
         }
         drop(limits);

@@ -243,7 +243,7 @@ impl Node {
             store: Arc::new(store),
             config,
         };
-        node.tracing.follow(&node.topology.read());
+        node.tracing.sync_firehose(&node.topology.read());
         let report = StartReport {
             recovery: recovered.report.clone(),
             queues,

@@ -311,15 +311,3 @@ impl ReplicatedGroup {
         }
     }
 }
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `ReplicatedGroup`")]
-pub type MirrorGroup = ReplicatedGroup;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `LeaderInit`")]
-pub type Beginning = LeaderInit;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `REATTACH_TIMEOUT_MS`")]
-pub const CLAIMS_WAIT_MS: u64 = REATTACH_TIMEOUT_MS;

@@ -108,12 +108,6 @@ impl ReplicatedGroup {
         }
     }
 
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `mark_unreadable`")]
-    pub fn cannot_send(&self, error: &str) {
-        self.mark_unreadable(error);
-    }
-
     /// Whether this node failed to read a message for a snapshot, and should hand over the
     /// leadership.
     pub fn is_unreadable(&self) -> bool {

@@ -20,7 +20,7 @@ const DIGEST_DIGITS: usize = 16;
 
 /// `check_mirrors`.
 pub fn check(node: &Node, request: &Request) -> Result {
-    let Some(mirror) = node.mirror() else {
+    let Some(mirror) = node.cluster() else {
         let message = "Target node seems to be the only one in a single node cluster, the check does not apply";
         let value = json!({"result": "ok", "message": message, "groups": []});
         let text = format!("{message}\n");

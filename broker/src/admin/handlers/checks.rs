@@ -35,12 +35,12 @@ pub fn critical(node: &Node) -> Result {
         let value = json!({"result": "ok", "message": message});
         Ok(Output::Report { text, value }.into())
     };
-    let Some(mirror) = node.mirror().filter(|mirror| mirror.voters().len() > 1) else {
+    let Some(mirror) = node.cluster().filter(|mirror| mirror.voters().len() > 1) else {
         return standalone(format!(
             "Node {name} seems to be the only one in a single node cluster, the check does not apply\n"
         ));
     };
-    match mirror.critical_for_sure() {
+    match mirror.settled_quorum_risk() {
         None => passed(format!(
             "Node {name} reported no quorum queues with minimum quorum"
         )),
@@ -74,14 +74,14 @@ const LISTED_QUEUES_MAX: usize = 100;
 /// `await_online_quorum_plus_one`: succeeds if the node can stop without costing a quorum. The
 /// client polls.
 pub fn await_quorum_plus_one(node: &Node) -> Result {
-    let Some(mirror) = node.mirror().filter(|mirror| mirror.voters().len() > 1) else {
+    let Some(mirror) = node.cluster().filter(|mirror| mirror.voters().len() > 1) else {
         let text = "Target node seems to be the only one in a single node cluster, the command does not apply\n";
         let message = "Target node seems to be the only one in a single node cluster, the check does not apply";
         let value = json!({"result": "ok", "message": message});
         let text = text.to_owned();
         return Ok(Output::Report { text, value }.into());
     };
-    match mirror.critical_for_sure() {
+    match mirror.settled_quorum_risk() {
         None => Ok(Output::Done.into()),
         Some(reason) => Err(Failure::new(exit::TEMPORARY, reason)),
     }

@@ -28,7 +28,9 @@ fn refused(reason: impl AsRef<str>) -> Failure {
 
 fn mirror(node: &Node) -> Result<&ClusterNode> {
     let standalone = || refused("this node is alone: it is no member of a cluster");
-    node.mirror().map(|mirror| &**mirror).ok_or_else(standalone)
+    node.cluster()
+        .map(|mirror| &**mirror)
+        .ok_or_else(standalone)
 }
 
 /// `forget_cluster_node NODE`.
@@ -54,13 +56,13 @@ pub fn join(node: &Node, request: &Request) -> Result {
             return Ok(Output::Message(text).into());
         }
     };
-    let before = node.away().presence();
+    let before = node.serving_state().presence();
     let stopped = serving::stop(node).and_then(|_| join::begin(node, member).map_err(refused));
     if stopped.is_err() {
-        node.away().set(before);
+        node.serving_state().set(before);
     }
     stopped?;
-    node.stop().begin_anew(Presence::Here);
+    node.stop().request_restart(Presence::Here);
     Ok(Handled {
         stop: true,
         ..Output::Done.into()
@@ -70,7 +72,7 @@ pub fn join(node: &Node, request: &Request) -> Result {
 /// `force_standalone_boot`: restarts the process as a cluster of one.
 pub fn force_standalone(node: &Node) -> Result {
     force_standalone::prepare(node).map_err(refused)?;
-    node.stop().begin_anew(Presence::Here);
+    node.stop().request_restart(Presence::Here);
     Ok(Handled {
         stop: true,
         ..Output::Done.into()
@@ -106,13 +108,13 @@ struct NodeStatus {
 
 /// All nodes, including this one.
 fn nodes(node: &Node) -> Vec<NodeStatus> {
-    let Some(mirror) = node.mirror() else {
+    let Some(mirror) = node.cluster() else {
         return vec![NodeStatus {
             id: 0,
             name: node.name().to_owned(),
             running: true,
             state: NodeState::Member,
-            maintenance: node.away().presence() != Presence::Here,
+            maintenance: node.serving_state().presence() != Presence::Here,
         }];
     };
     let up = mirror.up_nodes();
@@ -224,12 +226,12 @@ pub fn status(node: &Node) -> Result {
         let known = nodes.iter().find(|n| n.id == id);
         known.map_or_else(|| format!("node {id}"), |n| n.name.clone())
     };
-    let groups: Vec<GroupStatus> = match node.mirror() {
+    let groups: Vec<GroupStatus> = match node.cluster() {
         Some(mirror) => mirror.rafts().map(|raft| group(mirror, &raft)).collect(),
         None => Vec::new(),
     };
     // Nodes that the metadata marks as up but that this node cannot reach.
-    let lost: Vec<String> = match node.mirror() {
+    let lost: Vec<String> = match node.cluster() {
         Some(mirror) => {
             let up = mirror.up_nodes();
             let silent = |n: &&NodeStatus| n.running_in_metadata(node) && !up.contains(&n.id);
@@ -241,7 +243,7 @@ pub fn status(node: &Node) -> Result {
         }
         None => Vec::new(),
     };
-    let minority = node.mirror().and_then(|mirror| mirror.minority());
+    let minority = node.cluster().and_then(|mirror| mirror.missing_majority());
     // A node that does not answer has an empty report.
     let reports = crate::management::queries::nodes(node);
 

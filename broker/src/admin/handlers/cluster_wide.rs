@@ -39,7 +39,7 @@ pub fn gather(mirror: &ClusterNode, request: &Request, own: Handled) -> Result {
         }
     }
     let asked = serde_json::to_vec(&request).unwrap_or_default();
-    for (_, bytes) in mirror.ask_others(RequestKind::Verb, &asked) {
+    for (_, bytes) in mirror.request_all(RequestKind::Verb, &asked) {
         if let Ok(other) = serde_json::from_slice::<Output>(&bytes) {
             output = merge(output, other);
         }

@@ -116,27 +116,29 @@ pub fn handle(node: &Node, request: &Request) -> Result {
         return Ok(replicas::as_stream(handle(node, &of_group)?.output).into());
     }
     // `cluster_status` shows the local view even while the node waits for its peers.
-    let is_status = request.verb == "cluster_status" && node.mirror().is_some();
-    if let Some(why) = node.waiting()
+    let is_status = request.verb == "cluster_status" && node.cluster().is_some();
+    if let Some(why) = node.not_ready_reason()
         && !is_status
         && !ALLOWED_WHILE_STARTING.contains(&request.verb.as_str())
     {
         let text = format!("node {} does not serve yet: {why}", node.name());
         let failure = Failure::new(exit::UNAVAILABLE, text);
-        return Err(match request.verb == "wait" && node.founders_missing() {
-            true => failure.with_value(serde_json::json!({ FOUNDERS_MISSING: why })),
-            false => failure,
-        });
+        return Err(
+            match request.verb == "wait" && node.awaits_initial_members() {
+                true => failure.with_value(serde_json::json!({ FOUNDERS_MISSING: why })),
+                false => failure,
+            },
+        );
     }
-    let guard = node.turns().take(&request.verb);
+    let guard = node.admin_lock().try_acquire(&request.verb);
     let guard = guard.map_err(|why| Failure::new(exit::UNAVAILABLE, why))?;
     let own = handle_local(node, request)?;
     if own.stop
         && let Some(guard) = guard
     {
-        guard.is_last();
+        guard.hold_until_exit();
     }
-    match node.mirror() {
+    match node.cluster() {
         Some(mirror) if cluster_wide::is_cluster_wide(&request.verb) => {
             let all = cluster_wide::gather(mirror, request, own)?;
             Ok(match request.verb.as_str() {
@@ -310,7 +312,7 @@ pub fn handle_local(node: &Node, request: &Request) -> Result {
         "ping" => Ok(Output::Message("Ping succeeded".to_owned()).into()),
         "await_startup" => Ok(Output::Done.into()),
         "stop" | "shutdown" => {
-            node.stop().end();
+            node.stop().request_exit();
             Ok(Handled {
                 stop: true,
                 ..Output::Done.into()

@@ -242,8 +242,8 @@ pub fn status(node: &Node) -> Result {
     let connections = node.connections().len();
     let version = env!("CARGO_PKG_VERSION");
     let pid = std::process::id();
-    let maintenance = node.away().presence() != Presence::Here
-        || node.mirror().is_some_and(|mirror| mirror.is_drained());
+    let maintenance = node.serving_state().presence() != Presence::Here
+        || node.cluster().is_some_and(|mirror| mirror.is_drained());
     let (active, logs) = (
         super::plugins::enabled(node),
         super::diagnostics::log_destinations(node),

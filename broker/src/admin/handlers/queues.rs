@@ -20,7 +20,7 @@ pub fn delete(node: &Node, request: &Request) -> Result {
             (_, true) => Err(Refusal::precondition("Queue is not empty")),
             _ => Ok(()),
         };
-    if node.mirror().is_none() {
+    if node.cluster().is_none() {
         let (messages, durable) = node.delete_if(&queue, check_deletable).map_err(refused)?;
         return Ok(Handled {
             durable,

@@ -46,7 +46,7 @@ const COLUMNS: [&str; 6] = [
 pub fn status(node: &Node, request: &Request) -> Result {
     let group = group_of(node, request)?;
     let raft = node
-        .mirror()
+        .cluster()
         .and_then(|mirror| mirror.mirrored(group))
         .and_then(|mirrored| mirrored.raft.get());
     let Some(raft) = raft else {
@@ -82,11 +82,11 @@ pub fn status(node: &Node, request: &Request) -> Result {
 /// Adds a `noproc` row for each member that did not answer `quorum_status`.
 pub fn complete(node: &Node, request: &Request, output: Output) -> Output {
     let raft = group_of(node, request).ok().and_then(|group| {
-        let mirrored = node.mirror()?.mirrored(group)?;
+        let mirrored = node.cluster()?.mirrored(group)?;
         mirrored.raft.get()
     });
     let (Output::Rows { columns, mut rows }, Some(raft), Some(mirror)) =
-        (output, raft, node.mirror())
+        (output, raft, node.cluster())
     else {
         return Output::Done;
     };
@@ -138,10 +138,10 @@ pub fn rebalance(node: &Node, request: &Request) -> Result {
         )));
     }
     let spread = node
-        .mirror()
-        .map(|mirror| mirror.spread_all(REBALANCE_TIMEOUT));
+        .cluster()
+        .map(|mirror| mirror.rebalance_leaders(REBALANCE_TIMEOUT));
     // Without a majority, balancing cannot continue in the background.
-    if let Some(reason) = node.mirror().and_then(|mirror| mirror.minority()) {
+    if let Some(reason) = node.cluster().and_then(|mirror| mirror.missing_majority()) {
         return Err(refused(reason));
     }
     let leader_counts = leader_counts(node);
@@ -203,7 +203,7 @@ fn leader_counts(node: &Node) -> BTreeMap<String, [usize; 2]> {
 
 /// Whether the named node is a voter, and so has a replica of every queue.
 fn is_member(node: &Node, name: &str) -> bool {
-    match node.mirror() {
+    match node.cluster() {
         Some(mirror) => mirror
             .node_named(name)
             .is_some_and(|info| mirror.voters().contains(&info.id)),

@@ -18,7 +18,7 @@ fn refused(reason: impl AsRef<str>) -> Failure {
 /// Resets the node. For `reset`, as opposed to `force_reset`, the cluster must remove the node
 /// before any data is deleted.
 pub fn reset(node: &Node, leave_cluster: bool) -> Result {
-    if node.waiting().is_none() && node.away().presence() != Presence::Stopped {
+    if node.not_ready_reason().is_none() && node.serving_state().presence() != Presence::Stopped {
         // RabbitMQ's wording and exit code.
         let text = "Error: this command requires the 'rabbit' app to be stopped on the target node. Stop it with 'rabbitmqctl stop_app'.";
         return Err(Failure::plain(exit::USAGE, text));
@@ -27,16 +27,16 @@ pub fn reset(node: &Node, leave_cluster: bool) -> Result {
     reset::check(dir).map_err(refused)?;
     if leave_cluster {
         leave(node)?;
-    } else if node.stop().ends() {
+    } else if node.stop().is_exiting() {
         return Err(refused("the node was told to stop"));
     }
     if let Err(error) = reset::order(dir) {
-        if let Some(mirror) = node.mirror().filter(|mirror| mirror.was_forgotten()) {
-            mirror.end_forgotten();
+        if let Some(mirror) = node.cluster().filter(|mirror| mirror.was_forgotten()) {
+            mirror.stop_as_forgotten();
         }
         return Err(refused(format!("{}: {error}", dir.display())));
     }
-    node.stop().begin_anew(Presence::Stopped);
+    node.stop().request_restart(Presence::Stopped);
     Ok(Handled {
         stop: true,
         ..Output::Done.into()
@@ -45,8 +45,8 @@ pub fn reset(node: &Node, leave_cluster: bool) -> Result {
 
 /// Asks the cluster to remove this node, if it is a member.
 fn leave(node: &Node) -> Result<()> {
-    let Some(why) = node.waiting() else {
-        return match node.mirror() {
+    let Some(why) = node.not_ready_reason() else {
+        return match node.cluster() {
             Some(mirror) => mirror.leave(LEAVE_TIMEOUT).map_err(refused),
             None => Ok(()),
         };

@@ -31,7 +31,7 @@ fn wait_until(done: impl Fn() -> bool) -> bool {
 }
 
 fn await_disconnects(node: &Node) -> Result<()> {
-    match wait_until(|| !node.away().is_listening() && node.connections().is_empty()) {
+    match wait_until(|| !node.serving_state().is_listening() && node.connections().is_empty()) {
         true => Ok(()),
         false => Err(refused(format!(
             "{} clients are still there",
@@ -42,7 +42,7 @@ fn await_disconnects(node: &Node) -> Result<()> {
 
 /// `drain`: on success the node is safe to stop.
 pub fn drain(node: &Node, request: &Request) -> Result {
-    let text = match node.mirror() {
+    let text = match node.cluster() {
         Some(mirror) => {
             // Give up before the client does: after a timeout the operator does not expect a late
             // drain.
@@ -51,7 +51,7 @@ pub fn drain(node: &Node, request: &Request) -> Result {
             "it serves no clients and leads nothing, and is safe to stop"
         }
         None => {
-            node.away().set(Presence::Drained);
+            node.serving_state().set(Presence::Drained);
             await_disconnects(node)?;
             "it serves no clients, and is safe to stop"
         }
@@ -62,21 +62,21 @@ pub fn drain(node: &Node, request: &Request) -> Result {
 
 /// `revive` and `start_app`: the node serves clients again.
 pub fn revive(node: &Node) -> Result {
-    if let Some(mirror) = node.mirror()
+    if let Some(mirror) = node.cluster()
         && mirror.is_drained()
     {
         mirror.revive().map_err(refused)?;
     }
-    node.away().set(Presence::Here);
+    node.serving_state().set(Presence::Here);
     // Do not wait for a node in a minority: it serves once it reaches a majority. Do wait for a
     // node that is still looking for its cluster.
     let is_unavailable = || {
-        let mirror = node.mirror().filter(|_| node.waiting().is_none());
-        mirror.is_some_and(|mirror| mirror.minority().is_some())
+        let mirror = node.cluster().filter(|_| node.not_ready_reason().is_none());
+        mirror.is_some_and(|mirror| mirror.missing_majority().is_some())
     };
-    match wait_until(|| node.away().is_listening() || is_unavailable()) {
+    match wait_until(|| node.serving_state().is_listening() || is_unavailable()) {
         true => Ok(Output::Done.into()),
-        false => Err(refused(match node.waiting() {
+        false => Err(refused(match node.not_ready_reason() {
             Some(why) => format!("the node does not serve yet: {why}"),
             None => "the node does not listen again yet".to_owned(),
         })),
@@ -85,8 +85,8 @@ pub fn revive(node: &Node) -> Result {
 
 /// `suspend_listeners`: refuses new connections and keeps the open ones.
 pub fn suspend(node: &Node) -> Result {
-    node.away().suspend(true);
-    match wait_until(|| !node.away().is_listening()) {
+    node.serving_state().suspend(true);
+    match wait_until(|| !node.serving_state().is_listening()) {
         true => Ok(Output::Done.into()),
         false => Err(refused("the listeners are still open")),
     }
@@ -94,13 +94,14 @@ pub fn suspend(node: &Node) -> Result {
 
 /// `resume_listeners`. A node that is drained, stopped or in a minority still does not listen.
 pub fn resume(node: &Node) -> Result {
-    node.away().suspend(false);
+    node.serving_state().suspend(false);
     let stays_closed = || {
-        let mirror = node.mirror();
-        let is_unavailable = mirror.is_some_and(|m| m.is_drained() || m.minority().is_some());
-        is_unavailable || node.away().presence() != Presence::Here
+        let mirror = node.cluster();
+        let is_unavailable =
+            mirror.is_some_and(|m| m.is_drained() || m.missing_majority().is_some());
+        is_unavailable || node.serving_state().presence() != Presence::Here
     };
-    match wait_until(|| node.away().is_listening() || stays_closed()) {
+    match wait_until(|| node.serving_state().is_listening() || stays_closed()) {
         true => Ok(Output::Done.into()),
         false => Err(refused("the node does not listen again yet")),
     }
@@ -108,9 +109,9 @@ pub fn resume(node: &Node) -> Result {
 
 /// `stop_app`: disconnects clients and gives up leadership, but keeps the process running.
 pub fn stop(node: &Node) -> Result {
-    node.away().set(Presence::Stopped);
-    if let Some(mirror) = node.mirror() {
-        mirror.stand_down(TIMEOUT).map_err(refused)?;
+    node.serving_state().set(Presence::Stopped);
+    if let Some(mirror) = node.cluster() {
+        mirror.drain_keeping_votes(TIMEOUT).map_err(refused)?;
     }
     await_disconnects(node)?;
     Ok(Output::Done.into())
@@ -124,9 +125,9 @@ pub fn start(node: &Node) -> Result {
 /// Whether the node has started, reaches a majority and is not stopped. Under `pause_minority`
 /// RabbitMQ stops its application in a minority, so its health checks fail there too.
 fn is_up(node: &Node) -> bool {
-    node.waiting().is_none()
+    node.not_ready_reason().is_none()
         && !node.alarms().minority()
-        && node.away().presence() != Presence::Stopped
+        && node.serving_state().presence() != Presence::Stopped
 }
 
 /// `is_running`: succeeds whatever the answer is.
@@ -143,8 +144,8 @@ pub fn is_running(node: &Node) -> Result {
 
 /// `is_booting`: succeeds whatever the answer is.
 pub fn is_booting(node: &Node) -> Result {
-    let stopped = node.away().presence() == Presence::Stopped;
-    let (name, booting) = (node.name(), node.waiting().is_some() && !stopped);
+    let stopped = node.serving_state().presence() == Presence::Stopped;
+    let (name, booting) = (node.name(), node.not_ready_reason().is_some() && !stopped);
     let text = match booting {
         true => format!("RabbitMQ on node {name} is booting"),
         false => format!(

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
-use leveret_node::trace::Look;
+use leveret_node::trace::TracePoll;
 use leveret_topology::{Command, NodeInfo, PutVhost, QueueId};
-use leveret_trace::watch::{Asked, SECONDS_MAX};
-use leveret_trace::way::Seen;
+use leveret_trace::timeline::NodeEvents;
+use leveret_trace::watch::{SECONDS_MAX, WatchRequest};
 use serde_json::{Map, Value, json};
 
 use super::{Handled, Result, expect_vhost, propose};
@@ -32,7 +32,7 @@ pub fn switch(node: &Node, request: &Request, on: bool) -> Result {
 }
 
 /// The message filter and watch duration of a request.
-fn asked(node: &Node, request: &Request) -> Result<Asked> {
+fn asked(node: &Node, request: &Request) -> Result<WatchRequest> {
     let vhost = request.vhost();
     expect_vhost(&node.topology(), vhost)?;
     let text = |name: &str| request.option(name).map(str::to_owned);
@@ -42,7 +42,7 @@ fn asked(node: &Node, request: &Request) -> Result<Asked> {
         let text = format!("--for is at most {SECONDS_MAX} s");
         return Err(Failure::new(exit::DATA_ERROR, text));
     }
-    Ok(Asked {
+    Ok(WatchRequest {
         number: number("number").unwrap_or(0),
         vhost: vhost.to_owned(),
         message_id: text("message-id"),
@@ -58,9 +58,9 @@ pub fn poll(node: &Node, request: &Request) -> Result {
     let after = request.option("after").unwrap_or("{}");
     let after: BTreeMap<String, u64> = serde_json::from_str(after)
         .map_err(|_| Failure::new(exit::DATA_ERROR, "--after: not a JSON object of numbers"))?;
-    let look = Look { asked, after };
-    let own = look.here(node);
-    let others: BTreeMap<u64, Seen> = ask_all(node, &Ask::Trace(look));
+    let look = TracePoll { asked, after };
+    let own = look.execute(node);
+    let others: BTreeMap<u64, NodeEvents> = ask_all(node, &Ask::Trace(look));
     let is_silent = |info: &&NodeInfo| *info.name != *node.name() && !others.contains_key(&info.id);
     let silent: Vec<String> = {
         let topology = node.topology();

@@ -336,7 +336,7 @@ impl Clients {
                 judge.note(format_args!("{:?} goes", consumer.conn.who));
                 judge.ends(id, consumer.conn.who);
                 if random.one_in(2) {
-                    kept.session.silence(slot);
+                    kept.session.stop_deliveries(slot);
                 }
                 judge.released(id, consumer.conn.who);
                 consumer.conn.state.lock().held.clear();

@@ -14,7 +14,7 @@ use leveret_cluster::raft::types::{Payload, Term, generation_of, lasting_term, r
 use leveret_cluster::{GroupId, LogStore, MIRRORED_DURABLE};
 use leveret_queue::{DeadLetter, Location, QueueId, Replica, SessionId, Settings, Store, Waiter};
 use leveret_replication::BodyStore;
-use leveret_replication::leader::{Beginning, CLAIMS_WAIT_MS, GroupHost, MirrorGroup};
+use leveret_replication::leader::{GroupHost, LeaderInit, REATTACH_TIMEOUT_MS, ReplicatedGroup};
 use leveret_replication::message::{FromLeader, Item, ToLeader};
 use leveret_replication::session::{Leader, Session, Transport};
 use parking_lot::Mutex;
@@ -94,7 +94,7 @@ pub fn is_stream(queue: QueueId) -> bool {
 /// A group on this node.
 pub struct Kept {
     /// Its state, and what this node does when it leads.
-    pub group: Arc<MirrorGroup>,
+    pub group: Arc<ReplicatedGroup>,
     /// This node's session with its leader.
     pub session: Arc<Session>,
     raft: Slot,
@@ -129,11 +129,11 @@ impl Hosted for Kept {
     }
 
     fn replica(&self) -> Replica {
-        Replica::clone(&self.group.lend())
+        Replica::clone(&self.group.pin_replica())
     }
 
     fn leads(&self) -> Option<Term> {
-        Some(self.group.leads()).filter(|term| *term > 0)
+        Some(self.group.leader_term()).filter(|term| *term > 0)
     }
 
     fn store(&self) -> &dyn Store {
@@ -240,7 +240,7 @@ impl GroupHost for Wires {
             return kept.group.proposal_ended();
         }
         let proposed = raft.propose(raft_term(term), payload, move |result| {
-            if result.is_err() && state.leads() == term {
+            if result.is_err() && state.leader_term() == term {
                 state.step_down();
             }
             state.proposal_ended();
@@ -294,7 +294,7 @@ impl GroupHost for Wires {
             if kept.group.is_unused(queue) {
                 host.judge.unused(group, queue, &host.lives_up());
             }
-            kept.group.left(queue, host.now_ms());
+            kept.group.delete_finished(queue, host.now_ms());
         }
     }
 
@@ -345,7 +345,7 @@ impl Host {
         let host = Arc::new_cyclic(|host| {
             let groups = making.groups.iter().map(|group| {
                 let transport = Arc::clone(&wires) as Arc<dyn Transport>;
-                let state = MirrorGroup::new(
+                let state = ReplicatedGroup::new(
                     *group,
                     id.node,
                     Replica::new(),
@@ -534,7 +534,7 @@ impl Host {
 
     fn led_by(&self, group: GroupId, leader: Leader, on: u64) {
         let Some(kept) = self.kept(group) else { return };
-        let followed = kept.session.followed();
+        let followed = kept.session.last_leader();
         if followed.is_some_and(|known| reign(known) > reign(leader)) {
             return;
         }
@@ -544,8 +544,8 @@ impl Host {
         if std::mem::replace(&mut *kept.via.lock(), over) == over && known == Some(leader) {
             return;
         }
-        kept.session.lead_by(None);
-        kept.session.lead_by(Some(leader));
+        kept.session.set_leader(None);
+        kept.session.set_leader(Some(leader));
     }
 
     // ------------------------------------------------------------------ who is there
@@ -587,12 +587,12 @@ impl Host {
         let now_ms = self.now_ms();
         for kept in &self.groups {
             if kept.session.leader().is_some_and(|l| l.node == node) {
-                kept.session.lead_by(None);
+                kept.session.set_leader(None);
             }
-            if kept.group.leads() > 0 {
+            if kept.group.leader_term() > 0 {
                 self.judge.forfeit(kept.group.id(), node);
             }
-            kept.group.not_awaited(node, now_ms);
+            kept.group.stop_awaiting(node, now_ms);
         }
     }
 
@@ -696,7 +696,7 @@ impl Host {
                     .note(format_args!("{:?} lost its connection to {node}", self.id));
                 for kept in &self.groups {
                     if kept.session.leader().is_some_and(|l| l.node == *node) {
-                        kept.session.lead_by(None);
+                        kept.session.set_leader(None);
                     }
                 }
             }
@@ -779,7 +779,7 @@ impl Host {
 
     fn release(&self, node: u64) {
         for kept in &self.groups {
-            if kept.group.leads() > 0 {
+            if kept.group.leader_term() > 0 {
                 self.judge.forfeit(kept.group.id(), node);
             }
             kept.group.node_down(node, self.now_ms());
@@ -810,33 +810,33 @@ impl Host {
         };
         let group = &kept.group;
         match raft.role() {
-            Role::Leading { term, .. } if group.leads() != lasting(&raft, term) => {
-                if group.leads() > 0 {
+            Role::Leading { term, .. } if group.leader_term() != lasting(&raft, term) => {
+                if group.leader_term() > 0 {
                     group.step_down();
                 }
-                if group.is_quiet() {
+                if group.no_proposals_in_flight() {
                     self.begin_to_lead(kept, lasting(&raft, term), now_ms);
                 }
             }
             Role::Leading { .. } => {}
             Role::Stopped => return false,
-            _ if group.leads() > 0 => {
+            _ if group.leader_term() > 0 => {
                 group.step_down();
                 if kept
                     .session
                     .leader()
                     .is_some_and(|l| l.node == self.id.node)
                 {
-                    kept.session.lead_by(None);
+                    kept.session.set_leader(None);
                 }
             }
             _ => {}
         }
-        group.retry();
-        if group.leads() > 0 {
+        group.retry_blocked_actions();
+        if group.leader_term() > 0 {
             let late: Vec<u64> = {
                 let mut unclaimed = kept.unclaimed.lock();
-                let over = unclaimed.0 + CLAIMS_WAIT_MS <= now_ms;
+                let over = unclaimed.0 + REATTACH_TIMEOUT_MS <= now_ms;
                 let nodes = over.then(|| std::mem::take(&mut unclaimed.1));
                 nodes.into_iter().flat_map(BTreeMap::into_keys).collect()
             };
@@ -860,7 +860,7 @@ impl Host {
         let lives = lives
             .into_iter()
             .map(|(node, incarnation)| SessionId { node, incarnation });
-        let beginning = Beginning {
+        let beginning = LeaderInit {
             term,
             queues: queues(group),
             metadata: u64::MAX >> 1,
@@ -870,7 +870,7 @@ impl Host {
             end: Location(self.store.journal().end().to_u64()),
             now_ms: self.now_ms(),
         };
-        let leader = kept.group.lead(beginning, || nodes);
+        let leader = kept.group.become_leader(beginning, || nodes);
         self.judge.begins(group, reign(leader));
         self.judge
             .note(format_args!("{:?} group {group} leads {leader:?}", self.id));

@@ -68,7 +68,7 @@ impl Machine for Watched {
                     .fail(format_args!("entry {id} is malformed: {error}")),
             }
             self.machine.apply(&mut std::iter::once(entry));
-            if self.kept.group.lend().digest() != self.replica.digest() {
+            if self.kept.group.pin_replica().digest() != self.replica.digest() {
                 self.judge
                     .fail(format_args!("{who:?} has another replica at {id}"));
             }
@@ -81,7 +81,7 @@ impl Machine for Watched {
 
     fn restore(&mut self, state: Bytes) -> io::Result<()> {
         self.machine.restore(state)?;
-        self.replica = Replica::clone(&self.kept.group.lend());
+        self.replica = Replica::clone(&self.kept.group.pin_replica());
         Ok(())
     }
 
@@ -95,7 +95,7 @@ impl Machine for Watched {
 
     fn install(&mut self, received: Box<dyn Any + Send>) -> io::Result<()> {
         self.machine.install(received)?;
-        self.replica = Replica::clone(&self.kept.group.lend());
+        self.replica = Replica::clone(&self.kept.group.pin_replica());
         Ok(())
     }
 }

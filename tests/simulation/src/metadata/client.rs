@@ -92,7 +92,7 @@ impl Host {
             Ok(Some(found)) => {
                 let index = found.map_or(self.latest(), |queue| queue.0);
                 self.proposals()
-                    .await_everywhere(index, move || tell(Ok(found)));
+                    .await_propagation(index, move || tell(Ok(found)));
             }
             Ok(None) => {
                 let tell = |result: Result<Outcome, _>| tell(result.map(|done| queue_of(&done)));

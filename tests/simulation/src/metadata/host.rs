@@ -19,7 +19,7 @@ use leveret_cluster::{GroupId, LogStore, METADATA_GROUP};
 use leveret_node::metadata::lease::{AppliedHistory, ClusterView, MetadataLease, PollRound};
 use leveret_node::metadata::replicated::MetadataHost;
 use leveret_queue::{Replica, SessionId, Store};
-use leveret_replication::proposals::{Applied, Carrier, Numbered, Proposals};
+use leveret_replication::proposals::{Applied, Carrier, NumberedCommand, Proposals};
 use leveret_replication::session::Leader;
 use leveret_topology::{CloseConnection, Command, OwnerId, PutVhost, QueueId, Refusal, Topology};
 use openraft::rt::AsyncRuntime;
@@ -219,7 +219,7 @@ impl Host {
             && !self.directory.has_removed(self.id.node);
         let opened_ms = self.closed_ms.load(Ordering::Relaxed) + FENCE.as_millis() as u64;
         runs && self.ready.load(Ordering::Relaxed)
-            && self.fence.is_open(self.now_ms())
+            && self.fence.is_valid(self.now_ms())
             && (self.judge.now_ms() > opened_ms || self.is_heard_by_all())
     }
 
@@ -264,7 +264,8 @@ impl Host {
         let (Some(raft), Some(payload)) = (self.raft(), Payload::new(payload)) else {
             return;
         };
-        if self.leads.load(Ordering::Relaxed) != term || Numbered::head(payload.encoded()).is_none()
+        if self.leads.load(Ordering::Relaxed) != term
+            || NumberedCommand::head(payload.encoded()).is_none()
         {
             return;
         }
@@ -387,7 +388,7 @@ impl Host {
     pub fn look(&self) -> bool {
         let now_ms = self.judge.now_ms();
         let gap_ms = now_ms - self.looked_ms.swap(now_ms, Ordering::Relaxed);
-        if !self.fence.is_open(self.now_ms()) {
+        if !self.fence.is_valid(self.now_ms()) {
             self.closed_ms.store(now_ms, Ordering::Relaxed);
         }
         // Before anything is heard that came while the process stood still.
@@ -429,9 +430,9 @@ impl Host {
 
     fn look_at_fence(&self, now_ms: u64) {
         let asked_ms = self.fence_ms.load(Ordering::Relaxed);
-        if now_ms >= asked_ms + ASK_FENCE_MS || !self.fence.is_open(self.now_ms()) {
+        if now_ms >= asked_ms + ASK_FENCE_MS || !self.fence.is_valid(self.now_ms()) {
             self.fence_ms.store(now_ms, Ordering::Relaxed);
-            let (asking, nodes) = self.fence.ask(self);
+            let (asking, nodes) = self.fence.start_poll(self);
             for node in nodes {
                 let number = {
                     let mut questions = self.questions.lock();
@@ -443,7 +444,7 @@ impl Host {
                 self.push(node, [kind::HOW_FAR, number, 0, 0], &[]);
             }
         }
-        self.past.lock().count_unheard(self);
+        self.past.lock().advance(self);
     }
 
     fn announce(&self, leader: Leader) {
@@ -469,7 +470,7 @@ impl Host {
                 if self.leads.swap(0, Ordering::Relaxed) > 0
                     && self.proposals.leader().is_some_and(own)
                 {
-                    self.proposals.lead_by(None);
+                    self.proposals.set_leader(None);
                 }
             }
         }
@@ -539,12 +540,12 @@ impl MetadataHost for Host {
         self.topology().snapshot()
     }
 
-    fn take_command(&self, index: u64, numbered: &Numbered) {
+    fn take_command(&self, index: u64, numbered: &NumberedCommand) {
         let result = self.topology().apply(index, &numbered.command);
         let changed = result.as_ref().is_ok_and(|outcome| outcome.changed);
         self.directory.applied(index, &numbered.command, changed);
         self.latest.store(index, Ordering::Relaxed);
-        let Numbered {
+        let NumberedCommand {
             session, number, ..
         } = numbered;
         self.truth.applied(index, *session, *number);
@@ -578,7 +579,8 @@ impl MetadataHost for Host {
             self.told_down();
         }
         self.nodes_changed();
-        self.proposals.replaced(index, sessions.last(self.id));
+        self.proposals
+            .snapshot_installed(index, sessions.last(self.id));
     }
 
     fn told_down(&self) {

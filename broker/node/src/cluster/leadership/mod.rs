@@ -19,8 +19,8 @@ use leveret_cluster::raft::types::{Payload, node_of};
 use leveret_cluster::silence::SURE;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_queue::Location;
-use leveret_replication::leader::{Beginning, MirrorGroup};
-use leveret_replication::proposals::Numbered;
+use leveret_replication::leader::{LeaderInit, ReplicatedGroup};
+use leveret_replication::proposals::NumberedCommand;
 use leveret_replication::session::Leader;
 
 use super::{ClusterNode, Mirrored};
@@ -96,9 +96,9 @@ impl ClusterNode {
             known.is_some_and(|l| (l.term, l.era) > (leader.term, leader.era))
         };
         if group == METADATA_GROUP {
-            if !earlier(self.proposals.followed()) {
-                self.proposals.lead_by(None);
-                self.proposals.lead_by(Some(leader));
+            if !earlier(self.proposals.last_leader()) {
+                self.proposals.set_leader(None);
+                self.proposals.set_leader(Some(leader));
             }
         } else if let Some(Mirrored {
             session,
@@ -106,7 +106,7 @@ impl ClusterNode {
             changes,
             ..
         }) = self.mirrored(group)
-            && !earlier(session.followed())
+            && !earlier(session.last_leader())
         {
             let to = self.outbound.lock().get(&leader.node).copied();
             let over = Some((leader, (connection, to.unwrap_or(0))));
@@ -116,8 +116,8 @@ impl ClusterNode {
                 return;
             }
             changes.led(leader.node, leader.term, Instant::now());
-            session.lead_by(None);
-            session.lead_by(Some(leader));
+            session.set_leader(None);
+            session.set_leader(Some(leader));
         }
     }
 
@@ -126,7 +126,7 @@ impl ClusterNode {
         let (Some(raft), Some(payload)) = (self.metadata.get(), Payload::new(payload)) else {
             return;
         };
-        if led != term || Numbered::head(payload.encoded()).is_none() {
+        if led != term || NumberedCommand::head(payload.encoded()).is_none() {
             return;
         }
         // A session resends unapplied commands to the next leader, or when this leader announces
@@ -176,14 +176,14 @@ impl ClusterNode {
                 // Start another era in the same term only with a valid leader lease: each new era
                 // makes all sessions resend everything that is not committed.
                 Role::Leading { term, .. }
-                    if mirrored.group.leads() != global_term(raft, term)
+                    if mirrored.group.leader_term() != global_term(raft, term)
                         && (began != term || self.has_leader_lease(mirrored))
                         && self.ready.load(Ordering::Acquire) =>
                 {
-                    if mirrored.group.leads() > 0 {
+                    if mirrored.group.leader_term() > 0 {
                         mirrored.group.step_down();
                     }
-                    if mirrored.group.is_quiet() {
+                    if mirrored.group.no_proposals_in_flight() {
                         began = term;
                         self.begin_to_lead(mirrored, global_term(raft, term));
                     } else {
@@ -195,7 +195,7 @@ impl ClusterNode {
                     self.handle_group_stopped(raft.group());
                     return tokio::time::sleep(POLL_INTERVAL).await;
                 }
-                _ if mirrored.group.leads() > 0 => {
+                _ if mirrored.group.leader_term() > 0 => {
                     mirrored.group.step_down();
                     mirrored.not_led_by(self.id);
                 }
@@ -215,7 +215,7 @@ impl ClusterNode {
         if !self.stopping.load(Ordering::Acquire)
             && let Some(node) = self.node()
         {
-            node.stop().now(&format!(
+            node.stop().request(&format!(
                 "group {group} has ended: something of it could not be written"
             ));
         }
@@ -224,8 +224,8 @@ impl ClusterNode {
     pub(crate) fn begin_to_lead(&self, mirrored: &Mirrored, term: u64) {
         let Some(node) = self.node() else { return };
         let id = mirrored.group.id();
-        let leader = node.lead_group(id, |known| {
-            let beginning = Beginning {
+        let leader = node.with_group_metadata(id, |known| {
+            let beginning = LeaderInit {
                 term,
                 queues: known.queues,
                 metadata: known.index,
@@ -235,7 +235,9 @@ impl ClusterNode {
                 end: Location(node.store().journal().end().to_u64()),
                 now_ms: node.now_ms(),
             };
-            mirrored.group.lead(beginning, || self.reachable_nodes())
+            mirrored
+                .group
+                .become_leader(beginning, || self.reachable_nodes())
         });
         tracing::info!(group = id, term, era = leader.era, "leading");
         self.announce(id, leader);
@@ -265,7 +267,7 @@ impl ClusterNode {
                 Role::Stopped => return self.handle_group_stopped(raft.group()),
                 _ => {
                     if self.leads_metadata.swap(0, Ordering::AcqRel) > 0 {
-                        self.proposals.not_led_by(self.id);
+                        self.proposals.clear_leader_on(self.id);
                     }
                 }
             }
@@ -332,13 +334,13 @@ impl ClusterNode {
     }
 
     /// Transfers the leadership of the queue groups that `which` selects.
-    pub(crate) async fn transfer_leaderships(&self, which: fn(&MirrorGroup) -> bool) {
+    pub(crate) async fn transfer_leaderships(&self, which: fn(&ReplicatedGroup) -> bool) {
         let up = self.up_nodes();
         for mirrored in &self.groups {
             let Some(raft) = mirrored.raft.get() else {
                 continue;
             };
-            if mirrored.group.leads() == 0 || !which(&mirrored.group) {
+            if mirrored.group.leader_term() == 0 || !which(&mirrored.group) {
                 continue;
             }
             if let Some(to) = self.successor(&raft, &up) {

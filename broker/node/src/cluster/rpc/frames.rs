@@ -206,7 +206,7 @@ impl ClusterNode {
                 mirrored.session.receive(leader, down);
             }
             kind::PROPOSE => self.propose_metadata(u64_at(0)?, frame.body.slice(8..)),
-            kind::APPLIED => self.proposals.other_applied(from, u64_at(0)?),
+            kind::APPLIED => self.proposals.peer_applied(from, u64_at(0)?),
             kind::LEADS => {
                 let leader = Leader {
                     node: from,

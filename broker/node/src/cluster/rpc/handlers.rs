@@ -10,7 +10,7 @@ use leveret_topology::OwnerId;
 use crate::cluster::ClusterNode;
 use crate::cluster::rpc::direct_reply::decode_reply;
 use crate::cluster::rpc::{RequestKind, kind};
-use crate::panic_scope::only_look;
+use crate::panic_scope::read_only;
 use crate::{Counts, Node, Taken};
 
 /// Maximum size of a response; a larger one is sent as absent. This is below the frame size limit
@@ -41,7 +41,7 @@ impl ClusterNode {
                     return Err(SHORT);
                 };
                 if let Some(node) = self.node() {
-                    node.set_alarms_of(from, memory == 1, disk == 1);
+                    node.set_peer_alarms(from, memory == 1, disk == 1);
                 }
             }
             kind::REPLY => {
@@ -106,15 +106,17 @@ impl ClusterNode {
         runtime.spawn_blocking(move || {
             let answer = match request_kind {
                 Some(kind @ (RequestKind::Verb | RequestKind::Report)) => {
-                    only_look(|| node.handle_admin(kind, &body))
+                    read_only(|| node.handle_admin(kind, &body))
                 }
-                Some(RequestKind::Views) => Some(only_look(|| node.encode_views())),
-                Some(RequestKind::View) => only_look(|| node.encode_view(&body)),
+                Some(RequestKind::Views) => Some(read_only(|| node.encode_views())),
+                Some(RequestKind::View) => read_only(|| node.encode_view(&body)),
                 Some(RequestKind::Command) => node.handle_admin(RequestKind::Command, &body),
                 Some(RequestKind::Check) => {
-                    node.mirror().and_then(|m| m.handle_check_request(&body))
+                    node.cluster().and_then(|m| m.handle_check_request(&body))
                 }
-                Some(RequestKind::Spread) => node.mirror().and_then(|m| m.handle_balance_request()),
+                Some(RequestKind::Spread) => {
+                    node.cluster().and_then(|m| m.handle_balance_request())
+                }
                 Some(
                     RequestKind::Reply
                     | RequestKind::Deliver
@@ -126,7 +128,7 @@ impl ClusterNode {
                 )
                 | None => None,
             };
-            if let Some(cluster) = node.mirror() {
+            if let Some(cluster) = node.cluster() {
                 cluster.respond(from, id, answer);
             }
         });

@@ -71,7 +71,7 @@ impl Transport for ClusterTransport {
             return false;
         };
         let session = Arc::clone(session);
-        runtime.spawn(async move { session.go_on() });
+        runtime.spawn(async move { session.resume_sending() });
         true
     }
 }
@@ -104,7 +104,7 @@ impl GroupHost for ClusterTransport {
         let refused = raft.propose(raft_term(term), payload, move |result| {
             // On success the state machine has already reported the entry. An error means that this
             // node has lost the leadership.
-            if result.is_err() && state.leads() == term {
+            if result.is_err() && state.leader_term() == term {
                 state.step_down();
             }
             state.proposal_ended();
@@ -136,7 +136,7 @@ impl GroupHost for ClusterTransport {
 
     fn applied(&self, group: GroupId, index: u64, payload: &Bytes, now_ms: u64) {
         if let Some(node) = self.mirror().and_then(|cluster| cluster.node())
-            && node.tracing().watches()
+            && node.tracing().has_watches()
         {
             node.tracing().applied(group, index, payload, now_ms);
         }
@@ -144,7 +144,7 @@ impl GroupHost for ClusterTransport {
 
     fn dead_letter(&self, group: GroupId, dead: DeadLetter) {
         if let Some(node) = self.mirror().and_then(|m| m.node()) {
-            node.dead_letter_mirrored(group, dead);
+            node.dead_letter_replicated(group, dead);
         }
     }
 
@@ -152,7 +152,7 @@ impl GroupHost for ClusterTransport {
         if let Some(cluster) = self.mirror()
             && let Some(node) = cluster.node()
         {
-            node.delete_unused_mirrored(&cluster, group, queue);
+            node.delete_unused_replicated(&cluster, group, queue);
         }
     }
 
@@ -171,7 +171,7 @@ impl GroupHost for ClusterTransport {
 
     fn timer(&self, _: GroupId, _: u64) {
         if let Some(node) = self.mirror().and_then(|m| m.node()) {
-            node.ring_timer();
+            node.wake_timers();
         }
     }
 

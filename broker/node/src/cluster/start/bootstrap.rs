@@ -119,8 +119,8 @@ impl Bootstrap {
                     false => tracing::warn!("waiting for the cluster: {why}"),
                 }
                 match why {
-                    Waiting::Unreachable(_) => node.set_founders_missing(why.to_string()),
-                    _ => node.set_waiting(Some(why.to_string())),
+                    Waiting::Unreachable(_) => node.set_awaits_initial_members(why.to_string()),
+                    _ => node.set_not_ready_reason(Some(why.to_string())),
                 }
             })
             .await
@@ -140,8 +140,8 @@ impl Bootstrap {
         }
         let groups_per_class = identity.queue_groups.into();
         let cluster = ClusterNode::new(identity.node, self.boot, groups_per_class, node.bodies());
-        node.set_mirror(Arc::clone(&cluster));
-        node.set_waiting(Some("it waits for a majority of the cluster".to_owned()));
+        node.set_cluster(Arc::clone(&cluster));
+        node.set_not_ready_reason(Some("it waits for a majority of the cluster".to_owned()));
         // Cannot fail: this is the only place that sets them.
         let _ = self.services.session.0.set(Arc::clone(&cluster));
         let _ = self.host.mirror.set(Arc::clone(&cluster));

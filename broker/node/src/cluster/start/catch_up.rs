@@ -31,7 +31,7 @@ pub async fn announce_and_catch_up(
     own: &NodeAddress,
     known: &[Peer],
 ) -> Result<(), String> {
-    let Some(cluster) = node.mirror().cloned() else {
+    let Some(cluster) = node.cluster().cloned() else {
         return Ok(());
     };
     // Any initial member may be the first to come up, so each one sends the full list.
@@ -110,7 +110,7 @@ pub(super) async fn wait_for_leaders(cluster: &ClusterNode) {
 /// on timeout: that member has failed, and this node must create them.
 async fn defaults_time_out(node: &Node, timeout: Duration) -> bool {
     let until = tokio::time::Instant::now() + timeout;
-    while node.lacks_first_content() {
+    while node.needs_default_content() {
         if tokio::time::Instant::now() >= until {
             return true;
         }
@@ -129,7 +129,7 @@ pub(super) async fn ensure_defaults(
     let first = is_first
         || (identity.phase == Phase::Planned && defaults_time_out(node, DEFAULTS_TIMEOUT).await);
     let settling = Arc::clone(node);
-    tokio::task::spawn_blocking(move || settling.settle_in_cluster(first))
+    tokio::task::spawn_blocking(move || settling.finish_cluster_start(first))
         .await
         .map_err(|e| e.to_string())?
         .map_err(|e| e.to_string())?;

@@ -82,8 +82,8 @@ impl Member {
             .map_err(|e| explain_open_error(&data_dir, &e))?;
         node.set_parameter_validator(validator);
         let node = Arc::new(node);
-        node.away().set(presence);
-        node.set_waiting(Some("it looks for its cluster".to_owned()));
+        node.serving_state().set(presence);
+        node.set_not_ready_reason(Some("it looks for its cluster".to_owned()));
         let member = Member {
             node,
             fresh: report.fresh,

@@ -183,8 +183,8 @@ fn changes_wait_for_lease_granted_by_exited_node() {
     history.advance(&seen);
     seen.now_ms += FENCE_MS;
     history.advance(&seen);
-    assert!(!seen.proposals.is_everywhere(8));
+    assert!(!seen.proposals.is_propagated(8));
     seen.now_ms += 1;
     history.advance(&seen);
-    assert!(seen.proposals.is_everywhere(8));
+    assert!(seen.proposals.is_propagated(8));
 }

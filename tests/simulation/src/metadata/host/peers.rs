@@ -107,17 +107,17 @@ impl Host {
             self.lost(from);
         }
         if is_new || before != PeerState::Up {
-            self.proposals.other_applied(from, 0);
+            self.proposals.peer_applied(from, 0);
         }
     }
 
     pub(super) fn lost(&self, node: u64) {
         if is_given_up(self, node) {
-            self.proposals.other_gone(node);
+            self.proposals.remove_peer(node);
         }
         self.answers_lost(node);
         if self.proposals.leader().is_some_and(|l| l.node == node) {
-            self.proposals.lead_by(None);
+            self.proposals.set_leader(None);
         }
     }
 

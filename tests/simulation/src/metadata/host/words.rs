@@ -50,10 +50,10 @@ impl Host {
     }
 
     pub(super) fn led_by(&self, leader: Leader) {
-        let known = self.proposals.followed();
+        let known = self.proposals.last_leader();
         if known.is_none_or(|known| known.term <= leader.term) {
-            self.proposals.lead_by(None);
-            self.proposals.lead_by(Some(leader));
+            self.proposals.set_leader(None);
+            self.proposals.set_leader(Some(leader));
         }
     }
 
@@ -89,7 +89,7 @@ impl Host {
         let (node, words) = (from.node, [word(1), word(2), word(3)]);
         match (word(0), words) {
             (kind::PROPOSE, [term, ..]) => self.propose(term, frame.slice(32..)),
-            (kind::APPLIED, [index, ..]) => self.proposals.other_applied(node, index),
+            (kind::APPLIED, [index, ..]) => self.proposals.peer_applied(node, index),
             (kind::LEADS, [term, ..]) => self.led_by(Leader { node, term, era: 0 }),
             (kind::WHO_LEADS, _) => self.tell_leader(node),
             (kind::HOW_FAR, [question, ..]) => {
@@ -104,7 +104,7 @@ impl Host {
                 {
                     let leads = leads == 1;
                     self.fence
-                        .heard(self, asking, node, PollResponse { index, leads });
+                        .record_response(self, asking, node, PollResponse { index, leads });
                 }
             }
             other => self.judge.fail(format_args!("a frame is {other:?}")),
