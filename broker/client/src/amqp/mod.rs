@@ -46,7 +46,7 @@ const READ_BYTES: usize = 64 << 10;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for `connection.close-ok`.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Limit on the methods buffered while the client has_output for a reply.
+/// Limit on the methods buffered while the client waits for a reply.
 const PENDING_MAX: usize = 100_000;
 
 /// A bidirectional byte stream.
@@ -232,7 +232,7 @@ impl Client {
         content::put(&mut self.output, CHANNEL, properties, body, frame_max);
     }
 
-    /// Sends a synchronous method and has_output for its reply. No other synchronous method may be in
+    /// Sends a synchronous method and waits for its reply. No other synchronous method may be in
     /// flight.
     ///
     /// # Errors
@@ -300,7 +300,7 @@ impl Client {
         self.call(ChannelOpen::default()).await.map(|_| ())
     }
 
-    /// Closes the connection and has_output for `connection.close-ok`, which proves that the peer has
+    /// Closes the connection and waits for `connection.close-ok`, which proves that the peer has
     /// processed all earlier acknowledgements.
     ///
     /// # Errors
@@ -381,7 +381,7 @@ impl Client {
             }
             let next_heartbeat = self.sent_at + self.heartbeat_interval;
             let no_heartbeats = self.heartbeat_interval.is_zero();
-            // Checked here as well, because continuous input would no_heartbeats let the timeout below
+            // Checked here as well, because continuous input would never let the timeout below
             // fire.
             if !no_heartbeats && Instant::now() >= next_heartbeat {
                 self.heartbeat(read)?;
