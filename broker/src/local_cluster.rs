@@ -86,6 +86,20 @@ impl LocalCluster {
         arguments
     }
 
+    /// The command that starts one node. The node inherits no variable that holds settings, because
+    /// those could replace the login that [`Self::run`] prints.
+    fn command(&self, program: &Path, index: u16) -> Command {
+        let mut command = Command::new(program);
+        command
+            .args(self.arguments(index))
+            .env(ENDS_WITH_VARIABLE, std::process::id().to_string())
+            .stdin(Stdio::null());
+        for name in leveret_config::setting_variables() {
+            command.env_remove(name);
+        }
+        command
+    }
+
     /// Runs the nodes until this process gets a termination signal or all nodes have exited.
     ///
     /// # Errors
@@ -113,10 +127,8 @@ impl LocalCluster {
             let mut signals = signals()?;
             let mut children = Vec::new();
             for index in 0..self.nodes {
-                let child = Command::new(&program)
-                    .args(self.arguments(index))
-                    .env(ENDS_WITH_VARIABLE, std::process::id().to_string())
-                    .stdin(Stdio::null())
+                let child = self
+                    .command(&program, index)
                     .spawn()
                     .map_err(|e| format!("cannot start node {}: {e}", index + 1))?;
                 println!(
@@ -199,6 +211,26 @@ async fn stop(children: &mut [Child]) {
                 break;
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_inherit_no_variable_that_holds_settings() {
+        let cluster = LocalCluster {
+            nodes: 1,
+            dir: PathBuf::new(),
+            base_port: 5672,
+            settings: Vec::new(),
+        };
+        let command = cluster.command(Path::new("leveret"), 0);
+        for name in ["RABBITMQ_DEFAULT_PASS", "RABBITMQ_SERVER_START_ARGS"] {
+            let removed = (std::ffi::OsStr::new(name), None);
+            assert!(command.get_envs().any(|pair| pair == removed), "{name}");
         }
     }
 }

@@ -17,6 +17,8 @@ const FILES_MAX: usize = 256;
 /// How deep files may include files. A file that includes itself ends here.
 const INCLUDE_DEPTH_MAX: usize = 8;
 const TEXT_ONLY: &str = "other files are not read here";
+/// The origin of a setting from the command line.
+pub(crate) const OVERRIDE: &str = "--set";
 /// Problems after which no more are looked for.
 pub(crate) const PROBLEMS_MAX: usize = 20;
 
@@ -27,7 +29,7 @@ pub(crate) struct Setting {
     pub(crate) value: String,
     /// `file:line`, a file of Erlang terms, a variable, or `--set`.
     pub(crate) origin: String,
-    /// Whether `$(NAME)` in the value is plain text.
+    /// Whether `$(NAME)` and a leading `encrypted:` in the value are plain text.
     pub(crate) is_literal: bool,
 }
 
@@ -80,8 +82,10 @@ impl Settings {
     pub(crate) fn add_overrides(&mut self, overrides: &[(String, String)]) {
         for (key, value) in overrides {
             match Key::parse(key) {
-                Some(key) => self.all.push(Setting::literal(key, value.clone(), "--set")),
-                None => self.problem("--set", format!("`{key}` is not a key")),
+                Some(key) => self
+                    .all
+                    .push(Setting::literal(key, value.clone(), OVERRIDE)),
+                None => self.problem(OVERRIDE, format!("`{key}` is not a key")),
             }
         }
     }
@@ -170,27 +174,14 @@ impl Settings {
 
     /// Adds the files of `directory` whose names match; none, and no directory, is no problem.
     pub(crate) fn add_matching(&mut self, directory: &Path, pattern: &str, depth: usize) {
-        let entries = match std::fs::read_dir(directory) {
-            Ok(entries) => entries,
-            Err(error)
-                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
-            {
-                return;
-            }
+        let mut paths = match list_matching(directory, pattern) {
+            Ok(paths) => paths,
+            Err(error) if is_absent(&error) => return,
             Err(error) => {
-                let warning = format!(
-                    "{}: cannot be listed: {error}; starting without its settings",
-                    directory.display()
-                );
-                return self.warnings.push(warning);
+                let message = format!("cannot be listed: {error}");
+                return self.problem(&directory.display().to_string(), message);
             }
         };
-        let matching = entries.filter_map(|entry| {
-            let path = entry.ok()?.path();
-            let name = path.file_name()?.to_str()?;
-            (matches(pattern.as_bytes(), name.as_bytes()) && path.is_file()).then_some(path)
-        });
-        let mut paths: Vec<PathBuf> = matching.take(FILES_MAX + 1).collect();
         paths.sort();
         for path in paths {
             if self.files > FILES_MAX {
@@ -199,6 +190,30 @@ impl Settings {
             self.add_file(&path, depth);
         }
     }
+}
+
+/// Lists the matching files, up to one more than [`FILES_MAX`]. An inaccessible entry is listed, so
+/// that reading it reports the error.
+fn list_matching(directory: &Path, pattern: &str) -> std::io::Result<Vec<PathBuf>> {
+    let is_wanted = |path: &Path| {
+        let name = path.file_name().and_then(|name| name.to_str());
+        name.is_some_and(|name| matches(pattern.as_bytes(), name.as_bytes()))
+            && (path.is_file() || is_inaccessible(path))
+    };
+    std::fs::read_dir(directory)?
+        .map(|entry| entry.map(|entry| entry.path()))
+        .filter(|path| path.as_deref().map_or(true, is_wanted))
+        .take(FILES_MAX + 1)
+        .collect()
+}
+
+fn is_absent(error: &std::io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
+}
+
+/// Whether `path` may exist but cannot be examined, for example for lack of permission.
+pub(crate) fn is_inaccessible(path: &Path) -> bool {
+    path.metadata().is_err_and(|error| !is_absent(&error))
 }
 
 pub(crate) fn directory_of(path: &Path) -> &Path {

@@ -28,4 +28,4 @@ mod values;
 pub use config::*;
 pub use error::{ConfigError, Problem};
 pub use page::reference;
-pub use sources::{Loaded, Variables};
+pub use sources::{Loaded, Variables, setting_variables};

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use crate::config::Config;
 use crate::error::ConfigError;
-use crate::files::{Setting, Settings, directory_of};
+use crate::files::{OVERRIDE, Setting, Settings, directory_of};
 use crate::reader::Key;
 use crate::{erlang, files, guards, load};
 
@@ -20,6 +20,19 @@ const ARGUMENT_VARIABLES: [&str; 3] = [
     "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS",
     "RABBITMQ_SERVER_START_ARGS",
 ];
+
+/// The variables that set one key each, as (key, variable).
+const DEFAULT_VARIABLES: [(&str, &str); 3] = [
+    ("default_user", "RABBITMQ_DEFAULT_USER"),
+    ("default_pass", "RABBITMQ_DEFAULT_PASS"),
+    ("default_vhost", "RABBITMQ_DEFAULT_VHOST"),
+];
+
+/// The environment variables from which [`Loaded::for_server`] takes settings.
+pub fn setting_variables() -> impl Iterator<Item = &'static str> {
+    let defaults = DEFAULT_VARIABLES.map(|(_, name)| name);
+    ARGUMENT_VARIABLES.into_iter().chain(defaults)
+}
 
 /// A configuration, with the warnings that the node logs once its log is open.
 #[derive(Debug, Clone, PartialEq)]
@@ -62,7 +75,7 @@ impl Loaded {
     ///
     /// # Errors
     /// As [`Config::load`]. Also fails if `RABBITMQ_CONFIG_FILE` names a missing file and no other
-    /// file has settings, because the node would start with the user `guest`.
+    /// file sets more than `loopback_users`, because the node would start with the user `guest`.
     pub fn for_rabbitmq_server(
         directory: &Path,
         variables: Variables,
@@ -94,8 +107,14 @@ impl Loaded {
         if let Some(pattern) = path_of("RABBITMQ_CONFIG_FILES") {
             sources.add_named_additional(&pattern);
         } else {
-            let candidates = [directory_of(&stem), directory].map(|base| base.join("conf.d"));
-            if let Some(additional) = candidates.into_iter().find(|path| path.is_dir()) {
+            // The default `conf.d` must not override a main file in another directory.
+            let bases = [
+                Some(directory_of(&stem)),
+                is_main_missing.then_some(directory),
+            ];
+            let mut candidates = bases.into_iter().flatten().map(|base| base.join("conf.d"));
+            let found = candidates.find(|path| path.is_dir() || files::is_inaccessible(path));
+            if let Some(additional) = found {
                 sources.add_additional(&additional.join("*.conf"));
                 if is_main_missing {
                     sources.files.push(additional);
@@ -107,7 +126,10 @@ impl Loaded {
                 "RABBITMQ_CONFIG_FILE = {}: there is no such file",
                 named.display()
             );
-            match sources.settings.all.is_empty() {
+            // The container image always sets `loopback_users`, to admit `guest` from any host.
+            let loopback_users = Key::single("loopback_users");
+            let all = &sources.settings.all;
+            match all.iter().all(|set| set.key.starts_with(&loopback_users)) {
                 true => sources.settings.problem("", missing),
                 false => sources
                     .settings
@@ -207,11 +229,7 @@ impl Sources {
         for name in ARGUMENT_VARIABLES {
             settings.add_arguments(&variables(name).unwrap_or_default(), name);
         }
-        for (key, name) in [
-            ("default_user", "RABBITMQ_DEFAULT_USER"),
-            ("default_pass", "RABBITMQ_DEFAULT_PASS"),
-            ("default_vhost", "RABBITMQ_DEFAULT_VHOST"),
-        ] {
+        for (key, name) in DEFAULT_VARIABLES {
             if let Some(value) = non_empty(variables, name) {
                 settings
                     .all
@@ -229,16 +247,22 @@ impl Sources {
     }
 }
 
-/// Drops a relative limit if the absolute one is set too, as RabbitMQ 3.13 does.
+/// Drops a relative limit if the absolute one is set too, as RabbitMQ 3.13 does. A relative
+/// limit from `--set` replaces an absolute one from any other source.
 fn prefer_absolute(settings: &mut Settings) {
     for limit in ["vm_memory_high_watermark", "disk_free_limit"] {
         let [absolute, relative] =
             ["absolute", "relative"].map(|kind| Key::single(limit).child(kind));
         let last = |key: &Key| settings.all.iter().rfind(|setting| setting.key == *key);
-        if let (Some(_), Some(dropped)) = (last(&absolute), last(&relative)) {
+        let (Some(fixed), Some(share)) = (last(&absolute), last(&relative)) else {
+            continue;
+        };
+        if share.origin == OVERRIDE && fixed.origin != OVERRIDE {
+            settings.all.retain(|setting| setting.key != absolute);
+        } else {
             settings.warnings.push(format!(
                 "{}: `{relative}` has no effect, because `{absolute}` is set too. Remove one of them",
-                dropped.origin
+                share.origin
             ));
             settings.all.retain(|setting| setting.key != relative);
         }

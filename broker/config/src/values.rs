@@ -9,6 +9,8 @@ use crate::sources::Variables;
 
 /// The prefix of a value that RabbitMQ would decrypt.
 pub(crate) const ENCRYPTED: &str = "encrypted:";
+/// Words that mark a key whose value must not appear in an error.
+const SECRET_WORDS: [&str; 5] = ["cookie", "pass", "password", "secret", "token"];
 /// Maximum length of a chain of keys that refer to each other.
 const DEPTH_MAX: usize = 8;
 /// Maximum bytes that the substitutions of one configuration may insert.
@@ -29,22 +31,9 @@ pub(crate) fn resolve(
     };
     let mut resolved = Vec::with_capacity(all.len());
     for setting in all {
-        let value =
-            resolver
-                .value(setting, 0)
-                .and_then(|value| {
-                    match value.starts_with(ENCRYPTED) {
-                true => Err(
-                    "the value is encrypted, and Leveret cannot decrypt it. Give the plain value, \
-                for example with `$(<file)` or `$(VARIABLE)`"
-                        .to_owned(),
-                ),
-                false => Ok(value),
-            }
-                });
         let is_unused =
             || find(&setting.key).is_some_and(|(_, spec)| spec.effect == Effect::NoEffect);
-        match value {
+        match resolver.value(setting, 0) {
             Ok(value) => resolved.push(Setting {
                 value,
                 ..setting.clone()
@@ -67,30 +56,39 @@ struct Resolver<'a> {
 
 impl Resolver<'_> {
     /// As in RabbitMQ, a name is a key of the configuration, or else an environment variable.
+    /// Other text in `$(...)` stays as written, unless it has the form of a name.
     fn value(&mut self, setting: &Setting, depth: usize) -> Result<String, String> {
         if setting.is_literal {
             return Ok(setting.value.clone());
+        }
+        if setting.value.starts_with(ENCRYPTED) {
+            return Err(
+                "the value is encrypted, and Leveret cannot decrypt it. Give the plain value, \
+                        for example with `$(<file)` or `$(VARIABLE)`"
+                    .to_owned(),
+            );
         }
         if depth > DEPTH_MAX {
             return Err("`$(...)` references form a cycle, or too long a chain".to_owned());
         }
         let (mut value, mut rest) = (String::new(), setting.value.as_str());
         while let Some((before, reference)) = rest.split_once("$(")
-            && let Some((name, after)) = reference.split_once(')')
+            && let Some((written, after)) = reference.split_once(')')
         {
             if self.budget == 0 {
                 return Err(format!(
                     "`$(...)` references insert more than {INSERTED_BYTES_MAX} bytes"
                 ));
             }
-            let name = name.trim();
+            let name = written.trim();
             let other = Key::parse(name).and_then(|key| self.keys.get(&key).copied());
             let inserted = match other {
                 Some(other) => self.value(other, depth + 1)?,
-                None => (self.variables)(name).ok_or_else(|| {
-                    let name = name.escape_debug();
-                    format!("`$({name})` is neither a key nor an environment variable that is set")
-                })?,
+                None => match (self.variables)(name) {
+                    Some(text) => text,
+                    None if is_name(name) => return Err(unset(&setting.key, name)),
+                    None => format!("$({written})"),
+                },
             };
             self.budget = self.budget.saturating_sub(inserted.len() + 1);
             value.extend([before, &inserted]);
@@ -98,4 +96,25 @@ impl Resolver<'_> {
         }
         Ok(value + rest)
     }
+}
+
+/// Whether `text` matches `[A-Za-z_][A-Za-z0-9_.]*`.
+fn is_name(text: &str) -> bool {
+    text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
+        && text
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.'))
+}
+
+/// The error for an unset `name` in the value of `key`. The name may be a part of a secret.
+fn unset(key: &Key, name: &str) -> String {
+    let mut words = key.words().iter().flat_map(|word| word.split('_'));
+    let subject = match words.any(|word| SECRET_WORDS.contains(&word)) {
+        true => "a name in `$(...)`".to_owned(),
+        false => format!("`$({name})`"),
+    };
+    format!(
+        "{subject} is neither a key nor an environment variable that is set. Set it, or give a \
+         literal value with `$(<file)`"
+    )
 }

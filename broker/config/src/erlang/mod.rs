@@ -12,6 +12,7 @@ use crate::files::{Setting, Settings};
 use crate::guards;
 use crate::keys::{Effect, find};
 use crate::reader::Key;
+use crate::values::ENCRYPTED;
 use term::Term;
 pub(crate) use term::looks_like_terms;
 use translate::{Translation, elements, pair};
@@ -44,6 +45,8 @@ const HARMLESS: &[&str] = &[
 
 /// Maximum length of a parameter's name. The limit bounds the keys made from nested names.
 const NAME_BYTES_MAX: usize = 255;
+/// The parameter that binds RabbitMQ's inter-node port to one interface.
+const DIST_INTERFACE: (&str, &str) = ("kernel", "inet_dist_use_interface");
 const NO_EQUIVALENT: &str = "Tunes Erlang, or a part of RabbitMQ that Leveret does not have.";
 
 impl Settings {
@@ -111,7 +114,7 @@ impl Settings {
                         (term::parse(&whole).ok().flatten(), [].as_slice())
                     }
                 };
-                match is_translated(application) {
+                match is_translated(application) || (application, *name) == DIST_INTERFACE {
                     true => {
                         let value = value.unwrap_or(Term::Opaque);
                         self.add_parameter(application, name, &value, origin);
@@ -140,42 +143,88 @@ impl Settings {
             {
                 versions
             }
+            None if (application, name) == DIST_INTERFACE => {
+                return self.warnings.push(format!(
+                    "{origin}: `{parameter}` has no effect: the inter-node port may listen on \
+                     other interfaces. Set `cluster.listen`, or ERL_EPMD_ADDRESS for \
+                     rabbitmq-server"
+                ));
+            }
             None => return self.ignore(parameter, origin, NO_EQUIVALENT),
         };
-        let Translation { replaces, values } = Translation::of(&path, value);
-        for prefix in replaces {
-            self.all.retain(|set| !set.key.starts_with(&prefix));
-        }
+        let Translation {
+            replaces,
+            values,
+            encrypted,
+        } = Translation::of(&path, value);
+        let (mut accepted, mut rejected) = (Vec::new(), Vec::new());
         for (key, value) in values {
-            self.add_translated(key, value, &parameter, origin);
+            match self.check_translated(&key, value, origin) {
+                Ok(setting) => accepted.extend(setting),
+                Err(failure) => {
+                    self.reject(&key, &failure, &parameter, origin);
+                    rejected.push(key);
+                }
+            }
         }
+        for key in encrypted {
+            if find(&key).is_some_and(|(_, spec)| spec.effect == Effect::Used) {
+                // Resolving the value refuses it, unless a later source replaces it.
+                let setting = Setting::literal(key, ENCRYPTED.to_owned(), origin);
+                accepted.push(Setting {
+                    is_literal: false,
+                    ..setting
+                });
+                continue;
+            }
+            match self.check_translated(&key, Some(ENCRYPTED.to_owned()), origin) {
+                Ok(setting) => accepted.extend(setting),
+                Err(failure) => self.reject(&key, &failure, &parameter, origin),
+            }
+        }
+        // A list or a limit replaces the earlier one only if all of it is valid.
+        for prefix in replaces {
+            let loser = match rejected.iter().any(|key| key.starts_with(&prefix)) {
+                true => &mut accepted,
+                false => &mut self.all,
+            };
+            loser.retain(|set| !set.key.starts_with(&prefix));
+        }
+        self.all.append(&mut accepted);
     }
 
-    fn add_translated(&mut self, key: Key, value: Option<String>, parameter: &str, origin: &str) {
+    /// Returns the setting for a translated key, `None` if the key is ignored, or the reason why it
+    /// cannot be followed.
+    fn check_translated(
+        &mut self,
+        key: &Key,
+        value: Option<String>,
+        origin: &str,
+    ) -> Result<Option<Setting>, String> {
         let name = key.to_string().escape_debug().to_string();
-        let spec = find(&key).map(|(_, spec)| spec);
-        let failure = match (spec, value) {
-            (Some(spec), value) if spec.effect == Effect::NoEffect && guards::is_guard(&key) => {
-                let value = value.unwrap_or_default();
-                return self.all.push(Setting::literal(key, value, origin));
+        let setting = |value| Ok(Some(Setting::literal(key.clone(), value, origin)));
+        let why = match (find(key).map(|(_, spec)| spec), value) {
+            (Some(spec), value) if spec.effect == Effect::NoEffect && guards::is_guard(key) => {
+                return setting(value.unwrap_or_default());
             }
-            (Some(spec), Some(value)) if spec.effect == Effect::Used => {
+            (Some(spec), value) if spec.effect == Effect::Used => {
                 let mut scratch = Config::default();
-                if spec.kind.set(&mut scratch, "", &value).is_ok() {
-                    return self.all.push(Setting::literal(key, value, origin));
-                }
-                format!("`{name}` takes {}", spec.form())
+                return match value.filter(|value| spec.kind.set(&mut scratch, "", value).is_ok()) {
+                    Some(value) => setting(value),
+                    None => Err(format!("`{name}` takes {}", spec.form())),
+                };
             }
-            (Some(spec), None) if spec.effect == Effect::Used => {
-                format!("`{name}` takes {}", spec.form())
-            }
-            (Some(spec), Some(_)) if !spec.name.ends_with("**") => {
-                return self.ignore(name, origin, spec.meaning);
-            }
-            _ if concerns_access(&key) => format!("Leveret cannot apply `{name}`"),
-            _ => return self.ignore(name, origin, NO_EQUIVALENT),
+            (Some(spec), Some(_)) if !spec.name.ends_with("**") => spec.meaning,
+            _ if concerns_access(key) => return Err(format!("Leveret cannot apply `{name}`")),
+            _ => NO_EQUIVALENT,
         };
-        if concerns_access(&key) {
+        self.ignore(name, origin, why);
+        Ok(None)
+    }
+
+    /// Stops the start if `key` concerns access, and warns otherwise.
+    fn reject(&mut self, key: &Key, failure: &str, parameter: &str, origin: &str) {
+        if concerns_access(key) {
             let message = format!(
                 "`{parameter}` controls access and cannot be followed: {failure}. Change or remove it"
             );

@@ -27,6 +27,8 @@ pub(super) struct Translation {
     pub(super) replaces: Vec<Key>,
     /// Keys with their values; `None` if the term has no equivalent value.
     pub(super) values: Vec<(Key, Option<String>)>,
+    /// Keys whose term is `{encrypted, ...}`.
+    pub(super) encrypted: Vec<Key>,
 }
 
 impl Translation {
@@ -42,6 +44,10 @@ impl Translation {
         let renamed = RENAMED.iter().find(|(from, _)| *from == name);
         let path = &renamed.map_or_else(|| path.clone(), |(_, to)| Key::dotted(to));
         let translated = match (name.as_str(), term) {
+            _ if matches!(pair(term), Some(("encrypted", _))) => {
+                self.encrypted.push(path.clone());
+                Some(())
+            }
             ("tcp_listeners", _) => self.listeners("listeners.tcp", term),
             ("ssl_listeners", _) => self.listeners("listeners.ssl", term),
             ("loopback_users", _) => self.names(path, term, "guest"),
@@ -202,9 +208,6 @@ pub(super) fn elements(term: &Term) -> Option<&[Term]> {
 fn scalar(term: &Term) -> Option<String> {
     match term {
         Term::Atom(text) | Term::Number(text) | Term::Text(text) => Some(text.clone()),
-        Term::Tuple(_) if matches!(pair(term), Some(("encrypted", _))) => {
-            Some(crate::values::ENCRYPTED.to_owned())
-        }
         Term::Tuple(parts) => {
             let numbers = parts.iter().map(|part| match part {
                 Term::Number(number) => number.parse().ok(),

@@ -81,7 +81,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::Ratio(0.0, 100.0, |c, n| {
             c.resources.memory_high_watermark = Limit::Relative(n)
         }),
-        "The same as a share of the machine's (or control group's) memory. A node ignores it, with a warning, if `absolute` is set too.",
+        "The same as a share of the machine's (or control group's) memory. A node ignores it, with a warning, if `absolute` is set too, unless only this key is given with `--set`.",
     ),
     KeySpec::used(
         "vm_memory_high_watermark_paging_ratio",
@@ -117,7 +117,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::Ratio(0.0, 1000.0, |c, n| {
             c.resources.disk_free_limit = Limit::Relative(n)
         }),
-        "The same as a multiple of the machine's memory. A node ignores it, with a warning, if `absolute` is set too.",
+        "The same as a multiple of the machine's memory. A node ignores it, with a warning, if `absolute` is set too, unless only this key is given with `--set`.",
     ),
     KeySpec::used(
         "consumer_timeout",

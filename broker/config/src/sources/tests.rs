@@ -64,9 +64,9 @@ fn values_from_files_are_literal() {
 
 #[test]
 fn unset_cyclic_and_explosive_references_stop_the_start() {
-    let error = conf("default_pass = $(SEED)", &[]).unwrap_err();
+    let error = conf("default_user = $(SEED)", &[]).unwrap_err();
     assert!(
-        error.starts_with("DIR/rabbitmq.conf:1: `default_pass`: `$(SEED)`"),
+        error.starts_with("DIR/rabbitmq.conf:1: `default_user`: `$(SEED)`"),
         "{error}"
     );
     assert!(
@@ -83,7 +83,10 @@ fn unset_cyclic_and_explosive_references_stop_the_start() {
 fn encrypted_values_stop_the_start_and_are_not_shown() {
     for result in [
         conf("default_pass = encrypted:AAAA", &[]),
-        conf("default_pass = $(P)", &[("P", "encrypted:AAAA")]),
+        conf(
+            "ssl_options.password = encrypted:AAAA\ndefault_pass = $(ssl_options.password)",
+            &[],
+        ),
         advanced(r#"{default_pass, {encrypted, <<"AAAA">>}}"#),
     ] {
         let error = result.unwrap_err();
@@ -239,8 +242,7 @@ fn access_terms_that_cannot_be_followed_stop_the_start_by_name() {
 
 #[test]
 fn tuning_is_ignored() {
-    let terms =
-        "[{kernel, [{inet_dist_use_interface, {10,0,0,1}}]}, {mnesia, [{dc_dump_limit, 40}]},
+    let terms = "[{kernel, [{inet_dist_listen_min, 25672}]}, {mnesia, [{dc_dump_limit, 40}]},
         {rabbit, [{channel_tick_interval, 1}, {heartbeat, often}]}].";
     let arguments = "-kernel inetrc '/etc/erl_inetrc' +S 2:2 -setcookie secret";
     let Loaded { config, warnings } =
@@ -249,7 +251,7 @@ fn tuning_is_ignored() {
     assert_eq!(
         ignored,
         [
-            "kernel.inet_dist_use_interface",
+            "kernel.inet_dist_listen_min",
             "mnesia.dc_dump_limit",
             "channel_tick_interval",
             "-kernel",
@@ -384,4 +386,127 @@ fn each_unenforced_restriction_has_a_warning() {
     let terms =
         advanced(r#"{ssl_options, [{ciphers, [{rsa, aes_256_gcm, aead}]}]}, {vhost_max, 2}"#);
     assert_eq!(terms.unwrap().warnings.len(), 2);
+}
+
+const IMAGE_DEFAULTS: (&str, &str) = ("conf.d/10-defaults.conf", "loopback_users.guest = false");
+
+#[test]
+fn main_file_elsewhere_excludes_the_default_additional_files() {
+    let files = [
+        IMAGE_DEFAULTS,
+        ("own/a.conf", "loopback_users.guest = true"),
+    ];
+    let loaded = load(&files, &[("RABBITMQ_CONFIG_FILE", "DIR/own/a")]).unwrap();
+    assert_eq!(loaded.config.access.loopback_users, ["guest"]);
+}
+
+#[test]
+fn loopback_users_alone_do_not_replace_a_missing_main_file() {
+    let error = load(&[IMAGE_DEFAULTS], &[("RABBITMQ_CONFIG_FILE", "DIR/typo")]).unwrap_err();
+    assert!(error.contains("DIR/typo: there is no such file"), "{error}");
+}
+
+#[test]
+fn directory_that_cannot_be_listed_stops_the_start() {
+    let directory = tempfile::tempdir().unwrap();
+    let [main, additional] = ["rabbitmq.conf", "conf.d"].map(|name| directory.path().join(name));
+    std::fs::write(&main, "").unwrap();
+    // A link to itself fails for root too, unlike a missing permission.
+    std::os::unix::fs::symlink("conf.d", &additional).unwrap();
+    for result in [
+        Loaded::for_server(Some(&main), &|_| None, &[]),
+        Loaded::for_rabbitmq_server(directory.path(), &|_| None, &[]),
+    ] {
+        let error = result.unwrap_err().to_string();
+        assert!(error.contains("conf.d: cannot be listed"), "{error}");
+    }
+    let named =
+        |name: &str| (name == "RABBITMQ_CONFIG_FILES").then(|| additional.display().to_string());
+    assert!(Loaded::for_rabbitmq_server(directory.path(), &named, &[]).is_err());
+}
+
+#[test]
+fn reference_that_is_not_a_name_is_literal() {
+    let text = "default_pass = a$(k9!x)z$()$(9a)$(a-b)";
+    let access = conf(text, &[("a-b", "set")]).unwrap().config.access;
+    assert_eq!(access.default_pass, "a$(k9!x)z$()$(9a)set");
+}
+
+#[test]
+fn unset_name_in_a_secret_is_not_shown() {
+    let text = "default_pass = a$(k9x)z\ndefault_user = $(default_pass)";
+    let error = conf(text, &[]).unwrap_err();
+    assert!(
+        error.contains("`default_pass`") && !error.contains("k9x"),
+        "{error}"
+    );
+}
+
+#[test]
+fn relative_override_beats_an_absolute_limit_in_a_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let main = directory.path().join("rabbitmq.conf");
+    std::fs::write(&main, "disk_free_limit.absolute = 3").unwrap();
+    let overrides = [
+        ("disk_free_limit.relative", "2"),
+        ("disk_free_limit.absolute", "4"),
+    ]
+    .map(|(key, value)| (key.to_owned(), value.to_owned()));
+    let limit = |overrides| {
+        let loaded = Loaded::for_server(Some(&main), &|_| None, overrides).unwrap();
+        (
+            loaded.config.resources.disk_free_limit,
+            loaded.warnings.len(),
+        )
+    };
+    assert_eq!(limit(&overrides[..1]), (Limit::Relative(2.0), 0));
+    assert_eq!(limit(&overrides[..]), (Limit::Absolute(4), 1));
+}
+
+#[test]
+fn rejected_term_keeps_the_earlier_setting() {
+    let main = "disk_free_limit.absolute = 3\ncluster_formation.classic_config.nodes.1 = r@a";
+    let terms = r#"[{rabbit, [{disk_free_limit, "much"}, {cluster_nodes, {[r@b, []], disc}}]}]."#;
+    let Loaded { config, warnings } =
+        load(&[("rabbitmq.conf", main), ("advanced.config", terms)], &[]).unwrap();
+    assert_eq!(config.resources.disk_free_limit, Limit::Absolute(3));
+    assert_eq!(config.cluster.nodes, ["r@a"]);
+    assert_eq!(warnings.len(), 2);
+}
+
+#[test]
+fn literal_values_may_start_with_encrypted() {
+    const VALUE: &str = "encrypted:x";
+    let overrides = [("default_pass".to_owned(), VALUE.to_owned())];
+    for result in [
+        Loaded::for_server(None, &|_| None, &overrides).map_err(|error| error.to_string()),
+        load(
+            &[("rabbitmq.conf", "default_pass = $(<p)"), ("p", VALUE)],
+            &[],
+        ),
+        conf("default_pass = $(P)", &[("P", VALUE)]),
+        conf("", &[("RABBITMQ_DEFAULT_PASS", VALUE)]),
+        advanced(r#"{default_pass, <<"encrypted:x">>}"#),
+    ] {
+        assert_eq!(result.unwrap().config.access.default_pass, VALUE);
+    }
+}
+
+#[test]
+fn distribution_interface_has_a_warning() {
+    let terms = "[{kernel, [{inet_dist_use_interface, {10,0,0,1}}]}].";
+    for result in [
+        load(&[("advanced.config", terms)], &[]),
+        load(
+            &[],
+            &[(ARGUMENTS, "-kernel inet_dist_use_interface {10,0,0,1}")],
+        ),
+    ] {
+        let warnings = result.unwrap().warnings;
+        assert!(
+            matches!(&warnings[..], [one]
+                if one.contains("ERL_EPMD_ADDRESS") && one.contains("cluster.listen")),
+            "{warnings:?}"
+        );
+    }
 }
