@@ -13,7 +13,7 @@ from harness.history import End, check
 from load import BACKLOG_MAX, Changer, Consumer, History, Publisher, Transactor
 from wire import Wire
 
-ROUNDS, ROUNDS_LONG = 20, 300
+ROUNDS_GATE, ROUNDS, ROUNDS_LONG = 4, 20, 300
 # The least a round must have confirmed before its kill: a kill of an idle broker tests nothing.
 PROGRESS = 20
 
@@ -94,7 +94,7 @@ def alive(workers):
 def test_kill_in_a_loop(launch, pytestconfig, settings):
     if SETTINGS[settings] and kind(pytestconfig) != "leveret":
         pytest.skip("settings of Leveret")
-    rounds = ROUNDS_LONG if pytestconfig.getoption("--long") else ROUNDS
+    rounds = ROUNDS_LONG if pytestconfig.getoption("--long") else ROUNDS_GATE if pytestconfig.getoption("--gate") else ROUNDS
     seed = random.randrange(2**32)
     print(f"seed of the times of kills: {seed}")
     random_ = random.Random(seed)

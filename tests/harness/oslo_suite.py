@@ -15,6 +15,7 @@ from pathlib import Path
 
 import subunit
 import testtools
+from harness.switches import timing_is_checked
 
 EXPECTED = [
     line
@@ -33,6 +34,11 @@ def unpack(folder):
     unpacked = folder / "source"
     shutil.copytree(Path(find_spec("oslo_messaging").origin).parent, unpacked / "oslo_messaging")
     (unpacked / "oslo_messaging/tests/functional/test_rabbitmq.py").unlink()
+    if not timing_is_checked():
+        # test_simple_batch is a benchmark too: it leaves about a second for 100 confirmed notifications. Here it gets four, as with Kafka.
+        tests = unpacked / "oslo_messaging/tests/functional/test_functional.py"
+        before, after = tests.read_text().split("get_timeout = 3\n        batch_timeout = 2\n")
+        tests.write_text(f"{before}get_timeout = 10\n        batch_timeout = 5\n{after}")
     return unpacked
 
 

@@ -23,6 +23,9 @@ CHECKS = {
 # Parts that start brokers.
 BROKER_PARTS = ("cargo", "spec", "settings", "interop", "crash", "compat", "cluster", "http", "mirrored", "partition", "abuse")
 PARTS = (*CHECKS, "runner", *BROKER_PARTS)
+# The gate runs these checks at idle priority beside these parts, none of which starts a cluster of processes.
+BACKGROUND_CHECKS = ("clippy", "docs")
+BESIDE_CHECKS = ("cargo", "spec", "settings", "interop", "crash")
 
 # The programs that a part needs in the gate, and those that its other tests need too.
 GATE_PROGRAMS = {
@@ -42,6 +45,13 @@ FULL_PROGRAMS = {
 # The gate simulates the seeds from 1 to this number at each of the three levels.
 GATE_SEEDS = 12
 LONG_SEEDS = 20_000
+
+
+def background_checks(parts: Collection[str], full: bool) -> dict[str, list[list[str]]]:
+    """The checks that run beside the tests. There are none when tests assert wall-clock bounds."""
+    if full or "cargo" not in parts:
+        return {}
+    return {part: CHECKS[part] for part in BACKGROUND_CHECKS if part in parts}
 
 
 def programs(parts: Iterable[str], full: bool, server: str) -> list[str]:

@@ -14,10 +14,12 @@ import sys
 import tempfile
 import time
 import xml.etree.ElementTree as xml
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from harness import plan
+from harness.background import Background
 from harness.cluster import Cluster, ctl
 from harness.paths import ROOT, TARGET, TESTS
 from harness.plan import BROKER_PARTS, CHECKS, PARTS, WORKSPACE
@@ -58,6 +60,7 @@ class Run:
         self.folder = Path(folder)
         self.child = None
         self.server = None
+        self.background = Background({})
 
     def command(self, command, **environment):
         """Runs a command whose output is shown as it comes; returns (exit code, output). Ends it at the deadline."""
@@ -81,6 +84,9 @@ class Run:
             sys.stdout.write(line)
             sys.stdout.flush()
             output.append(line)
+            # Cargo has released the lock of the build folder when a test binary runs.
+            if "--tests" in command and line.startswith("running "):
+                self.background.start()
         code = self.child.wait()
         signal.alarm(0)
         self.child = None
@@ -97,6 +103,7 @@ class Run:
         """Ends all that is left of this run: the child, the server, brokers whose arguments name our folder, its mounts."""
         signal.alarm(0)
         self.end_child()
+        self.background.cancel()
         if self.server is not None:
             self.server.close()
         mark = str(self.folder).encode()
@@ -127,8 +134,8 @@ class Run:
         environment = {"LEVERET_TEST_BROKER": self.shared_url(), "LEVERET_SIM_SEEDS": str(plan.GATE_SEEDS)}
         if self.options.server == "leveret" and not self.options.broker:
             environment |= {"LEVERET_TEST_RUN": "1", "LEVERET_TEST_BINARY": str(self.binary())}
-        count = self.cargo_test([*command, "--tests"], environment)
-        count.add(self.cargo_test([*command, "--doc"], {}))
+        count = self.cargo_test([*command, "--doc"], {})
+        count.add(self.cargo_test([*command, "--tests"], environment))
         if self.options.full:
             # With the broker selected too, the simulation reuses the libraries of the release binary.
             command = ["cargo", "test", "--release", "--locked", "-p", "leveret", "-p", "leveret-simulation", "--test", "seeds"]
@@ -359,20 +366,35 @@ def main():
         total.add(count)
         note(part, started, count)
 
+    def finish_background():
+        for outcome in run.background.finish():
+            print("+", *outcome.command, flush=True)
+            print(outcome.output, end="", flush=True)
+            count = run.at_least_one_failure(Count(passed=int(outcome.code == 0)), outcome.code, outcome.part)
+            total.add(count)
+            note(outcome.part, time.monotonic() - outcome.seconds, f"{count} (in the background)")
+
     try:
-        provide(plan.programs(parts, options.full, options.server))
-        note("programs", began)
         with_broker = [part for part in parts if part in BROKER_PARTS]
+        in_background = plan.background_checks(parts, options.full)
+        run.background = Background(in_background)
         for part in parts:
-            if part not in with_broker:
+            if part not in with_broker and part not in in_background:
                 run_part(part)
         started = time.monotonic()
-        if not run.build(with_broker):
-            total.add(Count(failed=1, names=["the build"]))
-            with_broker = []
+        # Downloads wait for the network while the build has the processors.
+        with ThreadPoolExecutor() as pool:
+            programs = pool.submit(provide, plan.programs(with_broker, options.full, options.server))
+            if not run.build(with_broker):
+                total.add(Count(failed=1, names=["the build"]))
+                with_broker = []
+            programs.result()
         note("build", started)
         for part in with_broker:
+            if part not in plan.BESIDE_CHECKS:
+                finish_background()
             run_part(part)
+        finish_background()
         note("all", began)
     finally:
         run.close()

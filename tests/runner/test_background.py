@@ -1,0 +1,24 @@
+"""Checks that run in the background report every outcome, failures included."""
+
+from harness.background import Background
+
+
+def test_every_command_is_reported_once_with_its_exit_code():
+    background = Background({"one": [["nice"], ["sh", "-c", "echo broken; exit 3"]], "two": [["no-such-program"]]})
+    background.start()
+    background.start()
+    outcomes = background.finish()
+    assert [(outcome.part, outcome.code) for outcome in outcomes] == [("one", 0), ("one", 3), ("two", 127)]
+    assert [outcome.output for outcome in outcomes[:2]] == ["19\n", "broken\n"]
+    assert background.finish() == []
+
+
+def test_commands_that_were_never_started_run_at_the_finish():
+    assert [outcome.code for outcome in Background({"one": [["false"]]}).finish()] == [1]
+
+
+def test_a_cancelled_command_counts_as_failed():
+    background = Background({"one": [["sleep", "600"], ["true"]]})
+    background.start()
+    background.cancel()
+    assert [outcome.code != 0 for outcome in background.finish()] == [True, True]
