@@ -64,7 +64,7 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     match found {
         Ok(found) if !found.is_empty() => Ok(found),
         Ok(_) => Err(format!("{}: has no certificate", path.display())),
-        // The parser's error could quote the file.
+        // The parser's error is discarded because it could quote the file's contents.
         Err(_) => Err(format!("{}: is no PEM file", path.display())),
     }
 }
@@ -146,7 +146,7 @@ fn config(options: &TlsOptions) -> Result<ClientConfig, String> {
         (Some(cert), key) => {
             // The certificate file may contain the key as well.
             let key_file = key.as_ref().unwrap_or(cert);
-            // The parser's error could quote the file.
+            // The parser's error is discarded because it could quote the file's contents.
             let key = PrivateKeyDer::from_pem_slice(&read(key_file)?).map_err(|_| {
                 format!(
                     "{}: has no private key that can be read",

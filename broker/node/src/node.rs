@@ -230,7 +230,7 @@ impl Node {
         self.listeners.lock().clone()
     }
 
-    /// Records the server's AMQP listener addresses.
+    /// Records the server's AMQP listener addresses, each with a flag for TLS.
     pub fn set_listeners(&self, listeners: Vec<(SocketAddr, bool)>) {
         *self.listeners.lock() = listeners;
     }

@@ -77,7 +77,7 @@ pub(crate) fn subtract(range: Range<Seq>, known: &[Range<Seq>]) -> Ranges {
     out
 }
 
-/// The runs of a queue's live messages.
+/// Iterates over a queue's live messages as runs: consecutive messages in one journal record.
 pub(crate) fn runs(replica: &Replica, queue: QueueId) -> impl Iterator<Item = Run> + '_ {
     let levels = replica.queue(queue).map(|state| state.levels.iter());
     levels

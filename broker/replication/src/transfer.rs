@@ -48,7 +48,8 @@ impl SnapshotSource for Source {
             let known = have.get(&id).map(Vec::as_slice).unwrap_or_default();
             for run in staging::runs(&self.replica, id) {
                 let missing = staging::subtract(run.first..run.end(), known);
-                // The run's location serves for every part: a read scans forward from it.
+                // A run is a range of consecutive messages in one journal record. Each missing part
+                // keeps the whole run's journal location, because a read scans forward from there.
                 runs.extend(missing.into_iter().map(|range| {
                     let part = Run {
                         first: range.start,

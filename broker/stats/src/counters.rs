@@ -36,29 +36,30 @@ macro_rules! numbers {
 numbers! {
     /// Message counters, as in RabbitMQ's `message_stats`.
     MessageStats {
-        /// Acknowledged.
+        /// Messages that consumers acknowledged.
         ack,
         /// Confirmed to publishers.
         confirm,
-        /// Delivered with acknowledgement.
+        /// Messages delivered to consumers in manual acknowledgement mode.
         deliver,
-        /// Delivered and fetched, with acknowledgement or without.
+        /// Messages delivered to consumers or fetched with basic.get, in either acknowledgement
+        /// mode.
         deliver_get,
-        /// Delivered without acknowledgement.
+        /// Messages delivered to consumers in automatic acknowledgement mode.
         deliver_no_ack,
-        /// Dropped because no queue took them.
+        /// Unroutable messages that were dropped.
         drop_unroutable,
-        /// Fetched with acknowledgement.
+        /// Messages fetched with basic.get in manual acknowledgement mode.
         get,
-        /// Fetches from an empty queue.
+        /// basic.get requests that found the queue empty.
         get_empty,
-        /// Fetched without acknowledgement.
+        /// Messages fetched with basic.get in automatic acknowledgement mode.
         get_no_ack,
         /// Published.
         publish,
         /// Delivered again.
         redeliver,
-        /// Returned because no queue took them.
+        /// Unroutable messages that were returned to their publishers.
         return_unroutable,
     }
 }

@@ -15,12 +15,12 @@ use rustc_hash::FxHashMap;
 /// Different wrong passwords per user and address within [`WINDOW_MS`]. Further attempts are
 /// refused without verification.
 const GUESSES_MAX: usize = 20;
-/// How long a wrong password counts.
+/// The time window in which wrong passwords count towards `GUESSES_MAX`.
 const WINDOW_MS: u64 = 30_000;
 /// Limit on the tracked pairs of address and user.
 const SOURCES_MAX: usize = 50_000;
 
-/// An address and a user.
+/// The key that attempts are counted under: client address and user name.
 type Source = (IpAddr, Box<str>);
 
 /// The password history of one user and address. Passwords are stored as hashes.

@@ -19,7 +19,7 @@ use crate::series::{Counted, Window};
 pub struct Samples {
     /// The sample times.
     pub window: Window,
-    /// Names of connections.
+    /// The names of the selected connections.
     pub of: BTreeSet<String>,
 }
 
@@ -302,11 +302,11 @@ pub struct GroupReport {
     pub term: u64,
     /// The index of this member's last log entry.
     pub last_log_index: u64,
-    /// Committed up to this entry.
+    /// The index of the last committed entry.
     pub commit_index: u64,
-    /// Applied up to this entry.
+    /// The index of the last applied entry.
     pub applied_index: u64,
-    /// The entry that the last snapshot ends with.
+    /// The index of the last entry in the latest snapshot.
     pub snapshot_index: u64,
     /// A moving average of the commit latency in microseconds.
     pub commit_recent_us: u64,
@@ -319,7 +319,7 @@ pub struct GroupReport {
     pub spare: usize,
 }
 
-/// Counts in buckets.
+/// A distribution of observed values, as a count per bucket.
 #[derive(Debug, Clone, Default)]
 pub struct Histogram {
     /// Each bucket's exclusive upper bound and its count, which is not cumulative. The last bound
@@ -353,7 +353,7 @@ pub struct NodeReport {
     pub mem_used: u64,
     /// Bytes of memory at which publishers are blocked.
     pub mem_limit: u64,
-    /// Bytes free on the disk of its data.
+    /// Free bytes on the disk that holds the data directory.
     pub disk_free: u64,
     /// Bytes of free disk below which publishers are blocked.
     pub disk_free_limit: u64,
@@ -365,7 +365,7 @@ pub struct NodeReport {
     pub processors: u64,
     /// Its alarms.
     pub alarms: AlarmReport,
-    /// The folder of its data.
+    /// The node's data directory.
     pub db_dir: String,
     /// The files that its settings came from.
     #[serde(default)]

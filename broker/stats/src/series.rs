@@ -170,7 +170,7 @@ impl std::ops::AddAssign for Counted {
 }
 
 impl Counted {
-    /// RabbitMQ's `..._details`.
+    /// Builds this counter's `..._details` object, as in RabbitMQ's management API.
     pub fn details(&self, window: Option<Window>) -> Value {
         details(self.rate, window, self.samples.iter().copied(), 0.0)
     }

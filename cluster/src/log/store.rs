@@ -49,7 +49,7 @@ pub trait Replica {
 /// The result of recovery.
 #[derive(Debug)]
 pub struct Recovered {
-    /// The journal's report.
+    /// The result of recovering the journal.
     pub report: RecoveryReport,
     /// Next index of every group that has been seen.
     next_index: HashMap<GroupId, u64>,
@@ -118,7 +118,7 @@ pub enum OpenError {
     /// A state machine rejected its checkpoint.
     #[error("checkpoint of group {group}: {source}")]
     Restore {
-        /// The group.
+        /// The group whose checkpoint was rejected.
         group: GroupId,
         /// The state machine's error.
         source: ReplayError,

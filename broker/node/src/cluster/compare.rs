@@ -70,9 +70,9 @@ pub struct GroupCheck {
 /// The outcome of comparing a group's replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// All members were equal at one index.
+    /// All replicas had the same state at the same log index.
     Equal,
-    /// Two members differed at one index.
+    /// Two replicas had different states at the same log index.
     Different,
     /// Not all members reported the same index, and no difference was found among those that did.
     Unknown,

@@ -178,7 +178,7 @@ pub struct Generations {
     network: OnceLock<(Network, Arc<RaftService>)>,
     losses: Mutex<LossReports>,
     proposed: Mutex<BTreeMap<GroupId, Instant>>,
-    /// Groups that are between two generations.
+    /// Groups that are switching to their next generation, that is, being recreated.
     switching: Mutex<BTreeSet<GroupId>>,
     /// Number of groups that are being recreated. No journal segment is removed while it is
     /// nonzero.

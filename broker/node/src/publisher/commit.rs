@@ -27,7 +27,7 @@ impl SealedBatch {
     pub fn pending(&mut self, tags: Confirmed, generation: u32) -> Pending {
         Pending {
             at: self.at.unwrap_or(Location::ZERO),
-            // Each channel finds its own tags in the marks.
+            // Every channel gets a full copy and picks out the `Mark`s that carry its confirm tags.
             sessions: self.sessions.clone(),
             replies: Vec::new(),
             channel: tags.channel,

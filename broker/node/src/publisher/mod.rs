@@ -28,7 +28,7 @@ pub use confirms::{Confirms, Pending, SentReply};
 /// The part of a connection's batch that goes to one queue group.
 #[derive(Debug)]
 pub struct Submission<'a> {
-    /// The publishes.
+    /// The log entry that holds the batch's publishes to this group, if there are any.
     pub entry: Option<EntryBuilder>,
     /// The settlements. They are applied before the publishes.
     pub settles: &'a [SettleRange],

@@ -98,7 +98,8 @@ impl GroupHost for ClusterTransport {
         };
         let state = Arc::clone(&mirrored.group);
         if global_term(&raft, raft_term(term)) != term {
-            // The proposal belongs to an earlier generation.
+            // The proposal predates the recreation of the group (an earlier generation), so it is
+            // dropped.
             return mirrored.group.proposal_ended();
         }
         let refused = raft.propose(raft_term(term), payload, move |result| {
