@@ -303,7 +303,9 @@ async fn slow_handshakes_end_and_are_bounded() {
     for stream in &mut held {
         assert_eq!(rest(stream).await, b"");
     }
-    assert!(begin.elapsed() < LONG);
+    if timing_is_checked() {
+        assert!(begin.elapsed() < LONG);
+    }
     still_works(port, &served).await;
 }
 

@@ -70,7 +70,7 @@ def make(pytestconfig, tmp_path, peer, request):
     try:
         network.require()
     except network.Missing as reason:
-        pytest.skip(str(reason))
+        missing_tool(str(reason))
     made = []
 
     def started(count=3, slow=False, folders=None, **settings):
