@@ -2,42 +2,39 @@
 //!
 //! A full pipe or a stalled disk blocks the writer. On a runtime worker, that would stall all
 //! connections and the cluster's heartbeats.
+//!
+//! Lines collect in one byte buffer. A channel would allocate for each line and costs more CPU.
 
 use std::io::Write;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tracing_subscriber::fmt::MakeWriter;
 
 /// Maximum bytes queued for one output. Further lines are dropped and counted.
-const QUEUED_BYTES_MAX: usize = 4 << 20;
+const WAITING_BYTES_MAX: usize = 4 << 20;
 /// How long an exiting process waits for its outputs.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-static OUTPUTS: Mutex<Vec<Sender<Message>>> = Mutex::new(Vec::new());
+static OUTPUTS: Mutex<Vec<Arc<Output>>> = Mutex::new(Vec::new());
 
-enum Message {
-    Line(Vec<u8>),
-    /// The thread drops this sender once it has written everything that is queued.
-    Flush(Sender<()>),
+#[derive(Default)]
+struct Output {
+    lines: Mutex<Lines>,
+    changed: Condvar,
 }
 
-/// Bounds an output's channel, which has no limit of its own, by bytes.
 #[derive(Default)]
-struct Backlog {
-    bytes: AtomicUsize,
-    dropped_lines: AtomicU64,
+struct Lines {
+    waiting: Vec<u8>,
+    is_writing: bool,
+    lost: u64,
 }
 
 /// A writer that queues lines for an output's thread without blocking.
-pub struct LogThread {
-    queue: Sender<Message>,
-    backlog: Arc<Backlog>,
-}
+#[derive(Clone)]
+pub struct LogThread(Arc<Output>);
 
 impl LogThread {
     /// Starts the thread of an output.
@@ -48,38 +45,33 @@ impl LogThread {
     where
         W: for<'w> MakeWriter<'w> + Send + 'static,
     {
-        let (queue, messages) = unbounded();
-        let backlog = Arc::new(Backlog::default());
-        let shared = Arc::clone(&backlog);
+        let shared = Arc::new(Output::default());
+        let mine = Arc::clone(&shared);
         std::thread::Builder::new()
             .name("log".into())
-            .spawn(move || write_batches(&messages, &shared, &output))
+            .spawn(move || mine.write_to(&output))
             .map_err(|e| format!("cannot start the thread of a log: {e}"))?;
-        OUTPUTS.lock().push(queue.clone());
-        Ok(LogThread { queue, backlog })
+        OUTPUTS.lock().push(Arc::clone(&shared));
+        Ok(LogThread(shared))
     }
 }
 
 impl<'w> MakeWriter<'w> for LogThread {
-    type Writer = &'w LogThread;
+    type Writer = LogThread;
 
-    fn make_writer(&'w self) -> &'w LogThread {
-        self
+    fn make_writer(&'w self) -> LogThread {
+        self.clone()
     }
 }
 
-impl Write for &LogThread {
+impl Write for LogThread {
     fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
-        let reserve =
-            |bytes: usize| Some(bytes + line.len()).filter(|sum| *sum <= QUEUED_BYTES_MAX);
-        let queued = self
-            .backlog
-            .bytes
-            .fetch_update(Relaxed, Relaxed, reserve)
-            .is_ok()
-            && self.queue.send(Message::Line(line.to_vec())).is_ok();
-        if !queued {
-            self.backlog.dropped_lines.fetch_add(1, Relaxed);
+        let mut lines = self.0.lines.lock();
+        if lines.waiting.len() + line.len() > WAITING_BYTES_MAX {
+            lines.lost += 1;
+        } else {
+            lines.waiting.extend_from_slice(line);
+            self.0.changed.notify_all();
         }
         Ok(line.len())
     }
@@ -89,45 +81,40 @@ impl Write for &LogThread {
     }
 }
 
-/// An output's thread: writes all queued lines with one call, then waits for more.
-fn write_batches<W>(messages: &Receiver<Message>, backlog: &Backlog, output: &W)
-where
-    W: for<'w> MakeWriter<'w>,
-{
-    let mut flushes = Vec::new();
-    for first in messages {
-        let mut batch = Vec::new();
-        for message in std::iter::once(first).chain(messages.try_iter()) {
-            match message {
-                Message::Line(line) => batch.extend_from_slice(&line),
-                Message::Flush(done) => flushes.push(done),
+impl Output {
+    fn write_to<W: for<'w> MakeWriter<'w>>(&self, output: &W) {
+        let mut lines = self.lines.lock();
+        loop {
+            while lines.waiting.is_empty() {
+                self.changed.wait(&mut lines);
             }
-        }
-        // Released only after the loop, so that the queue's limit also bounds the batch.
-        backlog.bytes.fetch_sub(batch.len(), Relaxed);
-        let dropped = backlog.dropped_lines.swap(0, Relaxed);
-        // A failed log write has nowhere to be reported.
-        let _ = output.make_writer().write_all(&batch);
-        if dropped > 0 {
-            tracing::warn!(lines = dropped, "the log stood still, and lacks lines");
-        }
-        if messages.is_empty() {
-            flushes.clear();
+            let text = std::mem::take(&mut lines.waiting);
+            let lost = std::mem::take(&mut lines.lost);
+            lines.is_writing = true;
+            MutexGuard::unlocked(&mut lines, || {
+                // A failed log write has nowhere to be reported.
+                let _ = output.make_writer().write_all(&text);
+                if lost > 0 {
+                    tracing::warn!(lines = lost, "the log stood still, and lacks lines");
+                }
+            });
+            lines.is_writing = false;
+            self.changed.notify_all();
         }
     }
 }
 
 /// Waits until everything is written, for at most [`FLUSH_TIMEOUT`].
 pub fn finish() {
-    let deadline = Instant::now() + FLUSH_TIMEOUT;
-    let (done, all_done) = bounded(0);
+    let until = Instant::now() + FLUSH_TIMEOUT;
     for output in OUTPUTS.lock().iter() {
-        // An output whose thread has exited has nothing to wait for.
-        let _ = output.send(Message::Flush(done.clone()));
+        let mut lines = output.lines.lock();
+        while lines.is_writing || !lines.waiting.is_empty() {
+            if output.changed.wait_until(&mut lines, until).timed_out() {
+                break;
+            }
+        }
     }
-    drop(done);
-    // Returns when every thread has dropped its sender, or at the deadline.
-    let _ = all_done.recv_deadline(deadline);
 }
 
 /// Flushes the logs when dropped.
@@ -165,15 +152,15 @@ mod tests {
     fn stalled_output_does_not_block_logging() {
         let pipe = Pipe::default();
         let output = pipe.clone();
-        let log = LogThread::start(move || output.clone()).unwrap();
-        let stall = pipe.is_read.lock();
-        for _ in 0..3 * QUEUED_BYTES_MAX / 1024 {
-            log.make_writer().write_all(&[b'x'; 1024]).unwrap();
+        let mut log = LogThread::start(move || output.clone()).unwrap();
+        let nobody_reads = pipe.is_read.lock();
+        for _ in 0..3 * WAITING_BYTES_MAX / 1024 {
+            log.write_all(&[b'x'; 1024]).unwrap();
         }
-        drop(stall);
+        drop(nobody_reads);
         finish();
         // The output gets the batch that the thread had already taken, plus a full queue.
         let bytes = *pipe.bytes.lock();
-        assert!((QUEUED_BYTES_MAX..=2 * QUEUED_BYTES_MAX).contains(&bytes));
+        assert!((WAITING_BYTES_MAX..=2 * WAITING_BYTES_MAX).contains(&bytes));
     }
 }
