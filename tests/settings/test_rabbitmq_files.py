@@ -93,7 +93,8 @@ def test_leveret_server_takes_the_default_user_from_variables(node):
 @pytest.mark.parametrize(
     ("file", "text", "name"),
     [
-        ("rabbitmq.conf", "default_pass = $(UNSET)", "UNSET"),
+        ("rabbitmq.conf", "default_user = $(UNSET)", "UNSET"),
+        ("rabbitmq.conf", "default_pass = $(c2VjcmV0)", "default_pass"),
         ("rabbitmq.conf", "default_pass = encrypted:c2VjcmV0", "default_pass"),
         ("advanced.config", "[{rabbit, [{auth_backends, [rabbit_auth_backend_ldap]}]}].", "auth_backends"),
     ],
