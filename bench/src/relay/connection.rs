@@ -294,17 +294,17 @@ impl Connection<'_> {
         MethodWriter::frame(&mut self.out, channel, id::BASIC_CONSUME_OK, |m| {
             m.short(&tag)
         });
-        self.send_answers()?;
-        let writer = self.writer.clone();
-        self.relay.subscribe(
-            &queue,
-            Outlet {
-                writer,
-                tag,
-                channel,
-                delivered: AtomicU64::new(0),
-            },
-        );
+        let outlet = Outlet {
+            writer: self.writer.clone(),
+            tag,
+            channel,
+            delivered: AtomicU64::new(0),
+        };
+        // The subscription must exist before the client sees consume-ok, and no delivery may
+        // overtake consume-ok.
+        let subscribe = || self.relay.subscribe(&queue, outlet);
+        self.writer.send_after(subscribe, &self.out)?;
+        self.out.clear();
         Ok(())
     }
 }

@@ -82,7 +82,13 @@ impl Writer {
     /// # Errors
     /// The connection is gone.
     pub fn send(&self, frames: &[u8]) -> Result<()> {
+        self.send_after(|| (), frames)
+    }
+
+    /// Calls `first` and then writes `frames`. No other thread writes in between.
+    fn send_after(&self, first: impl FnOnce(), frames: &[u8]) -> Result<()> {
         let mut stream = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        first();
         stream.write_all(frames).context("relay: writing")
     }
 }
@@ -186,4 +192,26 @@ fn parse_fault(text: &str) -> Result<(Fault, u64)> {
         .filter(|&n: &u64| n > 0)
         .ok_or_else(bad)?;
     Ok((kind, every))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::net::Client;
+    use crate::uri::Uri;
+
+    /// The relay keeps nothing, so it would drop a message published before the subscription.
+    #[test]
+    fn consumer_is_subscribed_when_consume_ok_arrives() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let uri = Uri::parse(&format!("amqp://{}", listener.local_addr().unwrap())).unwrap();
+        let relay = Arc::new(Relay::new(None));
+        let serving = Arc::clone(&relay);
+        thread::spawn(move || serving.serve(&listener));
+        let mut client = Client::open(&uri).unwrap();
+        for queue in (0..5000).map(|number| format!("queue-{number}")) {
+            client.consume(&queue, "tag", true).unwrap();
+            assert!(relay.outlet(queue.as_bytes()).is_some(), "{queue}");
+        }
+    }
 }
