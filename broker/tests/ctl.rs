@@ -279,7 +279,7 @@ fn stop_returns_when_the_node_is_down() {
         .unwrap()
         .read_to_string(&mut log)
         .unwrap();
-    assert!(log.contains("a control command asks for it"), "{log}");
+    assert!(log.contains("at the request of a control command"), "{log}");
 }
 
 #[test]

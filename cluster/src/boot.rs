@@ -30,7 +30,7 @@ pub fn next(disk: &dyn Disk, dir: &Path, now_ms: u64) -> io::Result<u64> {
     let boot = now_ms.max(last + 1);
     if boot > BOOT_MAX {
         return Err(io::Error::other(
-            "the file `boot` has the last number there is",
+            "the boot number in the file `boot` is at its maximum",
         ));
     }
     small::replace(disk, &path, &encode(boot))?;

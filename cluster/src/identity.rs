@@ -79,7 +79,10 @@ pub enum IdentityError {
         reason: Malformed,
     },
     /// The node is started under another name.
-    #[error("these are the data of the node {found}, and this one is called {asked}")]
+    #[error(
+        "the data directory belongs to node {found}, but this node is named {asked}. Set \
+         leveret.node_name to {found}, or use another data directory"
+    )]
     Name {
         /// The name of the file.
         found: NodeName,
@@ -87,7 +90,8 @@ pub enum IdentityError {
         asked: NodeName,
     },
     /// The journal is not the one that the identity was made with.
-    #[error("{}: the journal beside it is another one; it was replaced or its files are missing", path.display())]
+    #[error("{}: the journal in this data directory was replaced, or its files are missing. Restore \
+         the whole directory, or replace the node", path.display())]
     Journal {
         /// The identity's file.
         path: PathBuf,
@@ -197,7 +201,7 @@ impl Identity {
         if crc32c::crc32c(rest) != u32::from_le_bytes(*crc) {
             return Err(Malformed("its checksum is wrong"));
         }
-        let what = "it is no identity of this version";
+        let what = "its format is unknown to this version";
         let mut reader = Reader::new(rest);
         let version = VERSION.to_le_bytes();
         if reader.take(what)? != MAGIC || reader.take(what)? != version {
@@ -227,7 +231,7 @@ impl Identity {
         }
         let name = std::str::from_utf8(name).ok().map(NodeName::parse);
         let Some(Ok(name)) = name else {
-            return Err(Malformed("its name is none"));
+            return Err(Malformed("its node name is invalid"));
         };
         Ok(Identity {
             phase,

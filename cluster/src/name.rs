@@ -11,7 +11,7 @@ pub struct NodeName(String);
 
 /// Why text is no name or address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not a node: {reason}; it is written name@host or name@host:port")]
+#[error("{text:?} is not a valid node name: {reason}; expected name@host or name@host:port")]
 pub struct BadName {
     text: String,
     reason: &'static str,
@@ -25,7 +25,7 @@ impl NodeName {
     pub fn parse(text: &str) -> Result<NodeName, BadName> {
         match NodeAddress::split(text)? {
             (name, _, None) => Ok(name),
-            (_, _, Some(_)) => Err(bad(text, "a name has no port")),
+            (_, _, Some(_)) => Err(bad(text, "a port is not allowed here")),
         }
     }
 
@@ -94,7 +94,7 @@ impl NodeAddress {
         let port = match port.map(str::parse::<u16>) {
             None => None,
             Some(Ok(port)) if port > 0 => Some(port),
-            Some(_) => return Err(bad(text, "the port is no number from 1 to 65535")),
+            Some(_) => return Err(bad(text, "the port is not a number from 1 to 65535")),
         };
         let graphic = |part: &str| part.bytes().all(|byte| byte.is_ascii_graphic());
         if local.is_empty() || host.is_empty() {

@@ -224,7 +224,7 @@ async fn who_does_not_fit_is_told_why() {
                 node: 7,
                 ..good.clone()
             },
-            "knows no node 7",
+            "has no member with node id 7",
         ),
         (
             Hello {
@@ -246,7 +246,7 @@ async fn who_does_not_fit_is_told_why() {
                 incarnation: peers.me().incarnation,
                 ..good.clone()
             },
-            "the node itself",
+            "this node itself",
         ),
         (
             Hello {

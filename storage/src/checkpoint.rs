@@ -81,7 +81,7 @@ pub enum CheckpointError {
         found: u32,
     },
     /// Names have 1 to 100 characters of `a-z 0-9 - _`.
-    #[error("{0:?} is no name for a checkpoint")]
+    #[error("{0:?} is not a valid checkpoint name")]
     Name(String),
     /// Over [`DATA_BYTES_MAX`].
     #[error("a checkpoint of {0} bytes is over the limit")]

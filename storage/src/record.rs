@@ -134,7 +134,7 @@ pub enum Fault {
     #[error("unknown record kind {0}")]
     Kind(u8),
     /// A header with a good checksum whose fields contradict its place.
-    #[error("the header contradicts its place")]
+    #[error("the header does not match its location")]
     Fields,
     /// The payload would end after the segment does.
     #[error("the payload would end after the segment")]

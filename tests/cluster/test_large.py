@@ -88,4 +88,4 @@ def test_large_messages_one_behind_the_other_wait_for_no_election(cluster, name)
         method, _, got = channel.basic_get(name, auto_ack=True)
         assert method is not None and not method.redelivered and got == body
     connection.close()
-    assert "a proposal was not taken" not in leader.log_path.read_text(errors="replace")
+    assert "Raft refused a proposal" not in leader.log_path.read_text(errors="replace")

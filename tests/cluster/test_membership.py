@@ -369,7 +369,7 @@ def came_of(node, messages):
 
 def begun(node):
     """Transfers of messages to a node of which something came."""
-    return node.log_path.read_text(errors="replace").count("messages of a snapshot come")
+    return node.log_path.read_text(errors="replace").count("receiving the messages of a snapshot")
 
 
 def group_with(node, entries):
@@ -452,7 +452,7 @@ def staged(node, size):
 def kept(node):
     """Messages that a node found again that a snapshot had brought before it was killed, by start."""
     log = ANSI.sub("", node.log_path.read_text(errors="replace"))
-    return [int(count) for count in re.findall(r"broken snapshot are kept group=(?:\d+) messages=(\d+)", log)]
+    return [int(count) for count in re.findall(r"interrupted snapshot group=(?:\d+) messages=(\d+)", log)]
 
 
 def test_a_receiver_that_is_killed_gets_only_what_it_lacked(small_logs, name):
@@ -515,9 +515,9 @@ def test_nobody_is_drained_while_the_next_one_gets_what_it_missed(small_logs, na
     fill(one, name, range(10, 1210), 12_288)
     until(lambda: no_log(one) and no_log(two), "logs are kept")
     three.start()
-    until(lambda: "has all again" in ctl(two, "check_if_node_is_quorum_critical", code=None), "two can be spared")
+    until(lambda: "has caught up" in ctl(two, "check_if_node_is_quorum_critical", code=None), "two can be spared")
     # Refused while its operator still waits, and not done later.
-    assert "has all again" in ctl(two, "drain", "--timeout", "6", code=69)
+    assert "has caught up" in ctl(two, "drain", "--timeout", "6", code=69)
     assert "safe to stop" in ctl(two, "drain")
     assert came_of(three, 1210)
     ctl(two, "revive")
@@ -582,6 +582,7 @@ def test_a_drained_node_leads_nothing_and_is_safe_to_stop(cluster, load):
     # One of two that are left is needed for a majority.
     until(lambda: name_of(three) not in status(one)["running_nodes"], "the stopped node counts as running")
     assert name_of(three) in ctl(two, "drain", code=69)
+    three.settings.update({"log.default.level": "debug", "log.console.level": "debug"})
     three.start()
     assert status(one)["maintenance_status"][name_of(three)] == "not under maintenance"
 
@@ -592,7 +593,7 @@ def test_a_drained_node_leads_nothing_and_is_safe_to_stop(cluster, load):
 
     until(spread, "leaderships do not spread over a node that came back")
     # One at a time: each of the others hands over one a second, so five take two seconds.
-    taken = [datetime.fromisoformat(at) for at in re.findall(r"(\S+)Z +INFO leading group=[1-9]", ANSI.sub("", three.log()))]
+    taken = [datetime.fromisoformat(at) for at in re.findall(r"(\S+)Z +DEBUG leading group=[1-9]", ANSI.sub("", three.log()))]
     assert (taken[-1] - taken[0]).total_seconds() > 0.5, taken
     load.stop()
     load.check(three)
@@ -609,8 +610,10 @@ def test_who_stops_hands_nothing_to_a_drained_node(cluster):
     def began():
         """Groups that the drained node leads when another one has stopped."""
         until(lambda: len(led()) > 5, "leaderships do not spread over the others")
+        ctl(one, "set_log_level", "debug")
         before = len(one.log())
         assert two.stop() == 0
+        ctl(one, "set_log_level", "info")
         found = set(re.findall(r"leading group=([1-9]\d*)", ANSI.sub("", one.log()[before:])))
         two.start()
         return found
@@ -800,7 +803,7 @@ def test_a_founder_that_is_told_of_no_cluster_any_more_does_not_run_alone(cluste
     one.stop()
     told = dict(one.settings)
     one.settings = {key: value for key, value in told.items() if not key.startswith("cluster_formation.")}
-    with pytest.raises(StartFailed, match="no node of it is named"):
+    with pytest.raises(StartFailed, match="no nodes are listed"):
         one.start()
     one.settings = told
     one.start()
@@ -813,7 +816,7 @@ def test_a_node_alone_has_the_same_verbs(launch):
     assert seen["disk_nodes"] == seen["running_nodes"] and len(seen["disk_nodes"]) == 1
     assert seen["groups"] == []
     ctl(node, "await_online_nodes", "1")
-    assert "is alone" in ctl(node, "forget_cluster_node", "rabbit@other", code=69)
+    assert "is standalone" in ctl(node, "forget_cluster_node", "rabbit@other", code=69)
     assert "1 of 2 nodes" in ctl(node, "await_online_nodes", "2", "--timeout", "1", code=70)
     with pytest.raises(pika.exceptions.AMQPError):
         pika.BlockingConnection(pika.URLParameters(node.url(user="nobody:nothing")))

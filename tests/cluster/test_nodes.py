@@ -2,6 +2,7 @@
 
 import errno
 import itertools
+import re
 import shlex
 import signal
 import socket
@@ -274,14 +275,14 @@ def test_who_stood_still_itself_does_not_take_a_silent_node_for_up(cluster):
     one, _, three = cluster.nodes
     three.signal(signal.SIGSTOP)
     try:
-        until(lambda: "node is silent peer=3" in one.log(), "node 3 is silent")
+        until(lambda: re.search("node is silent.* peer=node3@", one.log()), "node 3 is silent")
         mark = len(one.log())
         one.signal(signal.SIGSTOP)
         time.sleep(0.6)
         one.signal(signal.SIGCONT)
         ctl(one, "add_vhost", "after")
         until(lambda: "add_vhost" in one.log()[mark:], "its log is written")
-        assert "node is up peer=3" not in one.log()[mark:]
+        assert "node is up peer=node3@" not in one.log()[mark:]
     finally:
         three.signal(signal.SIGCONT)
 

@@ -190,7 +190,7 @@ def test_files_of_kolla_ansible_start_a_cluster_of_three(host):
     toolbox.call(f"rabbitmq-upgrade -n {names[1]} drain")
     hosts[1].stop()
     refused = toolbox.call(f"rabbitmq-diagnostics node_health_check -n {names[1]} -t 10", 69)
-    assert "nobody listens" in refused
+    assert "connection refused by" in refused
     hosts[1].start()
     hosts[1].call(f"rabbitmqctl wait --timeout 60 {hosts[1].pid_file}")
     toolbox.call(f"rabbitmq-diagnostics node_health_check -n {names[1]} -t 10")

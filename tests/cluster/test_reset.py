@@ -70,7 +70,7 @@ def begun(node, verb):
     """Waits until the node has begun a command that others are not to come between."""
     until(lambda: f'verb="{verb}"' in node.log(), f"{verb} does not begin")
     # Refused in any case.
-    until(lambda: f"{verb} is under way" in ctl(node, "forget_cluster_node", "nobody@there", code=69), f"{verb} does not begin")
+    until(lambda: f"{verb} is running on this node" in ctl(node, "forget_cluster_node", "nobody@there", code=69), f"{verb} does not begin")
 
 
 def hang(nodes, number=signal.SIGSTOP):
@@ -212,7 +212,7 @@ def test_a_node_that_its_cluster_does_not_let_go_has_all_that_it_had(cluster):
     one, two, three = cluster.nodes
     asked = reset_in_vain(cluster)
     for words in (["reset"], ["force_reset"], ["join_cluster", name_of(one)], ["forget_cluster_node", name_of(one)], ["drain"]):
-        assert "reset is under way" in ctl(three, *words, code=69)
+        assert "reset is running on this node" in ctl(three, *words, code=69)
     assert "hears no majority" in asked.answer()
     assert not (three.data_dir / "reset").exists()
     # Nor is it asked when that is known.

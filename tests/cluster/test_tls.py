@@ -71,7 +71,7 @@ def test_nodes_speak_tls_and_only_to_their_own(cluster_of, authority, tmp_path, 
         for key, path in zip(("certfile", "keyfile"), new, strict=True):
             os.replace(path, running.settings[f"cluster.ssl_options.{key}"])
         running.signal(signal.SIGHUP)
-        until(lambda node=running: "read the certificates between nodes again" in node.log(), "the certificates are read")
+        until(lambda node=running: "reloaded the inter-node TLS certificates" in node.log(), "the certificates are read")
     cluster.nodes[2].kill()
     cluster.start()
     connection = connect(cluster.nodes[2])
@@ -84,7 +84,7 @@ def test_a_part_of_the_files_is_refused(cluster_of, authority):
 
     files = settings(authority)
     del files["cluster.ssl_options.keyfile"]
-    with pytest.raises(StartFailed, match="belong together"):
+    with pytest.raises(StartFailed, match="set all of cacertfile"):
         cluster_of(files)
 
 
@@ -97,4 +97,4 @@ def test_renewed_certificates_are_read_without_being_told(cluster_of, authority)
         new = authority.server()
         for key, path in zip(("certfile", "keyfile"), new, strict=True):
             os.replace(path, node.settings[f"cluster.ssl_options.{key}"])
-        until(lambda node=node: "read the certificates between nodes again" in node.log(), "the certificates are read")
+        until(lambda node=node: "reloaded the inter-node TLS certificates" in node.log(), "the certificates are read")

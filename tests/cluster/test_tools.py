@@ -480,7 +480,7 @@ def test_the_tools_tell_of_three_nodes_of_which_one_is_killed(cluster_of, tmp_pa
     # Another node is asked through the own one.
     assert one.json(f"{C} -n {names[1]} status")["node_name"] == names[1]
     assert one.json(f"{C} -n node3 status")["node_name"] == names[2]
-    assert "no node of this cluster" in one.call(f"{C} -n nobody@nowhere status", 69)[1]
+    assert "not a member of this cluster" in one.call(f"{C} -n nobody@nowhere status", 69)[1]
     one.call(f"{C} -n {names[1]} stop", 69)
     elsewhere = Tools(folder, {**one.environment, "RABBITMQ_NODENAME": names[2]})
     assert elsewhere.json(f"{C} status")["node_name"] == names[2]

@@ -290,7 +290,7 @@ def test_a_stop_on_a_full_disk_does_not_forget_what_was_delivered(launch, small_
         while True:
             file.write(bytes(4096))
     server.stop()
-    assert "no checkpoint at the end" in server.log()
+    assert "cannot write a checkpoint at shutdown" in server.log()
     filler.unlink()
     server.start()
     wire = Wire.opened(address(server))

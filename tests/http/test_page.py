@@ -76,7 +76,7 @@ def test_every_page_opens(page):
 
 def test_a_node_that_a_group_needs_is_not_called_safe_to_stop(page):
     """All three run, but one group has only two of them until the third has its log again: the page believes the nodes, and does not count."""
-    reason = "without this node there would be no majority of the cluster's 3 nodes: wait until c has all again"
+    reason = "without this node there would be no majority of the cluster's 3 nodes: wait until c has caught up"
     groups = [{"group": 512, "leader": "a", "leads": True, "term": 1, "commit_index": 1, "lags": {}}]
     node = {"running": True, "uptime": 1000, "being_drained": False, "raft_groups": groups}
     needed = {"safe_to_stop": False, "unsafe_because": reason}

@@ -101,9 +101,9 @@ def test_who_guesses_has_to_wait(managed, user):
 def test_some_verbs_are_for_the_machine_of_the_node(managed):
     for verb in ("stop", "shutdown", "join_cluster", "force_standalone_boot", "reset", "force_reset", "wait"):
         words = {"join_cluster": ["a@b"], "wait": ["file"]}.get(verb, [])
-        assert "is for the machine" in call(managed, verb, *words, code=69)
+        assert "must be run on the" in call(managed, verb, *words, code=69)
         answer = managed.api.post("/ctl", {"v": 1, "verb": verb, "args": words})
-        assert answer.status == 200 and "is for the machine" in answer.json["error"]["text"]
+        assert answer.status == 200 and "must be run on the" in answer.json["error"]["text"]
     call(managed, "ping")
 
 

@@ -267,8 +267,8 @@ def test_what_it_cannot_do_it_says_at_once(old, new, tmp_path):
     assert "lead to the same broker" in fails("--from", address(new), "--to", address(new).replace("127.0.0.1", "localhost"))
     assert depth(channel, "here") == 1
     state.write_text(json.dumps({"version": 1, "from": "x", "to": "y", "definitions": True, "queues": []}))
-    assert "is of a migration from x to y" in fails("--from", address(old), "--to", address(new))
+    assert "belongs to a migration from x to y" in fails("--from", address(old), "--to", address(new))
     # All virtual hosts were migrated, so nothing is known of one alone.
     whole, here = (f"127.0.0.1:{managed.api.port}" for managed in (old, new))
     state.write_text(json.dumps({"version": 1, "from": whole, "to": here, "definitions": True, "queues": []}))
-    assert f"is of a migration from {whole} to" in fails("--from", address(old, vhost="/v"), "--to", address(new))
+    assert f"belongs to a migration from {whole} to" in fails("--from", address(old, vhost="/v"), "--to", address(new))

@@ -1,18 +1,19 @@
 """A cluster whose nodes are each in a network namespace: leveret, or RabbitMQ with the same faults for comparison."""
 
+import json
 import re
 import shutil
 import signal
 import subprocess
 import time
 
+from harness.cluster import ctl, name_of, runs
 from harness.servers import RABBITMQ_HOME, Leveret, RabbitMQ, serves
 
 AMQP_PORT = 5672
 CLUSTER_PORT = 25672
-LEADING = re.compile(r"leading\b.*?\bgroup=(\d+)\b.*?\bterm=(\d+)")
 # What a node says that was too slow to hear another one, or too slow for itself.
-SILENT = re.compile(r"node is silent peer=(\d+)")
+SILENT = re.compile(r"node is silent.* peer=node(\d+)@")
 SLOW = ("no majority of the cluster",)
 COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 
@@ -21,15 +22,18 @@ class Placed:
     """A server that runs in a namespace."""
 
     namespace = None
+    frozen = None
 
     def start(self, prefix=(), wait=True):
         return super().start(("ip", "netns", "exec", self.namespace, *prefix), wait)
 
     def freeze(self):
         self.signal(signal.SIGSTOP)
+        self.frozen = self.process
 
     def thaw(self):
         self.signal(signal.SIGCONT)
+        self.frozen = None
 
     def wipe(self):
         """The disk is replaced by an empty one."""
@@ -49,8 +53,14 @@ class LeveretNode(Placed, Leveret):
         return COLOUR.sub("", self.log_path.read_text(errors="replace"))
 
     def leads(self):
-        """(group, term) of every time that this node began to lead."""
-        return [(int(group), int(term)) for group, term in LEADING.findall(self.all_log())]
+        """(group, term) of each group that this node leads by its own account; none if it cannot answer."""
+        if not runs(self) or self.frozen is self.process:
+            return []
+        try:
+            groups = json.loads(ctl(self, "cluster_status", "--formatter", "json", code=None)).get("groups", [])
+        except ValueError:
+            return []
+        return [(group["group"], group["term"]) for group in groups if group["leader"] == name_of(self)]
 
     def logged(self):
         """How much it has written so far, for `slow`."""

@@ -1,5 +1,6 @@
 """How long publishers on the other nodes pause when the node that leads most is lost: no longer than is promised."""
 
+import re
 import time
 
 import pytest
@@ -21,7 +22,7 @@ def detour(nodes):
     marks = {node: node.logged() for node in (nodes[1], nodes[2])}
     nodes.network.set({(1, 2), (2, 1)})
     for node, mark in marks.items():
-        until(lambda: "trying through a third node" in node.all_log()[mark:], "no way through node 1")
+        until(lambda: "relaying through another node" in node.all_log()[mark:], "no way through node 1")
     for node in marks:
         ctl(node, "await_online_nodes", "3", "--timeout", "60")
     nodes.network.heal()
@@ -62,7 +63,7 @@ def test_the_end_of_a_process_is_noticed_behind_a_node_that_hangs(make, peer):
     mark = nodes[1].logged()
     nodes[0].freeze()
     nodes.kill(2)
-    until(lambda: "node is gone peer=3" in nodes[1].all_log()[mark:], "node 3 is only taken for silent")
+    until(lambda: re.search("node is gone.* peer=node3@", nodes[1].all_log()[mark:]), "node 3 is only taken for silent")
     nodes[0].thaw()
     nodes.start()
 
@@ -80,6 +81,6 @@ def test_a_longer_silence_is_waited_out(make, peer):
     nodes[victim].freeze()
     time.sleep(2.7)
     nodes[victim].thaw()
-    until(lambda: f"node was heard late peer={victim + 1}" in other.all_log()[mark:], "nothing is said of it")
+    until(lambda: re.search(f"node was heard late.* peer=node{victim + 1}@", other.all_log()[mark:]), "nothing is said of it")
     assert "node is silent" not in other.all_log()[mark:]
     assert 4.5 < max(one(nodes, queues, nodes.leader(), "stop", PER_SECOND, 2)) < 5 + 3

@@ -69,7 +69,7 @@ pub enum Error {
     #[error(transparent)]
     Unreachable(io::Error),
     /// [`Limits::response_timeout`] passed.
-    #[error("no answer in time")]
+    #[error("timed out waiting for a response")]
     Timeout,
     /// The server closed the connection without a response.
     #[error("the server closed the connection without a response")]
@@ -150,7 +150,7 @@ impl Server {
 
     /// Tries each address of the host in turn.
     async fn connect(&self, limit: Duration) -> io::Result<TcpStream> {
-        let timed_out = |_| io::Error::new(ErrorKind::TimedOut, "no connection in time");
+        let timed_out = |_| io::Error::new(ErrorKind::TimedOut, "timed out connecting");
         let addresses = timeout(limit, lookup_host((self.host.as_str(), self.port))).await;
         let mut last_error = io::Error::new(ErrorKind::NotFound, "the host has no address");
         for address in addresses.map_err(timed_out)?? {

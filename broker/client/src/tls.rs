@@ -65,7 +65,7 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
         Ok(found) if !found.is_empty() => Ok(found),
         Ok(_) => Err(format!("{}: has no certificate", path.display())),
         // The parser's error is discarded because it could quote the file's contents.
-        Err(_) => Err(format!("{}: is no PEM file", path.display())),
+        Err(_) => Err(format!("{}: is not a PEM file", path.display())),
     }
 }
 
@@ -81,7 +81,7 @@ fn roots(options: &TlsOptions) -> Result<RootCertStore, String> {
         }
         None => {
             let path = system_ca_file()
-                .ok_or("no cacertfile is named, and the system has no authorities")?;
+                .ok_or("no cacertfile is set, and the system has no CA certificates")?;
             // A system bundle may contain certificates that rustls cannot use.
             roots.add_parsable_certificates(certificates(path)?);
         }

@@ -142,7 +142,7 @@ fn execute(
     }
     let target = Target::of(tool, invocation)?;
     if matches!(target, Target::Http(_)) && SOCKET_ONLY_COMMANDS.contains(&verb.name) {
-        let text = format!("'{}' is for the machine that the node runs on", verb.name);
+        let text = format!("'{}' must be run on the node's host", verb.name);
         return Err(Failure::new(exit::UNAVAILABLE, text));
     }
     for name in CLIENT_ONLY_SWITCHES {

@@ -27,7 +27,12 @@ pub fn run(target: &Target, request: &Request, console: &mut Console<'_>) -> Res
         let (text, value) = match reply.result {
             Answer::Error(failure) => return Err(failure),
             Answer::Ok(Output::Report { text, value }) => (text, value),
-            Answer::Ok(_) => return Err(Failure::new(exit::SOFTWARE, "no reply of a log")),
+            Answer::Ok(_) => {
+                return Err(Failure::new(
+                    exit::SOFTWARE,
+                    "unexpected reply to a log request",
+                ));
+            }
         };
         let quiet = request.flag("quiet") || request.flag("silent");
         let is_first = !poll.flag("after");

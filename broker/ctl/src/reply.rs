@@ -121,7 +121,7 @@ fn format_failure(request: &Request, failure: Failure, format: Format, node: &st
                 return Failure::new(exit::SOFTWARE, text);
             }
             "await_online_quorum_plus_one" | "await_online_synchronized_mirror" => {
-                let text = format!("time is up, the node cannot be spared: {reason}");
+                let text = format!("timed out; the node cannot be stopped safely: {reason}");
                 return Failure::new(exit::UNAVAILABLE, text);
             }
             _ => {}

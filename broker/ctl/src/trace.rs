@@ -60,12 +60,12 @@ pub fn run(
         None => 0,
         Some(text) => seconds(text).filter(|s| *s <= SECONDS_MAX).ok_or_else(|| {
             let text =
-                format!("--for {text}: not a time like 60s, 10m or 24h, which is the longest");
+                format!("--for {text}: expected a duration such as 60s or 10m, of at most 24h");
             Failure::new(exit::DATA_ERROR, text)
         })?,
     };
     if request.flag("record") && duration_s == 0 {
-        let text = "--record needs --for: for how long";
+        let text = "--record needs --for with a duration";
         return Err(Failure::new(exit::DATA_ERROR, text));
     }
     let text = |name: &str| request.option(name).map(str::to_owned);
@@ -101,7 +101,12 @@ pub fn run(
         let value = match reply.result {
             Answer::Error(failure) => return Err(failure),
             Answer::Ok(Output::Report { value, .. }) => value,
-            Answer::Ok(_) => return Err(Failure::new(exit::SOFTWARE, "no reply to a trace")),
+            Answer::Ok(_) => {
+                return Err(Failure::new(
+                    exit::SOFTWARE,
+                    "unexpected reply to a trace request",
+                ));
+            }
         };
         if request.flag("record") {
             let text = format!(
@@ -134,20 +139,20 @@ pub fn run(
     }
     if count == 0 && !format.is_machine_readable() {
         let text = match duration_s {
-            0 => "Nothing was recorded of that; --for 60s watches for a minute\n",
-            _ => "Nothing was seen of that\n",
+            0 => "No matching events were recorded; --for 60s watches for a minute\n",
+            _ => "No matching events were seen\n",
         };
         print(console, text)?;
     }
     if !silent.is_empty() && !format.is_machine_readable() {
         let silent = silent.join(", ");
-        let text = format!("No answer from {silent}: what was seen there is missing\n");
+        let text = format!("No answer from {silent}: its events are missing\n");
         print(console, &text)?;
     }
     for (node, count) in passed_over {
         if count > 0 && !format.is_machine_readable() {
             let text = format!(
-                "{node} passed over {count} events since its start: there were too many a second\n"
+                "{node} dropped {count} events since its start, because they exceeded the rate limit\n"
             );
             print(console, &text)?;
         }

@@ -73,7 +73,10 @@ impl Api {
                 api.samples().take(seen);
             };
             if tokio::task::spawn_blocking(take_sample).await.is_err() {
-                tracing::warn!("statistics were not taken");
+                tracing::warn!(
+                    "cannot sample statistics; the rates lack one sample. Report a bug if this \
+                     repeats"
+                );
             }
         }
     }

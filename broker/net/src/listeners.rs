@@ -231,7 +231,11 @@ async fn accept_loop<H, F>(
                 failures += 1;
                 let pause = pause_after(&error, failures);
                 if failures.is_power_of_two() {
-                    tracing::error!(%error, failures, "cannot accept connections");
+                    tracing::error!(
+                        %error,
+                        failures,
+                        "cannot accept connections; retrying. Check the open-file limit"
+                    );
                 }
                 tokio::select! {
                     () = tokio::time::sleep(pause) => {}
@@ -273,7 +277,11 @@ fn begin<H, F>(
         max = Some(max.unwrap_or(u64::MAX).min(descriptors::SHARE));
     }
     let Some(slot) = shared.stats.open(max) else {
-        tracing::warn!(%peer, "connection closed: too many for connection_max or open files");
+        tracing::warn!(
+            %peer,
+            "connection refused because connection_max or the open-file limit is reached. Raise \
+             the limit, or find the client that leaks connections"
+        );
         return;
     };
     let (shared, handler, mut stopped) = (Arc::clone(shared), Arc::clone(handler), stopped.clone());
@@ -304,7 +312,7 @@ enum Failure {
     Socket(#[from] io::Error),
     #[error("{0}")]
     Proxy(#[from] proxy::ProxyError),
-    #[error("PROXY headers are not believed from this address")]
+    #[error("this address is not trusted to send PROXY headers")]
     NotTrusted,
     #[error("TLS handshake: {0}")]
     Tls(io::Error),
@@ -377,10 +385,11 @@ async fn watch_files(shared: Arc<Shared>, mut hangup: Hangup, mut stopped: watch
         let shared = Arc::clone(&shared);
         let look = move || shared.tls.as_ref().map(|tls| tls.reload(always));
         match tokio::task::spawn_blocking(look).await {
-            Ok(Some(Reload::Replaced)) => tracing::info!("TLS: certificates were read again"),
+            Ok(Some(Reload::Replaced)) => tracing::info!("reloaded the TLS certificates"),
             Ok(Some(Reload::Failed(reason))) => {
                 tracing::error!(
-                    "TLS: changed certificates cannot be used, the old ones stay: {reason}"
+                    "the changed TLS certificates cannot be used: {reason}; keeping the previous \
+                     ones. Fix the files before those expire"
                 );
             }
             Ok(Some(Reload::Unchanged) | None) | Err(_) => {}

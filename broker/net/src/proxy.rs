@@ -60,7 +60,9 @@ pub async fn read_header(
     match start {
         V2_SIGNATURE => read_v2(stream).await,
         [b'P', b'R', b'O', b'X', b'Y', b' ', ..] => read_v1(start, stream).await,
-        _ => Err(ProxyError::Malformed("neither version's first bytes")),
+        _ => Err(ProxyError::Malformed(
+            "the signature is not that of version 1 or 2",
+        )),
     }
 }
 

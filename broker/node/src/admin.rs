@@ -51,8 +51,11 @@ impl Node {
 /// The request cannot be decoded, or the node is stopping.
 pub async fn handle_external(node: Weak<Node>, request: Bytes) -> Result<Vec<u8>, String> {
     let answer = tokio::task::spawn_blocking(move || {
-        let node = node.upgrade().ok_or("the node is ending")?;
-        let handler = node.admin.get().ok_or("the node takes no commands")?;
+        let node = node.upgrade().ok_or("the node is stopping")?;
+        let handler = node
+            .admin
+            .get()
+            .ok_or("the node does not accept commands yet")?;
         handler.handle_external(&node, &request)
     });
     answer.await.map_err(|e| e.to_string())?

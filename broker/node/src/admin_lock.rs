@@ -56,7 +56,8 @@ impl AdminLock {
             .find(|other| conflicts(command, other))
         {
             return Err(format!(
-                "{command} cannot be done now: {other} is under way on this node"
+                "cannot run {command} while {other} is running on this node. Retry when it has \
+                 finished"
             ));
         }
         running.commands.push(command);

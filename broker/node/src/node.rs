@@ -183,7 +183,11 @@ impl Node {
         if self.cluster().is_none()
             && let Err(error) = self.checkpoint()
         {
-            tracing::warn!(%error, "no checkpoint at the end: the next start replays more");
+            tracing::warn!(
+                %error,
+                "cannot write a checkpoint at shutdown; no message is lost, but the next start \
+                 is slower and marks messages as redelivered. Check the disk"
+            );
             // Without the clean mark, the next start treats every message as possibly delivered.
             self.store().journal().close_unmarked();
         }

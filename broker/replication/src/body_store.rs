@@ -181,7 +181,11 @@ impl BodyStore {
                 paged.remove(&segment.id);
                 drop(paged);
                 if let Err(error) = self.pager.remove_segment(segment.id) {
-                    tracing::warn!(%error, "segment of the pager was not removed");
+                    tracing::warn!(
+                        %error,
+                        "cannot remove a segment of the pager; its disk space stays in use. \
+                         Check the file system"
+                    );
                 }
             }
         }
@@ -265,7 +269,7 @@ impl Store for BodyStore {
         if !self.pager.has_room(message.encoded_len() as u64) {
             // The message stays in memory until there is free space. A failed write would poison
             // the pager.
-            return Err(StoreError("no room for the pager".into()));
+            return Err(StoreError("no free disk space for the pager".into()));
         }
         let mut entry = EntryBuilder::with_capacity(message.encoded_len() + 128);
         entry.relocated(&[(queue, seq)], message);
@@ -359,7 +363,12 @@ impl Relocate<'_> {
                     Err(ReadError::Damaged(damage)) => {
                         // The record may be dead or belong to another group. Continue with the next
                         // segment.
-                        tracing::error!(%damage, "a segment of the journal cannot be emptied");
+                        tracing::error!(
+                            %damage,
+                            "cannot reclaim a journal segment that has a damaged record; the \
+                             node stops if it has to deliver that record. Check the disk, and in \
+                             a cluster replace this node"
+                        );
                         break;
                     }
                     record => record?,

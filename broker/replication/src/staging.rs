@@ -227,7 +227,7 @@ impl Staging {
 /// # Errors
 /// Returns an error if the list is truncated.
 pub(crate) fn decode_records(bytes: &[u8]) -> io::Result<(Vec<leveret_storage::Location>, &[u8])> {
-    let short = || io::Error::other("a checkpoint ends within its staged records");
+    let short = || io::Error::other("a checkpoint is truncated in its staged records");
     let Some((mark, rest)) = bytes.split_first_chunk::<8>() else {
         return Ok((Vec::new(), bytes));
     };
@@ -272,7 +272,7 @@ fn encode(queues: BTreeMap<QueueId, Ranges>) -> Bytes {
 /// # Errors
 /// Returns an error if the inventory is truncated or a range overflows.
 pub(crate) fn decode(have: &[u8]) -> io::Result<FxHashMap<QueueId, Ranges>> {
-    let short = || io::Error::other("what a mirror has cannot be understood");
+    let short = || io::Error::other("malformed list of a follower's messages");
     let mut queues = FxHashMap::default();
     let mut rest = have;
     while !rest.is_empty() {

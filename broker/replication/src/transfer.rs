@@ -129,7 +129,7 @@ impl Chunks {
             }
             let Some(last) = last else {
                 return Err(io::Error::other(format!(
-                    "message {} of queue {queue} is not where it should be",
+                    "message {} of queue {queue} is not at its recorded journal location",
                     run.first
                 )));
             };
@@ -205,7 +205,7 @@ impl Sink {
         let found = messages(&replica);
         if wanted != found {
             return Err(io::Error::other(format!(
-                "a snapshot of {wanted} messages came with {found}"
+                "a snapshot lists {wanted} messages but contains {found}"
             )));
         }
         if let Some(last) = staging.last() {
@@ -225,7 +225,7 @@ impl SnapshotSink for Sink {
         match chunk.first() {
             Some(&REPLICA) => {
                 if self.state.len() + chunk.len() > MEMORY_BYTES_MAX {
-                    return Err(io::Error::other("a replica over 1 GiB"));
+                    return Err(io::Error::other("the state of a replica exceeds 1 GiB"));
                 }
                 self.state
                     .extend_from_slice(chunk.get(1..).unwrap_or_default());
@@ -252,13 +252,16 @@ impl SnapshotSink for Sink {
                     )
                     .map_err(io::Error::other)?;
                 if self.came == 0 {
-                    tracing::info!(group = self.group.id(), "messages of a snapshot come");
+                    tracing::info!(
+                        group = self.group.id(),
+                        "receiving the messages of a snapshot"
+                    );
                 }
                 self.came += messages.len();
                 self.group.staging().put(messages, at);
                 Ok(())
             }
-            _ => Err(io::Error::other("a chunk of an unknown kind")),
+            _ => Err(io::Error::other("unknown type of snapshot chunk")),
         }
     }
 
@@ -288,7 +291,9 @@ fn messages_of(payload: &Bytes) -> io::Result<Vec<(QueueId, Seq)>> {
     for op in reader.ops() {
         let op = op.map_err(io::Error::other)?;
         if op.op != Op::Relocated {
-            return Err(io::Error::other("a snapshot has more than messages"));
+            return Err(io::Error::other(
+                "a snapshot chunk contains operations other than messages",
+            ));
         }
         let named = |(slot, seq): (u16, Seq)| Some((*table.get(usize::from(slot))?, seq));
         messages.extend(op.places().filter_map(named));
@@ -336,7 +341,7 @@ pub fn restage(group: &ReplicatedGroup, records: &[leveret_storage::Location]) -
         tracing::info!(
             group,
             messages = kept,
-            "messages of a broken snapshot are kept"
+            "kept the messages of an interrupted snapshot"
         );
     }
     kept

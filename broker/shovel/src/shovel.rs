@@ -175,13 +175,19 @@ impl Shovel {
             self.set(State::Starting, "", None);
             let failure = match self.once(attempt).await {
                 Ok(()) => {
-                    tracing::info!(vhost, name, "shovel has moved all that it was to move");
+                    tracing::info!(vhost, name, "shovel finished");
                     return End::Done;
                 }
                 Err(failure) => failure,
             };
             attempt += 1;
-            tracing::warn!(vhost, name, reason = %failure, "shovel failed");
+            tracing::warn!(
+                vhost,
+                name,
+                reason = %failure,
+                "shovel failed; unacknowledged messages stay at its source. It retries after its \
+                 reconnect-delay, unless that is 0"
+            );
             self.set(State::Terminated, &failure.to_string(), None);
             match self.definition.reconnect {
                 Some(pause) => tokio::time::sleep(pause).await,
@@ -229,7 +235,7 @@ impl Shovel {
             name,
             source = src_uri.shown,
             destination = dest_uri.shown,
-            "shovel runs"
+            "shovel started"
         );
         let ack_mode = match (definition.ack_mode, limit) {
             // What the source gives beyond the limit is to go back, so it has to be acknowledged.

@@ -65,9 +65,9 @@ impl std::fmt::Display for Failure {
             Failure::Source(closed) => write!(f, "source: {closed}"),
             Failure::Cancelled => f.write_str("source: the consumer was cancelled"),
             Failure::Destination(closed) => write!(f, "destination: {closed}"),
-            Failure::Unroutable(text) => write!(f, "destination: a message came back: {text}"),
+            Failure::Unroutable(text) => write!(f, "destination: a message was returned: {text}"),
             Failure::Refused => f.write_str("destination: a message was refused"),
-            Failure::Silent => f.write_str("source: no message comes"),
+            Failure::Silent => f.write_str("source: timed out waiting for a message"),
         }
     }
 }

@@ -39,14 +39,11 @@ pub fn forward_if_remote(
         return Err(unreachable(
             wanted,
             node.name(),
-            "it is no node of this cluster",
+            "it is not a member of this cluster",
         ));
     };
     if SOCKET_ONLY_COMMANDS.contains(&request.verb.as_str()) {
-        let text = format!(
-            "'{}' is for the machine that node {name} runs on",
-            request.verb
-        );
+        let text = format!("'{}' must be run on the host of node {name}", request.verb);
         return Err(Failure::new(exit::UNAVAILABLE, text));
     }
     let mut request = request.clone();
@@ -172,16 +169,14 @@ pub fn answer_remote(node: &Node, request: &Request, transport: &str) -> Reply {
     let mut run = || -> Result<Handled, Failure> {
         if request.v != VERSION {
             let text = format!(
-                "bad request: version {} where {VERSION} is spoken",
+                "bad request: the client uses control protocol version {}, and the node version \
+                 {VERSION}",
                 request.v
             );
             return Err(Failure::new(exit::SOFTWARE, text));
         }
         if SOCKET_ONLY_COMMANDS.contains(&request.verb.as_str()) {
-            let text = format!(
-                "'{}' is for the machine that the node runs on",
-                request.verb
-            );
+            let text = format!("'{}' must be run on the node's host", request.verb);
             return Err(Failure::new(exit::UNAVAILABLE, text));
         }
         let handled = match forward_if_remote(node, request)? {

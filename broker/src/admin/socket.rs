@@ -130,14 +130,21 @@ async fn accept(listener: UnixListener, node: Arc<Node>, stop: Arc<Notify>) {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
-                tracing::warn!(%error, "cannot accept on the control socket");
+                tracing::warn!(
+                    %error,
+                    "cannot accept on the control socket; retrying. Check the open-file limit"
+                );
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
                 continue;
             }
         };
         let peer = stream.peer_cred().ok().map(|peer| peer.uid());
         if peer.is_none() || (peer != uid && peer != Some(0)) {
-            tracing::warn!(uid = peer, "refused on the control socket");
+            tracing::warn!(
+                uid = peer,
+                "refused a command from another system user. Run the command as root or as the \
+                 node's user"
+            );
             continue;
         }
         let (node, stop) = (Arc::clone(&node), Arc::clone(&stop));
@@ -185,7 +192,7 @@ async fn read(stream: &mut UnixStream) -> Result<Option<Request>, Failure> {
     let mut line = Vec::new();
     let mut reader = BufReader::new(stream.take(REQUEST_BYTES_MAX as u64));
     match timeout(CLIENT_TIMEOUT, reader.read_until(b'\n', &mut line)).await {
-        Err(_) => return Err(malformed("it did not come in time".to_owned())),
+        Err(_) => return Err(malformed("timed out reading it".to_owned())),
         Ok(Err(error)) => return Err(malformed(error.to_string())),
         Ok(Ok(0)) => return Ok(None),
         Ok(Ok(_)) => {}
@@ -193,7 +200,7 @@ async fn read(stream: &mut UnixStream) -> Result<Option<Request>, Failure> {
     if !line.ends_with(b"\n") {
         let why = match line.len() >= REQUEST_BYTES_MAX {
             true => format!("longer than {REQUEST_BYTES_MAX} bytes"),
-            false => "it has no end".to_owned(),
+            false => "it does not end with a newline".to_owned(),
         };
         return Err(malformed(why));
     }
@@ -201,7 +208,10 @@ async fn read(stream: &mut UnixStream) -> Result<Option<Request>, Failure> {
     let request: Request =
         serde_json::from_slice(&line).map_err(|_| malformed("not a request".to_owned()))?;
     if request.v != VERSION {
-        let why = format!("version {} where {VERSION} is spoken", request.v);
+        let why = format!(
+            "the client uses control protocol version {}, and the node version {VERSION}",
+            request.v
+        );
         return Err(malformed(why));
     }
     Ok(Some(request))
@@ -249,7 +259,12 @@ async fn answer(node: Arc<Node>, request: Request) -> Result<(Option<String>, Ha
         })
     });
     let (other, handled) = handled.await.map_err(|error| {
-        tracing::error!(verb, %error, "control request failed");
+        tracing::error!(
+            verb,
+            %error,
+            "a control command panicked; it may have been applied in part. Report a bug with \
+             this log"
+        );
         Failure::new(exit::SOFTWARE, "the command failed; see the node's log")
     })??;
     if let Some(at) = handled.durable {

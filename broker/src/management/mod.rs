@@ -123,7 +123,11 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
             // A taken default port is not fatal, so that a second broker on the host needs no
             // settings.
             Err(error) if is_default => {
-                tracing::warn!(%error, "{protocol} is not served, as nothing asks for it by name");
+                tracing::warn!(
+                    %error,
+                    "cannot bind the default {protocol} listener; continuing without it. Free \
+                     the port or configure another"
+                );
                 continue;
             }
             Err(error) => return Err(error.to_string()),

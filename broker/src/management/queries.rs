@@ -123,7 +123,12 @@ pub fn ask_all<T: DeserializeOwned>(node: &Node, ask: &Ask) -> BTreeMap<u64, T> 
             let last_ms = LAST_WARNING_MS.load(Ordering::Relaxed);
             if now_ms.saturating_sub(last_ms) >= WARNING_INTERVAL_MS {
                 LAST_WARNING_MS.store(now_ms, Ordering::Relaxed);
-                tracing::warn!(node = id, %error, "a node reports what is not understood");
+                tracing::warn!(
+                    peer = %mirror.peer_name(id),
+                    %error,
+                    "cannot decode a peer's statistics; the HTTP API and the CLI omit them. \
+                     Check that all nodes run the same version"
+                );
             }
             None
         }
@@ -204,7 +209,15 @@ fn peek_local(node: &Node, group: u32, queue: u64, peek: &Peek) -> Option<Vec<se
     let found = match node.peek(group, queue, peek.skip, peek.count)? {
         Ok(found) => found,
         Err(error) => {
-            tracing::warn!(queue, error = error.0, "messages cannot be looked at");
+            let id = leveret_topology::QueueId(queue);
+            let info = node.topology().queue_by_id(id).cloned();
+            tracing::warn!(
+                vhost = info.as_ref().map(|info| &*info.vhost),
+                queue = info.as_ref().map(|info| &*info.name),
+                error = error.0,
+                "cannot read the messages of a queue for a peek; the queue is unchanged. Check \
+                 the disk"
+            );
             return None;
         }
     };

@@ -59,7 +59,10 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
         let suspended = node.serving_state().is_suspended();
         match (serving.take(), reason) {
             (Some(open), None) if suspended => {
-                tracing::warn!("new clients are refused until the listeners are resumed");
+                tracing::warn!(
+                    "listeners are suspended; open connections stay, and new ones are refused. \
+                     Run `leveret ctl resume_listeners` to accept them"
+                );
                 stopped = Some(open.stop().await);
             }
             (open, Some(reason)) => {
@@ -68,7 +71,15 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
                 let last_ms = std::mem::replace(&mut disconnected_ms, node.now_ms());
                 let mut since_ms = last_ms.saturating_sub(OPENING_MAX_MS);
                 if let Some(open) = open {
-                    tracing::warn!("clients are sent away: {reason}");
+                    let advice = match reason {
+                        MINORITY_REASON => "Start the missing nodes, or repair the network",
+                        DRAINED_REASON => "Run `leveret ctl revive` to accept clients again",
+                        _ => "Run `leveret ctl start_app` to accept clients again",
+                    };
+                    tracing::warn!(
+                        "clients are sent away: {reason}; their unacknowledged messages are \
+                         requeued. {advice}"
+                    );
                     stopped = Some(open.stop().await);
                     since_ms = 0;
                 }
@@ -93,7 +104,7 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
                 };
                 match listeners {
                     Ok(listeners) => {
-                        tracing::info!("listening again");
+                        tracing::info!("listening again; the node accepts clients");
                         failed = None;
                         *serving = Some(serve_listeners(listeners, node));
                     }
@@ -102,7 +113,11 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
                     Err(error) => {
                         let error = error.to_string();
                         if failed.as_ref() != Some(&error) {
-                            tracing::error!(%error, "no clients are taken yet; it is tried again");
+                            tracing::error!(
+                                %error,
+                                "cannot reopen the AMQP listeners; retrying, and refusing \
+                                 clients meanwhile. Check the address and the port"
+                            );
                             failed = Some(error);
                         }
                     }

@@ -95,7 +95,11 @@ impl Output {
                 // A failed log write has nowhere to be reported.
                 let _ = output.make_writer().write_all(&text);
                 if lost > 0 {
-                    tracing::warn!(lines = lost, "the log stood still, and lacks lines");
+                    tracing::warn!(
+                        lines = lost,
+                        "log lines were lost because the output stalled. Check the log collector \
+                         or the disk"
+                    );
                 }
             });
             lines.is_writing = false;

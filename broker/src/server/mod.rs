@@ -42,13 +42,15 @@ const GLOBAL_QUEUE_INTERVAL: u32 = 1;
 
 /// Start-up error for DNS or Kubernetes discovery without a node list. Discovery alone could
 /// bootstrap several clusters.
-const DISCOVERY_NEEDS_NODE_LIST: &str = "cluster_formation.peer_discovery_backend: nodes are not found by DNS or Kubernetes, as they could found \
-    several clusters: name those that found it in cluster_formation.classic_config.nodes.1, .2, ..., the same on each node";
+const DISCOVERY_NEEDS_NODE_LIST: &str = "cluster_formation.peer_discovery_backend: discovery by DNS or Kubernetes alone \
+    could bootstrap several clusters. List the initial members in \
+    cluster_formation.classic_config.nodes.1, .2, ..., identically on each node";
 
 /// Start-up error for a node that has a cluster's data but no node list, and so would run
 /// standalone.
-const MEMBER_NEEDS_NODE_LIST: &str = "cluster_formation.classic_config.nodes: the data are those of a member of a cluster, and no node of it is named: \
-    name its nodes, the same on each. To run alone it needs an empty data folder";
+const MEMBER_NEEDS_NODE_LIST: &str = "cluster_formation.classic_config.nodes: the data directory \
+    belongs to a member of a cluster, but no nodes are listed. List the cluster's nodes, identically \
+    on each node, or use an empty data directory to run standalone";
 
 /// Opens the log, writes the configuration's warnings to it, and calls [`run`].
 pub(crate) fn run_loaded(loaded: Loaded) -> Result<ExitCode, String> {
@@ -153,7 +155,8 @@ pub fn run(config: Config) -> Result<ExitCode, String> {
             file = %cut.path.display(),
             offset = cut.location.offset(),
             bytes = cut.bytes,
-            "torn end of the journal was cut: {}",
+            "torn end of the journal was cut: {}; that write was never confirmed. No action is \
+             needed",
             cut.reason
         );
     }

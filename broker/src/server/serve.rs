@@ -34,7 +34,7 @@ struct Services {
 fn listen(node: &Arc<Node>, listeners: Listeners) -> Result<(Listeners, Management), String> {
     let local = listeners.local_addrs();
     for local in &local {
-        tracing::info!(address = %local.address, tls = local.tls, "listening");
+        tracing::info!(address = %local.address, tls = local.tls, "listening for AMQP");
     }
     let addresses = local.iter().map(|local| (local.address, local.tls));
     node.set_listeners(addresses.collect());
@@ -110,15 +110,21 @@ pub(super) async fn serve(
         }
         () = follow_serving_state(&node, &mut serving) => None,
         () = ctl.stop_requested() => {
-            tracing::info!("stopping: a control command asks for it");
+            tracing::info!("stopping at the request of a control command");
             None
         }
         reason = node.stop().wait() => {
-            tracing::error!(%reason, "the node must stop: nothing is confirmed any more");
+            tracing::error!(
+                %reason,
+                "the node must stop; it confirms no more messages. Fix the cause, then restart it"
+            );
             Some(reason)
         }
         notice = is_replaced => {
-            tracing::error!("stopping: this node is a member of a cluster, with another disk");
+            tracing::error!(
+                "restarting without clients because a cluster has a member of this name with \
+                 another disk. Run `leveret ctl status` for the options"
+            );
             let noted = replaced::mark(&node, &notice);
             if noted.is_ok() {
                 node.stop().request_restart(node.serving_state().presence());
@@ -134,7 +140,10 @@ pub(super) async fn serve(
         let stop = Arc::clone(node.stop());
         tokio::spawn(async move {
             if let Ok(signal) = signals.await {
-                tracing::info!(signal, "the process is to end");
+                tracing::info!(
+                    signal,
+                    "received a signal during shutdown; exiting without a restart"
+                );
                 stop.request_exit();
             }
         });

@@ -24,9 +24,9 @@ pub fn signals() -> Signals {
             tokio::select! {
                 _ = term.recv() => return Ok("SIGTERM"),
                 _ = int.recv() => return Ok("SIGINT"),
-                () = parent_exits() => return Ok("end of its local cluster"),
+                () = parent_exits() => return Ok("local-cluster exited"),
                 // The TLS listeners reload their certificates on SIGHUP. Nothing else reacts to it.
-                _ = hup.recv() => tracing::info!("SIGHUP"),
+                _ = hup.recv() => tracing::info!("received SIGHUP; reloading any TLS certificates"),
             }
         }
     })

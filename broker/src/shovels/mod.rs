@@ -163,9 +163,10 @@ fn spawn_shovel(
 /// removes the shovel.
 async fn clear(node: Arc<Node>, vhost: Name, name: Name, value: Value) {
     loop {
-        let (node, vhost, name) = (Arc::clone(&node), vhost.clone(), name.clone());
-        let value = value.clone();
+        let owned = (vhost.clone(), name.clone(), value.clone());
+        let node = Arc::clone(&node);
         let cleared = tokio::task::spawn_blocking(move || {
+            let (vhost, name, value) = owned;
             let same = {
                 let topology = node.topology();
                 let found = topology.vhost(&vhost);
@@ -183,7 +184,13 @@ async fn clear(node: Arc<Node>, vhost: Name, name: Name, value: Value) {
         });
         match cleared.await {
             Ok(Err(refusal)) => {
-                tracing::warn!(%refusal, "the parameter of a shovel that is done cannot be deleted");
+                tracing::warn!(
+                    %vhost,
+                    %name,
+                    %refusal,
+                    "cannot delete the parameter of a finished shovel; retrying. Check that the \
+                     cluster has a majority"
+                );
                 tokio::time::sleep(CLEAR_RETRY_DELAY).await;
             }
             _ => return,

@@ -127,7 +127,10 @@ pub enum OpenError {
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
     /// A checkpoint and the journal come from different data directories.
-    #[error("the checkpoint of group {0} belongs to another journal than the one beside it")]
+    #[error(
+        "the checkpoint of group {0} belongs to another journal. Restore the whole data \
+         directory from one backup, or replace the node"
+    )]
     OtherJournal(GroupId),
 }
 

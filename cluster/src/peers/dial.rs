@@ -31,7 +31,7 @@ const SEND_BUFFER_BYTES: usize = 1 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
     /// Nobody listens there.
-    #[error("nobody listens at {0}")]
+    #[error("connection refused by {0}")]
     Nobody(NodeAddress),
     /// No connection.
     #[error("cannot connect to {address}: {source}")]
@@ -42,7 +42,7 @@ pub enum DialError {
         source: io::Error,
     },
     /// Nor through the node that was to pass the connection on.
-    #[error("{address} is not reached through node {third}: {reason}")]
+    #[error("cannot reach {address} through a relay: {reason}")]
     Through {
         /// Where to.
         address: NodeAddress,
@@ -58,7 +58,7 @@ pub enum DialError {
     #[error(transparent)]
     Request(#[from] RequestError),
     /// It took too long.
-    #[error("no answer in time")]
+    #[error("timed out")]
     TimedOut,
 }
 
@@ -120,7 +120,7 @@ async fn connect_to(
         match connect(inner, &address, purpose, known, judge).await {
             Ok(connected) => {
                 if entry.places.reached(port) {
-                    tracing::info!(peer = %address, "the node listens at another port now");
+                    tracing::info!(peer = %address, "a peer listens on a new port");
                 }
                 return Ok(connected);
             }
@@ -145,7 +145,7 @@ async fn connect_through(
         reason,
     };
     let entry = inner.entry(third);
-    let entry = entry.ok_or_else(|| failed("it is no member".into()))?;
+    let entry = entry.ok_or_else(|| failed("the relay is not a member of the cluster".into()))?;
     let relay = connect_to(inner, &entry, Purpose::Relay, &mut None).await;
     let mut relay = relay.map_err(|error| failed(error.to_string()))?;
     let asked = relay::ask(inner, &mut relay.read, &mut relay.write, peer.node).await;
@@ -202,16 +202,19 @@ pub(super) fn configure(socket: &TcpStream, inner: &Inner, purpose: Purpose) -> 
 fn fits(inner: &Inner, peer: &Peer, purpose: Purpose, hello: &Hello) -> Result<(), String> {
     if hello.name != peer.address.name {
         let (wanted, found) = (&peer.address.name, &hello.name);
-        return Err(format!("{wanted} was expected there, {found} is there"));
+        return Err(format!("expected {wanted} at this address, found {found}"));
     }
     if hello.purpose != purpose {
-        return Err("it answers for another purpose".into());
+        return Err("the peer answered for another type of connection".into());
     }
     inner.judge(hello)?;
     // A name may be another node's by now, which has connections of its own.
     if hello.node != peer.node {
         let (wanted, found) = (peer.node, hello.node);
-        return Err(format!("{} is node {found}, not {wanted}", hello.name));
+        return Err(format!(
+            "{} has node id {found}, expected {wanted}",
+            hello.name
+        ));
     }
     Ok(())
 }
@@ -268,7 +271,11 @@ pub(super) async fn keep(
                     };
                 }
                 if next.is_some() {
-                    tracing::info!(peer = %entry.address(), ?purpose, "reached without a third node");
+                    tracing::info!(
+                        peer = %entry.address(),
+                        ?purpose,
+                        "direct link to a peer is restored; the relay is not used any more"
+                    );
                     entry.no_more_through(third.take());
                     continue;
                 }
@@ -294,10 +301,17 @@ pub(super) async fn keep(
                 }
                 let text = error.to_string();
                 let refused = matches!(error, DialError::Handshake(HandshakeError::Refused { .. }));
-                if refused && begun.elapsed() < FOUNDING {
+                // The exit of a peer has its own warning.
+                let has_exited = matches!(error, DialError::Nobody(_))
+                    && inner.board.state(entry.peer.node).0 == PeerState::Gone;
+                if has_exited || refused && begun.elapsed() < FOUNDING {
                     tracing::debug!(peer = %entry.address(), "{text}");
                 } else if text != complaint && purpose == Purpose::Raft {
-                    tracing::warn!(peer = %entry.address(), "{text}");
+                    tracing::warn!(
+                        peer = %entry.address(),
+                        "cannot reach a peer: {text}; retrying. Check that it runs, and check \
+                         its address, the firewall and the cookie"
+                    );
                     complaint = text;
                 }
             }
@@ -392,7 +406,13 @@ async fn run(inner: &Arc<Inner>, entry: &Arc<Entry>, purpose: Purpose, connected
     drop(registered);
     match ended {
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-            tracing::error!(peer = %peer.name, ?purpose, %error, "connection closed");
+            tracing::error!(
+                peer = %peer.name,
+                ?purpose,
+                %error,
+                "invalid frame from a peer; reconnecting and resending what was in flight. Check \
+                 the network, and that all nodes run the same version"
+            );
         }
         Err(error) => tracing::debug!(peer = %peer.name, ?purpose, %error, "connection ended"),
         Ok(()) => tracing::debug!(peer = %peer.name, ?purpose, "connection ended"),
@@ -409,7 +429,7 @@ pub(super) async fn ask(
     let judge = |hello: &Hello| {
         if hello.name != address.name {
             let found = &hello.name;
-            return Err(format!("{address} was expected there, {found} is there"));
+            return Err(format!("expected {address} at this address, found {found}"));
         }
         inner.judge(hello)
     };

@@ -151,7 +151,7 @@ impl Board {
     }
 
     fn tell(&self, state: PeerState, peer: &PeerId) {
-        tracing::info!(peer = %peer.name, node = peer.node, ?state, "peer");
+        tracing::debug!(peer = %peer.name, node = peer.node, ?state, "peer state changed");
         if let Some(event) = PeerEvent::new(state, peer) {
             // Nobody may listen.
             let _ = self.events.send(event);

@@ -53,13 +53,13 @@ pub enum RequestError {
     #[error("there is no connection to the node")]
     NotConnected,
     /// Too much waits for the peer already. Nothing was sent.
-    #[error("too much waits for the node already")]
+    #[error("the send queue to the node is full")]
     Full,
     /// The connection ended; the peer may have done what was asked.
-    #[error("the connection ended before the answer")]
+    #[error("the connection closed before the response")]
     Broken,
     /// No answer in time; the peer may do what was asked.
-    #[error("no answer in time")]
+    #[error("timed out")]
     TimedOut,
     /// The peer says why not.
     #[error("{0}")]

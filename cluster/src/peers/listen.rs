@@ -73,7 +73,10 @@ pub(super) async fn listen(inner: Arc<Inner>, listener: TcpListener) {
         let (socket, address) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!(%error, "cannot take a connection of a node");
+                tracing::warn!(
+                    %error,
+                    "cannot accept on the inter-node port; retrying. Check the open-file limit"
+                );
                 tokio::time::sleep(PAUSE).await;
                 continue;
             }
@@ -97,7 +100,12 @@ pub(super) async fn listen(inner: Arc<Inner>, listener: TcpListener) {
                     let said = complaints.lock().say(address.ip(), &error, Instant::now());
                     if let Some(unsaid) = said {
                         let unsaid = Some(unsaid).filter(|times| *times > 0);
-                        tracing::warn!(%address, unsaid, "a connection was not taken: {error}");
+                        tracing::warn!(
+                            %address,
+                            suppressed = unsaid,
+                            "rejected an inter-node connection: {error}. If the address belongs \
+                             to a member, check its cookie, TLS settings and cluster"
+                        );
                     }
                 }
             }

@@ -435,16 +435,16 @@ impl Inner {
         let me = self.me.read();
         // Lives of different nodes may have the same number: they are those of their clocks.
         if (hello.boot, hello.incarnation) == (me.boot, me.incarnation) {
-            return Err("this is the node itself".into());
+            return Err("the address leads to this node itself".into());
         }
         if hello.name == me.name {
-            return Err(format!("this node is called {} too", me.name));
+            return Err(format!("both nodes are named {}", me.name));
         }
         if hello.purpose == Purpose::Founding {
             return Ok(());
         }
         if me.cluster == [0; 16] {
-            return Err(format!("{} is no member of a cluster yet", me.name));
+            return Err(format!("{} is not a member of a cluster yet", me.name));
         }
         if hello.cluster != me.cluster {
             return Err(format!("{} is a member of another cluster", me.name));
@@ -457,15 +457,22 @@ impl Inner {
                     hello.name
                 ));
             }
-            return Err(format!("{} knows no node {}", me.name, hello.node));
+            return Err(format!(
+                "{} has no member with node id {}",
+                me.name, hello.node
+            ));
         };
         if entry.peer.address.name != hello.name {
             let known = &entry.peer.address.name;
-            return Err(format!("node {} is {known} for {}", hello.node, me.name));
+            return Err(format!(
+                "node id {} belongs to {known} according to {}",
+                hello.node, me.name
+            ));
         }
         match entry.peer.incarnation {
             Some(known) if known != hello.incarnation => Err(format!(
-                "the disk of {} is not the one that {} knows: it has to be forgotten first (forget_cluster_node)",
+                "{} has another disk than the one that {} knows. Run forget_cluster_node for it \
+                 on a member first",
                 hello.name, me.name
             )),
             _ => Ok(()),
@@ -488,8 +495,13 @@ impl Heard {
         let gap_ms = now_ms.saturating_sub(entry.heard_ms.swap(now_ms, Ordering::Relaxed));
         let silent_ms = self.inner.timing.silent.as_millis() as u64;
         if gap_ms > silent_ms / 2 && self.inner.board.state(self.peer.node).0 == PeerState::Up {
-            let peer = self.peer.node;
-            tracing::info!(peer, gap_ms, silent_ms, "node was heard late");
+            tracing::info!(
+                peer = %self.peer.name,
+                gap_ms,
+                silent_ms,
+                "node was heard late; if this repeats, raise cluster.silence_ms to avoid \
+                 needless failovers"
+            );
         }
     }
 
@@ -661,7 +673,13 @@ impl Peers {
     /// does by itself again.
     pub fn reach_through(&self, node: NodeId, third: NodeId) {
         if let Some(entry) = self.0.entry(node) {
-            tracing::warn!(peer = %entry.address(), third, "not reached: trying through a third node");
+            let relay = self.0.entry(third);
+            tracing::warn!(
+                peer = %entry.peer.address.name,
+                relay = relay.as_ref().map(|relay| display(&relay.peer.address.name)),
+                "direct link to a peer is broken; relaying through another node, and no message \
+                 is lost. Repair the link"
+            );
             entry.dial(&self.0, Some(third));
         }
     }

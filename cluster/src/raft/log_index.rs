@@ -265,7 +265,7 @@ impl LogIndex {
         let header = &record.header;
         let id = log_id(header.term, header.index);
         if header.index > INDEX_MAX {
-            return Err(format!("index {} is beyond any log", header.index).into());
+            return Err(format!("log index {} is out of range", header.index).into());
         }
         match header.kind {
             RecordKind::Entry => self.replay_entry(record)?,
@@ -298,16 +298,16 @@ impl LogIndex {
             return Ok(()); // purged since
         }
         if header.index != next {
-            return Err(format!("entry {} where {next} is due", header.index).into());
+            return Err(format!("got entry {}, expected index {next}", header.index).into());
         }
         if self
             .last()
             .is_some_and(|last| last.leader_id.term > header.term)
         {
-            return Err(format!("entry {next} of an earlier term than the one before").into());
+            return Err(format!("entry {next} has a lower term than its predecessor").into());
         }
         if !(1..=3).contains(&record.payload.first().copied().unwrap_or(0)) {
-            return Err(format!("entry {next} of an unknown kind").into());
+            return Err(format!("entry {next} has an unknown type").into());
         }
         let id = log_id(header.term, header.index);
         self.push(id, record.location, record.payload.len());

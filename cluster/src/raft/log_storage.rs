@@ -213,7 +213,7 @@ impl RaftLog {
                 let (group, node) = (self.group, node_of(known));
                 let epoch = epoch_of(known);
                 return Err(io::Error::other(format!(
-                    "the log of group {group} is that of node {node}, epoch {epoch}"
+                    "the log of group {group} belongs to node id {node}, log epoch {epoch}"
                 )));
             }
             None => {}
@@ -440,7 +440,9 @@ fn check_next(index: &LogIndex, entries: &[Entry]) -> io::Result<()> {
     match (next..).zip(entries).find(gap) {
         Some((next, entry)) => {
             let id = entry.log_id;
-            Err(io::Error::other(format!("entry {id} where {next} is due")))
+            Err(io::Error::other(format!(
+                "got entry {id}, expected index {next}"
+            )))
         }
         None => Ok(()),
     }
@@ -497,7 +499,7 @@ impl Pieces {
                 let (group, next) = (self.log.group, self.next);
                 self.end = self.next;
                 return Err(io::Error::other(format!(
-                    "entry {next} of group {group} is gone while it is read"
+                    "entry {next} of group {group} was removed during a read"
                 )));
             }
         }
@@ -653,8 +655,10 @@ impl<R: AsyncRuntime> RaftLogStorage<Types<R>> for LogStorage<R> {
         if kept < inner.applied {
             // Its state would be another one than everybody else's.
             let lost = format!(
-                "the others have lost what was committed in group {} behind entry {kept}, and this node has it up to {}: \
-                 was a data directory of theirs put back from an older copy? This node can join them again after a reset",
+                "the other nodes have lost committed entries of group {} after index {kept}, which \
+                 this node has applied up to {}. Their data may have been restored from an older \
+                 copy. Save this node's data directory if you need those messages, then reset \
+                 the node to rejoin",
                 self.log.group, inner.applied
             );
             tracing::error!("{lost}");

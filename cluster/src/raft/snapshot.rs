@@ -183,7 +183,7 @@ impl SnapshotSink for MemorySink {
 
     fn chunk(&mut self, chunk: Bytes) -> io::Result<()> {
         if self.0.len() + chunk.len() > MEMORY_BYTES_MAX {
-            return Err(io::Error::other("a snapshot over 1 GiB"));
+            return Err(io::Error::other("a snapshot exceeds 1 GiB"));
         }
         self.0.extend_from_slice(&chunk);
         Ok(())

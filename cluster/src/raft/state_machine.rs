@@ -267,7 +267,7 @@ impl<R: AsyncRuntime, M: Machine> StateMachine<R, M> {
         let (applied, membership) = match checkpoint {
             Some((head, bytes)) => {
                 if head.member != member {
-                    return Err(io::Error::other("the checkpoint is another member's"));
+                    return Err(io::Error::other("the checkpoint belongs to another member"));
                 }
                 // The first checkpoint is of nothing.
                 if head.applied.is_some() {
@@ -501,7 +501,12 @@ impl<R: AsyncRuntime, M: Machine> RaftStateMachine<Types<R>> for StateMachine<R,
                 Err(error) if is_refused(&error) => {
                     if !self.writer.state.waits.swap(true, Ordering::AcqRel) {
                         let group = self.writer.log.group();
-                        tracing::warn!(group, %error, "a snapshot waits for its checkpoint");
+                        tracing::warn!(
+                            group,
+                            %error,
+                            "cannot write the checkpoint of a received snapshot; this replica \
+                             lags until a retry succeeds. Free disk space"
+                        );
                     }
                     *self.writer.state.unwritten.lock() = Some((number, error.to_string()));
                     R::sleep(AGAIN).await;

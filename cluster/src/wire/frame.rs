@@ -76,7 +76,7 @@ pub enum FrameError {
     #[error("a frame's checksum is wrong")]
     Checksum,
     /// A piece that belongs to nothing.
-    #[error("a piece of a body does not follow the one before")]
+    #[error("a fragment of a frame body is out of order")]
     Piece,
 }
 

@@ -35,10 +35,10 @@ pub enum HandshakeError {
     #[error(transparent)]
     Malformed(#[from] Malformed),
     /// The peer does not know the cookie.
-    #[error("{0} has another cookie")]
+    #[error("{0} has another cookie; all nodes need the same one")]
     Cookie(crate::name::NodeName),
     /// This side does not want the peer.
-    #[error("{peer} does not fit: {reason}")]
+    #[error("{peer} is not accepted: {reason}")]
     Unfit {
         /// The peer, as it says.
         peer: crate::name::NodeName,
@@ -46,7 +46,7 @@ pub enum HandshakeError {
         reason: String,
     },
     /// The peer does not want this side.
-    #[error("{peer} refuses: {reason}")]
+    #[error("{peer} refuses this node: {reason}")]
     Refused {
         /// The peer.
         peer: crate::name::NodeName,
@@ -54,7 +54,7 @@ pub enum HandshakeError {
         reason: String,
     },
     /// It took too long.
-    #[error("the handshake took too long")]
+    #[error("the handshake timed out")]
     TimedOut,
 }
 

@@ -190,7 +190,7 @@ impl Cookie {
             let metadata = file.metadata().map_err(|error| wrong(error.to_string()))?;
             if metadata.permissions().mode() & 0o077 != 0 {
                 return Err(wrong(
-                    "others than its owner may read it (chmod 600)".into(),
+                    "it is accessible to users other than its owner; run chmod 600 on it".into(),
                 ));
             }
         }
@@ -200,9 +200,7 @@ impl Cookie {
             .map_err(|error| wrong(error.to_string()))?;
         let secret = bytes.trim_ascii();
         if secret.is_empty() || bytes.len() > COOKIE_BYTES_MAX {
-            return Err(wrong(format!(
-                "it has to have 1 to {COOKIE_BYTES_MAX} bytes"
-            )));
+            return Err(wrong(format!("it must have 1 to {COOKIE_BYTES_MAX} bytes")));
         }
         Ok(Cookie(secret.to_vec()))
     }

@@ -70,7 +70,7 @@ impl Default for LaneBounds {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
     /// The lane is full.
-    #[error("too much waits for the peer already")]
+    #[error("the send queue to the peer is full")]
     Full,
     /// The connection has ended.
     #[error("the connection is closed")]

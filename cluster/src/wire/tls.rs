@@ -44,7 +44,7 @@ pub enum TlsError {
         reason: String,
     },
     /// The parts do not fit together.
-    #[error("certificates between nodes: {0}")]
+    #[error("inter-node TLS certificates: {0}")]
     Parts(String),
 }
 

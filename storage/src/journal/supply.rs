@@ -217,7 +217,11 @@ impl Supply {
             (std::mem::take(&mut state.retired), state.wanted)
         };
         if let Err(e) = self.put_away(retired) {
-            tracing::warn!(dir = %self.dir.display(), "cannot remove journal segments: {e}");
+            tracing::warn!(
+                dir = %self.dir.display(),
+                "cannot remove journal segments: {e}; their disk space stays in use. Check the \
+                 file system"
+            );
         }
         let Some(id) = wanted else { return };
         let prepared = self.prepare(id);
@@ -231,7 +235,11 @@ impl Supply {
             Err(e) => {
                 // It is tried again every second: said once.
                 if !starved_before {
-                    tracing::warn!(dir = %self.dir.display(), "cannot prepare journal segment {id}: {e}");
+                    tracing::warn!(
+                        dir = %self.dir.display(),
+                        "cannot prepare journal segment {id}: {e}; retrying every second, and \
+                         publishes are refused once the current segment is full. Free disk space"
+                    );
                 }
                 state.failed = Some(e);
             }

@@ -390,7 +390,10 @@ impl Shared {
             path: Arc::from(path),
             message: Arc::from(error.to_string()),
         };
-        tracing::error!("{failure}; nothing more is made durable");
+        tracing::error!(
+            "the journal accepts no more writes: {failure}; confirmed messages are already on \
+             disk. Fix the disk, then restart the node"
+        );
         self.tail.lock().fail(failure.clone());
         self.room.notify_all();
         self.wake_waiters();

@@ -471,7 +471,7 @@ impl Connection {
             .take()
             .and_then(|h| h.client_name)
             .unwrap_or_default();
-        tracing::info!(connection = %info.name, %user, %vhost, client, "open");
+        tracing::info!(connection = %info.name, %user, %vhost, client, "connection opened");
         self.info = Some(info);
         self.core.counts.connections_opened += 1;
         self.core.send(0, ConnectionOpenOk::default());

@@ -460,7 +460,12 @@ impl Connection {
         }
         let text = fault.code.text(&fault.text);
         if self.phase == Phase::Running {
-            tracing::warn!(connection = self.log_name(), %text, "closing");
+            tracing::warn!(
+                connection = self.log_name(),
+                %text,
+                "closing a client connection because of an error; its unacknowledged messages \
+                 are requeued"
+            );
         } else {
             tracing::info!(connection = self.log_name(), %text, "handshake failed");
         }

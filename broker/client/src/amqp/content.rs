@@ -83,7 +83,7 @@ impl PartialMessage {
         self.content.body.extend_from_slice(part);
         let received = self.content.body.len() as u64;
         match received > size {
-            true => Err("more of a body than was said".to_owned()),
+            true => Err("a body is longer than its header declares".to_owned()),
             false => Ok(received == size),
         }
     }

@@ -71,7 +71,7 @@ impl Client {
         };
         match timeout(uri.timeout, opened).await {
             Ok(result) => result,
-            Err(_) => Err(lost("no connection in time".to_owned())),
+            Err(_) => Err(lost("timed out connecting".to_owned())),
         }
     }
 
@@ -155,7 +155,11 @@ impl Client {
         let mut wanted = login.mechanisms.iter().copied();
         let mechanism = wanted
             .find(|m| offered.split(' ').any(|name| name == m.name()))
-            .ok_or_else(|| Closed::Lost(format!("the peer logs in by {offered} only")))?;
+            .ok_or_else(|| {
+                Closed::Lost(format!(
+                    "the peer offers only the SASL mechanisms {offered}"
+                ))
+            })?;
         let start_ok = ConnectionStartOk {
             client_properties,
             mechanism: short(mechanism.name())?,

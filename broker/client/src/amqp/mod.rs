@@ -246,7 +246,8 @@ impl Client {
         let until = Instant::now() + ANSWER_TIMEOUT;
         loop {
             let event = timeout_at(until, self.advance(true)).await;
-            let event = event.map_err(|_| Closed::Lost("no answer in time".to_owned()))??;
+            let event =
+                event.map_err(|_| Closed::Lost("timed out waiting for a reply".to_owned()))??;
             let Some(event) = event else { continue };
             let asynchronous = matches!(
                 event.method,
@@ -280,7 +281,8 @@ impl Client {
         let until = Instant::now() + ANSWER_TIMEOUT;
         loop {
             let event = timeout_at(until, self.advance(true)).await;
-            let event = event.map_err(|_| Closed::Lost("no answer in time".to_owned()))??;
+            let event =
+                event.map_err(|_| Closed::Lost("timed out waiting for a reply".to_owned()))??;
             // Deliveries that arrive meanwhile are dropped; the close requeues them.
             if let Some(Method::ChannelCloseOk(_)) = event.map(|event| event.method) {
                 break;
@@ -495,7 +497,7 @@ impl Client {
 
     /// Parses the next complete method, with its content, from the input buffer.
     fn parse(&mut self) -> Result<Option<Incoming>, Closed> {
-        let garbled = |why: String| Closed::Lost(format!("the peer speaks no AMQP: {why}"));
+        let garbled = |why: String| Closed::Lost(format!("invalid AMQP from the peer: {why}"));
         loop {
             let parsed = parse_frame(&self.input, self.inbound_frame_max)
                 .map_err(|e| garbled(e.to_string()))?;
@@ -520,7 +522,7 @@ impl Client {
                 FrameKind::Header | FrameKind::Body => {
                     let partial = self.partial.as_mut().filter(|_| channel == CHANNEL);
                     let partial = partial
-                        .ok_or_else(|| garbled("a part of a message that is none".to_owned()))?;
+                        .ok_or_else(|| garbled("a content frame without a method".to_owned()))?;
                     let complete = match kind {
                         FrameKind::Header => partial.header(frame.payload),
                         _ => partial.body(frame.payload),

@@ -126,7 +126,7 @@ async fn protocol_violation_closes_the_client() {
         let Err(Closed::Lost(why)) = closed else {
             panic!("{closed:?}");
         };
-        assert!(why.contains("speaks no AMQP"), "{why}");
+        assert!(why.contains("invalid AMQP"), "{why}");
     }
 }
 

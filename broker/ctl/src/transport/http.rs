@@ -71,8 +71,8 @@ fn parse(text: &str) -> Result<Address, Failure> {
     };
     let parts = Parts::parse_without_query(text).map_err(|error| match error {
         SyntaxError::NoScheme => invalid("no address"),
-        SyntaxError::Host(_) => invalid("no end of the host"),
-        SyntaxError::Port(_) => invalid("the port is no number"),
+        SyntaxError::Host(_) => invalid("the host is malformed"),
+        SyntaxError::Port(_) => invalid("the port is not a number"),
     })?;
     let tls = match parts.scheme.as_str() {
         "http" => false,
@@ -117,7 +117,7 @@ fn read_password_file(path: &str) -> Result<String, Failure> {
 fn connector(file: Option<&str>) -> Result<Connector, Failure> {
     let path = file.map(Path::new).or(system_ca_file());
     let path =
-        path.ok_or_else(|| bad("no authorities are known: give a file of them with --cacert"))?;
+        path.ok_or_else(|| bad("the system has no CA certificates: pass a file with --cacert"))?;
     Connector::trusting(path).map_err(bad)
 }
 
@@ -140,14 +140,17 @@ pub fn from_invocation(invocation: &Invocation) -> Result<Option<HttpTarget>, Fa
     let explicit = invocation.option("username").map(str::to_owned);
     let user = explicit
         .or(address.user)
-        .ok_or_else(|| bad("whose name? It is in --uri, or --username says it"))?;
+        .ok_or_else(|| bad("no user name: put it in --uri, or pass --username"))?;
     let password = match invocation.option("password-file") {
         Some(path) => read_password_file(path)?,
         None => address
             .password
             .or_else(|| std::env::var(PASSWORD_VARIABLE).ok())
             .ok_or_else(|| {
-                bad(format!("no password: it is in {PASSWORD_VARIABLE}, in a file (--password-file), or in the address"))
+                bad(format!(
+                    "no password: set {PASSWORD_VARIABLE}, pass --password-file, or put it in \
+                     --uri"
+                ))
             })?,
     };
     let ca = invocation.option("cacert").map(str::to_owned);
@@ -199,7 +202,7 @@ impl HttpTarget {
         let response = response.map_err(|error| match error {
             Error::Unreachable(error) => NoReply::Unreachable(self.address(), error),
             Error::Timeout => NoReply::Timeout,
-            Error::Closed => NoReply::Malformed("the node hung up".to_owned()),
+            Error::Closed => NoReply::Malformed("the node closed the connection".to_owned()),
             Error::Invalid(why) => malformed(&why),
         })?;
         match response.status {
@@ -220,8 +223,11 @@ impl HttpTarget {
         let (code, what) = match status {
             400 => (exit::DATA_ERROR, "the request is refused"),
             401 | 403 => (exit::UNAVAILABLE, "not allowed"),
-            404 => (exit::UNAVAILABLE, "there is no API of a Leveret node"),
-            429 => (exit::TEMPORARY, "not now"),
+            404 => (
+                exit::UNAVAILABLE,
+                "this is not the HTTP API of a Leveret node",
+            ),
+            429 => (exit::TEMPORARY, "too many requests"),
             _ => (exit::SOFTWARE, "the request failed"),
         };
         let text = format!("{}: {what} ({status}): {reason}", self.address());

@@ -107,7 +107,7 @@ impl LocalTarget {
         };
         asked.map_err(|why| match &self.node {
             None if inter_node.is_ok() => {
-                let text = format!("{error}; and nobody is reached with the cookie: {why}");
+                let text = format!("{error}; the inter-node port failed too: {why}");
                 NoReply::Unreachable(address.clone(), std::io::Error::new(error.kind(), text))
             }
             None => NoReply::Unreachable(address.clone(), error),

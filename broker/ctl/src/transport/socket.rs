@@ -60,7 +60,9 @@ pub fn send(socket: &Path, request: &Request, limit: Duration) -> Result<Reply, 
     reader.read_until(b'\n', &mut reply).map_err(failed)?;
     if !reply.ends_with(b"\n") {
         sent.map_err(failed)?;
-        return Err(NoReply::Malformed("the node hung up".to_owned()));
+        return Err(NoReply::Malformed(
+            "the node closed the connection".to_owned(),
+        ));
     }
     let reply: Reply =
         serde_json::from_slice(&reply).map_err(|e| NoReply::Malformed(e.to_string()))?;

@@ -15,12 +15,13 @@ const ABSENT: &[(Tool, &str, &str)] = &[
     (
         Tool::Ctl,
         "change_cluster_node_type",
-        "every node keeps what it has on its disk: there are no ram nodes",
+        "all nodes are disk nodes",
     ),
     (
         Tool::Ctl,
         "rename_cluster_node",
-        "a node keeps its name for good: forget_cluster_node, and let it join anew with an empty disk and the other name",
+        "a node cannot be renamed: run forget_cluster_node, then let it join under the new name \
+         with an empty data directory",
     ),
     (
         Tool::Ctl,
@@ -42,12 +43,14 @@ const ABSENT: &[(Tool, &str, &str)] = &[
     (
         Tool::Diagnostics,
         "consume_event_stream",
-        "there are no internal events: log_tail_stream shows what comes to the log, and trace a message's way",
+        "there are no internal events: log_tail_stream follows the log, and trace follows a \
+         message",
     ),
     (
         Tool::Diagnostics,
         "erlang_cookie_sources",
-        "the page of the command line says where the cookie is looked for; erlang_cookie_hash tells which one the node has",
+        "docs/cli.md lists the cookie's sources, and erlang_cookie_hash identifies the node's \
+         cookie",
     ),
     (
         Tool::Diagnostics,
@@ -66,7 +69,7 @@ const ABSENT: &[(Tool, &str, &str)] = &[
     ),
 ];
 
-const NO_ERLANG: &str = "it is about Erlang's run-time system, which is not here";
+const NO_ERLANG: &str = "it concerns the Erlang runtime, which Leveret does not use";
 const NO_ENCRYPTION: &str =
     "settings are not encrypted here: keep their file readable for its owner alone";
 

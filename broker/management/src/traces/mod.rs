@@ -133,7 +133,12 @@ async fn write(broker: &dyn Broker, channel: &mut Channel, spec: &TraceSpec, mut
     };
     while left > 0 {
         let Ok((method, content)) = channel.next(1).await else {
-            tracing::warn!(trace = spec.name, "the connection of a trace ended");
+            tracing::warn!(
+                vhost = spec.vhost,
+                trace = spec.name,
+                "trace stopped because its connection closed; later messages are not traced. \
+                 Create the trace again"
+            );
             return;
         };
         let (Method::BasicDeliver(deliver), Some(Content { properties, body })) = (method, content)
@@ -150,12 +155,23 @@ async fn write(broker: &dyn Broker, channel: &mut Channel, spec: &TraceSpec, mut
             .format
             .record(&now, &key, &headers.unwrap_or_default(), body);
         if let Err(error) = file.write_all(record.as_bytes()) {
-            tracing::warn!(trace = spec.name, %error, "a trace cannot be written");
+            tracing::warn!(
+                vhost = spec.vhost,
+                trace = spec.name,
+                %error,
+                "trace stopped because its file cannot be written; later messages are not \
+                 traced. Check the disk, then create the trace again"
+            );
             return;
         }
         left = left.saturating_sub(record.len() as u64);
     }
-    tracing::warn!(trace = spec.name, "a trace ended: its file is full");
+    tracing::warn!(
+        vhost = spec.vhost,
+        trace = spec.name,
+        "trace stopped because its file reached the size limit; later messages are not traced. \
+         Delete the file, then create the trace again"
+    );
 }
 
 /// Turns the firehose of a virtual host on, or turns it off unless something besides `queue` is
@@ -246,7 +262,13 @@ impl Traces {
                 // node.
                 let _ = catch_unwind(AssertUnwindSafe(|| runtime.block_on(written)));
                 if let Err(error) = set_firehose(&*broker, &spec.vhost, &queue, false) {
-                    tracing::warn!(vhost = spec.vhost, error, "the firehose stays on");
+                    tracing::warn!(
+                        vhost = spec.vhost,
+                        error,
+                        "cannot turn the firehose off after a trace; messages are still copied \
+                         to amq.rabbitmq.trace. Run `leveret ctl trace_off` for this virtual \
+                         host"
+                    );
                 }
                 // A newer trace may have taken the name by now.
                 let mut running = traces.running.lock();

@@ -47,7 +47,11 @@ pub(crate) fn info(session: &ServerConnection, config: &TlsConfig) -> TlsInfo {
     let peer = leaf.and_then(|der| match X509Certificate::from_der(der) {
         Ok((_, certificate)) => Some(peer(&certificate, config)),
         Err(error) => {
-            tracing::warn!(%error, "a verified client certificate cannot be read");
+            tracing::warn!(
+                %error,
+                "cannot parse a verified client certificate; it gives no user name for an \
+                 EXTERNAL login. Reissue the certificate"
+            );
             None
         }
     });

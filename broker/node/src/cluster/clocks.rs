@@ -110,10 +110,11 @@ impl ClusterNode {
                     .record(process_id, clock_ms, asked_ms, now_ms)
                 {
                     tracing::warn!(
-                        peer = node,
+                        peer = %cluster.peer_name(node),
                         ahead_ms,
-                        "this node's clock and another one's differ: messages with a TTL expire early or late when leaders change. \
-                         A node reads its machine's clock when it starts: set those, and start the node again that is wrong"
+                        "clock skew between this node and a peer; messages with a TTL expire \
+                         early or late after a leader change. Synchronise the hosts, then \
+                         restart the node whose clock was wrong"
                     );
                 }
             }

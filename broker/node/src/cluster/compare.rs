@@ -247,7 +247,12 @@ impl ClusterNode {
                     answers.insert(node, answer);
                 }
                 Err(error) => {
-                    tracing::warn!(node, %error, "a node answers what is not understood");
+                    tracing::warn!(
+                        peer = %self.peer_name(node),
+                        %error,
+                        "cannot decode a peer's reply to check_mirrors; its replicas are not \
+                         compared. Check that all nodes run the same version"
+                    );
                 }
             }
         }

@@ -67,15 +67,18 @@ impl ClusterNode {
         let committed = self.rafts().map(|raft| raft.known_committed()).sum();
         let sync_checks = (node.config().journal.sync_interval_ms / CHECK_INTERVAL_MS) as u32;
         if watchdog.is_stalled(journal.durable(), journal.end(), committed, sync_checks) {
-            node.stop()
-                .request("the disk has taken nothing for 20 s, and the other nodes go on");
+            node.stop().request(
+                "the disk has completed no write for 20 s while the other nodes made \
+                     progress. Check the storage, then restart the node",
+            );
         }
         let metadata = self.metadata.get();
         let waits =
             metadata.is_some_and(|raft| raft.waits_for_room()) && self.has_majority_without_self();
         if watchdog.is_full(waits) {
             node.stop().request(
-                "the disk has had no room for the metadata for 20 s, and the other nodes wait for it",
+                "the disk has had no free space for the metadata for 20 s, which blocks the \
+                 other nodes. Free space, then restart the node",
             );
         }
     }

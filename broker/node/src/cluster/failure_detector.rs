@@ -67,19 +67,30 @@ impl ClusterNode {
         loop {
             match events.next().await {
                 PeerEvent::Up { node, .. } => {
-                    tracing::info!(peer = node, "node is up");
+                    tracing::info!(peer = %self.peer_name(node), "node is up");
                     // The peer serves clients again, so metadata changes must wait for it.
                     self.proposals.peer_applied(node, 0);
                     // This peer may complete the majority that an election needs.
                     self.elect_after_timeout();
                 }
                 PeerEvent::Silent { node, .. } => {
-                    tracing::warn!(peer = node, "node is silent");
+                    tracing::warn!(
+                        peer = %self.peer_name(node),
+                        state = ?PeerState::Silent,
+                        "node is silent: no heartbeat within cluster.silence_ms; a majority \
+                         keeps all confirmed messages and redelivers those that its consumers \
+                         held. Check its host and the network"
+                    );
                     self.elect_after_timeout();
                     self.handle_peer_lost(node);
                 }
                 PeerEvent::Gone { node, .. } => {
-                    tracing::warn!(peer = node, "node is gone");
+                    tracing::warn!(
+                        peer = %self.peer_name(node),
+                        state = ?PeerState::Gone,
+                        "node is gone: its process exited; a majority keeps all confirmed \
+                         messages and redelivers those that its consumers held. Restart it"
+                    );
                     self.elect_after_exit(node);
                     self.transfers.lock().forget(node);
                     self.handle_peer_lost(node);
@@ -194,7 +205,10 @@ impl ClusterNode {
         let (Some(node), Some(runtime)) = (self.node(), self.runtime.get()) else {
             return;
         };
-        tracing::warn!("the cluster counted this node as down: clients are sent away");
+        tracing::warn!(
+            "the cluster marked this node down while it was unreachable; clients are sent away, \
+             and their exclusive queues are lost with their messages. The node rejoins by itself"
+        );
         node.connections().close_where(|_| true, MARKED_DOWN_REASON);
         let up = Command::NodeUp(NodeUp {
             node: self.id,

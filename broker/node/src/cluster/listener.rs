@@ -47,9 +47,9 @@ pub(crate) fn inter_node_tls(config: &Config) -> Result<Option<Arc<Tls>>, String
             tokio::spawn(reload_certificates(Arc::downgrade(&read), interval));
             Ok(Some(read))
         }
-        _ => {
-            Err("cluster.ssl_options: cacertfile, certfile and keyfile belong together".to_owned())
-        }
+        _ => Err(
+            "cluster.ssl_options: set all of cacertfile, certfile and keyfile, or none".to_owned(),
+        ),
     }
 }
 
@@ -73,14 +73,18 @@ async fn reload_certificates(tls: Weak<Tls>, interval: Duration) {
         match tokio::task::spawn_blocking(read).await {
             Ok(None) => {}
             Ok(Some(Ok(()))) => {
-                tracing::info!("read the certificates between nodes again");
+                tracing::info!("reloaded the inter-node TLS certificates");
                 failed = None;
             }
             Ok(Some(Err(error))) => {
                 let error = error.to_string();
                 // Every check retries, so log a repeated error only on SIGHUP.
                 if always || failed.as_ref() != Some(&error) {
-                    tracing::error!(%error, "the certificates between nodes stay as they were");
+                    tracing::error!(
+                        %error,
+                        "the changed inter-node TLS certificates cannot be used; keeping the \
+                         previous ones. Fix the files before those expire"
+                    );
                 }
                 failed = Some(error);
             }

@@ -47,6 +47,12 @@ impl ClusterNode {
         match detector.better {
             Some((node, since)) if node == better && since.elapsed() >= BETTER_PEER_DELAY => {
                 detector.better = None;
+                if self.leaderships() > 0 {
+                    tracing::info!(
+                        peer = %self.peer_name(better),
+                        "transferring leaderships to a peer that reaches more nodes"
+                    );
+                }
                 tokio::spawn(Arc::clone(self).transfer_all_to(better));
             }
             Some((node, _)) if node == better => {}

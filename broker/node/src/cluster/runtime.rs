@@ -358,6 +358,19 @@ impl ClusterNode {
         known.unwrap_or_else(|| format!("node {id}"))
     }
 
+    /// The name of this node, or of a peer that has connected to it, for the log. Unlike
+    /// [`Self::name_of`] it does not read the metadata, so the caller may hold any lock of the node.
+    pub fn peer_name(&self, id: u64) -> String {
+        let name = match id == self.id {
+            true => self.node().map(|node| node.name().to_owned()),
+            false => {
+                let peer = self.peers.get().and_then(|peers| peers.state(id).1);
+                peer.map(|peer| peer.name.to_string())
+            }
+        };
+        name.unwrap_or_else(|| format!("node {id}"))
+    }
+
     /// The node with this name.
     pub fn node_named(&self, name: &str) -> Option<NodeInfo> {
         let node = self.node()?;
@@ -375,7 +388,9 @@ impl ClusterNode {
         self.proposals().propose(command, Box::new(on_done));
         match tokio::time::timeout(timeout, outcome).await {
             Ok(Ok(result)) => result,
-            _ => Err(Refusal::precondition("the cluster did not decide in time")),
+            _ => Err(Refusal::precondition(
+                "timed out waiting for the cluster to commit the change",
+            )),
         }
     }
 

@@ -564,8 +564,8 @@ impl Node {
                 // A starved journal has already logged the cause.
                 tracing::warn!(
                     bytes = refused.len(),
-                    "a publish was refused: {}",
-                    crate::DISK_FULL
+                    "refused a publish because the disk is full; its messages are not stored. \
+                     Free disk space"
                 );
             }
             submitted.refused = (0..refused.ops()).collect();

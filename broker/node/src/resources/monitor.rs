@@ -45,7 +45,11 @@ impl Node {
             // Spare segments that are kept for reuse can be freed first.
             for journal in [self.store.journal(), self.store.pager()] {
                 if let Err(error) = journal.remove_spares() {
-                    tracing::warn!(%error, "spare segments were not removed");
+                    tracing::warn!(
+                        %error,
+                        "cannot remove spare journal segments; their disk space stays in use. \
+                         Check the file system"
+                    );
                 }
             }
             self.is_disk_low(limit_bytes)
@@ -98,16 +102,35 @@ impl Node {
         drop(limits);
     }
 
+    /// The names of the nodes that have an alarm, separated by commas.
+    fn alarmed_nodes(&self) -> String {
+        let is_alarmed = self.alarms.memory() || self.alarms.disk() || self.alarms.minority();
+        let mut names = Vec::from_iter(is_alarmed.then(|| self.name().to_owned()));
+        if let Some(cluster) = self.cluster() {
+            let peers = self.alarms.others().into_iter();
+            names.extend(peers.map(|(id, ..)| cluster.peer_name(id)));
+        }
+        names.join(",")
+    }
+
     fn broadcast_alarms(&self) {
         let reason = self.alarms.reason();
         // A starting node that has not reached a majority yet has no publishers, and reports
         // separately what it waits for.
         let is_starting =
             self.not_ready_reason().is_some() && !self.alarms.memory() && !self.alarms.disk();
+        let advice = match self.alarms.minority() {
+            true => "Start the missing nodes, or repair the network",
+            false => "Consume or purge queues, or free memory or disk space on these nodes",
+        };
         match &reason {
             Some(reason) if is_starting => tracing::debug!(%reason, "no publishers yet"),
-            Some(reason) => tracing::warn!(%reason, "publishers are blocked"),
-            None => tracing::info!("publishers are not blocked any more"),
+            Some(reason) => tracing::warn!(
+                %reason,
+                nodes = %self.alarmed_nodes(),
+                "publishers are blocked; queued messages are kept. {advice}"
+            ),
+            None => tracing::info!("publishers are unblocked"),
         }
         self.connections
             .broadcast(|| Event::Blocked(reason.clone()));

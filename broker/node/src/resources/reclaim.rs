@@ -98,7 +98,11 @@ impl Reclaimer {
         };
         self.last_failed = done.is_err();
         if let Err(error) = done {
-            tracing::error!(%error, "checkpoint failed; the journal grows until one succeeds");
+            tracing::error!(
+                %error,
+                "checkpoint failed; the journal grows until one succeeds. Check the free disk \
+                 space and the open-file limit"
+            );
         }
         self.last_round = Instant::now();
         self.last_duration = self.last_round - started;

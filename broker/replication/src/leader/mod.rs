@@ -85,6 +85,10 @@ pub trait GroupHost: Send + Sync {
     fn ahead_ms(&self, _of: SessionId) -> Option<i64> {
         None
     }
+    /// A node's name for the log. Called with the group's lock held.
+    fn node_name(&self, node: u64) -> String {
+        format!("node {node}")
+    }
     /// Schedules [`ReplicatedGroup::tick`] for `at_ms`, which is earlier than the previous
     /// deadline.
     fn timer(&self, group: GroupId, at_ms: u64);

@@ -57,7 +57,14 @@ impl ReplicatedGroup {
             false => match EntryBuilder::reopen(entry.into()) {
                 Ok(builder) => builder,
                 Err(error) => {
-                    tracing::error!(%error, ?session, "malformed entry of a session");
+                    tracing::error!(
+                        group = self.id,
+                        peer = %self.host.node_name(session.node),
+                        %error,
+                        "dropped a malformed batch of publishes from a peer; its messages are \
+                         neither stored nor confirmed. Check that all nodes run the same \
+                         version, or report a bug"
+                    );
                     return;
                 }
             },

@@ -79,7 +79,12 @@ impl ReplicatedGroup {
             if applied.has_gap() {
                 // Raft dropped an earlier proposal. In a new era the sessions resend all
                 // uncommitted batches in order.
-                tracing::warn!(group = self.id, index, "a batch was lost; beginning anew");
+                tracing::warn!(
+                    group = self.id,
+                    index,
+                    "Raft dropped an uncommitted batch; nodes resend it, and no message is lost. \
+                     No action is needed"
+                );
                 self.unlock_and_flush(guard, now_ms);
                 self.step_down();
                 return Ok(());

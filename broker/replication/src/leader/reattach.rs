@@ -83,11 +83,13 @@ impl ReplicatedGroup {
             if now_ms < leading.until_ms {
                 return;
             }
-            let nodes = &leading.awaited;
+            let awaited = leading.awaited.iter();
+            let names: Vec<String> = awaited.map(|node| self.host.node_name(*node)).collect();
             tracing::warn!(
                 group = self.id,
-                ?nodes,
-                "goes without the claims of nodes that are up"
+                nodes = %names.join(","),
+                "nodes did not reattach their consumers to the new leader in time; the messages \
+                 that those hold may be redelivered. Check the load of these nodes"
             );
         }
         leading

@@ -77,7 +77,11 @@ impl ReplicatedGroup {
             if known.is_some_and(|peer| !peer.consumers.is_empty()) {
                 // Releasing its consumers would hand their unacked messages or their active role to
                 // others. A new era lets every session reattach first.
-                tracing::info!(group = self.id, ?session, "claims again; beginning anew");
+                tracing::debug!(
+                    group = self.id,
+                    peer = %self.host.node_name(session.node),
+                    "a node reattaches its consumers again; resetting the leader state"
+                );
                 return false;
             }
             let is_known = known.is_some();

@@ -103,7 +103,9 @@ impl ReplicatedGroup {
             tracing::error!(
                 group = self.id,
                 error,
-                "a message that another node lacks cannot be read: another one is to lead. Unless that passes, this node is to be forgotten, and to join with an empty data folder"
+                "cannot read a message that a follower needs; transferring the leadership to a \
+                 node with another copy. Check the disk, and replace this node if the error \
+                 persists"
             );
         }
     }

@@ -164,7 +164,8 @@ impl From<Failure> for Trouble {
             Failure::Destination(why) => closed("destination", why),
             Failure::Cancelled => Trouble::Connection(failure.to_string()),
             Failure::Refused => Trouble::Queue(
-                "the destination refuses a message: the queue is as long as it may be".to_owned(),
+                "the destination refuses a message: the queue has reached its length limit"
+                    .to_owned(),
             ),
             Failure::Silent => Trouble::Queue(format!(
                 "the source has messages and gave none out for {} s: a single active consumer has them, most likely",
@@ -275,7 +276,7 @@ impl Watch for Watching<'_> {
     fn blocked(&mut self, blocked: bool) {
         if blocked {
             self.progress
-                .line("The destination takes no messages for now: an alarm of its memory or disk.");
+                .line("The destination blocks publishers because of a memory or disk alarm.");
         }
     }
 }
@@ -546,7 +547,7 @@ async fn by_get(
             queue: short(&watching.queue.name).map_err(to_us)?,
             ..Default::default()
         });
-        let late = || Trouble::Connection("no answer in time".to_owned());
+        let late = || Trouble::Connection("timed out waiting for a reply".to_owned());
         let got = async {
             loop {
                 match source.step(true).await? {

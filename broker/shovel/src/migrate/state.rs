@@ -53,7 +53,7 @@ impl State {
         let wrong = |why: &str| format!("{}: {why}", path.display());
         let content = match std::fs::read(path) {
             Ok(bytes) => serde_json::from_slice::<Content>(&bytes)
-                .map_err(|e| wrong(&format!("is no state of a migration: {e}")))?,
+                .map_err(|e| wrong(&format!("is not the state file of a migration: {e}")))?,
             Err(error) if error.kind() == ErrorKind::NotFound => Content {
                 version: VERSION,
                 from: from.to_owned(),
@@ -63,12 +63,13 @@ impl State {
             Err(error) => return Err(wrong(&error.to_string())),
         };
         if content.version != VERSION {
-            return Err(wrong("is of another version"));
+            return Err(wrong("was written by another version"));
         }
         if content.from != from || content.to != to {
             let (from, to) = (content.from, content.to);
-            let text =
-                format!("is of a migration from {from} to {to}: take another one with --state");
+            let text = format!(
+                "belongs to a migration from {from} to {to}: choose another file with --state"
+            );
             return Err(wrong(&text));
         }
         let entries = content.queues.into_iter();

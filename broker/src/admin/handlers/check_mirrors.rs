@@ -66,7 +66,7 @@ fn line_of(mirror: &ClusterNode, check: &GroupCheck) -> String {
                 let digits = seen.digest.get(..DIGEST_DIGITS).unwrap_or(&seen.digest);
                 format!("{name} at index {}: {digits}", seen.index)
             }
-            ReplicaCheck::Behind => format!("{name}: behind, has not come to it in time"),
+            ReplicaCheck::Behind => format!("{name}: behind, did not reach the index in time"),
             ReplicaCheck::Silent => format!("{name}: does not answer"),
         }
     };

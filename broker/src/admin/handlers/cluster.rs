@@ -27,7 +27,7 @@ fn refused(reason: impl AsRef<str>) -> Failure {
 }
 
 fn mirror(node: &Node) -> Result<&ClusterNode> {
-    let standalone = || refused("this node is alone: it is no member of a cluster");
+    let standalone = || refused("this node is standalone, not a member of a cluster");
     node.cluster()
         .map(|mirror| &**mirror)
         .ok_or_else(standalone)

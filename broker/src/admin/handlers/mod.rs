@@ -275,7 +275,7 @@ pub fn handle_local(node: &Node, request: &Request) -> Result {
         "enable_auth_attempt_source_tracking" => Ok(Output::Done.into()),
         "disable_auth_attempt_source_tracking" => Err(Failure::new(
             exit::UNAVAILABLE,
-            "nothing was done: where logins come from is always counted",
+            "nothing was done: the sources of login attempts are always tracked",
         )),
         "command_line_arguments" => environment::arguments(),
         "discover_peers" => environment::peers(node),

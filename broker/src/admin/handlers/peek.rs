@@ -53,7 +53,7 @@ pub fn peek(node: &Node, request: &Request) -> Result {
         auto: true,
     };
     let found = queries::peek(node, &queue, &look);
-    let found = found.ok_or_else(|| refused("nobody leads the queue at the moment".into()))?;
+    let found = found.ok_or_else(|| refused("the queue has no leader at the moment".into()))?;
     let Some(message) = found.first() else {
         let text = "Target queue does not have a message at that position";
         return Err(refused(text.to_owned()));

@@ -165,7 +165,7 @@ pub fn rebalance(node: &Node, request: &Request) -> Result {
     let mut text = render(&table, style);
     if let Some(Err(reason)) = spread {
         text.push_str(&format!(
-            "Not all leaders are spread yet, the nodes go on by themselves: {reason}\n"
+            "Leaders are not balanced yet, and balancing continues in the background: {reason}\n"
         ));
     }
     Ok(Output::Report { text, value }.into())
@@ -218,7 +218,8 @@ fn has_all(node: &Node, name: &str) -> Result {
             Ok(Output::Message(text).into())
         }
         false => Err(refused(format!(
-            "nothing was done: {name} is no member of this cluster, or not yet. A node that joins the cluster gets every queue by that"
+            "nothing was done: {name} is not a member of this cluster. A node gets a replica of \
+             every queue when it joins"
         ))),
     }
 }

@@ -76,7 +76,7 @@ pub enum StartError {
 #[derive(Debug, thiserror::Error)]
 pub enum GroupError {
     /// This member does not lead.
-    #[error("this member does not lead")]
+    #[error("this member is not the leader")]
     NotLeader {
         /// Who does, if that is known.
         leader: Option<MemberId>,
@@ -352,7 +352,12 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     pub async fn shutdown(&self) {
         self.close_backlog();
         if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!("group {}: {error}", self.config.group);
+            tracing::warn!(
+                group = self.config.group,
+                %error,
+                "a Raft group did not shut down cleanly; the next start recovers it from the \
+                 journal. Look for an earlier storage error"
+            );
         }
     }
 

@@ -25,7 +25,7 @@ pub enum ProposeError {
     #[error("too many proposals in flight")]
     Full,
     /// This member does not lead, or not in that term. It will never be committed.
-    #[error("this member does not lead")]
+    #[error("this member is not the leader")]
     NotLeader {
         /// Who does, if that is known.
         leader: Option<MemberId>,

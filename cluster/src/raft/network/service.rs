@@ -112,7 +112,7 @@ impl RaftService {
                 Ok(Some(frame)) => frame,
                 Ok(None) => return,
                 Err(error) => {
-                    tracing::info!(%peer, %error, "a raft connection ended");
+                    tracing::debug!(%peer, %error, "Raft connection from a peer ended");
                     return;
                 }
             };
@@ -393,7 +393,12 @@ impl Receiver {
     }
 
     fn fail(&self, header: &Header, error: &(dyn std::error::Error + Sync)) {
-        tracing::error!(group = header.group, %error, "a snapshot was not received");
+        tracing::warn!(
+            group = header.group,
+            %error,
+            "cannot receive a snapshot; this replica lags until the leader's retry succeeds. If \
+             this repeats, check the disk and the network"
+        );
         let _ = self.answers.fail(Lane::Bulk, header, &error.to_string());
     }
 }

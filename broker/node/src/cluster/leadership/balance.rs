@@ -61,6 +61,8 @@ pub(crate) struct TransferHistory {
     last_transfer: Option<(GroupId, u64, Instant)>,
     /// Per node that failed a transfer, the end and the length of its backoff.
     backoffs: BTreeMap<u64, (Instant, Duration)>,
+    /// A failed transfer that is not logged yet: group, target node and backoff.
+    unreported: Option<(GroupId, u64, Duration)>,
 }
 
 impl TransferHistory {
@@ -79,7 +81,7 @@ impl TransferHistory {
             let doubled = self.backoffs.get(&to).map(|(_, backoff)| *backoff * 2);
             let backoff = doubled.unwrap_or(BACKOFF_MIN).min(BACKOFF_MAX);
             self.backoffs.insert(to, (now + backoff, backoff));
-            tracing::info!(group, node = to, rest = ?backoff, "a leadership was not taken");
+            self.unreported = Some((group, to, backoff));
         }
         self.last_transfer = None;
         is_taken
@@ -128,11 +130,20 @@ impl ClusterNode {
                 // Do not balance during an election.
                 _ => return BalanceStep::Later,
             };
-            if !self
-                .transfers
-                .lock()
-                .observe_leader(raft.group(), leader, now)
-            {
+            let (is_settled, failed) = {
+                let mut transfers = self.transfers.lock();
+                let is_settled = transfers.observe_leader(raft.group(), leader, now);
+                (is_settled, transfers.unreported.take())
+            };
+            if let Some((group, to, backoff)) = failed {
+                tracing::info!(
+                    group,
+                    peer = %self.peer_name(to),
+                    ?backoff,
+                    "a peer did not take over a leadership in time; retrying after the backoff"
+                );
+            }
+            if !is_settled {
                 return BalanceStep::Later;
             }
             let kind = usize::from(mirrored.group.id() >= MIRRORED_TRANSIENT);
@@ -244,7 +255,8 @@ impl ClusterNode {
                 return Ok(handed);
             }
             if Instant::now() >= until {
-                let reason = "a group has no leader at the moment, or who should lead it is behind";
+                let reason =
+                    "a group has no leader at the moment, or the node that should lead it lags";
                 return Err(reason.to_owned());
             }
             if moved == 0 {

@@ -113,7 +113,7 @@ impl ClusterNode {
         };
         let missing = match (down.is_empty(), late.is_empty()) {
             (false, _) => format!("start {} first", names(down)),
-            (true, false) => format!("wait until {} has all again", names(late)),
+            (true, false) => format!("wait until {} has caught up", names(late)),
             (true, true) => "there are too few nodes".to_owned(),
         };
         Some(format!(
@@ -169,7 +169,7 @@ impl ClusterNode {
 
     /// Waits until this drained node has no clients and has transferred its leaderships.
     fn wait_until_drained(&self, timeout: Duration, may_lead: bool) -> Result<(), String> {
-        let node = self.node().ok_or("the node stops")?;
+        let node = self.node().ok_or("the node is stopping")?;
         let until = Instant::now() + timeout;
         loop {
             let (clients, leads) = (node.connections().len(), self.leaderships());
@@ -179,7 +179,8 @@ impl ClusterNode {
             }
             if Instant::now() >= until {
                 return Err(format!(
-                    "the node is drained, but {clients} clients are still there and {leads} groups not handed over yet"
+                    "the node is marked as drained, but still has {clients} client connections \
+                     and leads {leads} groups. Run drain again"
                 ));
             }
             std::thread::sleep(POLL_INTERVAL);
@@ -206,7 +207,7 @@ impl ClusterNode {
     }
 
     fn set_maintenance(&self, on: bool, beside: Option<OtherVoters>) -> Result<(), String> {
-        let node = self.node().ok_or("the node stops")?;
+        let node = self.node().ok_or("the node is stopping")?;
         let set = Command::SetMaintenance(SetMaintenance {
             node: self.id(),
             on,

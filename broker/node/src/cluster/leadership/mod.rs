@@ -216,7 +216,8 @@ impl ClusterNode {
             && let Some(node) = self.node()
         {
             node.stop().request(&format!(
-                "group {group} has ended: something of it could not be written"
+                "Raft group {group} stopped after a storage error. Check the disk, then restart \
+                 the node"
             ));
         }
     }
@@ -239,7 +240,7 @@ impl ClusterNode {
                 .group
                 .become_leader(beginning, || self.reachable_nodes())
         });
-        tracing::info!(group = id, term, era = leader.era, "leading");
+        tracing::debug!(group = id, term, era = leader.era, "leading");
         self.announce(id, leader);
         self.handle_announcement(id, leader, 0);
     }
@@ -254,7 +255,7 @@ impl ClusterNode {
             match raft.role() {
                 Role::Leading { term, .. } => {
                     if self.leads_metadata.swap(term, Ordering::AcqRel) != term {
-                        tracing::info!(group = METADATA_GROUP, term, "leading");
+                        tracing::debug!(group = METADATA_GROUP, term, "leading");
                         let leader = Leader {
                             node: self.id,
                             term,
@@ -321,10 +322,10 @@ impl ClusterNode {
             let member = raft.membership().voter_ids().find(|m| node_of(*m) == node);
             let member = member.filter(|m| raft.is_near(*m));
             if let (Role::Leading { .. }, Some(to)) = (raft.role(), member) {
-                tracing::info!(
+                tracing::debug!(
                     group = raft.group(),
-                    to = node,
-                    "leaving it to a node that hears more nodes"
+                    peer = %self.peer_name(node),
+                    "transferring a leadership to a peer that reaches more nodes"
                 );
                 if let Err(error) = raft.transfer_leader(to).await {
                     tracing::debug!(%error, "leadership stays");

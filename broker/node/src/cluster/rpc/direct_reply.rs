@@ -37,12 +37,16 @@ fn encode_reply(token: &str, message: &Message) -> Option<(Vec<u8>, Bytes)> {
 
 /// Decodes a direct reply into its token and message.
 pub(super) fn decode_reply(body: &Bytes) -> Result<(&str, Message), &'static str> {
-    const SHORT: &str = "a reply is too short";
+    const SHORT: &str = "truncated direct reply";
     let (length, rest) = body.split_first().ok_or(SHORT)?;
     let (token, message) = rest.split_at_checked(usize::from(*length)).ok_or(SHORT)?;
-    let token = std::str::from_utf8(token).map_err(|_| "a token that is no text")?;
+    let token =
+        std::str::from_utf8(token).map_err(|_| "the token of a direct reply is not UTF-8")?;
     let entry = EntryBuf::shared(body.clone());
     let start = body.len() - message.len();
     let message = Message::in_buffer(&entry, start..body.len());
-    Ok((token, message.ok_or("a reply that is no message")?))
+    Ok((
+        token,
+        message.ok_or("a direct reply has a malformed message")?,
+    ))
 }

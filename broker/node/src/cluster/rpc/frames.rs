@@ -56,7 +56,12 @@ fn abort_on_error(link: &Link, pushed: Result<(), RequestError>) -> bool {
     // A dropped frame would go unnoticed, so abort: both ends resynchronise on the next connection.
     // A connection that is already closed needs no warning.
     if !matches!(error, RequestError::NotConnected) {
-        tracing::warn!(peer = link.peer().node, %error, "a session connection is given up");
+        tracing::warn!(
+            peer = %link.peer().name,
+            %error,
+            "cannot queue more data for a peer; reconnecting and resending what was in flight. \
+             If this repeats, check the peer's load and the network"
+        );
     }
     link.sender().abort();
     false
@@ -162,9 +167,9 @@ impl ClusterNode {
         } = from;
         let group = GroupId::from(frame.header.group);
         let u64_at = |at: usize| {
-            let bytes = frame.body.get(at..at + 8).ok_or("a frame is too short")?;
+            let bytes = frame.body.get(at..at + 8).ok_or("truncated frame")?;
             Ok::<u64, &'static str>(u64::from_le_bytes(
-                bytes.try_into().map_err(|_| "a frame is too short")?,
+                bytes.try_into().map_err(|_| "truncated frame")?,
             ))
         };
         match frame.header.kind {
@@ -242,7 +247,7 @@ impl ClusterNode {
             }
             kind::IS_LAGGING => self.lagging.record((group, u64_at(0)?)),
             rpc::kind::REQUEST..=rpc::kind::REPLY => self.handle_rpc_frame(from, frame)?,
-            _ => return Err("a frame of an unknown kind"),
+            _ => return Err("unknown frame type"),
         }
         Ok(())
     }
@@ -269,7 +274,13 @@ impl Handler for SessionService {
                 match inbound.next().await {
                     Ok(Some(frame)) => {
                         if let Err(error) = cluster.handle_frame(session, connection, &frame) {
-                            tracing::error!(peer = node, error, "a session connection is closed");
+                            tracing::error!(
+                                peer = %inbound.peer().name,
+                                error,
+                                "invalid frame from a peer; reconnecting and resending what was \
+                                 in flight. Check the network, and that all nodes run the same \
+                                 version"
+                            );
                             return cluster.handle_inbound_closed(node);
                         }
                         if std::mem::take(&mut is_first) {
@@ -280,7 +291,11 @@ impl Handler for SessionService {
                     }
                     Ok(None) => return cluster.handle_inbound_closed(node),
                     Err(error) => {
-                        tracing::info!(peer = node, %error, "a session connection ended");
+                        tracing::debug!(
+                            peer = %inbound.peer().name,
+                            %error,
+                            "session connection from a peer ended"
+                        );
                         return cluster.handle_inbound_closed(node);
                     }
                 }

@@ -20,7 +20,7 @@ const RESPONSE_BYTES_MAX: usize = 48 << 20;
 impl ClusterNode {
     /// Handles a request, response, alarm or direct reply frame.
     pub(crate) fn handle_rpc_frame(&self, from: u64, frame: &Frame) -> Result<(), &'static str> {
-        const SHORT: &str = "a frame is too short";
+        const SHORT: &str = "truncated frame";
         let body = &frame.body;
         match frame.header.kind {
             kind::REQUEST => {
@@ -54,7 +54,7 @@ impl ClusterNode {
                     node.counters().add(&mut counts);
                 }
             }
-            _ => return Err("a frame of an unknown kind"),
+            _ => return Err("unknown frame type"),
         }
         Ok(())
     }

@@ -113,7 +113,11 @@ impl GroupHost for ClusterTransport {
         if refused.is_err() {
             // Raft has more proposals in flight than a leader ever submits. This era cannot
             // continue.
-            tracing::error!(group, "a proposal was not taken");
+            tracing::error!(
+                group,
+                "Raft refused a proposal; resetting the leader state, after which nodes resend \
+                 their unconfirmed publishes. Report a bug if this repeats"
+            );
             mirrored.group.step_down();
             mirrored.group.proposal_ended();
         }
@@ -168,6 +172,11 @@ impl GroupHost for ClusterTransport {
 
     fn ahead_ms(&self, of: SessionId) -> Option<i64> {
         self.mirror()?.ahead_ms(of)
+    }
+
+    fn node_name(&self, node: u64) -> String {
+        let cluster = self.mirror();
+        cluster.map_or_else(|| format!("node {node}"), |cluster| cluster.peer_name(node))
     }
 
     fn timer(&self, _: GroupId, _: u64) {
