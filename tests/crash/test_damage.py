@@ -35,6 +35,7 @@ def test_flipped_byte_in_the_middle_is_refused_and_named(launch):
     flip(path, offset + 100)
     failed = refused_start(server)
     assert path.name in failed.log, failed
+    assert "Restore the data directory from a backup" in failed.log, failed
     named = [int(number) for number in re.findall(r"\d+", failed.log.split(path.name, 1)[1])]
     # The record begins somewhat before the body; messages of one batch may share it.
     assert any(offset - 2**21 <= number <= offset + 100 for number in named), failed

@@ -1,6 +1,5 @@
 //! Log setup: console and file outputs in text, JSON or RabbitMQ's format.
 
-use std::borrow::Cow;
 use std::fs::{File, OpenOptions};
 use std::io::{IsTerminal, Write};
 use std::os::unix::fs::MetadataExt;
@@ -18,55 +17,10 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry, fmt, reload};
 
+use super::log_escape::{EscapedFields, EscapedJson};
 use super::log_thread::LogThread;
 
 type Boxed = Box<dyn Layer<Registry> + Send + Sync>;
-
-/// Keeps each event on one line. Names and reasons from clients may contain newlines, which would
-/// forge log lines.
-struct OneLine<W>(W);
-
-impl<'w, W: MakeWriter<'w>> MakeWriter<'w> for OneLine<W> {
-    type Writer = Line<W::Writer>;
-
-    fn make_writer(&'w self) -> Self::Writer {
-        Line(self.0.make_writer())
-    }
-}
-
-/// The writer of [`OneLine`]. Each write must be one whole event with its newline.
-struct Line<W>(W);
-
-impl<W: Write> Write for Line<W> {
-    fn write(&mut self, event: &[u8]) -> std::io::Result<usize> {
-        let text = String::from_utf8_lossy(event);
-        let line = text.strip_suffix('\n').unwrap_or(&text);
-        let line = format!("{}\n", escaped(line));
-        self.0.write_all(line.as_bytes())?;
-        Ok(event.len())
-    }
-
-    fn flush(&mut self) -> std::io::Result<()> {
-        self.0.flush()
-    }
-}
-
-/// Escapes control characters except tab and ESC. ESC starts colour codes, and the formatter has
-/// already escaped it in field values.
-fn escaped(line: &str) -> Cow<'_, str> {
-    let is_bad = |c: char| c.is_control() && c != '\x1b' && c != '\t';
-    if !line.contains(is_bad) {
-        return line.into();
-    }
-    let mut out = String::with_capacity(line.len() + 8);
-    for c in line.chars() {
-        match is_bad(c) {
-            true => out.extend(c.escape_default()),
-            false => out.push(c),
-        }
-    }
-    out.into()
-}
 
 /// A log file that supports rotation: it is reopened when its path names another file or none.
 struct LogFile {
@@ -123,17 +77,24 @@ fn reloadable_filter(level: LogLevel) -> reload::Layer<Targets, Registry> {
     filter
 }
 
-/// The filter for a level. openraft logs every step, so it is limited to errors, or to info at
-/// debug level.
+/// The modules of openraft whose errors name a cause, such as a failed write. Its other modules
+/// report a request to a stopped group as an error, which every clean shutdown provokes.
+const OPENRAFT_CAUSES: [&str; 2] = [
+    "openraft::core::raft_core",
+    "openraft::replication::stream_state",
+];
+
+/// The filter for a level. openraft logs every step, so it is limited to the errors of
+/// [`OPENRAFT_CAUSES`], or to info at debug level.
 fn filter(level: LogLevel) -> Targets {
     let level = level_filter(level);
-    let library = match level {
-        LevelFilter::DEBUG => LevelFilter::INFO,
-        level => level.min(LevelFilter::ERROR),
-    };
-    Targets::new()
-        .with_default(level)
-        .with_target("openraft", library)
+    let own = Targets::new().with_default(level);
+    match level {
+        LevelFilter::DEBUG => own.with_target("openraft", LevelFilter::INFO),
+        _ => own
+            .with_target("openraft", LevelFilter::OFF)
+            .with_targets(OPENRAFT_CAUSES.map(|module| (module, level.min(LevelFilter::ERROR)))),
+    }
 }
 
 fn level_filter(level: LogLevel) -> LevelFilter {
@@ -161,19 +122,21 @@ where
 {
     match format {
         LogFormat::Text => fmt::layer()
-            .with_writer(OneLine(writer))
+            .with_writer(writer)
+            .fmt_fields(EscapedFields)
             .with_ansi(colors)
             .with_target(false)
             .with_filter(level)
             .boxed(),
-        // The JSON formatter escapes field values itself.
         LogFormat::Json => fmt::layer()
             .with_writer(writer)
             .json()
+            .map_event_format(EscapedJson)
             .with_filter(level)
             .boxed(),
         LogFormat::RabbitMq => fmt::layer()
-            .with_writer(OneLine(writer))
+            .with_writer(writer)
+            .fmt_fields(EscapedFields)
             .with_ansi(false)
             .event_format(RabbitMqFormat)
             .with_filter(level)
@@ -289,6 +252,31 @@ mod tests {
         }
         let text = logged(LogFormat::Json, || tracing::warn!("user '\u{7f}\u{85}'"));
         serde_json::from_str::<serde_json::Value>(&text).unwrap();
+    }
+
+    #[test]
+    fn control_characters_are_escaped_in_messages_and_fields() {
+        let name = "clerk\x1b[31m\r\t\x07\x7f\u{9b}\u{2028}\u{202e}é";
+        let log = || tracing::warn!(user = %name, quoted = name, "refused {name}");
+        for format in [LogFormat::Text, LogFormat::RabbitMq, LogFormat::Json] {
+            let text = logged(format, log);
+            // The colour codes of the time and the level come before the message.
+            let (_, rest) = text.trim_end().split_once("refused").unwrap();
+            let is_plain = |c: char| c == 'é' || c == ' ' || c.is_ascii_graphic();
+            assert!(rest.chars().all(is_plain), "{rest:?}");
+            assert_eq!(rest.matches('é').count(), 3, "{rest:?}");
+        }
+        let json: serde_json::Value = serde_json::from_str(&logged(LogFormat::Json, log)).unwrap();
+        assert_eq!(json["fields"]["user"], name);
+    }
+
+    #[test]
+    fn openraft_logs_causes_but_not_requests_to_a_stopped_group() {
+        let logs = |level, module| filter(level).would_enable(module, &Level::ERROR);
+        assert!(logs(LogLevel::Info, "openraft::core::raft_core"));
+        assert!(!logs(LogLevel::Info, "openraft::raft::raft_inner"));
+        assert!(logs(LogLevel::Debug, "openraft::raft::raft_inner"));
+        assert!(!logs(LogLevel::None, "openraft::core::raft_core"));
     }
 
     #[test]

@@ -1,9 +1,11 @@
 //! The server process: opens the node, standalone or as a cluster member, and hands it to `serve`,
 //! which runs it until a signal or a command stops or restarts the process.
 
+mod announce;
 pub(crate) mod cluster_start;
 mod in_process;
 mod listeners;
+mod log_escape;
 mod log_thread;
 pub mod logging;
 mod panic_hook;
@@ -55,10 +57,18 @@ const MEMBER_NEEDS_NODE_LIST: &str = "cluster_formation.classic_config.nodes: th
 /// Opens the log, writes the configuration's warnings to it, and calls [`run`].
 pub(crate) fn run_loaded(loaded: Loaded) -> Result<ExitCode, String> {
     logging::start(&loaded.config.log)?;
+    announce::starting();
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
     }
-    run(loaded.config)
+    let has_log_file = loaded.config.log.file.is_some();
+    let result = run(loaded.config);
+    // The caller prints the error to standard error, which does not reach the log file.
+    if has_log_file && let Err(error) = &result {
+        tracing::error!("the node exits with an error: {error}");
+        log_thread::finish();
+    }
+    result
 }
 
 /// Runs a node until it is told to stop.

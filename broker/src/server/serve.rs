@@ -93,6 +93,7 @@ pub(super) async fn serve(
     let mut serving = accepts_clients.then(|| serve_listeners(listeners, &node));
     node.serving_state().set_listening(accepts_clients);
     node.set_not_ready_reason(None);
+    super::announce::started(&node, accepts_clients);
     // This does nothing unless systemd has set NOTIFY_SOCKET.
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
     let mut signalled = false;

@@ -5,6 +5,7 @@
 //! - [`DurableWatch`] notifies callers that wait for a journal location to become durable.
 //! - [`reclaim`] writes checkpoints, removes dead segments and compacts sparse ones.
 
+mod advice;
 mod group;
 pub mod reclaim;
 mod store;

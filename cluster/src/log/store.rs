@@ -113,7 +113,7 @@ pub struct Mode {
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The journal or the pager cannot be opened.
-    #[error(transparent)]
+    #[error("{}{}", .0, super::advice::for_journal(.0))]
     Journal(#[from] JournalError),
     /// A state machine rejected its checkpoint.
     #[error("checkpoint of group {group}: {source}")]
@@ -124,7 +124,7 @@ pub enum OpenError {
         source: ReplayError,
     },
     /// A checkpoint file cannot be read.
-    #[error(transparent)]
+    #[error("{}{}", .0, super::advice::for_checkpoint(.0))]
     Checkpoint(#[from] CheckpointError),
     /// A checkpoint and the journal come from different data directories.
     #[error(

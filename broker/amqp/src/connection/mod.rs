@@ -459,7 +459,10 @@ impl Connection {
             return;
         }
         let text = fault.code.text(&fault.text);
-        if self.phase == Phase::Running {
+        if self.phase == Phase::Running && fault.code == ReplyCode::ConnectionForced {
+            // An operator or the node's state is the cause, and that has its own line.
+            tracing::info!(connection = self.log_name(), %text, "closing a client connection");
+        } else if self.phase == Phase::Running {
             tracing::warn!(
                 connection = self.log_name(),
                 %text,

@@ -68,6 +68,7 @@ impl ClusterNode {
             match events.next().await {
                 PeerEvent::Up { node, .. } => {
                     tracing::info!(peer = %self.peer_name(node), "node is up");
+                    self.failover.lock().peer_returned(node);
                     // The peer serves clients again, so metadata changes must wait for it.
                     self.proposals.peer_applied(node, 0);
                     // This peer may complete the majority that an election needs.
@@ -83,6 +84,7 @@ impl ClusterNode {
                     );
                     self.elect_after_timeout();
                     self.handle_peer_lost(node);
+                    self.log_failover_start(node, PeerState::Silent);
                 }
                 PeerEvent::Gone { node, .. } => {
                     tracing::warn!(
@@ -94,6 +96,7 @@ impl ClusterNode {
                     self.elect_after_exit(node);
                     self.transfers.lock().forget(node);
                     self.handle_peer_lost(node);
+                    self.log_failover_start(node, PeerState::Gone);
                 }
             }
         }

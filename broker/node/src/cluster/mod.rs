@@ -6,7 +6,7 @@
 //! | Startup | [`start`], [`config`], `listener` |
 //! | Traffic between nodes | [`rpc`], `relay`, `clocks` |
 //! | Failures | `failure_detector`, `quorum`, `reachability`, `lease_renewal`, `disk_watchdog` |
-//! | Leaders | `leadership`, `lag` |
+//! | Leaders | `leadership`, `lag`, `failover_log` |
 //! | Upkeep | `tick`, `checkpoint`, [`compare`], `stats` |
 //!
 //! Each node sends its traffic over the `session` connection that it dialled, so frames arrive in
@@ -19,6 +19,7 @@ pub mod compare;
 mod compat;
 pub mod config;
 mod disk_watchdog;
+mod failover_log;
 mod failure_detector;
 mod lag;
 mod leadership;

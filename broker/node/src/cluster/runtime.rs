@@ -19,6 +19,7 @@ use tokio::sync::oneshot;
 
 use crate::Node;
 use crate::cluster::compare::CheckState;
+use crate::cluster::failover_log::FailoverLog;
 use crate::cluster::leadership::changes::Changes;
 use crate::cluster::rpc::PendingRequests;
 use crate::cluster::rpc::transport::ClusterTransport;
@@ -88,6 +89,8 @@ pub struct ClusterNode {
     pub(super) lagging: lag::LagReports,
     /// The outcome of recent leadership transfers, per target node.
     pub(super) transfers: Mutex<leadership::balance::TransferHistory>,
+    /// The failover that is in progress, for the log.
+    pub(super) failover: Mutex<FailoverLog>,
     /// Consumers of this node that were attached but that no channel took over.
     pub(super) orphans: Arc<Orphans>,
     /// Nodes whose frames were still being processed after they were declared lost.
@@ -178,6 +181,7 @@ impl ClusterNode {
             clocks: clocks::Clocks::default(),
             lagging: lag::LagReports::default(),
             transfers: Mutex::default(),
+            failover: Mutex::default(),
             orphans: Arc::default(),
             late_peers: Mutex::default(),
             runtime: OnceLock::new(),

@@ -74,6 +74,7 @@ impl ClusterNode {
                 self.watch_disk(&mut watchdog);
                 self.transfer_unreadable_groups().await;
             }
+            self.log_failover_end();
             let without = self.without_majority();
             let stalled = without >= FENCE;
             if self.stalled.swap(stalled, Ordering::AcqRel) != stalled
