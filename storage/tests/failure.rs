@@ -145,6 +145,88 @@ fn a_start_needs_no_room_for_a_whole_segment() {
     }
 }
 
+const MIB: u64 = 1 << 20;
+
+/// Opens a journal without threads whose segments of 16 MiB are larger than its first one.
+fn open_growing(sim: &SimDisk, sync: SyncPolicy) -> Opened {
+    let disk: Arc<dyn Disk> = Arc::new(sim.clone());
+    let mut config = config(Path::new("j"));
+    config.segment_size_bytes = 16 << 20;
+    config.sync = sync;
+    open_as(&config, &disk, Location::ZERO, true).unwrap()
+}
+
+const SYNCED: SyncPolicy = SyncPolicy::Always { interval_ms: 100 };
+
+/// The bytes that the journal occupies after it has done all pending work.
+fn settled_bytes(journal: &Journal) -> u64 {
+    journal.step(true);
+    let space = journal.space().unwrap();
+    space.total_bytes - space.available_bytes
+}
+
+#[test]
+fn new_journal_stays_small_until_its_first_mebibyte_is_used() {
+    let sim = SimDisk::new();
+    sim.set_capacity(100 * MIB);
+    let journal = open_growing(&sim, SYNCED).journal;
+    let first = append(&journal, 0, 600 << 10, true).unwrap();
+    assert_eq!(settled_bytes(&journal), 8 * MIB);
+    drop(journal);
+
+    let opened = open_growing(&sim, SYNCED);
+    assert_eq!(opened.records, [first]);
+    assert_eq!(settled_bytes(&opened.journal), 8 * MIB);
+    append(&opened.journal, 1, 600 << 10, true).unwrap();
+    assert_eq!(settled_bytes(&opened.journal), 24 * MIB);
+}
+
+#[test]
+fn new_pager_allocates_a_full_segment_only_when_it_is_used() {
+    let sim = SimDisk::new();
+    sim.set_capacity(100 * MIB);
+    let pager = open_growing(&sim, SyncPolicy::Never).journal;
+    assert_eq!(settled_bytes(&pager), 64 << 10);
+    // This record skips the first segment.
+    assert!(pager.has_room(100 << 10));
+    let record = append(&pager, 0, 100 << 10, false).unwrap();
+    assert_eq!(settled_bytes(&pager), 32 * MIB + (64 << 10));
+    assert_eq!(pager.read(record.location).unwrap().payload, record.payload);
+}
+
+#[test]
+fn new_journal_takes_its_reserve_when_space_runs_low() {
+    let sim = SimDisk::new();
+    sim.set_capacity(100 * MIB);
+    let journal = open_growing(&sim, SYNCED).journal;
+    assert!(!journal.reserve_if_space_is_low());
+    sim.set_capacity(60 * MIB);
+    assert!(journal.reserve_if_space_is_low());
+    assert_eq!(settled_bytes(&journal), 24 * MIB);
+    sim.set_capacity(24 * MIB);
+    assert!(journal.has_room(15 * MIB));
+}
+
+#[test]
+fn new_journal_on_a_suddenly_full_disk_admits_only_what_fits() {
+    let sim = SimDisk::new();
+    sim.set_capacity(100 * MIB);
+    let journal = open_growing(&sim, SYNCED).journal;
+    assert!(journal.has_room(10 * MIB));
+    sim.set_capacity(8 * MIB);
+    assert!(!journal.has_room(10 * MIB));
+    // The writer does not run meanwhile, so no failed allocation has warned of the full disk.
+    let mut accepted = 0;
+    while journal.has_room(MIB) {
+        append(&journal, accepted, MIB as usize, true).unwrap();
+        accepted += 1;
+        assert!(accepted < 8);
+    }
+    assert_eq!(accepted, 6);
+    journal.wait_durable(journal.end()).unwrap();
+    assert!(journal.is_starved() && journal.has_last_room(1000));
+}
+
 #[test]
 fn an_oversize_record_without_room_takes_none_from_the_next_start() {
     let sim = SimDisk::new();

@@ -165,6 +165,7 @@ impl Journal {
         let end = recovered.report.end;
         let active = recovered.active;
         let capacity = u32::try_from(active.file_bytes).unwrap_or(u32::MAX);
+        recovered.supply.defer_if_small(end, active.file_bytes);
         let shared = Arc::new(Shared {
             tail: Mutex::new(Tail::new(end, capacity, &config)),
             room: Condvar::new(),
@@ -195,6 +196,9 @@ impl Journal {
             closed: AtomicBool::new(false),
             _lock: recovered.lock,
         };
+        if journal.shared.config.syncs() {
+            journal.reserve_if_space_is_low();
+        }
         if threaded {
             journal.start()?;
         }
@@ -626,6 +630,23 @@ impl Journal {
         self.shared.supply.is_starved()
     }
 
+    /// Asks for the second segment of a new journal at once if free space is low, so that the
+    /// journal has its reserve before the disk is full. The owner calls this periodically.
+    ///
+    /// Returns `true` if space is low and that segment is not allocated yet.
+    pub fn reserve_if_space_is_low(&self) -> bool {
+        /// Free space is low below this many segments.
+        const LOW_SEGMENTS: u64 = 4;
+        let low_bytes = LOW_SEGMENTS * u64::from(self.shared.config.segment_size_bytes);
+        let supply = &self.shared.supply;
+        let has_space = || self.space().is_ok_and(|s| s.available_bytes >= low_bytes);
+        if !supply.is_unreserved() || has_space() {
+            return false;
+        }
+        supply.end_deferral();
+        supply.is_unreserved()
+    }
+
     /// Whether `bytes` more may be appended by those who need not. While there is no room for the next segment, the end of this one is for those who have to.
     pub fn has_room(&self, bytes: u64) -> bool {
         /// The part of the segment that is kept for them: an eighth.
@@ -633,7 +654,7 @@ impl Journal {
         if bytes > u64::from(self.shared.config.segment_size_bytes) {
             // A record that makes its segment longer.
             let has_space = || self.space().is_ok_and(|s| s.available_bytes > bytes);
-            return !self.is_starved() && has_space();
+            return !self.is_starved() && !self.reserve_if_space_is_low() && has_space();
         }
         self.leaves(KEPT_SHARE, bytes)
     }
@@ -647,12 +668,14 @@ impl Journal {
 
     /// Whether there will be another segment, or `bytes` more leave this share of the last one.
     fn leaves(&self, share: u64, bytes: u64) -> bool {
-        if !self.is_starved() {
+        if !self.is_starved() && !self.shared.supply.is_unreserved() {
             return true;
         }
         let (end, capacity) = self.shared.tail.lock().place();
         let taken = u64::from(end.offset()) + u64::from(capacity) / share;
-        end.segment() == self.written().segment() && taken + bytes <= u64::from(capacity)
+        let fits =
+            end.segment() == self.written().segment() && taken + bytes <= u64::from(capacity);
+        fits || !(self.is_starved() || self.reserve_if_space_is_low())
     }
 
     /// Removes files that are kept for reuse, but for what the next segment may need.

@@ -10,6 +10,9 @@
 //! works). Without the thread the same work is done in line. A full disk is remembered and tried again; it becomes the
 //! writer's failure only when an append needs the file. Until then there is a segment's time to stop whoever fills the
 //! disk: [`Supply::is_starved`], and the hook that is called whenever room was taken or there was none.
+//!
+//! A new journal begins small: its first segment is short, and the second is *deferred*, that is,
+//! not created until an eighth of the first is used or free space runs low.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -21,11 +24,17 @@ use parking_lot::{Condvar, Mutex};
 
 use super::segment::{Identity, encode_header, segment_path, spare_path};
 use crate::disk::{Disk, DiskFile};
+use crate::location::Location;
 
 /// Written and synced at once when a file is filled: a sync of the journal's own waits for it, a millisecond on a disk that takes 500 MB/s.
 const FILL_BYTES: usize = 512 << 10;
 /// What the writer may write during a piece of that size for the next piece to be worth while.
 const FILL_BESIDE_BYTES: u64 = FILL_BYTES as u64 / 4;
+/// Maximum size of the first segment of a durable journal.
+const FIRST_BYTES: u64 = 8 << 20;
+/// The second segment is deferred until 1/`DEFER_SHARE` of the first is used. The rest of the first
+/// takes the appends while the second is prepared, or until publishers are blocked if it cannot be.
+const DEFER_SHARE: u64 = 8;
 /// The first segment of a pager at most, so that a node starts on a disk that is nearly full. Pages wait for the room of the next one.
 const PAGER_FIRST_BYTES: u64 = 64 << 10;
 /// The first segment of a start that finds no room for a whole one: enough for consumers to make some.
@@ -54,6 +63,8 @@ struct State {
     ready: Option<Ready>,
     /// The segment to make ready, if it is not.
     wanted: Option<u32>,
+    /// The segment that becomes `wanted` when the deferral ends.
+    deferred: Option<u32>,
     retired: Vec<Retired>,
     spares: Vec<PathBuf>,
     failed: Option<io::Error>,
@@ -75,6 +86,10 @@ pub(crate) struct Supply {
     hurry: AtomicBool,
     /// What the writer has written since the start.
     written_bytes: AtomicU64,
+    /// The value of `written_bytes` at which the deferral ends; `u64::MAX` without one.
+    defer_until_bytes: AtomicU64,
+    /// The second segment was deferred, and its space is not allocated yet.
+    unreserved: AtomicBool,
     /// The last try to make a file ready failed.
     starved: AtomicBool,
     hook: OnceLock<Hook>,
@@ -99,6 +114,8 @@ impl Supply {
             spare_number: AtomicU64::new(0),
             hurry: AtomicBool::new(false),
             written_bytes: AtomicU64::new(0),
+            defer_until_bytes: AtomicU64::new(u64::MAX),
+            unreserved: AtomicBool::new(false),
             starved: AtomicBool::new(false),
             hook: OnceLock::new(),
             state: Mutex::new(State::default()),
@@ -115,7 +132,38 @@ impl Supply {
 
     /// The writer has written so much more.
     pub(crate) fn wrote(&self, bytes: u64) {
-        self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let before = self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
+        if before + bytes >= self.defer_until_bytes.load(Ordering::Relaxed) {
+            self.end_deferral();
+        }
+    }
+
+    /// Defers the wanted segment if the journal ends near the start of a short first segment.
+    /// `file_bytes` is the size of the segment that contains `end`. Call it before the first write.
+    pub(crate) fn defer_if_small(&self, end: Location, file_bytes: u64) {
+        let left_bytes = (file_bytes / DEFER_SHARE).saturating_sub(end.offset().into());
+        let is_small = end.segment() == 1 && file_bytes < self.segment_size_bytes && left_bytes > 0;
+        let mut state = self.state.lock();
+        if is_small && state.wanted.is_some() {
+            state.deferred = state.wanted.take();
+            self.defer_until_bytes.store(left_bytes, Ordering::Relaxed);
+            self.unreserved.store(true, Ordering::Release);
+        }
+    }
+
+    /// Asks for the deferred segment, if there is one.
+    pub(crate) fn end_deferral(&self) {
+        let mut state = self.state.lock();
+        if let Some(id) = state.deferred.take() {
+            self.defer_until_bytes.store(u64::MAX, Ordering::Relaxed);
+            state.wanted = Some(id);
+            self.changed.notify_all();
+        }
+    }
+
+    /// Whether the second segment was deferred and has no disk space allocated yet.
+    pub(crate) fn is_unreserved(&self) -> bool {
+        self.unreserved.load(Ordering::Acquire)
     }
 
     /// There was no room for the next segment when it was last tried.
@@ -135,6 +183,7 @@ impl Supply {
 
     /// Segment `id`, at least `bytes` long. Waits for the thread if `threaded`; the flag in the answer says whether it had to.
     pub(crate) fn take(&self, id: u32, bytes: u64, threaded: bool) -> io::Result<(Ready, bool)> {
+        self.end_deferral();
         let mut waited = false;
         let mut state = self.state.lock();
         let ready = loop {
@@ -331,9 +380,10 @@ impl Supply {
     }
 
     fn size_of(&self, id: u32) -> u64 {
-        match self.identity.unsynced && id == 1 {
-            true => PAGER_FIRST_BYTES.min(self.segment_size_bytes),
-            false => self.segment_size_bytes,
+        match (id, self.identity.unsynced) {
+            (1, true) => PAGER_FIRST_BYTES.min(self.segment_size_bytes),
+            (1, false) => FIRST_BYTES.min(self.segment_size_bytes),
+            _ => self.segment_size_bytes,
         }
     }
 
@@ -348,11 +398,10 @@ impl Supply {
             self.disk.open(path)?
         } else {
             let file = self.disk.create(path)?;
-            if self.identity.unsynced {
-                // A write that found no room would be the end.
-                file.allocate(file_bytes)?;
-            } else {
-                let is_taken = file.allocate(file_bytes)?;
+            // A pager allocates too, because a write that found no space would poison it.
+            let is_taken = file.allocate(file_bytes)?;
+            self.unreserved.store(false, Ordering::Release);
+            if !self.identity.unsynced {
                 let mut written_before = self.written_bytes.load(Ordering::Relaxed);
                 fill(file.as_ref(), 0, file_bytes, &mut || {
                     let written = self.written_bytes.load(Ordering::Relaxed);

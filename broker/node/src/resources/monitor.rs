@@ -40,6 +40,7 @@ impl Node {
     /// Raises or clears the disk alarm according to current free space. Blocks on a stalled disk.
     pub(super) fn check_disk(&self) {
         let _guard = self.alarms.lock_disk_check();
+        self.store.journal().reserve_if_space_is_low();
         let limit_bytes = self.limits().disk_bytes();
         let disk = self.is_disk_low(limit_bytes) && {
             // Spare segments that are kept for reuse can be freed first.
