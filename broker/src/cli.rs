@@ -1,134 +1,118 @@
 //! The command line of the `leveret` binary. Invoked under the name of a RabbitMQ tool, the binary
 //! acts as that tool.
 
+mod help;
+mod manual;
+
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-use leveret_config::Loaded;
+use leveret_config::{Config, Loaded};
 use leveret_ctl::Tool;
 
-use crate::local_cluster::LocalCluster;
+use crate::local_cluster;
 
 /// The definition of the `leveret` command line.
 pub fn command() -> Command {
+    help::grouped(ungrouped_command())
+}
+
+fn ungrouped_command() -> Command {
     Command::new("leveret")
         .version(env!("CARGO_PKG_VERSION"))
-        .about("Leveret, an AMQP 0-9-1 broker. Without a command it runs a node with nothing configured.")
+        .about("Leveret, an AMQP 0-9-1 broker. Without a command it runs a node with the default settings.")
         .subcommand(
             Command::new("server")
                 .about("Runs a broker node")
+                .after_help(
+                    "Examples:
+  leveret server --port 5673 --http-port 15673 --data-dir /tmp/second
+  leveret server --config /etc/leveret/leveret.conf
+  leveret server --set listeners.tcp.1=0.0.0.0:5672",
+                )
+                .arg(port_option("port").help("AMQP port, on the configured interfaces [default: 5672, on loopback]"))
+                .arg(port_option("http-port").help("Port of the web page and the HTTP API [default: 15672]"))
                 .arg(
                     Arg::new("config")
                         .long("config")
                         .value_name("FILE")
                         .value_parser(value_parser!(PathBuf))
-                        .help("Configuration in rabbitmq.conf syntax"),
+                        .help("Configuration file in rabbitmq.conf syntax"),
                 )
                 .arg(
                     Arg::new("data-dir")
                         .long("data-dir")
                         .value_name("DIR")
-                        .help("Folder of everything that is kept [default: LEVERET_DATA_DIR, or ./leveret-data]"),
+                        .help("Data directory [default: LEVERET_DATA_DIR, or ./leveret-data]"),
                 )
                 .arg(
                     Arg::new("node-name")
                         .long("node-name")
                         .value_name("NAME@HOST")
-                        .help("This node's name [default: RABBITMQ_NODENAME, or leveret@ and the host's name]"),
+                        .help("Node name [default: RABBITMQ_NODENAME, or leveret@HOST]"),
                 )
                 .arg(
                     Arg::new("set")
                         .long("set")
                         .value_name("KEY=VALUE")
                         .action(ArgAction::Append)
-                        .help("One setting, over the configuration file; may be repeated"),
+                        .help("A setting that overrides the configuration file; may be repeated"),
                 ),
         )
-        .subcommand(
-            Command::new("local-cluster")
-                .about("Runs a cluster of several nodes on loopback, for trying and testing")
-                .arg(
-                    Arg::new("nodes")
-                        .long("nodes")
-                        .value_name("N")
-                        .default_value("3")
-                        .value_parser(value_parser!(u16))
-                        .help("How many nodes, 1 to 9"),
-                )
-                .arg(
-                    Arg::new("dir")
-                        .long("dir")
-                        .value_name("DIR")
-                        .default_value("leveret-cluster")
-                        .value_parser(value_parser!(PathBuf))
-                        .help("Folder of the nodes' data"),
-                )
-                .arg(
-                    Arg::new("base-port")
-                        .long("base-port")
-                        .value_name("PORT")
-                        .default_value("5672")
-                        .value_parser(value_parser!(u16))
-                        .help("AMQP port of the first node; the others follow"),
-                )
-                .arg(
-                    Arg::new("set")
-                        .long("set")
-                        .value_name("KEY=VALUE")
-                        .action(ArgAction::Append)
-                        .help("One setting for all nodes; may be repeated"),
-                ),
-        )
+        .subcommand(local_cluster::command())
+        .subcommands(leveret_ctl::messages::commands())
+        .subcommands(manual::commands())
         .subcommand(migrate_command())
+        .subcommand(ctl_command("status", "Shows the node's status; short for `leveret ctl status`"))
+        .subcommand(ctl_command("trace", "Follows messages through the cluster; short for `leveret ctl trace`"))
         .subcommand(
-            Command::new("trace")
-                .about("Shows the way of messages through the cluster; short for `leveret ctl trace`")
-                .disable_help_flag(true)
-                .arg(
-                    Arg::new("words")
-                        .value_name("OPTION")
-                        .num_args(0..)
-                        .trailing_var_arg(true)
-                        .allow_hyphen_values(true)
-                        .help("See `leveret ctl help trace`"),
-                ),
+            ctl_command("ctl", "Controls a running node with rabbitmqctl's commands, flags and exit codes")
+                .after_long_help(leveret_ctl::completion::command_list()),
         )
-        .subcommand(
-            Command::new("ctl")
-                .about("Commands a running node: rabbitmqctl's verbs, flags and exit codes")
-                .disable_help_flag(true)
-                .arg(
-                    Arg::new("words")
-                        .value_name("COMMAND")
-                        .num_args(0..)
-                        .trailing_var_arg(true)
-                        .allow_hyphen_values(true)
-                        .help("See `leveret ctl help`"),
-                ),
-        )
+}
+
+fn port_option(name: &'static str) -> Arg {
+    let option = Arg::new(name).long(name).value_name("PORT");
+    option.value_parser(value_parser!(u16).range(1..))
+}
+
+/// A command whose arguments go unparsed to `leveret ctl`.
+fn ctl_command(name: &'static str, about: &'static str) -> Command {
+    let words = Arg::new("words")
+        .value_name("ARGUMENT")
+        .num_args(0..)
+        .trailing_var_arg(true)
+        .allow_hyphen_values(true)
+        .help(match name {
+            "ctl" => "A command and its arguments; see `leveret ctl help COMMAND`".to_owned(),
+            _ => format!("See `leveret {name} --help`"),
+        });
+    let command = Command::new(name).about(about);
+    command.disable_help_flag(true).arg(words)
 }
 
 fn migrate_command() -> Command {
     Command::new("migrate")
-        .about("Brings definitions and messages of a RabbitMQ here; may be called again to go on")
+        .about("Moves definitions and messages from RabbitMQ; run it again to resume")
+        .after_help("Example:\n  leveret migrate --from amqp+http://admin:secret@old-host:15672 --dry-run")
         .arg(
             Arg::new("from")
                 .long("from")
                 .value_name("ADDRESS")
-                .help("The source by its HTTP API: amqp+http://user:password@host:15672[/vhost], or amqp+https [default: LEVERET_MIGRATE_FROM]"),
+                .help("The source's HTTP API: amqp+http://user:password@host:15672[/vhost], or amqp+https [default: LEVERET_MIGRATE_FROM]"),
         )
         .arg(
             Arg::new("to")
                 .long("to")
                 .value_name("ADDRESS")
-                .help("The destination in the same way [default: LEVERET_MIGRATE_TO, amqp+http://guest:guest@127.0.0.1:15672]"),
+                .help("The destination's HTTP API [default: LEVERET_MIGRATE_TO, amqp+http://guest:guest@127.0.0.1:15672]"),
         )
         .arg(
             Arg::new("vhost")
                 .long("vhost")
                 .value_name("NAME")
-                .help("Only this virtual host [default: all, and the users]"),
+                .help("Moves only this virtual host [default: all, and the users]"),
         )
         .arg(
             Arg::new("state")
@@ -136,13 +120,13 @@ fn migrate_command() -> Command {
                 .value_name("FILE")
                 .default_value("leveret-migrate.json")
                 .value_parser(value_parser!(PathBuf))
-                .help("Where it is written down how far it is"),
+                .help("File that records the progress"),
         )
         .arg(
             Arg::new("dry-run")
                 .long("dry-run")
                 .action(ArgAction::SetTrue)
-                .help("Only says what would be done"),
+                .help("Prints the plan and changes nothing"),
         )
 }
 
@@ -163,18 +147,24 @@ pub fn main() -> ExitCode {
             ExitCode::FAILURE
         });
     }
-    let matches = command().get_matches();
+    let matches = command()
+        .try_get_matches()
+        .unwrap_or_else(|error| help::with_ctl_tip(error).exit());
     let result = match matches.subcommand() {
         Some(("server", matches)) => server(matches),
-        Some(("local-cluster", matches)) => local_cluster(matches),
+        Some(("local-cluster", matches)) => local_cluster::main(matches),
+        Some((name @ ("declare" | "publish" | "consume"), matches)) => {
+            leveret_ctl::messages::run(name, matches)
+        }
+        Some((name @ ("version" | "completions" | "man"), matches)) => manual::run(name, matches),
         Some(("migrate", matches)) => migrate(matches),
-        Some((name @ ("ctl" | "trace"), matches)) => {
+        Some((name @ ("ctl" | "status" | "trace"), matches)) => {
             let words = matches.get_many::<String>("words").unwrap_or_default();
-            let verb = Some("trace".to_owned()).filter(|verb| verb == name);
+            let verb = (name != "ctl").then(|| name.to_owned());
             let words = verb.into_iter().chain(words.cloned()).collect();
             Ok(leveret_ctl::client::main(Tool::Leveret, words))
         }
-        _ => run(None, &[]),
+        _ => run(None, &[], None),
     };
     result.unwrap_or_else(|error| {
         eprintln!("leveret: {error}");
@@ -201,9 +191,13 @@ fn server(matches: &ArgMatches) -> Result<ExitCode, String> {
     if let Some(name) = named.or_else(|| std::env::var("RABBITMQ_NODENAME").ok()) {
         overrides.push(("leveret.node_name".to_owned(), name));
     }
+    if let Some(port) = matches.get_one::<u16>("http-port") {
+        overrides.push(("management.tcp.port".to_owned(), port.to_string()));
+    }
     run(
         matches.get_one::<PathBuf>("config").map(PathBuf::as_path),
         &overrides,
+        matches.get_one("port").copied(),
     )
 }
 
@@ -226,22 +220,73 @@ fn migrate(matches: &ArgMatches) -> Result<ExitCode, String> {
     })
 }
 
-fn local_cluster(matches: &ArgMatches) -> Result<ExitCode, String> {
-    let settings = matches.get_many::<String>("set").unwrap_or_default();
-    let cluster = LocalCluster {
-        nodes: matches.get_one("nodes").copied().unwrap_or(3),
-        dir: matches
-            .get_one::<PathBuf>("dir")
-            .cloned()
-            .unwrap_or_else(|| PathBuf::from("leveret-cluster")),
-        base_port: matches.get_one("base-port").copied().unwrap_or(5672),
-        settings: settings.cloned().collect(),
-    };
-    cluster.run()
+fn run(
+    config: Option<&Path>,
+    overrides: &[(String, String)],
+    port: Option<u16>,
+) -> Result<ExitCode, String> {
+    let variables = |name: &str| std::env::var(name).ok();
+    let mut loaded =
+        Loaded::for_server(config, &variables, overrides).map_err(|e| e.to_string())?;
+    if let Some(port) = port {
+        set_port(&mut loaded.config, port)?;
+    }
+    crate::server::run_loaded(loaded)
 }
 
-fn run(config: Option<&Path>, overrides: &[(String, String)]) -> Result<ExitCode, String> {
-    let variables = |name: &str| std::env::var(name).ok();
-    let loaded = Loaded::for_server(config, &variables, overrides).map_err(|e| e.to_string())?;
-    crate::server::run_loaded(loaded)
+/// Moves the plain AMQP listeners to `port`. They keep their interfaces, so that `--port` never
+/// opens a node to more hosts.
+fn set_port(config: &mut Config, port: u16) -> Result<(), String> {
+    let configured = std::mem::take(&mut config.net.tcp_listeners);
+    if configured.is_empty() {
+        return Err("--port conflicts with `listeners.tcp = none`".to_owned());
+    }
+    config
+        .given
+        .retain(|(key, _)| !key.starts_with("listeners.tcp."));
+    let listeners = &mut config.net.tcp_listeners;
+    for mut listener in configured {
+        listener.port = port;
+        if !listeners.contains(&listener) {
+            let key = format!("listeners.tcp.{}", listeners.len() + 1);
+            config.given.push((key, listener.to_string()));
+            listeners.push(listener);
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn listeners_with_port(settings: &[(&str, &str)]) -> Result<Vec<String>, String> {
+        let owned = |(key, value): &(&str, &str)| (key.to_string(), value.to_string());
+        let settings: Vec<_> = settings.iter().map(owned).collect();
+        let mut config = Loaded::for_server(None, &|_| None, &settings)
+            .unwrap()
+            .config;
+        set_port(&mut config, 7000)?;
+        Ok(config
+            .net
+            .tcp_listeners
+            .iter()
+            .map(ToString::to_string)
+            .collect())
+    }
+
+    #[test]
+    fn port_option_keeps_the_interfaces() {
+        assert_eq!(listeners_with_port(&[]).unwrap(), ["127.0.0.1:7000"]);
+        let settings = [
+            ("listeners.tcp.a", "[::1]:1"),
+            ("listeners.tcp.b", "[::1]:2"),
+            ("listeners.tcp.c", "127.0.0.2:3"),
+        ];
+        assert_eq!(
+            listeners_with_port(&settings).unwrap(),
+            ["[::1]:7000", "127.0.0.2:7000"]
+        );
+        assert!(listeners_with_port(&[("listeners.tcp", "none")]).is_err());
+    }
 }

@@ -135,3 +135,37 @@ def test_it_starts_again_with_other_ports(local):
     local.base = free_base()
     local.start()
     assert bodies(local.channel(1), "q", 1) == [b"kept"]
+
+
+def test_nodes_are_killed_and_restarted_by_command(local):
+    binary, folder = local.words[0], local.words[-1]
+
+    def run(*words, code=0):
+        done = subprocess.run([binary, *words], capture_output=True, text=True, timeout=DEADLINE_S)
+        assert done.returncode == code, done
+        return done.stdout + done.stderr
+
+    def act(*words, code=0):
+        return run("local-cluster", "--dir", folder, *words, code=code)
+
+    assert "already running" in act(code=1)
+    assert "the cluster has nodes 1 to 3" in act("kill", "4", code=1)
+    channel = local.channel(0)
+    channel.queue_declare("q", durable=True)
+    channel.basic_publish("", "q", b"kept", PERSISTENT, mandatory=True)
+    act("kill", "leveret1")
+    assert not serves(local.base)
+    assert "is not running" in act("kill", "1", code=1)
+    assert "leveret2@127.0.0.1" in run("ctl", "--data-dir", folder, "ping")
+    # The supervisor stays for the restart, although no node is left.
+    for action, node in ("kill", "2"), ("kill", "3"), ("restart", "1"), ("restart", "2"), ("restart", "3"):
+        act(action, node)
+    run("ctl", "--data-dir", folder, "await_startup")
+    until(lambda: serves(local.base + 2), "node 3 does not serve", describe=local.said)
+    act("restart", "3")
+    assert "leveret3@127.0.0.1 has ended: exit status: 0" in local.said()
+    until(lambda: serves(local.base + 2), "node 3 does not serve", describe=local.said)
+    assert bodies(local.channel(2), "q", 1) == [b"kept"]
+    os.kill(local.process.pid, signal.SIGTERM)
+    assert local.ended() == 0
+    assert "cannot reach a local cluster" in act("kill", "1", code=1)

@@ -39,7 +39,7 @@ pub const fn switch(name: &'static str, letter: Option<char>, takes: Takes) -> S
 }
 
 /// Switches that every command accepts.
-const GLOBAL: &[Switch] = &[
+pub(crate) const GLOBAL: &[Switch] = &[
     switch("node", Some('n'), Takes::Text),
     switch("quiet", Some('q'), Takes::Nothing),
     switch("silent", Some('s'), Takes::Nothing),
@@ -87,7 +87,8 @@ impl Invocation {
         self.options.get(name).map(String::as_str)
     }
 
-    fn switches(&self) -> impl Iterator<Item = &'static Switch> {
+    /// The switches that the command accepts.
+    pub(crate) fn switches(&self) -> impl Iterator<Item = &'static Switch> {
         let own = self.verb.map_or(&[][..], |verb| verb.switches);
         GLOBAL.iter().chain(own)
     }

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::args::{Invocation, parse};
 pub use crate::console::Console;
-use crate::console::print;
+use crate::console::{print, printable};
 use crate::files::{read_definitions, read_password};
 use crate::format::Format;
 use crate::protocol::{Answer, Failure, Reply, Request, SOCKET_ONLY_COMMANDS, VERSION, exit};
@@ -53,7 +53,7 @@ pub fn run(tool: Tool, words: Vec<String>, console: &mut Console<'_>) -> u8 {
         Ok(()) => exit::OK,
         Err(failure) => {
             // If standard error is closed, the exit code still reports the failure.
-            let _ = writeln!(console.err, "{}", failure.text);
+            let _ = writeln!(console.err, "{}", printable(&failure.text));
             failure.code
         }
     }
@@ -97,8 +97,8 @@ fn execute(
             return print(console, &lines);
         }
         "force_boot" => {
-            let text = "Nothing to force: a node starts without waiting for the one that stopped last. \
-                If most nodes of a cluster are lost for good: force_standalone_boot";
+            let text = "Nothing to force: a node never waits for the node that stopped last. \
+                If a majority of the cluster is permanently lost, use force_standalone_boot";
             return print(console, &format!("{text}\n"));
         }
         _ => {}
@@ -272,6 +272,31 @@ mod tests {
         let (code, _, err) = called(&["-n", "x"], "");
         assert_eq!(code, exit::USAGE);
         assert!(err.contains("Available commands:"), "{err}");
+    }
+
+    #[test]
+    fn mistyped_switch_gets_a_suggestion() {
+        let (code, _, err) = called(&["list_queues", "--vhots=a"], "");
+        assert_eq!(code, exit::USAGE);
+        assert!(err.contains("Did you mean '--vhost'?"), "{err}");
+    }
+
+    #[test]
+    fn errors_contain_no_control_characters() {
+        let (_, _, err) = called(&["a\x1b[2Jb"], "");
+        assert!(err.contains("'a\\033[2Jb'"), "{err}");
+    }
+
+    #[test]
+    fn help_lists_every_command_once_as_a_word() {
+        let (_, out, _) = called(&["help"], "");
+        for verb in Tool::Leveret.verbs() {
+            let names = |line: &&str| line.split_whitespace().next() == Some(verb.name);
+            assert_eq!(out.lines().filter(names).count(), 1, "{}", verb.name);
+        }
+        let (_, out, _) = called(&["help", "set_permissions"], "");
+        let example = "leveret ctl set_permissions -p / nova '.*' '.*' '.*'\n";
+        assert!(out.contains(example), "{out}");
     }
 
     #[test]

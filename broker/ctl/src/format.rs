@@ -90,8 +90,9 @@ fn text(value: &Value) -> String {
     }
 }
 
-/// Escapes control characters as `\ooo`, so that a name cannot break the table.
-fn escaped(text: &str) -> String {
+/// Escapes control characters as `\ooo`, so that a name cannot break a table or add lines to a
+/// report.
+pub fn escaped(text: &str) -> String {
     if !text.contains(|c: char| c.is_control()) {
         return text.to_owned();
     }

@@ -13,6 +13,8 @@
 //! a command that names another node (`-n`). A node on another host is reached through its HTTP API
 //! with a user and password, or through the inter-node port with the cookie.
 //!
+//! [`messages`] has `leveret declare`, `publish` and `consume`, which use AMQP instead.
+//!
 //! Not implemented, by design: `eval`, Erlang distribution and configuration encryption (`encode`,
 //! `decode`).
 
@@ -22,11 +24,13 @@ mod args;
 mod banner;
 pub mod client;
 pub mod columns;
+pub mod completion;
 mod console;
 pub mod environment;
 mod files;
 pub mod format;
 mod log_stream;
+pub mod messages;
 pub mod offline;
 pub mod protocol;
 mod reply;
@@ -43,4 +47,4 @@ mod wait;
 
 pub use offline::salt;
 pub use tools::Tool;
-pub use transport::{DATA_VARIABLE, short_socket_path};
+pub use transport::{DATA_VARIABLE, local_cluster, short_socket_path};

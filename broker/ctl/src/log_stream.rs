@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
 use crate::banner::banner;
-use crate::console::{Console, print};
+use crate::console::{Console, print, printable};
 use crate::protocol::{Answer, Failure, Output, Request, exit};
 use crate::reply::no_reply_error;
 use crate::transport::{Target, send};
@@ -39,7 +39,7 @@ pub fn run(target: &Target, request: &Request, console: &mut Console<'_>) -> Res
         if let Some(banner) = banner(request, &reply.node).filter(|_| is_first && !quiet) {
             print(console, &format!("{banner}\n"))?;
         }
-        let written = console.out.write_all(text.as_bytes());
+        let written = console.out.write_all(printable(&text).as_bytes());
         match written.and_then(|()| console.out.flush()) {
             // `log_tail_stream | head` ends when the reader exits.
             Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(()),

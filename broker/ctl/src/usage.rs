@@ -5,7 +5,7 @@ use crate::console::{Console, print};
 use crate::format::Format;
 use crate::protocol::{Failure, exit};
 use crate::tools::Tool;
-use crate::verbs::{Verb, absent, nearest};
+use crate::verbs::{Verb, absent, closest, examples, groups, nearest};
 
 /// A command line whose command is known. Usage errors are built from it.
 pub(crate) struct CommandLine<'a> {
@@ -23,6 +23,12 @@ pub(crate) fn check(invocation: &Invocation, line: &CommandLine<'_>) -> Result<F
         let mut lines = String::new();
         for (name, value) in &invocation.invalid {
             lines.push_str(&format!("\n{name} : {}", value.as_deref().unwrap_or("")));
+            let typed = name.trim_start_matches('-');
+            let known = invocation.switches().map(|switch| switch.name);
+            if let Some(meant) = closest(typed, known).filter(|meant| *name != format!("--{meant}"))
+            {
+                lines.push_str(&format!("\nDid you mean '--{meant}'?"));
+            }
         }
         return refuse(&format!("Invalid options for this command:{lines}"));
     }
@@ -72,7 +78,7 @@ pub(crate) fn usage_error(line: &CommandLine<'_>, code: u8, what: &str) -> Failu
 
 pub(crate) fn unknown(tool: Tool, name: &str) -> Failure {
     if let Some(why) = absent::reason(tool, name) {
-        let text = format!("'{name}' is not there: {why}");
+        let text = format!("'{name}' is not supported: {why}");
         return Failure::new(exit::UNAVAILABLE, text);
     }
     let text = match nearest(name, |verb| tool.has(verb)) {
@@ -86,15 +92,29 @@ pub(crate) fn unknown(tool: Tool, name: &str) -> Failure {
 
 pub(crate) fn general_help(tool: Tool) -> String {
     let name = tool.name();
-    let mut out = format!(
-        "\nUsage\n\n{name} [--node <node>] [--data-dir <dir> | --socket <path>] [--timeout <timeout>] [--quiet] <command> [<command options>]\n\nAvailable commands:\n\n"
-    );
-    for verb in tool.verbs() {
-        out.push_str(&format!("   {:<30}{}\n", verb.name, verb.about));
+    format!(
+        "\nUsage\n\n{name} [--node <node>] [--data-dir <dir> | --socket <path>] [--timeout <timeout>] [--quiet] <command> [<command options>]\n\n\
+         Available commands:\n\n{}\
+         Use '{name} help <command>' for the options and examples of a command",
+        command_list(tool)
+    )
+}
+
+/// The tool's commands under group headings, each with its summary. A blank line ends each group.
+pub(crate) fn command_list(tool: Tool) -> String {
+    /// Width of the column of names. A longer name pushes its summary to the next line.
+    const WIDTH: usize = 30;
+    let mut out = String::new();
+    for (title, verbs) in groups::of(tool) {
+        out.push_str(&format!("{title}:\n"));
+        for Verb { name, about, .. } in verbs {
+            out.push_str(&match name.len() <= WIDTH {
+                true => format!("   {name:<WIDTH$} {about}\n"),
+                false => format!("   {name}\n   {:WIDTH$} {about}\n", ""),
+            });
+        }
+        out.push('\n');
     }
-    out.push_str(&format!(
-        "\nUse '{name} help <command>' to learn more about a specific command"
-    ));
     out
 }
 
@@ -102,21 +122,32 @@ pub(crate) fn verb_help(tool: Tool, verb: &Verb) -> String {
     const OPTIONS: &str = "
 General options
 
-   -n, --node <node>       the node, if it is not the one of the socket, which passes the command on [default: RABBITMQ_NODENAME]
-   -q, --quiet             no informational messages
-   -s, --silent            no informational messages, no table headers
-   -p, --vhost <vhost>     the virtual host, for commands that concern one [default: /]
-   -t, --timeout <n>       seconds that the command may take
+   -n, --node <node>       node that runs the command; the local node forwards it [default: RABBITMQ_NODENAME]
+   -q, --quiet             suppress informational messages
+   -s, --silent            suppress informational messages and table headers
+   -p, --vhost <vhost>     virtual host, for commands that apply to one [default: /]
+   -t, --timeout <n>       timeout in seconds
        --formatter <name>  table, pretty_table, csv or json
-       --no-table-headers  no table headers
-       --data-dir <dir>    the data directory of the node [default: LEVERET_DATA_DIR, ./leveret-data of leveret ctl, /var/lib/leveret]
-       --socket <path>     the socket of the node [default: LEVERET_CTL_SOCKET, ctl.sock in the data directory]
-       --uri <address>     a node elsewhere, by its HTTP API: http[s]://[user[:password]@]host[:port] [default: LEVERET_CTL_URI]
-       --username <name>   who asks there, if the address does not say
-       --password-file <f> a file with the password [default: LEVERET_CTL_PASSWORD]
-       --cacert <file>     authorities whose certificates are trusted, in PEM [default: LEVERET_CTL_CACERT, the system's]
+       --no-table-headers  suppress table headers
+       --data-dir <dir>    directory of a node or of a local cluster
+                           [default: LEVERET_DATA_DIR; ./leveret-data or ./leveret-cluster for leveret ctl; /var/lib/leveret]
+       --socket <path>     control socket of the node [default: LEVERET_CTL_SOCKET, or ctl.sock in the data directory]
+       --uri <address>     HTTP API of a remote node: http[s]://[user[:password]@]host[:port] [default: LEVERET_CTL_URI]
+       --username <name>   user for --uri, if the address has none
+       --password-file <f> file with the password for --uri [default: the value of LEVERET_CTL_PASSWORD]
+       --cacert <file>     trusted CA certificates in PEM format [default: LEVERET_CTL_CACERT, or the system's]
 ";
-    format!("{}\n\n{}\n{OPTIONS}", usage(tool, verb), verb.about)
+    let mut examples: String = examples::of(verb.name)
+        .map(|example| format!("   {} {example}\n", tool.name()))
+        .collect();
+    if !examples.is_empty() {
+        examples.insert_str(0, "\nExamples\n\n");
+    }
+    format!(
+        "{}\n\n{}\n{examples}{OPTIONS}",
+        usage(tool, verb),
+        verb.about
+    )
 }
 
 pub(crate) fn help(

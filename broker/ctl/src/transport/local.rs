@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::NoReply;
 use super::inter_node::InterNodeTarget;
+use super::{NoReply, local_cluster};
 use crate::args::Invocation;
 use crate::environment::Environment;
 use crate::protocol::{Failure, Reply, Request, SOCKET_NAME, SOCKET_ONLY_COMMANDS, exit};
@@ -26,6 +26,9 @@ pub struct LocalTarget {
     default_dirs: Vec<PathBuf>,
     /// The socket given by a switch or an environment variable.
     explicit_socket: Option<PathBuf>,
+    /// A node's data directory, and the directory of a local cluster to use if that node is not
+    /// running.
+    node_and_cluster: Option<(PathBuf, PathBuf)>,
     /// The fallback when nothing listens on the socket, or the reason why it cannot be used.
     inter_node: Option<Result<InterNodeTarget, String>>,
     /// The value of `--node`.
@@ -37,8 +40,9 @@ impl LocalTarget {
     /// directories, in that order.
     ///
     /// The default of `leveret ctl` is `./leveret-data` if it exists, or else the package's
-    /// directory. Under a RabbitMQ tool name the defaults are the directory of `rabbitmq-server`,
-    /// then the package's.
+    /// directory and then that of `rabbitmq-server`. Under a RabbitMQ tool name the last two are
+    /// searched in reverse order. A running local cluster is found in the given directory, and by
+    /// `leveret ctl` in `./leveret-cluster`.
     pub fn of(tool: Tool, invocation: &Invocation) -> Result<LocalTarget, Failure> {
         let socket_in = |dir: &Path| dir.join(SOCKET_NAME);
         let explicit = invocation.option("socket").map(PathBuf::from);
@@ -60,12 +64,28 @@ impl LocalTarget {
             Some(environment) if !is_leveret => {
                 vec![environment.data_dir(), PACKAGE_DATA_DIR.into()]
             }
-            _ if Path::new(DEFAULT_DATA_DIR).exists() || !Path::new(PACKAGE_DATA_DIR).exists() => {
+            _ if explicit.is_some() || Path::new(DEFAULT_DATA_DIR).exists() => {
                 vec![DEFAULT_DATA_DIR.into()]
             }
-            _ => vec![PACKAGE_DATA_DIR.into()],
+            _ => {
+                // A `rabbitmq-env.conf` that cannot be run must not fail a command for another node.
+                let of_rabbitmq_server = Environment::read().ok().map(|found| found.data_dir());
+                let dirs = [DEFAULT_DATA_DIR, PACKAGE_DATA_DIR].map(PathBuf::from);
+                dirs.into_iter().chain(of_rabbitmq_server).collect()
+            }
+        };
+        let given_dir = match (invocation.option("data-dir"), &explicit) {
+            (Some(dir), _) if !invocation.has("socket") => Some(PathBuf::from(dir)),
+            (_, None) => std::env::var_os(DATA_VARIABLE).map(PathBuf::from),
+            _ => None,
+        };
+        let node_and_cluster = match given_dir {
+            Some(dir) => Some((dir.clone(), dir)),
+            None => (is_leveret && explicit.is_none())
+                .then(|| (DEFAULT_DATA_DIR.into(), local_cluster::DEFAULT_DIR.into())),
         };
         Ok(LocalTarget {
+            node_and_cluster,
             default_dirs,
             explicit_socket: explicit.or_else(in_data),
             inter_node: environment
@@ -77,6 +97,11 @@ impl LocalTarget {
     /// The socket path. It is resolved on each call, because a starting node may create its socket
     /// in any default directory.
     pub fn socket(&self) -> PathBuf {
+        if let Some((node_dir, cluster_dir)) = &self.node_and_cluster
+            && let Some(socket) = local_cluster::find(node_dir, cluster_dir, self.node.as_deref())
+        {
+            return socket;
+        }
         if let Some(explicit_socket) = &self.explicit_socket {
             return explicit_socket.clone();
         }
@@ -118,7 +143,7 @@ impl LocalTarget {
                      Most common reasons for this are:\n\n \
                      * Target node is not running, or cannot be reached from here\n \
                      * It has another name, or another cookie\n\n\
-                     DIAGNOSTICS\n===========\n\nattempted to contact: [{node}]\n\n{node}:\n  * {why}\n  * no node here to ask: {address}: {error}"
+                     DIAGNOSTICS\n===========\n\nattempted to contact: [{node}]\n\n{node}:\n  * {why}\n  * no local node can forward the command: {address}: {error}"
                 ),
             )),
         })

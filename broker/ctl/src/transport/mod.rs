@@ -6,6 +6,7 @@
 mod http;
 mod inter_node;
 mod local;
+pub mod local_cluster;
 mod socket;
 
 use std::time::Duration;

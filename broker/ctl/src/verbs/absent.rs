@@ -26,7 +26,7 @@ const ABSENT: &[(Tool, &str, &str)] = &[
     (
         Tool::Ctl,
         "update_cluster_nodes",
-        "a node knows the members of its cluster, and finds them again by itself",
+        "a node stores the members of its cluster and reconnects to them automatically",
     ),
     (Tool::Diagnostics, "list_ciphers", NO_ENCRYPTION),
     (Tool::Diagnostics, "list_hashes", NO_ENCRYPTION),
@@ -38,7 +38,7 @@ const ABSENT: &[(Tool, &str, &str)] = &[
     (
         Tool::Diagnostics,
         "schema_info",
-        "there is no Mnesia: cluster_status shows the groups that hold the metadata, check_mirrors compares them",
+        "Leveret has no Mnesia. cluster_status shows the metadata's Raft group, and check_mirrors compares its replicas",
     ),
     (
         Tool::Diagnostics,
@@ -55,23 +55,23 @@ const ABSENT: &[(Tool, &str, &str)] = &[
     (
         Tool::Diagnostics,
         "list_network_interfaces",
-        "'ip address' lists them, and listeners those that the node listens on",
+        "use 'ip address', or listeners for the node's own addresses",
     ),
     (
         Tool::Diagnostics,
         "resolver_info",
-        "names are resolved as the system does it (/etc/nsswitch.conf); resolve_hostname tries one",
+        "Leveret uses the system's resolver (/etc/nsswitch.conf). Test it with resolve_hostname",
     ),
     (
         Tool::Streams,
         "set_stream_retention_policy",
-        "streams are queues here: set_policy with max-length-bytes or max-age",
+        "use set_policy with max-length-bytes or max-age",
     ),
 ];
 
 const NO_ERLANG: &str = "it concerns the Erlang runtime, which Leveret does not use";
 const NO_ENCRYPTION: &str =
-    "settings are not encrypted here: keep their file readable for its owner alone";
+    "Leveret does not encrypt settings. Make the configuration file readable only by its owner";
 
 /// Explains why `tool` lacks a command that its RabbitMQ namesake has. `leveret ctl` covers every
 /// tool.

@@ -4,6 +4,8 @@
 
 pub mod absent;
 mod diagnostics;
+pub(crate) mod examples;
+pub(crate) mod groups;
 mod operations;
 mod table;
 mod tracing;
@@ -88,27 +90,19 @@ pub fn find(name: &str) -> Option<&'static Verb> {
 
 /// Suggests the command closest to a mistyped `name`, among those that `has` accepts.
 pub fn nearest(name: &str, has: impl Fn(&str) -> bool) -> Option<&'static str> {
-    all()
-        .filter(|verb| has(verb.name))
-        .map(|verb| (distance(name, verb.name), verb.name))
-        .min()
-        .filter(|(distance, nearest)| distance * 4 <= nearest.len())
-        .map(|(_, nearest)| nearest)
+    closest(name, all().map(|verb| verb.name).filter(|name| has(name)))
 }
 
-/// The Levenshtein distance between two words.
-fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.chars().enumerate() {
-        let mut diagonal = std::mem::replace(&mut row[0], i + 1);
-        for (j, y) in b.iter().enumerate() {
-            let changed = diagonal + usize::from(x != *y);
-            diagonal = row[j + 1];
-            row[j + 1] = changed.min(diagonal + 1).min(row[j] + 1);
-        }
-    }
-    row[b.len()]
+/// The candidate with the smallest edit distance from `word`, if at most a quarter of it differs.
+pub(crate) fn closest(
+    word: &str,
+    candidates: impl Iterator<Item = &'static str>,
+) -> Option<&'static str> {
+    candidates
+        .map(|candidate| (strsim::osa_distance(word, candidate), candidate))
+        .min()
+        .filter(|(distance, candidate)| distance * 4 <= candidate.len())
+        .map(|(_, candidate)| candidate)
 }
 
 #[cfg(test)]
@@ -131,6 +125,7 @@ mod tests {
         assert_eq!(nearest("list_userz", |_| true), Some("list_users"));
         assert_eq!(nearest("list_userz", |name| name == "ping"), None);
         assert_eq!(nearest("add_vhots", |_| true), Some("add_vhost"));
+        assert_eq!(nearest("stauts", |_| true), Some("status"));
         assert_eq!(nearest("bogus_verb", |_| true), None);
     }
 }

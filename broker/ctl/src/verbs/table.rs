@@ -66,7 +66,7 @@ pub const VERBS: &[Verb] = &[
         "await_startup",
         "",
         (0, 0),
-        "Waits for the node to have started",
+        "Waits until the node has started",
     ),
     with(
         verb(
@@ -96,20 +96,20 @@ pub const VERBS: &[Verb] = &[
         "await_online_nodes",
         "<count> [--timeout <timeout>]",
         (1, 1),
-        "Waits for so many nodes of the cluster to be online",
+        "Waits until the given number of nodes is online",
     ),
     verb(
         "restart_vhost",
         "[--vhost <vhost>] [--timeout <timeout>]",
         (0, 0),
-        "Does nothing for a virtual host that is there: it runs",
+        "Checks that a virtual host exists; it never needs a restart",
     ),
     with(
         verb(
             "join_cluster",
             "<existing_cluster_member_node>",
             (1, 1),
-            "Makes this node, which has nothing yet, a member of a cluster; it starts again",
+            "Joins this node to a cluster and restarts it; the node must be empty",
         ),
         JOIN,
     ),
@@ -117,27 +117,32 @@ pub const VERBS: &[Verb] = &[
         "reset",
         "",
         (0, 0),
-        "Has a stopped node leave its cluster and forget all that it has; it starts again",
+        "Removes a stopped node from its cluster, erases its data and restarts it",
     ),
     verb(
         "force_reset",
         "",
         (0, 0),
-        "Has a stopped node forget all that it has, without a word to its cluster; it starts again",
+        "Erases the data of a stopped node and restarts it, without telling its cluster",
     ),
     verb(
         "drain",
         "[--timeout <timeout>]",
         (0, 0),
-        "Sends clients away and hands over what the node leads, so that it is safe to stop",
+        "Disconnects clients and transfers leaderships, so that the node is safe to stop",
     ),
-    verb("revive", "", (0, 0), "Lets a drained node serve again"),
+    verb(
+        "revive",
+        "",
+        (0, 0),
+        "Puts a drained node back into service",
+    ),
     with(
         verb(
             "forget_cluster_node",
             "[--offline] <existing_cluster_member_node>",
             (1, 1),
-            "Removes a node from the cluster for good",
+            "Removes a node from the cluster permanently",
         ),
         FORGET,
     ),
@@ -151,7 +156,7 @@ pub const VERBS: &[Verb] = &[
         "authenticate_user",
         "<username> <password>",
         (1, 2),
-        "Tries to authenticate a user",
+        "Checks a user's password",
     ),
     verb(
         "change_password",
@@ -163,7 +168,7 @@ pub const VERBS: &[Verb] = &[
         "clear_password",
         "<username>",
         (1, 1),
-        "Clears a password and disables login with it",
+        "Removes a user's password, which disables password logins",
     ),
     verb(
         "clear_user_limits",
@@ -176,7 +181,7 @@ pub const VERBS: &[Verb] = &[
         "hash_password",
         "<cleartext_password>",
         (0, 1),
-        "Hashes a password as definitions have it",
+        "Hashes a password for use in a definitions file",
     ),
     with(
         verb(
@@ -303,7 +308,7 @@ pub const VERBS: &[Verb] = &[
         "ping",
         "[--timeout <timeout>]",
         (0, 0),
-        "Checks that the node runs and answers",
+        "Checks that the node's process responds",
     ),
     with(
         verb(
@@ -410,7 +415,7 @@ pub const VERBS: &[Verb] = &[
             "<vhost> [--description <description>] [--tags \"<tag1>,<tag2>,<...>\"] \
              [--default-queue-type <quorum|classic|stream>]",
             (1, 1),
-            "Changes what is said of a virtual host",
+            "Updates the description, tags or default queue type of a virtual host",
         ),
         VHOST,
     ),
@@ -446,7 +451,7 @@ pub const VERBS: &[Verb] = &[
         "disable_vhost_deletion_protection",
         "<vhost>",
         (1, 1),
-        "Lets a virtual host be deleted again",
+        "Removes the deletion protection of a virtual host",
     ),
     verb(
         "set_vhost_tags",
@@ -464,20 +469,20 @@ pub const VERBS: &[Verb] = &[
         "set_disk_free_limit",
         "<disk_limit> | mem_relative <fraction>",
         (1, 2),
-        "Sets the free disk space under which publishers are blocked",
+        "Sets the free disk space below which publishers are blocked",
     ),
     verb(
         "set_vm_memory_high_watermark",
         "<fraction> | absolute <value>",
         (1, 2),
-        "Sets the memory above which publishers are blocked",
+        "Sets the memory use above which publishers are blocked",
     ),
     with(
         verb(
             "export_definitions",
             "<file_path | \"-\"> [--secrets] [--format <json>] [--timeout <timeout>]",
             (1, 1),
-            "Exports definitions as JSON; with --secrets also the passwords in the URIs of shovels",
+            "Exports definitions as JSON; --secrets includes the passwords in shovel URIs",
         ),
         EXPORT,
     ),
@@ -494,7 +499,7 @@ pub const VERBS: &[Verb] = &[
         "enable_feature_flag",
         "<all | feature_flag>",
         (1, 1),
-        "Enables a feature flag, or all",
+        "Enables one feature flag, or all of them",
     ),
     verb(
         "list_feature_flags",
@@ -537,6 +542,6 @@ pub const VERBS: &[Verb] = &[
         "purge_queue",
         "<queue> [--timeout <timeout>]",
         (1, 1),
-        "Removes the messages that wait in a queue",
+        "Deletes the ready messages of a queue",
     ),
 ];

@@ -17,15 +17,20 @@ pub const VERBS: &[Verb] = &[
         "trace_on",
         "[--vhost <vhost>]",
         (0, 0),
-        "Publishes all messages of a virtual host to its exchange amq.rabbitmq.trace as well",
+        "Starts the firehose, which copies a virtual host's messages to amq.rabbitmq.trace",
     ),
-    verb("trace_off", "[--vhost <vhost>]", (0, 0), "Ends that"),
+    verb(
+        "trace_off",
+        "[--vhost <vhost>]",
+        (0, 0),
+        "Stops the firehose",
+    ),
     with(
         verb(
             "trace",
             "[--vhost <vhost>] [--message-id <id>] [--correlation-id <id>] [--queue <queue>] [--for <time>] [--record]",
             (0, 0),
-            "Shows the way of messages through the cluster, as it was recorded and while it happens",
+            "Follows messages through the cluster, from recorded and live events",
         ),
         TRACE,
     ),
@@ -33,12 +38,12 @@ pub const VERBS: &[Verb] = &[
         "set_log_level",
         "<log_level>",
         (1, 1),
-        "Sets how much a node logs until it starts again: debug, info, warning, error, critical, none",
+        "Sets the log level until a restart: debug, info, warning, error, critical or none",
     ),
     verb(
         "rotate_logs",
         "",
         (0, 0),
-        "Does nothing: the log goes to standard output, which is not rotated by its writer",
+        "Does nothing: the node reopens its log file after an external rotation",
     ),
 ];

@@ -247,7 +247,8 @@ pub fn status(node: &Node) -> Result {
     // A node that does not answer has an empty report.
     let reports = crate::management::queries::nodes(node);
 
-    let mut text = format!("Basics\n\nCluster name: {cluster}\n\n");
+    let shown = leveret_ctl::format::escaped(&cluster);
+    let mut text = format!("Basics\n\nCluster name: {shown}\n\n");
     section(
         &mut text,
         "Disk Nodes",

@@ -1,0 +1,130 @@
+//! `leveret consume`: prints the messages of a queue and acknowledges them.
+
+use std::io::{ErrorKind, IsTerminal, Write};
+use std::time::Duration;
+
+use clap::{Arg, ArgMatches, Command, value_parser};
+use leveret_client::amqp::{Client, Delivery, Event, short};
+use leveret_protocol::Method;
+use leveret_protocol::method::{BasicAck, BasicCancel, BasicConsume, BasicQos};
+
+use super::{Error, Result, connect, counted, fields, flag, name, table};
+use crate::console::printable;
+
+/// The prefetch count without `--count`.
+const PREFETCH: u16 = 100;
+const CONSUMER_TAG: &str = "leveret-consume";
+
+pub(super) fn command() -> Command {
+    let option = |name: &'static str| Arg::new(name).long(name);
+    Command::new("consume")
+        .about("Prints the messages of a queue, one a line, and acknowledges them")
+        .args([
+            Arg::new("queue")
+                .value_name("QUEUE")
+                .required(true)
+                .help("The queue"),
+            option("count")
+                .short('n')
+                .value_name("N")
+                .value_parser(value_parser!(u64).range(1..))
+                .help("Exits after N messages [default: runs until interrupted]"),
+            option("timeout")
+                .short('t')
+                .value_name("SECONDS")
+                .value_parser(value_parser!(u32).range(1..))
+                .help("Exits when no message arrives for this long; an error if --count is not reached"),
+            flag("no-newline", "Prints no newline after a message"),
+            fields("arg", "A consumer argument; may be repeated"),
+        ])
+        .after_help(
+            "Examples:
+  leveret consume hello
+  leveret consume hello --count 1 --no-newline > message.bin
+  leveret consume history --arg x-stream-offset=first --timeout 1",
+        )
+}
+
+pub(super) async fn run(matches: &ArgMatches) -> Result {
+    let count = matches.get_one::<u64>("count").copied();
+    let timeout = matches.get_one::<u32>("timeout");
+    let timeout = timeout.map_or(Duration::MAX, |s| Duration::from_secs((*s).into()));
+    let newline = !matches.get_flag("no-newline");
+    let consume = BasicConsume {
+        queue: name(matches, "queue")?,
+        consumer_tag: short(CONSUMER_TAG)?,
+        arguments: table(matches, "arg"),
+        ..Default::default()
+    };
+    let mut client = connect(matches).await?;
+    // With `--count`, a prefetch of 1 and the cancel before the last ack leave later messages
+    // untouched. Prefetching them would mark them redelivered and count against a delivery limit.
+    let qos = BasicQos {
+        prefetch_count: if count.is_some() { 1 } else { PREFETCH },
+        ..Default::default()
+    };
+    client.call(qos).await?;
+    client.call(consume).await?;
+    let mut received = 0;
+    let outcome = loop {
+        let Ok(delivery) = tokio::time::timeout(timeout, next_delivery(&mut client)).await else {
+            break count.map_or(Ok(()), |count| {
+                let wanted = counted(count, "message");
+                Err(Error(format!("timed out after {received} of {wanted}")))
+            });
+        };
+        let delivery = delivery?;
+        match write(&delivery.content.body, newline) {
+            Ok(()) => received += 1,
+            // The reader has exited, as `head` does. The broker requeues the message.
+            Err(error) if error.kind() == ErrorKind::BrokenPipe => break Ok(()),
+            Err(error) => break Err(Error(format!("cannot write to standard output: {error}"))),
+        }
+        let is_last = count == Some(received);
+        if is_last {
+            let cancel = BasicCancel {
+                consumer_tag: short(CONSUMER_TAG)?,
+                no_wait: false,
+            };
+            client.call(cancel).await?;
+        }
+        client.put(BasicAck {
+            delivery_tag: delivery.tag,
+            multiple: false,
+        });
+        client.flush().await;
+        if is_last {
+            break Ok(());
+        }
+    };
+    let closed = client.close().await;
+    outcome?;
+    Ok(closed?)
+}
+
+async fn next_delivery(client: &mut Client) -> Result<Delivery> {
+    loop {
+        match client.step(true).await? {
+            Some(Event::Delivery(delivery)) => return Ok(delivery),
+            Some(Event::Method(Method::BasicCancel(_))) => {
+                let text = "the broker cancelled the consumer; the queue may have been deleted";
+                return Err(Error(text.to_owned()));
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Writes a body to standard output: unchanged to a file or a pipe, and with control characters
+/// escaped to a terminal.
+fn write(body: &[u8], newline: bool) -> std::io::Result<()> {
+    let mut out = std::io::stdout().lock();
+    match out.is_terminal() {
+        true => out.write_all(printable(&String::from_utf8_lossy(body)).as_bytes())?,
+        false => out.write_all(body)?,
+    }
+    if newline {
+        out.write_all(b"\n")?;
+    }
+    out.flush()
+}

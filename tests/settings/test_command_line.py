@@ -1,0 +1,168 @@
+"""The `leveret` command as a new user meets it: help, typos, `--port`, and trying a queue."""
+
+import json
+import os
+import shlex
+import subprocess
+import urllib.request
+
+import pika
+import pytest
+from harness.servers import Leveret, free_port
+
+pytestmark = pytest.mark.leveret_only
+
+
+@pytest.fixture
+def binary(pytestconfig):
+    return str(pytestconfig.getoption("--binary"))
+
+
+@pytest.fixture
+def run(binary):
+    def run(*words, code=0, stdin=b"", **variables):
+        """Returns standard output, or standard error if the command is expected to fail."""
+        environment = {**os.environ, **variables}
+        done = subprocess.run([binary, *map(str, words)], input=stdin, capture_output=True, env=environment, timeout=60)
+        assert done.returncode == code, done
+        return (done.stderr if code else done.stdout).decode(errors="surrogateescape")
+
+    return run
+
+
+@pytest.fixture(scope="module")
+def server(launch):
+    server = launch("command-line").start()
+    yield server
+    server.close()
+
+
+@pytest.fixture
+def amqp(run, server):
+    return lambda *words, **options: run(*words, "--port", server.port, **options)
+
+
+@pytest.fixture
+def channel(server):
+    with pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1", server.port)) as connection:
+        yield connection.channel()
+
+
+def test_version_command_prints_what_the_flag_does(run):
+    assert run("version") == run("--version")
+    assert run("version").startswith("leveret 0.")
+
+
+def test_typos_get_suggestions(run):
+    assert "'server'" in run("sevrer", code=2)
+    assert "'--port'" in run("server", "--prot", "1", code=2)
+    assert "'leveret ctl list_queues'" in run("list_queues", code=2)
+    assert "Did you mean 'status'?" in run("ctl", "stauts", code=64)
+
+
+def test_help_is_grouped_and_has_examples(run):
+    assert "Try a queue:\n  declare " in run("--help")
+    assert "Users:\n   list_users " in run("ctl", "help")
+    for command in ("server", "local-cluster", "declare", "publish", "consume", "status", "trace", "migrate"):
+        assert "Example" in run(command, "--help"), command
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [("pub", "publish"), ("local-cluster res", "restart"), ("ctl list_que", "list_queues"), ("ctl set_policy --app", "--apply-to")],
+)
+def test_bash_completes(binary, line, expected):
+    words = ["leveret", *line.split()]
+    script = f"""source <({shlex.quote(binary)} completions bash)
+        COMP_WORDS=({" ".join(words)}); COMP_CWORD={len(words) - 1}
+        _leveret leveret {words[-1]} {words[-2]}; echo "${{COMPREPLY[@]}}"
+    """
+    assert subprocess.run(["bash", "-c", script], capture_output=True, text=True).stdout == f"{expected}\n"
+
+
+def test_man_pages_cover_the_commands(run, tmp_path):
+    run("man", "--dir", tmp_path)
+    assert "leveret\\-publish(1)" in run("man")
+    assert "\\-\\-port" in (tmp_path / "leveret-server.1").read_text()
+    assert "list_queues" in (tmp_path / "leveret-ctl.1").read_text()
+
+
+class WithPortOptions(Leveret):
+    def command(self):
+        ports = ["--port", str(self.port), "--http-port", str(self.settings["http"]), "--set=prometheus.tcp=none"]
+        return [self.binary, "server", "--data-dir", str(self.data_dir), *ports]
+
+
+def test_server_takes_ports_and_begins_small(binary, run, tmp_path):
+    http_port = free_port()
+    server = WithPortOptions(binary, tmp_path / "data", settings={"http": http_port}).start()
+    try:
+        run("ctl", "--data-dir", server.data_dir, "await_startup")
+        status = json.loads(run("status", "--data-dir", server.data_dir, "--formatter", "json"))
+        listeners = {(listener["interface"], listener["port"]) for listener in status["listeners"]}
+        assert listeners == {("127.0.0.1", server.port), ("127.0.0.1", http_port)}
+        with urllib.request.urlopen(f"http://127.0.0.1:{http_port}/") as page:
+            assert page.status == 200
+        server.stop()
+        assert sum(path.stat().st_size for path in server.data_dir.rglob("*")) < 9 * 1024 * 1024
+    finally:
+        server.close()
+
+
+def test_ctl_finds_the_node_of_rabbitmq_server(run, server, tmp_path, monkeypatch):
+    if os.path.exists("/var/lib/leveret/ctl.sock"):
+        pytest.skip("an installed node takes precedence")
+    monkeypatch.chdir(tmp_path)
+    assert "Ping succeeded" in run("ctl", "ping", RABBITMQ_MNESIA_DIR=str(server.data_dir))
+
+
+def test_control_characters_in_the_cluster_name_are_escaped(run, server):
+    name = "a\x1b[2J\x9b\nRunning Nodes"
+    ctl = ("ctl", "--data-dir", server.data_dir)
+    texts = [run(*ctl, "set_cluster_name", name), run(*ctl, "cluster_status"), run(*ctl, "report")]
+    texts.append(run(*ctl, "cluster_status", "--formatter", "json"))
+    assert not [text for text in texts if "\x1b" in text or "\x9b" in text]
+    assert "Cluster name: a\\033[2J\\233\\012Running Nodes\n" in texts[1]
+    assert json.loads(texts[-1])["cluster_name"] == name
+
+
+def test_lines_arrive_in_order_and_count_leaves_the_rest_untouched(amqp, channel, name):
+    lines = [f"{number}\n" for number in range(1500)]
+    amqp("declare", name)
+    assert amqp("publish", name, "--lines", stdin="".join(lines).encode()) == "Published 1500 messages.\n"
+    assert amqp("consume", name, "--count", 2) == "0\n1\n"
+    method, properties, body = channel.basic_get(name, auto_ack=True)
+    assert (body, method.redelivered, properties.delivery_mode) == (b"2", False, 2)
+    assert amqp("consume", name, "--timeout", 1) == "".join(lines[3:])
+    assert "0 messages, 0 consumers" in amqp("declare", name)
+
+
+def test_binary_body_passes_through_an_exchange_unchanged(amqp, channel, name):
+    body = bytes(range(256)) * 1000 + b"\n"
+    amqp("declare", name, "--exchange", name, "--exchange-type", "topic", "--routing-key", "a.#")
+    amqp("publish", "-e", name, "a.b", "--count", 2, "--header", "n=1", "--content-type", "x/y", stdin=body)
+    assert amqp("consume", name, "-n", 1, "--no-newline").encode(errors="surrogateescape") == body
+    _, properties, _ = channel.basic_get(name, auto_ack=True)
+    assert (properties.headers, properties.content_type) == ({"n": 1}, "x/y")
+    assert "no queue is bound" in amqp("publish", "-e", name, "b", "lost", code=1)
+
+
+def test_failures_are_explained(amqp, run, server, name):
+    assert "does not exist" in amqp("publish", name, "lost", code=1)
+    assert "NOT_FOUND" in amqp("consume", name, code=1)
+    amqp("declare", name, "--arg", "x-max-length=1", "--arg", "x-overflow=reject-publish")
+    assert "PRECONDITION_FAILED" in amqp("declare", name, code=1)
+    assert "rejected a message, because a queue or the disk is full (1 of " in amqp("publish", name, "x", "-n", 5, code=1)
+    assert "Start a node" in run("declare", name, "--port", free_port(), code=1)
+    refused = run("declare", name, code=1, LEVERET_URL=f"amqp://guest:s3cret@127.0.0.1:{server.port}")
+    assert "ACCESS_REFUSED" in refused and "s3cret" not in refused
+
+
+def test_message_that_cannot_be_written_stays_in_the_queue(amqp, binary, server, name):
+    amqp("declare", name)
+    amqp("publish", name, "kept")
+    with open("/dev/full", "wb") as full:
+        words = [binary, "consume", name, "--port", str(server.port)]
+        done = subprocess.run(words, stdout=full, stderr=subprocess.PIPE, text=True, timeout=60)
+    assert done.returncode == 1 and "cannot write" in done.stderr
+    assert amqp("consume", name, "--count", 1) == "kept\n"
