@@ -1,4 +1,4 @@
-"""The check of the Rust API compiles the whole workspace, so only `--long` collects it."""
+"""The checks of the Rust API and of installation compile the whole workspace, so only `--long` collects them."""
 
 from pathlib import Path
 
@@ -6,4 +6,5 @@ import pytest
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    return True if collection_path.name == "test_public_api.py" and not config.getoption("--long") else None
+    is_long = collection_path.name in ("test_public_api.py", "test_installed.py")
+    return True if is_long and not config.getoption("--long") else None

@@ -31,7 +31,7 @@ BESIDE_CHECKS = ("cargo", "spec", "settings", "interop", "crash")
 GATE_PROGRAMS = {
     "settings": ["openssl"],
     "crash": ["strace"],
-    "cluster": ["openssl"],
+    "cluster": ["openssl", "ip"],
     "http": ["openssl", "chromium"],
     "partition": ["ip"],
 }
