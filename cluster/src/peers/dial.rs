@@ -22,6 +22,9 @@ use crate::wire::{ReadHalf, WriteHalf, tls};
 
 /// For how long a node that was just founded may refuse others, as it does not know them yet.
 const FOUNDING: std::time::Duration = std::time::Duration::from_secs(10);
+/// How long a restarted peer may refuse this node without a warning. It listens before it has read
+/// the list of members.
+const RESTART_GRACE: std::time::Duration = std::time::Duration::from_secs(3);
 /// A connection that lived longer is worth dialling again at once.
 const LONG: std::time::Duration = std::time::Duration::from_secs(1);
 /// The socket's buffer of what is to be sent on `raft` connections: what a heartbeat may have to wait for.
@@ -244,6 +247,7 @@ pub(super) async fn keep(
     let mut known = None;
     let mut complaint = String::new();
     let begun = Instant::now();
+    let mut refused_since: Option<Instant> = None;
     // Takes the place of a connection through a third node.
     let mut next = None;
     let mut has_broken = false;
@@ -257,6 +261,7 @@ pub(super) async fn keep(
         match dialled {
             Ok(connected) => {
                 complaint.clear();
+                refused_since = None;
                 let since = Instant::now();
                 reached = Some(PeerId::from(&connected.hello));
                 let ended = run(&inner, &entry, purpose, connected);
@@ -301,10 +306,12 @@ pub(super) async fn keep(
                 }
                 let text = error.to_string();
                 let refused = matches!(error, DialError::Handshake(HandshakeError::Refused { .. }));
+                refused_since = refused.then(|| refused_since.unwrap_or_else(Instant::now));
+                let is_starting = refused_since.is_some_and(|at| at.elapsed() < RESTART_GRACE);
                 // The exit of a peer has its own warning.
-                let has_exited = matches!(error, DialError::Nobody(_))
-                    && inner.board.state(entry.peer.node).0 == PeerState::Gone;
-                if has_exited || refused && begun.elapsed() < FOUNDING {
+                let is_restarting = inner.board.state(entry.peer.node).0 == PeerState::Gone
+                    && (is_starting || matches!(error, DialError::Nobody(_)));
+                if is_restarting || refused && begun.elapsed() < FOUNDING {
                     tracing::debug!(peer = %entry.address(), "{text}");
                 } else if text != complaint && purpose == Purpose::Raft {
                     tracing::warn!(

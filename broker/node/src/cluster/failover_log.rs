@@ -1,6 +1,7 @@
 //! Logs a failover as two lines: when a peer is lost, and when this node serves all queues again.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use leveret_cluster::peers::PeerState;
@@ -44,6 +45,9 @@ impl FailoverLog {
 impl ClusterNode {
     /// Logs the start of a failover. Call after the lost peer's leaderships were cleared.
     pub(super) fn log_failover_start(&self, node: u64, state: PeerState) {
+        if self.shutting_down.load(Ordering::Acquire) {
+            return;
+        }
         // Clients have waited for an unreachable peer since its last heartbeat.
         let undetected_ms = match (state, self.node()) {
             (PeerState::Silent, Some(own)) => own.config().cluster.silence_ms,
@@ -51,7 +55,7 @@ impl ClusterNode {
         };
         let now = Instant::now();
         let failed_at = now.checked_sub(Duration::from_millis(undetected_ms));
-        // The lock keeps the two lines in order.
+        // Log under the lock, so that the end cannot be logged first.
         let mut log = self.failover.lock();
         if log.peer_lost(node, failed_at.unwrap_or(now)) {
             tracing::info!(

@@ -131,6 +131,7 @@ impl Node {
                 nodes = %self.alarmed_nodes(),
                 "publishers are blocked; queued messages are kept. {advice}"
             ),
+            None if is_starting => {}
             None => tracing::info!("publishers are unblocked"),
         }
         self.connections
