@@ -31,10 +31,11 @@ def test_start_logs_version_addresses_url_and_completion_in_order(pytestconfig, 
 
 
 def test_reason_of_a_failed_start_is_in_the_log_file(pytestconfig, tmp_path):
-    settings = {"log.file": tmp_path / "node.log", "load_definitions": tmp_path / "missing.json"}
+    (tmp_path / "broken.json").write_text("{")
+    settings = {"log.file": tmp_path / "node.log", "load_definitions": tmp_path / "broken.json"}
     with Leveret(pytestconfig.getoption("--binary"), tmp_path / "data", settings=settings) as node, pytest.raises(StartFailed):
         node.start()
-    assert re.search("ERROR.*missing.json", (tmp_path / "node.log").read_text())
+    assert re.search("ERROR.*broken.json", (tmp_path / "node.log").read_text())
 
 
 def test_failover_is_two_lines_and_a_clean_stop_logs_no_error(cluster):
