@@ -746,7 +746,10 @@ async fn a_log_is_one_members_only() {
     let refused = start
         .await
         .expect_err("another epoch has no claim to the log");
-    assert!(refused.to_string().contains("node 2, epoch 0"), "{refused}");
+    assert!(
+        refused.to_string().contains("node id 2, log epoch 0"),
+        "{refused}"
+    );
     store.close();
 }
 

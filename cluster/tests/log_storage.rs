@@ -619,7 +619,7 @@ fn what_was_applied_is_not_taken_back() {
         log.log().applied(3);
         let back = log.truncate_after(Some(log_id(1, 2))).await;
         let reason = back.expect_err("applied").to_string();
-        assert!(reason.contains("committed in group 256 behind entry 2"));
+        assert!(reason.contains("committed entries of group 256 after index 2"));
         let open = log.truncate_after(Some(log_id(1, 3))).await;
         open.expect("4 was not applied");
     })

@@ -231,7 +231,7 @@ async fn who_does_not_fit_is_told_why() {
                 name: name(5),
                 ..good.clone()
             },
-            "node 2 is n2@127.0.0.1",
+            "node id 2 belongs to n2@127.0.0.1",
         ),
         (
             Hello {
@@ -253,7 +253,7 @@ async fn who_does_not_fit_is_told_why() {
                 name: name(1),
                 ..good.clone()
             },
-            "called n1@127.0.0.1 too",
+            "both nodes are named n1@127.0.0.1",
         ),
     ];
     for (wrong, reason) in cases {
