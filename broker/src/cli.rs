@@ -20,7 +20,7 @@ pub fn command() -> Command {
 
 fn ungrouped_command() -> Command {
     Command::new("leveret")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(crate::version::DESCRIPTION.as_str())
         .about("Leveret, an AMQP 0-9-1 broker. Without a command it runs a node with the default settings.")
         .subcommand(
             Command::new("server")

@@ -19,6 +19,7 @@ pub mod management;
 pub mod rabbitmq_server;
 pub mod server;
 pub mod shovels;
+mod version;
 
 #[doc(hidden)]
 pub use compat::*;

@@ -11,6 +11,7 @@
 //!   failure detection.
 //! - [`identity`], [`boot`] and [`address_book`] persist a node's identity, its boot number and its
 //!   peers' addresses; [`founding`] bootstraps a cluster.
+//! - [`version`] decides which builds can work together, and which can open a data directory.
 //!
 //! On a standalone node a group has no Raft: an entry is committed once the journal has it
 //! (durably, if a caller waits for that). In a cluster, the groups named by [`is_raft`] have a
@@ -31,6 +32,7 @@ pub mod peers;
 pub mod power;
 pub mod raft;
 pub mod silence;
+pub mod version;
 pub mod wire;
 
 #[doc(hidden)]

@@ -338,6 +338,7 @@ fn banner_of_check(request: &Request, node: &str) -> Option<String> {
         "delete_member" | "delete_replica" => {
             format!("Removing a replica of queue {first} on node {second}...")
         }
+        "finalize_upgrade" => "Finalizing the upgrade ...".to_owned(),
         "post_upgrade" => "Executing post upgrade tasks...".to_owned(),
         "await_online_quorum_plus_one" => format!(
             "Will wait for a quorum + 1 of nodes to be online for all quorum queues for {} seconds...",

@@ -7,7 +7,7 @@ use leveret_stats::{
     ChannelReport, Channels, ConnectionReport, ExchangeReport, Exchanges, NodeReport, Place,
     QueueReport, Samples, ShovelReport, VhostReport,
 };
-use leveret_stats::{LoginReport, Logins, Window};
+use leveret_stats::{LoginReport, Logins, VersionReport, Window};
 use leveret_topology::{Command, OwnerId, QueueInfo, Refusal, Topology};
 use parking_lot::RwLockReadGuard;
 use rustc_hash::FxHashMap;
@@ -117,6 +117,17 @@ pub trait Broker: Send + Sync + 'static {
     fn restart_shovel(&self, vhost: &str, name: &str) -> bool;
     /// RabbitMQ's feature flags, all of them on: names and what they stand for.
     fn feature_flags(&self) -> &'static [(&'static str, &'static str)];
+    /// The cluster version and each node's build. Asks no other node.
+    fn versions(&self) -> VersionReport {
+        VersionReport::default()
+    }
+    /// Raises the cluster version to the newest that all nodes support.
+    ///
+    /// # Errors
+    /// Names the nodes that are down or run an older build.
+    fn finalize_upgrade(&self) -> Result<(), String> {
+        Ok(())
+    }
     /// Certificates that listeners show: port, file, and when it ends in milliseconds since 1970; `None` if it cannot be read.
     fn certificate_ends(&self) -> Vec<(u16, String, Option<u64>)>;
 }

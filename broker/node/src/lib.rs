@@ -36,6 +36,7 @@ mod stop;
 mod subscription;
 pub mod trace;
 pub mod traffic;
+mod upgrade;
 
 pub use admin_lock::{AdminGuard, AdminLock};
 pub use attributes::Attributes;
@@ -69,3 +70,4 @@ pub use stop::Stop;
 pub use subscription::Subscription;
 pub use traffic::counters::{Counters, Counts};
 pub use traffic::exchange::{ExchangeFlow, ExchangeFlows};
+pub use upgrade::set_build;

@@ -268,6 +268,8 @@ impl SnapshotSink for Sink {
     fn finish(self: Box<Self>) -> io::Result<Box<dyn Any + Send>> {
         let own = self.group.pin_replica();
         match self.relocated_replica(&own) {
+            // A retry would fail again, so `install` reports it, which stops the group.
+            Err(error) if is_newer_format(&error) => Ok(Box::new(error)),
             Ok(replica) => {
                 let (group, came) = (self.group.id(), self.came);
                 let messages: u64 = replica.queues().map(|(_, q)| q.messages()).sum();
@@ -280,6 +282,11 @@ impl SnapshotSink for Sink {
             }
         }
     }
+}
+
+fn is_newer_format(error: &io::Error) -> bool {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    matches!(cause, Some(leveret_queue::EntryError::Version(_)))
 }
 
 /// Lists the messages in a record that was received in a snapshot.
@@ -349,6 +356,10 @@ pub fn restage(group: &ReplicatedGroup, records: &[leveret_storage::Location]) -
 
 /// Replaces the group's state with the snapshot that a [`sink`] has received.
 pub fn install(group: &ReplicatedGroup, received: Box<dyn Any + Send>) -> io::Result<()> {
+    let received = match received.downcast::<io::Error>() {
+        Ok(undecodable) => return Err(*undecodable),
+        Err(received) => received,
+    };
     let Ok(received) = received.downcast::<Received>() else {
         return Err(io::Error::other("not a snapshot of queues"));
     };

@@ -19,6 +19,7 @@ pub use socket::CtlServer;
 
 /// Makes a node answer the admin requests of other nodes and of remote CLIs.
 pub(crate) fn register(node: &Node) {
+    leveret_node::set_build(crate::version::BUILD.as_str());
     node.set_admin_handler(Arc::new(Admin));
 }
 

@@ -277,6 +277,14 @@ impl Broker for NodeBroker {
         FEATURE_FLAGS
     }
 
+    fn versions(&self) -> leveret_stats::VersionReport {
+        self.node.version_report()
+    }
+
+    fn finalize_upgrade(&self) -> Result<(), String> {
+        self.node.finalize_upgrade().map(drop)
+    }
+
     fn certificate_ends(&self) -> Vec<(u16, String, Option<u64>)> {
         super::certificate_ends(&self.node)
     }

@@ -10,6 +10,7 @@ mod login_throttle;
 mod logins;
 mod reports;
 mod series;
+mod versions;
 
 pub use counters::{Churn, MessageStats};
 pub use login_throttle::Guesses;
@@ -22,3 +23,4 @@ pub use reports::{
 pub use series::{
     Counted, INTERVAL_MS, InvalidRange, Look, Range, Ranges, SAMPLES_MAX, Series, Window,
 };
+pub use versions::{NodeVersion, VersionReport};

@@ -4,7 +4,9 @@
 //! every node that applies it comes to the same state. It is JSON with a
 //! version: `{"v":1,"command":{"DeclareQueue":{...}}}`. Fields that a reader
 //! does not know are passed over, fields that are missing have their defaults,
-//! so a field can be added without a new version.
+//! so a field that older builds may ignore can be added without a new version. A
+//! replica stops at a command that it cannot decode, so any other change must
+//! wait for the cluster version.
 
 use std::collections::BTreeMap;
 

@@ -377,7 +377,14 @@ pub(super) async fn answer_all(
     let asker = inbound.peer().clone();
     while let Ok(Some(frame)) = inbound.next().await {
         let header = frame.header;
-        let reply = reply(asker.clone(), frame).await;
+        let compatible = match header.kind {
+            kind::PLAN | kind::JOIN | kind::ADMITS => inbound.check_versions(),
+            _ => Ok(()),
+        };
+        let reply = match compatible {
+            Ok(()) => reply(asker.clone(), frame).await,
+            Err(reason) => Err(reason),
+        };
         let answers = inbound.answers();
         // Who does not take the answer asks again.
         let _ = match reply {

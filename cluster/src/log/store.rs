@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 use bytes::Bytes;
 use leveret_storage::checkpoint::{self, CheckpointError, Covers};
@@ -18,6 +18,7 @@ use crate::raft::checkpoint::Head;
 use crate::raft::flush::FlushQueue;
 use crate::raft::log_index::LogIndex;
 use crate::raft::types::{LogId, MemberId};
+use crate::version::{self, Version};
 use crate::{DurableWatch, GroupId, GroupLog, is_raft};
 
 /// Location and settings of a node's storage.
@@ -148,6 +149,10 @@ pub struct LogStore {
     mode: Mode,
     /// Whether [`LogStore::finish_round`] has ever completed on this data directory.
     round_finished: AtomicBool,
+    data_dir: PathBuf,
+    data_version: AtomicU16,
+    /// Held while the data version is written.
+    raising_version: parking_lot::Mutex<()>,
 }
 
 impl std::fmt::Debug for LogStore {
@@ -191,6 +196,7 @@ impl LogStore {
         // Lock before reading the checkpoints. The journal's lock is taken too late for that: a
         // process that is shutting down could still replace them and remove the segments they need.
         let lock = lock_dir(&checkpoints, &disk)?;
+        let data_version = version::read(&*disk, &config.dir)?;
         let mut raft = HashMap::new();
         let (restored, round) = restore(&checkpoints, &disk, &raft_group, replica, &mut raft)?;
         let mut next_index: HashMap<GroupId, u64> =
@@ -294,6 +300,9 @@ impl LogStore {
             checkpoints,
             mode,
             round_finished: AtomicBool::new(round),
+            data_dir: config.dir.clone(),
+            data_version: AtomicU16::new(data_version),
+            raising_version: parking_lot::Mutex::new(()),
         };
         let recovered = Recovered {
             report,
@@ -306,6 +315,24 @@ impl LogStore {
     /// The mode in which the store was opened.
     pub fn mode(&self) -> Mode {
         self.mode
+    }
+
+    /// The version of the data directory. Builds that do not support it refuse the directory.
+    pub fn data_version(&self) -> Version {
+        self.data_version.load(Ordering::Acquire)
+    }
+
+    /// Durably raises the data version, unless it is at least `version` already. Blocks.
+    ///
+    /// # Errors
+    /// An I/O error.
+    pub fn raise_data_version(&self, version: Version) -> Result<(), CheckpointError> {
+        let _raising = self.raising_version.lock();
+        if version > self.data_version() {
+            version::write(&*self.disk, &self.data_dir, version)?;
+            self.data_version.store(version, Ordering::Release);
+        }
+        Ok(())
     }
 
     /// Runs one cycle of the journal's and the pager's writer, in a store with [`Mode::manual`].
@@ -470,6 +497,7 @@ fn restore(
     let mut groups: Vec<GroupId> = names
         .iter()
         .filter_map(|name| name.strip_prefix("group-")?.parse().ok())
+        .filter(|group| *group != version::MARKER_GROUP)
         .collect();
     groups.sort_unstable();
     let mut restored = Vec::with_capacity(groups.len());

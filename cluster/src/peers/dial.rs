@@ -171,11 +171,7 @@ async fn shake(
 ) -> Result<Connected, DialError> {
     let shake = async {
         let (mut read, mut write) = stream.await.map_err(HandshakeError::Stream)?;
-        let me = inner
-            .me
-            .read()
-            .hello(purpose)
-            .map_err(HandshakeError::Stream)?;
+        let me = inner.hello(purpose).map_err(HandshakeError::Stream)?;
         let hello = handshake::dial(&mut read, &mut write, &me, &inner.cookie, judge).await?;
         Ok(Connected { hello, read, write })
     };
@@ -376,6 +372,8 @@ async fn run(inner: &Arc<Inner>, entry: &Arc<Entry>, purpose: Purpose, connected
     if let Some(slot) = slot(purpose) {
         entry.links.lock()[slot] = Some(link.clone());
     }
+    // After the link is registered, so that it misses no change of the data version.
+    inner.versions.announce(&link);
     let mut registered = Registered {
         inner,
         entry,
@@ -441,6 +439,7 @@ pub(super) async fn ask(
         inner.judge(hello)
     };
     let connected = connect(inner, address, Purpose::Founding, &mut None, judge).await?;
+    inner.versions.record_asked(&connected.hello);
     let peer = PeerId::from(&connected.hello);
     let (sender, writer) = FrameSender::new(connected.write, inner.bounds);
     let link = Link::new(peer.clone(), Purpose::Founding, sender);

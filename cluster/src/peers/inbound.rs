@@ -6,6 +6,7 @@ use tokio::time::Instant;
 
 use super::link::PeerId;
 use super::{Heard, kind};
+use crate::version::VersionRange;
 use crate::wire::ReadHalf;
 use crate::wire::frame::{Body, Frame, FrameReader, Header, OutFrame, flags};
 use crate::wire::hello::Purpose;
@@ -15,6 +16,7 @@ use crate::wire::sender::{FrameSender, Lane, SendError};
 pub struct Inbound {
     pub(super) peer: PeerId,
     pub(super) purpose: Purpose,
+    pub(super) versions: VersionRange,
     pub(super) reader: FrameReader<ReadHalf>,
     pub(super) answers: Answers,
     pub(super) heard: Heard,
@@ -29,6 +31,23 @@ impl Inbound {
     /// What for.
     pub fn purpose(&self) -> Purpose {
         self.purpose
+    }
+
+    /// Checks that the peer has a version in common with this node. The handshake does so only for
+    /// members, so that an older CLI can still send commands.
+    pub(crate) fn check_versions(&self) -> Result<(), String> {
+        let inner = &self.heard.inner;
+        let peer = (self.peer.name.as_str(), self.versions);
+        inner
+            .versions
+            .own()
+            .check(inner.me.read().name.as_str(), peer)
+    }
+
+    /// Whether a member connected before this node raised its data version beyond that member's range.
+    fn is_outdated(&self) -> bool {
+        self.purpose != Purpose::Founding
+            && !self.heard.inner.versions.own().overlaps(self.versions)
     }
 
     /// Where answers go. To be cloned.
@@ -53,6 +72,7 @@ impl Inbound {
                 Err(_) => return Err(io::ErrorKind::TimedOut.into()),
                 Ok(Err(error)) => return Err(error),
                 Ok(Ok(false)) => return Ok(None),
+                Ok(Ok(true)) if self.is_outdated() => return Ok(None),
                 Ok(Ok(true)) => self.heard.now(),
             }
         }

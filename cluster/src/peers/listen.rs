@@ -120,7 +120,7 @@ async fn shake(
     // What it is for is known later, and its answers are short.
     dial::configure(&socket, inner, Purpose::Session)?;
     let (mut read, mut write) = tls::accepted(socket, inner.tls.as_deref()).await?;
-    let me = |hello: &Hello| -> io::Result<Hello> { inner.me.read().hello(hello.purpose) };
+    let me = |hello: &Hello| -> io::Result<Hello> { inner.hello(hello.purpose) };
     let judge = |hello: &Hello| inner.judge(hello);
     let hello = handshake::accept(&mut read, &mut write, me, &inner.cookie, judge).await?;
     Ok((hello, read, write))
@@ -153,6 +153,7 @@ fn admit(inner: Arc<Inner>, hello: Hello, read: ReadHalf, write: WriteHalf) {
     let inbound = Inbound {
         peer: peer.clone(),
         purpose,
+        versions: hello.versions(),
         reader: FrameReader::new(read),
         answers: Answers(sender.clone()),
         heard,

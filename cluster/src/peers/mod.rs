@@ -29,8 +29,9 @@ use tokio::time::{Instant, MissedTickBehavior};
 use crate::grid::{next_line, on_second_line};
 use crate::name::{NodeAddress, NodeName};
 use crate::silence::{CONNECTION_ENDS_AFTER, Silence};
+use crate::version::VersionRange;
 use crate::wire::frame::{Frame, Header, OutFrame};
-use crate::wire::hello::{ClusterId, Cookie, Hello, NodeId, Purpose, random, random_u64};
+use crate::wire::hello::{ClusterId, Cookie, Hello, NodeId, Purpose, nonce, random_u64};
 use crate::wire::sender::{Lane, LaneBounds};
 use crate::wire::tls::Tls;
 
@@ -43,14 +44,17 @@ mod listen;
 mod open;
 mod places;
 mod relay;
+mod versions;
 
 pub use dial::DialError;
 pub use events::{PeerEvent, PeerEvents, PeerState, Status};
 pub use inbound::{Answers, Inbound};
 pub use link::{Answer, Link, PeerId, REQUESTS_MAX, RequestError};
+pub use versions::Release;
 
 use events::Board;
 use places::Places;
+use versions::Versions;
 
 /// Bytes of a status.
 pub const STATUS_BYTES_MAX: usize = 4096;
@@ -72,6 +76,8 @@ pub(crate) mod kind {
     pub const GOODBYE: u8 = 241;
     /// The port where the sender listens, u16, on `raft` connections.
     pub const LISTENS: u8 = 242;
+    /// The sender's version range and build, on `raft` connections. Release 0.1.0 ignores it.
+    pub const RELEASE: u8 = 243;
 }
 
 /// What this node says of itself.
@@ -105,7 +111,7 @@ impl Me {
         })
     }
 
-    fn hello(&self, purpose: Purpose) -> std::io::Result<Hello> {
+    fn hello(&self, purpose: Purpose, versions: VersionRange) -> std::io::Result<Hello> {
         Ok(Hello {
             purpose,
             cluster: self.cluster,
@@ -113,7 +119,7 @@ impl Me {
             incarnation: self.incarnation,
             boot: self.boot,
             name: self.name.clone(),
-            nonce: random()?,
+            nonce: nonce(versions)?,
         })
     }
 }
@@ -304,6 +310,8 @@ struct Entry {
     served: Mutex<[Option<Served>; 3]>,
     /// The third node through which it is reached; zero: none.
     through: AtomicU64,
+    /// Its build and version range, once it has connected.
+    release: Mutex<Option<Release>>,
 }
 
 impl Entry {
@@ -413,6 +421,7 @@ struct Inner {
     board: Arc<Board>,
     status: RwLock<Bytes>,
     status_changed: Notify,
+    versions: Versions,
     /// Places for connections of others that go through this node.
     relays: Arc<Semaphore>,
     start: Instant,
@@ -475,8 +484,17 @@ impl Inner {
                  on a member first",
                 hello.name, me.name
             )),
-            _ => Ok(()),
+            _ => {
+                entry.record_hello(hello);
+                let peer = (hello.name.as_str(), hello.versions());
+                self.versions.own().check(me.name.as_str(), peer)
+            }
         }
+    }
+
+    /// This node's hello.
+    fn hello(&self, purpose: Purpose) -> std::io::Result<Hello> {
+        self.me.read().hello(purpose, self.versions.own())
     }
 }
 
@@ -520,6 +538,11 @@ impl Heard {
                 self.inner.board.set_status(self.peer.node, status);
             }
             kind::GOODBYE => self.inner.board.set(PeerState::Gone, &self.peer),
+            kind::RELEASE => {
+                if let Some(entry) = &self.entry {
+                    entry.record_release(self.peer.boot, &frame.body);
+                }
+            }
             kind::LISTENS => {
                 if let (Some(entry), Ok(port)) = (&self.entry, frame.body[..].try_into()) {
                     entry.places.said(u16::from_le_bytes(port));
@@ -553,6 +576,7 @@ impl Peers {
             board: Arc::new(Board::new()),
             status: RwLock::default(),
             status_changed: Notify::new(),
+            versions: Versions::default(),
             relays: Arc::new(Semaphore::new(relay::RELAYS_MAX)),
             start: Instant::now(),
             stopping: AtomicBool::new(false),
@@ -624,6 +648,7 @@ impl Peers {
                 dialling: Mutex::default(),
                 served: Mutex::default(),
                 through: AtomicU64::new(0),
+                release: Mutex::default(),
             });
             entries.insert(node, Arc::clone(&entry));
             entry.dial(&self.0, None);
@@ -828,6 +853,9 @@ async fn watch(inner: Arc<Inner>) {
         last = now;
         let entries: Vec<_> = inner.entries.read().values().cloned().collect();
         for entry in entries {
+            if entry.is_outdated(&inner) {
+                entry.links().iter().for_each(|link| link.sender().abort());
+            }
             let (state, peer) = inner.board.state(entry.peer.node);
             if gap > STALL.as_millis() as u64 && state == PeerState::Up {
                 entry

@@ -11,7 +11,7 @@ use super::group::{GroupConfig, RaftGroup, StartError};
 use super::network::GroupNetwork;
 use super::runtime::NodeRuntime;
 use super::snapshot::{SnapshotSink, SnapshotSource};
-use super::state_machine::{Committed, Machine};
+use super::state_machine::{Committed, Machine, Unapplied};
 use crate::{LogStore, METADATA_GROUP, RecoveredGroup};
 
 /// A group of a node, whatever its state machine is.
@@ -23,6 +23,10 @@ pub struct AnyMachine(pub Box<dyn Machine>);
 impl Machine for AnyMachine {
     fn apply(&mut self, entries: &mut dyn Iterator<Item = Committed>) {
         self.0.apply(entries);
+    }
+
+    fn failure(&self) -> Option<&Unapplied> {
+        self.0.failure()
     }
 
     fn checkpoint(&mut self) -> Vec<u8> {

@@ -11,8 +11,8 @@ use std::any::Any;
 use std::fmt;
 use std::io;
 use std::marker::PhantomData;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -60,11 +60,29 @@ pub struct Committed {
     pub data: Bytes,
 }
 
+/// A committed entry that a state machine cannot apply.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Unapplied {
+    /// The entry's term and index.
+    pub log_id: LogId,
+    /// The cause.
+    pub reason: String,
+}
+
+/// What an operator can do about an entry or a snapshot that a replica cannot apply.
+const UNAPPLIED_ADVICE: &str = "If other nodes run a newer release, upgrade this node. Otherwise run \
+    `leveret ctl forget_cluster_node` for it on another node, and start it with an empty data directory";
+
 /// What a group replicates. Deterministic: the same entries give the same state on every member, but for locations.
 pub trait Machine: Send + 'static {
-    /// Applies entries in order; must not fail, an entry that makes no sense changes nothing. Blank entries and memberships are not
-    /// given to it, so indexes may leap.
+    /// Applies entries in order. It stops at an entry that it cannot apply, and reports that entry through [`Machine::failure`].
+    /// Blank entries and memberships are not given to it, so indexes may leap.
     fn apply(&mut self, entries: &mut dyn Iterator<Item = Committed>);
+
+    /// The committed entry that it could not apply, if any. The group then stops: it applies nothing more and writes no checkpoint.
+    fn failure(&self) -> Option<&Unapplied> {
+        None
+    }
 
     /// All of its state, with this node's locations; at most 1 GiB.
     fn checkpoint(&mut self) -> Vec<u8>;
@@ -102,6 +120,8 @@ pub struct CheckpointState {
     /// A snapshot was installed, and waits until its checkpoint can be written.
     waits: AtomicBool,
     pub(super) sending: Arc<Sending>,
+    /// The message for the operator, once an entry or a snapshot could not be applied.
+    pub(super) failure: OnceLock<String>,
 }
 
 /// The last checkpoint.
@@ -371,13 +391,22 @@ impl<R: AsyncRuntime, M: Machine> StateMachine<R, M> {
         }
     }
 
+    /// Records that `what` cannot be applied, and returns the error that stops the group.
+    fn halt(&self, what: fmt::Arguments<'_>, reason: &str) -> io::Error {
+        let group = self.writer.log.group();
+        let text = format!(
+            "cannot apply {what} of group {group}: {reason}; this node stops, because its replica would differ from the others. {UNAPPLIED_ADVICE}"
+        );
+        io::Error::other(self.writer.state.failure.get_or_init(|| text).clone())
+    }
+
     fn apply_batch(
         &mut self,
         batch: &mut Vec<super::types::Entry>,
         responders: &mut Vec<openraft::storage::ApplyResponder<Types<R>>>,
-    ) {
+    ) -> io::Result<()> {
         let Some(last) = batch.last().map(|entry| entry.log_id) else {
-            return;
+            return Ok(());
         };
         let follows: Vec<bool> = self.writer.log.with_index(|index| {
             let of = |entry: &super::types::Entry| index.follows(entry.log_id.index);
@@ -408,6 +437,13 @@ impl<R: AsyncRuntime, M: Machine> StateMachine<R, M> {
         self.machine.get_mut().apply(&mut entries);
         // A machine that does not want all of them has them applied nevertheless.
         entries.for_each(drop);
+        if let Some(Unapplied { log_id, reason }) = self.machine.get_mut().failure().cloned() {
+            let (index, term) = (log_id.index, log_id.leader_id.term);
+            return Err(self.halt(
+                format_args!("committed entry {index} (term {term})"),
+                &reason,
+            ));
+        }
         self.applied = Some(last);
         self.writer.log.applied(last.index);
         for responder in responders.drain(..) {
@@ -425,6 +461,7 @@ impl<R: AsyncRuntime, M: Machine> StateMachine<R, M> {
                 newer
             });
         }
+        Ok(())
     }
 }
 
@@ -447,11 +484,10 @@ impl<R: AsyncRuntime, M: Machine> RaftStateMachine<Types<R>> for StateMachine<R,
             batch.push(entry);
             responders.extend(responder);
             if batch.len() >= BATCH_ENTRIES_MAX {
-                self.apply_batch(&mut batch, &mut responders);
+                self.apply_batch(&mut batch, &mut responders)?;
             }
         }
-        self.apply_batch(&mut batch, &mut responders);
-        Ok(())
+        self.apply_batch(&mut batch, &mut responders)
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder<R>> {
@@ -477,7 +513,11 @@ impl<R: AsyncRuntime, M: Machine> RaftStateMachine<Types<R>> for StateMachine<R,
                 return Err(io::Error::other("a local checkpoint cannot be installed"));
             }
         };
-        self.machine.get_mut().install(received)?;
+        if let Err(error) = self.machine.get_mut().install(received) {
+            let index = meta.last_log_id.map_or(0, |id| id.index);
+            let reason = error.to_string();
+            return Err(self.halt(format_args!("the snapshot at entry {index}"), &reason));
+        }
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         let mut position = self.writer.log.position();

@@ -3,11 +3,15 @@
 //! ```text
 //! hello   length u16 of what follows | magic "LEVN" | version u16 | purpose u8 | zero u8 | cluster, 16 | node u64
 //!         | incarnation u64 | boot u64 | nonce, 32 | name
+//! nonce   tag "VERSIONS" | oldest version u16 | newest version u16 | random, 20
 //! proof   HMAC-SHA-256 of (role u8 | length u32, first hello | length u32, second hello) under the cookie
 //! ```
 //!
 //! Little-endian. The dialling side's hello is the first. Each side proves with its own role, so a proof cannot be sent
 //! back to who made it, and with both nonces, so none can be used twice.
+//!
+//! Release 0.1.0 accepts no other layout, so a node's [`VersionRange`] travels in its nonce, which that release treats as random bytes.
+//! A nonce without the tag is that release's. The proof covers the range.
 
 use std::fmt;
 use std::io::Read;
@@ -18,8 +22,9 @@ use sha2::Sha256;
 
 use crate::name::{NAME_BYTES_MAX, NodeName};
 use crate::raft::codec::{Malformed, Reader};
+use crate::version::VersionRange;
 
-/// The version spoken. Another one is refused.
+/// The version of the hello's layout. Everything after the handshake is negotiated ([`Hello::versions`]).
 pub const VERSION: u16 = 1;
 /// Bytes of a proof.
 pub const PROOF_BYTES: usize = 32;
@@ -27,6 +32,8 @@ pub const PROOF_BYTES: usize = 32;
 pub const NONCE_BYTES: usize = 32;
 
 const MAGIC: [u8; 4] = *b"LEVN";
+/// The start of a nonce that carries a version range.
+const VERSIONS_TAG: [u8; 8] = *b"VERSIONS";
 const FIXED_BYTES: usize = 4 + 2 + 1 + 1 + 16 + 8 + 8 + 8 + NONCE_BYTES;
 /// The most that the length before a hello may say.
 pub const HELLO_BYTES_MAX: usize = FIXED_BYTES + NAME_BYTES_MAX;
@@ -93,7 +100,22 @@ pub struct Hello {
     pub nonce: [u8; NONCE_BYTES],
 }
 
+/// Returns a new nonce that announces `versions`.
+pub(crate) fn nonce(versions: VersionRange) -> std::io::Result<[u8; NONCE_BYTES]> {
+    let mut nonce = random::<NONCE_BYTES>()?;
+    nonce[..8].copy_from_slice(&VERSIONS_TAG);
+    nonce[8..12].copy_from_slice(&versions.to_bytes());
+    Ok(nonce)
+}
+
 impl Hello {
+    /// The versions that the node supports.
+    pub fn versions(&self) -> VersionRange {
+        let range = self.nonce.strip_prefix(&VERSIONS_TAG);
+        let range = range.and_then(<[u8]>::first_chunk).copied();
+        range.map_or(VersionRange::FIRST_RELEASE, VersionRange::from_bytes)
+    }
+
     /// Its bytes, with the length before them.
     pub fn encode(&self) -> Vec<u8> {
         let name = self.name.as_str().as_bytes();
@@ -122,7 +144,9 @@ impl Hello {
             return Err(Malformed("hello: it is no leveret node"));
         }
         if reader.u16("hello")? != VERSION {
-            return Err(Malformed("hello: it speaks another version"));
+            return Err(Malformed(
+                "hello: the peer's hello has another layout than version 1, the only one that this node reads",
+            ));
         }
         let purpose = Purpose::from_u8(reader.u8("hello")?).ok_or(Malformed("hello: purpose"))?;
         if reader.u8("hello")? != 0 {
@@ -289,6 +313,22 @@ mod tests {
             wrong[at] = value;
             assert!(Hello::decode(&wrong[2..]).is_err(), "byte {at}");
         }
+    }
+
+    #[test]
+    fn nonce_carries_the_version_range() {
+        assert_eq!(hello().versions(), VersionRange::FIRST_RELEASE);
+        let range = VersionRange {
+            min: 2,
+            max: 0x0103,
+        };
+        let announced = Hello {
+            nonce: nonce(range).expect("random bytes"),
+            ..hello()
+        };
+        assert_eq!(announced.nonce[..12], *b"VERSIONS\x02\0\x03\x01");
+        assert_eq!(announced.versions(), range);
+        assert_ne!(announced.nonce, nonce(range).expect("random bytes"));
     }
 
     #[test]

@@ -148,6 +148,12 @@ pub const VERBS: &[Verb] = &[
         "Fails if a policy has an ha-mode, which RabbitMQ 4 does not support",
     ),
     verb(
+        "finalize_upgrade",
+        "[--timeout <timeout>]",
+        (0, 0),
+        "Raises the cluster version once all nodes run the new build; no rollback is possible afterwards",
+    ),
+    verb(
         "post_upgrade",
         "[--timeout <timeout>]",
         (0, 0),

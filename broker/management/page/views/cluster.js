@@ -49,9 +49,10 @@ export function cluster() {
   const nodes = h("section");
   const safe = h("section");
   const groups = h("section");
+  const versions = h("section");
   const flags = h("section");
   const even = h("section", {}, h("button", { type: "button", onclick: () => attempt(spread, (said) => said).then(again) }, "Spread the leaders evenly"));
-  const element = h("div", {}, nodes, safe, groups, administers() && even, flags);
+  const element = h("div", {}, nodes, safe, groups, administers() && even, versions, flags);
   async function refresh() {
     const list = await get("nodes");
     seeNodes(list);
@@ -68,7 +69,16 @@ export function cluster() {
       { name: "Entries behind", cell: (g) => Object.entries(g.lags || {}).map(([name, lag]) =>
         h(lag > 1000 ? "div.warn" : "div", {}, `${name}: ${count(lag)}`)) },
     ], all));
-    fill(flags, h("h2", {}, "Feature flags"), plainTable("All are on from the start.", [
+    const upgrade = await get("cluster-version");
+    fill(versions, h("h2", {}, "Versions"),
+      h(upgrade.finalize_due ? "p.warn" : "p", {}, `Cluster version ${upgrade.cluster_version}. ${upgrade.upgrade_status}.`),
+      plainTable(null, [
+        { name: "Node", cell: (n) => n.name },
+        { name: "Build", cell: (n) => n.build ?? "unknown" },
+        { name: "Data version", number: true, cell: (n) => n.data_version ?? "" },
+        { name: "Newest version", number: true, cell: (n) => n.newest_version ?? "" },
+      ], upgrade.nodes));
+    fill(flags, h("h2", {}, "Feature flags"), plainTable("RabbitMQ's flags are always enabled.", [
       { name: "Name", cell: (f) => f.name },
       { name: "State", cell: (f) => f.state },
       { name: "What it is", cell: (f) => f.desc },

@@ -404,26 +404,6 @@ pub fn whoami(call: &Call) -> Result {
     }))
 }
 
-pub fn feature_flags(call: &Call) -> Result {
-    let flags = call.broker().feature_flags().iter();
-    let items = flags.map(|(name, about)| {
-        json!({
-            "name": name, "state": "enabled", "stability": "stable", "desc": about,
-            "provided_by": "leveret", "doc_url": "",
-        })
-    });
-    call.list(items.collect(), &["name"])
-}
-
-pub fn enable_feature_flag(call: &Call) -> Result {
-    let name = call.param("name");
-    let known = call.broker().feature_flags();
-    match name == "all" || known.iter().any(|(flag, _)| *flag == name) {
-        true => Ok(Reply::Done),
-        false => Err(Failure::bad_request("unsupported")),
-    }
-}
-
 pub fn deprecated_features(call: &Call) -> Result {
     call.list(Vec::new(), &["name"])
 }

@@ -18,5 +18,6 @@ pub mod queues;
 pub mod replicas;
 pub mod shovels;
 pub mod traces;
+pub mod upgrade;
 pub mod users;
 pub mod vhosts;

@@ -7,6 +7,7 @@ mod logs;
 mod node;
 mod objects;
 mod text;
+mod versions;
 
 use std::collections::BTreeSet;
 
@@ -95,6 +96,7 @@ fn of_node(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Named]) {
     node::global(text, node, queues);
     logs::raft(text, node);
     logs::journal(text, node);
+    versions::write(text, api.broker());
 }
 
 fn identity(text: &mut Text, api: &Api, endpoint: &str) {

@@ -228,6 +228,7 @@ impl ClusterNode {
         tokio::spawn(Arc::clone(self).follow_metadata_role());
         tokio::spawn(Arc::clone(self).follow_peers());
         tokio::spawn(Arc::clone(self).run_ticks());
+        tokio::spawn(Arc::clone(self).follow_versions());
         tokio::spawn(Arc::clone(self).drive_membership());
         tokio::spawn(Arc::clone(self).notify_replaced_nodes());
     }

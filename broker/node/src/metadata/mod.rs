@@ -140,6 +140,7 @@ impl Node {
     /// Returns the topology's refusal, or an internal error if there is no majority or none answers
     /// within a minute.
     pub fn propose_and_wait(&self, command: &Command) -> Proposed {
+        command.check_keeps_cluster_version()?;
         if let Command::SetPolicy(set) = command {
             self.try_pattern(set, PATTERN_TIMEOUT)?;
         }

@@ -7,8 +7,9 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use leveret_cluster::raft::snapshot::{MemorySink, SnapshotSink, SnapshotSource, memory_source};
-use leveret_cluster::raft::state_machine::{Committed, Machine};
+use leveret_cluster::raft::state_machine::{Committed, Machine, Unapplied};
 use leveret_cluster::raft::types::lasting_term;
+use leveret_cluster::version::{NEWEST, Version};
 use leveret_queue::{Location, SessionId};
 use leveret_replication::digests::{CheckId, ReplicaDigest};
 use leveret_replication::leader::ReplicatedGroup;
@@ -29,7 +30,7 @@ pub trait MetadataHost: Send + Sync + 'static {
     /// Applies a committed command and notifies its proposer.
     fn take_command(&self, index: u64, numbered: &NumberedCommand);
 
-    /// Notifies the proposer that its committed command cannot be decoded.
+    /// Notifies the proposer that its committed command exceeds a limit of the decoder.
     fn refuse_command(&self, index: u64, session: SessionId, number: u64, error: String);
 
     /// Whether a node was removed from the cluster.
@@ -128,6 +129,24 @@ pub struct MetadataMachine {
     sessions: Applied,
     /// The last index that was applied.
     index: u64,
+    failure: Option<Unapplied>,
+}
+
+/// Whether a decoding error says that a client's value is too deeply nested or too large. Such a
+/// command can be committed, and every release refuses it in the same way.
+fn exceeds_decoder_limit(error: &str) -> bool {
+    let cause = error.strip_prefix("not a metadata command: ");
+    let limits = ["recursion limit exceeded", "field table "];
+    cause.is_some_and(|cause| limits.iter().any(|limit| cause.starts_with(limit)))
+}
+
+fn check_supported(cluster_version: Version) -> Result<(), String> {
+    match cluster_version <= NEWEST {
+        true => Ok(()),
+        false => Err(format!(
+            "the cluster is at version {cluster_version}, and the newest version of this build is {NEWEST}"
+        )),
+    }
 }
 
 impl MetadataMachine {
@@ -138,6 +157,7 @@ impl MetadataMachine {
             host,
             sessions: Applied::default(),
             index: 0,
+            failure: None,
         }
     }
 
@@ -148,6 +168,35 @@ impl MetadataMachine {
             out.extend_from_slice(&host.encoded());
         }
         out
+    }
+
+    /// Applies the entry at `self.index`. Returns the reason if this build cannot.
+    fn apply_entry(&mut self, host: &dyn MetadataHost, data: &Bytes) -> Result<(), String> {
+        if let Some(id) = CheckId::decode(data) {
+            host.checked(id, &|| {
+                ReplicaDigest::metadata(self.index, || self.encode())
+            });
+            return Ok(());
+        }
+        let (session, number) = NumberedCommand::head(data).ok_or("unknown kind of entry")?;
+        // Skip commands of removed nodes: their numbers are forgotten, so a duplicate would be
+        // applied again.
+        if host.has_removed(session.node) || !self.sessions.take(session, number) {
+            return Ok(());
+        }
+        match NumberedCommand::decode(data) {
+            Ok(numbered) => {
+                let version = numbered.command.cluster_version();
+                version.map_or(Ok(()), check_supported)?;
+                self.take_command(host, &numbered);
+            }
+            // The number is consumed, so the session's later commands still apply.
+            Err(error) if exceeds_decoder_limit(&error) => {
+                host.refuse_command(self.index, session, number, error);
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
     }
 
     /// Applies a command and its side effects on nodes and their sessions.
@@ -189,6 +238,7 @@ impl MetadataMachine {
         let (index, rest) = state.split_first_chunk::<8>().ok_or_else(short)?;
         let (sessions, rest) = Applied::decode(rest).ok_or_else(short)?;
         let topology = Topology::restore(rest).map_err(io::Error::other)?;
+        check_supported(topology.cluster_version()).map_err(io::Error::other)?;
         self.index = u64::from_le_bytes(*index);
         self.sessions = sessions;
         if let Some(host) = self.host.upgrade() {
@@ -205,31 +255,17 @@ impl Machine for MetadataMachine {
         };
         for entry in entries {
             self.index = entry.log_id.index;
-            if let Some(id) = CheckId::decode(&entry.data) {
-                host.checked(id, &|| {
-                    ReplicaDigest::metadata(self.index, || self.encode())
-                });
-                continue;
-            }
-            let Some((session, number)) = NumberedCommand::head(&entry.data) else {
-                tracing::error!(index = self.index, "passed over in the metadata's log");
-                continue;
-            };
-            // Skip commands of removed nodes: their numbers are forgotten, so a duplicate would be
-            // applied again.
-            if host.has_removed(session.node) || !self.sessions.take(session, number) {
-                continue;
-            }
-            match NumberedCommand::decode(&entry.data) {
-                Ok(numbered) => self.take_command(&*host, &numbered),
-                Err(error) => {
-                    // The number is consumed, so the session's later commands still apply.
-                    tracing::error!(index = self.index, %error, "passed over in the metadata's log");
-                    host.refuse_command(self.index, session, number, error);
-                }
+            if let Err(reason) = self.apply_entry(&*host, &entry.data) {
+                let log_id = entry.log_id;
+                self.failure = Some(Unapplied { log_id, reason });
+                return;
             }
         }
         host.come_to(self.index);
+    }
+
+    fn failure(&self) -> Option<&Unapplied> {
+        self.failure.as_ref()
     }
 
     fn checkpoint(&mut self) -> Vec<u8> {
@@ -265,6 +301,7 @@ pub struct QueueMachine {
     now_ms: NowMs,
     generation: u32,
     barrier: Location,
+    failure: Option<Unapplied>,
 }
 
 impl QueueMachine {
@@ -275,6 +312,7 @@ impl QueueMachine {
             now_ms,
             generation,
             barrier: Location(0),
+            failure: None,
         }
     }
 }
@@ -296,9 +334,19 @@ impl Machine for QueueMachine {
                 .group
                 .apply(at, &entry.data, location, self.barrier, now_ms);
             if let Err(error) = applied {
-                tracing::error!(group = self.group.id(), index, %error, "malformed entry in a group's log");
+                // The entry may be partly applied, so nothing may be delivered from this state.
+                self.group.step_down();
+                self.failure = Some(Unapplied {
+                    log_id: entry.log_id,
+                    reason: error.to_string(),
+                });
+                return;
             }
         }
+    }
+
+    fn failure(&self) -> Option<&Unapplied> {
+        self.failure.as_ref()
     }
 
     fn checkpoint(&mut self) -> Vec<u8> {
@@ -405,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn undecodable_command_is_refused_and_later_ones_apply() {
+    fn too_deeply_nested_command_is_refused_and_later_ones_apply() {
         let value = (0..126).fold(serde_json::json!(1), |inner, _| serde_json::json!([inner]));
         let deep = SetGlobalParameter {
             name: "n".into(),
@@ -419,6 +467,104 @@ mod tests {
         let kept = applied(&commands);
         assert_eq!(*kept.taken.lock(), [(1, 1), (1, 3)]);
         assert_eq!(*kept.refused.lock(), [(1, 2)]);
+    }
+
+    fn committed(index: u64, data: Bytes) -> Committed {
+        Committed {
+            log_id: log_id(1, index),
+            location: leveret_storage::Location::ZERO,
+            follows: true,
+            data,
+        }
+    }
+
+    fn numbered(number: u64, command: &Command) -> Bytes {
+        let session = SessionId {
+            node: 1,
+            incarnation: 1,
+        };
+        NumberedCommand::encode(session, number, command)
+    }
+
+    #[test]
+    fn too_deeply_nested_argument_is_refused() {
+        use leveret_protocol::FieldValue;
+        let deep = (0..500).fold(FieldValue::Int(1), |inner, _| {
+            FieldValue::Array(vec![inner])
+        });
+        let mut declare = leveret_topology::DeclareQueue::new("/", "q");
+        declare.arguments.insert("deep", deep);
+        let kept = applied(&[(1, 1, Command::DeclareQueue(declare)), (1, 2, up(1, 0))]);
+        assert_eq!(*kept.refused.lock(), [(1, 1)]);
+        assert_eq!(*kept.taken.lock(), [(1, 2)]);
+    }
+
+    #[test]
+    fn metadata_stops_at_an_entry_that_it_cannot_apply() {
+        let header = numbered(2, &up(1, 0)).slice(..32);
+        let with_json = |json: &str| Bytes::from([&header[..], json.as_bytes()].concat());
+        let later_version = numbered(2, &Command::set_cluster_version(NEWEST + 1));
+        for (entry, reason) in [
+            (Bytes::from_static(&[9; 40]), "unknown kind of entry"),
+            (with_json(r#"{"v":2,"command":{}}"#), "version 2"),
+            (with_json(r#"{"v":1,"command":{"New":{}}}"#), "`New`"),
+            (with_json(r#"{"v":1,"command":{"NodeUp":{}}}"#), "`node`"),
+            (later_version, "the newest version of this build"),
+        ] {
+            let host = Arc::new(RecordingHost::default());
+            let mut machine = MetadataMachine::new(&host);
+            let entries = [numbered(1, &up(1, 0)), entry, numbered(3, &up(1, 0))];
+            machine.apply(&mut (1..).zip(entries).map(|(at, data)| committed(at, data)));
+            let failure = machine.failure().expect("a failure");
+            assert_eq!(failure.log_id, log_id(1, 2));
+            assert!(failure.reason.contains(reason), "{}", failure.reason);
+            assert_eq!(*host.taken.lock(), [(1, 1)]);
+        }
+    }
+
+    #[test]
+    fn snapshot_of_a_later_cluster_version_is_refused() {
+        let host = Arc::new(RecordingHost::default());
+        let raise = Command::set_cluster_version(NEWEST + 1);
+        host.topology.lock().apply(1, &raise).expect("applied");
+        let mut machine = MetadataMachine::new(&host);
+        let snapshot = Bytes::from(machine.checkpoint());
+        let error = machine.install(Box::new(snapshot)).expect_err("too new");
+        assert!(
+            error
+                .to_string()
+                .contains("the newest version of this build")
+        );
+    }
+
+    #[test]
+    fn queue_group_stops_at_an_entry_or_snapshot_that_it_cannot_decode() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let mut config = leveret_config::Config::default();
+        config.node.data_dir = dir.path().to_path_buf();
+        let (node, _) = Node::start(config, 1 << 30).expect("the node starts");
+        let cluster = ClusterNode::new(1, 5, 1, node.bodies());
+        let group = &cluster.groups()[0].group;
+        let mut machine = QueueMachine::new(Arc::clone(group), Box::new(|| 0), 0);
+        let create = |queue| {
+            let mut batch = BatchBuilder::default();
+            batch.create(queue, 0);
+            batch.finish(None)
+        };
+        let entries = [create(7), Bytes::from_static(&[9; 16]), create(8)];
+        machine.apply(&mut (1..).zip(entries).map(|(at, data)| committed(at, data)));
+        assert_eq!(machine.failure().expect("a failure").log_id, log_id(1, 2));
+        let replica = group.pin_replica();
+        assert_eq!(replica.queues().map(|(id, _)| id).collect::<Vec<_>>(), [7]);
+
+        // The chunk's kind and a magic number precede the format version.
+        let mut chunk = [&[1][..], &replica.encode()].concat();
+        chunk[5] += 1;
+        let mut sink = machine.sink();
+        sink.chunk(chunk.into()).expect("stored");
+        let received = sink.finish().expect("not retried");
+        let error = machine.install(received).expect_err("a newer format");
+        assert!(error.to_string().contains("version"), "{error}");
     }
 
     /// Simulation seed 1345. If its numbers were forgotten, none of its declarations would be

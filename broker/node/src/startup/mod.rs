@@ -261,6 +261,13 @@ impl Node {
             .lock()
             .log_restart()
             .map_err(StartError::Metadata)?;
+        if self.metadata_index() == 1 {
+            // No command was ever applied, so this is a new node.
+            let raised = self
+                .store
+                .raise_data_version(leveret_cluster::version::NEWEST);
+            raised.map_err(OpenError::from)?;
+        }
         for group in &self.groups {
             // Drop what expired while the node was down.
             let follow_up = group.tick(self.now_ms());

@@ -23,7 +23,8 @@ impl ReplicatedGroup {
     /// [`leveret_queue::Replica::apply`].
     ///
     /// # Errors
-    /// Returns an error if the entry is malformed. It is then malformed on every replica.
+    /// Returns an error if the entry is malformed or has a newer format. Parts of it may be applied
+    /// then, so the caller must stop the replica.
     pub fn apply(
         &self,
         (term, index): (u64, u64),

@@ -17,7 +17,7 @@ use leveret_node::{Node, Presence};
 use leveret_topology::{NodeState, RABBITMQ_VERSION};
 use serde_json::{Map, Value, json};
 
-use super::{Handled, Result, arg, node as this_node, serving};
+use super::{Handled, Result, arg, node as this_node, serving, upgrade};
 
 /// Timeout for removing a node from all groups. The client's timeout is longer.
 const FORGET_TIMEOUT: Duration = Duration::from_secs(120);
@@ -220,7 +220,12 @@ fn state(state: NodeState) -> &'static str {
 /// `cluster_status`.
 pub fn status(node: &Node) -> Result {
     let (own, cluster) = (node.name(), node.cluster_name());
-    let version = env!("CARGO_PKG_VERSION");
+    let versions = node.version_report();
+    let version_of = |name: &str| versions.nodes.iter().find(|n| n.name == name);
+    let build_of = |name: &str| {
+        let build = version_of(name).and_then(|n| n.build.as_deref());
+        build.unwrap_or("unknown")
+    };
     let nodes = nodes(node);
     let name_of = |id: u64| {
         let known = nodes.iter().find(|n| n.id == id);
@@ -260,13 +265,19 @@ pub fn status(node: &Node) -> Result {
         "Running Nodes",
         running().map(|n| n.name.clone()),
     );
-    let versions = running().map(|n| {
+    let builds = running().map(|n| {
         format!(
-            "{}: RabbitMQ {RABBITMQ_VERSION}, as Leveret {version}",
-            n.name
+            "{}: RabbitMQ {RABBITMQ_VERSION}, as Leveret {}",
+            n.name,
+            build_of(&n.name)
         )
     });
-    section(&mut text, "Versions", versions);
+    section(&mut text, "Versions", builds);
+    let upgrade = [
+        format!("Cluster version: {}", versions.cluster_version),
+        versions.upgrade_status.clone(),
+    ];
+    section(&mut text, "Upgrade", upgrade.into_iter());
     let status = nodes
         .iter()
         .map(|n| format!("Node: {}, status: {}", n.name, maintenance(n)));
@@ -304,22 +315,28 @@ pub fn status(node: &Node) -> Result {
         .iter()
         .flat_map(|report| this_node::listeners_text(&report.name, &report.listeners));
     section(&mut text, "Listeners", listeners);
-    let flags = this_node::flags().map(|(flag, _)| format!("Flag: {flag}, state: enabled"));
-    section(&mut text, "Feature flags", flags);
+    let flags = upgrade::flags(&versions);
+    let flag_lines = flags.iter().map(|flag| {
+        let field = |name: &str| flag[name].as_str().unwrap_or_default();
+        format!("Flag: {}, state: {}", field("name"), field("state"))
+    });
+    section(&mut text, "Feature flags", flag_lines);
     text.truncate(text.trim_end().len());
     text.push('\n');
 
     let map = |pairs: Vec<(String, Value)>| Value::Object(pairs.into_iter().collect::<Map<_, _>>());
-    let version = json!({
-        "rabbitmq_name": "Leveret",
-        "rabbitmq_version": RABBITMQ_VERSION,
-        "product_version": version,
-        "erlang_version": "",
-    });
-    let flags = this_node::flags().map(|(flag, about)| {
-        json!({"name": flag, "desc": about, "doc_url": "", "provided_by": "leveret",
-               "stability": "stable", "state": "enabled"})
-    });
+    let version = |name: &str| {
+        let build = build_of(name);
+        json!({
+            "rabbitmq_name": "Leveret",
+            "rabbitmq_version": RABBITMQ_VERSION,
+            "product_version": build.split('+').next(),
+            "erlang_version": "",
+            "build": build,
+            "data_version": version_of(name).and_then(|n| n.data_version),
+            "newest_version": version_of(name).and_then(|n| n.newest_version),
+        })
+    };
     let partitions = match lost.is_empty() {
         true => Vec::new(),
         false => vec![(own.to_owned(), json!(lost))],
@@ -347,10 +364,13 @@ pub fn status(node: &Node) -> Result {
         "alarms": this_node::alarms_value(node),
         "maintenance_status": map(nodes.iter().map(|n| (n.name.clone(), json!(maintenance(n)))).collect()),
         "membership": map(nodes.iter().map(|n| (n.name.clone(), json!(state(n.state)))).collect()),
-        "versions": map(running().map(|n| (n.name.clone(), version.clone())).collect()),
+        "versions": map(running().map(|n| (n.name.clone(), version(&n.name))).collect()),
+        "cluster_version": versions.cluster_version,
+        "finalize_due": versions.finalize_due,
+        "upgrade_status": versions.upgrade_status,
         "groups": group_values.collect::<Vec<_>>(),
         "listeners": map(listeners.collect()),
-        "feature_flags": flags.collect::<Vec<_>>(),
+        "feature_flags": flags,
     });
     Ok(Output::Report { text, value }.into())
 }

@@ -26,6 +26,7 @@ mod serving;
 mod shovels;
 mod tls;
 mod tracing;
+mod upgrade;
 mod users;
 mod vhosts;
 
@@ -307,8 +308,9 @@ pub fn handle_local(node: &Node, request: &Request) -> Result {
         "disable" => plugins::disable(node, request),
         "set" => plugins::set(node, request),
         "directories" => plugins::directories(),
-        "list_feature_flags" => node::list_feature_flags(request),
-        "enable_feature_flag" => node::enable_feature_flag(node, request),
+        "list_feature_flags" => upgrade::list_feature_flags(node, request),
+        "enable_feature_flag" => upgrade::enable_feature_flag(node, request),
+        "finalize_upgrade" => upgrade::finalize(node),
         "ping" => Ok(Output::Message("Ping succeeded".to_owned()).into()),
         "await_startup" => Ok(Output::Done.into()),
         "stop" | "shutdown" => {

@@ -1,4 +1,4 @@
-//! Commands on the node itself: `status`, resource limits, log level and feature flags.
+//! Commands on the node itself: `status`, resource limits and log level.
 
 use std::fmt::Write;
 
@@ -10,7 +10,6 @@ use leveret_node::{Node, Presence};
 use leveret_topology::RABBITMQ_VERSION;
 use serde_json::{Value, json};
 
-use super::listing::pick;
 use super::{Result, arg};
 
 /// Names and descriptions of RabbitMQ's feature flags from 3.8 to 3.13. All are enabled.
@@ -72,28 +71,6 @@ pub const FEATURE_FLAGS: &[(&str, &str)] = &[
         "Virtual host metadata (description, tags, etc)",
     ),
 ];
-
-pub fn list_feature_flags(request: &Request) -> Result {
-    pick(request, FEATURE_FLAGS, |(name, about), column| {
-        json!(match column {
-            "name" => *name,
-            "state" => "enabled",
-            "stability" => "stable",
-            "provided_by" => "leveret",
-            "desc" => *about,
-            _ => "",
-        })
-    })
-}
-
-pub fn enable_feature_flag(node: &Node, request: &Request) -> Result {
-    let name = arg(request, 0)?;
-    if name == "all" || FEATURE_FLAGS.iter().any(|(flag, _)| *flag == name) {
-        return Ok(Output::Done.into());
-    }
-    let text = format!("This feature flag is not supported by node {}", node.name());
-    Err(Failure::new(exit::USAGE, text))
-}
 
 /// Sets an alarm threshold. It applies at once and is not persisted across a restart.
 pub fn set_limit(node: &Node, request: &Request) -> Result {
@@ -352,9 +329,4 @@ pub fn listeners_text(name: &str, listeners: &[ListenerReport]) -> Vec<String> {
         )
     };
     listeners.iter().map(line).collect()
-}
-
-/// The name and description of each feature flag.
-pub fn flags() -> impl Iterator<Item = (&'static str, &'static str)> {
-    FEATURE_FLAGS.iter().copied()
 }

@@ -3,6 +3,7 @@
 
 pub(crate) mod arguments;
 mod bindings;
+mod cluster_version;
 pub(crate) mod exchanges;
 mod nodes;
 mod parameters;
@@ -51,6 +52,9 @@ impl Topology {
             Command::DeletePolicy(command) => self.apply_delete_policy(command),
             Command::SetParameter(command) => self.apply_set_parameter(command),
             Command::ClearParameter(command) => self.apply_clear_parameter(command),
+            Command::SetGlobalParameter(command) if command.name == cluster_version::PARAMETER => {
+                self.apply_set_cluster_version(command)
+            }
             Command::SetGlobalParameter(command) => self.apply_set_global_parameter(command),
             Command::ClearGlobalParameter(command) => self.apply_clear_global_parameter(command),
             Command::FormGroup(command) => self.apply_form_group(index, command),

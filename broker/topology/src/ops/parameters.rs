@@ -113,7 +113,8 @@ impl Topology {
 
     /// A global parameter, such as `cluster_name`.
     pub fn global_parameter(&self, name: &str) -> Option<&Value> {
-        self.global_parameters.get(name)
+        let value = self.global_parameters.get(name);
+        value.filter(|_| name != super::cluster_version::PARAMETER)
     }
 
     /// The global parameters in the order of their names.
@@ -121,6 +122,7 @@ impl Topology {
         self.global_parameters
             .iter()
             .map(|(name, value)| (name.as_str(), value))
+            .filter(|(name, _)| *name != super::cluster_version::PARAMETER)
     }
 }
 

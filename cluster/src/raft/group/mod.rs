@@ -199,7 +199,15 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
             machine,
         )
         .await
-        .map_err(|e| refused(e.to_string()))?;
+        .map_err(|e| {
+            refused(
+                checkpoints
+                    .failure
+                    .get()
+                    .cloned()
+                    .unwrap_or_else(|| e.to_string()),
+            )
+        })?;
         raft.external_state_machine_request(|machine| {
             machine.start();
             Box::pin(async {})
@@ -277,6 +285,11 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     /// the next one of its number writes the same file.
     pub fn may_write(&self) -> bool {
         Arc::strong_count(&self.checkpoints) > 1
+    }
+
+    /// The message for the operator, if the group has stopped at an entry or a snapshot that it cannot apply.
+    pub fn failure(&self) -> Option<&str> {
+        self.checkpoints.failure.get().map(String::as_str)
     }
 
     /// Whether the group has a snapshot whose checkpoint the disk has no room for. It applies nothing until there is.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use leveret_cluster::raft::snapshot::{SnapshotSink, SnapshotSource};
-use leveret_cluster::raft::state_machine::{Committed, Machine};
+use leveret_cluster::raft::state_machine::{Committed, Machine, Unapplied};
 use leveret_node::metadata::replicated::QueueMachine;
 use leveret_queue::{Location, Replica};
 
@@ -73,6 +73,10 @@ impl Machine for Watched {
                     .fail(format_args!("{who:?} has another replica at {id}"));
             }
         }
+    }
+
+    fn failure(&self) -> Option<&Unapplied> {
+        self.machine.failure()
     }
 
     fn checkpoint(&mut self) -> Vec<u8> {

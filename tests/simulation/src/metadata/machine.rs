@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use leveret_cluster::raft::snapshot::{SnapshotSink, SnapshotSource};
-use leveret_cluster::raft::state_machine::{Committed, Machine};
+use leveret_cluster::raft::state_machine::{Committed, Machine, Unapplied};
 use leveret_cluster::raft::types::LogId;
 use leveret_node::metadata::replicated::{MetadataHost, MetadataMachine};
 
@@ -77,6 +77,10 @@ impl Machine for Watched {
                 self.look_at_sessions(&host, &state);
             }
         }
+    }
+
+    fn failure(&self) -> Option<&Unapplied> {
+        self.machine.failure()
     }
 
     fn checkpoint(&mut self) -> Vec<u8> {

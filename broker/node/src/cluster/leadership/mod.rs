@@ -212,6 +212,12 @@ impl ClusterNode {
     /// Handles a stopped Raft group. Outside a shutdown this means that a write failed, so the node
     /// stops, as it does when the journal fails.
     pub(crate) fn handle_group_stopped(&self, group: GroupId) {
+        let failure = self
+            .rafts()
+            .find_map(|raft| raft.failure().map(str::to_owned));
+        if let Some((failure, node)) = failure.zip(self.node()) {
+            return node.stop().request(&failure);
+        }
         if !self.stopping.load(Ordering::Acquire)
             && let Some(node) = self.node()
         {

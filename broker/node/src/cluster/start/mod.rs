@@ -11,14 +11,14 @@ use std::sync::Arc;
 use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_cluster::wire::hello::Cookie;
-use leveret_cluster::{OpenError, Recovered};
+use leveret_cluster::{METADATA_GROUP, OpenError, Recovered};
 use leveret_config::Config;
 use leveret_storage::JournalError;
 use leveret_storage::disk::RealDisk;
 
 use crate::cluster::config::{PORT_DEFAULT, founders};
 use crate::membership::{AddressSources, force_standalone};
-use crate::{Node, Presence, StartError, StartReport};
+use crate::{Node, Presence, StartError, StartReport, upgrade};
 use bootstrap::Bootstrap;
 use catch_up::{ensure_defaults, wait_for_leaders};
 use files::ClusterFiles;
@@ -126,6 +126,7 @@ impl Member {
         let peers = bootstrap
             .listen(node.config(), &identity, cookie, own.port)
             .await?;
+        peers.set_data_version(node.store().data_version());
         let identity = bootstrap.find_cluster(&node, &peers, &own, &seeds).await?;
         let known = files.known_members(&bootstrap.names, &seeds)?;
         let members = Members {
@@ -134,6 +135,8 @@ impl Member {
             // replicate it.
             new: identity.node == 1 && identity.phase == Phase::Planned,
         };
+        let is_creator = members.new && fresh && !recovered.has_raft(METADATA_GROUP);
+        upgrade::adopt_version(&node, &peers, &seeds, is_creator).await?;
         // From here on, only a clean shutdown shows that nothing was lost. So this comes after the
         // earlier steps that can fail.
         let power = files.open_power(&recovered)?;
@@ -168,6 +171,9 @@ impl Member {
         }
         cluster.set_ready();
         wait_for_leaders(&cluster).await;
+        if identity.phase == Phase::Planned {
+            upgrade::await_initial_version(&node, &cluster).await;
+        }
         ensure_defaults(&node, &identity, members.new).await?;
         bootstrap.mark_member().await
     }

@@ -1,0 +1,156 @@
+//! A cluster member's part in raising the version: it follows the data versions of its peers and,
+//! as the metadata leader, commits the cluster version once all members have stored it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_cluster::grid::next_line;
+use leveret_cluster::name::NodeAddress;
+use leveret_cluster::peers::{PeerState, Peers};
+use leveret_cluster::version::{
+    NEWEST, Version, VersionRange, required_data_version, stored_by_all, supported_by_all,
+};
+use leveret_stats::NodeVersion;
+use leveret_topology::Command;
+
+use super::{POLL_INTERVAL, build, range};
+use crate::Node;
+use crate::cluster::ClusterNode;
+
+/// Timeout for committing the cluster version.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(20);
+/// Delay after a failed step.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// How long an initial member delays its first clients for the new cluster's version.
+const INITIAL_VERSION_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Node {
+    fn own_range(&self) -> VersionRange {
+        VersionRange {
+            min: self.store.data_version(),
+            max: NEWEST,
+        }
+    }
+
+    /// The data version that this node must have, given the ranges of other members.
+    fn required_data_version(&self, members: &[Option<VersionRange>]) -> Version {
+        required_data_version(self.own_range(), self.cluster_version(), members)
+    }
+
+    /// Stores a data version, then announces it to the peers.
+    async fn store_and_announce(
+        self: &Arc<Self>,
+        peers: &Peers,
+        version: Version,
+    ) -> Result<(), String> {
+        if version > self.store.data_version() {
+            let node = Arc::clone(self);
+            let raised = tokio::task::spawn_blocking(move || node.raise_data_version(version));
+            raised.await.map_err(|error| error.to_string())??;
+        }
+        peers.set_data_version(self.store.data_version());
+        Ok(())
+    }
+}
+
+/// Settles this node's data version after bootstrap, before it receives any log entry.
+///
+/// The node that creates a cluster (`is_creator`) takes the newest version that all `seeds`
+/// support. A node that has just been admitted takes the version of the members that it contacted.
+pub(crate) async fn adopt_version(
+    node: &Arc<Node>,
+    peers: &Peers,
+    seeds: &[NodeAddress],
+    is_creator: bool,
+) -> Result<(), String> {
+    let range_of = |seed: &NodeAddress| match seed.name.as_str() == node.name() {
+        true => Some(node.own_range()),
+        false => peers.versions_of(&seed.name),
+    };
+    let ranges: Vec<_> = seeds.iter().map(range_of).collect();
+    let version = match is_creator {
+        true => supported_by_all(&ranges),
+        false => node.required_data_version(&ranges),
+    };
+    peers.set_build(build());
+    node.store_and_announce(peers, version).await
+}
+
+/// Waits until a new cluster has committed the version that its creator chose. Gives up after a few
+/// seconds, because an initial member may have failed.
+pub(crate) async fn await_initial_version(node: &Node, cluster: &ClusterNode) {
+    let deadline = tokio::time::Instant::now() + INITIAL_VERSION_TIMEOUT;
+    while node.required_data_version(&cluster.member_ranges(node)) > node.cluster_version()
+        && tokio::time::Instant::now() < deadline
+    {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+impl ClusterNode {
+    /// The builds and versions of the nodes in the metadata, including those that join or leave.
+    pub(super) fn node_versions(&self, node: &Node) -> Vec<NodeVersion> {
+        let members: Vec<_> = node.topology().nodes().cloned().collect();
+        let version_of = |id: u64, name: &str| {
+            let mut version = NodeVersion::default();
+            version.name = name.to_owned();
+            if let Some(peers) = self.peers()
+                && let Some(release) = peers.release(id)
+            {
+                let (state, process) = peers.state(id);
+                version.running =
+                    state == PeerState::Up && process.is_some_and(|p| p.boot == release.boot);
+                version.build = Some(release.build).filter(|build| !build.is_empty());
+                version.data_version = Some(release.versions.min);
+                version.newest_version = Some(release.versions.max);
+            }
+            version
+        };
+        let versions = members.iter().map(|member| match member.id == self.id() {
+            true => node.own_version(),
+            false => version_of(member.id, &member.name),
+        });
+        versions.collect()
+    }
+
+    fn member_ranges(&self, node: &Node) -> Vec<Option<VersionRange>> {
+        self.node_versions(node).iter().map(range).collect()
+    }
+
+    /// Carries a finalize through, whichever node began it. Ends at the newest version.
+    pub(crate) async fn follow_versions(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep_until(next_line()).await;
+            let (Some(node), Some(peers)) = (self.node(), self.peers()) else {
+                return;
+            };
+            let is_last_step = node.cluster_version() == NEWEST;
+            match self.advance_version(&node, peers).await {
+                Ok(()) if is_last_step => return,
+                Ok(()) => {}
+                Err(error) => {
+                    tracing::warn!(%error, "cannot finalize the upgrade; retrying. Check the disk and the other nodes");
+                    drop(node);
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+            }
+        }
+    }
+
+    async fn advance_version(&self, node: &Arc<Node>, peers: &Peers) -> Result<(), String> {
+        let required = node.required_data_version(&self.member_ranges(node));
+        node.store_and_announce(peers, required).await?;
+        // Only the leader is sure to know all members.
+        if self.metadata_leader().is_none() {
+            return Ok(());
+        }
+        let version = stored_by_all(&self.member_ranges(node));
+        if version > node.cluster_version() {
+            let raise = Command::set_cluster_version(version);
+            let committed = self.propose(&raise, COMMIT_TIMEOUT).await;
+            committed.map_err(|refusal| refusal.text)?;
+            tracing::info!(version, "committed the cluster version");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,225 @@
+//! The cluster version of a node: which features it may use, and how an operator raises it.
+//!
+//! `leveret_cluster::version` has the rules. A standalone node's cluster version is its data
+//! version. A cluster member takes it from the metadata, and `member` carries a finalize through.
+
+mod member;
+
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
+
+use leveret_cluster::version::{NEWEST, Version, VersionRange, supported_by_all};
+use leveret_stats::{NodeVersion, VersionReport};
+use leveret_topology::Refusal;
+
+use crate::Node;
+
+pub(crate) use member::{adopt_version, await_initial_version};
+
+/// How long a finalize waits for all members to store the new version.
+const FINALIZE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Poll interval while waiting for the cluster version.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+static BUILD: OnceLock<&str> = OnceLock::new();
+
+/// Sets the build that the nodes of this process report. Only the first call counts.
+pub fn set_build(build: &'static str) {
+    BUILD.get_or_init(|| build);
+}
+
+fn build() -> &'static str {
+    BUILD.get().copied().unwrap_or(env!("CARGO_PKG_VERSION"))
+}
+
+/// The range of a node in a report, if it is known.
+fn range(node: &NodeVersion) -> Option<VersionRange> {
+    let (min, max) = node.data_version.zip(node.newest_version)?;
+    Some(VersionRange { min, max })
+}
+
+/// The version to which a finalize could raise the cluster now.
+fn finalize_target(nodes: &[NodeVersion]) -> Version {
+    // A node that is down may come back with any build.
+    let running = nodes.iter().map(|n| range(n).filter(|_| n.running));
+    supported_by_all(&running.collect::<Vec<_>>())
+}
+
+/// Lists the nodes that keep the cluster from the newest version, each with the reason.
+fn obstacles(nodes: &[NodeVersion]) -> String {
+    let obstacle = |node: &NodeVersion| match (&node.build, node.newest_version) {
+        (Some(build), Some(newest)) if newest < NEWEST => Some(format!(
+            "{} has build {build}, whose newest version is {newest}",
+            node.name
+        )),
+        _ if !node.running => Some(format!("{} is not running", node.name)),
+        _ => None,
+    };
+    let obstacles: Vec<String> = nodes.iter().filter_map(obstacle).collect();
+    obstacles.join("; ")
+}
+
+fn report(cluster_version: Version, nodes: Vec<NodeVersion>) -> VersionReport {
+    let is_finalizing = nodes.iter().any(|n| n.data_version > Some(cluster_version));
+    let finalize_due = finalize_target(&nodes) > cluster_version;
+    let obstacles = obstacles(&nodes);
+    let mut report = VersionReport::default();
+    report.upgrade_status = if cluster_version >= NEWEST {
+        "No upgrade is in progress".to_owned()
+    } else if is_finalizing && finalize_due {
+        "The upgrade is being finalized, and no node can be rolled back".to_owned()
+    } else if is_finalizing {
+        format!(
+            "The upgrade is being finalized, and no node can be rolled back. It completes when all nodes run the new build: {obstacles}"
+        )
+    } else if finalize_due {
+        "A finalize is due: run `leveret ctl finalize_upgrade`. Until then any node can be rolled back".to_owned()
+    } else {
+        format!("The upgrade cannot be finalized yet: {obstacles}")
+    };
+    report.cluster_version = cluster_version;
+    report.newest_version = NEWEST;
+    report.finalize_due = finalize_due;
+    report.nodes = nodes;
+    report
+}
+
+impl Node {
+    /// The newest version whose commands, entries, messages and files may be used.
+    pub fn cluster_version(&self) -> Version {
+        match self.store.mode().clustered {
+            true => self.topology().cluster_version(),
+            false => self.store.data_version(),
+        }
+    }
+
+    /// Checks that `feature`, which was introduced with `version`, may be used.
+    ///
+    /// # Errors
+    /// Refuses with 406 and the command that raises the cluster version.
+    pub fn require_version(&self, version: Version, feature: &str) -> Result<(), Refusal> {
+        let current = self.cluster_version();
+        match current >= version {
+            true => Ok(()),
+            false => Err(Refusal::precondition(format!(
+                "{feature} needs cluster version {version}, and the cluster is at version {current}. Upgrade all nodes, then run `leveret ctl finalize_upgrade`"
+            ))),
+        }
+    }
+
+    /// The cluster version and each node's build. Sends no request.
+    pub fn version_report(&self) -> VersionReport {
+        let members = self.cluster().map(|cluster| cluster.node_versions(self));
+        let members = members.filter(|members| !members.is_empty());
+        let nodes = members.unwrap_or_else(|| vec![self.own_version()]);
+        report(self.cluster_version(), nodes)
+    }
+
+    /// Raises the cluster version to the newest that all nodes support, and returns it. Afterwards
+    /// older builds refuse the nodes' data. Blocks: do not call on a runtime thread.
+    ///
+    /// # Errors
+    /// A node is down or runs an older build, in which case nothing has changed. Or a node has not
+    /// stored the version in time, in which case the cluster finishes when it has.
+    pub fn finalize_upgrade(&self) -> Result<Version, String> {
+        let report = self.version_report();
+        if report.cluster_version >= NEWEST {
+            return Ok(report.cluster_version);
+        }
+        if !report.finalize_due {
+            return Err(report.upgrade_status);
+        }
+        let target = finalize_target(&report.nodes);
+        self.raise_data_version(target)?;
+        let deadline = Instant::now() + FINALIZE_TIMEOUT;
+        while self.cluster_version() < target {
+            if Instant::now() >= deadline {
+                return Err(self.version_report().upgrade_status);
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        // Return once the other nodes allow the new features too.
+        while self.unpropagated_command(None).is_some() && Instant::now() < deadline {
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        Ok(target)
+    }
+
+    fn own_version(&self) -> NodeVersion {
+        let mut own = NodeVersion::default();
+        own.name = self.name().to_owned();
+        own.running = true;
+        own.build = Some(build().to_owned());
+        own.data_version = Some(self.store.data_version());
+        own.newest_version = Some(NEWEST);
+        own
+    }
+
+    /// Stores a higher data version. Blocks.
+    fn raise_data_version(&self, version: Version) -> Result<(), String> {
+        if version > self.store.data_version() {
+            let raised = self.store.raise_data_version(version);
+            raised.map_err(|error| error.to_string())?;
+            tracing::info!(
+                version,
+                "raised the data version; older builds refuse this data directory"
+            );
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leveret_cluster::version::{V1, V2};
+    use leveret_config::Config;
+
+    use super::*;
+
+    fn node(name: &str, running: bool, (min, max): (Version, Version)) -> NodeVersion {
+        let mut node = NodeVersion::default();
+        node.name = name.to_owned();
+        node.running = running;
+        node.build = Some(format!("0.{max}.0"));
+        node.data_version = Some(min);
+        node.newest_version = Some(max);
+        node
+    }
+
+    #[test]
+    fn finalize_is_due_only_while_all_nodes_run_the_new_build() {
+        let with = |other| report(V1, vec![node("a", true, (1, 2)), other]);
+        assert!(with(node("b", true, (1, 2))).finalize_due);
+        for (other, status) in [
+            (node("b", true, (1, 1)), "yet: b has build 0.1.0"),
+            (node("b", false, (1, 2)), "yet: b is not running"),
+            (node("b", false, (2, 2)), "no node can be rolled back"),
+        ] {
+            let report = with(other);
+            assert!(!report.finalize_due);
+            assert!(report.upgrade_status.contains(status), "{report:?}");
+        }
+        assert!(!report(V2, vec![node("a", true, (2, 2))]).finalize_due);
+    }
+
+    #[test]
+    fn existing_standalone_data_keeps_its_version_until_finalized() {
+        let dir = tempfile::tempdir().unwrap();
+        let start = || {
+            let mut config = Config::default();
+            config.node.data_dir = dir.path().to_owned();
+            Node::start(config, 1 << 30).unwrap().0
+        };
+        assert_eq!(start().cluster_version(), NEWEST);
+        // Without this file the directory is as release 0.1.0 writes it.
+        std::fs::remove_file(dir.path().join("checkpoints/group-4294967295.checkpoint")).unwrap();
+
+        let node = start();
+        let refusal = node.require_version(V2, "a feature").unwrap_err();
+        assert!(refusal.text.contains("leveret ctl finalize_upgrade"));
+        assert!(node.version_report().finalize_due);
+        assert_eq!(node.finalize_upgrade(), Ok(NEWEST));
+        drop(node);
+        assert_eq!(start().require_version(V2, "a feature"), Ok(()));
+    }
+}

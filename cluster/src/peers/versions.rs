@@ -1,0 +1,219 @@
+//! The builds and version ranges of this node and its peers.
+//!
+//! The handshake gives a peer's range. A `RELEASE` frame on `raft` connections adds its build, and
+//! announces a raised data version: `min u16, max u16`, then the build as text.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU16, Ordering};
+
+use parking_lot::Mutex;
+
+use super::{Entry, Inner, Link, Peers, kind};
+use crate::name::NodeName;
+use crate::version::{NEWEST, V1, Version, VersionRange};
+use crate::wire::hello::{Hello, NodeId, Purpose};
+use crate::wire::sender::Lane;
+
+/// The longest build text that is kept, in characters.
+const BUILD_CHARS_MAX: usize = 64;
+/// The build of a peer that announces no range.
+const FIRST_BUILD: &str = "0.1.0";
+
+/// What a peer's most recent process has announced.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Release {
+    /// The boot number of that process.
+    pub boot: u64,
+    /// The versions that it supports.
+    pub versions: VersionRange,
+    /// Its release and commit. Empty until it has sent them.
+    pub build: String,
+}
+
+/// This node's side of the negotiation.
+pub(super) struct Versions {
+    data_version: AtomicU16,
+    build: Mutex<String>,
+    /// The ranges of the nodes that [`Peers::ask`] has reached.
+    asked: Mutex<BTreeMap<NodeName, VersionRange>>,
+}
+
+impl Default for Versions {
+    fn default() -> Versions {
+        Versions {
+            data_version: AtomicU16::new(V1),
+            build: Mutex::default(),
+            asked: Mutex::default(),
+        }
+    }
+}
+
+impl Versions {
+    pub(super) fn own(&self) -> VersionRange {
+        VersionRange {
+            min: self.data_version.load(Ordering::Acquire),
+            max: NEWEST,
+        }
+    }
+
+    pub(super) fn record_asked(&self, hello: &Hello) {
+        self.asked
+            .lock()
+            .insert(hello.name.clone(), hello.versions());
+    }
+
+    /// Sends this node's range and build, if `link` is a `raft` connection.
+    pub(super) fn announce(&self, link: &Link) {
+        if link.purpose() != Purpose::Raft {
+            return;
+        }
+        let body = [&self.own().to_bytes(), self.build.lock().as_bytes()].concat();
+        if link.push(Lane::Urgent, kind::RELEASE, 0, body).is_err() {
+            // The next connection announces it.
+            link.sender().abort();
+        }
+    }
+}
+
+impl Entry {
+    /// Records the range from a peer's handshake.
+    pub(super) fn record_hello(&self, hello: &Hello) {
+        let versions = hello.versions();
+        let mut release = self.release.lock();
+        match release.as_mut().filter(|known| known.boot == hello.boot) {
+            Some(known) => known.versions.min = known.versions.min.max(versions.min),
+            None => {
+                let is_first_release = versions == VersionRange::FIRST_RELEASE;
+                let build = if is_first_release { FIRST_BUILD } else { "" };
+                *release = Some(Release {
+                    boot: hello.boot,
+                    versions,
+                    build: build.to_owned(),
+                });
+            }
+        }
+    }
+
+    /// Records a `RELEASE` frame from the process `boot`.
+    pub(super) fn record_release(&self, boot: u64, body: &[u8]) {
+        let mut release = self.release.lock();
+        if let Some(known) = release.as_mut().filter(|known| known.boot == boot)
+            && let Some((range, build)) = body.split_first_chunk()
+        {
+            // A frame of an earlier connection may arrive late.
+            let announced = VersionRange::from_bytes(*range);
+            known.versions.min = known.versions.min.max(announced.min);
+            let build = String::from_utf8_lossy(build);
+            let printable = build.chars().filter(|c| !c.is_control());
+            known.build = printable.take(BUILD_CHARS_MAX).collect();
+        }
+    }
+
+    /// Whether the peer connected before this node raised its data version beyond the peer's range.
+    pub(super) fn is_outdated(&self, inner: &Inner) -> bool {
+        let release = self.release.lock();
+        let own = inner.versions.own();
+        release
+            .as_ref()
+            .is_some_and(|known| !own.overlaps(known.versions))
+    }
+}
+
+impl Peers {
+    /// Sets the build that this node announces. Call before the first connection.
+    pub fn set_build(&self, build: &str) {
+        build.clone_into(&mut self.0.versions.build.lock());
+    }
+
+    /// Announces this node's data version, which must be durable. Peers that support only older
+    /// versions are disconnected and refused from now on.
+    pub fn set_data_version(&self, version: Version) {
+        let versions = &self.0.versions;
+        if versions.data_version.fetch_max(version, Ordering::AcqRel) >= version {
+            return;
+        }
+        let entries: Vec<_> = self.0.entries.read().values().cloned().collect();
+        for link in entries.iter().flat_map(|entry| entry.links()) {
+            versions.announce(&link);
+        }
+    }
+
+    /// What a member announced last, even if it has stopped or was refused since.
+    pub fn release(&self, node: NodeId) -> Option<Release> {
+        self.0.entry(node)?.release.lock().clone()
+    }
+
+    /// The range that a node had when [`Peers::ask`] last reached it.
+    pub fn versions_of(&self, name: &NodeName) -> Option<VersionRange> {
+        self.0.versions.asked.lock().get(name).copied()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+    use crate::name::NodeAddress;
+    use crate::peers::{Handlers, Me, Peer, PeersConfig};
+    use crate::version::V2;
+    use crate::wire::handshake;
+    use crate::wire::hello::Cookie;
+
+    fn me(node: NodeId) -> Me {
+        Me {
+            cluster: [1; 16],
+            node,
+            incarnation: node,
+            boot: 7,
+            name: NodeName::parse(&format!("n{node}@h")).expect("a name"),
+        }
+    }
+
+    /// Shakes hands as node 2 with the given range.
+    async fn connect(port: u16, versions: VersionRange) -> Result<(), String> {
+        let socket = TcpStream::connect(("127.0.0.1", port)).await;
+        let (mut read, mut write) = socket.expect("a connection").into_split();
+        let hello = me(2).hello(Purpose::Raft, versions).expect("random bytes");
+        let cookie = Cookie::new("secret");
+        let shaken = handshake::dial(&mut read, &mut write, &hello, &cookie, |_| Ok(())).await;
+        shaken.map(drop).map_err(|error| error.to_string())
+    }
+
+    #[tokio::test]
+    async fn handshake_refuses_ranges_that_do_not_overlap() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let port = listener.local_addr().expect("an address").port();
+        let silent = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let config = PeersConfig::new(me(1), Cookie::new("secret"));
+        let peers = Peers::new(config, Handlers::default());
+        peers.listen(listener);
+        peers.set_peers([Peer {
+            node: 2,
+            incarnation: None,
+            address: NodeAddress {
+                name: me(2).name,
+                host: "127.0.0.1".into(),
+                port: silent.local_addr().expect("an address").port(),
+            },
+        }]);
+
+        assert_eq!(connect(port, VersionRange::FIRST_RELEASE).await, Ok(()));
+        assert_eq!(peers.release(2).expect("recorded").build, "0.1.0");
+        peers.set_data_version(V2);
+        let refused = connect(port, VersionRange::FIRST_RELEASE).await;
+        let text = "requires version 2, and the newest version of n2@h is 1";
+        assert!(refused.expect_err("too old").contains(text));
+
+        let later = |min| VersionRange {
+            min,
+            max: NEWEST + 1,
+        };
+        assert_eq!(connect(port, later(NEWEST)).await, Ok(()));
+        let refused = connect(port, later(NEWEST + 1)).await;
+        let text = format!("the newest version of n1@h is {NEWEST}");
+        assert!(refused.expect_err("too new").contains(&text));
+        peers.stop().await;
+    }
+}
