@@ -18,6 +18,7 @@ use leveret_cluster::raft::group::{BoxFuture, Inbound};
 use leveret_cluster::raft::rpc;
 use leveret_cluster::raft::snapshot::{SnapshotHandle, SnapshotSink};
 use leveret_cluster::raft::types::{CommittedLeaderId, MemberId, Types, Vote, node_of};
+use leveret_cluster::version::VersionRange;
 use leveret_queue::SessionId;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
@@ -93,6 +94,8 @@ struct Endpoint {
     accept: Option<Accept>,
     /// Snapshots that it is being sent.
     transfers: BTreeMap<u64, Box<dyn SnapshotSink>>,
+    /// The boot number and version range of its process, in runs with mixed versions.
+    versions: Option<(u64, VersionRange)>,
 }
 
 struct State {
@@ -101,6 +104,18 @@ struct State {
     weather: BTreeMap<(u64, u64), Weather>,
     endpoints: BTreeMap<u64, Endpoint>,
     snapshots: u64,
+}
+
+impl State {
+    fn versions(&self, node: u64) -> Option<(u64, VersionRange)> {
+        self.endpoints.get(&node)?.versions
+    }
+
+    /// Whether a handshake between two nodes would fail for their versions.
+    fn are_incompatible(&self, one: u64, other: u64) -> bool {
+        let ranges = self.versions(one).zip(self.versions(other));
+        ranges.is_some_and(|((_, one), (_, other))| !one.overlaps(other))
+    }
 }
 
 /// The network.
@@ -135,7 +150,29 @@ impl Net {
     pub fn weather(&self, from: u64, to: u64) -> Weather {
         let state = self.state.lock();
         let known = state.weather.get(&(from, to));
-        known.copied().unwrap_or(Weather::FINE)
+        let mut weather = known.copied().unwrap_or(Weather::FINE);
+        weather.cut |= state.are_incompatible(from, to);
+        weather
+    }
+
+    /// Sets the version range of a process.
+    pub(crate) fn set_versions(&self, process: SessionId, range: VersionRange) {
+        if let Some(endpoint) = self.state.lock().endpoints.get_mut(&process.node) {
+            endpoint.versions = Some((process.incarnation, range));
+        }
+    }
+
+    /// The boot number and version range that `from` announces, unless it is cut off from `to`.
+    pub(crate) fn versions(&self, from: u64, to: u64) -> Option<(u64, VersionRange)> {
+        let is_cut = self.weather(from, to).cut;
+        self.state.lock().versions(from).filter(|_| !is_cut)
+    }
+
+    /// Whether any process refuses a node for its versions.
+    pub(crate) fn is_refused(&self, node: u64) -> bool {
+        let state = self.state.lock();
+        let mut others = state.endpoints.keys();
+        others.any(|other| state.are_incompatible(node, *other))
     }
 
     /// A node's process is there.
@@ -147,6 +184,7 @@ impl Net {
             words: None,
             accept: None,
             transfers: BTreeMap::new(),
+            versions: None,
         };
         self.state.lock().endpoints.insert(node, endpoint);
     }

@@ -315,6 +315,9 @@ impl Start {
             failed: Arc::clone(&self.failed),
             random: random.fork(),
         });
+        let mut release =
+            metadata::releases::Release::start(&host, store, &self.net, &self.judge, random.fork());
+        let is_initial = self.common.founders.contains(&self.id);
         let machine = metadata::machine::Watched::new(&host, &self.judge);
         let machine = AnyMachine(Box::new(machine));
         let hosted = Arc::clone(&host) as Arc<dyn Hosted>;
@@ -356,7 +359,11 @@ impl Start {
         loop {
             NodeRuntime::sleep(LOOK).await;
             let groups = self.groups.lock().clone();
-            if !members.look_by(host.new_nodes(), &groups) || !host.look() {
+            let is_busy = *self.phase.lock() == Phase::Busy;
+            if !members.look_by(host.new_nodes(), &groups)
+                || !host.look()
+                || !release.step(is_busy, is_initial)
+            {
                 return self.fails();
             }
         }

@@ -7,4 +7,5 @@
 pub mod client;
 pub mod host;
 pub mod machine;
+pub(crate) mod releases;
 pub mod truth;
