@@ -1,10 +1,14 @@
-"""The checks of the Rust API and of installation compile the whole workspace, so only `--long` collects them."""
+"""The checks of the Rust API, of installation and of the rolling upgrade compile a whole workspace, so only `--long`
+collects them. The rolling upgrade is also collected if the previous release's binary is given."""
 
+import os
 from pathlib import Path
 
 import pytest
+from previous_release import VARIABLE
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     is_long = collection_path.name in ("test_public_api.py", "test_installed.py")
+    is_long |= collection_path.name == "test_rolling_upgrade.py" and not os.environ.get(VARIABLE)
     return True if is_long and not config.getoption("--long") else None

@@ -1,0 +1,295 @@
+"""Upgrades and rollbacks between the previous release's binary and the one under test. Collected only with `--long`, or
+if `LEVERET_TEST_PREVIOUS_BINARY` names that binary."""
+
+import contextlib
+import hashlib
+import sys
+import threading
+import time
+from types import SimpleNamespace
+
+import pytest
+import upgrade_steps
+from harness.cluster import Cluster, ctl, equal_mirrors, name_of, status, wait_for_voters, wipe
+from harness.history import Confirm, Send
+from harness.management import Three
+from harness.options import address
+from harness.paths import TESTS
+from harness.servers import Leveret, StartFailed
+from harness.switches import timing_is_checked
+from previous_release import previous_binary
+from wire import Wire
+
+sys.path += [str(TESTS / "partition"), str(TESTS / "interop")]
+from test_oslo import OPTIONS, Service  # noqa: E402
+from workload import Publisher, Trial  # noqa: E402
+
+# The first test builds the previous release.
+pytestmark = [pytest.mark.leveret_only, pytest.mark.timeout(3600)]
+
+PAUSE_MAX_S = 1
+DEADLINE_S = 90
+REFUSED_DATA = "has checkpoint format 2, this version of leveret reads format 1"
+
+
+@pytest.fixture(scope="module")
+def old():
+    return str(previous_binary())
+
+
+@pytest.fixture
+def new(pytestconfig):
+    return pytestconfig.getoption("--binary")
+
+
+@pytest.fixture
+def closing():
+    """Registers a cluster or node to be reported and closed after the test."""
+    with contextlib.ExitStack() as stack:
+
+        def register(servers):
+            stack.callback(servers.close)
+            stack.callback(lambda: print(servers.report(40)))
+            return servers
+
+        yield register
+
+
+def until(holds, what):
+    deadline = time.monotonic() + DEADLINE_S
+    while not holds():
+        assert time.monotonic() < deadline, f"timeout while waiting until {what}"
+        time.sleep(0.05)
+
+
+def contents(node):
+    files = (file for file in node.data_dir.rglob("*") if file.is_file())
+    return {file: hashlib.sha256(file.read_bytes()).digest() for file in files}
+
+
+def check_refuses_its_data(node, old):
+    """The previous release exits with both versions, and changes no file."""
+    before, node.binary = contents(node), old
+    with pytest.raises(StartFailed, match=REFUSED_DATA):
+        node.start()
+    assert contents(node) == before
+
+
+def restart_with(node, binary):
+    assert node.stop() == 0
+    node.binary = binary
+    node.start()
+
+
+class TrialNodes(list):
+    """Nodes on loopback, with the interface that a `Trial` expects."""
+
+    kind = "leveret"
+
+    def __init__(self, nodes):
+        super().__init__(nodes)
+        for node in nodes:
+            node.logged, node.slow = (lambda: 0), (lambda *_: [])
+
+
+class Calls(threading.Thread):
+    """One oslo.messaging service calls another without a pause, and checks every answer."""
+
+    def __init__(self, cluster, folder):
+        super().__init__(daemon=True)
+        hosts = ",".join(f"guest:guest@{node.host}:{node.port}" for node in cluster.nodes)
+        brokers = SimpleNamespace(url=lambda scheme: f"{scheme}://{hosts}/")
+        names = ("nova", "neutron")
+        self.services = [Service(brokers, name, OPTIONS["durable-ha"], folder / f"{name}.log") for name in names]
+        self.answered, self.failure, self.stopping = 0, None, threading.Event()
+
+    def run(self):
+        caller, callee = self.services
+        try:
+            callee.ask("start_server")
+            while not self.stopping.is_set():
+                answers = caller.ask("call_patiently", to=callee.name, first=self.answered, count=5)
+                assert answers == [[callee.name, self.answered + number] for number in range(5)]
+                self.answered += 5
+        except Exception as error:
+            self.failure = error
+
+    def await_progress(self):
+        before = self.answered
+        until(lambda: self.failure or self.answered > before, "a call is answered")
+        assert self.failure is None
+
+    def close(self):
+        self.stopping.set()
+        self.join(DEADLINE_S)
+        for service in self.services:
+            service.close()
+
+
+@contextlib.contextmanager
+def step(trial, calls, pauses, name, victim=None):
+    """Publishes through each node but `victim` during a step, and records the longest wait for a confirm."""
+    notes = trial.notes
+    homes = [at for at in range(len(trial.nodes)) if at != victim]
+    prefix = f"witness{len(pauses)}-"
+    witnesses = [Publisher(notes, trial.brokers, at, f"{prefix}{at}", trial.queues, None, 50) for at in homes]
+    for witness in witnesses:
+        witness.start()
+    try:
+        until(lambda: all(notes.confirms[witness.name] for witness in witnesses), "the witnesses publish")
+        with trial.fault(name, *({victim} - {None})):
+            yield
+        calls.await_progress()
+    finally:
+        for witness in witnesses:
+            witness.stopping.set()
+        for witness in witnesses:
+            witness.join(DEADLINE_S)
+    assert [(witness.failure, witness.incarnation) for witness in witnesses] == [(None, 1)] * len(homes), name
+    sent, longest = {}, 0.0
+    for when, event in zip(notes.times, notes.events, strict=False):
+        if isinstance(event, Send) and event.message.producer.startswith(prefix):
+            sent[event.message] = when
+        elif isinstance(event, Confirm) and event.message in sent:
+            longest = max(longest, when - sent[event.message])
+    pauses.append((name, longest))
+
+
+def test_cluster_goes_up_back_up_and_is_finalized_under_load(old, new, tmp_path, closing, capsys):
+    cluster = closing(Three(old, tmp_path)).start()
+    nodes, api = cluster.nodes, cluster.apis[0]
+    calls, pauses = Calls(cluster, tmp_path), []
+
+    def replace(name, at, binary):
+        with step(trial, calls, pauses, f"{name} of node {at + 1}", at):
+            upgrade_steps.replace_binary(nodes[at], binary)
+        assert equal_mirrors(nodes)
+
+    calls.start()
+    with contextlib.closing(calls), Trial(TrialNodes(nodes), per_second=50) as trial:
+        calls.await_progress()
+        replace("upgrade", 0, new)
+        builds = [version["build"] for _, version in sorted(status(nodes[0])["versions"].items())]
+        assert builds[0] != "0.1.0" and builds[1:] == ["0.1.0", "0.1.0"]
+        assert f"{name_of(nodes[1])} has build 0.1.0" in ctl(nodes[0], "finalize_upgrade", code=69)
+        ctl(nodes[0], "enable_feature_flag", "all")
+        # Statistics and commands cross between the releases in both directions.
+        for at in (0, 1):
+            cluster.apis[at].eventually("/nodes", lambda found: [n["running"] for n in found] == [True] * 3)
+            cluster.apis[at].eventually("/queues", lambda found: all("messages" in queue for queue in found))
+            ctl(nodes[at], "list_connections")
+        replace("upgrade", 1, new)
+        replace("upgrade", 2, new)
+        api.eventually("/cluster-version", lambda versions: versions["finalize_due"])
+        assert "\nleveret_finalize_due 1\n" in cluster.metrics[0].send("GET", "/metrics").body.decode()
+
+        for at in (2, 1, 0):
+            replace("rollback", at, old)
+
+        replace("second upgrade", 0, new)
+        with step(trial, calls, pauses, "kill of the upgraded node 1", 0):
+            nodes[0].kill()
+            nodes[0].start()
+        upgrade_steps.run(nodes[1], "leveret ctl await_online_quorum_plus_one")
+        with step(trial, calls, pauses, "kill and upgrade of node 2", 1):
+            nodes[1].kill()
+            nodes[1].binary = new
+            nodes[1].start()
+        replace("second upgrade", 2, new)
+
+        api.eventually("/cluster-version", lambda versions: versions["finalize_due"])
+        assert status(nodes[0])["cluster_version"] == 1
+        with step(trial, calls, pauses, "finalize"):
+            upgrade_steps.run(nodes[0], upgrade_steps.FINALIZE)
+        assert [status(node)["cluster_version"] for node in nodes] == [2, 2, 2]
+
+        with step(trial, calls, pauses, "refused rollback of node 3", 2):
+            assert nodes[2].stop() == 0
+            check_refuses_its_data(nodes[2], old)
+            nodes[2].binary = new
+            nodes[2].start()
+        trial.accept()
+
+    with capsys.disabled():
+        print(f"\n{trial.lines[-1]}; {calls.answered} oslo.messaging calls")
+        print("longest wait for a confirm on the other nodes:")
+        print(*(f"  {name}: {pause:.2f} s" for name, pause in pauses), sep="\n")
+    if timing_is_checked():
+        assert max(pause for _, pause in pauses) < PAUSE_MAX_S
+
+
+def test_standalone_node_goes_back_until_it_is_finalized(old, new, tmp_path, closing):
+    node = closing(Leveret(old, tmp_path / "node")).start()
+    for number, binary in enumerate((new, old, new)):
+        channel = Wire.opened(address(node)).channel()
+        channel.confirm()
+        channel.declare("q", durable=True)
+        channel.put("q", b"%d" % number, delivery_mode=2)
+        channel.wire.close()
+        restart_with(node, binary)
+    ctl(node, "enable_feature_flag", "all")
+    node.kill()
+    check_refuses_its_data(node, old)
+    node.binary = new
+    channel = Wire.opened(address(node.start())).channel()
+    assert [channel.get("q").body for _ in range(3)] == [b"0", b"1", b"2"]
+
+
+@pytest.mark.parametrize("old_at", [0, 2], ids=["old-creator", "new-creator"])
+def test_cluster_of_mixed_initial_members_stays_at_version_1(old, new, tmp_path, closing, old_at):
+    cluster = closing(Cluster(new, tmp_path, **{"cluster.queue_groups": 1}))
+    cluster.nodes[old_at].binary = old
+    cluster.start()
+    assert status(cluster.nodes[1])["cluster_version"] == 1
+    for node in cluster.nodes:
+        upgrade_steps.replace_binary(node, old)
+    assert equal_mirrors(cluster.nodes)
+
+
+def test_new_node_that_joins_an_old_cluster_can_go_back(old, new, tmp_path, closing):
+    cluster = closing(Cluster(old, tmp_path, **{"cluster.queue_groups": 1})).start()
+    first = cluster.nodes[0]
+    joiner = cluster.add(alone=True)
+    joiner.binary = new
+    assert status(joiner.start())["cluster_version"] == 2
+    ctl(joiner, "stop_app")
+    ctl(joiner, "join_cluster", f"{name_of(first)}:{cluster.ports[0]}")
+    ctl(joiner, "start_app")
+    wait_for_voters(first, 4)
+    joiner.wait_serving()
+    assert status(joiner)["cluster_version"] == 1
+    restart_with(joiner, old)
+    assert equal_mirrors(cluster.nodes)
+
+
+def test_finalized_cluster_refuses_the_previous_release(old, new, tmp_path, closing):
+    cluster = closing(Cluster(new, tmp_path, **{"cluster.queue_groups": 1})).start()
+    first, _, third = cluster.nodes
+    until(lambda: status(first)["cluster_version"] == 2, "the version is committed")
+
+    def check_refused(node):
+        node.binary = old
+        node.start(wait=False)
+        refusal = f"the cluster requires version 2, and the newest version of {name_of(node)} is 1"
+        until(lambda: refusal in node.log(), "the node is refused")
+        node.kill()
+
+    joiner = cluster.add()
+    check_refused(joiner)
+    assert len(status(first)["disk_nodes"]) == 3
+
+    # A member that was rolled back just before it learned of a finalize has no version file.
+    third.stop()
+    (third.data_dir / "checkpoints" / "group-4294967295.checkpoint").unlink()
+    check_refused(third)
+    assert name_of(third) not in status(first)["running_nodes"]
+    third.binary = new
+    third.start()
+
+    wipe(joiner)
+    joiner.binary = new
+    joiner.start()
+    wait_for_voters(first, 4)
+    assert equal_mirrors(cluster.nodes)
+    joiner.stop()
+    check_refuses_its_data(joiner, old)

@@ -1,0 +1,143 @@
+"""The cluster version, finalizing, and entries that cannot be applied. These tests need only the binary under test."""
+
+import re
+import struct
+
+import pytest
+import upgrade_steps
+from harness.cluster import ctl, equal_mirrors, name_of, rows, status
+from harness.servers import StartFailed
+from stored_data import BOOT_ID, Nodes
+from test_stored_data import check_definitions, unpack  # noqa: F401 (a fixture)
+
+pytestmark = pytest.mark.leveret_only
+
+FLAG = "leveret_cluster_version_2"
+VERSION_FILE = "checkpoints/group-4294967295.checkpoint"
+
+
+def flag_state(node):
+    return {flag["name"]: flag["state"] for flag in rows(node, "list_feature_flags")}[FLAG]
+
+
+def crc32c(data, start=0):
+    crc = start ^ 0xFFFFFFFF
+    for byte in data:
+        crc ^= byte
+        for _ in range(8):
+            crc = crc >> 1 ^ (0x82F63B78 if crc & 1 else 0)
+    return crc ^ 0xFFFFFFFF
+
+
+def rewrite_entry(node, marker, change):
+    """Changes the journal record that contains `marker`, with valid checksums. Returns its index, term and group."""
+    file = next(file for file in sorted(node.data_dir.glob("journal/*.journal")) if marker in file.read_bytes())
+    data = bytearray(file.read_bytes())
+    seed, found, at = crc32c(data[16:36]), data.rindex(marker), 4096
+    while (end := at + 40 + struct.unpack_from("<I", data, at + 8)[0]) <= found:
+        at = (end + 7) & ~7
+    data[at + 40 : end] = change(bytes(data[at + 40 : end]))
+    struct.pack_into("<I", data, at + 4, crc32c(data[at + 40 : end], seed))
+    struct.pack_into("<I", data, at, crc32c(data[at + 4 : at + 40], seed ^ at))
+    file.write_bytes(data)
+    group, _, index, term = struct.unpack_from("<IIQQ", data, at + 16)
+    return index, term, group
+
+
+@pytest.fixture
+def new_cluster(pytestconfig, tmp_path):
+    nodes = Nodes(pytestconfig.getoption("--binary"), tmp_path, 3, BOOT_ID)
+    for node in nodes.nodes:
+        node.settings["journal.checkpoint_interval_ms"] = 86_400_000
+    try:
+        nodes.start()
+        yield nodes
+    finally:
+        print(*(node.report(30) for node in nodes.nodes), sep="\n")
+        nodes.close()
+
+
+def test_standalone_node_is_finalized_only_on_request(unpack):  # noqa: F811
+    nodes, _ = unpack("v1", "standalone-stopped", False)
+    nodes.start()
+    (node,), (api,) = nodes.nodes, nodes.apis
+    version = upgrade_steps.run(node, upgrade_steps.SHOW_VERSION)
+    assert re.fullmatch(r"leveret \d+\.\d+\.\d+ \(commit \w+, protocol versions 1 to 2\)\n", version)
+
+    def state():
+        versions = api.get("/cluster-version").json
+        flags = {flag["name"]: flag["state"] for flag in api.get("/feature-flags").json}
+        assert flags[FLAG] == flag_state(node)
+        return versions["cluster_version"], versions["finalize_due"], flags[FLAG]
+
+    assert "reserved" in ctl(node, "set_global_parameter", "internal_cluster_version", "2", code=69)
+    ctl(node, "enable_feature_flag", "quorum_queue")
+    assert state() == (1, True, "disabled")
+    assert "run `leveret ctl finalize_upgrade`" in ctl(node, "cluster_status")
+    assert not (node.data_dir / VERSION_FILE).exists()
+    assert api.put(f"/feature-flags/{FLAG}/enable", {}).status == 204
+    assert state() == (2, False, "enabled")
+
+    nodes.stop()
+    header = b"LEVCHKP\n" + struct.pack("<I64x", 3)
+    (node.data_dir / VERSION_FILE).write_bytes(header + struct.pack("<I", crc32c(header)))
+    with pytest.raises(StartFailed, match="data is at version 3, and the newest version of this build is 2"):
+        node.start()
+
+
+def test_cluster_is_finalized_only_while_all_nodes_run(unpack):  # noqa: F811
+    nodes, expected = unpack("v1", "cluster-stopped", False)
+    nodes.start()
+    first, second, third = nodes.nodes
+    upgrade_steps.replace_binary(second, second.binary)
+    third.stop()
+    nodes.apis[0].eventually("/cluster-version", lambda versions: not versions["finalize_due"])
+    assert f"{name_of(third)} is not running" in ctl(first, "finalize_upgrade", code=69)
+    assert f"{name_of(third)} is not running" in ctl(first, "enable_feature_flag", "all")
+    assert not any((node.data_dir / VERSION_FILE).exists() for node in nodes.nodes)
+
+    third.start()
+    nodes.apis[0].eventually("/cluster-version", lambda versions: versions["finalize_due"])
+    upgrade_steps.run(first, upgrade_steps.FINALIZE)
+    assert all((node.data_dir / VERSION_FILE).exists() for node in nodes.nodes)
+    for api in nodes.apis:
+        api.eventually("/cluster-version", lambda versions: versions["cluster_version"] == 2)
+    check_definitions(nodes, expected)
+    assert equal_mirrors(nodes.nodes)
+
+
+def test_interrupted_finalize_completes_by_itself(unpack):  # noqa: F811
+    nodes, _ = unpack("v1", "cluster-stopped", False)
+    # The first step of a finalize, after which all nodes have stopped.
+    header = b"LEVCHKP\n" + struct.pack("<I64x", 2)
+    (nodes.nodes[2].data_dir / VERSION_FILE).write_bytes(header + struct.pack("<I", crc32c(header)))
+    nodes.start()
+    for api in nodes.apis:
+        api.eventually("/cluster-version", lambda versions: versions["cluster_version"] == 2)
+    assert all((node.data_dir / VERSION_FILE).exists() for node in nodes.nodes)
+
+
+def test_new_cluster_has_the_newest_version_and_skips_no_entry(new_cluster):
+    first, second, third = new_cluster.nodes
+    new_cluster.apis[0].eventually("/cluster-version", lambda versions: versions["cluster_version"] == 2)
+    assert not status(first)["finalize_due"]
+    assert rows(first, "list_global_parameters") == []
+    channel = new_cluster.connect().channel()
+    channel.confirm()
+    channel.declare("marked-queue", durable=True)
+    channel.put("marked-queue", b"marked-message", delivery_mode=2)
+    assert equal_mirrors(new_cluster.nodes)
+    new_cluster.kill()
+
+    # As if a later release had written them: a metadata command on one node, a queue entry on another.
+    entries = {
+        second: rewrite_entry(second, b"marked-message", lambda entry: entry[:1] + b"\x82" + entry[2:]),
+        third: rewrite_entry(third, b'{"DeclareQueue"', lambda entry: entry.replace(b'"v":1', b'"v":9')),
+    }
+    first.start(wait=False)
+    for node, (index, term, group) in entries.items():
+        node.start(wait=False)
+        assert node.wait() == 1
+        assert f"cannot apply committed entry {index} (term {term}) of group {group}: " in node.log()
+        assert "upgrade this node" in node.log()
+        ctl(node, "check_running", code=69)
