@@ -16,7 +16,7 @@ from wire import Refused
 
 pytestmark = pytest.mark.leveret_only
 
-VERSIONS = ["v1"]
+VERSIONS = ["v1", "v2"]
 # A fixture, and whether the machine has rebooted since it was written. Only a cluster reads the boot id.
 CASES = [
     ("standalone-stopped", True),
