@@ -7,7 +7,7 @@ use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 use crate::config::IgnoredSetting;
-use crate::error::Problem;
+use crate::error::{Problem, escape};
 use crate::reader::{Item, Key, read};
 
 /// Bytes of a configuration file, or of a file that holds a value.
@@ -134,8 +134,8 @@ impl Settings {
     pub(crate) fn problem(&mut self, origin: &str, message: String) {
         if self.problems.len() < PROBLEMS_MAX {
             self.problems.push(Problem {
-                origin: origin.to_owned(),
-                message,
+                origin: escape(origin),
+                message: escape(&message),
             });
         }
     }
@@ -233,7 +233,8 @@ pub(crate) fn read_text(path: &Path) -> Result<String, String> {
     if u64::try_from(bytes.len()).map_or(true, |length| length > FILE_BYTES_MAX) {
         return Err(format!("longer than {FILE_BYTES_MAX} bytes"));
     }
-    let text = String::from_utf8(bytes).map_err(|_| "is not UTF-8 text".to_owned())?;
+    let text =
+        String::from_utf8(bytes).map_err(|_| "is not UTF-8 text; save it as UTF-8".to_owned())?;
     Ok(text
         .strip_prefix('\u{feff}')
         .map(str::to_owned)

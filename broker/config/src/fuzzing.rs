@@ -18,7 +18,7 @@ pub fn config(data: &[u8]) {
         let Item::Setting(key, value) = &line.item else {
             continue;
         };
-        if value.contains('\'') || value.contains('\r') {
+        if value.contains(['\'', '\r', '\n']) {
             continue;
         }
         let (again, wrong) = read(&format!("{key} = '{value}'"));

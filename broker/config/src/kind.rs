@@ -6,46 +6,56 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use crate::config::{Config, ListenAddr, ListenHost, LogLevel, Network};
+use crate::config::{ListenAddr, ListenHost, LogLevel, Network};
+use crate::restrictions::Draft;
 
-/// The form of a value, with what it does to the [`Config`].
+/// The form of a value, with what it does to the configuration.
 ///
 /// Numbers are given with their lowest and highest allowed value.
+#[derive(Clone, Copy)]
 pub(crate) enum Kind {
     /// `true` or `false`.
-    Flag(fn(&mut Config, bool)),
+    Flag(fn(&mut Draft, bool)),
     /// A flag for the name in the key.
-    NamedFlag(fn(&mut Config, &str, bool)),
+    NamedFlag(fn(&mut Draft, &str, bool)),
     /// A whole number and what it counts.
-    Int(u64, u64, &'static str, fn(&mut Config, u64)),
+    Int(u64, u64, &'static str, fn(&mut Draft, u64)),
     /// A whole number, or `infinity`.
-    IntOrInfinity(u64, u64, &'static str, fn(&mut Config, Option<u64>)),
+    IntOrInfinity(u64, u64, &'static str, fn(&mut Draft, Option<u64>)),
     /// Bytes, with RabbitMQ's information units (kB is 1000, KiB and k are 1024).
-    Bytes(u64, u64, fn(&mut Config, u64)),
+    Bytes(u64, u64, fn(&mut Draft, u64)),
     /// Bytes, with Cuttlefish's units (KB is 1024).
-    FrameBytes(u64, u64, fn(&mut Config, u64)),
+    FrameBytes(u64, u64, fn(&mut Draft, u64)),
     /// A number with a point.
-    Ratio(f64, f64, fn(&mut Config, f64)),
+    Ratio(f64, f64, fn(&mut Draft, f64)),
     /// Any text.
-    Text(fn(&mut Config, String)),
+    Text(fn(&mut Draft, String)),
     /// A path that is made when it is not there.
-    Path(fn(&mut Config, PathBuf)),
+    Path(fn(&mut Draft, PathBuf)),
     /// A path that must be there.
-    Existing(fn(&mut Config, PathBuf)),
+    Existing(fn(&mut Draft, PathBuf)),
     /// One of these words.
     Choice(&'static [Word]),
+    /// A key of an absent feature. It takes only these words, which leave the feature off.
+    Absent(&'static [&'static str]),
+    /// Milliseconds, written as Cuttlefish's durations are: `1h30m`.
+    Duration(fn(&mut Draft, u64)),
+    /// The value of an HTTP header.
+    Header(fn(&mut Draft, String)),
+    /// `address:port` or `none`.
+    AddressOrNone(fn(&mut Draft, Option<ListenAddr>)),
     /// A level of the log.
-    Level(fn(&mut Config, LogLevel)),
+    Level(fn(&mut Draft, LogLevel)),
     /// `port`, `address:port` or `name:port`.
-    Listen(fn(&mut Config, ListenAddr)),
+    Listen(fn(&mut Draft, ListenAddr)),
     /// An IP address.
-    Ip(fn(&mut Config, IpAddr)),
+    Ip(fn(&mut Draft, IpAddr)),
     /// `address/prefix`, or an address alone.
-    Network(fn(&mut Config, Network)),
+    Network(fn(&mut Draft, Network)),
 }
 
 /// A word that a value may be, and what it does.
-pub(crate) type Word = (&'static str, fn(&mut Config));
+pub(crate) type Word = (&'static str, fn(&mut Draft));
 
 /// The value had another form than the key takes.
 #[derive(Debug, PartialEq, Eq)]
@@ -53,7 +63,8 @@ pub(crate) struct WrongForm;
 
 impl Kind {
     /// Reads `text` and sets what it says. `name` is the free word of the key, or empty.
-    pub(crate) fn set(&self, config: &mut Config, name: &str, text: &str) -> Result<(), WrongForm> {
+    pub(crate) fn set(&self, config: &mut Draft, name: &str, text: &str) -> Result<(), WrongForm> {
+        name.clone_into(&mut config.name);
         match *self {
             Self::Flag(set) => set(config, flag(text)?),
             Self::NamedFlag(set) => set(config, name, flag(text)?),
@@ -81,7 +92,18 @@ impl Kind {
             Self::Listen(set) => set(config, listen(text)?),
             Self::Ip(set) => set(config, ip(text)?),
             Self::Network(set) => set(config, network(text)?),
+            Self::Absent(words) if words.contains(&text) => {}
+            Self::Absent(_) => return Err(WrongForm),
+            Self::Duration(set) => set(config, duration_ms(text)?),
+            Self::Header(_) if text.contains(char::is_control) => return Err(WrongForm),
+            Self::Header(set) => set(config, text.to_owned()),
+            Self::AddressOrNone(set) if text == "none" => set(config, None),
+            Self::AddressOrNone(set) => match listen(text)? {
+                address if matches!(address.host, ListenHost::Ip(_)) => set(config, Some(address)),
+                _ => return Err(WrongForm),
+            },
         }
+        config.name.clear();
         Ok(())
     }
 
@@ -123,6 +145,13 @@ impl Kind {
                     .collect::<Vec<_>>(),
             ),
             Self::Listen(_) => "`port` or `address:port`".to_owned(),
+            Self::Absent(words) => {
+                let words: Vec<_> = words.iter().map(|word| format!("`{word}`")).collect();
+                one_of(&words)
+            }
+            Self::Duration(_) => "a duration such as `90s`, `1h30m` or `7d`".to_owned(),
+            Self::Header(_) => "text without control characters".to_owned(),
+            Self::AddressOrNone(_) => "`address:port` or `none`".to_owned(),
             Self::Ip(_) => "an IP address".to_owned(),
             Self::Network(_) => "an IP network as `address/prefix`".to_owned(),
         }
@@ -233,6 +262,38 @@ fn frame_bytes(text: &str) -> Result<u64, WrongForm> {
     number.checked_mul(factor).ok_or(WrongForm)
 }
 
+/// Cuttlefish's `duration`. A number without a unit counts milliseconds.
+fn duration_ms(text: &str) -> Result<u64, WrongForm> {
+    /// A thousand years, which a float holds exactly.
+    const MS_MAX: f64 = 31_536e9;
+    if let Ok(ms) = whole(text, 0, MS_MAX as u64) {
+        return Ok(ms);
+    }
+    let (mut total, mut rest) = (0.0, text);
+    loop {
+        let (number, after) = rest.split_at(rest.find(char::is_alphabetic).ok_or(WrongForm)?);
+        let end = after.find(|c: char| !c.is_alphabetic());
+        let (unit, after) = after.split_at(end.unwrap_or(after.len()));
+        let factor = match unit {
+            "ms" => 1.0,
+            "s" => 1e3,
+            "m" => 60e3,
+            "h" => 3_600e3,
+            "d" => 86_400e3,
+            "w" => 604_800e3,
+            "f" => 1_209_600e3,
+            _ => return Err(WrongForm),
+        };
+        total += ratio(number, 0.0, MS_MAX)? * factor;
+        rest = after;
+        if rest.is_empty() {
+            return (total <= MS_MAX)
+                .then_some(total.round() as u64)
+                .ok_or(WrongForm);
+        }
+    }
+}
+
 impl LogLevel {
     /// The level that settings call so.
     pub fn from_name(name: &str) -> Option<LogLevel> {
@@ -328,6 +389,21 @@ mod tests {
         assert_eq!(frame_bytes("128KB"), Ok(131_072));
         assert_eq!(frame_bytes("1mb"), Ok(1 << 20));
         assert_eq!(frame_bytes("1MiB"), Err(WrongForm));
+    }
+
+    #[test]
+    fn durations_are_cuttlefishs() {
+        for (text, ms) in [
+            ("250", 250),
+            ("5ms", 5),
+            ("1h30m", 5_400_000),
+            ("0.5d", 43_200_000),
+        ] {
+            assert_eq!(duration_ms(text), Ok(ms), "{text}");
+        }
+        for text in ["", "h", "1x", "1h30", "-1s", "1 s", "1\u{e9}", "99999999w"] {
+            assert_eq!(duration_ms(text), Err(WrongForm), "{text}");
+        }
     }
 
     #[test]

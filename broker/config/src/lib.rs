@@ -9,6 +9,7 @@
 
 #![forbid(unsafe_code)]
 
+mod checks;
 mod config;
 mod defaults;
 mod erlang;
@@ -16,16 +17,23 @@ mod error;
 mod files;
 #[doc(hidden)]
 pub mod fuzzing;
-mod guards;
 pub mod keys;
 mod kind;
 mod load;
 mod page;
 pub mod reader;
+mod report;
+mod restrictions;
 mod sources;
+mod tls_limits;
 mod values;
 
 pub use config::*;
 pub use error::{ConfigError, Problem};
 pub use page::reference;
+pub use restrictions::{
+    ApiRestrictions, CountLimits, DefaultLimits, DefaultPolicy, DefaultUser, HttpLimits,
+    PasswordRules, Restrictions,
+};
 pub use sources::{Loaded, Variables, setting_variables};
+pub use tls_limits::TlsLimits;

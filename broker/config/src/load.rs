@@ -5,11 +5,16 @@ use std::collections::HashMap;
 use std::path::Path;
 
 use crate::config::{Config, IgnoredSetting};
-use crate::error::ConfigError;
+use crate::error::{ConfigError, escape};
 use crate::files::{Setting, Settings};
-use crate::keys::{Effect, find, similar};
-use crate::sources::Variables;
-use crate::values;
+use crate::keys::{Effect, KeySpec, find, is_tolerated, similar};
+use crate::kind::Kind;
+use crate::restrictions::Draft;
+use crate::sources::{Loaded, Variables};
+use crate::{checks, values};
+
+/// Unknown keys of one configuration that get a warning. Each costs a search for a similar key.
+const UNKNOWN_WARNINGS_MAX: usize = 20;
 
 impl Config {
     /// Reads the configuration file at `path`, `conf.d/*.conf` beside it in the order of their names,
@@ -29,7 +34,7 @@ impl Config {
             settings.add_files(path);
         }
         settings.add_overrides(overrides);
-        let mut config = apply(settings, &|name| std::env::var(name).ok())?;
+        let mut config = apply(settings, &|name| std::env::var(name).ok())?.config;
         config.files = path.map(absolute).into_iter().collect();
         Ok(config)
     }
@@ -42,7 +47,7 @@ impl Config {
     pub fn from_text(text: &str, name: &str) -> Result<Self, ConfigError> {
         let mut settings = Settings::text_only();
         settings.add_text(text, Path::new(name), 0);
-        apply(settings, &|_| None)
+        apply(settings, &|_| None).map(|loaded| loaded.config)
     }
 
     /// Every setting with its value as it would be written: what was given, and the defaults of keys that were not. Keys that have no
@@ -50,7 +55,7 @@ impl Config {
     pub fn effective(&self) -> Vec<(String, String)> {
         let mut all = self.given.clone();
         for spec in crate::keys::all() {
-            let free = spec.name.contains('$') || spec.name.ends_with("**");
+            let free = spec.name.contains('$');
             let known = || self.given.iter().any(|(key, _)| key == spec.name);
             if !free && !spec.default.is_empty() && !known() {
                 all.push((spec.name.to_owned(), spec.default.to_owned()));
@@ -67,63 +72,94 @@ pub(crate) fn absolute(path: &Path) -> String {
     whole.display().to_string()
 }
 
-pub(crate) fn apply(mut settings: Settings, variables: Variables) -> Result<Config, ConfigError> {
-    let mut config = Config::default();
+pub(crate) fn apply(mut settings: Settings, variables: Variables) -> Result<Loaded, ConfigError> {
+    let mut draft = Draft::default();
     let mut known = Vec::new();
+    let mut unknown_count = 0;
     let all = last_of_each_key(std::mem::take(&mut settings.all));
     for setting in values::resolve(&all, variables, &mut settings) {
+        let origin = &setting.origin;
+        let mut ignore = |why| {
+            let (key, origin) = (setting.key.to_string(), origin.clone());
+            draft.ignored.push(IgnoredSetting { key, origin, why });
+        };
         match find(&setting.key) {
-            Some((place, spec)) => known.push((place, spec, setting)),
-            None => settings.problem(&setting.origin, unknown(&setting)),
+            Some((place, spec)) => {
+                let stray = checks::stray_characters(&setting);
+                match spec.effect {
+                    Effect::NoEffect => ignore(spec.meaning),
+                    Effect::Used => settings
+                        .warnings
+                        .extend(stray.map(|it| format!("{origin}: {it}"))),
+                }
+                known.push((place, spec, setting));
+            }
+            None if is_tolerated(&setting.key) => {
+                ignore("Neither RabbitMQ nor Leveret has this key.");
+                unknown_count += 1;
+                if unknown_count <= UNKNOWN_WARNINGS_MAX {
+                    let warning = format!("{origin}: ignoring the {}", unknown(&setting));
+                    settings.warnings.push(warning);
+                }
+            }
+            None => settings.problem(origin, unknown(&setting)),
         }
         if settings.problems.len() >= crate::files::PROBLEMS_MAX {
             break;
         }
     }
-    for (_, spec, setting) in &known {
-        if spec.effect == Effect::NoEffect {
-            config.ignored.push(IgnoredSetting {
-                key: setting.key.to_string(),
-                origin: setting.origin.clone(),
-                why: spec.meaning,
-            });
-        }
-    }
-    config.ignored.append(&mut settings.ignored);
+    draft.ignored.append(&mut settings.ignored);
     known.sort_by_key(|(place, ..)| *place);
     let given = known.iter();
-    config.given = given
+    draft.given = given
         .map(|(.., setting)| (setting.key.to_string(), setting.value.clone()))
         .collect();
     let mut last_place = None;
     for (place, spec, setting) in &known {
         if let Some(reset) = spec.reset.filter(|_| last_place != Some(*place)) {
-            reset(&mut config);
+            reset(&mut draft);
         }
         last_place = Some(*place);
         let name = spec.free_word(&setting.key);
-        if spec.kind.set(&mut config, name, &setting.value).is_err() {
-            let Setting {
-                key, value, origin, ..
-            } = setting;
-            let expected = spec.kind.expected();
-            settings.problem(origin, format!("`{key} = {value}`: expected {expected}"));
+        if spec.kind.set(&mut draft, name, &setting.value).is_err() {
+            settings.problem(&setting.origin, refused(spec, setting));
         }
     }
     if settings.problems.is_empty() {
-        check(&config, |key, message| {
-            let origin = known.iter().find(|(_, spec, _)| spec.name == key);
-            let origin = origin
-                .map(|(.., setting)| setting.origin.as_str())
-                .unwrap_or_default();
+        checks::conflicts(&draft, |key, message| {
+            let named = |exactly: bool| {
+                let mut all = known.iter();
+                all.find(|(_, spec, _)| spec.name == key || !exactly && spec.name.starts_with(key))
+            };
+            let origin = named(true).or_else(|| named(false));
+            let origin = origin.map_or("", |(.., setting)| setting.origin.as_str());
             settings.problem(origin, message.to_owned());
         });
     }
-    match settings.problems.is_empty() {
-        true => Ok(config),
-        false => Err(ConfigError {
-            problems: settings.problems,
-        }),
+    if !settings.problems.is_empty() {
+        let problems = settings.problems;
+        return Err(ConfigError { problems });
+    }
+    Ok(Loaded {
+        config: draft.config,
+        warnings: settings.warnings.iter().map(|line| escape(line)).collect(),
+        origins: known.into_iter().map(|(.., set)| set.origin).collect(),
+    })
+}
+
+/// The error for a value that its key does not take.
+fn refused(spec: &KeySpec, setting: &Setting) -> String {
+    let Setting { key, value, .. } = setting;
+    let (why, expected) = (spec.meaning, spec.kind.expected());
+    let error = match spec.kind {
+        // The value may be a private key.
+        Kind::Absent([]) => return format!("`{key}` is not supported. {why} Remove the key"),
+        Kind::Absent(_) => format!("`{key} = {value}` is not supported. {why} Expected {expected}"),
+        _ => format!("`{key} = {value}`: expected {expected}"),
+    };
+    match checks::stray_characters(setting) {
+        Some(hint) => format!("{error} ({hint})"),
+        None => error,
     }
 }
 
@@ -149,59 +185,5 @@ fn unknown(setting: &Setting) -> String {
     match similar(&setting.key) {
         Some(meant) => format!("unknown key `{}`: did you mean `{meant}`?", setting.key),
         None => format!("unknown key `{}`", setting.key),
-    }
-}
-
-/// What no single value can tell. `problem` takes the key that is at fault and a sentence.
-fn check(config: &Config, mut problem: impl FnMut(&str, &str)) {
-    let tls = &config.tls;
-    if !config.net.tls_listeners.is_empty() {
-        if tls.cert_file.is_none() {
-            problem(
-                "listeners.ssl.$name",
-                "`listeners.ssl` needs `ssl_options.certfile`",
-            );
-        }
-        if tls.key_file.is_none() {
-            problem(
-                "listeners.ssl.$name",
-                "`listeners.ssl` needs `ssl_options.keyfile`",
-            );
-        }
-    }
-    if tls.verify_peer && tls.ca_file.is_none() {
-        problem(
-            "ssl_options.verify",
-            "`ssl_options.verify = verify_peer` needs `ssl_options.cacertfile`",
-        );
-    }
-    if tls.require_peer_cert && !tls.verify_peer {
-        problem(
-            "ssl_options.fail_if_no_peer_cert",
-            "`ssl_options.fail_if_no_peer_cert` needs `ssl_options.verify = verify_peer`",
-        );
-    }
-    if (1..4096).contains(&config.limits.frame_max) {
-        problem(
-            "frame_max",
-            "`frame_max`: expected 0 (unlimited) or at least 4096 bytes",
-        );
-    }
-    let mut given = config.given.iter();
-    if given
-        .clone()
-        .any(|(key, value)| key.starts_with("auth_mechanisms.") && value == "ANONYMOUS")
-        && !given.any(|(key, _)| key == "anonymous_login_user")
-    {
-        problem(
-            "auth_mechanisms.$name",
-            "`auth_mechanisms`: Leveret has no anonymous login. Remove `ANONYMOUS`, or set `anonymous_login_user = none`",
-        );
-    }
-    if config.access.default_user.is_empty() {
-        problem("default_user", "`default_user` is empty");
-    }
-    if config.access.default_vhost.is_empty() {
-        problem("default_vhost", "`default_vhost` is empty");
     }
 }

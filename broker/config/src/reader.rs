@@ -10,7 +10,8 @@
 //! ```
 //!
 //! A value in single quotes, as RabbitMQ 3.13 reads it, may hold `#` and outer spaces, and may be empty.
-//! Lines end with LF, CR LF or CR. Escapes and continued lines do not exist in the format.
+//! A value in triple quotes (`'''`), as RabbitMQ 4 reads it, may span lines; its outer blanks are dropped.
+//! Lines end with LF, CR LF or CR. The format has no escapes.
 
 /// A line that says something.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,6 +66,21 @@ impl Key {
         Self(name.split('.').map(str::to_owned).collect())
     }
 
+    /// The inverse of `Display`. Unlike [`Key::parse`], it takes any character in a word.
+    pub(crate) fn from_shown(shown: &str) -> Self {
+        let mut words: Vec<String> = Vec::new();
+        for part in shown.split('.') {
+            match words.last_mut().filter(|word| word.ends_with('\\')) {
+                Some(word) => {
+                    word.pop();
+                    word.extend([".", part]);
+                }
+                None => words.push(part.to_owned()),
+            }
+        }
+        Self(words)
+    }
+
     /// This key with one more word.
     pub(crate) fn child(&self, word: &str) -> Self {
         Self([self.words(), &[word.to_owned()]].concat())
@@ -93,9 +109,10 @@ pub fn read(text: &str) -> (Vec<Line>, Vec<SyntaxError>) {
     let all = text
         .split('\n')
         .flat_map(|line| line.strip_suffix('\r').unwrap_or(line).split('\r'));
-    for (index, line) in all.enumerate() {
+    let mut all = all.enumerate();
+    while let Some((index, line)) = all.next() {
         let number = index + 1;
-        match read_line(line) {
+        match read_line(line, all.by_ref().map(|(_, line)| line)) {
             Ok(Some(item)) => lines.push(Line { number, item }),
             Ok(None) => {}
             Err(reason) => errors.push(SyntaxError {
@@ -107,7 +124,11 @@ pub fn read(text: &str) -> (Vec<Line>, Vec<SyntaxError>) {
     (lines, errors)
 }
 
-fn read_line(line: &str) -> Result<Option<Item>, &'static str> {
+/// Reads one line. A value in triple quotes also takes lines from `following`.
+fn read_line<'a>(
+    line: &'a str,
+    following: impl Iterator<Item = &'a str>,
+) -> Result<Option<Item>, &'static str> {
     let line = line.trim_matches(BLANK);
     if line.is_empty() || line.starts_with('#') {
         return Ok(None);
@@ -115,16 +136,53 @@ fn read_line(line: &str) -> Result<Option<Item>, &'static str> {
     if let Some((key, rest)) = take_key(line)
         && let Some(value) = rest.trim_start_matches(BLANK).strip_prefix('=')
     {
-        return Ok(Some(Item::Setting(key, read_value(value)?)));
+        let value = match value.trim_start_matches(BLANK).strip_prefix(TRIPLE_QUOTE) {
+            Some(first) => read_lines(std::iter::once(first).chain(following))?,
+            None => read_value(value)?,
+        };
+        return Ok(Some(Item::Setting(key, value)));
     }
     match line.strip_prefix("include") {
         Some(path) if path.starts_with(BLANK) => read_include(path).map(Some),
+        _ if line.contains(is_invisible) => Err(
+            "the line has an invisible character, such as a no-break space or a byte order mark. \
+             Replace it with a plain space",
+        ),
         _ => Err("expected `key = value`, `include path` or a `#` comment"),
     }
 }
 
+const TRIPLE_QUOTE: &str = "'''";
+const AFTER_QUOTE: &str = "text after the closing quote of the value";
+
+/// Reads a value up to its closing triple quote.
+fn read_lines<'a>(lines: impl Iterator<Item = &'a str>) -> Result<String, &'static str> {
+    let mut value = String::new();
+    for line in lines {
+        let Some((last, after)) = line.split_once(TRIPLE_QUOTE) else {
+            value.extend([line, "\n"]);
+            continue;
+        };
+        value.push_str(last);
+        return match without_comment(after) {
+            "" => Ok(value.trim_ascii().to_owned()),
+            _ => Err(AFTER_QUOTE),
+        };
+    }
+    Err("the value has no closing triple quote")
+}
+
 /// Spaces and tabs; nothing else separates.
 const BLANK: [char; 2] = [' ', '\t'];
+
+/// Whether `c` looks like a blank or like nothing, but is not a blank of this syntax.
+pub(crate) fn is_invisible(c: char) -> bool {
+    (c.is_whitespace() && !c.is_ascii())
+        || matches!(
+            c,
+            '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}'
+        )
+}
 
 fn take_key(text: &str) -> Option<(Key, &str)> {
     let mut words = vec![String::new()];
@@ -156,7 +214,7 @@ fn read_value(text: &str) -> Result<String, &'static str> {
         let after = after.trim_start_matches(BLANK);
         return match after.is_empty() || after.starts_with('#') {
             true => Ok(quoted.to_owned()),
-            false => Err("text after the closing quote of the value"),
+            false => Err(AFTER_QUOTE),
         };
     }
     match without_comment(text) {
@@ -232,6 +290,17 @@ mod tests {
         assert_eq!(one("k = \"double\""), "\"double\"");
         assert_eq!(one("k = it's"), "it's");
         assert_eq!(read("k = 'a'b").1.len(), 1);
+    }
+
+    #[test]
+    fn triple_quotes_span_lines() {
+        let text = "a = '''\r\n  one # 'x'\n  two\n''' # end\nb = '''c'''";
+        let setting = |line, key: &str, value: &str| (line, key.to_owned(), value.to_owned());
+        assert_eq!(
+            settings(text),
+            [setting(1, "a", "one # 'x'\n  two"), setting(5, "b", "c")]
+        );
+        assert_eq!(read("a = '''\nb = 1").1.len(), 1);
     }
 
     #[test]

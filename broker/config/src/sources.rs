@@ -9,7 +9,7 @@ use crate::config::Config;
 use crate::error::ConfigError;
 use crate::files::{OVERRIDE, Setting, Settings, directory_of};
 use crate::reader::Key;
-use crate::{erlang, files, guards, load};
+use crate::{erlang, files, load};
 
 /// Looks up an environment variable by its full name.
 pub type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
@@ -28,6 +28,9 @@ const DEFAULT_VARIABLES: [(&str, &str); 3] = [
     ("default_vhost", "RABBITMQ_DEFAULT_VHOST"),
 ];
 
+const NO_HTTP_LOGIN: &str = "`management.disable_basic_auth` is set; nobody can log in to the \
+    HTTP API or the web page, because Leveret has no OAuth 2 login";
+
 /// The environment variables from which [`Loaded::for_server`] takes settings.
 pub fn setting_variables() -> impl Iterator<Item = &'static str> {
     let defaults = DEFAULT_VARIABLES.map(|(_, name)| name);
@@ -42,6 +45,8 @@ pub struct Loaded {
     pub config: Config,
     /// One line for each setting or file that does not do what its author may expect.
     pub warnings: Vec<String>,
+    /// The origin of each entry of [`Config::given`].
+    pub(crate) origins: Vec<String>,
 }
 
 impl Loaded {
@@ -239,11 +244,12 @@ impl Sources {
         settings.add_overrides(overrides);
         prefer_absolute(&mut settings);
 
-        let mut warnings = std::mem::take(&mut settings.warnings);
-        let mut config = load::apply(settings, variables)?;
-        config.files = files.iter().map(|path| load::absolute(path)).collect();
-        warnings.extend(take_guards(&mut config));
-        Ok(Loaded { config, warnings })
+        let mut loaded = load::apply(settings, variables)?;
+        loaded.config.files = files.iter().map(|path| load::absolute(path)).collect();
+        if loaded.config.restrictions().api.basic_auth_disabled {
+            loaded.warnings.push(NO_HTTP_LOGIN.to_owned());
+        }
+        Ok(loaded)
     }
 }
 
@@ -267,21 +273,6 @@ fn prefer_absolute(settings: &mut Settings) {
             settings.all.retain(|setting| setting.key != relative);
         }
     }
-}
-
-/// Removes the unenforced restrictions from the ignored settings and returns a warning for each.
-fn take_guards(config: &mut Config) -> Vec<String> {
-    let given = config.given.iter().map(|(key, value)| (key, value));
-    let given: std::collections::HashMap<_, _> = given.collect();
-    let mut warnings = Vec::new();
-    config.ignored.retain(|ignored| {
-        let value = given.get(&ignored.key);
-        let open = value.and_then(|value| guards::consequence(&Key::dotted(&ignored.key), value));
-        let (origin, key) = (&ignored.origin, ignored.key.escape_debug());
-        warnings.extend(open.map(|open| format!("{origin}: `{key}` is not enforced: {open}")));
-        open.is_none()
-    });
-    warnings
 }
 
 fn non_empty(variables: Variables, name: &str) -> Option<String> {

@@ -10,7 +10,7 @@ use crate::sources::Variables;
 /// The prefix of a value that RabbitMQ would decrypt.
 pub(crate) const ENCRYPTED: &str = "encrypted:";
 /// Words that mark a key whose value must not appear in an error.
-const SECRET_WORDS: [&str; 5] = ["cookie", "pass", "password", "secret", "token"];
+const SECRET_WORDS: [&str; 6] = ["cookie", "pass", "password", "secret", "token", "url"];
 /// Maximum length of a chain of keys that refer to each other.
 const DEPTH_MAX: usize = 8;
 /// Maximum bytes that the substitutions of one configuration may insert.
@@ -18,7 +18,7 @@ const INSERTED_BYTES_MAX: usize = 4 << 20;
 
 /// Returns `all` with final values. A setting that cannot be resolved is reported to `settings`.
 ///
-/// A key without effect is never reported, because its value is not used.
+/// An unknown key or one without effect is never reported, because its value is not used.
 pub(crate) fn resolve(
     all: &[Setting],
     variables: Variables,
@@ -32,7 +32,7 @@ pub(crate) fn resolve(
     let mut resolved = Vec::with_capacity(all.len());
     for setting in all {
         let is_unused =
-            || find(&setting.key).is_some_and(|(_, spec)| spec.effect == Effect::NoEffect);
+            || find(&setting.key).is_none_or(|(_, spec)| spec.effect == Effect::NoEffect);
         match resolver.value(setting, 0) {
             Ok(value) => resolved.push(Setting {
                 value,
@@ -106,10 +106,15 @@ fn is_name(text: &str) -> bool {
             .all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '.'))
 }
 
+/// Whether the value of `key` must not be shown.
+pub(crate) fn is_secret(key: &Key) -> bool {
+    let mut words = key.words().iter().flat_map(|word| word.split('_'));
+    words.any(|word| SECRET_WORDS.contains(&word))
+}
+
 /// The error for an unset `name` in the value of `key`. The name may be a part of a secret.
 fn unset(key: &Key, name: &str) -> String {
-    let mut words = key.words().iter().flat_map(|word| word.split('_'));
-    let subject = match words.any(|word| SECRET_WORDS.contains(&word)) {
+    let subject = match is_secret(key) {
         true => "a name in `$(...)`".to_owned(),
         false => format!("`$({name})`"),
     };

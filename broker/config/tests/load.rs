@@ -326,7 +326,7 @@ fn tls_files() {
         "listeners.ssl.default = 5671\nssl_options.cacertfile = {path}\nssl_options.certfile = {path}\n\
          ssl_options.keyfile = {path}\nssl_options.verify = verify_peer\n\
          ssl_options.fail_if_no_peer_cert = true\nssl_cert_login_from = common_name\n\
-         ssl_options.ciphers.1 = ECDHE-RSA-AES256-GCM-SHA384\n"
+         ssl_options.honor_cipher_order = true\n"
     ));
     assert!(config.tls.verify_peer && config.tls.require_peer_cert);
     assert_eq!(config.tls.login_from, CertLogin::CommonName);

@@ -7,11 +7,11 @@
 mod term;
 mod translate;
 
-use crate::config::{Config, IgnoredSetting};
+use crate::config::IgnoredSetting;
 use crate::files::{Setting, Settings};
-use crate::guards;
 use crate::keys::{Effect, find};
 use crate::reader::Key;
+use crate::restrictions::Draft;
 use crate::values::ENCRYPTED;
 use term::Term;
 pub(crate) use term::looks_like_terms;
@@ -31,11 +31,15 @@ const ACCESS_WORDS: &str = "auth authentication credential definitions intercept
     limits listener listeners login loopback oauth oauth2 pass password permissions proxy \
     restrictions ssl tls trust user users";
 
+/// Parameters that are restrictions and contain none of [`ACCESS_WORDS`].
+const RESTRICTIONS: &str = "channel_max_per_node cluster_exchange_limit cluster_queue_limit \
+    connection_max consumer_max_per_channel default_policies exchange_types \
+    management.enable_uaa queue_types ranch_connection_max vhost_max";
+
 /// Parameters that contain one of [`ACCESS_WORDS`] and restrict nothing.
 const HARMLESS: &[&str] = &[
     "config_entry_decoder",
     "cluster_formation",
-    "default_users",
     "definitions.hashing_algorithm",
     "log",
     "ssl_apps",
@@ -144,11 +148,7 @@ impl Settings {
                 versions
             }
             None if (application, name) == DIST_INTERFACE => {
-                return self.warnings.push(format!(
-                    "{origin}: `{parameter}` has no effect: the inter-node port may listen on \
-                     other interfaces. Set `cluster.listen`, or ERL_EPMD_ADDRESS for \
-                     rabbitmq-server"
-                ));
+                Key::dotted("distribution.listener.interface")
             }
             None => return self.ignore(parameter, origin, NO_EQUIVALENT),
         };
@@ -204,17 +204,17 @@ impl Settings {
         let name = key.to_string().escape_debug().to_string();
         let setting = |value| Ok(Some(Setting::literal(key.clone(), value, origin)));
         let why = match (find(key).map(|(_, spec)| spec), value) {
-            (Some(spec), value) if spec.effect == Effect::NoEffect && guards::is_guard(key) => {
-                return setting(value.unwrap_or_default());
+            (Some(_), _) if Key::from_shown(&key.to_string()) != *key => {
+                return Err(format!("a name in `{name}` ends with a backslash"));
             }
             (Some(spec), value) if spec.effect == Effect::Used => {
-                let mut scratch = Config::default();
+                let mut scratch = Draft::default();
                 return match value.filter(|value| spec.kind.set(&mut scratch, "", value).is_ok()) {
                     Some(value) => setting(value),
                     None => Err(format!("`{name}` takes {}", spec.form())),
                 };
             }
-            (Some(spec), Some(_)) if !spec.name.ends_with("**") => spec.meaning,
+            (Some(spec), Some(_)) => spec.meaning,
             _ if concerns_access(key) => return Err(format!("Leveret cannot apply `{name}`")),
             _ => NO_EQUIVALENT,
         };
@@ -253,7 +253,8 @@ fn has_long_atom(term: &Term) -> bool {
     }
 }
 
-fn concerns_access(key: &Key) -> bool {
+/// Whether `key` may restrict who can connect or what they may do.
+pub(crate) fn concerns_access(key: &Key) -> bool {
     let mut harmless = HARMLESS.iter().map(|prefix| Key::dotted(prefix));
     let words = key.words();
     // A TLS option of an HTTP listener is harmless if the same option of AMQP listeners is.
@@ -267,5 +268,7 @@ fn concerns_access(key: &Key) -> bool {
         return false;
     }
     let mut parts = words.iter().flat_map(|word| word.split('_'));
+    let mut restrictions = RESTRICTIONS.split(' ').map(Key::dotted);
     parts.any(|part| ACCESS_WORDS.split(' ').any(|word| word == part))
+        || restrictions.any(|prefix| key.starts_with(&prefix))
 }

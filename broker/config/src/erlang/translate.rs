@@ -3,6 +3,7 @@
 //! Most parameters follow one rule: the names of nested property lists, joined with dots, are the
 //! key. The others have a function here.
 
+use super::NAME_BYTES_MAX;
 use super::term::Term;
 use crate::reader::Key;
 
@@ -11,6 +12,29 @@ const RENAMED: &[(&str, &str)] = &[
     ("num_tcp_acceptors", "num_acceptors.tcp"),
     ("num_ssl_acceptors", "num_acceptors.ssl"),
     ("definitions.local_path", "definitions.local.path"),
+    ("classic_queues_enabled", "queue_types.classic.enabled"),
+    ("quorum_queues_enabled", "queue_types.quorum.enabled"),
+    ("stream_queues_enabled", "queue_types.stream.enabled"),
+    (
+        "local_random_exchange_enabled",
+        "exchange_types.local_random.enabled",
+    ),
+    (
+        "management.content_security_policy",
+        "management.csp.policy",
+    ),
+    (
+        "management.strict_transport_security",
+        "management.hsts.policy",
+    ),
+    (
+        "management.max_http_body_size",
+        "management.http.max_body_size",
+    ),
+    (
+        "management.hide_allow_header",
+        "management.http.hide_allow_header",
+    ),
     ("management.tcp_config", "management.tcp"),
     ("management.ssl_config", "management.ssl"),
     ("management.listener.ssl_opts", "management.ssl"),
@@ -65,9 +89,19 @@ impl Translation {
             {
                 Some(())
             }
+            ("ssl_options.ciphers" | "management.ssl.ciphers" | "prometheus.ssl.ciphers", _) => {
+                self.ciphers(path, term)
+            }
+            ("prometheus.tcp_config", Term::List(items)) if items.is_empty() => {
+                self.set(path.child("listener"), "none")
+            }
+            _ if entry_key(path).is_some() => {
+                let entry = entry_key(path).zip(joined(term));
+                entry.and_then(|(key, value)| self.set(key, &value))
+            }
             ("auth_mechanisms", _) => self.list(path, term),
             (_, Term::List(items)) if items.is_empty() => Some(()),
-            (_, Term::List(items)) if items.iter().any(|item| pair(item).is_some()) => {
+            (_, Term::List(items)) if items.iter().any(|item| property(item).is_some()) => {
                 self.properties(path, items);
                 Some(())
             }
@@ -87,7 +121,7 @@ impl Translation {
     /// Adds a property list. In Erlang the first of two equal names counts, so it is added last.
     fn properties(&mut self, path: &Key, items: &[Term]) {
         for item in items.iter().rev() {
-            match (pair(item), item) {
+            match (property(item), item) {
                 (Some((name, value)), _) => self.add(&path.child(name), value),
                 (None, Term::Atom(flag)) => {
                     self.set(path.child(flag), "true");
@@ -108,6 +142,13 @@ impl Translation {
         let items = elements(term).filter(|items| !items.is_empty())?;
         self.numbered(path, items.iter().map(scalar));
         Some(())
+    }
+
+    /// Adds a list of cipher suites, or one string of OpenSSL names.
+    fn ciphers(&mut self, path: &Key, term: &Term) -> Option<()> {
+        let items = elements(term).unwrap_or(std::slice::from_ref(term));
+        self.numbered(path, items.iter().map(cipher));
+        (!items.is_empty()).then_some(())
     }
 
     fn listeners(&mut self, key: &str, term: &Term) -> Option<()> {
@@ -194,6 +235,69 @@ pub(super) fn pair(term: &Term) -> Option<(&str, &Term)> {
         },
         _ => None,
     }
+}
+
+/// Like [`pair`], but the name may also be a binary.
+fn property(term: &Term) -> Option<(&str, &Term)> {
+    match term {
+        Term::Tuple(parts) => match parts.as_slice() {
+            [Term::Text(name), value] if (1..=NAME_BYTES_MAX).contains(&name.len()) => {
+                Some((name, value))
+            }
+            _ => pair(term),
+        },
+        _ => None,
+    }
+}
+
+/// The key of a default user's or default policy's property that needs more than the general rule.
+fn entry_key(path: &Key) -> Option<Key> {
+    match path.words() {
+        [first, _, last] if first == "default_users" && last == "tags" => Some(path.clone()),
+        [first, kind, id, last]
+            if first == "default_policies"
+                && (last.starts_with("ha_") || last == "queue_version") =>
+        {
+            let policy = Key::single(first).child(kind).child(id);
+            Some(policy.child("classic_queues").child(last))
+        }
+        _ => None,
+    }
+}
+
+/// A scalar, or the scalars of a list separated by commas.
+fn joined(term: &Term) -> Option<String> {
+    let items = elements(term).unwrap_or(std::slice::from_ref(term));
+    let items: Vec<String> = items.iter().map(scalar).collect::<Option<_>>()?;
+    Some(items.join(","))
+}
+
+/// The name of a cipher suite. Erlang's tuples and maps get their IANA name.
+fn cipher(term: &Term) -> Option<String> {
+    let [exchange, cipher, hash] = match term {
+        Term::Tuple(parts) => match parts.as_slice() {
+            [exchange, cipher, hash] | [exchange, cipher, _, hash] => [exchange, cipher, hash],
+            _ => return None,
+        },
+        Term::List(fields) => {
+            let field = |wanted: &str| {
+                let found = fields
+                    .iter()
+                    .filter_map(pair)
+                    .find(|(name, _)| *name == wanted);
+                found.map(|(_, value)| value)
+            };
+            let hash = field("prf").or_else(|| field("mac"));
+            [field("key_exchange")?, field("cipher")?, hash?]
+        }
+        name => return scalar(name),
+    };
+    let (cipher, hash) = (scalar(cipher)?, scalar(hash)?);
+    let name = match scalar(exchange)?.as_str() {
+        "any" => format!("TLS_{cipher}_{hash}"),
+        exchange => format!("TLS_{exchange}_WITH_{cipher}_{hash}"),
+    };
+    Some(name.to_uppercase())
 }
 
 /// The elements of a list.

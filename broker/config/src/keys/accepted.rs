@@ -1,169 +1,479 @@
-//! RabbitMQ's keys that have no meaning here. They are accepted so that a configuration from the field
-//! starts a node unchanged, and each is logged. Their values are not looked at.
+//! RabbitMQ's keys that are harmless to ignore. They are accepted so that an existing configuration
+//! starts a node unchanged, and each is logged. Their values are not read.
 //!
-//! Not in this list, because ignoring them would weaken what they protect: authentication backends
-//! and revocation lists (see `access` and `net`); those refuse what is not there.
+//! A key that restricts who may connect or what they may do never belongs here. It is enforced, or
+//! listed with [`KeySpec::absent`].
 
 use super::KeySpec;
+use super::cluster::ONE_NODE;
 use crate::kind::Kind;
 
-const fn any(name: &'static str, why: &'static str) -> KeySpec {
-    KeySpec::accepted(name, Kind::Text(|_, _| ()), why)
+/// Builds the table from `reason => { "prefix" ["rest" ...] ... }`.
+macro_rules! ignored {
+    ($($why:expr => { $($prefix:literal [$($rest:literal)*])* })*) => {
+        &[$($($(KeySpec::accepted(concat!($prefix, $rest), UNREAD, $why),)*)*)*]
+    };
 }
 
-const ACCEPTORS: &str = "Connections are accepted by one task per listener.";
-const SOCKET: &str = "The socket keeps the system's setting.";
-const TLS_FIXED: &str = "rustls offers only suites with forward secrecy, and has no renegotiation.";
-const TLS_FILES: &str = "Certificates and keys are given as files.";
-const ERLANG: &str = "Tuning of the Erlang runtime.";
-const MNESIA: &str = "Tuning of Mnesia or Khepri; metadata is in the journal.";
-const STORE: &str = "Tuning of RabbitMQ's message store; messages are in the journal.";
-const MIRRORS: &str = "Tuning of RabbitMQ's mirrored queues.";
-const RAFT: &str = "Tuning of RabbitMQ's Raft library.";
-const STATISTICS: &str = "Statistics are always there and cost nothing to keep.";
-const LOG_FORM: &str = "The form of a line is fixed.";
-const LOG_TARGET: &str = "The log goes to the console and to a file; journald takes the console's.";
-const LOG_ROTATE: &str =
-    "Rotate the log with the system's tools: a file that was moved or removed is opened anew.";
-const PLUGIN: &str = "Belongs to a plugin of RabbitMQ that has no equivalent here.";
-const NAMING: &str = "Not shown to clients.";
-const POLICIES: &str = "Give them as definitions instead.";
-const CREDENTIALS: &str = "New passwords are not judged.";
+const UNREAD: Kind = Kind::Text(|_, _| ());
 
-pub(super) const KEYS: &[KeySpec] = &[
-    any("num_acceptors.tcp", ACCEPTORS),
-    any("num_acceptors.ssl", ACCEPTORS),
-    any("reverse_dns_lookups", "Peers are shown by address."),
-    any("ranch_connection_max", ACCEPTORS),
-    any("socket_writer.gc_threshold", ERLANG),
-    any("tcp_listen_options", SOCKET),
-    any("tcp_listen_options.buffer", SOCKET),
-    any("tcp_listen_options.delay_send", SOCKET),
-    any("tcp_listen_options.dontroute", SOCKET),
-    any("tcp_listen_options.exit_on_close", SOCKET),
-    any("tcp_listen_options.fd", SOCKET),
-    any("tcp_listen_options.high_msgq_watermark", SOCKET),
-    any("tcp_listen_options.high_watermark", SOCKET),
-    any("tcp_listen_options.linger.on", SOCKET),
-    any("tcp_listen_options.linger.timeout", SOCKET),
-    any("tcp_listen_options.low_msgq_watermark", SOCKET),
-    any("tcp_listen_options.low_watermark", SOCKET),
-    any("tcp_listen_options.port", SOCKET),
-    any("tcp_listen_options.priority", SOCKET),
-    any("tcp_listen_options.send_timeout", SOCKET),
-    any("tcp_listen_options.send_timeout_close", SOCKET),
-    any("tcp_listen_options.tos", SOCKET),
-    any("ssl_options", TLS_FILES),
-    any("ssl_options.cacerts.$name", TLS_FILES),
-    any("ssl_options.cert", TLS_FILES),
-    any("ssl_options.key.$type", TLS_FILES),
-    any(
-        "ssl_options.password",
-        "The private key's file must not be encrypted.",
-    ),
-    any("ssl_options.psk_identity", TLS_FIXED),
-    any(
-        "ssl_options.bypass_pem_cache",
-        "Changed files are always read again.",
-    ),
-    any("ssl_options.ciphers.$cipher", TLS_FIXED),
-    any("ssl_options.client_renegotiation", TLS_FIXED),
-    any("ssl_options.secure_renegotiate", TLS_FIXED),
-    any("ssl_options.reuse_sessions", TLS_FIXED),
-    any("ssl_options.honor_cipher_order", TLS_FIXED),
-    any("ssl_options.honor_ecc_order", TLS_FIXED),
-    any("ssl_options.dh", TLS_FIXED),
-    any("ssl_options.dhfile", TLS_FIXED),
-    any(
-        "ssl_options.depth",
-        "The length of a chain is bounded by the verifier.",
-    ),
-    any("ssl_options.log_level", LOG_FORM),
-    any("ssl_options.log_alert", LOG_FORM),
-    any("ssl_allow_poodle_attack", TLS_FIXED),
-    any("credential_validator.**", CREDENTIALS),
-    any("default_users.**", POLICIES),
-    any("default_policies.**", POLICIES),
-    any("default_limits.**", POLICIES),
-    any("definitions.hashing.algorithm", "Not configurable."),
-    any("definitions.https.url", "Definitions come from files."),
-    any("definitions.tls.**", "Definitions come from files."),
-    any(
-        "cluster_keepalive_interval",
-        "How often nodes hear each other is fixed.",
-    ),
-    any("cluster_queue_limit", "Limits are set per virtual host."),
-    any("cluster_exchange_limit", "Limits are set per virtual host."),
-    any("vhost_max", "Not limited."),
-    any(
-        "channel_max_per_node",
-        "Channels are limited per connection.",
-    ),
-    any("consumer_max_per_channel", "Not limited."),
-    any("runtime_parameters.limits.**", "Not limited."),
-    any("deprecated_features.permit.$name", "Nothing is deprecated."),
-    any("message_interceptors.**", PLUGIN),
-    any("channel_interceptor.**", PLUGIN),
-    any("delegate_count", ERLANG),
-    any("default_worker_pool_size", ERLANG),
-    any("hipe_compile", ERLANG),
-    any("background_gc_enabled", ERLANG),
-    any("background_gc_target_interval", ERLANG),
-    any(
-        "vm_memory_calculation_strategy",
-        "Memory is the process's resident set without mapped files.",
-    ),
-    any("erlang.**", ERLANG),
-    any("net_ticktime", ERLANG),
-    any("distribution.listener.**", ERLANG),
-    any("sysmon_handler.**", ERLANG),
-    any("mnesia_table_loading_retry_timeout", MNESIA),
-    any("mnesia_table_loading_retry_limit", MNESIA),
-    any("metadata_store.**", MNESIA),
-    any("message_store_shutdown_timeout", STORE),
-    any("queue_index_embed_msgs_below", STORE),
-    any("classic_queue.default_version", STORE),
-    any("vhost_restart_strategy", STORE),
-    any("mirroring_sync_batch_size", MIRRORS),
-    any("mirroring_sync_max_throughput", MIRRORS),
-    any("quorum_queue.**", RAFT),
-    any("raft.**", RAFT),
-    any("collect_statistics", STATISTICS),
-    any("collect_statistics_interval", STATISTICS),
-    any("statistics_level", STATISTICS),
-    any("management_agent.**", STATISTICS),
-    any("product.name", NAMING),
-    any("product.version", NAMING),
-    any("motd_file", NAMING),
-    any("cluster_tags.$tag", NAMING),
-    any("node_tags.$tag", NAMING),
-    any("log.console.color_esc_seqs.**", LOG_FORM),
-    any("log.console.formatter.**", LOG_FORM),
-    any("log.file.formatter.**", LOG_FORM),
-    any("log.file.rotation.**", LOG_ROTATE),
-    any("log.default.rotation.**", LOG_ROTATE),
-    any("log.$category.rotation.**", LOG_ROTATE),
-    any("log.$category.file", "There is one log file, `log.file`."),
-    any("log.exchange", LOG_TARGET),
-    any("log.exchange.**", LOG_TARGET),
-    any("log.journald", LOG_TARGET),
-    any("log.journald.**", LOG_TARGET),
-    any("log.syslog", LOG_TARGET),
-    any("log.syslog.**", LOG_TARGET),
-    any("log.summarize_process_state", ERLANG),
-    any("log.error_logger_format_depth", ERLANG),
-    any("amqp1_0.**", PLUGIN),
-    any("auth_cache.**", PLUGIN),
-    any("auth_http.**", PLUGIN),
-    any("auth_ldap.**", PLUGIN),
-    any("auth_oauth2.**", PLUGIN),
-    any("aws.**", PLUGIN),
-    any("event_exchange.**", PLUGIN),
-    any("mqtt.**", PLUGIN),
-    any("stomp.**", PLUGIN),
-    any("stream.**", PLUGIN),
-    any("tracing.**", PLUGIN),
-    any("trust_store.**", PLUGIN),
-    any("web_mqtt.**", PLUGIN),
-    any("web_stomp.**", PLUGIN),
-];
+pub(super) const KEYS: &[KeySpec] = ignored! {
+    "Connections are accepted by one task per listener." => {
+        "" ["num_acceptors.ssl" "num_acceptors.tcp"]
+    }
+    "Peers are shown by address." => {
+        "" ["reverse_dns_lookups"]
+    }
+    "The socket keeps the system's setting." => {
+        "" ["tcp_listen_options"]
+        "tcp_listen_options." [
+            "buffer" "delay_send" "dontroute" "exit_on_close" "fd" "high_msgq_watermark"
+            "high_watermark" "linger.on" "linger.timeout" "low_msgq_watermark" "low_watermark"
+            "port" "priority" "send_timeout" "send_timeout_close" "tos"
+        ]
+    }
+    "Certificates and keys are given as files." => {
+        "management.listener." [
+            "ssl_opts" "ssl_opts.cacerts.$name" "ssl_opts.cert" "ssl_opts.key.$type"
+        ]
+        "" ["ssl_options" "ssl_options.cacerts.$name" "ssl_options.cert" "ssl_options.key.$type"]
+    }
+    "The private key's file must not be encrypted." => {
+        "" [
+            "management.listener.ssl_opts.password" "management.ssl.password"
+            "prometheus.ssl.password" "ssl_options.password"
+        ]
+    }
+    "Changed files are always read again." => {
+        "" ["ssl_options.bypass_pem_cache"]
+    }
+    "rustls offers only suites with forward secrecy, and has no renegotiation." => {
+        "management.listener.ssl_opts." [
+            "client_renegotiation" "dh" "dhfile" "honor_cipher_order" "honor_ecc_order"
+            "psk_identity" "reuse_sessions" "secure_renegotiate"
+        ]
+        "management.ssl." [
+            "client_renegotiation" "honor_cipher_order" "honor_ecc_order" "reuse_sessions"
+            "secure_renegotiate"
+        ]
+        "prometheus.ssl." [
+            "client_renegotiation" "honor_cipher_order" "honor_ecc_order" "reuse_sessions"
+            "secure_renegotiate"
+        ]
+        "" ["ssl_allow_poodle_attack"]
+        "ssl_options." [
+            "client_renegotiation" "dh" "dhfile" "honor_cipher_order" "honor_ecc_order"
+            "psk_identity" "reuse_sessions" "secure_renegotiate"
+        ]
+    }
+    "The format of a log line is fixed." => {
+        "log.console.color_esc_seqs." [
+            "alert" "critical" "debug" "emergency" "error" "info" "notice" "warning"
+        ]
+        "log.console.formatter." [
+            "json.field_map" "json.verbosity_map" "level_format" "plaintext.format" "single_line"
+            "time_format"
+        ]
+        "log.file.formatter." [
+            "json.field_map" "json.verbosity_map" "level_format" "plaintext.format" "single_line"
+            "time_format"
+        ]
+        "" [
+            "management.listener.ssl_opts.log_alert" "ssl_options.log_alert" "ssl_options.log_level"
+        ]
+    }
+    "Definitions come from local files." => {
+        "definitions." ["hashing.algorithm" "https.url"]
+        "definitions.tls." [
+            "cacertfile" "cacerts.$name" "cert" "certfile" "ciphers.$cipher" "crl_check" "depth"
+            "dh" "fail_if_no_peer_cert" "keyfile" "log_alert" "log_level" "password" "reuse_session"
+            "reuse_sessions" "secure_renegotiate" "verify" "versions.$version"
+        ]
+    }
+    "The heartbeat interval between nodes is fixed." => {
+        "" ["cluster_keepalive_interval"]
+    }
+    "Leveret deprecates no feature." => {
+        "" ["deprecated_features.permit.$name"]
+    }
+    "Leveret has no interceptors." => {
+        "" [
+            "channel_interceptor.priorities.$name" "message_interceptors.$stage.$name.$key"
+            "message_interceptors.incoming.$interceptor.overwrite"
+        ]
+    }
+    "Memory is the process's resident set without mapped files." => {
+        "" ["vm_memory_calculation_strategy"]
+    }
+    "Tuning of the Erlang runtime." => {
+        "" [
+            "background_gc_enabled" "background_gc_target_interval" "default_worker_pool_size"
+            "delegate_count" "erlang.K" "hipe_compile" "log.error_logger_format_depth"
+            "log.summarize_process_state" "net_ticktime" "socket_writer.gc_threshold"
+        ]
+        "sysmon_handler." ["thresholds.busy_ports" "thresholds.busy_processes"]
+        "sysmon_handler.triggers." [
+            "distribution_port" "port" "process.garbage_collection" "process.heap_size"
+            "process.long_scheduled_execution"
+        ]
+    }
+    "The inter-node port is that of `cluster.listen` or of the node list." => {
+        "" ["distribution.listener.port_range.max" "distribution.listener.port_range.min"]
+    }
+    "Tuning of Mnesia or Khepri; metadata is in the journal." => {
+        "" [
+            "metadata_store.khepri.default_timeout" "metadata_store.khepri.snapshot_interval"
+            "mnesia_table_loading_retry_limit" "mnesia_table_loading_retry_timeout"
+        ]
+    }
+    "Tuning of RabbitMQ's message store; messages are in the journal." => {
+        "" [
+            "classic_queue.default_version" "message_store_shutdown_timeout"
+            "queue_index_embed_msgs_below" "vhost_restart_strategy"
+        ]
+    }
+    "Tuning of RabbitMQ's replication; every node has every queue." => {
+        "" [
+            "consumer_disconnected_timeout" "mirroring_sync_batch_size"
+            "mirroring_sync_max_throughput"
+        ]
+        "quorum_queue." [
+            "commands_soft_limit" "compress_mem_tables" "compute_checksums" "initial_cluster_size"
+            "max_append_entries_rpc_batch_size" "member_placement_tag"
+            "property_equivalence.relaxed_checks_on_redeclaration" "segment_compute_checksums"
+            "segment_max_entries" "segment_max_size_bytes" "snapshot_chunk_size"
+            "wal_compute_checksums" "wal_max_batch_size" "wal_max_entries" "wal_max_size_bytes"
+        ]
+        "quorum_queue.continuous_membership_reconciliation." [
+            "auto_remove" "enabled" "interval" "target_group_size" "trigger_interval"
+        ]
+        "raft.adaptive_failure_detector." [
+            "detection_threshold" "heartbeat_interval" "poll_interval" "scaling_factor"
+        ]
+        "raft." [
+            "data_dir" "segment_max_entries" "snapshot_chunk_size" "wal_hibernate_after"
+            "wal_max_batch_size" "wal_max_entries" "wal_max_size_bytes"
+        ]
+    }
+    "Statistics are always collected." => {
+        "" [
+            "collect_statistics" "collect_statistics_interval"
+            "management_agent.disable_metrics_collector"
+            "management_agent.filter_aggregated_queue_metrics_pattern"
+            "prometheus.filter_aggregated_queue_metrics_pattern" "statistics_level"
+        ]
+        "management." [
+            "db_cache_multiplier" "delegate_count" "disable_stats" "enable_queue_totals"
+            "rates_mode" "sample_retention_policies.$section.$interval"
+        ]
+    }
+    "Not shown to clients." => {
+        "" ["cluster_tags.$tag" "motd_file" "node_tags.$tag" "product.name" "product.version"]
+    }
+    "Rotate the log with the system's tools; a moved or removed file is reopened." => {
+        "log.$category.rotation." ["compress" "count" "date" "size"]
+    }
+    "There is one log file, `log.file`." => {
+        "" ["http_dispatch.access_log_dir" "log.$category.file" "management.http_log_dir"]
+    }
+    "The log goes to the console and to a file; journald takes the console's." => {
+        "log." ["exchange" "journald" "journald.fields" "journald.level" "syslog"]
+        "log.exchange." ["formatter" "level"]
+        "log.exchange.formatter." [
+            "json.field_map" "json.verbosity_map" "level_format" "plaintext.format" "single_line"
+            "time_format"
+        ]
+        "log.syslog." [
+            "facility" "formatter" "host" "identity" "ip" "level" "multiline_mode" "port" "protocol"
+            "transport"
+        ]
+        "log.syslog.formatter." [
+            "json.field_map" "json.verbosity_map" "level_format" "plaintext.format" "single_line"
+            "time_format"
+        ]
+        "log.syslog.ssl_options." [
+            "cacertfile" "cacerts.$name" "cert" "certfile" "client_renegotiation" "crl_check"
+            "depth" "dh" "dhfile" "fail_if_no_peer_cert" "honor_cipher_order" "honor_ecc_order"
+            "key.$type" "keyfile" "log_alert" "password" "psk_identity" "reuse_sessions"
+            "secure_renegotiate" "verify" "versions.$version"
+        ]
+    }
+    ONE_NODE => {
+        "cluster_formation.aws." [
+            "access_key_id" "ec2_instance_states.$state" "hostname_path" "hostname_path.$number"
+            "instance_tags" "instance_tags.$name" "region" "secret_key" "use_autoscaling_group"
+            "use_private_ip"
+        ]
+        "cluster_formation.consul." [
+            "acl_token" "cluster_name" "deregister_after" "domain_suffix" "host"
+            "include_nodes_with_warnings" "lock_prefix" "lock_timeout" "lock_wait_time" "port"
+            "scheme" "ssl_options" "svc" "svc_addr" "svc_addr_auto" "svc_addr_nic"
+            "svc_addr_use_nodename" "svc_id" "svc_meta" "svc_meta.$name" "svc_port" "svc_tags"
+            "svc_tags.$name" "svc_ttl" "use_longname"
+        ]
+        "cluster_formation.consul.ssl_options." [
+            "cacertfile" "cacerts.$name" "cert" "certfile" "ciphers.$cipher" "crl_check" "depth"
+            "dh" "dhfile" "fail_if_no_peer_cert" "key.$type" "keyfile" "log_alert" "password"
+            "psk_identity" "reuse_sessions" "secure_renegotiate" "verify" "versions.$version"
+        ]
+        "cluster_formation." [
+            "discovery_retry_interval" "discovery_retry_limit" "internal_lock_retries"
+            "lock_retry_limit" "lock_retry_timeout" "node_cleanup.interval"
+            "node_cleanup.only_log_warning" "node_type" "proxy.http_proxy" "proxy.https_proxy"
+            "proxy.proxy_exclusions.$name" "randomized_startup_delay_range.max"
+            "randomized_startup_delay_range.min" "registration.enabled"
+        ]
+        "cluster_formation.etcd." [
+            "cluster_name" "endpoints" "endpoints.$index" "host" "key_prefix" "lock_timeout"
+            "lock_wait_time" "node_ttl" "password" "port" "scheme" "ssl_options" "username"
+        ]
+        "cluster_formation.etcd.ssl_options." [
+            "cacertfile" "cacerts.$name" "cert" "certfile" "ciphers.$cipher" "crl_check" "depth"
+            "dh" "dhfile" "fail_if_no_peer_cert" "key.$type" "keyfile" "log_alert" "password"
+            "psk_identity" "reuse_sessions" "secure_renegotiate" "verify" "versions.$version"
+        ]
+        "cluster_formation.k8s." [
+            "address_type" "cert_path" "host" "hostname_suffix" "namespace_path" "port" "scheme"
+            "seed_node" "service_name" "token_path"
+        ]
+        "cluster_formation.k8s.tls." [
+            "cacertfile" "certfile" "fail_if_no_peer_cert" "keyfile" "verify"
+        ]
+    }
+    "A node without a majority always pauses, unless the mode is `ignore`." => {
+        "" [
+            "cluster_partition_handling.pause_if_all_down.nodes.$name"
+            "cluster_partition_handling.pause_if_all_down.recover"
+        ]
+    }
+    "The HTTP API allows no cross-origin requests." => {
+        "" [
+            "management.cors.allow_origins" "management.cors.allow_origins.$name"
+            "management.cors.max_age"
+        ]
+    }
+    "Applies only to OAuth 2 logins, which Leveret refuses to enable." => {
+        "management." [
+            "oauth_authorization_endpoint_params.$name" "oauth_client_id" "oauth_client_secret"
+            "oauth_disable_basic_auth" "oauth_initiated_logon_type" "oauth_metadata_url"
+            "oauth_provider_url" "oauth_response_type" "oauth_scopes"
+            "oauth_token_endpoint_params.$name" "uaa_client_id" "uaa_location"
+        ]
+        "management.oauth_resource_servers.$name." [
+            "disabled" "id" "label" "oauth_authorization_endpoint_params.$name" "oauth_client_id"
+            "oauth_client_secret" "oauth_initiated_logon_type" "oauth_metadata_url"
+            "oauth_provider_url" "oauth_response_type" "oauth_scopes"
+            "oauth_token_endpoint_params.$name"
+        ]
+    }
+    "The web page sets no cookie and keeps no credentials on the server." => {
+        "" ["management.credential_encryption_secret"]
+    }
+    "An uploaded file is checked by its content." => {
+        "" ["management.definitions.require_json_extension"]
+    }
+    "Tuning of RabbitMQ's web server." => {
+        "management.listener.server." [
+            "compress" "idle_timeout" "inactivity_timeout" "max_keepalive" "request_timeout"
+            "shutdown_timeout"
+        ]
+        "management.ssl." [
+            "backlog" "compress" "idle_timeout" "inactivity_timeout" "max_keepalive"
+            "request_timeout" "shutdown_timeout"
+        ]
+        "management.tcp." [
+            "compress" "idle_timeout" "inactivity_timeout" "max_keepalive" "request_timeout"
+            "shutdown_timeout"
+        ]
+        "prometheus.ssl." [
+            "backlog" "compress" "idle_timeout" "inactivity_timeout" "max_keepalive"
+            "request_timeout" "shutdown_timeout"
+        ]
+        "prometheus.tcp." [
+            "compress" "idle_timeout" "inactivity_timeout" "max_keepalive" "request_timeout"
+            "shutdown_timeout"
+        ]
+    }
+    "Applies only to an authentication backend, which Leveret refuses to enable." => {
+        "auth_cache." [
+            "cache_module" "cache_refusals" "cache_ttl" "cached_backend" "cached_backend.authn"
+            "cached_backend.authz"
+        ]
+        "auth_http." [
+            "authorization_failure_disclosure" "connection_timeout" "http_method" "request_timeout"
+            "resource_path" "ssl_options" "topic_path" "user_path" "vhost_path"
+        ]
+        "auth_http.ssl_options." [
+            "cacertfile" "cacerts.$name" "cert" "certfile" "ciphers.$cipher" "client_renegotiation"
+            "crl_check" "depth" "dh" "dhfile" "fail_if_no_peer_cert" "honor_cipher_order"
+            "honor_ecc_order" "hostname_verification" "key.$type" "keyfile" "log_alert" "password"
+            "psk_identity" "reuse_sessions" "secure_renegotiate" "sni" "verify" "versions.$version"
+        ]
+        "auth_ldap." [
+            "connection_pool_size" "dn_lookup_attribute" "dn_lookup_base" "dn_lookup_bind"
+            "dn_lookup_bind.password" "dn_lookup_bind.user_dn" "group_lookup_base" "idle_timeout"
+            "log" "other_bind" "other_bind.password" "other_bind.user_dn" "port" "servers"
+            "servers.$server" "ssl_options" "timeout" "use_ssl" "use_starttls" "user_bind_pattern"
+            "user_dn_pattern"
+        ]
+        "auth_ldap.queries." ["resource_access" "tags" "topic_access" "vhost_access"]
+        "auth_ldap.ssl_options." [
+            "cacertfile" "cacerts.$name" "cert" "certfile" "ciphers.$cipher" "client_renegotiation"
+            "crl_check" "depth" "dh" "dhfile" "fail_if_no_peer_cert" "honor_cipher_order"
+            "honor_ecc_order" "hostname_verification" "key.$type" "keyfile" "log_alert" "password"
+            "psk_identity" "reuse_sessions" "secure_renegotiate" "sni" "verify" "versions.$version"
+        ]
+        "auth_oauth2." [
+            "additional_scopes_key" "algorithms.$algorithm" "authorization_endpoint" "default_key"
+            "default_oauth_provider" "discovery_endpoint_params.$param" "discovery_endpoint_path"
+            "end_session_endpoint" "issuer" "jwks_uri" "jwks_url"
+            "preferred_username_claims.$preferred_username_claims" "require_exp"
+            "resource_server_id" "resource_server_type" "scope_aliases.$alias"
+            "scope_aliases.$index.alias" "scope_aliases.$index.scope" "scope_pattern_syntax"
+            "scope_prefix" "signing_keys.$name" "token_endpoint" "verify_aud"
+        ]
+        "auth_oauth2.https." [
+            "cacertfile" "crl_check" "depth" "fail_if_no_peer_cert" "hostname_verification"
+            "peer_verification" "verify"
+        ]
+        "auth_oauth2.oauth_providers.$name." [
+            "algorithms.$algorithm" "authorization_endpoint" "default_key"
+            "discovery_endpoint_params.$param" "discovery_endpoint_path" "end_session_endpoint"
+            "issuer" "jwks_uri" "signing_keys.$id" "token_endpoint"
+        ]
+        "auth_oauth2.oauth_providers.$name.https." [
+            "cacertfile" "crl_check" "depth" "hostname_verification" "verify"
+        ]
+        "auth_oauth2.resource_servers.$name." [
+            "additional_scopes_key" "id" "oauth_provider_id"
+            "preferred_username_claims.$preferred_username_claims" "require_exp"
+            "resource_server_type" "scope_aliases.$alias" "scope_aliases.$index.alias"
+            "scope_aliases.$index.scope" "scope_pattern_syntax" "scope_prefix" "verify_aud"
+        ]
+    }
+    "Applies only to the trust store, which Leveret refuses to enable." => {
+        "trust_store." ["https_request_timeout" "refresh_interval" "ssl_options"]
+        "trust_store.ssl_options." [
+            "cacertfile" "cacerts.$name" "cert" "certfile" "ciphers.$cipher" "client_renegotiation"
+            "crl_check" "depth" "dh" "dhfile" "fail_if_no_peer_cert" "honor_cipher_order"
+            "key.$type" "keyfile" "log_alert" "password" "psk_identity" "reuse_sessions"
+            "secure_renegotiate" "verify" "versions.$version"
+        ]
+    }
+    "A shovel takes its options only from its parameter." => {
+        "amqp_client." ["ssl_options"]
+        "amqp_client.ssl_options." [
+            "log_alert" "password" "psk_identity" "reuse_sessions" "secure_renegotiate" "sni"
+        ]
+        "shovel." [
+            "delete_after_duration_floor" "local.max_credit" "operating_mode" "topology.predeclared"
+        ]
+    }
+    "Traces run inside the node, and write to its data directory." => {
+        "" ["tracing.dir" "tracing.password" "tracing.username"]
+    }
+    "Belongs to a protocol or plugin that Leveret does not have." => {
+        "amqp10_client." ["ssl_options"]
+        "amqp10_client.ssl_options." [
+            "cacertfile" "cacerts.$name" "cert" "certfile" "crl_check" "depth" "key.$type" "keyfile"
+            "log_alert" "password" "psk_identity" "reuse_sessions" "secure_renegotiate" "sni"
+            "verify" "versions.$version"
+        ]
+        "amqp1_0." [
+            "convert_amqp091_headers_to_app_props" "convert_app_props_to_amqp091_headers"
+            "default_user" "default_vhost" "protocol_strict_mode"
+        ]
+        "" [
+            "aws.prefer_imdsv2" "event_exchange.protocol" "event_exchange.vhost"
+            "link_max_per_session" "session_max_per_connection"
+        ]
+        "federation.exchanges." [
+            "connection_close_timeout" "shutdown.link_batch_size" "shutdown.throttle_delay"
+            "shutdown.timeout"
+        ]
+        "federation.queues." [
+            "connection_close_timeout" "shutdown.link_batch_size" "shutdown.throttle_delay"
+            "shutdown.timeout"
+        ]
+        "federation." ["shutdown.link_batch_size" "shutdown.throttle_delay" "shutdown.timeout"]
+        "mqtt." [
+            "allow_anonymous" "default_pass" "default_user" "disconnect_on_unauthorized"
+            "durable_queue_type" "exchange" "login_timeout" "mailbox_soft_limit" "max_connections"
+            "max_packet_size_authenticated" "max_packet_size_unauthenticated"
+            "max_session_expiry_interval_seconds" "message_interceptors.$stage.$name.$key"
+            "num_acceptors.ssl" "num_acceptors.tcp" "prefetch" "proxy_protocol"
+            "retained_message_store" "retained_message_store.max_messages"
+            "retained_message_store.max_size_bytes" "retained_message_store_dets_sync_interval"
+            "sparkplug" "ssl_cert_client_id_from" "ssl_cert_login" "ssl_cert_login_san_index"
+            "ssl_cert_login_san_type" "subscription_ttl" "tcp_listen_options" "topic_alias_maximum"
+            "vhost"
+        ]
+        "mqtt.listeners." ["ssl" "ssl.$name" "tcp" "tcp.$name"]
+        "mqtt.tcp_listen_options." [
+            "backlog" "buffer" "delay_send" "dontroute" "exit_on_close" "fd" "high_msgq_watermark"
+            "high_watermark" "keepalive" "linger.on" "linger.timeout" "low_msgq_watermark"
+            "low_watermark" "nodelay" "port" "priority" "recbuf" "send_timeout" "send_timeout_close"
+            "sndbuf" "tos"
+        ]
+        "stomp." [
+            "default_nack_requeue" "default_pass" "default_topic_exchange" "default_user"
+            "default_vhost" "hide_server_info" "implicit_connect" "login_timeout" "max_connections"
+            "max_frame_size" "max_frame_size_unauthenticated" "num_acceptors.ssl"
+            "num_acceptors.tcp" "proxy_protocol" "ssl_cert_login" "tcp_listen_options"
+        ]
+        "stomp.listeners." ["ssl" "ssl.$name" "tcp" "tcp.$name"]
+        "stomp.tcp_listen_options." [
+            "backlog" "buffer" "delay_send" "dontroute" "exit_on_close" "fd" "high_msgq_watermark"
+            "high_watermark" "keepalive" "linger.on" "linger.timeout" "low_msgq_watermark"
+            "low_watermark" "nodelay" "port" "priority" "recbuf" "send_timeout" "send_timeout_close"
+            "sndbuf" "tos"
+        ]
+        "stream." [
+            "advertised_host" "advertised_port" "advertised_tls_host" "advertised_tls_port"
+            "credits_required_for_unblocking" "data_dir" "frame_max" "heartbeat" "initial_credits"
+            "initial_frame_max" "max_connections" "max_super_stream_partitions"
+            "max_uncompressed_sub_entry_batch_size" "num_acceptors.ssl" "num_acceptors.tcp"
+            "read_ahead" "read_ahead_limit" "replication.address_family"
+            "replication.port_range.max" "replication.port_range.min" "ssl_cert_login"
+            "tcp_listen_options"
+        ]
+        "stream.listeners." ["ssl" "ssl.$name" "tcp" "tcp.$name"]
+        "stream.tcp_listen_options." [
+            "backlog" "buffer" "delay_send" "dontroute" "exit_on_close" "fd" "high_msgq_watermark"
+            "high_watermark" "keepalive" "linger.on" "linger.timeout" "low_msgq_watermark"
+            "low_watermark" "nodelay" "port" "priority" "recbuf" "send_timeout" "send_timeout_close"
+            "sndbuf" "tos"
+        ]
+        "web_mqtt." [
+            "allow_origins" "allow_origins.$name" "hsts.policy" "max_connections"
+            "num_acceptors.ssl" "num_acceptors.tcp" "proxy_protocol" "use_file_handle_cache"
+            "ws_opts.compress" "ws_opts.idle_timeout" "ws_opts.max_frame_size" "ws_path"
+        ]
+        "web_mqtt.cowboy_opts." [
+            "idle_timeout" "max_empty_lines" "max_header_name_length" "max_header_value_length"
+            "max_headers" "max_keepalive" "max_request_line_length" "timeout"
+        ]
+        "web_mqtt.ssl." [
+            "backlog" "cacertfile" "certfile" "ciphers.$cipher" "client_renegotiation" "crl_check"
+            "depth" "honor_cipher_order" "honor_ecc_order" "ip" "keyfile" "listener" "password"
+            "port" "reuse_sessions" "secure_renegotiate" "versions.$version"
+        ]
+        "web_mqtt.tcp." ["backlog" "ip" "listener" "port"]
+        "web_stomp." [
+            "allow_origins" "allow_origins.$name" "hsts.policy" "max_connections"
+            "num_acceptors.ssl" "num_acceptors.tcp" "port" "proxy_protocol" "use_file_handle_cache"
+            "use_http_auth" "ws_frame" "ws_opts.compress" "ws_opts.idle_timeout"
+            "ws_opts.max_frame_size" "ws_path"
+        ]
+        "web_stomp.cowboy_opts." [
+            "idle_timeout" "max_empty_lines" "max_header_name_length" "max_header_value_length"
+            "max_headers" "max_keepalive" "max_request_line_length" "timeout"
+        ]
+        "web_stomp.ssl." [
+            "backlog" "cacertfile" "certfile" "ciphers.$cipher" "client_renegotiation" "crl_check"
+            "depth" "honor_cipher_order" "honor_ecc_order" "ip" "keyfile" "listener" "password"
+            "port" "reuse_sessions" "secure_renegotiate" "versions.$version"
+        ]
+        "web_stomp.tcp." ["backlog" "ip" "listener" "port"]
+    }
+};

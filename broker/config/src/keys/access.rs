@@ -4,11 +4,13 @@ use super::KeySpec;
 use crate::config::Mechanism;
 use crate::kind::Kind;
 
-/// Backends other than the node's own user database would be a hole if they were ignored.
-const INTERNAL: Kind = Kind::Choice(&[
-    ("internal", |_| ()),
-    ("rabbit_auth_backend_internal", |_| ()),
-]);
+/// The names of the node's own user database.
+pub(super) const INTERNAL: &[&str] = &["internal", "rabbit_auth_backend_internal"];
+pub(super) const BACKENDS: &str = "Leveret authenticates and authorizes only its own users; it has no LDAP, OAuth 2 or HTTP backend.";
+
+const SHA256: &str = "rabbit_password_hashing_sha256";
+const SHA512: &str = "rabbit_password_hashing_sha512";
+const MD5: &str = "rabbit_password_hashing_md5";
 
 pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::list(
@@ -29,35 +31,19 @@ pub(super) const KEYS: &[KeySpec] = &[
         ),
         "SASL mechanisms, in the order they are offered. `ANONYMOUS` is never offered, and needs `anonymous_login_user = none`.",
     ),
-    KeySpec::used(
+    KeySpec::absent(
         "anonymous_login_user",
-        "none",
-        Kind::Choice(&[("none", |_| ())]),
-        "Leveret has no anonymous login, so a user's name is refused.",
+        &["none"],
+        "Leveret has no anonymous login.",
     ),
     KeySpec::accepted(
         "anonymous_login_pass",
         Kind::Text(|_, _| ()),
         "Leveret has no anonymous login.",
     ),
-    KeySpec::used(
-        "auth_backends.$num",
-        "internal",
-        INTERNAL,
-        "Where users are. There is one place: the node itself.",
-    ),
-    KeySpec::used(
-        "auth_backends.$num.authn",
-        "internal",
-        INTERNAL,
-        "As `auth_backends.$num`.",
-    ),
-    KeySpec::used(
-        "auth_backends.$num.authz",
-        "internal",
-        INTERNAL,
-        "As `auth_backends.$num`.",
-    ),
+    KeySpec::absent("auth_backends.$num", INTERNAL, BACKENDS),
+    KeySpec::absent("auth_backends.$num.authn", INTERNAL, BACKENDS),
+    KeySpec::absent("auth_backends.$num.authz", INTERNAL, BACKENDS),
     KeySpec::list(
         "loopback_users.$user",
         "guest",
@@ -126,14 +112,15 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::Text(|c, text| c.access.default_permissions.read = text),
         "What that user may consume from.",
     ),
-    KeySpec::accepted(
+    KeySpec::used(
         "password_hashing_module",
+        "",
         Kind::Choice(&[
-            ("rabbit_password_hashing_sha256", |_| ()),
-            ("rabbit_password_hashing_sha512", |_| ()),
-            ("rabbit_password_hashing_md5", |_| ()),
+            (SHA256, |c| c.restrictions.passwords.hashing = Some(SHA256)),
+            (SHA512, |c| c.restrictions.passwords.hashing = Some(SHA512)),
+            (MD5, |c| c.restrictions.passwords.hashing = Some(MD5)),
         ]),
-        "New passwords are hashed with SHA-256; users with other hashes may be imported.",
+        "The hash function of password hashes that name none, and of passwords set with the CLI or `PUT /api/users`; SHA-256 when not given. No new password is hashed with MD5.",
     ),
     KeySpec::used(
         "load_definitions",
@@ -155,16 +142,15 @@ pub(super) const KEYS: &[KeySpec] = &[
         }),
         "As `load_definitions`, when that is not given.",
     ),
-    KeySpec::used(
+    KeySpec::absent(
         "definitions.import_backend",
-        "local_filesystem",
-        Kind::Choice(&[
-            ("local_filesystem", |_| ()),
-            ("local", |_| ()),
-            ("rabbit_definitions_import_local_filesystem", |_| ()),
-            ("rabbitmq_definitions_import_local_filesystem", |_| ()),
-        ]),
-        "Where definitions come from. There is one place: files.",
+        &[
+            "local_filesystem",
+            "local",
+            "rabbit_definitions_import_local_filesystem",
+            "rabbitmq_definitions_import_local_filesystem",
+        ],
+        "Leveret imports definitions only from local files.",
     ),
     KeySpec::used(
         "definitions.skip_if_unchanged",

@@ -4,9 +4,8 @@ use super::KeySpec;
 use crate::config::{PartitionHandling, PeerDiscovery};
 use crate::kind::Kind;
 
-const ONE_NODE: &str = "Nodes find each other by `cluster_formation.classic_config.nodes.*` only.";
-const HTTP: &str = "Of RabbitMQ's web server or web page.";
-const METRICS: &str = "Of RabbitMQ's web server, or of how it gathers metrics.";
+pub(super) const ONE_NODE: &str =
+    "Nodes find each other by `cluster_formation.classic_config.nodes.*` only.";
 const ALL_INTERFACES: &str = "RabbitMQ's default is every interface.";
 const SOME_CERTIFICATE: &str = "PEM file of the TLS port's certificate; that of `ssl_options` when neither it nor the key is given.";
 const PORT_MAX: u64 = u16::MAX as u64;
@@ -95,11 +94,6 @@ pub(super) const KEYS: &[KeySpec] = &[
         ]),
         "What a node does that hears no majority of its cluster: send its clients away after `cluster.minority_grace_ms`, or keep them, blocked (`ignore`). The last two mean `pause_minority`. (RabbitMQ's default: `ignore`.)",
     ),
-    KeySpec::accepted(
-        "cluster_partition_handling.**",
-        Kind::Text(|_, _| ()),
-        ONE_NODE,
-    ),
     KeySpec::used(
         "cluster_formation.peer_discovery_backend",
         "classic_config",
@@ -115,6 +109,9 @@ pub(super) const KEYS: &[KeySpec] = &[
                 c.cluster.discovery = PeerDiscovery::Dns
             }),
             ("k8s", |c| c.cluster.discovery = PeerDiscovery::Kubernetes),
+            ("kubernetes", |c| {
+                c.cluster.discovery = PeerDiscovery::Kubernetes
+            }),
             ("rabbit_peer_discovery_k8s", |c| {
                 c.cluster.discovery = PeerDiscovery::Kubernetes
             }),
@@ -130,12 +127,23 @@ pub(super) const KEYS: &[KeySpec] = &[
         ),
         "The nodes that found the cluster, this one among them, as `name@host` or `name@host:port` (the port between nodes, 25672 when not given). Without any the node is alone.",
     ),
+    KeySpec::used(
+        "cluster_formation.target_cluster_size_hint",
+        "",
+        Kind::Int(0, u64::MAX, "nodes", |_, _| ()),
+        "With the backend `k8s` or `dns`: the number of pods of the StatefulSet that form the cluster. The health check `reached-target-cluster-size` also waits for this many nodes.",
+    ),
+    KeySpec::used(
+        "cluster_formation.k8s.ordinal_start",
+        "",
+        Kind::Int(0, u64::MAX, "an ordinal", |_, _| ()),
+        "The ordinal of the StatefulSet's first pod; 0 when not given.",
+    ),
     KeySpec::accepted(
         "cluster_formation.dns.hostname",
         Kind::Text(|c, name| c.cluster.dns_hostname = Some(name)),
         ONE_NODE,
     ),
-    KeySpec::accepted("cluster_formation.**", Kind::Text(|_, _| ()), ONE_NODE),
     KeySpec::used(
         "management.ssl.port",
         "",
@@ -238,7 +246,6 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::Text(|c, path| c.management.path = path),
         "The first segment of every path of the HTTP API.",
     ),
-    KeySpec::accepted("management.**", Kind::Text(|_, _| ()), HTTP),
     KeySpec::used(
         "prometheus.ssl.port",
         "",
@@ -320,5 +327,4 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::Flag(|c, on| c.prometheus.per_object = on),
         "Whether `/metrics` has what `/metrics/per-object` has: each queue, connection and channel by itself.",
     ),
-    KeySpec::accepted("prometheus.**", Kind::Text(|_, _| ()), METRICS),
 ];

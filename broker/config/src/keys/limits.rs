@@ -62,6 +62,14 @@ pub(super) const KEYS: &[KeySpec] = &[
         "Channels of a connection; 0 is 65535.",
     ),
     KeySpec::used(
+        "max_channels_per_connection",
+        "",
+        Kind::Int(0, u16::MAX as u64, "channels", |c, n| {
+            c.limits.channel_max = u16::try_from(n).unwrap_or(u16::MAX);
+        }),
+        "The newer name of `channel_max`, which it replaces.",
+    ),
+    KeySpec::used(
         "max_message_size",
         "134217728",
         Kind::Bytes(1, 536_870_912, |c, n| c.limits.max_message_size = n),

@@ -1,23 +1,31 @@
 //! Every key that a configuration may have: the one table behind reading, errors and documentation.
 //!
 //! `docs/configuration.md` is generated from it (and compared with it by a test), so a key cannot be
-//! read without being documented. The names are those of RabbitMQ 3.10 to 3.13, and Leveret's own.
+//! read without being documented. The names are those of RabbitMQ 3.10 to 4.3, and Leveret's own.
 
 mod accepted;
 mod access;
 mod cluster;
+mod http;
 mod limits;
 mod log;
 mod net;
 mod own;
+mod restrictions;
+mod unknown;
 
-use crate::config::Config;
+use std::sync::LazyLock;
+
 use crate::kind::Kind;
 use crate::reader::Key;
+use crate::restrictions::Draft;
+pub(crate) use restrictions::PATTERN_VALIDATOR;
+pub(crate) use unknown::is_tolerated;
 
 /// What is known of a key.
+#[derive(Clone, Copy)]
 pub struct KeySpec {
-    /// Its words; `$name` stands for any one word, a last `**` for one word or more.
+    /// Its words; `$name` stands for any one word.
     pub name: &'static str,
     /// The default as it would be written; empty when nothing would be.
     pub default: &'static str,
@@ -28,7 +36,7 @@ pub struct KeySpec {
     /// How its value is read and where it goes.
     pub(crate) kind: Kind,
     /// For keys that make a list: how the default list is emptied before the first of them.
-    pub(crate) reset: Option<fn(&mut Config)>,
+    pub(crate) reset: Option<fn(&mut Draft)>,
 }
 
 /// Whether a key does anything.
@@ -60,7 +68,7 @@ impl KeySpec {
     const fn list(
         name: &'static str,
         default: &'static str,
-        (reset, kind): (fn(&mut Config), Kind),
+        (reset, kind): (fn(&mut Draft), Kind),
         meaning: &'static str,
     ) -> Self {
         Self {
@@ -84,28 +92,14 @@ impl KeySpec {
         }
     }
 
+    /// A key of a feature that Leveret does not have. Any value but those in `off` stops the start.
+    const fn absent(name: &'static str, off: &'static [&'static str], why: &'static str) -> Self {
+        Self::used(name, "", Kind::Absent(off), why)
+    }
+
     /// The form of its value, in words.
     pub fn form(&self) -> String {
         self.kind.expected()
-    }
-
-    /// How literally the words match, to be compared; `None` when `key` is another one.
-    fn rank(&self, key: &Key) -> Option<Vec<Match>> {
-        let mut rank = Vec::new();
-        let mut words = key.words().iter();
-        for pattern in self.name.split('.') {
-            let word = words.next()?;
-            match pattern {
-                "**" => {
-                    rank.push(Match::Rest);
-                    return Some(rank);
-                }
-                _ if pattern.starts_with('$') => rank.push(Match::Free),
-                _ if pattern == word => rank.push(Match::Literal),
-                _ => return None,
-            }
-        }
-        words.next().is_none().then_some(rank)
     }
 
     /// The word of `key` where the table has `$name`; empty when there is none.
@@ -117,10 +111,26 @@ impl KeySpec {
     }
 }
 
+/// How literally the words of `name` match `key`, for comparison; `None` if they do not match. A
+/// last `**` in `name` stands for one word or more.
+fn rank(name: &str, key: &Key) -> Option<Vec<Match>> {
+    let mut rank = Vec::new();
+    let mut words = key.words().iter();
+    for pattern in name.split('.') {
+        let word = words.next()?;
+        match pattern {
+            "**" => return Some(rank),
+            _ if pattern.starts_with('$') => rank.push(Match::Free),
+            _ if pattern == word => rank.push(Match::Literal),
+            _ => return None,
+        }
+    }
+    words.next().is_none().then_some(rank)
+}
+
 /// How a word of a key is matched; the later the better.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Match {
-    Rest,
     Free,
     Literal,
 }
@@ -128,14 +138,18 @@ enum Match {
 /// The sections of the table, as (title, keys), in the order of the documentation. Within a section,
 /// settings take effect in the order of the table, whatever their order in the file.
 pub fn sections() -> [(&'static str, &'static [KeySpec]); 8] {
+    static ACCESS: LazyLock<Vec<KeySpec>> =
+        LazyLock::new(|| [access::KEYS, restrictions::KEYS].concat());
+    static SERVICES: LazyLock<Vec<KeySpec>> =
+        LazyLock::new(|| [cluster::KEYS, http::KEYS].concat());
     [
         ("Listeners and sockets", net::KEYS),
         ("TLS", net::TLS_KEYS),
-        ("Users and access", access::KEYS),
+        ("Users and access", ACCESS.as_slice()),
         ("Limits and alarms", limits::KEYS),
         ("Log", log::KEYS),
         ("Leveret's own", own::KEYS),
-        ("Cluster, HTTP API and metrics", cluster::KEYS),
+        ("Cluster, HTTP API and metrics", SERVICES.as_slice()),
         ("Accepted from RabbitMQ, without effect", accepted::KEYS),
     ]
 }
@@ -147,9 +161,12 @@ pub(crate) fn all() -> impl Iterator<Item = &'static KeySpec> {
 
 /// The most literal match for `key`, with its place in [`all`].
 pub(crate) fn find(key: &Key) -> Option<(usize, &'static KeySpec)> {
-    let ranked = |(place, spec): (usize, &'static KeySpec)| Some((spec.rank(key)?, place, spec));
+    let first = key.words().first()?;
+    let ranked =
+        |(place, spec): (usize, &'static KeySpec)| Some((rank(spec.name, key)?, place, spec));
     let best = all()
         .enumerate()
+        .filter(|(_, spec)| spec.name.starts_with(first.as_str()))
         .filter_map(ranked)
         .max_by(|(a, ..), (b, ..)| a.cmp(b));
     best.map(|(_, place, spec)| (place, spec))
@@ -159,7 +176,7 @@ pub(crate) fn find(key: &Key) -> Option<(usize, &'static KeySpec)> {
 pub(crate) fn similar(key: &Key) -> Option<String> {
     let wrong = key.to_string();
     let allowed = (wrong.len() / 4).max(2);
-    let distances = all().filter(|spec| !spec.name.ends_with("**")).map(|spec| {
+    let distances = all().map(|spec| {
         let right = with_words_of(spec.name, key);
         (distance(&wrong, &right, allowed), right)
     });

@@ -3,10 +3,22 @@
 use super::KeySpec;
 use crate::config::{CertLogin, SanKind, TlsVersion};
 use crate::kind::Kind;
+use crate::restrictions::Draft;
 
 const PORT_MAX: u64 = u16::MAX as u64;
 /// A day: longer than any timeout that is meant.
 pub(super) const TIME_MS_MAX: u64 = 86_400_000;
+
+pub(super) const DEPTH_MAX: u64 = 255;
+pub(super) const DEPTH: &str = "Intermediate certificates that a client's chain may have.";
+pub(super) const CIPHERS: &str = "A [cipher suite](access.md#versions-and-cipher-suites) to offer, by its OpenSSL or IANA name. Only the listed ones are offered.";
+pub(super) const REVOCATION: &str = "Leveret does not check certificate revocation lists.";
+
+/// Records a listed TLS version that Leveret does not have.
+fn obsolete_version(draft: &mut Draft) {
+    let tls = &mut draft.restrictions.amqp_tls;
+    tls.allow_version("ssl_options.versions", None);
+}
 
 pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::list(
@@ -147,8 +159,9 @@ pub(super) const TLS_KEYS: &[KeySpec] = &[
             Kind::Choice(&[
                 ("tlsv1.3", |c| c.tls.versions.push(TlsVersion::V1_3)),
                 ("tlsv1.2", |c| c.tls.versions.push(TlsVersion::V1_2)),
-                ("tlsv1.1", |_| ()),
-                ("tlsv1", |_| ()),
+                ("tlsv1.1", obsolete_version),
+                ("tlsv1", obsolete_version),
+                ("sslv3", obsolete_version),
             ]),
         ),
         "TLS versions to offer; both 1.2 and 1.3 when not given. Older ones may be named and are never offered.",
@@ -191,9 +204,24 @@ pub(super) const TLS_KEYS: &[KeySpec] = &[
         "With `subject_alternative_name`: which of the names of that kind, from 0.",
     ),
     KeySpec::used(
-        "ssl_options.crl_check",
-        "false",
-        Kind::Choice(&[("false", |_| ())]),
-        "Revocation lists are not checked. Anything but `false` is refused, so that nobody relies on it.",
+        "ssl_options.ciphers.$cipher",
+        "",
+        Kind::Text(|c, names| {
+            let tls = &mut c.restrictions.amqp_tls;
+            tls.allow_ciphers("ssl_options.ciphers", &names);
+        }),
+        CIPHERS,
     ),
+    KeySpec::used(
+        "ssl_options.depth",
+        "",
+        Kind::Int(0, DEPTH_MAX, "certificates", |c, n| {
+            c.restrictions.amqp_tls.depth = Some(n)
+        }),
+        DEPTH,
+    ),
+    KeySpec::absent("ssl_options.crl_check", &["false"], REVOCATION),
+    KeySpec::absent("ssl_options.crl_sources.$index", &[], REVOCATION),
+    KeySpec::absent("ssl_options.crl_sources.$index.path", &[], REVOCATION),
+    KeySpec::absent("ssl_options.crl_sources.$index.timeout", &[], REVOCATION),
 ];

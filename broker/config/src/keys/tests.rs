@@ -5,24 +5,20 @@ use std::collections::HashSet;
 use super::*;
 use crate::reader::Key;
 
-/// Keys that exist to refuse what is not there: every value they take means the same.
-const REFUSING: [&str; 7] = [
-    "anonymous_login_user",
-    "auth_backends.$num",
-    "auth_backends.$num.authn",
-    "auth_backends.$num.authz",
-    "definitions.import_backend",
+/// Keys that change nothing by themselves. Their users read them from `Config::given`, or they
+/// modify another key.
+const PASSIVE: [&str; 6] = [
+    "cluster_formation.k8s.ordinal_start",
+    "cluster_formation.target_cluster_size_hint",
     "management.listener.ssl",
-    "ssl_options.crl_check",
+    "trust_store.directory",
+    "trust_store.providers.$name",
+    "trust_store.url",
 ];
 
 /// The name with words at its free places.
 fn written(name: &str) -> Key {
-    let word = |word: &str| match word {
-        "**" => "any.thing".to_owned(),
-        _ => word.trim_start_matches('$').to_owned(),
-    };
-    let name = name.split('.').map(word).collect::<Vec<_>>().join(".");
+    let name = name.replace('$', "");
     Key::parse(&name).unwrap_or_else(|| panic!("`{name}` is not a key"))
 }
 
@@ -37,9 +33,12 @@ fn samples(kind: &Kind) -> Vec<String> {
         }
         Kind::IntOrInfinity(low, high, ..) => [ends(low, high), words(&["infinity"])].concat(),
         Kind::Ratio(low, high, _) => vec![low.to_string(), high.to_string()],
-        Kind::Text(_) | Kind::Path(_) => words(&["sample"]),
+        Kind::Text(_) | Kind::Path(_) | Kind::Header(_) => words(&["sample"]),
         Kind::Existing(_) => words(&["/"]),
         Kind::Choice(choices) => choices.iter().map(|(word, _)| (*word).to_owned()).collect(),
+        Kind::Absent(off) => words(off),
+        Kind::Duration(_) => words(&["1h"]),
+        Kind::AddressOrNone(_) => words(&["none", "192.0.2.1:1"]),
         Kind::Level(_) => words(&["debug", "none"]),
         Kind::Listen(_) => words(&["1", "192.0.2.1:1", "[2001:db8::1]:1", "host.example:1"]),
         Kind::Ip(_) => words(&["192.0.2.1", "2001:db8::1"]),
@@ -47,8 +46,8 @@ fn samples(kind: &Kind) -> Vec<String> {
     }
 }
 
-fn after(spec: &KeySpec, value: &str) -> Config {
-    let mut config = Config::default();
+fn after(spec: &KeySpec, value: &str) -> Draft {
+    let mut config = Draft::default();
     // What a listed default, or an empty list, would hide.
     config
         .net
@@ -63,8 +62,8 @@ fn after(spec: &KeySpec, value: &str) -> Config {
     config
 }
 
-fn before() -> Config {
-    let mut config = Config::default();
+fn before() -> Draft {
+    let mut config = Draft::default();
     config
         .net
         .tls_listeners
@@ -76,6 +75,7 @@ fn before() -> Config {
 fn every_key_finds_itself() {
     let mut names = HashSet::new();
     for spec in all() {
+        assert!(!spec.name.contains('*'), "{} is a wildcard", spec.name);
         assert!(names.insert(spec.name), "{} is there twice", spec.name);
         let (_, found) = find(&written(spec.name)).unwrap();
         assert_eq!(found.name, spec.name);
@@ -88,7 +88,9 @@ fn every_sample_is_taken_and_a_used_key_changes_the_configuration() {
         let changes = samples(&spec.kind)
             .iter()
             .any(|value| after(spec, value) != before());
-        let expected = spec.effect == Effect::Used && !REFUSING.contains(&spec.name);
+        let expected = spec.effect == Effect::Used
+            && !matches!(spec.kind, Kind::Absent(_))
+            && !PASSIVE.contains(&spec.name);
         assert!(changes || !expected, "{} changes nothing", spec.name);
     }
 }
@@ -108,12 +110,12 @@ fn listed_defaults_are_the_default() {
     ] {
         let spec = all().find(|spec| spec.name == name).unwrap();
         assert_eq!(spec.default, values.join(", "));
-        let mut config = Config::default();
+        let mut config = Draft::default();
         spec.reset.unwrap()(&mut config);
         for value in values {
             spec.kind.set(&mut config, "", value).unwrap();
         }
-        assert_eq!(config, Config::default(), "{name}");
+        assert_eq!(config, Draft::default(), "{name}");
     }
     for (name, user) in [
         ("loopback_users.$user", "guest"),
@@ -121,11 +123,11 @@ fn listed_defaults_are_the_default() {
     ] {
         let spec = all().find(|spec| spec.name == name).unwrap();
         assert_eq!(spec.default, user);
-        let mut config = Config::default();
+        let mut config = Draft::default();
         spec.reset.unwrap()(&mut config);
-        assert_ne!(config, Config::default());
+        assert_ne!(config, Draft::default());
         spec.kind.set(&mut config, user, "true").unwrap();
-        assert_eq!(config, Config::default(), "{name}");
+        assert_eq!(config, Draft::default(), "{name}");
     }
 }
 
@@ -139,10 +141,10 @@ fn the_last_words_of_the_ends_are_refused() {
             Kind::Bytes(_, high, _) | Kind::FrameBytes(_, high, _) if high < u64::MAX => {
                 (high + 1).to_string()
             }
-            Kind::Text(_) | Kind::Path(_) => continue,
+            Kind::Text(_) | Kind::Path(_) | Kind::Header(_) => continue,
             _ => "not a value of this".to_owned(),
         };
-        let result = spec.kind.set(&mut Config::default(), "name", &outside);
+        let result = spec.kind.set(&mut Draft::default(), "name", &outside);
         assert!(result.is_err(), "{} = {outside}", spec.name);
     }
 }
@@ -154,7 +156,7 @@ fn all_of_rabbitmqs_names_are_known() {
         .lines()
         .filter(|line| !line.starts_with('#'))
         .collect();
-    assert!(names.len() > 900);
+    assert!(names.len() > 1100);
     let unknown: Vec<_> = names
         .iter()
         .filter(|name| find(&written(name)).is_none())

@@ -169,7 +169,9 @@ fn classic_file_gives_the_same_settings() {
            {vm_memory_high_watermark, {absolute, "1GiB"}}, {disk_free_limit, {mem_relative, 1.5}}]},
          {rabbitmq_management, [{listener, [{port, 1}, {ip, {10,0,0,1}}, {ssl, true},
            {ssl_opts, [{verify, verify_peer}, {depth, 2}]}]}]}]."#;
-    let Loaded { config, warnings } = load(&[("rabbitmq.config", text)], &[]).unwrap();
+    let Loaded {
+        config, warnings, ..
+    } = load(&[("rabbitmq.config", text)], &[]).unwrap();
     assert_eq!(warnings, [""; 0]);
     let listeners: Vec<_> = config
         .net
@@ -245,8 +247,9 @@ fn tuning_is_ignored() {
     let terms = "[{kernel, [{inet_dist_listen_min, 25672}]}, {mnesia, [{dc_dump_limit, 40}]},
         {rabbit, [{channel_tick_interval, 1}, {heartbeat, often}]}].";
     let arguments = "-kernel inetrc '/etc/erl_inetrc' +S 2:2 -setcookie secret";
-    let Loaded { config, warnings } =
-        load(&[("advanced.config", terms)], &[(ARGUMENTS, arguments)]).unwrap();
+    let Loaded {
+        config, warnings, ..
+    } = load(&[("advanced.config", terms)], &[(ARGUMENTS, arguments)]).unwrap();
     let ignored: Vec<_> = config.ignored.iter().map(|ignored| &ignored.key).collect();
     assert_eq!(
         ignored,
@@ -352,40 +355,12 @@ fn additional_files_are_found_without_a_main_file() {
 fn absolute_limit_beats_relative_with_a_warning() {
     let text = "vm_memory_high_watermark.absolute = 1\nvm_memory_high_watermark.relative = 0.6\n\
                 disk_free_limit.relative = 2\ndisk_free_limit.absolute = 3";
-    let Loaded { config, warnings } = conf(text, &[]).unwrap();
+    let Loaded {
+        config, warnings, ..
+    } = conf(text, &[]).unwrap();
     assert_eq!(config.resources.memory_high_watermark, Limit::Absolute(1));
     assert_eq!(config.resources.disk_free_limit, Limit::Absolute(3));
     assert_eq!(warnings.len(), 2);
-}
-
-#[test]
-fn each_unenforced_restriction_has_a_warning() {
-    let keys = [
-        "management.disable_basic_auth",
-        "management.ssl.versions.1",
-        "ssl_options.ciphers.1",
-        "credential_validator.min_length",
-        "default_limits.vhosts.1.max_queues",
-        "vhost_max",
-        "prometheus.authentication.enabled",
-    ];
-    for key in keys {
-        let warnings = conf(&format!("{key} = 1"), &[]).unwrap().warnings;
-        let expected = format!("conf:1: `{key}` is not enforced: ");
-        assert!(
-            matches!(&warnings[..], [one] if one.contains(&expected)),
-            "{warnings:?}"
-        );
-    }
-    assert!(
-        conf("management.disable_basic_auth = false", &[])
-            .unwrap()
-            .warnings
-            .is_empty()
-    );
-    let terms =
-        advanced(r#"{ssl_options, [{ciphers, [{rsa, aes_256_gcm, aead}]}]}, {vhost_max, 2}"#);
-    assert_eq!(terms.unwrap().warnings.len(), 2);
 }
 
 const IMAGE_DEFAULTS: (&str, &str) = ("conf.d/10-defaults.conf", "loopback_users.guest = false");
@@ -467,8 +442,9 @@ fn relative_override_beats_an_absolute_limit_in_a_file() {
 fn rejected_term_keeps_the_earlier_setting() {
     let main = "disk_free_limit.absolute = 3\ncluster_formation.classic_config.nodes.1 = r@a";
     let terms = r#"[{rabbit, [{disk_free_limit, "much"}, {cluster_nodes, {[r@b, []], disc}}]}]."#;
-    let Loaded { config, warnings } =
-        load(&[("rabbitmq.conf", main), ("advanced.config", terms)], &[]).unwrap();
+    let Loaded {
+        config, warnings, ..
+    } = load(&[("rabbitmq.conf", main), ("advanced.config", terms)], &[]).unwrap();
     assert_eq!(config.resources.disk_free_limit, Limit::Absolute(3));
     assert_eq!(config.cluster.nodes, ["r@a"]);
     assert_eq!(warnings.len(), 2);
@@ -493,20 +469,9 @@ fn literal_values_may_start_with_encrypted() {
 }
 
 #[test]
-fn distribution_interface_has_a_warning() {
-    let terms = "[{kernel, [{inet_dist_use_interface, {10,0,0,1}}]}].";
-    for result in [
-        load(&[("advanced.config", terms)], &[]),
-        load(
-            &[],
-            &[(ARGUMENTS, "-kernel inet_dist_use_interface {10,0,0,1}")],
-        ),
-    ] {
-        let warnings = result.unwrap().warnings;
-        assert!(
-            matches!(&warnings[..], [one]
-                if one.contains("ERL_EPMD_ADDRESS") && one.contains("cluster.listen")),
-            "{warnings:?}"
-        );
-    }
+fn distribution_interface_argument_is_followed() {
+    let line = "-kernel inet_dist_use_interface {10,0,0,1}";
+    let config = load(&[], &[(ARGUMENTS, line)]).unwrap().config;
+    let interface = config.restrictions().inter_node_interface;
+    assert_eq!(interface, Some([10, 0, 0, 1].into()));
 }

@@ -1,0 +1,126 @@
+//! Checks of settings that depend on each other, and warnings about valid but surprising ones.
+
+use crate::config::Config;
+use crate::files::Setting;
+use crate::keys::PATTERN_VALIDATOR;
+use crate::reader::is_invisible;
+
+/// Reports each conflict to `problem`, with the first words of the key at fault and the error.
+pub(crate) fn conflicts(config: &Config, mut problem: impl FnMut(&str, &str)) {
+    tls(config, &mut problem);
+    if (1..4096).contains(&config.limits.frame_max) {
+        problem(
+            "frame_max",
+            "`frame_max`: expected 0 (unlimited) or at least 4096 bytes",
+        );
+    }
+    if !config.journal.segment_size_bytes.is_multiple_of(4096) {
+        let key = "journal.segment_size_bytes";
+        problem(key, &format!("`{key}` must be a multiple of 4096"));
+    }
+    let has = |prefix: &str, wanted: Option<&str>| {
+        let mut given = config.given.iter();
+        given.any(|(key, value)| key.starts_with(prefix) && wanted.is_none_or(|w| w == value))
+    };
+    if has("auth_mechanisms.", Some("ANONYMOUS")) && !has("anonymous_login_user", None) {
+        problem(
+            "auth_mechanisms",
+            "`auth_mechanisms`: Leveret has no anonymous login. Remove `ANONYMOUS`, or set `anonymous_login_user = none`",
+        );
+    }
+    let backend = "credential_validator.validation_backend";
+    if has(backend, Some(PATTERN_VALIDATOR)) && !has("credential_validator.regexp", None) {
+        let text = format!("`{backend} = {PATTERN_VALIDATOR}` needs `credential_validator.regexp`");
+        problem(backend, &text);
+    }
+    for key in [
+        "trust_store.directory",
+        "trust_store.providers",
+        "trust_store.url",
+    ] {
+        if has(key, None) && !config.net.tls_listeners.is_empty() {
+            let text = format!(
+                "`{key}` is not supported. Leveret has no list of trusted client certificates; \
+                 use `ssl_options.cacertfile` and `ssl_options.verify = verify_peer`"
+            );
+            problem(key, &text);
+        }
+    }
+    if config.access.default_user.is_empty() {
+        problem("default_user", "`default_user` is empty");
+    }
+    if config.access.default_vhost.is_empty() {
+        problem("default_vhost", "`default_vhost` is empty");
+    }
+}
+
+fn tls(config: &Config, problem: &mut impl FnMut(&str, &str)) {
+    let tls = &config.tls;
+    let has_listener = !config.net.tls_listeners.is_empty();
+    for (file, key) in [(&tls.cert_file, "certfile"), (&tls.key_file, "keyfile")] {
+        if has_listener && file.is_none() {
+            let text = format!("`listeners.ssl` needs `ssl_options.{key}`");
+            problem("listeners.ssl", &text);
+        }
+    }
+    if tls.verify_peer && tls.ca_file.is_none() {
+        problem(
+            "ssl_options.verify",
+            "`ssl_options.verify = verify_peer` needs `ssl_options.cacertfile`",
+        );
+    }
+    if tls.require_peer_cert && !tls.verify_peer {
+        problem(
+            "ssl_options.fail_if_no_peer_cert",
+            "`ssl_options.fail_if_no_peer_cert` needs `ssl_options.verify = verify_peer`",
+        );
+    }
+    let all = config.restrictions();
+    let mut unusable = Vec::new();
+    unusable.extend(all.amqp_tls.problem().filter(|_| has_listener));
+    for (name, http, limits) in [
+        ("management", &config.management, &all.management),
+        ("prometheus", &config.prometheus, &all.prometheus),
+    ] {
+        if http.tls_port.is_none() {
+            continue;
+        }
+        unusable.extend(limits.tls.problem());
+        if http.require_peer_cert && !http.tls(tls).verify_peer {
+            let text = format!(
+                "`{name}.ssl.fail_if_no_peer_cert` needs `{name}.ssl.verify = verify_peer`"
+            );
+            problem(name, &text);
+        }
+    }
+    unusable.dedup();
+    for (key, text) in unusable {
+        problem(key, &text);
+    }
+}
+
+/// Returns a warning if the value has characters that its author probably did not mean to include.
+/// RabbitMQ keeps them too. The warning does not quote the value, which may be a secret.
+pub(crate) fn stray_characters(setting: &Setting) -> Option<String> {
+    const QUOTES: [char; 6] = [
+        '"', '\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}',
+    ];
+    let Setting { key, value, .. } = setting;
+    if setting.is_literal {
+        return None;
+    }
+    if let Some(c) = value.chars().find(|c| is_invisible(*c)) {
+        return Some(format!(
+            "the value of `{key}` contains the invisible character U+{:04X}; remove it unless it \
+             is meant",
+            u32::from(c)
+        ));
+    }
+    let is_quoted = value.starts_with(QUOTES) && value.ends_with(QUOTES);
+    (is_quoted || value.starts_with('\'')).then(|| {
+        format!(
+            "the quotes are part of the value of `{key}`; only a pair of single quotes (') \
+             encloses a value"
+        )
+    })
+}

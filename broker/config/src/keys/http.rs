@@ -1,0 +1,238 @@
+//! Restrictions of the HTTP API and of the metrics endpoint.
+
+use super::KeySpec;
+use super::access::{BACKENDS, INTERNAL};
+use super::net::{CIPHERS, DEPTH, DEPTH_MAX, REVOCATION};
+use crate::config::{ListenHost, TlsVersion};
+use crate::kind::Kind;
+use crate::restrictions::{Draft, lower};
+
+const CONNECTIONS: &str = "Open connections, with and without TLS together. The lower of the two keys applies, and at most 256.";
+const OAUTH: &str = "Leveret has no OAuth 2 login.";
+const OLD_NAME: &str = "The old name of the `management.ssl` key.";
+
+/// The key `$key.$version`, which limits the TLS versions of `$service`.
+macro_rules! versions {
+    ($key:literal, $service:ident) => {{
+        fn allow(draft: &mut Draft, version: Option<TlsVersion>) {
+            draft.restrictions.$service.tls.allow_version($key, version);
+        }
+        KeySpec::used(
+            concat!($key, ".$version"),
+            "",
+            Kind::Choice(&[
+                ("tlsv1.3", |c| allow(c, Some(TlsVersion::V1_3))),
+                ("tlsv1.2", |c| allow(c, Some(TlsVersion::V1_2))),
+                ("tlsv1.1", |c| allow(c, None)),
+                ("tlsv1", |c| allow(c, None)),
+                ("sslv3", |c| allow(c, None)),
+            ]),
+            "TLS versions to offer; those of `ssl_options.versions` when not given.",
+        )
+    }};
+}
+
+const fn flag(name: &'static str, set: fn(&mut Draft, bool), meaning: &'static str) -> KeySpec {
+    KeySpec::used(name, "false", Kind::Flag(set), meaning)
+}
+
+const fn header(name: &'static str, set: fn(&mut Draft, String), meaning: &'static str) -> KeySpec {
+    KeySpec::used(name, "", Kind::Header(set), meaning)
+}
+
+const fn connections(name: &'static str, set: fn(&mut Draft, Option<u64>)) -> KeySpec {
+    let kind = Kind::IntOrInfinity(0, u64::MAX, "connections", set);
+    KeySpec::used(name, "", kind, CONNECTIONS)
+}
+
+const fn depth(name: &'static str, set: fn(&mut Draft, u64)) -> KeySpec {
+    KeySpec::used(
+        name,
+        "",
+        Kind::Int(0, DEPTH_MAX, "certificates", set),
+        DEPTH,
+    )
+}
+
+pub(super) const KEYS: &[KeySpec] = &[
+    flag(
+        "management.disable_basic_auth",
+        |c, on| c.restrictions.api.basic_auth_disabled = on,
+        "Refuses every login to the HTTP API and the web page, because Leveret has no other way to log in.",
+    ),
+    KeySpec::absent("management.oauth_enabled", &["false"], OAUTH),
+    KeySpec::absent("management.enable_uaa", &["false"], OAUTH),
+    KeySpec::absent("http_dispatch.auth_backends.$num", INTERNAL, BACKENDS),
+    KeySpec::absent("http_dispatch.auth_backends.$num.authn", INTERNAL, BACKENDS),
+    KeySpec::absent("http_dispatch.auth_backends.$num.authz", INTERNAL, BACKENDS),
+    flag(
+        "management.restrictions.operator_policy_changes.disabled",
+        |c, on| c.restrictions.api.operator_policies_locked = on,
+        "The HTTP API refuses to change operator policies, with status 405.",
+    ),
+    flag(
+        "management.restrictions.quorum_queue_replica_operations.disabled",
+        |c, on| c.restrictions.api.replicas_locked = on,
+        "The HTTP API refuses to add or remove replicas, with status 405.",
+    ),
+    flag(
+        "management.require_auth_for_api_reference",
+        |c, on| c.restrictions.api.reference_needs_login = on,
+        "The reference of the HTTP API and the page of `rabbitmqadmin` need a login.",
+    ),
+    KeySpec::used(
+        "management.login_session_timeout",
+        "",
+        Kind::Int(0, u32::MAX as u64, "minutes", |c, n| {
+            c.restrictions.api.session_minutes = Some(n)
+        }),
+        "The web page logs its user out this long after the login.",
+    ),
+    KeySpec::used(
+        "management.http.max_body_size",
+        "",
+        Kind::Int(0, u64::MAX, "bytes", |c, n| {
+            c.restrictions.api.body_bytes_max = Some(n)
+        }),
+        "Largest request body; 20 MB when not given, and at most 1 GiB.",
+    ),
+    flag(
+        "management.http.hide_allow_header",
+        |c, on| c.restrictions.api.hide_allow_header = on,
+        "Only a response with status 405 has an `Allow` header.",
+    ),
+    header(
+        "management.csp.policy",
+        |c, text| c.set_header("content-security-policy", text),
+        "The `Content-Security-Policy` header. The web page's own policy applies too.",
+    ),
+    header(
+        "management.hsts.policy",
+        |c, text| c.set_header("strict-transport-security", text),
+        "The `Strict-Transport-Security` header.",
+    ),
+    header(
+        "management.headers.content_type_options",
+        |c, text| c.set_header("x-content-type-options", text),
+        "The `X-Content-Type-Options` header.",
+    ),
+    header(
+        "management.headers.frame_options",
+        |c, text| c.set_header("x-frame-options", text),
+        "The `X-Frame-Options` header.",
+    ),
+    header(
+        "management.headers.referrer_policy",
+        |c, text| c.set_header("referrer-policy", text),
+        "The `Referrer-Policy` header.",
+    ),
+    header(
+        "management.headers.xss_protection",
+        |c, text| c.set_header("x-xss-protection", text),
+        "The `X-XSS-Protection` header.",
+    ),
+    connections("management.tcp.max_connections", |c, n| {
+        lower(&mut c.restrictions.management.connections_max, n)
+    }),
+    connections("management.ssl.max_connections", |c, n| {
+        lower(&mut c.restrictions.management.connections_max, n)
+    }),
+    versions!("management.ssl.versions", management),
+    KeySpec::used(
+        "management.ssl.ciphers.$cipher",
+        "",
+        Kind::Text(|c, names| {
+            let tls = &mut c.restrictions.management.tls;
+            tls.allow_ciphers("management.ssl.ciphers", &names);
+        }),
+        CIPHERS,
+    ),
+    depth("management.ssl.depth", |c, n| {
+        lower(&mut c.restrictions.management.tls.depth, Some(n))
+    }),
+    KeySpec::absent("management.ssl.crl_check", &["false"], REVOCATION),
+    KeySpec::used(
+        "management.listener.ssl_opts.certfile",
+        "",
+        Kind::Path(|c, path| {
+            c.management.cert_file.get_or_insert(path);
+        }),
+        OLD_NAME,
+    ),
+    KeySpec::used(
+        "management.listener.ssl_opts.keyfile",
+        "",
+        Kind::Path(|c, path| {
+            c.management.key_file.get_or_insert(path);
+        }),
+        OLD_NAME,
+    ),
+    KeySpec::used(
+        "management.listener.ssl_opts.cacertfile",
+        "",
+        Kind::Path(|c, path| {
+            c.management.ca_file.get_or_insert(path);
+        }),
+        OLD_NAME,
+    ),
+    KeySpec::used(
+        "management.listener.ssl_opts.verify",
+        "",
+        Kind::Choice(&[
+            ("verify_none", |_| ()),
+            ("verify_peer", |c| c.management.verify_peer = true),
+        ]),
+        OLD_NAME,
+    ),
+    KeySpec::used(
+        "management.listener.ssl_opts.fail_if_no_peer_cert",
+        "",
+        Kind::Flag(|c, on| c.management.require_peer_cert |= on),
+        OLD_NAME,
+    ),
+    versions!("management.listener.ssl_opts.versions", management),
+    depth("management.listener.ssl_opts.depth", |c, n| {
+        lower(&mut c.restrictions.management.tls.depth, Some(n))
+    }),
+    KeySpec::absent(
+        "management.listener.ssl_opts.crl_check",
+        &["false"],
+        REVOCATION,
+    ),
+    flag(
+        "prometheus.authentication.enabled",
+        |c, on| c.restrictions.metrics_need_login = on,
+        "Metrics need HTTP Basic authentication, as a user with the tag `monitoring` or `administrator`.",
+    ),
+    KeySpec::used(
+        "prometheus.tcp.listener",
+        "",
+        Kind::AddressOrNone(|c, address| {
+            c.prometheus.port = address.as_ref().map(|address| address.port);
+            if let Some(ListenHost::Ip(ip)) = address.map(|address| address.host) {
+                c.prometheus.ip = Some(ip);
+            }
+        }),
+        "The plain listener of metrics. It replaces `prometheus.tcp.ip` and `prometheus.tcp.port`.",
+    ),
+    connections("prometheus.tcp.max_connections", |c, n| {
+        lower(&mut c.restrictions.prometheus.connections_max, n)
+    }),
+    connections("prometheus.ssl.max_connections", |c, n| {
+        lower(&mut c.restrictions.prometheus.connections_max, n)
+    }),
+    versions!("prometheus.ssl.versions", prometheus),
+    KeySpec::used(
+        "prometheus.ssl.ciphers.$cipher",
+        "",
+        Kind::Text(|c, names| {
+            let tls = &mut c.restrictions.prometheus.tls;
+            tls.allow_ciphers("prometheus.ssl.ciphers", &names);
+        }),
+        CIPHERS,
+    ),
+    depth("prometheus.ssl.depth", |c, n| {
+        c.restrictions.prometheus.tls.depth = Some(n)
+    }),
+    KeySpec::absent("prometheus.ssl.crl_check", &["false"], REVOCATION),
+];

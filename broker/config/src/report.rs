@@ -1,0 +1,113 @@
+//! The output of `leveret config check`.
+
+use std::fmt::Write;
+
+use crate::config::Config;
+use crate::error::escape;
+use crate::files::OVERRIDE;
+use crate::keys::{Effect, KeySpec, all, find};
+use crate::kind::Kind;
+use crate::reader::Key;
+use crate::restrictions::Draft;
+use crate::sources::Loaded;
+use crate::values::is_secret;
+
+const HIDDEN: &str = "********";
+
+impl Loaded {
+    /// Lists the files, the listeners, the settings with their origins, the defaults in effect, the
+    /// ignored settings and the warnings. Secrets are hidden. `overrides` names the origin of the
+    /// settings that the caller passed as overrides.
+    pub fn report(&self, overrides: &str) -> String {
+        let config = &self.config;
+        let named = |origin: &str| match origin {
+            OVERRIDE => overrides.to_owned(),
+            origin => origin.to_owned(),
+        };
+        let settings = config.given.iter().zip(&self.origins);
+        let settings = settings.filter_map(|((key, value), origin)| {
+            let (_, spec) = find(&Key::from_shown(key))?;
+            let line = format!("{}  # {}", line(spec, key, value), named(origin));
+            (spec.effect == Effect::Used).then_some(line)
+        });
+        let ignored = config.ignored.iter();
+        let ignored = ignored.map(|it| format!("{}  # {}: {}", it.key, named(&it.origin), it.why));
+        let mut text = String::new();
+        for (title, lines) in [
+            ("Files", config.files.clone()),
+            ("Listeners", listeners(config)),
+            ("Settings", settings.collect()),
+            ("Defaults", defaults(config)),
+            ("Ignored", ignored.collect()),
+            ("Warnings", self.warnings.clone()),
+        ] {
+            // Writing to a String cannot fail.
+            let _ = writeln!(
+                text,
+                "{title}:{}",
+                if lines.is_empty() { " none" } else { "" }
+            );
+            for line in lines {
+                let _ = writeln!(text, "  {}", escape(&line));
+            }
+            text.push('\n');
+        }
+        text
+    }
+}
+
+fn line(spec: &KeySpec, key: &str, value: &str) -> String {
+    let hidden = matches!(spec.kind, Kind::Text(_)) && is_secret(&Key::dotted(spec.name));
+    format!("{key} = {}", if hidden { HIDDEN } else { value })
+}
+
+fn listeners(config: &Config) -> Vec<String> {
+    let (net, api, metrics) = (&config.net, &config.management, &config.prometheus);
+    let all = [
+        ("amqp", net.tcp_listeners.clone()),
+        ("amqp/ssl", net.tls_listeners.clone()),
+        ("http", Vec::from_iter(api.tcp_listener())),
+        ("https", Vec::from_iter(api.tls_listener())),
+        ("http/prometheus", Vec::from_iter(metrics.tcp_listener())),
+        ("https/prometheus", Vec::from_iter(metrics.tls_listener())),
+    ];
+    let mut lines = Vec::new();
+    for (protocol, addresses) in all {
+        lines.extend(addresses.iter().map(|address| match address.host {
+            crate::ListenHost::All => format!("{protocol} on port {address} of all interfaces"),
+            _ => format!("{protocol} on {address}"),
+        }));
+    }
+    lines
+}
+
+/// The defaults that are in effect: their key is not given, and no other key has replaced them.
+fn defaults(config: &Config) -> Vec<String> {
+    let actual = Draft {
+        config: config.clone(),
+        restrictions: config.restrictions(),
+        name: String::new(),
+    };
+    let given = config.given.iter();
+    let given = given.filter_map(|(key, _)| find(&Key::from_shown(key)));
+    let given: Vec<&str> = given.map(|(_, spec)| spec.name).collect();
+    let is_in_effect = |spec: &&KeySpec| {
+        let mut draft = actual.clone();
+        if let Some(reset) = spec.reset {
+            reset(&mut draft);
+        }
+        let is_valid = spec.default.split(", ").all(|value| match spec.kind {
+            Kind::NamedFlag(_) => spec.kind.set(&mut draft, value, "true").is_ok(),
+            _ => spec.kind.set(&mut draft, "", value).is_ok(),
+        });
+        is_valid && draft == actual
+    };
+    all()
+        .filter(|spec| !spec.default.is_empty() && !given.contains(&spec.name))
+        .filter(is_in_effect)
+        .map(|spec| match spec.name.rsplit_once(".$") {
+            Some((list, _)) => format!("{list}.* = {}", spec.default),
+            None => line(spec, spec.name, spec.default),
+        })
+        .collect()
+}
