@@ -63,6 +63,7 @@ fn ungrouped_command() -> Command {
         .subcommand(local_cluster::command())
         .subcommands(leveret_ctl::messages::commands())
         .subcommands(manual::commands())
+        .subcommand(crate::config_check::command())
         .subcommand(migrate_command())
         .subcommand(ctl_command("status", "Shows the node's status; short for `leveret ctl status`"))
         .subcommand(ctl_command("trace", "Follows messages through the cluster; short for `leveret ctl trace`"))
@@ -157,6 +158,7 @@ pub fn main() -> ExitCode {
             leveret_ctl::messages::run(name, matches)
         }
         Some((name @ ("version" | "completions" | "man"), matches)) => manual::run(name, matches),
+        Some(("config", matches)) => crate::config_check::main(matches),
         Some(("migrate", matches)) => migrate(matches),
         Some((name @ ("ctl" | "status" | "trace"), matches)) => {
             let words = matches.get_many::<String>("words").unwrap_or_default();
@@ -172,7 +174,8 @@ pub fn main() -> ExitCode {
     })
 }
 
-fn server(matches: &ArgMatches) -> Result<ExitCode, String> {
+/// The settings that `--set`, `--data-dir`, `--node-name` and their variables stand for.
+pub(crate) fn overrides(matches: &ArgMatches) -> Result<Vec<(String, String)>, String> {
     let mut overrides = Vec::new();
     for setting in matches.get_many::<String>("set").unwrap_or_default() {
         let (key, value) = setting
@@ -191,6 +194,11 @@ fn server(matches: &ArgMatches) -> Result<ExitCode, String> {
     if let Some(name) = named.or_else(|| std::env::var("RABBITMQ_NODENAME").ok()) {
         overrides.push(("leveret.node_name".to_owned(), name));
     }
+    Ok(overrides)
+}
+
+fn server(matches: &ArgMatches) -> Result<ExitCode, String> {
+    let mut overrides = overrides(matches)?;
     if let Some(port) = matches.get_one::<u16>("http-port") {
         overrides.push(("management.tcp.port".to_owned(), port.to_string()));
     }

@@ -14,6 +14,7 @@
 pub mod admin;
 pub mod cli;
 mod compat;
+mod config_check;
 pub mod local_cluster;
 pub mod management;
 pub mod rabbitmq_server;

@@ -41,11 +41,29 @@ pub fn main(words: &[String]) -> Result<ExitCode, String> {
     }
     let is_child = std::env::var_os(DETACHED_VARIABLE).is_some();
     let environment = Environment::read()?;
-    let loaded = configure(&environment, detached || is_child)?;
+    let loaded = configure(&environment, detached || is_child, Files::Create)?;
     if detached {
         return detach();
     }
     crate::server::run_loaded(loaded)
+}
+
+/// Reads the configuration that [`main`] would start with, and writes nothing.
+/// The flag says that the start would create a cookie file from `RABBITMQ_ERLANG_COOKIE`.
+pub(crate) fn inspect() -> Result<(Loaded, bool), String> {
+    let environment = Environment::read()?;
+    let creates_cookie = environment.variable("RABBITMQ_ERLANG_COOKIE").is_some();
+    Ok((
+        configure(&environment, false, Files::Leave)?,
+        creates_cookie,
+    ))
+}
+
+/// Whether reading the configuration also creates the cookie file and the directories it names.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Files {
+    Create,
+    Leave,
 }
 
 /// The environment variable that tells the detached child that it has no console.
@@ -72,22 +90,22 @@ fn detach() -> Result<ExitCode, String> {
 ///
 /// # Errors
 /// Fails if a file is unreadable or a setting is invalid.
-fn configure(environment: &Environment, no_console: bool) -> Result<Loaded, String> {
+fn configure(environment: &Environment, no_console: bool, files: Files) -> Result<Loaded, String> {
     let directory = environment.folder("etc/rabbitmq");
     let variables = |name: &str| environment.variable(name).map(str::to_owned);
     let load = |settings: &[(String, String)]| {
         Loaded::for_rabbitmq_server(&directory, &variables, settings).map_err(|e| e.to_string())
     };
     let given = load(&[])?.config.given;
-    let mut loaded = load(&settings(environment, &given, no_console)?)?;
+    let mut loaded = load(&settings(environment, &given, no_console, files)?)?;
     let config = &mut loaded.config;
     for (plugin, keys, http) in [
         ("rabbitmq_management", "management.", &mut config.management),
         ("rabbitmq_prometheus", "prometheus.", &mut config.prometheus),
     ] {
-        let chosen = given
-            .iter()
-            .any(|(key, _)| key.starts_with(keys) && key.ends_with(".ip"));
+        let chosen = given.iter().any(|(key, _)| {
+            key.starts_with(keys) && (key.ends_with(".ip") || key.ends_with(".tcp.listener"))
+        });
         if !chosen && is_enabled(environment, plugin) {
             http.ip = None;
         }
@@ -108,6 +126,7 @@ fn settings(
     environment: &Environment,
     given: &[(String, String)],
     no_console: bool,
+    files: Files,
 ) -> Result<Vec<(String, String)>, String> {
     let mut settings = Vec::new();
     let mut set = |key: &str, value: String| settings.push((key.to_owned(), value));
@@ -122,7 +141,7 @@ fn settings(
     if !is_given("log.file")
         && let Some(log) = environment.log_file(no_console)
     {
-        create_parent_dir(&log)?;
+        create_parent_dir(&log, files)?;
         set("log.file", shown(log));
     }
     if !is_given("log.file.formatter") {
@@ -132,7 +151,10 @@ fn settings(
         set("log.console", "false".to_owned());
     }
     if !is_given("cluster.cookie_file")
-        && let Some(cookie) = environment.keep_cookie()?
+        && let Some(cookie) = match files {
+            Files::Create => environment.keep_cookie()?,
+            Files::Leave => environment.cookie_file(),
+        }
     {
         set("cluster.cookie_file", shown(cookie));
     }
@@ -145,7 +167,7 @@ fn settings(
         set("leveret.data_dir", shown(environment.data_dir()));
     }
     let pid_file = environment.pid_file();
-    create_parent_dir(&pid_file)?;
+    create_parent_dir(&pid_file, files)?;
     set("leveret.pid_file", shown(pid_file));
     set("leveret.node_name", environment.node_name());
     Ok(settings)
@@ -160,7 +182,8 @@ fn configure_inter_node(config: &mut Config, environment: &Environment) -> Resul
         *node = address.to_string();
     }
     if config.cluster.listen.is_none() {
-        let interface = environment.dist_interface();
+        let interface = config.restrictions().inter_node_interface;
+        let interface = interface.or_else(|| environment.dist_interface());
         config.cluster.listen = Some(ListenAddr {
             host: interface.map_or(ListenHost::All, ListenHost::Ip),
             port,
@@ -178,8 +201,8 @@ fn is_enabled(environment: &Environment, plugin: &str) -> bool {
         .any(|word| word == plugin)
 }
 
-fn create_parent_dir(path: &Path) -> Result<(), String> {
-    let Some(dir) = path.parent() else {
+fn create_parent_dir(path: &Path, files: Files) -> Result<(), String> {
+    let Some(dir) = path.parent().filter(|_| files == Files::Create) else {
         return Ok(());
     };
     std::fs::create_dir_all(dir).map_err(|e| format!("{}: {e}", dir.display()))

@@ -107,10 +107,10 @@ def test_access_setting_that_cannot_be_followed_stops_the_start(node, file, text
     assert "c2VjcmV0" not in node.log.read_text()
 
 
-def test_unenforced_restriction_is_a_warning(node):
+def test_harmless_unknown_key_is_a_warning(node):
     def lines():
-        return [line for line in node.log.read_text().splitlines() if "vhost_max" in line]
+        return [line for line in node.log.read_text().splitlines() if "raft.no_such_key" in line]
 
-    with node.process({"rabbitmq.conf": "vhost_max = 2"}, {}):
+    with node.process({"rabbitmq.conf": "raft.no_such_key = 2"}, {}):
         node.wait_for(lines)
     assert "WARN" in lines()[0]

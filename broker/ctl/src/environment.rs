@@ -219,7 +219,7 @@ impl Environment {
     }
 
     /// The cookie file, if one exists.
-    fn cookie_file(&self) -> Option<PathBuf> {
+    pub fn cookie_file(&self) -> Option<PathBuf> {
         let home = self.process("HOME").map(PathBuf::from);
         let mut dirs = [home, Some(self.folder("var/lib/rabbitmq"))];
         // Called by root, RabbitMQ's scripts switch to the rabbitmq user. Root's own cookie belongs

@@ -2,6 +2,7 @@
 // site could use. They are kept for as long as the tab is open.
 
 const KEY = "leveret-login";
+const SINCE = "leveret-login-time";
 let authorization = sessionStorage.getItem(KEY);
 
 export class ApiError extends Error {
@@ -19,11 +20,16 @@ export function logIn(name, password) {
   const bytes = new TextEncoder().encode(`${name}:${password}`);
   authorization = "Basic " + btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(""));
   sessionStorage.setItem(KEY, authorization);
+  sessionStorage.setItem(SINCE, String(Date.now()));
 }
+
+/** Milliseconds since the login. A reload does not reset them. */
+export const loginAge = () => Date.now() - Number(sessionStorage.getItem(SINCE));
 
 export function logOut() {
   authorization = null;
   sessionStorage.removeItem(KEY);
+  sessionStorage.removeItem(SINCE);
 }
 
 const quoted = (parts) => parts.map((part) => encodeURIComponent(part)).join("/");

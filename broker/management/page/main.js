@@ -163,6 +163,12 @@ function leave(message) {
   login(message);
 }
 
+// Enforces management.login_session_timeout.
+setInterval(() => {
+  const minutes = session.user?.login_session_timeout;
+  if (minutes !== undefined && api.loginAge() >= minutes * 60_000) leave("The session has expired. Log in again.");
+}, 1000);
+
 async function begin(problem) {
   try {
     const user = await api.get("whoami");

@@ -2,13 +2,15 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::LazyLock;
 
+use leveret_config::Restrictions;
 use leveret_stats::{
     ChannelReport, Channels, ConnectionReport, ExchangeReport, Exchanges, NodeReport, Place,
     QueueReport, Samples, ShovelReport, VhostReport,
 };
 use leveret_stats::{LoginReport, Logins, VersionReport, Window};
-use leveret_topology::{Command, OwnerId, QueueInfo, Refusal, Topology};
+use leveret_topology::{Command, HashingAlgorithm, OwnerId, QueueInfo, Refusal, Topology};
 use parking_lot::RwLockReadGuard;
 use rustc_hash::FxHashMap;
 use serde_json::Value;
@@ -67,6 +69,22 @@ pub trait Broker: Send + Sync + 'static {
     fn forget_logins(&self, node: &str) -> bool;
     /// Milliseconds for which a consumer may keep a delivery; 0: without end.
     fn consumer_timeout_ms(&self) -> u64;
+    /// The configured restrictions. The default has none.
+    fn restrictions(&self) -> &Restrictions {
+        static NONE: LazyLock<Restrictions> = LazyLock::new(Restrictions::default);
+        &NONE
+    }
+    /// Checks a new password against the configured rules. The default accepts every password.
+    ///
+    /// # Errors
+    /// Returns the rule that the password breaks.
+    fn check_password(&self, _password: &str) -> Result<(), String> {
+        Ok(())
+    }
+    /// The hash function of new passwords.
+    fn password_hashing(&self) -> HashingAlgorithm {
+        HashingAlgorithm::default()
+    }
     /// Users that may only come from a loopback address.
     fn loopback_users(&self) -> &[String];
     /// What another node of the cluster answers of its traces; `None`: nothing.

@@ -6,7 +6,7 @@
 //! methods on a connection within the process ([`amqp`]), as the user who asks, so that permissions, equivalence and texts are those that
 //! every client meets.
 //!
-//! Invariants: a change is answered when it is durable; a body is at most [`server::BODY_BYTES_MAX`] long; whatever may block runs on
+//! Invariants: a change is answered when it is durable; a body is at most [`server::BODY_BYTES_MAX`] long by default; whatever may block runs on
 //! the blocking threads of the caller's runtime and holds no lock of the broker while it writes JSON; no answer holds a password, only
 //! hashes, and those to administrators only.
 //!
@@ -30,6 +30,7 @@ mod page;
 mod pattern;
 mod rates;
 mod reply;
+mod restrictions;
 mod routes;
 pub mod server;
 mod text;

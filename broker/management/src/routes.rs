@@ -104,7 +104,7 @@ routes! {
     "/federation-links/{vhost}/state/down" => [get(Monitor, absent::nothing, "Links of a virtual host that are down: none")],
     "/federation-links/vhost/{vhost}/{id}/{node}/restart" => [
         get(Monitor, absent::missing, "A link: there is none"),
-        delete(Monitor, absent::missing, "Has a link begin anew: there is none"),
+        delete(Policies, absent::missing, "Has a link begin anew: there is none"),
     ],
     "/ctl" => [post(Monitor, ctl::run, "A verb of the command line, for `leveret ctl --uri`")],
     "/rebalance/queues" => [post(Admin, cluster::rebalance, "Spreads leaders evenly over the nodes at once")],
@@ -200,8 +200,8 @@ routes! {
         put(Admin, limits::put_of_vhost, "Sets a limit of a virtual host"),
         delete(Admin, limits::delete_of_vhost, "Takes a limit of a virtual host away"),
     ],
-    "/user-limits" => [get(VhostVisible, limits::list_of_users, "Limits of users")],
-    "/user-limits/{user}" => [get(VhostVisible, limits::list_of_users, "Limits of a user")],
+    "/user-limits" => [get(Admin, limits::list_of_users, "Limits of users")],
+    "/user-limits/{user}" => [get(Any, limits::list_of_users, "Limits of a user, for that user or one who monitors")],
     "/user-limits/{user}/{name}" => [
         put(Admin, limits::put_of_user, "Sets a limit of a user"),
         delete(Admin, limits::delete_of_user, "Takes a limit of a user away"),
@@ -248,7 +248,7 @@ routes! {
     "/queues/{vhost}/{queue}/peek" => [get(Vhost, messages::peek, "Messages that wait, which stay as they are")],
     "/queues/{vhost}/{queue}/actions" => [post(Admin, queues::action, "`sync` and `cancel_sync`, for which there is never a need")],
 
-    "/queues/quorum/{vhost}/{queue}/status" => [get(Any, replicas::status, "What the members of a queue's Raft group say of themselves")],
+    "/queues/quorum/{vhost}/{queue}/status" => [get(Vhost, replicas::status, "What the members of a queue's Raft group say of themselves")],
     "/queues/quorum/{vhost}/{queue}/replicas/add" => [post(Admin, replicas::add, "Gives a node a replica of a queue: all nodes have one")],
     "/queues/quorum/{vhost}/{queue}/replicas/delete" => [delete(Admin, replicas::delete, "Takes a node its replica of a queue: refused, as all nodes have one")],
     "/queues/quorum/replicas/on/{node}/grow" => [post(Admin, replicas::grow, "Gives a node replicas of queues: it has them all")],
@@ -267,7 +267,7 @@ routes! {
     "/stream/publishers/{vhost}" => [get(Any, absent::nothing, "Those in a virtual host: none")],
     "/stream/publishers/{vhost}/{queue}" => [get(Any, absent::nothing, "Those to a queue: none")],
     "/stream/super-streams/{vhost}/{name}" => [put(Vhost, absent::super_stream, "Makes a stream of partitions: refused")],
-    "/stream/{vhost}/{queue}/tracking" => [get(Any, absent::tracking, "How far consumers and publishers of a stream are: there is none")],
+    "/stream/{vhost}/{queue}/tracking" => [get(Vhost, absent::tracking, "How far consumers and publishers of a stream are: there is none")],
 
     "/bindings" => [get(Vhost, bindings::list, "Bindings")],
     "/bindings/{vhost}" => [get(Vhost, bindings::list, "Bindings of a virtual host")],
@@ -343,7 +343,10 @@ routes! {
     "/health/checks/metadata-store/initialized" => [get(Any, health::metadata, "503 until the metadata is there")],
     "/health/checks/metadata-store/initialized/with-data" => [get(Any, health::metadata, "503 until the metadata is there")],
     "/health/checks/quorum-queues-without-elected-leaders/all-vhosts" => [get(Any, health::leaders, "503 while queues have no leader")],
-    "/health/checks/quorum-queues-without-elected-leaders/vhost/{vhost}" => [get(Any, health::leaders, "503 while queues of a virtual host have no leader")],
+    "/health/checks/quorum-queues-without-elected-leaders/vhost/{vhost}" => [get(VhostVisible, health::leaders, "503 while queues of a virtual host have no leader")],
     "/health/checks/quorum-queues-without-elected-leaders/all-vhosts/pattern/{pattern}" => [get(Any, health::leaders, "503 while queues whose names fit have no leader")],
-    "/health/checks/quorum-queues-without-elected-leaders/vhost/{vhost}/pattern/{pattern}" => [get(Any, health::leaders, "503 while queues of a virtual host whose names fit have no leader")],
+    "/health/checks/quorum-queues-without-elected-leaders/vhost/{vhost}/pattern/{pattern}" => [get(VhostVisible, health::leaders, "503 while queues of a virtual host whose names fit have no leader")],
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,5 +1,6 @@
 //! HTTP over a connection that was accepted: bounds, then the router.
 
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,12 +8,14 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{RawPathParams, Request};
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method, Response, Uri, header};
 use axum::routing::{any, get};
 use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use leveret_config::ApiRestrictions;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
 use tower_service::Service;
@@ -24,9 +27,9 @@ use crate::login::{self, Access, check, log_in};
 use crate::metrics::{self, Scope};
 use crate::reply::{Failure, empty, json_response, typed};
 use crate::routes::{ROUTES, Route};
-use crate::{openapi, page, text};
+use crate::{openapi, page, restrictions, text};
 
-/// Longest body of a request: RabbitMQ's `management.http.max_body_size` is 20 MB.
+/// Maximum size of a request body, unless `management.http.max_body_size` is set.
 pub const BODY_BYTES_MAX: usize = 20_000_000;
 /// How long a client may take for the head of a request, and how long a connection may idle between requests. Many tools ask every 30 s or
 /// every minute: with just that time one of their requests would meet the end of the connection now and then.
@@ -41,6 +44,8 @@ const HEAD_BYTES_MAX: usize = 64 << 10;
 #[derive(Debug, Clone)]
 pub struct Http {
     router: Router,
+    /// Decides the headers of every response.
+    rules: Arc<ApiRestrictions>,
 }
 
 impl Http {
@@ -58,10 +63,24 @@ impl Http {
             };
             router = router.route(&format!("/api{}", route.path), any(handler));
         }
-        let description = || async { json_response(200, &openapi::description()) };
+        let rules = Arc::new(api.broker().restrictions().api.clone());
+        let guard = rules.reference_needs_login.then(|| Arc::clone(api));
+        let description = {
+            let guard = guard.clone();
+            move |request: Request| {
+                reference(guard, request, |_| {
+                    json_response(200, &openapi::description())
+                })
+            }
+        };
         router = router.route("/api/openapi.json", get(description));
         for file in page::FILES {
-            let serve = move |headers: HeaderMap| async move { file.serve(&headers) };
+            let guard = guard
+                .clone()
+                .filter(|_| matches!(file.path, "cli/" | "cli/index.html"));
+            let serve = move |request: Request| {
+                reference(guard, request, move |headers| file.serve(headers))
+            };
             router = router.route(&format!("/{}", file.path), get(serve));
         }
         // Pages' own addresses are relative to them.
@@ -80,6 +99,7 @@ impl Http {
         };
         Http {
             router: router.fallback(missing),
+            rules,
         }
     }
 
@@ -99,12 +119,13 @@ impl Http {
         let missing = || async { Failure::missing().into_response() };
         Http {
             router: router.fallback(missing),
+            rules: Arc::default(),
         }
     }
 
     /// Serves a connection until it is over.
     pub async fn serve(&self, io: impl AsyncRead + AsyncWrite + Unpin + Send, peer: SocketAddr) {
-        let router = self.router.clone();
+        let (router, rules) = (self.router.clone(), Arc::clone(&self.rules));
         let service = hyper::service::service_fn(move |request: hyper::Request<_>| {
             let mut request = request.map(Body::new);
             if let Some(uri) = without_last_slash(request.uri()) {
@@ -112,7 +133,12 @@ impl Http {
             }
             request.extensions_mut().insert(Peer(peer));
             // A router is always ready.
-            router.clone().call(request)
+            let (response, rules) = (router.clone().call(request), Arc::clone(&rules));
+            async move {
+                let mut response = response.await?;
+                restrictions::set_headers(&rules, &mut response);
+                Ok::<_, Infallible>(response)
+            }
         });
         let served = http1::Builder::new()
             .timer(TokioTimer::new())
@@ -248,10 +274,13 @@ async fn answer(
     let logging_in = {
         let (api, params) = (Arc::clone(&api), params.clone());
         move || {
+            let rules = &api.broker().restrictions().api;
+            restrictions::check_basic_auth(rules)?;
             let caller = log_in(api.broker(), credentials?, peer)?;
             let vhost = params.iter().find(|(name, _)| name == "vhost");
             let vhost = vhost.map(|(_, value)| value.as_str());
             check(&caller, op.access, vhost, &api.broker().topology())?;
+            restrictions::check_route(rules, method, route.path)?;
             let reason = headers
                 .get("x-reason")
                 .and_then(|value| value.to_str().ok());
@@ -262,7 +291,8 @@ async fn answer(
         Ok(logged_in) => logged_in,
         Err(failure) => return failure.into_response(),
     };
-    let body = match body_of(request, BODY_BYTES_MAX).await {
+    let bytes_max = restrictions::body_bytes_max(&api.broker().restrictions().api);
+    let body = match body_of(request, bytes_max).await {
         Ok(body) => body,
         Err(failure) => return failure.into_response(),
     };
@@ -303,9 +333,46 @@ async fn blocking<T: Send + 'static>(
     }
 }
 
+/// Logs in a request that has no entry in the route table. Blocks.
+fn admit(api: &Api, request: &Parts, access: Access) -> Result<(), Failure> {
+    let Some(Peer(peer)) = request.extensions.get().copied() else {
+        return Err(Failure::new(
+            500,
+            "internal_server_error",
+            "no peer address",
+        ));
+    };
+    let caller = log_in(api.broker(), login::basic(&request.headers)?, peer)?;
+    check(&caller, access, None, &api.broker().topology())
+}
+
+/// Serves a static document. If there is a `guard`, the request must log in to it first.
+async fn reference(
+    guard: Option<Arc<Api>>,
+    request: Request,
+    serve: impl FnOnce(&HeaderMap) -> Response<Body> + Send + 'static,
+) -> Response<Body> {
+    let (request, _) = request.into_parts();
+    let Some(api) = guard else {
+        return serve(&request.headers);
+    };
+    let work = move || {
+        restrictions::check_basic_auth(&api.broker().restrictions().api)?;
+        admit(&api, &request, Access::Any)?;
+        Ok(serve(&request.headers))
+    };
+    blocking(work).await.unwrap_or_else(Failure::into_response)
+}
+
 async fn scrape(api: Arc<Api>, scope: Scope, request: Request) -> Response<Body> {
-    let query = text::query(request.uri().query().unwrap_or_default());
-    let work = move || Ok(metrics::write(&api, scope, &query));
+    let (request, _) = request.into_parts();
+    let query = text::query(request.uri.query().unwrap_or_default());
+    let work = move || {
+        if api.broker().restrictions().metrics_need_login {
+            admit(&api, &request, Access::Monitor)?;
+        }
+        Ok(metrics::write(&api, scope, &query))
+    };
     match blocking(work).await {
         Ok(text) => typed(200, "text/plain; version=0.0.4", text.into_bytes()),
         Err(failure) => failure.into_response(),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use leveret_config::{Config, NetConfig};
+use leveret_config::{Config, NetConfig, TlsLimits};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -83,9 +83,17 @@ impl Listeners {
     /// # Errors
     /// The first address or file that cannot be used.
     pub async fn bind(config: &Config) -> Result<Self, ListenError> {
+        Self::bind_with(config, &config.restrictions().amqp_tls).await
+    }
+
+    /// Like [`Listeners::bind`], with `limits` in place of those that `config` has for AMQP.
+    ///
+    /// # Errors
+    /// As [`Listeners::bind`].
+    pub async fn bind_with(config: &Config, limits: &TlsLimits) -> Result<Self, ListenError> {
         let tls = match config.net.tls_listeners.is_empty() {
             true => None,
-            false => Some(TlsState::load(&config.tls)?),
+            false => Some(TlsState::load_with(&config.tls, limits)?),
         };
         let shared = Shared {
             net: config.net.clone(),

@@ -185,6 +185,11 @@ impl Connections {
         self.tally.lock().of(user, vhost)
     }
 
+    /// The number of open channels on this node.
+    pub(crate) fn channel_count(&self) -> u64 {
+        self.tally.lock().all_channels
+    }
+
     /// Updates a connection's number of open channels.
     pub fn set_channels(&self, info: &ConnectionInfo, open: usize) {
         let before = info.channels.swap(open, Ordering::Relaxed);

@@ -56,6 +56,8 @@ pub(crate) struct Tally {
     in_vhosts: Counts,
     of_users: Counts,
     channels: Counts,
+    /// The channels of all users.
+    pub all_channels: u64,
 }
 
 impl Tally {
@@ -68,6 +70,7 @@ impl Tally {
     /// Adds `change`, which may be negative, to a user's channel count.
     pub fn channels(&mut self, user: &Name, change: i64) {
         self.channels.add(user, change);
+        self.all_channels = self.all_channels.saturating_add_signed(change);
     }
 
     /// The current counts for a user and a virtual host.

@@ -36,6 +36,7 @@ pub(crate) const DISK_FULL: &str = "no room on the disk";
 /// One broker node, standalone or a member of a cluster. All connections share it.
 pub struct Node {
     pub(crate) config: Config,
+    pub(crate) rules: crate::restrictions::Rules,
     pub(crate) clock: Clock,
     pub(crate) name: String,
     pub(crate) store: Arc<LogStore>,

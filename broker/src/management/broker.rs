@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
+use leveret_config::Restrictions;
 use leveret_ctl::salt;
 use leveret_management::{
     Broker, ChannelReport, Channels, ConnectionReport, ExchangeReport, Exchanges, LoginReport,
@@ -16,7 +17,7 @@ use leveret_management::{
 use leveret_node::Node;
 use leveret_protocol::ReplyCode;
 use leveret_storage::Location;
-use leveret_topology::{Command, OwnerId, QueueInfo, Refusal, Topology};
+use leveret_topology::{Command, HashingAlgorithm, OwnerId, QueueInfo, Refusal, Topology};
 use parking_lot::{Mutex, RwLockReadGuard};
 use rustc_hash::FxHashMap;
 use tokio::io::DuplexStream;
@@ -151,6 +152,18 @@ impl Broker for NodeBroker {
     fn consumer_timeout_ms(&self) -> u64 {
         let queues = &self.node.config().queues;
         queues.consumer_timeout_ms.unwrap_or_default()
+    }
+
+    fn restrictions(&self) -> &Restrictions {
+        self.node.restrictions()
+    }
+
+    fn check_password(&self, password: &str) -> Result<(), String> {
+        self.node.check_password(password)
+    }
+
+    fn password_hashing(&self) -> HashingAlgorithm {
+        self.node.password_hashing()
     }
 
     fn loopback_users(&self) -> &[String] {

@@ -54,12 +54,15 @@ impl Drop for Management {
 }
 
 /// The listener configuration of the API or of the metrics endpoint.
-fn listener(config: &Config, http: &HttpConfig) -> Config {
+pub(crate) fn listener(config: &Config, http: &HttpConfig, connections_max: Option<u64>) -> Config {
     let mut config = config.clone();
     config.tls = http.tls(&config.tls);
+    // The service's `TlsLimits` decide the versions.
+    config.tls.versions.clear();
     config.net.tcp_listeners = http.tcp_listener().into_iter().collect();
     config.net.tls_listeners = http.tls_listener().into_iter().collect();
-    config.net.connection_max = Some(CONNECTIONS_MAX);
+    config.net.connection_max =
+        Some(connections_max.map_or(CONNECTIONS_MAX, |n| n.min(CONNECTIONS_MAX)));
     config.net.tcp.unread_timeout_ms = Some(UNREAD_TIMEOUT_MS);
     config.net.proxy_protocol = false;
     config
@@ -91,19 +94,21 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
     let both = [
         (
             &config.management,
+            &node.restrictions().management,
             Http::api(&api, &config.management.path),
             "http",
         ),
         (
             &config.prometheus,
+            &node.restrictions().prometheus,
             Http::metrics(&api, &config.prometheus.path, config.prometheus.per_object),
             "http/prometheus",
         ),
     ];
     let _entered = handle.enter();
     let mut addresses: Vec<(SocketAddr, String)> = Vec::new();
-    for (http, service, protocol) in both {
-        let config = listener(config, http);
+    for (http, limits, service, protocol) in both {
+        let config = listener(config, http, limits.connections_max);
         if config.net.tcp_listeners.is_empty() && config.net.tls_listeners.is_empty() {
             continue;
         }
@@ -111,9 +116,10 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
             *http == Config::default().management || *http == Config::default().prometheus;
         // Bind in a task of the HTTP runtime, and block until it is done.
         let (sender, receiver) = std::sync::mpsc::channel();
+        let tls = limits.tls.clone();
         handle.spawn(async move {
             // The receiver waits below, so the send cannot fail.
-            let _ = sender.send(Listeners::bind(&config).await);
+            let _ = sender.send(Listeners::bind_with(&config, &tls).await);
         });
         let listeners = receiver
             .recv()

@@ -77,6 +77,7 @@ pub(crate) fn run_loaded(loaded: Loaded) -> Result<ExitCode, String> {
 /// Returns the reason why the node did not start or had to stop.
 pub fn run(config: Config) -> Result<ExitCode, String> {
     let _flush_logs = log_thread::Finish;
+    leveret_node::check_restrictions(&config)?;
     let threads = config.node.worker_threads.unwrap_or_else(worker_threads);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads.max(1))

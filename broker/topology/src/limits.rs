@@ -142,6 +142,11 @@ impl Topology {
 }
 
 impl VHost {
+    /// The number of exchanges, including the predeclared ones.
+    pub fn exchange_count(&self) -> usize {
+        self.exchanges.len()
+    }
+
     /// Whether one more queue may be declared.
     pub(crate) fn check_queue_limit(&self, queue: &str) -> Result<(), Refusal> {
         match reached(self.limits.max_queues, self.queues.len() as u64) {

@@ -114,6 +114,12 @@ impl Channel {
     }
 
     pub(super) fn consume(&mut self, core: &mut Core, m: BasicConsume) -> Result<(), Fault> {
+        let open = self.consumers.by_tag.len() + usize::from(self.reply_to.is_some());
+        let limit = core.node.restrictions().counts.consumers;
+        if let Some(limit) = limit.filter(|limit| open as u64 >= *limit) {
+            let text = format!("reached maximum ({limit}) of consumers per channel");
+            return Err(Fault::new(ReplyCode::NotAllowed, text));
+        }
         if m.queue.as_bytes() == reply_to::PSEUDO_QUEUE {
             return self.consume_replies(core, &m);
         }

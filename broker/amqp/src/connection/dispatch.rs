@@ -453,6 +453,8 @@ impl Connection {
         }
         let user = self.core.session.user.clone();
         let node = self.core.node.clone();
+        node.check_node_channel_limit()
+            .map_err(|refusal| Failed::plain(refusal.into()))?;
         let limited = node
             .topology()
             .user(&user)

@@ -78,7 +78,8 @@ pub fn overview(call: &Call) -> Result {
     set("erlang_full_version", json!(""));
     set("release_series_support_status", json!("supported"));
     set("disable_stats", json!(false));
-    set("is_op_policy_updating_enabled", json!(true));
+    let is_locked = call.broker().restrictions().api.operator_policies_locked;
+    set("is_op_policy_updating_enabled", json!(!is_locked));
     set("enable_queue_totals", json!(false));
     let tags = call.topology().global_parameter("cluster_tags").cloned();
     let tags = tags.filter(Value::is_object);
@@ -399,9 +400,12 @@ pub fn version(_: &Call) -> Result {
 
 pub fn whoami(call: &Call) -> Result {
     let caller = &call.caller;
-    call.one(json!({
-        "name": caller.name, "tags": caller.tags, "is_internal_user": true,
-    }))
+    let mut user = json!({"name": caller.name, "tags": caller.tags, "is_internal_user": true});
+    let minutes = call.broker().restrictions().api.session_minutes;
+    if let (Some(fields), Some(minutes)) = (user.as_object_mut(), minutes) {
+        fields.insert("login_session_timeout".to_owned(), json!(minutes));
+    }
+    call.one(user)
 }
 
 pub fn deprecated_features(call: &Call) -> Result {

@@ -22,6 +22,7 @@ pub fn run(call: &Call) -> Result {
             return Err(Failure::not_authorised(reason));
         }
     }
+    crate::restrictions::check_verb(&call.broker().restrictions().api, verb)?;
     match call.broker().command(&call.body) {
         Some(reply) => Ok(Reply::Json(reply)),
         None => Err(Failure::bad_request("not a request of the command line")),

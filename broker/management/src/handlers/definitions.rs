@@ -57,6 +57,7 @@ pub fn import(call: &Call) -> Result {
     if serde_json::from_slice::<serde::de::IgnoredAny>(body).is_err() {
         return Err(Failure::bad_request("failed_to_parse_json"));
     }
+    crate::restrictions::check_import(&call.broker().restrictions().api, body, vhost)?;
     call.broker()
         .import(body, vhost, &call.caller.name)
         .map_err(Failure::bad_request)?;

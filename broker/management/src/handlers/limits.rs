@@ -31,8 +31,13 @@ pub fn list_of_vhosts(call: &Call) -> Result {
 }
 
 pub fn list_of_users(call: &Call) -> Result {
-    let topology = call.topology();
     let one = call.optional("user");
+    if !call.caller.is_monitor() && one != Some(call.caller.name.as_str()) {
+        return Err(Failure::not_authorised(
+            "User not authorised to access object",
+        ));
+    }
+    let topology = call.topology();
     if one.is_some_and(|name| topology.user(name).is_none()) {
         return Err(Failure::missing());
     }

@@ -54,19 +54,40 @@ pub fn tags(value: &Value) -> Result<Vec<Name>> {
     }
 }
 
+/// The hash function of a password hash that names none.
+fn configured_hashing(call: &Call) -> HashingAlgorithm {
+    let name = call.broker().restrictions().passwords.hashing;
+    name.and_then(HashingAlgorithm::from_name)
+        .unwrap_or_default()
+}
+
+/// Whether the user has the tag `protected`, with which only the CLI may change it.
+fn is_protected(call: &Call, name: &str) -> bool {
+    let topology = call.topology();
+    topology
+        .user(name)
+        .is_some_and(|user| user.has_tag("protected"))
+}
+
 fn password(call: &Call, body: &Map<String, Value>) -> Result<PasswordHash> {
-    let algorithm = match body.get("hashing_algorithm").and_then(Value::as_str) {
-        None => HashingAlgorithm::Sha256,
-        Some(name) => HashingAlgorithm::from_name(name)
-            .ok_or_else(|| Failure::bad_request(json!(["unknown_hashing_algorithm", name])))?,
+    let named = match body.get("hashing_algorithm").and_then(Value::as_str) {
+        None => None,
+        Some(name) => Some(
+            HashingAlgorithm::from_name(name)
+                .ok_or_else(|| Failure::bad_request(json!(["unknown_hashing_algorithm", name])))?,
+        ),
     };
     match (body.get("password"), body.get("password_hash")) {
         (Some(password), None) => {
             let password = json::text(password, "password")?;
+            let refused = |_| Failure::bad_request("credential_validation_failed");
+            call.broker().check_password(password).map_err(refused)?;
+            let algorithm = named.unwrap_or_else(|| call.broker().password_hashing());
             Ok(PasswordHash::new(password, call.broker().salt(), algorithm))
         }
         (None, Some(hash)) => {
             let hash = json::text(hash, "password_hash")?;
+            let algorithm = named.unwrap_or_else(|| configured_hashing(call));
             PasswordHash::from_base64(hash, algorithm)
                 .ok_or_else(|| Failure::bad_request(json!(["not_base64", hash])))
         }
@@ -80,6 +101,11 @@ fn password(call: &Call, body: &Map<String, Value>) -> Result<PasswordHash> {
 
 pub fn put(call: &Call) -> Result {
     let name = call.param("user");
+    if is_protected(call, name) {
+        return Err(Failure::bad_request(
+            "Protected users cannot be modified via the HTTP API",
+        ));
+    }
     let body = call.json()?;
     let given = body
         .get("tags")
@@ -106,11 +132,16 @@ pub fn delete(call: &Call) -> Result {
     if call.topology().user(name).is_none() {
         return Err(Failure::missing());
     }
+    if is_protected(call, name) {
+        return Err(Failure::bad_request(
+            "Protected users cannot be deleted via the HTTP API",
+        ));
+    }
     delete_one(call, name)?;
     Ok(Reply::Done)
 }
 
-/// Names that are no users are passed over.
+/// Skips protected users, and stops at the first name that is not a user.
 pub fn bulk_delete(call: &Call) -> Result {
     let body = call.json()?;
     let [names] = json::fields(&body, ["users"])?;
@@ -123,13 +154,15 @@ pub fn bulk_delete(call: &Call) -> Result {
         if !exists {
             return Err(Failure::bad_request(json!(["no_such_user", name])));
         }
-        delete_one(call, name)?;
+        if !is_protected(call, name) {
+            delete_one(call, name)?;
+        }
     }
     Ok(Reply::Done)
 }
 
 pub fn hash_password(call: &Call) -> Result {
     let (password, salt) = (call.param("password"), call.broker().salt());
-    let hash = PasswordHash::new(password, salt, HashingAlgorithm::Sha256);
+    let hash = PasswordHash::new(password, salt, configured_hashing(call));
     Ok(Reply::Json(json!({"ok": hash.to_base64()})))
 }

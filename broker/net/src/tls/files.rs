@@ -6,12 +6,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use leveret_config::{TlsConfig, TlsVersion};
+use leveret_config::{TlsConfig, TlsLimits, TlsVersion};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{RootCertStore, ServerConfig, SupportedProtocolVersion};
+
+use super::depth::DepthLimit;
 
 /// Bytes of a PEM file: a bundle of all public authorities has a fifth of it.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -62,22 +65,53 @@ fn inode(_: &std::fs::Metadata) -> u64 {
 }
 
 /// Reads the files and makes the configuration of new connections.
-pub(super) fn load(config: &TlsConfig) -> Result<ServerConfig, TlsError> {
+pub(super) fn load(config: &TlsConfig, limits: &TlsLimits) -> Result<ServerConfig, TlsError> {
     let chain = certificates(configured(&config.cert_file, "ssl_options.certfile")?)?;
     let key = private_key(configured(&config.key_file, "ssl_options.keyfile")?)?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ServerConfig::builder_with_provider(provider)
-        .with_protocol_versions(&versions(&config.versions))
+    let provider = provider(limits, &key)?;
+    // A version without a cipher suite would be negotiated and then fail.
+    let mut versions = versions(&config.versions);
+    versions.retain(|version| {
+        provider
+            .cipher_suites
+            .iter()
+            .any(|it| it.version() == *version)
+    });
+    let builder = ServerConfig::builder_with_provider(Arc::new(provider))
+        .with_protocol_versions(&versions)
         .map_err(|error| TlsError::Parts(error.to_string()))?;
-    let builder = match client_verifier(config)? {
-        Some(verifier) => builder.with_client_cert_verifier(verifier),
-        None => builder.with_no_client_auth(),
+    let builder = match (client_verifier(config)?, limits.depth) {
+        (Some(inner), Some(depth)) => {
+            let depth = usize::try_from(depth).unwrap_or(usize::MAX);
+            builder.with_client_cert_verifier(Arc::new(DepthLimit { inner, depth }))
+        }
+        (Some(verifier), None) => builder.with_client_cert_verifier(verifier),
+        (None, _) => builder.with_no_client_auth(),
     };
     builder.with_single_cert(chain, key).map_err(|error| {
         TlsError::Parts(format!(
             "the certificate and its key cannot be used: {error}"
         ))
     })
+}
+
+/// The cryptography provider, with only the cipher suites that `limits` allows and `key` can sign for.
+fn provider(limits: &TlsLimits, key: &PrivateKeyDer<'static>) -> Result<CryptoProvider, TlsError> {
+    let mut provider = rustls::crypto::ring::default_provider();
+    // The caller reports a key that cannot be loaded.
+    let signer = provider.key_provider.load_private_key(key.clone_key()).ok();
+    let algorithm = signer.map(|signer| signer.algorithm());
+    provider.cipher_suites.retain(|suite| {
+        limits.allows(suite.suite().into())
+            && algorithm.is_none_or(|it| suite.usable_for_signature_algorithm(it))
+    });
+    match limits.ciphers_key() {
+        Some(key) if provider.cipher_suites.is_empty() => Err(TlsError::Parts(format!(
+            "`{key}` names no cipher suite for the certificate's type of key. Add the `ECDHE-RSA` \
+             suites for an RSA key, or the `ECDHE-ECDSA` suites for another"
+        ))),
+        _ => Ok(provider),
+    }
 }
 
 fn configured<'c>(path: &'c Option<PathBuf>, key: &'static str) -> Result<&'c Path, TlsError> {

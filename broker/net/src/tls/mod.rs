@@ -1,12 +1,13 @@
 //! TLS of the listeners: the configuration from files, its reload, and what is told of a session.
 
+mod depth;
 mod files;
 mod peer;
 mod validity;
 
 use std::sync::Arc;
 
-use leveret_config::TlsConfig;
+use leveret_config::{TlsConfig, TlsLimits};
 use parking_lot::RwLock;
 use rustls::ServerConfig;
 
@@ -20,6 +21,7 @@ pub use validity::certificate_end;
 #[derive(Debug)]
 pub struct TlsState {
     config: TlsConfig,
+    limits: TlsLimits,
     current: RwLock<Arc<ServerConfig>>,
     seen: RwLock<Seen>,
 }
@@ -49,15 +51,24 @@ impl TlsState {
     /// # Errors
     /// [`TlsError`], with the file at fault.
     pub fn load(config: &TlsConfig) -> Result<Self, TlsError> {
+        Self::load_with(config, &TlsLimits::default())
+    }
+
+    /// Like [`TlsState::load`], with limits on the versions, the cipher suites and client chains.
+    ///
+    /// # Errors
+    /// Also fails if the limits leave no cipher suite for the certificate.
+    pub fn load_with(config: &TlsConfig, limits: &TlsLimits) -> Result<Self, TlsError> {
         // Before reading, so that a change while they are read is seen by the next look.
         let fingerprint = fingerprint(config);
-        let current = RwLock::new(Arc::new(load(config)?));
+        let current = RwLock::new(Arc::new(load(config, limits)?));
         let seen = RwLock::new(Seen {
             fingerprint,
             failure: None,
         });
         Ok(Self {
             config: config.clone(),
+            limits: limits.clone(),
             current,
             seen,
         })
@@ -80,7 +91,7 @@ impl TlsState {
         if !always && seen.failure.is_none() && seen.fingerprint == now {
             return Reload::Unchanged;
         }
-        let result = load(&self.config);
+        let result = load(&self.config, &self.limits);
         let changed = seen.fingerprint != now;
         seen.fingerprint = now;
         match result {

@@ -13,8 +13,9 @@ pub(crate) async fn listen_for_nodes(
     peers: &Peers,
     port: u16,
 ) -> Result<(), String> {
+    let interface = config.restrictions().inter_node_interface;
     let address = config.cluster.listen.clone().unwrap_or(ListenAddr {
-        host: ListenHost::All,
+        host: interface.map_or(ListenHost::All, ListenHost::Ip),
         port,
     });
     // The configured buffer sizes apply to client connections only.
@@ -33,6 +34,16 @@ pub(crate) async fn listen_for_nodes(
 /// Loads the inter-node TLS configuration, if any, and spawns the task that reloads its
 /// certificates. Call on a runtime.
 pub(crate) fn inter_node_tls(config: &Config) -> Result<Option<Arc<Tls>>, String> {
+    let tls = load_inter_node_tls(config)?.map(Arc::new);
+    if let Some(tls) = &tls {
+        let interval = Duration::from_millis(config.tls.reload_interval_ms);
+        tokio::spawn(reload_certificates(Arc::downgrade(tls), interval));
+    }
+    Ok(tls)
+}
+
+/// Reads the inter-node certificates, if any are configured.
+pub(crate) fn load_inter_node_tls(config: &Config) -> Result<Option<Tls>, String> {
     let tls = &config.cluster.tls;
     match (&tls.ca_file, &tls.cert_file, &tls.key_file) {
         (None, None, None) => Ok(None),
@@ -42,10 +53,7 @@ pub(crate) fn inter_node_tls(config: &Config) -> Result<Option<Arc<Tls>>, String
                 cert: cert.clone(),
                 key: key.clone(),
             };
-            let read = Arc::new(Tls::load(files).map_err(|e| e.to_string())?);
-            let interval = Duration::from_millis(config.tls.reload_interval_ms);
-            tokio::spawn(reload_certificates(Arc::downgrade(&read), interval));
-            Ok(Some(read))
+            Tls::load(files).map(Some).map_err(|e| e.to_string())
         }
         _ => Err(
             "cluster.ssl_options: set all of cacertfile, certfile and keyfile, or none".to_owned(),

@@ -126,6 +126,9 @@ impl Node {
 
     /// Proposes a client's command. The answer is `Proposed`, at once or later through `reply`.
     pub fn propose_for(&self, command: &Command, reply: &Arc<PendingReply>) -> Option<Answer> {
+        if let Err(refusal) = self.check_count_limits(command) {
+            return Some(Answer::Proposed(Err(refusal)));
+        }
         self.metadata_log().propose(command, reply)
     }
 
@@ -135,6 +138,7 @@ impl Node {
     }
 
     /// Proposes a command and blocks until its outcome is known. Runtime threads must not call it.
+    /// A new virtual host also gets its configured defaults.
     ///
     /// # Errors
     /// Returns the topology's refusal, or an internal error if there is no majority or none answers
@@ -144,7 +148,16 @@ impl Node {
         if let Command::SetPolicy(set) = command {
             self.try_pattern(set, PATTERN_TIMEOUT)?;
         }
-        self.metadata_log().propose_and_wait(command)
+        self.check_count_limits(command)?;
+        let new_vhost = match command {
+            Command::PutVhost(put) if self.topology().vhost(&put.name).is_none() => Some(&put.name),
+            _ => None,
+        };
+        let (outcome, mut durable) = self.metadata_log().propose_and_wait(command)?;
+        if let Some(vhost) = new_vhost {
+            durable = durable.max(self.propose_vhost_defaults(vhost)?);
+        }
+        Ok((outcome, durable))
     }
 
     /// Whether this node may serve a client from its own copy of the metadata. That is false while

@@ -1,8 +1,14 @@
 //! The default virtual host and user that an empty node or a new cluster gets.
 
-use leveret_topology::{Command, DefaultContent};
+use leveret_topology::{Command, DefaultContent, Refusal};
 
+use super::StartError;
 use crate::{Node, random};
+
+/// The error for a setting that stops the start.
+pub(super) fn refused(reason: String) -> StartError {
+    StartError::Metadata(Refusal::precondition(reason))
+}
 
 impl Node {
     /// Whether the default virtual host and user still have to be created. As in RabbitMQ, they are
@@ -17,7 +23,7 @@ impl Node {
     }
 
     /// The commands that create the default virtual host and user.
-    pub(super) fn default_content(&self) -> Vec<Command> {
+    pub(super) fn default_content(&self) -> Result<Vec<Command>, StartError> {
         let access = &self.config.access;
         let content = DefaultContent {
             vhost: access.default_vhost.clone(),
@@ -32,8 +38,20 @@ impl Node {
         // An existing user keeps its password and tags.
         if self.topology().user(&access.default_user).is_some() {
             commands.retain(|command| !matches!(command, Command::PutUser(_)));
+        } else {
+            self.check_default_password().map_err(refused)?;
         }
-        commands
+        // A standalone node writes these commands as one unit. In a cluster, proposing the virtual
+        // host adds its defaults. In both, the last command sets the default user's permissions.
+        if self.cluster().is_none() {
+            let mut defaults = self.vhost_defaults(&access.default_vhost.as_str().into());
+            defaults.retain(
+                |it| !matches!(it, Command::PutUser(put) if *put.name == *access.default_user),
+            );
+            let last = commands.pop();
+            commands.extend(defaults.into_iter().chain(last));
+        }
+        Ok(commands)
     }
 }
 

@@ -75,6 +75,9 @@ impl Node {
             salt: &mut random::bytes,
         };
         let steps = plan_import(file, options).map_err(|e| e.to_string())?;
+        if vhost.is_none() {
+            self.check_imported_passwords(file)?;
+        }
         let mut imported = Imported::default();
         for mut step in steps {
             if let Command::DeclareQueue(declare) = &mut step.command {
@@ -115,7 +118,7 @@ fn failed(path: &Path, reason: String) -> StartError {
 
 /// Reads a definitions file, or a directory's `.json` files in name order. Returns paths and
 /// contents.
-fn definition_files(path: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>, StartError> {
+pub(crate) fn definition_files(path: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>, StartError> {
     let mut files = vec![path.to_path_buf()];
     if path.is_dir() {
         let entries = std::fs::read_dir(path).map_err(|e| failed(path, e.to_string()))?;

@@ -134,6 +134,7 @@ impl Node {
         disk: Arc<dyn Disk>,
         clustered: bool,
     ) -> Result<(Node, StartReport, Recovered), StartError> {
+        let rules = crate::restrictions::Rules::new(&config).map_err(default_content::refused)?;
         let clock = Clock::default();
         let stop = Arc::new(Stop::default());
         let on_failure = Arc::clone(&stop);
@@ -229,6 +230,7 @@ impl Node {
             awaits_initial_members: AtomicBool::new(false),
             listeners: Mutex::default(),
             http_listeners: Mutex::default(),
+            rules,
             extensions: Default::default(),
             admin: OnceLock::new(),
             validate_parameter: crate::compat::DEFAULT_VALIDATOR,
@@ -274,7 +276,7 @@ impl Node {
             self.run_follow_up(follow_up, self.now_ms());
         }
         if self.needs_default_content() {
-            let commands = self.default_content();
+            let commands = self.default_content()?;
             self.propose_default_content(&commands)
                 .map_err(StartError::Metadata)?;
         }
@@ -288,7 +290,7 @@ impl Node {
     /// Returns an error if there is no majority or the definitions cannot be imported.
     pub fn finish_cluster_start(&self, first: bool) -> Result<(), StartError> {
         if first && self.needs_default_content() {
-            for command in self.default_content() {
+            for command in self.default_content()? {
                 self.propose_and_wait(&command)
                     .map_err(StartError::Metadata)?;
             }

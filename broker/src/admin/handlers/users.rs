@@ -5,18 +5,19 @@ use leveret_ctl::offline::try_salt;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_management::LoginReport;
 use leveret_node::Node;
-use leveret_topology::{
-    Command, DeleteUser, HashingAlgorithm, Name, PasswordHash, PutUser, SetUserLimits, User,
-};
+use leveret_topology::{Command, DeleteUser, Name, PasswordHash, PutUser, SetUserLimits, User};
 use serde_json::{Map, Value, json};
 
 use super::{Result, arg, json_object, propose, propose_or, refused, rows};
 
-fn hash(password: &str) -> Result<PasswordHash> {
+/// Checks a new password against the configured rules, and hashes it.
+fn hash(node: &Node, password: &str) -> Result<PasswordHash> {
+    let refused = |reason: String| Failure::new(exit::SOFTWARE, reason);
+    node.check_password(password).map_err(refused)?;
     Ok(PasswordHash::new(
         password,
         try_salt()?,
-        HashingAlgorithm::Sha256,
+        node.password_hashing(),
     ))
 }
 
@@ -55,7 +56,7 @@ pub fn add(node: &Node, request: &Request) -> Result {
         return Err(Failure::new(exit::SOFTWARE, exists));
     }
     let put = PutUser {
-        password: Some(hash(password)?),
+        password: Some(hash(node, password)?),
         tags: Some(Vec::new()),
         must_be_new: true,
         must_exist: false,
@@ -77,7 +78,7 @@ pub fn change_password(node: &Node, request: &Request) -> Result {
     let (name, password) = (arg(request, 0)?, arg(request, 1)?);
     user(node, name, no_user)?;
     let put = PutUser {
-        password: Some(hash(password)?),
+        password: Some(hash(node, password)?),
         ..put(name)
     };
     propose(node, Command::PutUser(put))

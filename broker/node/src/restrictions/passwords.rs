@@ -1,0 +1,104 @@
+//! The rules for new passwords (`credential_validator.*`). The error texts are RabbitMQ's.
+
+use leveret_config::{AccessConfig, Restrictions};
+use leveret_topology::{HashingAlgorithm, Pattern};
+use serde_json::Value;
+
+use super::compile;
+use crate::Node;
+
+#[derive(Debug)]
+pub(super) struct PasswordRules {
+    length_min: Option<u64>,
+    pattern: Option<Pattern>,
+    /// The hash function of new passwords.
+    pub(super) hashing: HashingAlgorithm,
+}
+
+impl PasswordRules {
+    pub(super) fn new(restrictions: &Restrictions) -> Result<Self, String> {
+        let rules = &restrictions.passwords;
+        let pattern = rules.pattern.as_deref();
+        let pattern = pattern.map(|source| compile("credential_validator.regexp", Some(source)));
+        let hashing = rules.hashing.and_then(HashingAlgorithm::from_name);
+        let hashing = hashing.filter(|hashing| *hashing != HashingAlgorithm::Md5);
+        Ok(Self {
+            length_min: rules.length_min,
+            pattern: pattern.transpose()?,
+            hashing: hashing.unwrap_or_default(),
+        })
+    }
+
+    pub(super) fn check(&self, password: &str) -> Result<(), String> {
+        if let Some(length) = self.length_min.filter(|min| (password.len() as u64) < *min) {
+            return Err(format!("minimum required password length is {length}"));
+        }
+        match self.pattern.as_ref().is_none_or(|it| it.is_match(password)) {
+            true => Ok(()),
+            false => {
+                Err("provided password does not match the validator regular expression".to_owned())
+            }
+        }
+    }
+
+    /// Checks the password of the user that an empty node creates. The built-in `guest` is exempt
+    /// while it can log in only from loopback.
+    pub(super) fn check_default_user(&self, access: &AccessConfig) -> Result<(), String> {
+        let built_in = AccessConfig::default();
+        let is_exempt = access.default_user == built_in.default_user
+            && access.default_pass == built_in.default_pass
+            && access.loopback_users.contains(&access.default_user);
+        match self.check(&access.default_pass) {
+            Err(reason) if !is_exempt => Err(format!(
+                "`default_pass` is refused by `credential_validator`: {reason}"
+            )),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Node {
+    /// Checks a new password against the configured rules.
+    ///
+    /// # Errors
+    /// Returns the rule that the password breaks.
+    pub fn check_password(&self, password: &str) -> Result<(), String> {
+        self.rules.passwords.check(password)
+    }
+
+    /// The hash function of new passwords.
+    pub fn password_hashing(&self) -> HashingAlgorithm {
+        self.rules.passwords.hashing
+    }
+
+    /// Checks the password of the default user, which is about to be created.
+    pub(crate) fn check_default_password(&self) -> Result<(), String> {
+        self.rules.passwords.check_default_user(&self.config.access)
+    }
+
+    /// Checks the clear-text passwords in a definitions file. A hash cannot be checked.
+    pub(crate) fn check_imported_passwords(&self, file: &[u8]) -> Result<(), String> {
+        let rules = &self.rules.passwords;
+        if rules.length_min.is_none() && rules.pattern.is_none() {
+            return Ok(());
+        }
+        let file = file.strip_prefix("\u{feff}".as_bytes()).unwrap_or(file);
+        let file: Value = serde_json::from_slice(file)
+            .map_err(|error| format!("definitions: not JSON: {error}"))?;
+        for user in file
+            .get("users")
+            .and_then(Value::as_array)
+            .into_iter()
+            .flatten()
+        {
+            let field = |name: &str| user.get(name).and_then(Value::as_str);
+            if let Some(Err(reason)) = field("password").map(|password| rules.check(password)) {
+                let name = field("name").unwrap_or_default();
+                return Err(format!(
+                    "user '{name}': credential_validation_failed: {reason}"
+                ));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,177 @@
+//! The limits, operator policies and users that a new virtual host gets.
+
+use leveret_config::{DefaultPolicy, DefaultUser, Restrictions};
+use leveret_storage::Location;
+use leveret_topology::{
+    ApplyTo, Command, DefaultContent, Name, PasswordHash, Pattern, PutUser, Refusal,
+    SetPermissions, SetPolicy, SetVhostLimits, Topology,
+};
+use serde_json::{Map, Value};
+
+use super::compile;
+use super::passwords::PasswordRules;
+use crate::{Node, random};
+
+const EVERYTHING: &str = ".*";
+
+/// The configured defaults, each with the pattern of the virtual hosts that get it.
+#[derive(Debug, Default)]
+pub(super) struct VhostDefaults {
+    limits: Vec<(Pattern, Map<String, Value>)>,
+    policies: Vec<(Pattern, SetPolicy)>,
+    users: Vec<(Pattern, Name, DefaultUser)>,
+}
+
+impl VhostDefaults {
+    /// Validates each default now, so that creating a virtual host cannot fail on one later.
+    pub(super) fn new(all: &Restrictions, passwords: &PasswordRules) -> Result<Self, String> {
+        let mut defaults = Self::default();
+        for (id, rule) in &all.default_limits {
+            let key = format!("default_limits.vhosts.{id}.pattern");
+            let limits = rule.limits.iter();
+            let limits = limits.map(|(name, limit)| ((*name).to_owned(), Value::from(*limit)));
+            let vhosts = compile(&key, rule.vhost_pattern.as_deref())?;
+            defaults.limits.push((vhosts, limits.collect()));
+        }
+        for (id, policy) in &all.default_policies {
+            let key = format!("default_policies.operator.{id}");
+            let vhosts = compile(
+                &format!("{key}.vhost_pattern"),
+                policy.vhost_pattern.as_deref(),
+            )?;
+            let set = valid_policy(id, policy).map_err(|reason| format!("`{key}`: {reason}"))?;
+            defaults.policies.push((vhosts, set));
+        }
+        for (name, user) in &all.default_users {
+            let key = |last: &str| format!("default_users.{name}.{last}");
+            let vhosts = compile(&key("vhost_pattern"), user.vhost_pattern.as_deref())?;
+            compile(&key("configure"), user.configure.as_deref())?;
+            compile(&key("write"), user.write.as_deref())?;
+            compile(&key("read"), user.read.as_deref())?;
+            if let Some(Err(reason)) = user.password.as_deref().map(|it| passwords.check(it)) {
+                let key = key("password");
+                return Err(format!(
+                    "`{key}` is refused by `credential_validator`: {reason}"
+                ));
+            }
+            defaults
+                .users
+                .push((vhosts, Name::from(name.as_str()), user.clone()));
+        }
+        Ok(defaults)
+    }
+}
+
+/// Builds the command for a default policy, and tries it on a scratch topology.
+fn valid_policy(id: &str, policy: &DefaultPolicy) -> Result<SetPolicy, String> {
+    let apply_to = policy.apply_to.as_deref().unwrap_or("all");
+    let value = |key: &str, text: &str| match (text.parse::<u64>(), key) {
+        (Ok(number), _) => Value::from(number),
+        (Err(_), "ha-params") => text.split(',').map(str::trim).collect(),
+        (Err(_), _) => Value::from(text),
+    };
+    let definition = policy.definition.iter();
+    let content = DefaultContent::default();
+    let set = SetPolicy {
+        vhost: Name::from(content.vhost.as_str()),
+        name: Name::from(id),
+        operator: true,
+        pattern: policy
+            .queue_pattern
+            .as_deref()
+            .unwrap_or(EVERYTHING)
+            .to_owned(),
+        definition: definition
+            .map(|(key, text)| ((*key).to_owned(), value(key, text)))
+            .collect(),
+        priority: 0,
+        apply_to: ApplyTo::from_name(apply_to)
+            .ok_or_else(|| format!("`{apply_to}` is not a value of `apply_to`"))?,
+    };
+    let mut commands = content.commands(Default::default());
+    commands.push(Command::SetPolicy(set.clone()));
+    let mut scratch = Topology::new();
+    for (index, command) in (1..).zip(&commands) {
+        let one_line = |refusal: Refusal| refusal.text.trim().replace("\n\n", ": ");
+        scratch.apply(index, command).map_err(one_line)?;
+    }
+    Ok(set)
+}
+
+impl Node {
+    /// The commands that give a new virtual host its defaults. Limits and policies come first, so
+    /// that no default user can enter before they apply.
+    pub(crate) fn vhost_defaults(&self, vhost: &Name) -> Vec<Command> {
+        let defaults = &self.rules.vhost_defaults;
+        let mut commands = Vec::new();
+        let limits = defaults.limits.iter().find(|(it, _)| it.is_match(vhost));
+        commands.extend(limits.map(|(_, limits)| {
+            let (vhost, limits) = (vhost.clone(), limits.clone());
+            Command::SetVhostLimits(SetVhostLimits { vhost, limits })
+        }));
+        for (_, set) in defaults
+            .policies
+            .iter()
+            .filter(|(it, _)| it.is_match(vhost))
+        {
+            let vhost = vhost.clone();
+            commands.push(Command::SetPolicy(SetPolicy {
+                vhost,
+                ..set.clone()
+            }));
+        }
+        for (_, name, user) in defaults.users.iter().filter(|(it, ..)| it.is_match(vhost)) {
+            if self.topology().user(name).is_none() {
+                let password = user.password.as_deref().unwrap_or_default();
+                commands.push(Command::PutUser(PutUser {
+                    name: name.clone(),
+                    password: Some(PasswordHash::new(
+                        password,
+                        random::bytes(),
+                        self.password_hashing(),
+                    )),
+                    tags: Some(
+                        user.tags
+                            .iter()
+                            .map(|tag| Name::from(tag.as_str()))
+                            .collect(),
+                    ),
+                    must_be_new: true,
+                    must_exist: false,
+                }));
+            }
+            let or_everything =
+                |it: &Option<String>| it.as_deref().unwrap_or(EVERYTHING).to_owned();
+            commands.push(Command::SetPermissions(SetPermissions {
+                user: name.clone(),
+                vhost: vhost.clone(),
+                configure: or_everything(&user.configure),
+                write: or_everything(&user.write),
+                read: or_everything(&user.read),
+            }));
+        }
+        commands
+    }
+
+    /// Proposes the defaults of a virtual host that was just created. Returns the location that must
+    /// be durable before the caller reports success.
+    pub(crate) fn propose_vhost_defaults(&self, vhost: &Name) -> Result<Option<Location>, Refusal> {
+        let mut durable = None;
+        for command in self.vhost_defaults(vhost) {
+            match (self.propose_and_wait(&command), &command) {
+                (Ok((_, at)), _) => durable = durable.max(at),
+                // A concurrent request has created the user.
+                (Err(_), Command::PutUser(put)) if self.topology().user(&put.name).is_some() => {}
+                (Err(refusal), _) => {
+                    let text = format!(
+                        "vhost '{vhost}' was created without all of its default limits, policies \
+                         and users: {}. Delete it and create it again",
+                        refusal.text
+                    );
+                    return Err(Refusal::new(refusal.reply_code, text));
+                }
+            }
+        }
+        Ok(durable)
+    }
+}
