@@ -16,7 +16,7 @@ use crate::raft::snapshot::{Received, SnapshotHandle, SnapshotSink};
 use crate::raft::state_machine::Machine;
 use crate::raft::types::{MemberId, SnapshotMeta, Types, Vote};
 
-use super::{BoxFuture, RaftGroup};
+use super::{BoxFuture, RaftGroup, guards};
 
 /// The answer to come to another member.
 pub type Asked<T, E> = BoxFuture<'static, Result<T, E>>;
@@ -36,6 +36,16 @@ pub trait Inbound<R: AsyncRuntime>: Send + Sync {
 
     /// The answer to each request, in order: of replication, which is one stream for each connection of a leader.
     fn append(&self, requests: BoxStream<'static, AppendEntriesRequest<Types<R>>>) -> Appended<R>;
+
+    /// The reply to a single append from the leader's heartbeat.
+    fn heartbeat(
+        &self,
+        request: AppendEntriesRequest<Types<R>>,
+    ) -> Asked<StreamAppendResult<Types<R>>, Fatal<Types<R>>> {
+        let one = futures_util::stream::once(std::future::ready(request));
+        let mut replies = self.append(one.boxed());
+        Box::pin(async move { replies.next().await.unwrap_or(Err(Fatal::Stopped)) })
+    }
 
     /// A request for a vote.
     fn vote(
@@ -77,7 +87,16 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
     }
 
     fn append(&self, requests: BoxStream<'static, AppendEntriesRequest<Types<R>>>) -> Appended<R> {
+        let requests = requests.map(guards::without_later_commit::<R>);
         self.raft.stream_append(requests).boxed()
+    }
+
+    fn heartbeat(
+        &self,
+        request: AppendEntriesRequest<Types<R>>,
+    ) -> Asked<StreamAppendResult<Types<R>>, Fatal<Types<R>>> {
+        let raft = self.raft.clone();
+        Box::pin(async move { guards::heartbeat(&raft, request).await })
     }
 
     fn vote(
@@ -144,6 +163,10 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
         let raft = self.raft.clone();
         let snapshot = SnapshotHandle::Received(Received::new(received));
         let snapshot = Snapshot { meta, snapshot };
-        Box::pin(async move { raft.install_full_snapshot(vote, snapshot).await })
+        Box::pin(async move {
+            let response = raft.install_full_snapshot(vote, snapshot).await?;
+            guards::await_flush(&raft, vote).await?;
+            Ok(response)
+        })
     }
 }

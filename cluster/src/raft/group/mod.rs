@@ -13,8 +13,10 @@
 //! - `role`: who leads, elections after a leader's death, and leaders that hand themselves over.
 //! - `members`: changes of the members.
 //! - `inbound`: what other members ask.
+//! - `guards`: guards against defects of the pinned openraft.
 
 mod config;
+mod guards;
 mod inbound;
 mod members;
 mod propose;
@@ -208,6 +210,9 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
                     .unwrap_or_else(|| e.to_string()),
             )
         })?;
+        guards::renew_lease(&raft, config.member)
+            .await
+            .map_err(|e| refused(e.to_string()))?;
         raft.external_state_machine_request(|machine| {
             machine.start();
             Box::pin(async {})

@@ -162,14 +162,8 @@ impl RaftService {
         let answer: BoxFuture<'static, Result<Vec<u8>, String>> = match frame.header.kind {
             kind::APPEND_ONE => {
                 let (target, _, request) = rpc::decode_append(body).map_err(text)?;
-                let one = futures_util::stream::once(std::future::ready(request)).boxed();
-                let mut appended = self.group(number, target)?.append(one);
-                Box::pin(async move {
-                    match appended.next().await {
-                        Some(result) => Ok(rpc::encode_appended(&result.map_err(text)?)),
-                        None => Err("the group has stopped".into()),
-                    }
-                })
+                let reply = self.group(number, target)?.heartbeat(request);
+                Box::pin(async { Ok(rpc::encode_appended(&reply.await.map_err(text)?)) })
             }
             kind::VOTE | kind::PRE_VOTE => {
                 let (target, request) = rpc::decode_vote(body).map_err(text)?;

@@ -1,0 +1,107 @@
+//! Guards against four defects of openraft 0.10.0-alpha.37. openraft 0.10.2 fixes all four, so this
+//! module can go when the pin moves. `docs/internals/raft.md` describes their effects.
+
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use openraft::Raft;
+use openraft::errors::Fatal;
+use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::rt::{AsyncRuntime, Instant};
+
+use crate::raft::state_machine::{Machine, StateMachine};
+use crate::raft::types::{MemberId, Types, Vote};
+
+type Handle<R, M> = Raft<Types<R>, StateMachine<R, M>>;
+type Request<R> = AppendEntriesRequest<Types<R>>;
+type Reply<R> = Result<StreamAppendResult<Types<R>>, Fatal<Types<R>>>;
+
+/// Interval at which a heartbeat without a reply is checked for having renewed the lease.
+const HEARTBEAT_POLL: Duration = Duration::from_millis(20);
+
+/// Removes a commit index that belongs to a later term than the request (openraft issue 2245).
+///
+/// A node that was deposed and elected again can send its new commit index on a stream of its old
+/// term. A follower of that term would commit entries that were replaced meanwhile. A leader
+/// announces only commits of its own term, so the term identifies every such request.
+pub(super) fn without_later_commit<R: AsyncRuntime>(mut request: Request<R>) -> Request<R> {
+    let term = request.vote.leader_id.term;
+    request.leader_commit = request
+        .leader_commit
+        .filter(|commit| commit.leader_id.term <= term);
+    request
+}
+
+/// Starts a full lease for the leader that `member` followed before its restart.
+///
+/// That leader may still deliver on the strength of a reply from the previous process. openraft
+/// does not store the lease, so the member could elect another leader at once.
+pub(super) async fn renew_lease<R: AsyncRuntime, M: Machine>(
+    raft: &Handle<R, M>,
+    member: MemberId,
+) -> Result<(), Fatal<Types<R>>> {
+    let vote = raft.with_raft_state(|state| *state.vote_ref()).await?;
+    if vote.committed && vote.leader_id.voted_for != member {
+        await_flush(raft, vote).await?;
+    }
+    Ok(())
+}
+
+/// Waits until the log has flushed everything that it accepted, by passing it an empty append from
+/// the leader with this vote. Like any append, this renews the leader's lease.
+///
+/// openraft skips a snapshot that the committed log already covers, and acknowledges it while those
+/// entries may still be in memory only.
+pub(super) async fn await_flush<R: AsyncRuntime, M: Machine>(
+    raft: &Handle<R, M>,
+    vote: Vote,
+) -> Result<(), Fatal<Types<R>>> {
+    let empty = AppendEntriesRequest {
+        vote,
+        prev_log_id: None,
+        entries: Vec::new(),
+        leader_commit: None,
+    };
+    append_one(raft, empty).await.map(drop)
+}
+
+/// Replies to a heartbeat without waiting for the flush of entries that earlier appends brought.
+///
+/// A heartbeat names the last entry that this member has acknowledged. If that entry is of the
+/// leader's term, both it and the vote are flushed, and the reply has only to confirm the lease.
+/// openraft would hold the reply, so a slow disk would cost the leader its lease.
+pub(super) async fn heartbeat<R: AsyncRuntime, M: Machine>(
+    raft: &Handle<R, M>,
+    request: Request<R>,
+) -> Reply<R> {
+    let (vote, acknowledged) = (request.vote, request.prev_log_id);
+    let is_flushed = request.entries.is_empty()
+        && acknowledged.is_some_and(|id| id.leader_id.term == vote.leader_id.term);
+    let received = R::Instant::now();
+    let mut reply = std::pin::pin!(append_one(raft, without_later_commit(request)));
+    if !is_flushed {
+        return reply.await;
+    }
+    loop {
+        if let Ok(reply) = R::timeout(HEARTBEAT_POLL, &mut reply).await {
+            return reply;
+        }
+        let renewed = raft.with_raft_state(move |state| {
+            *state.vote_ref() == vote
+                && state.vote_last_modified() >= Some(received)
+                && state.log_ids.last().copied() >= acknowledged
+        });
+        if renewed.await? {
+            return Ok(Ok(acknowledged));
+        }
+    }
+}
+
+async fn append_one<R: AsyncRuntime, M: Machine>(
+    raft: &Handle<R, M>,
+    request: Request<R>,
+) -> Reply<R> {
+    let one = futures_util::stream::once(std::future::ready(request));
+    let mut replies = std::pin::pin!(raft.stream_append(one));
+    replies.next().await.unwrap_or(Err(Fatal::Stopped))
+}
