@@ -254,7 +254,9 @@ impl Environment {
         let dir = self.folder("var/lib/rabbitmq");
         let path = dir.join(COOKIE);
         let stored = std::fs::read_to_string(&path).unwrap_or_default();
-        if stored.trim() != text.trim() {
+        // Kubernetes makes the files of a volume accessible to the pod's group.
+        let is_private = std::fs::metadata(&path).is_ok_and(|file| file.mode() & 0o077 == 0);
+        if stored.trim() != text.trim() || !is_private {
             write_secret(&dir, &path, text.trim())
                 .map_err(|e| format!("RABBITMQ_ERLANG_COOKIE: {}: {e}", path.display()))?;
         }

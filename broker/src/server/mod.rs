@@ -3,6 +3,7 @@
 
 mod announce;
 pub(crate) mod cluster_start;
+mod discovery;
 mod in_process;
 mod listeners;
 mod log_escape;
@@ -25,7 +26,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_config::{Config, Loaded, PeerDiscovery};
+use leveret_config::{Config, Loaded};
 use leveret_node::membership::{join, replaced, reset};
 use leveret_node::{Node, machine_memory_bytes};
 use leveret_shovel::registry::check_import;
@@ -41,12 +42,6 @@ use serve::{serve, serve_control_only};
 /// local queue. With the default, overflowed tasks wait for the local queue to empty, which never
 /// happens with thousands of busy connections. With 1 every task is polled in each round.
 const GLOBAL_QUEUE_INTERVAL: u32 = 1;
-
-/// Start-up error for DNS or Kubernetes discovery without a node list. Discovery alone could
-/// bootstrap several clusters.
-const DISCOVERY_NEEDS_NODE_LIST: &str = "cluster_formation.peer_discovery_backend: discovery by DNS or Kubernetes alone \
-    could bootstrap several clusters. List the initial members in \
-    cluster_formation.classic_config.nodes.1, .2, ..., identically on each node";
 
 /// Start-up error for a node that has a cluster's data but no node list, and so would run
 /// standalone.
@@ -75,7 +70,7 @@ pub(crate) fn run_loaded(loaded: Loaded) -> Result<ExitCode, String> {
 ///
 /// # Errors
 /// Returns the reason why the node did not start or had to stop.
-pub fn run(config: Config) -> Result<ExitCode, String> {
+pub fn run(mut config: Config) -> Result<ExitCode, String> {
     let _flush_logs = log_thread::Finish;
     leveret_node::check_restrictions(&config)?;
     let threads = config.node.worker_threads.unwrap_or_else(worker_threads);
@@ -109,10 +104,7 @@ pub fn run(config: Config) -> Result<ExitCode, String> {
     let mut signals = signals();
     reset::apply(&config.node.data_dir)?;
     let mut join_via = join::apply(&config)?;
-    let uses_discovery = config.cluster.discovery != PeerDiscovery::ClassicConfig;
-    if uses_discovery && config.cluster.nodes.is_empty() && join_via.is_empty() {
-        return Err(DISCOVERY_NEEDS_NODE_LIST.to_owned());
-    }
+    discovery::resolve(&mut config, !join_via.is_empty())?;
     let is_listed = !config.cluster.nodes.is_empty() || !join_via.is_empty();
     if !is_listed && join::is_member_dir(&config.node.data_dir)? {
         return Err(MEMBER_NEEDS_NODE_LIST.to_owned());
