@@ -1,29 +1,35 @@
-# docker build -f broker/packaging/Dockerfile -t leveret .
-# docker run -d --name leveret -p 5672:5672 -p 15672:15672 -v leveret:/var/lib/leveret leveret
+# A replacement for RabbitMQ's image: the same variables, /etc/rabbitmq and /var/lib/rabbitmq. See docs/containers.md.
 #
-# With `rabbitmq-server` as its command it takes the place of RabbitMQ's image: configuration in /etc/rabbitmq, data in /var/lib/rabbitmq.
+# docker build -f broker/packaging/Dockerfile -t leveret .
+# docker run -d --name leveret --hostname leveret -p 5672:5672 -p 15672:15672 -v leveret:/var/lib/rabbitmq leveret
 FROM rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN cargo build --release --locked -p leveret
 
 FROM debian:bookworm-slim
-# The name and number that RabbitMQ's image has: files and volumes that are made for it belong to them.
+# rabbitmqadmin needs Python.
+RUN apt-get update && apt-get install -y --no-install-recommends python3 && rm -rf /var/lib/apt/lists/*
+# The user has the name and the id that it has in RabbitMQ's image, so that existing volumes belong to it.
 RUN groupadd --system --gid 999 rabbitmq \
     && useradd --system --uid 999 --gid rabbitmq --home-dir /var/lib/rabbitmq --shell /bin/bash rabbitmq \
-    && install -d -m 750 -o rabbitmq -g rabbitmq /var/lib/leveret /etc/leveret \
-    && install -d -m 755 -o rabbitmq -g rabbitmq /var/lib/rabbitmq /var/log/rabbitmq /etc/rabbitmq /etc/rabbitmq/conf.d
+    && install -d -m 750 -o rabbitmq -g rabbitmq /var/lib/leveret \
+    && install -d -m 1777 -o rabbitmq -g rabbitmq /var/lib/rabbitmq /var/log/rabbitmq \
+    && install -d /etc/leveret /usr/share/leveret
 COPY --from=build /source/target/release/leveret /usr/bin/leveret
+COPY broker/management/page/cli/rabbitmqadmin /usr/local/bin/rabbitmqadmin
+COPY broker/packaging/image/ /
 COPY broker/packaging/leveret.conf /etc/leveret/leveret.conf
-# As in RabbitMQ's image: what is reached from outside is said by the ports that are published, and guest may come through them.
+# The entry point compares /etc/leveret/leveret.conf with its copy to learn whether the user replaced it.
 RUN printf '%s = %s\n' management.tcp.ip 0.0.0.0 prometheus.tcp.ip 0.0.0.0 loopback_users.guest false >>/etc/leveret/leveret.conf \
-    && printf '%s = %s\n' loopback_users.guest false >/etc/rabbitmq/conf.d/10-defaults.conf \
-    && echo '[rabbitmq_management, rabbitmq_prometheus].' >/etc/rabbitmq/enabled_plugins
-RUN for name in rabbitmq-server rabbitmqctl rabbitmq-diagnostics rabbitmq-queues rabbitmq-upgrade rabbitmq-plugins rabbitmq-streams; do \
+    && cp /etc/leveret/leveret.conf /usr/share/leveret/leveret.conf \
+    && chown -R rabbitmq:rabbitmq /etc/leveret /etc/rabbitmq \
+    && for name in rabbitmq-server rabbitmqctl rabbitmq-diagnostics rabbitmq-queues rabbitmq-upgrade rabbitmq-plugins rabbitmq-streams; do \
         ln -s /usr/bin/leveret "/usr/sbin/$name"; \
     done
-USER rabbitmq
+ENV HOME=/var/lib/rabbitmq
 VOLUME /var/lib/leveret /var/lib/rabbitmq
-EXPOSE 5672 15672 15692 25672
+EXPOSE 5671 5672 15671 15672 15691 15692 25672
 HEALTHCHECK --interval=10s --start-period=60s CMD ["/usr/sbin/rabbitmq-diagnostics", "check_running"]
-CMD ["leveret", "server", "--config", "/etc/leveret/leveret.conf", "--data-dir", "/var/lib/leveret"]
+ENTRYPOINT ["docker-entrypoint.sh"]
+CMD ["start-node"]

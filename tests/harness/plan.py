@@ -39,7 +39,7 @@ FULL_PROGRAMS = {
     "interop": ["epmd"],
     "cluster": ["haproxy", "ip"],
     "http": ["prometheus", "epmd"],
-    "partition": ["haproxy", "keepalived"],
+    "partition": ["haproxy", "keepalived", "helm"],
 }
 
 # The gate simulates the seeds from 1 to this number at each of the three levels.

@@ -31,6 +31,8 @@ PRIVATE = {
     "prometheus": "prometheus",
     "shellcheck": "shellcheck",
 }
+# Programs that Debian lacks, and their packages in conda-forge. They are provided only if micromamba is installed.
+FROM_CONDA = {"helm": "kubernetes-helm"}
 
 
 def provide(programs: Iterable[str]) -> None:
@@ -46,14 +48,16 @@ def provide(programs: Iterable[str]) -> None:
                 if program == "epmd":
                     relocate_erlang()
                 wrap(program)
+            elif program in FROM_CONDA:
+                link_from_conda(program)
             elif program == "chromium" and not shutil.which("dbus-daemon"):
                 # Chromium depends on a session bus. The default one brings the system's D-Bus service with it.
                 apt("install", "-y", "chromium", "dbus-x11")
             else:
                 apt("install", "-y", INSTALLED[program])
         except (OSError, subprocess.CalledProcessError) as error:
-            package = (INSTALLED | PRIVATE)[program]
-            print(f"tests/run: cannot provide {program} (Debian: {package}): {error}", file=sys.stderr, flush=True)
+            package = (INSTALLED | PRIVATE | FROM_CONDA)[program]
+            print(f"tests/run: cannot provide {program} (package {package}): {error}", file=sys.stderr, flush=True)
     rabbitmq = UNPACKED / "usr/lib/rabbitmq"
     if rabbitmq.is_dir():
         os.environ.setdefault("LEVERET_TEST_RABBITMQ", str(rabbitmq))
@@ -80,6 +84,13 @@ def unpack(package: str) -> None:
         apt("-o", "APT::Sandbox::User=root", "download", *packages, folder=Path(folder))
         for archive in Path(folder).glob("*.deb"):
             subprocess.run(["dpkg", "--extract", archive, UNPACKED], check=True)
+
+
+def link_from_conda(program: str) -> None:
+    prefix = TOOLS / program
+    subprocess.run(["micromamba", "create", "-qy", "-p", prefix, "-c", "conda-forge", FROM_CONDA[program]], check=True)
+    WRAPPERS.mkdir(exist_ok=True)
+    (WRAPPERS / program).symlink_to(prefix / "bin" / program)
 
 
 def relocate_erlang() -> None:

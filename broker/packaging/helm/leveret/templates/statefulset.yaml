@@ -1,0 +1,111 @@
+{{- $name := include "leveret.name" . }}
+{{- $timeout := int .Values.stopTimeoutSeconds }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  labels: {{- include "leveret.labels" . | nindent 4 }}
+spec:
+  replicas: {{ int .Values.replicas }}
+  serviceName: {{ $name }}-nodes
+  # A node is not ready without a majority, so the pods must start together. Updates still go one by one.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {{- include "leveret.selector" . | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "leveret.labels" . | nindent 8 }}
+      annotations:
+        checksum/config: {{ include "leveret.config" . | sha256sum | quote }}
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: {{ add (mul 2 $timeout) 30 }}
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 999
+        runAsGroup: 999
+        fsGroup: 999
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+      nodeSelector: {{ toJson .Values.nodeSelector }}
+      tolerations: {{ toJson .Values.tolerations }}
+      {{- if .Values.affinity }}
+      affinity: {{ toJson .Values.affinity }}
+      {{- else }}
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {{- include "leveret.selector" . | nindent 20 }}
+      {{- end }}
+      containers:
+        - name: leveret
+          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          command: [rabbitmq-server]
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          env:
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: RABBITMQ_NODENAME
+              value: rabbit@$(POD_NAME).{{ $name }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+            {{- range $variable, $key := dict "DEFAULT_USER" "username" "DEFAULT_PASS" "password" "ERLANG_COOKIE" "cookie" }}
+            - name: RABBITMQ_{{ $variable }}
+              valueFrom: {secretKeyRef: {name: {{ include "leveret.secretName" $ }}, key: {{ $key }}}}
+            {{- end }}
+          ports:
+            - {name: amqp, containerPort: 5672}
+            - {name: management, containerPort: 15672}
+            - {name: metrics, containerPort: 15692}
+            - {name: cluster, containerPort: 25672}
+          # `ping` passes without a majority: a restart would not bring one back.
+          startupProbe:
+            exec: {command: [rabbitmq-diagnostics, -q, ping]}
+            periodSeconds: 2
+            timeoutSeconds: 10
+            failureThreshold: 900
+          livenessProbe:
+            exec: {command: [rabbitmq-diagnostics, -q, ping]}
+            periodSeconds: 10
+            timeoutSeconds: 10
+            failureThreshold: 6
+          readinessProbe:
+            exec: {command: [rabbitmq-diagnostics, -q, check_running]}
+            periodSeconds: 2
+            timeoutSeconds: 10
+            failureThreshold: 2
+          {{- if gt (int .Values.replicas) 2 }}
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - /bin/sh
+                  - -c
+                  - rabbitmq-upgrade await_online_quorum_plus_one --timeout {{ $timeout }} && rabbitmq-upgrade drain --timeout {{ $timeout }}
+          {{- end }}
+          resources: {{ toJson .Values.resources }}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/rabbitmq}
+            - {name: config, mountPath: /etc/rabbitmq, readOnly: true}
+            {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
+      volumes:
+        - name: config
+          configMap: {name: {{ $name }}}
+        {{- with .Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.persistence.storageClass }}
+        storageClassName: {{ . | quote }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ .Values.persistence.size }}}

@@ -1,0 +1,56 @@
+# The number of nodes. Use 1, 3 or 5: a cluster serves while a majority is up.
+replicas: 3
+
+image:
+  # Build broker/packaging/Dockerfile and push it to your registry.
+  repository: leveret
+  # The default is the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+auth:
+  # The administrator that the cluster creates at its first start. Later changes have no effect.
+  username: admin
+  # The password and the cookie, which nodes share, are generated at installation if empty.
+  password: ""
+  cookie: ""
+  # A Secret with the keys username, password and cookie, instead of the three values above.
+  existingSecret: ""
+
+# Further lines of rabbitmq.conf.
+config: ""
+
+persistence:
+  size: 20Gi
+  # The default is the cluster's default storage class.
+  storageClass: ""
+
+# The node takes its memory limit from the container's.
+resources:
+  requests:
+    cpu: 500m
+    memory: 1Gi
+  limits:
+    memory: 1Gi
+
+# A stopping pod waits this long for the others to be a majority without it, and then this long for its drain.
+stopTimeoutSeconds: 60
+
+service:
+  type: ClusterIP
+
+# Needs the Prometheus operator.
+serviceMonitor:
+  enabled: false
+  interval: 30s
+  labels: {}
+
+clusterDomain: cluster.local
+# For certificates and definitions that `config` names.
+extraVolumes: []
+extraVolumeMounts: []
+nodeSelector: {}
+tolerations: []
+# The default prefers a different host for each pod.
+affinity: {}

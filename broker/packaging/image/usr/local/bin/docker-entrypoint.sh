@@ -1,0 +1,55 @@
+#!/bin/sh
+# The image's entry point. It gives the data directories to the user rabbitmq and drops root.
+# For the default command, `start-node`, it also chooses between RabbitMQ's paths and Leveret's.
+# SYS_PREFIX precedes all paths, as in RabbitMQ's scripts.
+set -eu
+rabbitmq_data=${SYS_PREFIX:-}/var/lib/rabbitmq
+leveret_data=${SYS_PREFIX:-}/var/lib/leveret
+leveret_etc=${SYS_PREFIX:-}/etc/leveret
+shipped_conf=${SYS_PREFIX:-}/usr/share/leveret/leveret.conf
+
+case ${1:-} in
+start-node | rabbitmq* | leveret) ;;
+*) exec "$@" ;;
+esac
+
+# RabbitMQ's image refuses these too. Ignoring them would leave guest, or a listener without TLS.
+retired=$(env | sed -n -E 's/^(RABBITMQ_(DEFAULT_(USER|PASS)_FILE|(MANAGEMENT_)?SSL_[A-Z_]+|VM_MEMORY_HIGH_WATERMARK))=.+/\1/p')
+for name in $retired; do
+    echo "error: $name is not supported. Put the setting into /etc/rabbitmq/rabbitmq.conf" >&2
+done
+[ -z "$retired" ] || exit 1
+
+if [ "$(id -u)" -eq 0 ]; then
+    case $1 in
+    start-node | rabbitmq-server | leveret)
+        # A read-only mount, such as a cookie, keeps its owner; the node reports it if that matters.
+        find "$rabbitmq_data" "$leveret_data" ! -user rabbitmq -exec chown -h rabbitmq {} + || true
+        ;;
+    esac
+    exec setpriv --reuid rabbitmq --regid rabbitmq --init-groups "$0" "$@"
+fi
+[ "$1" = start-node ] || exec "$@"
+
+# Whether the user mounted this directory. The container runtime also mounts each VOLUME of the
+# image that the user did not, from a directory with a random name of 64 hexadecimal digits.
+is_mounted_by_user() {
+    awk -v path="$1" '$5 == path { print $4 }' /proc/self/mountinfo | tail -n 1 | grep -Evq 'volumes/[0-9a-f]{64}(/_data)?$'
+}
+
+uses_leveret_data() {
+    [ -d "$leveret_data/journal" ] && return 0
+    for journal in "$rabbitmq_data"/mnesia/*/journal; do
+        [ -d "$journal" ] && return 1
+    done
+    is_mounted_by_user "$leveret_data" && ! is_mounted_by_user "$rabbitmq_data"
+}
+
+if ! cmp -s "$leveret_etc/leveret.conf" "$shipped_conf" || [ "$(ls "$leveret_etc")" != leveret.conf ]; then
+    echo "$leveret_etc is customised: starting with its configuration and the data in $leveret_data; /etc/rabbitmq is not read" >&2
+    exec leveret server --config "$leveret_etc/leveret.conf" --data-dir "$leveret_data"
+fi
+if uses_leveret_data; then
+    export LEVERET_DATA_DIR="${LEVERET_DATA_DIR:-$leveret_data}" RABBITMQ_NODENAME="${RABBITMQ_NODENAME:-leveret}"
+fi
+exec rabbitmq-server
