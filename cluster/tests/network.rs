@@ -214,38 +214,51 @@ async fn entries_arrive_in_order_whole_and_once() {
     }
 }
 
-/// One of two followers is enough for a majority: the other one gets in one piece what comes in 10 ms.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn entries_that_come_one_by_one_gather_for_whom_nobody_waits_for() {
+/// One of two followers is enough for a majority. The other gets the entries of 10 ms in one batch.
+///
+/// The test drives the nodes' clock, so that a commit takes 0.5 ms however busy the machine is.
+#[tokio::test]
+async fn spare_follower_gets_lone_entries_in_batches() {
+    const ENTRIES: usize = 200;
+    const STEP: Duration = Duration::from_micros(500);
     let (cluster, _) = Cluster::of(3).await;
     let (leader, term) = cluster.led(1).await;
-    let others = || {
-        let member = leader.member();
-        cluster
-            .nodes
-            .iter()
-            .filter(move |n| member_id(n.id, 0) != member)
+    let operations = || {
+        let is_follower = |node: &&Node| member_id(node.id, 0) != leader.member();
+        let followers = cluster.nodes.iter().filter(is_follower);
+        let counts = followers.map(|node| node.disk.operations());
+        counts.collect::<Vec<u64>>()
     };
-    let mut count = 0;
-    // On a busy machine both may be late for a while, and get everything at once.
-    let started = std::time::Instant::now();
-    loop {
-        let before: Vec<u64> = others().map(|node| node.disk.operations()).collect();
-        for _ in 0..200 {
-            propose(&leader, term, b"a small one").await;
-            count += 1;
+    tokio::time::pause();
+    // A running blocking task keeps the paused clock from jumping. Its ticks let a commit that
+    // waits for a timer go on.
+    let (tick, mut ticks) = mpsc::channel(1);
+    tokio::task::spawn_blocking(move || {
+        while !tick.is_closed() {
+            std::thread::sleep(Duration::from_millis(100));
+            let _ = tick.try_send(());
         }
-        cluster.agreed(1, count).await;
-        let operations = others()
-            .zip(before)
-            .map(|(node, before)| node.disk.operations() - before);
-        let mut operations: Vec<u64> = operations.collect();
-        operations.sort_unstable();
-        if operations[0] * 2 < operations[1] {
-            break;
+    });
+    let before = operations();
+    for _ in 0..ENTRIES {
+        let mut committed = begin(&leader, term, b"a small one").await;
+        loop {
+            tokio::select! {
+                result = &mut committed => break assert!(result.expect("an answer")),
+                _ = ticks.recv() => tokio::time::advance(STEP).await,
+            }
         }
-        assert!(started.elapsed() < LONG, "both do the same: {operations:?}");
+        tokio::time::advance(STEP).await;
     }
+    tokio::time::resume();
+    drop(ticks);
+    cluster.agreed(1, ENTRIES).await;
+    let after = operations();
+    let (one, other) = (after[0] - before[0], after[1] - before[1]);
+    assert!(
+        one.min(other) * 2 < one.max(other),
+        "disk operations of the followers: {one}, {other}"
+    );
     for node in cluster.nodes {
         node.stop().await;
     }
