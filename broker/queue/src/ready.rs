@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 
 use smallvec::SmallVec;
 
-pub(crate) use self::slice::ByTime;
+pub(crate) use self::slice::{ByTime, read_run};
 use crate::{Location, Message, QueueId, Run, RunSet, Seq, Store, StoreError, Stored};
 
 /// A message that the machine handles one by one.

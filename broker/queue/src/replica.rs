@@ -80,9 +80,14 @@ pub struct Replica {
     sessions: BTreeMap<SessionId, u64>,
     /// Runs that begin before it came with a checkpoint: what the log between held is not known, so they are not extended.
     floor: Location,
+    /// The copy that [`Replica::start_capture`] made.
+    capture: Option<Box<Replica>>,
+    /// This replica is such a copy.
+    keeps_settled: bool,
 }
 
-struct Queues<'a>(&'a mut FxHashMap<QueueId, Mirrored>);
+/// The queues, and whether their settled messages stay live.
+struct Queues<'a>(&'a mut FxHashMap<QueueId, Mirrored>, bool);
 
 impl Targets for Queues<'_> {
     #[inline]
@@ -93,6 +98,10 @@ impl Targets for Queues<'_> {
             max_priority: queue.max_priority,
             keeps: Keeps::All,
         })
+    }
+
+    fn keeps_settled(&self) -> bool {
+        self.1
     }
 }
 
@@ -120,6 +129,19 @@ impl Replica {
     /// Takes a queue away; says whether it was there. [`Part::Remove`] does this in the order of the log.
     pub fn remove(&mut self, id: QueueId) -> bool {
         self.queues.remove(&id).is_some()
+    }
+
+    /// Starts a capture: a copy that applies the same entries, but keeps settled messages.
+    pub fn start_capture(&mut self) {
+        self.capture = None;
+        let mut capture = self.clone();
+        capture.keeps_settled = true;
+        self.capture = Some(Box::new(capture));
+    }
+
+    /// Ends the capture. It has every message that was live at any time since its start.
+    pub fn finish_capture(&mut self) -> Option<Replica> {
+        self.capture.take().map(|capture| *capture)
     }
 
     /// A queue's state.
@@ -172,6 +194,9 @@ impl Replica {
         location: Location,
         barrier: Location,
     ) -> Result<Applied, EntryError> {
+        if let Some(capture) = &mut self.capture {
+            capture.apply(payload, location, barrier)?;
+        }
         let barrier = barrier.max(self.floor);
         let mut applied = Applied::default();
         for part in batch::parts(payload)? {
@@ -239,7 +264,7 @@ impl Replica {
             }
             Some(_) => PartOutcome::Gap { last },
         };
-        let mut queues = Queues(&mut self.queues);
+        let mut queues = Queues(&mut self.queues, self.keeps_settled);
         match outcome {
             PartOutcome::Applied => state::apply(&reader, location, barrier, &mut queues)?,
             PartOutcome::Repeated | PartOutcome::Gap { .. } => {

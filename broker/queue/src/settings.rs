@@ -72,3 +72,29 @@ pub struct Settings {
     /// `x-max-age`.
     pub stream: bool,
 }
+
+/// The `expires_ms` that marks held settings. No other settings may have this value.
+const HELD_EXPIRES_MS: u64 = u64::MAX;
+
+impl Settings {
+    /// The settings of this queue while a restore fills it.
+    ///
+    /// A held queue refuses publishes and takes only [`crate::EntryBuilder::restore`]. It delivers,
+    /// expires and drops nothing, and does not expire itself. Its `message-ttl` does not apply to
+    /// restored messages, which bring their own.
+    #[must_use]
+    pub fn held(self) -> Settings {
+        Settings {
+            message_ttl_ms: None,
+            expires_ms: Some(HELD_EXPIRES_MS),
+            max_length: Some(0),
+            overflow: Overflow::RejectPublish,
+            ..self
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_held(&self) -> bool {
+        self.expires_ms == Some(HELD_EXPIRES_MS)
+    }
+}

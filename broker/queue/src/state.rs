@@ -132,6 +132,11 @@ pub(crate) enum Keeps {
 pub(crate) trait Targets {
     /// `None`: the queue is not known, what names it is skipped.
     fn target(&mut self, id: QueueId) -> Option<Target<'_>>;
+
+    /// Whether settled messages stay live.
+    fn keeps_settled(&self) -> bool {
+        false
+    }
 }
 
 /// Does to the queues what an entry says.
@@ -162,6 +167,7 @@ pub(crate) fn apply(
                         .keep(seq, level, op.body_len(), location, barrier);
                 }
             }),
+            Op::Settle(..) if queues.keeps_settled() => {}
             Op::Settle(slot, _) => {
                 if let Some(target) = named(&table, slot).and_then(|id| queues.target(id)) {
                     op.ranges().for_each(|range| target.state.settle(range));

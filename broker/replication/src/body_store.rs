@@ -21,6 +21,8 @@ use leveret_queue::{
 use leveret_storage::{Journal, ReadError, Record, RecordKind};
 use parking_lot::Mutex;
 
+use crate::Pins;
+
 /// The group id of all records in the pager.
 const PAGER_GROUP: u32 = 1;
 
@@ -46,6 +48,7 @@ pub struct BodyStore {
     /// again.
     moved: Mutex<HashMap<u32, Moved>>,
     under_way: Arc<UnderWay>,
+    pins: Pins,
 }
 
 /// Message counts of one pager segment.
@@ -98,6 +101,7 @@ impl BodyStore {
             overhead_bytes: AtomicU64::new(OVERHEAD_BYTES),
             moved: Mutex::default(),
             under_way: Arc::default(),
+            pins: Pins::default(),
         }
     }
 
@@ -112,6 +116,24 @@ impl BodyStore {
             let segment = live.entry(run.location.segment()).or_default();
             segment.messages += u64::from(run.count);
             segment.bytes += u64::from(run.count) * known.copied().unwrap_or(each);
+        }
+    }
+
+    /// The pins that keep segments for backups.
+    pub fn pins(&self) -> &Pins {
+        &self.pins
+    }
+
+    /// Adds the pinned journal segments to `live` as full ones, so that they are neither removed
+    /// nor compacted.
+    pub fn add_pinned(&self, live: &mut BTreeMap<u32, Live>) {
+        if self.pins.is_empty() {
+            return;
+        }
+        for segment in self.journal.segments() {
+            if self.pins.contains(segment.id) {
+                live.entry(segment.id).or_default().bytes += segment.bytes_used;
+            }
         }
     }
 
@@ -172,12 +194,13 @@ impl BodyStore {
         )
     }
 
-    /// Removes sealed pager segments that have no live messages.
+    /// Removes sealed pager segments that have no live messages and no pin.
     pub fn trim_pager(&self) {
         for segment in self.pager.segments() {
             let mut paged = self.paged.lock();
             let live = paged.get(&segment.id).map_or(0, |pages| pages.live);
-            if segment.sealed && live == 0 {
+            let pinned_as = segment.id | Location(Location::PAGED).segment();
+            if segment.sealed && live == 0 && !self.pins.contains(pinned_as) {
                 paged.remove(&segment.id);
                 drop(paged);
                 if let Err(error) = self.pager.remove_segment(segment.id) {

@@ -69,6 +69,7 @@ mod compat;
 pub mod digests;
 pub mod leader;
 pub mod message;
+mod pins;
 pub mod proposals;
 mod reply;
 pub mod session;
@@ -76,4 +77,5 @@ mod staging;
 pub mod transfer;
 
 pub use body_store::{BodyStore, Relocate};
+pub use pins::{Pins, SegmentPin};
 pub use reply::{QueueReply, Reply};

@@ -7,7 +7,7 @@ use rustc_hash::FxHashMap;
 use super::{
     EntryBuf, EntryError, EntryReader, FLAG_AGAIN, FLAG_PERSISTENT, HAS_REFUSED, HEADER,
     KIND_DELIVER, KIND_ENQUEUE, KIND_RELOCATED, KIND_RETURN, KIND_SETTLE, KIND_TTL, MESSAGE_HEADER,
-    MemoryGauge, OP_HEADER, Op, REFUSED, VERSION, pad8, u16_at, u32_at,
+    MemoryGauge, OP_HEADER, Op, REFUSED, RESTORES, VERSION, pad8, u16_at, u32_at,
 };
 use crate::{QueueId, Seq, ttl};
 
@@ -227,6 +227,48 @@ impl EntryBuilder {
         op
     }
 
+    /// Adds a message of a backup for held queues ([`crate::Settings::held`]). It keeps its
+    /// `time_ms`. An entry must not mix this with [`EntryBuilder::enqueue`].
+    ///
+    /// Each queue comes with the message's position: in a stream its sequence number, and otherwise
+    /// the number of messages up to and including it. Returns `false` and adds no message if a
+    /// position does not follow the queue's last one in this entry, or the queue table is full.
+    #[must_use]
+    pub fn restore(
+        &mut self,
+        positions: &[(QueueId, u64)],
+        message: &NewMessage<'_>,
+        redelivered: bool,
+    ) -> bool {
+        if !self.has_slots(positions.len()) {
+            return false;
+        }
+        for &(queue, position) in positions {
+            let at = usize::from(self.slot(queue));
+            let slot = &mut self.slots[at];
+            if slot.enqueues == 0 {
+                slot.seq_first = position;
+            } else if slot.seq_first.checked_add(slot.enqueues.into()) != Some(position) {
+                return false;
+            }
+        }
+        let queues: Vec<QueueId> = positions.iter().map(|(queue, _)| *queue).collect();
+        let at = self.buf.len();
+        self.enqueue(&queues, message, true);
+        self.buf[1] |= RESTORES;
+        if redelivered {
+            self.buf[at + 1] |= FLAG_AGAIN;
+        }
+        true
+    }
+
+    /// Clears the flag that [`EntryBuilder::restore`] sets, and returns whether it was set.
+    pub(crate) fn take_restores(&mut self) -> bool {
+        let restores = self.buf[1] & RESTORES != 0;
+        self.buf[1] &= !RESTORES;
+        restores
+    }
+
     /// A message by itself, in no queue.
     pub fn single(message: &NewMessage<'_>) -> Option<super::Message> {
         Self::single_counted(message, false, None)
@@ -388,10 +430,11 @@ impl EntryBuilder {
     pub fn reopen(entry: Vec<u8>) -> Result<EntryBuilder, EntryError> {
         let entry = EntryBuf::owned(entry, None);
         let reader = EntryReader::new(&entry)?;
-        let slots = reader.queues().map(|(queue, _)| Slot {
+        let restores = entry[1] & RESTORES;
+        let slots = reader.queues().map(|(queue, position)| Slot {
             queue,
             enqueues: 0,
-            seq_first: 0,
+            seq_first: if restores == 0 { 0 } else { position },
         });
         let mut slots: Vec<Slot> = slots.collect();
         if slots.len() > SLOTS_MAX {
@@ -412,6 +455,7 @@ impl EntryBuilder {
         let mut buf = EntryBuf::into_vec(entry);
         buf.truncate(table);
         buf[..HEADER].fill(0);
+        buf[1] = restores;
         Ok(EntryBuilder {
             buf,
             slots,

@@ -6,6 +6,7 @@
 //! ```text
 //! entry   0  version u8 = 1
 //!         1  flags u8                 1: some message was refused by a queue
+//!                                     2: restored messages, whose positions are in seq_first; only before admission
 //!         2  queues u16               entries of the queue table
 //!         4  ops u32
 //!         8  table_offset u32         where the queue table begins (the ops end there)
@@ -81,6 +82,8 @@ pub(crate) const FLAG_AGAIN: u8 = 8;
 
 /// Flag of an entry.
 pub(crate) const HAS_REFUSED: u8 = 1;
+/// Flag of an entry of [`EntryBuilder::restore`]. Admission clears it, so no log has it.
+pub(crate) const RESTORES: u8 = 2;
 
 /// Flags and value of an expiration.
 pub(crate) fn expiration_field(expiration_ms: Option<u64>) -> (u8, u32) {

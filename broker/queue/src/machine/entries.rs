@@ -22,12 +22,17 @@ impl Machine {
     ) -> Outcome {
         let mut outcome = Outcome::default();
         let is_mirrored = self.lead != Lead::Local;
+        let restores = entry.take_restores();
         if is_mirrored {
-            // Their publisher's node may have another clock than this one, by which they expire.
-            entry.date(now_ms);
+            if !restores {
+                // Their publisher's node may have another clock than this one, by which they expire.
+                entry.date(now_ms);
+            }
             self.announce_all(entry, effects);
         }
-        if self.any_may_refuse(entry) {
+        if restores {
+            self.admit_restored(entry, &mut outcome);
+        } else if self.any_may_refuse(entry) {
             self.refuse(entry, now_ms, store, effects, &mut outcome);
         }
         let (mut has_stream, mut has_new_ttl) = (false, false);

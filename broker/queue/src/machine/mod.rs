@@ -1,8 +1,9 @@
 //! The queues of one group, driven by entries and by the leader's calls.
 //!
 //! `entries`: what an entry does; `leader`: consumers, settling, timers; `recovery`: starting from a checkpoint and a log; `lead`:
-//! leading a mirrored group.
+//! leading a mirrored group; `backup`: capturing and restoring messages.
 
+mod backup;
 mod entries;
 mod lead;
 mod leader;

@@ -141,6 +141,11 @@ impl Queue {
         history
     }
 
+    /// The `message-ttl` of each message, whether or not the log has it.
+    pub fn ttls_in_force(&self) -> TtlHistory {
+        self.ttls.history.clone()
+    }
+
     /// Takes over what the log says of the messages that are there. What is set now holds for those that come.
     pub fn restore_ttls(&mut self, logged: TtlHistory) {
         if !self.ttls.is_stream {

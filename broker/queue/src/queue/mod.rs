@@ -280,6 +280,13 @@ impl Queue {
         if ctx.is_armed {
             return;
         }
+        if self.settings.is_held() {
+            // No consumer will read the recent messages.
+            if let Some(stream) = &mut self.stream {
+                stream.forget();
+            }
+            return;
+        }
         if let Err(error) = self.try_run(ctx) {
             ctx.effects.failure.get_or_insert(error);
         }
@@ -393,7 +400,7 @@ impl Queue {
 
     /// Takes the first waiting message for basic.get; of a stream there is none to take.
     pub fn get(&mut self, ctx: &mut Ctx<'_>) -> Result<Option<Hot>, StoreError> {
-        if self.stream.is_some() {
+        if self.stream.is_some() || self.settings.is_held() {
             return Ok(None);
         }
         self.used(ctx.now_ms);

@@ -464,7 +464,8 @@ impl Queue {
     /// Consumers may have had messages that the process before this one had not brought to the disk. Should others get their numbers, a consumer that goes on
     /// behind those would miss them. So the numbers go on by the clock: of a process that ended soon after its start, too, nothing says how far it came.
     pub fn pass_over_lost(&mut self, now_ms: u64) {
-        if self.stream.is_some() {
+        // No consumer has had a message of a held stream.
+        if self.stream.is_some() && !self.settings.is_held() {
             let by_clock = now_ms.saturating_mul(NUMBERS_A_MS);
             self.next_seq = match self.next_seq < by_clock {
                 true => by_clock,

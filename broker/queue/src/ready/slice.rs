@@ -14,9 +14,11 @@ pub(crate) struct ByTime {
     pub near: Location,
 }
 
-/// Reads messages from a run's front, at least one and at most `max`.
-fn read(
-    refill: &Refill<'_>,
+/// Reads messages from a run's front, at least one and at most `max`. `near` is the record of an
+/// earlier message, from which the walk may be shorter.
+pub(crate) fn read_run(
+    store: &dyn Store,
+    queue: QueueId,
     run: &Run,
     near: Location,
     max: u32,
@@ -24,7 +26,6 @@ fn read(
     let count = run.count.min(max);
     let walk = |from: Location| {
         let mut stored = Vec::with_capacity(count as usize);
-        let (store, queue) = (refill.store, refill.queue);
         let walked = store.read(queue, run.first, count, from, count as usize, &mut stored);
         walked.map(|()| stored)
     };
@@ -44,7 +45,7 @@ fn read(
         false => Err(StoreError(format!(
             "messages from {} of queue {} are not where the index has them (segment {}, offset {})",
             run.first,
-            refill.queue,
+            queue,
             run.location.segment(),
             run.location.offset()
         ))),
@@ -96,7 +97,9 @@ impl Ready {
             }),
             None => level.tail.first_in(from, Seq::MAX),
         };
-        run.map_or(Ok(Vec::new()), |run| read(refill, &run, near, max))
+        run.map_or(Ok(Vec::new()), |run| {
+            read_run(refill.store, refill.queue, &run, near, max)
+        })
     }
 
     /// The last message's number.

@@ -20,6 +20,7 @@
 //!   that its session sends afterwards.
 
 mod actions;
+mod capture;
 mod check;
 mod link;
 mod node_events;

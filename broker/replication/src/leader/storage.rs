@@ -14,7 +14,7 @@ use crate::{BodyStore, Relocate};
 
 impl ReplicatedGroup {
     /// Adds the group's live messages and their estimated bytes to `out`, by journal segment.
-    /// Includes snapshots that are being sent and staged messages.
+    /// Includes snapshots that are being sent, staged messages and pinned segments.
     pub fn live(&self, out: &mut BTreeMap<u32, Live>) {
         let mut state = self.state.lock();
         state.pinned.retain(|pinned| pinned.strong_count() > 0);
@@ -26,6 +26,8 @@ impl ReplicatedGroup {
             }
         }
         self.staging.live(out);
+        drop(state);
+        self.store.add_pinned(out);
     }
 
     /// Messages received from snapshots that are not installed.

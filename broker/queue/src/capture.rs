@@ -1,0 +1,291 @@
+//! Captures for backups: a queue's live messages at one moment, read later without the group lock.
+//!
+//! A capture lists ready and unacknowledged messages and dead letters in flight. It holds the
+//! locations of the messages that are on disk, and a reference to the others. The caller must keep
+//! [`QueueCapture::segments`] from being removed until it has read them.
+
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
+
+use crate::ready::Hot;
+use crate::{Location, Message, QueueId, QueueState, Run, Seq, Store, StoreError, TtlHistory};
+
+/// Messages that all cursors of a [`CaptureReader`] together read ahead, at most.
+const READ_AHEAD_MESSAGES: usize = 256 * 1024;
+/// Approximate limit on the bytes of one read from the store.
+const READ_BYTES: usize = 4 << 20;
+
+/// Consecutive messages of one priority level.
+#[derive(Debug)]
+enum Piece {
+    Disk(Run),
+    Memory(Seq, Message),
+}
+
+impl Piece {
+    fn first(&self) -> Seq {
+        match self {
+            Piece::Disk(run) => run.first,
+            Piece::Memory(seq, _) => *seq,
+        }
+    }
+}
+
+/// The live messages of one queue at one moment.
+#[derive(Debug)]
+pub struct QueueCapture {
+    id: QueueId,
+    next_seq: Seq,
+    is_stream: bool,
+    ttls: TtlHistory,
+    /// Messages below this sequence number may have been delivered.
+    delivered_end: Seq,
+    /// The pieces of each priority level in any order, each with its redelivered flag.
+    levels: Vec<Vec<(Piece, bool)>>,
+}
+
+impl QueueCapture {
+    pub(crate) fn new(
+        id: QueueId,
+        next_seq: Seq,
+        is_stream: bool,
+        ttls: TtlHistory,
+        delivered_end: Seq,
+    ) -> QueueCapture {
+        QueueCapture {
+            id,
+            next_seq,
+            is_stream,
+            ttls,
+            delivered_end,
+            levels: Vec::new(),
+        }
+    }
+
+    /// Captures a queue of a replica.
+    pub fn of_state(id: QueueId, state: &QueueState, is_stream: bool) -> QueueCapture {
+        let ttls = state.ttls.clone();
+        let mut capture = Self::new(id, state.next_seq, is_stream, ttls, state.delivered_end);
+        for (level, runs) in state.levels.iter().enumerate() {
+            capture.add_runs(level, runs.runs());
+        }
+        capture
+    }
+
+    fn level(&mut self, level: usize) -> &mut Vec<(Piece, bool)> {
+        if level >= self.levels.len() {
+            self.levels.resize_with(level + 1, Vec::new);
+        }
+        &mut self.levels[level]
+    }
+
+    pub(crate) fn add_runs<'a>(&mut self, level: usize, runs: impl Iterator<Item = &'a Run>) {
+        let pieces = runs.map(|run| (Piece::Disk(*run), false));
+        self.level(level).extend(pieces);
+    }
+
+    pub(crate) fn add_hot(&mut self, hot: &Hot, redelivered: bool) {
+        let pieces = self.level(usize::from(hot.level));
+        if let Some(message) = hot
+            .message
+            .as_ref()
+            .filter(|_| !hot.location.is_journaled())
+        {
+            return pieces.push((Piece::Memory(hot.seq, message.clone()), redelivered));
+        }
+        if let Some((Piece::Disk(run), flag)) = pieces.last_mut()
+            && *flag == redelivered
+            && run.extend(hot.seq, hot.location)
+        {
+            return;
+        }
+        let run = Run {
+            first: hot.seq,
+            location: hot.location,
+            count: 1,
+            span: 0,
+        };
+        pieces.push((Piece::Disk(run), redelivered));
+    }
+
+    /// The queue's id.
+    pub fn id(&self) -> QueueId {
+        self.id
+    }
+
+    /// The sequence number of the queue's next message.
+    pub fn next_seq(&self) -> Seq {
+        self.next_seq
+    }
+
+    /// The number of captured messages.
+    pub fn messages(&self) -> u64 {
+        let count = |(piece, _): &(Piece, bool)| match piece {
+            Piece::Disk(run) => u64::from(run.count),
+            Piece::Memory(..) => 1,
+        };
+        self.levels.iter().flatten().map(count).sum()
+    }
+
+    /// The segments that hold captured messages, as [`Location::segment`] gives them, with repeats.
+    pub fn segments(&self) -> impl Iterator<Item = u32> {
+        self.levels
+            .iter()
+            .flatten()
+            .filter_map(|(piece, _)| match piece {
+                Piece::Disk(run) => Some(run.location.segment()),
+                Piece::Memory(..) => None,
+            })
+    }
+}
+
+/// A captured message's position in one queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Position {
+    /// The queue.
+    pub queue: QueueId,
+    /// The message's sequence number in the queue.
+    pub seq: Seq,
+    /// The message may have been delivered from this queue.
+    pub redelivered: bool,
+    /// When the message expires in this queue, in milliseconds since the Unix epoch.
+    pub deadline_ms: Option<u64>,
+}
+
+/// Reads one priority level of one queue in order.
+#[derive(Debug)]
+struct Cursor {
+    /// The index of the queue's capture.
+    queue: usize,
+    pieces: VecDeque<(Piece, bool)>,
+    buffer: VecDeque<(Seq, Message, bool)>,
+    /// The record of the last message read from disk.
+    near: Location,
+    /// The size of that message.
+    message_bytes: usize,
+}
+
+impl Cursor {
+    /// Reads up to `max` messages into the buffer, if it is empty.
+    fn fill(&mut self, queue: QueueId, max: usize, store: &dyn Store) -> Result<(), StoreError> {
+        if !self.buffer.is_empty() {
+            return Ok(());
+        }
+        let (run, redelivered) = match self.pieces.pop_front() {
+            Some((Piece::Disk(run), redelivered)) => (run, redelivered),
+            Some((Piece::Memory(seq, message), redelivered)) => {
+                self.buffer.push_back((seq, message, redelivered));
+                return Ok(());
+            }
+            None => return Ok(()),
+        };
+        let max = (READ_BYTES / self.message_bytes.max(1)).clamp(1, max);
+        let stored = crate::ready::read_run(store, queue, &run, self.near, max as u32)?;
+        if let Some(last) = stored.last() {
+            (self.near, self.message_bytes) = (last.location, last.message.encoded_len());
+        }
+        let read = stored.len() as u32;
+        if read < run.count {
+            let rest = Run {
+                first: run.first + u64::from(read),
+                count: run.count - read,
+                ..run
+            };
+            self.pieces.push_front((Piece::Disk(rest), redelivered));
+        }
+        let messages = stored.into_iter().map(|s| (s.seq, s.message, redelivered));
+        self.buffer.extend(messages);
+        Ok(())
+    }
+}
+
+/// The publish time and the address of a message. Queues that share a message have equal keys.
+type Key = (u64, usize);
+
+/// Reads the captures of several queues as a k-way merge by publish time.
+///
+/// Each priority level of each queue keeps its order. A message that is stored once for several of
+/// the queues usually comes once, with all its positions.
+#[derive(Debug)]
+pub struct CaptureReader {
+    queues: Vec<QueueCapture>,
+    cursors: Vec<Cursor>,
+    /// The key of each cursor's next message.
+    heads: BinaryHeap<Reverse<(Key, usize)>>,
+    /// Cursors that are missing from `heads` and may have further messages.
+    advanced: Vec<usize>,
+}
+
+impl CaptureReader {
+    /// Starts at the first messages of `queues`.
+    pub fn new(mut queues: Vec<QueueCapture>) -> CaptureReader {
+        let mut cursors = Vec::new();
+        for (queue, capture) in queues.iter_mut().enumerate() {
+            for mut pieces in capture.levels.drain(..).filter(|level| !level.is_empty()) {
+                pieces.sort_by_key(|(piece, _)| piece.first());
+                cursors.push(Cursor {
+                    queue,
+                    pieces: pieces.into(),
+                    buffer: VecDeque::new(),
+                    near: Location::NONE,
+                    message_bytes: READ_BYTES,
+                });
+            }
+        }
+        CaptureReader {
+            queues,
+            heads: BinaryHeap::new(),
+            advanced: (0..cursors.len()).collect(),
+            cursors,
+        }
+    }
+
+    /// Returns the next message, and replaces the contents of `positions` with its positions. No
+    /// queue is among them twice.
+    ///
+    /// # Errors
+    /// Returns an error if a message cannot be read from the store.
+    pub fn next(
+        &mut self,
+        store: &dyn Store,
+        positions: &mut Vec<Position>,
+    ) -> Result<Option<Message>, StoreError> {
+        let max = (READ_AHEAD_MESSAGES / self.cursors.len().max(1)).clamp(1, 16 * 1024);
+        while let Some(&at) = self.advanced.last() {
+            let cursor = &mut self.cursors[at];
+            cursor.fill(self.queues[cursor.queue].id, max, store)?;
+            if let Some((_, message, _)) = cursor.buffer.front() {
+                let key = (message.time_ms(), message.op_bytes().as_ptr().addr());
+                self.heads.push(Reverse((key, at)));
+            }
+            self.advanced.pop();
+        }
+        positions.clear();
+        let first = self.heads.peek().map(|Reverse((key, _))| *key);
+        let mut found = None;
+        while let Some(&Reverse((_, at))) = self.heads.peek().filter(|h| Some(h.0.0) == first) {
+            self.heads.pop();
+            self.advanced.push(at);
+            let cursor = &mut self.cursors[at];
+            if let Some((seq, message, redelivered)) = cursor.buffer.pop_front() {
+                positions.push(self.queues[cursor.queue].position(seq, &message, redelivered));
+                found = Some(message);
+            }
+        }
+        Ok(found)
+    }
+}
+
+impl QueueCapture {
+    fn position(&self, seq: Seq, message: &Message, redelivered: bool) -> Position {
+        let ttl_ms = self.ttls.of(seq).into_iter().chain(message.expiration_ms());
+        let ttl_ms = ttl_ms.min().filter(|_| !self.is_stream);
+        let was_delivered = !self.is_stream && (redelivered || seq < self.delivered_end);
+        Position {
+            queue: self.id,
+            seq,
+            redelivered: was_delivered || message.may_be_again(),
+            deadline_ms: ttl_ms.map(|ttl_ms| message.time_ms().saturating_add(ttl_ms)),
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! The queue machine's part in backup and restore.
+
+use super::{Machine, Outcome};
+use crate::capture::QueueCapture;
+use crate::entry::EntryBuilder;
+use crate::{QueueId, Seq};
+
+/// Stream offsets are signed 64-bit integers.
+const POSITION_MAX: Seq = i64::MAX as Seq;
+
+impl Machine {
+    /// Captures a queue's live messages. The work is proportional to its runs and to the messages
+    /// that it tracks one by one; nothing is read from disk.
+    pub fn capture(&self, id: QueueId) -> Option<QueueCapture> {
+        let queue = self.queues.get(&id)?;
+        let is_stream = queue.stream.is_some();
+        let (ttls, delivered_end) = (queue.ttls_in_force(), queue.redelivered_below);
+        let mut capture = QueueCapture::new(id, queue.next_seq, is_stream, ttls, delivered_end);
+        // A stream's consumers hold only the numbers of messages that are also ready.
+        if !is_stream {
+            for hot in queue.consumers.iter().flat_map(|(_, c)| c.held()) {
+                capture.add_hot(hot, true);
+            }
+        }
+        for hot in queue.dead.iter().flat_map(|dead| dead.hot()) {
+            capture.add_hot(hot, true);
+        }
+        for (level, in_memory, tail) in queue.ready.parts() {
+            in_memory.for_each(|hot| capture.add_hot(hot, hot.redelivered));
+            capture.add_runs(level, tail.runs());
+        }
+        Some(capture)
+    }
+
+    /// Admits an entry of [`EntryBuilder::restore`]. A queue refuses its messages unless it is held
+    /// and they start at its next position, so an entry that arrives twice is enqueued once.
+    pub(super) fn admit_restored(&mut self, entry: &mut EntryBuilder, outcome: &mut Outcome) {
+        let mut accepts = Vec::with_capacity(entry.slots.len());
+        for slot in &entry.slots {
+            let position = slot.seq_first;
+            let queue = self.queues.get_mut(&slot.queue);
+            accepts.push(match queue.filter(|queue| queue.settings.is_held()) {
+                Some(queue) if queue.stream.is_some() => {
+                    let fits = (queue.next_seq..=POSITION_MAX).contains(&position);
+                    if fits {
+                        queue.next_seq = position;
+                    }
+                    fits
+                }
+                Some(queue) => queue.ready.messages() + queue.admitted.0 + 1 == position,
+                None => false,
+            });
+        }
+        entry.refuse_where(|op, _, slot, _| {
+            let is_refused = accepts.get(slot) != Some(&true);
+            if is_refused {
+                outcome.refused.push(op);
+            }
+            is_refused
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::capture::{CaptureReader, Position};
+    use crate::{
+        BatchBuilder, Effects, Location, NewMessage, NoStore, Overflow, Replica, Settings,
+    };
+
+    const NOW_MS: u64 = 1_000_000;
+
+    fn message<'a>(body: &'a [&'a [u8]], priority: u8, ttl_ms: Option<u64>) -> NewMessage<'a> {
+        NewMessage {
+            exchange: b"",
+            routing_key: b"key",
+            properties: &[0, 0],
+            body,
+            persistent: false,
+            expiration_ms: ttl_ms,
+            priority,
+            time_ms: NOW_MS,
+        }
+    }
+
+    /// Admits and applies an entry. Returns whether no queue refused a message.
+    fn submit(machine: &mut Machine, mut entry: EntryBuilder, now_ms: u64) -> bool {
+        let mut effects = Effects::default();
+        let outcome = machine.admit(&mut entry, now_ms, &NoStore, &mut effects);
+        let entry = entry.finish(None);
+        assert_eq!(entry[1] & crate::entry::RESTORES, 0, "logs lack the flag");
+        let applied = machine.apply(&entry, Location::NONE, now_ms, &NoStore, &mut effects);
+        applied.unwrap();
+        outcome.refused.is_empty()
+    }
+
+    /// Restores one message, by way of the encoding that a session sends to its leader.
+    fn restore(machine: &mut Machine, position: u64, now_ms: u64) -> bool {
+        let mut entry = EntryBuilder::default();
+        assert!(entry.restore(&[(1, position)], &message(&[b"m"], 0, Some(5)), false));
+        let sent = entry.finish(None).to_vec();
+        submit(machine, EntryBuilder::reopen(sent).unwrap(), now_ms)
+    }
+
+    fn ready(machine: &Machine) -> u64 {
+        machine.queue(1).unwrap().depth().ready
+    }
+
+    #[test]
+    fn held_queue_takes_each_position_once_and_keeps_it_until_released() {
+        let limited = Settings {
+            max_length: Some(1),
+            overflow: Overflow::RejectPublish,
+            expires_ms: Some(1_000_000),
+            ..Settings::default()
+        };
+        let mut machine = Machine::new(1);
+        machine.create(1, limited.held(), NOW_MS);
+        let taken = [1, 1, 3, 2, 2].map(|position| restore(&mut machine, position, NOW_MS));
+        assert_eq!(taken, [true, false, false, true, false]);
+        let mut publish = EntryBuilder::default();
+        publish.enqueue(&[1], &message(&[b"client"], 0, None), false);
+        assert!(!submit(&mut machine, publish, NOW_MS));
+
+        let (later_ms, mut effects) = (NOW_MS * 10, Effects::default());
+        machine.run(1, later_ms, &NoStore, &mut effects);
+        machine.tick(later_ms, 10, &NoStore, &mut effects);
+        let got = machine.get(1, None, later_ms, &NoStore, &mut effects);
+        assert!(got.is_none() && effects.unused.is_empty());
+        assert_eq!(ready(&machine), 2);
+
+        machine.update(1, limited, later_ms);
+        assert!(!restore(&mut machine, 3, later_ms));
+        machine.tick(later_ms, 10, &NoStore, &mut effects);
+        assert_eq!(ready(&machine), 0, "the messages expire after the release");
+        assert!(
+            effects.unused.is_empty(),
+            "x-expires counts from the release"
+        );
+    }
+
+    #[test]
+    fn held_stream_takes_rising_positions_as_sequence_numbers() {
+        let stream = Settings {
+            stream: true,
+            ..Settings::default()
+        };
+        let mut machine = Machine::new(1);
+        machine.create(1, stream.held(), NOW_MS);
+        let taken = [70, 70, 71, 5, 900, u64::MAX].map(|at| restore(&mut machine, at, NOW_MS));
+        assert_eq!(taken, [true, false, true, false, true, false]);
+        let seqs: Vec<Seq> = read(&machine, &[1])
+            .iter()
+            .map(|(_, at)| at[0].seq)
+            .collect();
+        assert_eq!(seqs, [70, 71, 900]);
+    }
+
+    #[test]
+    fn entry_declines_a_position_that_leaves_a_gap() {
+        let (mut entry, message) = (EntryBuilder::default(), message(&[b"m"], 0, None));
+        let added = [7, 8, 10, 8].map(|position| entry.restore(&[(1, position)], &message, false));
+        assert_eq!((added, entry.ops()), ([true, true, false, false], 2));
+    }
+
+    fn read(machine: &Machine, queues: &[QueueId]) -> Vec<(Vec<u8>, Vec<Position>)> {
+        let captures = queues.iter().map(|id| machine.capture(*id).unwrap());
+        let mut reader = CaptureReader::new(captures.collect());
+        let (mut all, mut positions) = (Vec::new(), Vec::new());
+        while let Some(message) = reader.next(&NoStore, &mut positions).unwrap() {
+            all.push((message.body().to_vec(), positions.clone()));
+        }
+        all
+    }
+
+    #[test]
+    fn replica_capture_keeps_messages_that_are_settled_after_its_start() {
+        let apply = |replica: &mut Replica, seq: Seq, settles: bool| {
+            let mut entry = EntryBuilder::default();
+            if settles {
+                entry.settle(1, crate::DeadReason::Expired as u8, seq, 1);
+            } else {
+                entry.enqueue(&[1], &message(&[b"m"], 0, None), true);
+                entry.slots[0].seq_first = seq;
+            }
+            let mut batch = BatchBuilder::default();
+            batch.own(entry);
+            let applied = replica.apply(&batch.finish(None), Location(seq), Location::START);
+            applied.unwrap();
+        };
+        let mut replica = Replica::new();
+        replica.create(1, 0);
+        for (seq, settles) in [(1, false), (2, false), (1, true)] {
+            apply(&mut replica, seq, settles);
+        }
+        replica.start_capture();
+        for (seq, settles) in [(2, true), (3, false), (3, true), (4, false)] {
+            apply(&mut replica, seq, settles);
+        }
+        let capture = replica.finish_capture().unwrap();
+        let live = |of: &Replica| [1, 2, 3, 4].map(|seq| of.queue(1).unwrap().contains(seq));
+        assert_eq!(live(&capture), [false, true, true, true]);
+        assert_eq!(live(&replica), [false, false, false, true]);
+    }
+
+    #[test]
+    fn shared_message_is_read_once_with_each_queues_deadline() {
+        let settings = |message_ttl_ms, max_priority| Settings {
+            message_ttl_ms,
+            max_priority,
+            ..Settings::default()
+        };
+        let mut machine = Machine::new(1);
+        machine.create(1, settings(Some(500), 0), NOW_MS);
+        machine.create(2, settings(None, 9), NOW_MS);
+        let mut entry = EntryBuilder::default();
+        entry.enqueue(&[1, 2], &message(&[b"a"], 0, None), false);
+        entry.enqueue(&[1, 2], &message(&[b"b"], 9, Some(900)), false);
+        assert!(submit(&mut machine, entry, NOW_MS));
+        let left = |at: &Position| (at.queue, at.deadline_ms.map(|ms| ms - NOW_MS));
+        let seen: Vec<(Vec<u8>, Vec<_>)> = read(&machine, &[1, 2])
+            .into_iter()
+            .map(|(body, positions)| (body, positions.iter().map(left).collect()))
+            .collect();
+        let expected = [
+            (b"a".to_vec(), vec![(1, Some(500)), (2, None)]),
+            (b"b".to_vec(), vec![(1, Some(500)), (2, Some(900))]),
+        ];
+        assert_eq!(seen, expected);
+    }
+}
