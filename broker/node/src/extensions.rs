@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 use crate::Node;
 
 /// The number of different types that can be attached to one node.
-const EXTENSIONS_MAX: usize = 8;
+const EXTENSIONS_MAX: usize = 16;
 
 /// One value per type. A slot is filled on first use and never changes its type.
 #[derive(Default)]
@@ -16,7 +16,7 @@ impl Node {
     /// Returns this node's value of type `T`, which the first call creates.
     ///
     /// # Panics
-    /// Panics if the program attaches more than eight types.
+    /// Panics if the program attaches more than 16 types.
     pub fn extension<T: Any + Default + Send + Sync>(&self) -> &T {
         let mut slots = self.extensions.0.iter();
         slots

@@ -10,6 +10,7 @@ pub mod admin;
 mod admin_lock;
 mod attributes;
 pub mod auth;
+pub mod backup;
 mod clock;
 pub mod cluster;
 mod compat;

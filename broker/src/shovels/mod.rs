@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_node::backup::is_held;
 use leveret_node::{Node, Presence};
 use leveret_shovel::definition::Definition;
 use leveret_shovel::registry::{Key, Running};
@@ -90,10 +91,11 @@ fn runs_shovels(node: &Node) -> bool {
     leads && away.presence() == Presence::Here && serves
 }
 
-/// The parameters of all shovels in all virtual hosts.
+/// The parameters of all shovels, except in virtual hosts that are being restored.
 fn all(node: &Node) -> BTreeMap<Key, Value> {
     let topology = node.topology();
-    let all = topology.vhosts().flat_map(|vhost| {
+    let released = topology.vhosts().filter(|vhost| !is_held(vhost));
+    let all = released.flat_map(|vhost| {
         let shovels = vhost.parameters_of(COMPONENT);
         shovels.map(|(name, value)| {
             let key = (vhost.name().clone(), name.clone());

@@ -444,6 +444,7 @@ impl Connection {
         // waits for the first.
         let topology = node.topology();
         let admitted = topology.check_vhost_access(&user, &vhost).and_then(|()| {
+            leveret_node::backup::check_not_held(&topology, &vhost)?;
             node.connections().insert(Arc::clone(&info), |here| {
                 let open = here + elsewhere;
                 topology.check_connection_limits(&user, &vhost, open.in_vhost, open.of_user)

@@ -15,14 +15,15 @@ use crate::{Counts, FollowUp, Node};
 pub(crate) fn settings(queue: &QueueInfo) -> Settings {
     let s = &queue.settings;
     let is_stream = queue.kind == QueueType::Stream;
-    Settings {
+    let settings = Settings {
         durable: queue.durable && !queue.is_exclusive(),
         auto_delete: queue.auto_delete,
         message_ttl_ms: match is_stream {
             true => s.max_age_ms,
             false => s.message_ttl_ms,
         },
-        expires_ms: s.expires_ms,
+        // `u64::MAX` is reserved for held settings.
+        expires_ms: s.expires_ms.map(|ms| ms.min(u64::MAX - 1)),
         max_length: s.max_length,
         max_length_bytes: s.max_length_bytes,
         overflow: match s.overflow {
@@ -39,6 +40,10 @@ pub(crate) fn settings(queue: &QueueInfo) -> Settings {
         count_deliveries: queue.kind == QueueType::Quorum,
         single_active_consumer: s.single_active_consumer,
         stream: is_stream,
+    };
+    match queue.operator_policy.as_deref() {
+        Some(crate::backup::HOLD_POLICY) => settings.held(),
+        _ => settings,
     }
 }
 

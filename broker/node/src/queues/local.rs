@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use leveret_cluster::reclaim::{Reclaim, ReclaimError, Snapshot};
 use leveret_cluster::{GroupId, GroupLog};
+use leveret_queue::capture::QueueCapture;
 use leveret_queue::entry::MemoryGauge;
 use leveret_queue::{
     ConsumerSlot, ConsumerSpec, ConsumerView, DeadReason, Effects, EntryBuf, EntryBuilder,
@@ -425,6 +426,11 @@ impl QueueGroup {
         Some(queue.peek(skip, count, PEEK_BYTES_MAX, &*self.store))
     }
 
+    /// Captures one queue for a backup. The caller must have pinned the journal and the pager.
+    pub(crate) fn capture(&self, id: QueueId) -> Option<QueueCapture> {
+        self.state.lock().machine.capture(id)
+    }
+
     /// The consumers of all queues.
     pub fn consumers(&self) -> Vec<(QueueId, ConsumerView)> {
         let state = self.state.lock();
@@ -495,6 +501,7 @@ impl Reclaim for QueueGroup {
         for (id, queue) in &queues {
             self.store.add_live(*id, queue, &mut live);
         }
+        self.store.add_pinned(&mut live);
         Snapshot {
             live,
             state: leveret_queue::checkpoint::encode(&queues),

@@ -29,6 +29,8 @@ pub(super) struct Reclaimer {
     last_end: Location,
     last_bytes: u64,
     last_failed: bool,
+    /// A backup pinned segments during the last round.
+    last_pinned: bool,
 }
 
 impl Reclaimer {
@@ -49,6 +51,7 @@ impl Reclaimer {
             last_end,
             last_bytes: 0,
             last_failed: false,
+            last_pinned: false,
         }
     }
 
@@ -62,7 +65,9 @@ impl Reclaimer {
         // Without new writes, run only if disk space is low or the last round failed. Blocked
         // publishers write nothing, but a failed checkpoint may fit by now, and a snapshot transfer
         // that pinned segments may have ended.
-        if !is_new && !is_disk_low && !self.last_failed {
+        let is_pinned = !self.node.bodies().pins().is_empty();
+        let is_unpinned = self.last_pinned && !is_pinned;
+        if !is_new && !is_disk_low && !self.last_failed && !is_unpinned {
             return;
         }
         let bytes = journal.stats().append_bytes;
@@ -81,6 +86,7 @@ impl Reclaimer {
             return;
         }
         self.last_end = end;
+        self.last_pinned = is_pinned;
         let started = Instant::now();
         let relocate_bytes_max = match elapsed < interval {
             true => RELOCATE_BYTES_MAX.min(written / RELOCATE_DIVISOR),

@@ -1,0 +1,89 @@
+//! Fills held queues with the messages of a backup.
+//!
+//! A restore *holds* a virtual host with the operator policy [`HOLD_POLICY`]. Its queues then take
+//! only restored messages, and nothing leaves them (`Settings::held`). Because the policy is
+//! metadata, the hold survives restarts and leader changes.
+
+use std::sync::Arc;
+
+use leveret_cluster::GroupId;
+use leveret_protocol::ReplyCode;
+use leveret_queue::EntryBuilder;
+use leveret_topology::{QueueInfo, Refusal, Topology, VHost};
+
+use super::await_cluster;
+use crate::pending_reply::{Answer, PendingReply, Question};
+use crate::{Node, Refused};
+
+/// The name of the operator policy that holds a virtual host's queues.
+pub const HOLD_POLICY: &str = "internal_restore";
+
+/// Whether an unfinished restore holds this virtual host.
+pub fn is_held(vhost: &VHost) -> bool {
+    vhost.operator_policies().any(|p| p.name == HOLD_POLICY)
+}
+
+/// Checks that clients may connect to a virtual host.
+///
+/// # Errors
+/// Refuses with 530 while an unfinished restore holds it.
+pub fn check_not_held(topology: &Topology, vhost: &str) -> Result<(), Refusal> {
+    if topology.vhost(vhost).is_some_and(is_held) {
+        let text = format!("vhost '{vhost}' is being restored from a backup");
+        return Err(Refusal::new(ReplyCode::NotAllowed, text));
+    }
+    Ok(())
+}
+
+impl Node {
+    /// Submits entries of [`EntryBuilder::restore`] in order, and waits until they are durable or
+    /// committed. Returns `false` if a queue refused messages. Each queue always has a prefix of
+    /// its messages.
+    ///
+    /// # Errors
+    /// Fails if the journal is poisoned or the cluster has no majority.
+    pub fn fill(&self, entries: Vec<(GroupId, EntryBuilder)>) -> Result<bool, String> {
+        let mut pending = Vec::new();
+        for (id, entry) in entries {
+            if let Some(session) = self.session(id) {
+                let refused = Refused::default();
+                let number = session.submit(Some(entry), &[], None, Some(&refused));
+                pending.push((session, number, refused));
+                continue;
+            }
+            let Some(group) = self.group(id) else {
+                return Ok(false);
+            };
+            let submitted = self.submit_local(group, Some(entry), &[], false, self.now_ms());
+            if !submitted.map_err(|e| e.to_string())?.refused.is_empty() {
+                return Ok(false);
+            }
+        }
+        let journal = self.store.journal();
+        let synced = journal.wait_durable(journal.end());
+        synced.map_err(|error| error.to_string())?;
+        await_cluster(|| pending.iter().all(|(to, n, _)| to.committed() >= *n))?;
+        Ok(pending.iter().all(|(.., ops)| ops.lock().is_empty()))
+    }
+
+    /// The number of ready messages in each queue. The leaders are asked concurrently.
+    ///
+    /// # Errors
+    /// Fails if the cluster has no majority.
+    pub fn count_ready(&self, queues: &[Arc<QueueInfo>]) -> Result<Vec<u64>, String> {
+        let ask = |queue: &Arc<QueueInfo>| {
+            let reply = PendingReply::new(Question::Counts, Arc::default());
+            if let Some(answer) = self.counts_for(queue, false, self.now_ms(), &reply) {
+                reply.answer(answer);
+            }
+            reply
+        };
+        let replies: Vec<_> = queues.iter().map(ask).collect();
+        await_cluster(|| replies.iter().all(|reply| reply.is_answered()))?;
+        let count = |reply: &Arc<PendingReply>| match reply.get() {
+            Some(Answer::Counts(ready, _)) => Ok(ready),
+            _ => Err("a queue's leader did not count its messages".to_owned()),
+        };
+        replies.iter().map(count).collect()
+    }
+}

@@ -1,0 +1,31 @@
+//! The node's part in backup and restore: capturing all queues, and filling held queues.
+//!
+//! The crate `leveret-backup` has the file format and the commands. All functions here block, so
+//! runtime threads must not call them.
+
+mod capture;
+mod fill;
+pub(crate) mod gate;
+
+use std::time::{Duration, Instant};
+
+pub use capture::Capture;
+pub use fill::{HOLD_POLICY, check_not_held, is_held};
+
+/// Timeout for the cluster to commit a batch.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Polls `is_done` until it returns `true` or [`COMMIT_TIMEOUT`] has passed.
+fn await_cluster(mut is_done: impl FnMut() -> bool) -> Result<(), String> {
+    let deadline = Instant::now() + COMMIT_TIMEOUT;
+    while !is_done() {
+        if Instant::now() >= deadline {
+            return Err(format!(
+                "this node could not reach a majority of the cluster for {} s",
+                COMMIT_TIMEOUT.as_secs()
+            ));
+        }
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    Ok(())
+}
