@@ -3,11 +3,13 @@ if `LEVERET_TEST_PREVIOUS_BINARY` names that binary."""
 
 import contextlib
 import hashlib
+import subprocess
 import sys
 import threading
 import time
 from types import SimpleNamespace
 
+import pika
 import pytest
 import upgrade_steps
 from harness.cluster import Cluster, ctl, equal_mirrors, name_of, status, wait_for_voters, wipe
@@ -293,3 +295,25 @@ def test_finalized_cluster_refuses_the_previous_release(old, new, tmp_path, clos
     assert equal_mirrors(cluster.nodes)
     joiner.stop()
     check_refuses_its_data(joiner, old)
+
+
+def test_backup_works_before_the_finalize_and_restore_only_after(old, new, closing, tmp_path):
+    cluster = closing(Cluster(old, tmp_path / "cluster")).start()
+    node, file = cluster.nodes[0], tmp_path / "backup"
+
+    def run(through, verb):
+        words = [new, verb, str(file), "--data-dir", str(through.data_dir)]
+        return subprocess.run(words, capture_output=True, text=True, timeout=DEADLINE_S, check=False).stderr
+
+    with pika.BlockingConnection(pika.URLParameters(node.url())) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        for number in range(12):
+            channel.queue_declare(f"queue-{number}", durable=number % 2 == 0)
+            channel.basic_publish("", f"queue-{number}", b"body")
+    assert "Use an upgraded node" in run(node, "backup")
+    restart_with(node, new)
+    assert "Backed up 12 messages" in run(node, "backup")
+    assert "finalize_upgrade" in run(node, "restore")
+    assert equal_mirrors(cluster.nodes) > 0
+    assert "Restored 12 messages" in run(closing(Leveret(new, tmp_path / "fresh")).start(), "restore")

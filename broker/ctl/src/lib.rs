@@ -33,6 +33,7 @@ mod log_stream;
 pub mod messages;
 pub mod offline;
 pub mod protocol;
+pub mod remote;
 mod reply;
 mod report;
 pub mod thresholds;

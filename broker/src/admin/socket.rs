@@ -228,7 +228,8 @@ pub(crate) fn log_command(request: &Request, transport: &str) {
         // Each poll would otherwise appear in the log that it streams.
         return;
     }
-    if is_read_only(verb) {
+    // A backup or restore sends one of these for each chunk of data.
+    if is_read_only(verb) || matches!(verb, "backup_read" | "restore_write") {
         tracing::debug!(verb, over = transport, "control command");
     } else {
         tracing::info!(verb, over = transport, "control command");

@@ -295,6 +295,9 @@ pub fn handle_local(node: &Node, request: &Request) -> Result {
             replicas::sync(node, request)
         }
         "quorum_status" => replicas::status(node, request),
+        verb if leveret_backup::VERBS.contains(&verb) => {
+            leveret_backup::handle(node, request).map(Handled::from)
+        }
         "peek" => peek::peek(node, request),
         "rebalance" => replicas::rebalance(node, request),
         "post_upgrade" => Ok(Output::Done.into()),

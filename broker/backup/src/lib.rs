@@ -1,0 +1,24 @@
+//! Online backup and restore: `leveret backup` and `leveret restore`, and the node's side of both.
+//!
+//! The commands reach a node with ordinary control requests, so they work over the control socket,
+//! the HTTP API and the inter-node port, with the authorization of each.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `format` | writes and reads the backup file, which `FORMAT.md` specifies |
+//! | `definitions` | the metadata commands in a backup, and the order in which a restore runs them |
+//! | `protocol` | the requests from the commands to the node |
+//! | `service` | answers those requests on a node |
+//! | `tool` | the two commands |
+
+#![forbid(unsafe_code)]
+
+mod definitions;
+mod format;
+mod protocol;
+mod service;
+mod tool;
+
+pub use protocol::VERBS;
+pub use service::handle;
+pub use tool::{commands, run};

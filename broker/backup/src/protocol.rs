@@ -1,0 +1,128 @@
+//! The control requests of `leveret backup` and `leveret restore`.
+//!
+//! A request carries a [`Step`] as JSON in its option `step`, and bytes as base64 in `data`. The
+//! reply is a report whose value is a [`Done`] and whose text is base64.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use leveret_ctl::protocol::{Failure, Output, Request, VERSION, exit};
+use leveret_topology::Command;
+use serde::{Deserialize, Serialize};
+
+/// The control commands that [`crate::handle`] answers. The second and fourth move data, and come
+/// too often to be logged.
+pub const VERBS: [&str; 4] = ["backup", "backup_read", "restore", "restore_write"];
+
+/// A queue's virtual host and name.
+pub(crate) type QueueName = (String, String);
+
+/// Identifies a restore: the backup's id, and the one virtual host to restore, if any.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct RestoreId {
+    pub(crate) backup: String,
+    pub(crate) vhost: Option<String>,
+}
+
+/// A request to a node.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Step {
+    /// Captures the queues, and answers with a token. The node drops the capture after `lease_s`
+    /// seconds without a request for that token.
+    Open { vhost: Option<String>, lease_s: u64 },
+    /// Reads the next bytes of the backup file. There are none at its end.
+    Read { token: String },
+    /// Extends the lease.
+    Renew { token: String },
+    /// Drops the capture.
+    Close { token: String },
+    /// Runs a step of a restore.
+    Restore(RestoreId, RestoreStep),
+}
+
+/// A step of a restore. Each may be repeated.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum RestoreStep {
+    /// Starts or resumes the restore. `body_bytes_max` is the size of the largest message.
+    Begin { body_bytes_max: u64 },
+    /// Runs early definitions, and holds each virtual host that they create.
+    Define(Vec<Command>),
+    /// Counts the messages of queues.
+    Count(Vec<QueueName>),
+    /// Stores a part of a batch that is too large for one request, and answers with a token.
+    Stage { token: Option<String> },
+    /// Enqueues the batch that consists of the staged parts and the data. A batch is a sequence of
+    /// message payloads, each after its length as `u32`. Their places refer to `queues`.
+    Write {
+        token: Option<String>,
+        queues: Vec<QueueName>,
+    },
+    /// Sets the next offset of an empty stream.
+    SetOffset(QueueName, u64),
+    /// Runs the late definitions and releases the virtual hosts.
+    Finish(Vec<Command>),
+}
+
+/// A node's answer to a [`Step`].
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Done {
+    pub(crate) token: Option<String>,
+    /// After `Read`: clients have published since the last one.
+    pub(crate) is_busy: bool,
+    /// After `Begin`: all messages are restored, and only `Finish` is left.
+    pub(crate) is_filled: bool,
+    pub(crate) counts: Vec<u64>,
+    #[serde(skip)]
+    pub(crate) data: Vec<u8>,
+}
+
+/// The parser's error is left out, because it may quote a password hash.
+fn malformed<E>(_: E) -> Failure {
+    let text = "the node and the command do not understand each other. Use the same release";
+    Failure::new(exit::SOFTWARE, text)
+}
+
+impl Step {
+    pub(crate) fn encode(&self, data: &[u8]) -> Result<Request, Failure> {
+        let [backup, backup_read, restore, restore_write] = VERBS;
+        let verb = match self {
+            Step::Open { .. } => backup,
+            Step::Read { .. } | Step::Renew { .. } | Step::Close { .. } => backup_read,
+            Step::Restore(_, RestoreStep::Begin { .. } | RestoreStep::Finish(_)) => restore,
+            Step::Restore(..) => restore_write,
+        };
+        let step = serde_json::to_string(self).map_err(malformed)?;
+        let options = [("step", step), ("data", STANDARD.encode(data))];
+        Ok(Request {
+            v: VERSION,
+            verb: verb.to_owned(),
+            args: Vec::new(),
+            options: options.map(|(name, text)| (name.to_owned(), text)).into(),
+        })
+    }
+
+    pub(crate) fn decode(request: &Request) -> Result<(Step, Vec<u8>), Failure> {
+        let option = |name| request.option(name).unwrap_or_default();
+        let step = serde_json::from_str(option("step")).map_err(malformed)?;
+        Ok((step, STANDARD.decode(option("data")).map_err(malformed)?))
+    }
+}
+
+impl Done {
+    pub(crate) fn encode(&self) -> Result<Output, Failure> {
+        Ok(Output::Report {
+            text: STANDARD.encode(&self.data),
+            value: serde_json::to_value(self).map_err(malformed)?,
+        })
+    }
+
+    pub(crate) fn decode(output: Output) -> Result<Done, Failure> {
+        let Output::Report { text, value } = output else {
+            return Err(malformed(()));
+        };
+        Ok(Done {
+            data: STANDARD.decode(text).map_err(malformed)?,
+            ..serde_json::from_value(value).map_err(malformed)?
+        })
+    }
+}

@@ -1,0 +1,91 @@
+//! Turns a restore's batch of messages into entries for the queue groups.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use leveret_node::GroupId;
+use leveret_protocol::PropertiesRef;
+use leveret_queue::{EntryBuilder, NewMessage, QueueId};
+use leveret_topology::{QueueInfo, QueueType};
+
+use crate::format::MessageRecord;
+
+/// Size at which an entry takes no further message.
+const ENTRY_BYTES: usize = 1 << 20;
+
+/// The properties that queues must have in common to share one stored copy of a message.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Sharing {
+    group: GroupId,
+    time_ms: u64,
+    ttl_ms: Option<u64>,
+    redelivered: bool,
+}
+
+/// Builds the entries, which are in order within each group. Returns `None` for a malformed batch.
+pub(super) fn entries(
+    mut batch: &[u8],
+    queues: &[Arc<QueueInfo>],
+    now_ms: u64,
+) -> Option<Vec<(GroupId, EntryBuilder)>> {
+    let mut full = Vec::new();
+    let mut open: BTreeMap<GroupId, EntryBuilder> = BTreeMap::new();
+    while !batch.is_empty() {
+        let (length, rest) = batch.split_first_chunk()?;
+        let (payload, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+        batch = rest;
+        let record = MessageRecord::decode(payload)?;
+        for (sharing, positions) in copies(&record, queues, now_ms)? {
+            let message = NewMessage {
+                exchange: record.exchange,
+                routing_key: record.routing_key,
+                properties: record.properties,
+                body: &[record.body],
+                // A restart must leave a prefix of each durable queue, or a resume could not tell
+                // from its length which messages are missing. The properties stay as they are.
+                persistent: true,
+                expiration_ms: sharing.ttl_ms,
+                priority: PropertiesRef::new(record.properties)
+                    .priority()
+                    .unwrap_or(0),
+                time_ms: sharing.time_ms,
+            };
+            let add = |entry: &mut EntryBuilder| {
+                entry.len() < ENTRY_BYTES
+                    && entry.restore(&positions, &message, sharing.redelivered)
+            };
+            let entry = open.entry(sharing.group).or_default();
+            if !add(entry) {
+                full.push((sharing.group, std::mem::take(entry)));
+                add(entry).then_some(())?;
+            }
+        }
+    }
+    full.extend(open);
+    Some(full)
+}
+
+/// Groups a message's places by the stored copy that they share.
+fn copies(
+    record: &MessageRecord<'_>,
+    queues: &[Arc<QueueInfo>],
+    now_ms: u64,
+) -> Option<BTreeMap<Sharing, Vec<(QueueId, u64)>>> {
+    let mut copies: BTreeMap<Sharing, Vec<(QueueId, u64)>> = BTreeMap::new();
+    for place in &record.places {
+        let queue = queues.get(place.queue as usize)?;
+        let sharing = Sharing {
+            group: queue.group,
+            // A stream's consumers seek by time. Elsewhere the time only starts the TTL.
+            time_ms: match queue.kind {
+                QueueType::Stream => record.time_ms,
+                _ => now_ms,
+            },
+            ttl_ms: place.ttl_ms,
+            redelivered: place.redelivered,
+        };
+        let position = (queue.id.0, place.position.checked_add(1)?);
+        copies.entry(sharing).or_default().push(position);
+    }
+    Some(copies)
+}

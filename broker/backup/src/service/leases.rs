@@ -1,0 +1,83 @@
+//! State that a node keeps between a client's requests, and drops when the client stops asking.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use leveret_ctl::protocol::Failure;
+use parking_lot::Mutex;
+
+use super::{refused, temporary};
+
+/// Limit on the values of one type. Each may hold disk space or a large message.
+const LEASES_MAX: usize = 4;
+/// How often a lease is checked for expiry.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A value and the end of its last use.
+type Lease<T> = Arc<Mutex<(T, Instant)>>;
+type Table<T> = Mutex<HashMap<String, Lease<T>>>;
+
+/// Leased values by token.
+pub(super) struct Leases<T>(Arc<Table<T>>);
+
+impl<T> Default for Leases<T> {
+    fn default() -> Self {
+        Leases(Arc::default())
+    }
+}
+
+impl<T: Send + 'static> Leases<T> {
+    /// Keeps `value` until it has not been used for `lease`. Returns the token.
+    pub(super) fn insert(
+        &self,
+        token: String,
+        value: T,
+        lease: Duration,
+    ) -> Result<String, Failure> {
+        let mut table = self.0.lock();
+        if table.len() >= LEASES_MAX {
+            return Err(temporary(format!(
+                "this node already serves {LEASES_MAX} such commands. Try again when one has ended"
+            )));
+        }
+        let (weak, watched) = (Arc::downgrade(&self.0), token.clone());
+        let thread = std::thread::Builder::new().name("backup-lease".to_owned());
+        let spawned = thread.spawn(move || expire(&weak, &watched, lease));
+        spawned.map_err(|error| temporary(format!("cannot start a thread: {error}")))?;
+        table.insert(token.clone(), Arc::new(Mutex::new((value, Instant::now()))));
+        Ok(token)
+    }
+
+    /// Uses a value and renews its lease.
+    pub(super) fn with<R>(&self, token: &str, f: impl FnOnce(&mut T) -> R) -> Result<R, Failure> {
+        let lease = self.0.lock().get(token).cloned().ok_or_else(|| {
+            refused("the node has dropped this command's state: it restarted, or the lease expired")
+        })?;
+        let mut lease = lease.lock();
+        let result = f(&mut lease.0);
+        lease.1 = Instant::now();
+        Ok(result)
+    }
+
+    pub(super) fn remove(&self, token: &str) {
+        // The value is dropped after the lock is released.
+        let _removed = self.0.lock().remove(token);
+    }
+}
+
+/// Runs until the lease is removed or has expired.
+fn expire<T>(table: &Weak<Table<T>>, token: &str, lease: Duration) {
+    loop {
+        std::thread::sleep(POLL_INTERVAL);
+        let Some(table) = table.upgrade() else { return };
+        let Some(value) = table.lock().get(token).cloned() else {
+            return;
+        };
+        if value.try_lock().is_some_and(|v| v.1.elapsed() >= lease) {
+            table.lock().remove(token);
+            tracing::info!("a backup or restore command stopped responding; its state is released");
+            return;
+        }
+    }
+}

@@ -1,0 +1,353 @@
+//! Runs the steps of a restore on the target node.
+//!
+//! All progress is on the target, so a restore resumes through any node. A global parameter names
+//! the restore, an operator policy holds its virtual hosts, and the length of a held queue says how
+//! many of its messages are there.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use leveret_cluster::version::V2;
+use leveret_ctl::protocol::Failure;
+use leveret_node::Node;
+use leveret_node::backup::{HOLD_POLICY, is_held};
+use leveret_protocol::ReplyCode;
+use leveret_queue::{EntryBuilder, NewMessage};
+use leveret_topology::{
+    ApplyTo, ClearGlobalParameter, Command, DeclareQueue, DeletePolicy, DeleteUser, Name,
+    QueueInfo, QueueType, SetGlobalParameter, SetPolicy, Topology, VHost,
+};
+use serde::{Deserialize, Serialize};
+
+use super::leases::Leases;
+use super::{batch, refused, temporary};
+use crate::definitions::{Phase, describe, is_built_in, may_skip, phase, user_of, vhost_of};
+use crate::format::PAYLOAD_BYTES_MAX;
+use crate::protocol::{Done, QueueName, RestoreId, RestoreStep};
+
+/// The global parameter that holds the [`Marker`]. Its prefix keeps it out of exports.
+const MARKER: &str = "internal_restore";
+/// How long staged parts of a batch wait for the next one.
+const STAGE_LEASE: Duration = Duration::from_secs(60);
+/// Limit on a batch: the largest record, and the smaller messages before it.
+const BATCH_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + (8 << 20);
+/// How long a batch waits for an alarm to end.
+const ALARM_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Names the unfinished restore.
+#[derive(Serialize, Deserialize)]
+struct Marker {
+    restore: RestoreId,
+    /// All messages are restored, and virtual hosts may have been released.
+    is_filled: bool,
+}
+
+fn marker(topology: &Topology) -> Option<Marker> {
+    Marker::deserialize(topology.global_parameter(MARKER)?).ok()
+}
+
+pub(super) fn run(
+    node: &Node,
+    id: &RestoreId,
+    step: RestoreStep,
+    data: Vec<u8>,
+) -> Result<Done, Failure> {
+    node.await_current_metadata().map_err(temporary)?;
+    // A node of version 1 would ignore the hold and the positions of restored messages.
+    let allowed = node.require_version(V2, "restoring a backup");
+    allowed.map_err(|refusal| refused(refusal.text))?;
+    let ours = marker(&node.topology()).filter(|marker| marker.restore == *id);
+    let is_filled = ours.map(|marker| marker.is_filled);
+    let mut done = Done::default();
+    match (step, is_filled) {
+        (RestoreStep::Begin { body_bytes_max }, _) => {
+            done.is_filled = begin(node, id, is_filled, body_bytes_max)?;
+        }
+        (RestoreStep::Finish(commands), Some(_)) => finish(node, id, &commands)?,
+        (_, None | Some(true)) => {
+            return Err(refused(
+                "another command has finished or replaced this restore",
+            ));
+        }
+        (RestoreStep::Define(commands), _) => define(node, commands)?,
+        (RestoreStep::Count(names), _) => {
+            let counts = node.count_ready(&held_queues(node, &names)?);
+            done.counts = counts.map_err(temporary)?;
+        }
+        (RestoreStep::Stage { token }, _) => done.token = Some(stage(node, token, &data)?),
+        (RestoreStep::Write { token, queues }, _) => write(node, token, &queues, data)?,
+        (RestoreStep::SetOffset(name, offset), _) => set_offset(node, name, offset)?,
+    }
+    // A standalone node applies a metadata command before it is durable.
+    let journal = node.store().journal();
+    let synced = journal.wait_durable(journal.end());
+    synced.map_err(|error| refused(error.to_string()))?;
+    Ok(done)
+}
+
+fn apply(node: &Node, command: &Command) -> Result<(), Failure> {
+    match node.propose_and_wait(command) {
+        Ok(_) => Ok(()),
+        Err(refusal) if may_skip(command, &refusal) => Ok(()),
+        Err(refusal) => {
+            let text = format!("cannot restore {}: {}", describe(command), refusal.text);
+            Err(match refusal.reply_code {
+                ReplyCode::InternalError => temporary(text),
+                _ => refused(text),
+            })
+        }
+    }
+}
+
+fn set_marker(node: &Node, id: &RestoreId, is_filled: bool) -> Result<(), Failure> {
+    let restore = id.clone();
+    let set = SetGlobalParameter {
+        name: MARKER.into(),
+        value: serde_json::json!(Marker { restore, is_filled }),
+    };
+    apply(node, &Command::SetGlobalParameter(set))
+}
+
+fn is_occupied(vhost: &VHost) -> bool {
+    vhost.queue_count() > 0 || !vhost.exchanges().iter().all(|e| is_built_in(e))
+}
+
+/// Checks that the target is empty or holds this restore, whose marker says `is_filled`. Returns
+/// whether only the last step is left.
+fn begin(
+    node: &Node,
+    id: &RestoreId,
+    is_filled: Option<bool>,
+    body_bytes_max: u64,
+) -> Result<bool, Failure> {
+    let limit = node.message_bytes_max();
+    if body_bytes_max > limit {
+        return Err(refused(format!(
+            "the backup has a message of {body_bytes_max} bytes, and the target takes at most \
+             {limit}. Raise max_message_size; a cluster takes at most 60 MiB"
+        )));
+    }
+    let topology = node.topology();
+    if is_filled.is_none()
+        && let Some(held) = topology.vhosts().find(|vhost| is_held(vhost))
+    {
+        return Err(refused(format!(
+            "another restore is unfinished in vhost {:?}. Resume it, or delete the vhost",
+            held.name().as_str()
+        )));
+    }
+    let is_wanted = |vhost: &&VHost| id.vhost.as_deref().is_none_or(|name| vhost.name() == name);
+    let occupied = topology.vhosts().filter(is_wanted);
+    let occupied: Vec<&VHost> = occupied.filter(|vhost| is_occupied(vhost)).collect();
+    if is_filled == Some(true) && !occupied.is_empty() {
+        return Ok(true);
+    }
+    if let Some(vhost) = occupied.iter().find(|vhost| !is_held(vhost)) {
+        return Err(refused(format!(
+            "the target is not empty: vhost {:?} has queues or exchanges. Delete them, or restore \
+             another virtual host with --vhost",
+            vhost.name().as_str()
+        )));
+    }
+    drop(topology);
+    set_marker(node, id, false)?;
+    Ok(false)
+}
+
+fn define(node: &Node, commands: Vec<Command>) -> Result<(), Failure> {
+    for mut command in commands {
+        match &mut command {
+            Command::PutVhost(put) => {
+                let vhost = put.name.clone();
+                apply(node, &command)?;
+                command = hold(vhost);
+            }
+            Command::DeclareQueue(declare) => adapt(node, declare),
+            other => expect_phase(other, Phase::Early)?,
+        }
+        apply(node, &command)?;
+    }
+    Ok(())
+}
+
+fn expect_phase(command: &Command, expected: Phase) -> Result<(), Failure> {
+    match phase(command) == Some(expected) {
+        true => Ok(()),
+        false => Err(refused(
+            "the request has a command that is not a definition",
+        )),
+    }
+}
+
+/// The policy that holds a virtual host. Only its name matters; its key is one that applies to
+/// every queue type.
+fn hold(vhost: Name) -> Command {
+    let definition = [("max-length-bytes".to_owned(), i64::MAX.into())];
+    Command::SetPolicy(SetPolicy {
+        vhost,
+        name: HOLD_POLICY.into(),
+        operator: true,
+        pattern: ".*".to_owned(),
+        definition: definition.into_iter().collect(),
+        priority: i64::MAX,
+        apply_to: ApplyTo::Queues,
+    })
+}
+
+/// Chooses a queue's group, and keeps the target's default queue type from changing its type.
+fn adapt(node: &Node, declare: &mut DeclareQueue) {
+    let group = node.choose_group(&declare.vhost, &declare.name, declare.durable, false);
+    (declare.placement.local, declare.placement.mirrored) = (group, group);
+    let topology = node.topology();
+    let vhost = topology.vhost(&declare.vhost);
+    let default = vhost
+        .and_then(VHost::default_queue_type)
+        .unwrap_or_default();
+    if default != QueueType::Classic && !declare.arguments.contains("x-queue-type") {
+        declare.arguments.insert("x-queue-type", "classic");
+    }
+}
+
+fn held_queues(node: &Node, names: &[QueueName]) -> Result<Vec<Arc<QueueInfo>>, Failure> {
+    let topology = node.topology();
+    let held = |(vhost, name): &QueueName| {
+        let queue = topology.queue(vhost, name);
+        let queue = queue.filter(|queue| queue.operator_policy.as_deref() == Some(HOLD_POLICY));
+        queue.cloned().ok_or_else(|| {
+            temporary(format!(
+                "queue {name:?} of vhost {vhost:?} is gone, or the operator policy {HOLD_POLICY} \
+                 does not apply to it"
+            ))
+        })
+    };
+    names.iter().map(held).collect()
+}
+
+/// Appends `data` to the staged parts of a batch, and returns their token.
+fn stage(node: &Node, token: Option<String>, data: &[u8]) -> Result<String, Failure> {
+    let staged: &Leases<Vec<u8>> = node.extension();
+    let token = match token {
+        Some(token) => token,
+        None => staged.insert(node.new_name("restore-"), Vec::new(), STAGE_LEASE)?,
+    };
+    staged.with(&token, |batch| {
+        if batch.len() + data.len() > BATCH_BYTES_MAX {
+            return Err(refused("the batch of messages is too large"));
+        }
+        batch.extend_from_slice(data);
+        Ok(())
+    })??;
+    Ok(token)
+}
+
+fn write(
+    node: &Node,
+    token: Option<String>,
+    names: &[QueueName],
+    mut data: Vec<u8>,
+) -> Result<(), Failure> {
+    if token.is_some() {
+        let token = stage(node, token, &data)?;
+        let staged: &Leases<Vec<u8>> = node.extension();
+        data = staged.with(&token, std::mem::take)?;
+        staged.remove(&token);
+    }
+    let deadline = Instant::now() + ALARM_TIMEOUT;
+    while node.alarms().any() {
+        if Instant::now() >= deadline {
+            return Err(temporary(
+                "the target blocks publishers: it has a memory or disk alarm, or no majority",
+            ));
+        }
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    let entries = batch::entries(&data, &held_queues(node, names)?, node.now_ms());
+    drop(data);
+    let entries = entries.ok_or_else(|| refused("the batch of messages is malformed"))?;
+    match node.fill(entries).map_err(temporary)? {
+        true => Ok(()),
+        false => Err(temporary(
+            "a queue refused messages: the disk is full, or the queue has changed since its \
+             messages were counted",
+        )),
+    }
+}
+
+/// Moves an empty stream to `next_offset`. The log records offsets only with messages, so this
+/// enqueues a placeholder at the offset before it and purges the stream.
+fn set_offset(node: &Node, name: QueueName, next_offset: u64) -> Result<(), Failure> {
+    let placeholder = NewMessage {
+        exchange: &[],
+        routing_key: &[],
+        properties: &[0, 0],
+        body: &[],
+        persistent: true,
+        expiration_ms: None,
+        priority: 0,
+        time_ms: node.now_ms(),
+    };
+    for stream in held_queues(node, &[name])? {
+        let mut entry = EntryBuilder::default();
+        if entry.restore(&[(stream.id.0, next_offset)], &placeholder, false) {
+            // The stream refuses the placeholder if an earlier attempt has enqueued it.
+            node.fill(vec![(stream.group, entry)]).map_err(temporary)?;
+        }
+        let purged = node.purge_and_wait(&stream);
+        purged.ok_or_else(|| temporary("a stream has no leader"))?;
+    }
+    Ok(())
+}
+
+fn finish(node: &Node, id: &RestoreId, commands: &[Command]) -> Result<(), Failure> {
+    // Restoring one virtual host changes no existing user.
+    let mut kept: BTreeSet<Name> = BTreeSet::new();
+    if id.vhost.is_some() {
+        kept.extend(node.topology().users().map(|user| user.name.clone()));
+    }
+    for command in commands {
+        expect_phase(command, Phase::Late)?;
+        let user = user_of(command).filter(|_| vhost_of(command).is_none());
+        if !user.is_some_and(|user| kept.contains(user)) {
+            apply(node, command)?;
+        }
+    }
+    if id.vhost.is_none() {
+        remove_default_user(node, commands)?;
+    }
+    set_marker(node, id, true)?;
+    let held: Vec<Name> = {
+        let topology = node.topology();
+        let held = topology.vhosts().filter(|vhost| is_held(vhost));
+        held.map(|vhost| vhost.name().clone()).collect()
+    };
+    for vhost in held {
+        let release = DeletePolicy {
+            vhost,
+            name: HOLD_POLICY.into(),
+            operator: true,
+        };
+        apply(node, &Command::DeletePolicy(release))?;
+    }
+    let name = MARKER.into();
+    apply(
+        node,
+        &Command::ClearGlobalParameter(ClearGlobalParameter { name }),
+    )
+}
+
+/// Deletes the target's `guest` if the backup lacks it and its password is still `guest`. The
+/// restored broker would otherwise be more open than the source.
+fn remove_default_user(node: &Node, commands: &[Command]) -> Result<(), Failure> {
+    const GUEST: &str = "guest";
+    let is_in_backup = commands
+        .iter()
+        .filter_map(user_of)
+        .any(|user| user == GUEST);
+    let has_default_password = node.topology().authenticate(GUEST, b"guest").is_ok();
+    if is_in_backup || !has_default_password {
+        return Ok(());
+    }
+    let name = GUEST.into();
+    apply(node, &Command::DeleteUser(DeleteUser { name }))
+}

@@ -1,0 +1,184 @@
+//! `leveret backup`: pulls the file from the node in chunks, and verifies it on the way.
+
+use std::io::{self, Cursor, IsTerminal, Read, Write};
+use std::path::Path;
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::time::{Duration, Instant};
+
+use leveret_ctl::protocol::{Failure, exit};
+
+use super::{Client, Options, Progress, with_note};
+use crate::format::{FormatError, Reader, Record};
+use crate::protocol::Step;
+
+/// While clients publish, the backup pauses this many times as long as it has worked.
+const PAUSE_FACTOR: u32 = 5;
+/// Limit on one pause, so that a stall of the node is not multiplied.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+pub(super) fn run(options: &Options<'_>, progress: &mut Progress) -> Result<(), Failure> {
+    let mut client = Client::new(options)?;
+    let mut pull = |out: &mut dyn Write| pull(&mut client, options, out, progress);
+    let summary = match options.file {
+        Some(path) => write_file(path, pull)?,
+        None if io::stdout().is_terminal() => {
+            let text = "a backup is binary. Name a file, or redirect standard output";
+            return Err(Failure::new(exit::USAGE, text));
+        }
+        None => pull(&mut io::stdout().lock())?,
+    };
+    progress.line(&summary);
+    Ok(())
+}
+
+/// Writes under a temporary name with mode 0600, and renames the file once it is durable. A pipe or
+/// a device is written directly.
+fn write_file(
+    path: &Path,
+    write: impl FnOnce(&mut dyn Write) -> Result<String, Failure>,
+) -> Result<String, Failure> {
+    let failed = |error: io::Error| {
+        let text = format!("cannot write {}: {error}", path.display());
+        Failure::new(exit::CANNOT_CREATE, text)
+    };
+    if path.metadata().is_ok_and(|existing| !existing.is_file()) {
+        let opened = std::fs::File::options().write(true).open(path);
+        return write(&mut opened.map_err(failed)?);
+    }
+    // Follow a symbolic link instead of replacing it.
+    let path = path.canonicalize().or_else(|_| std::path::absolute(path));
+    let path = path.map_err(failed)?;
+    let dir = path.parent().unwrap_or(&path);
+    let mut builder = tempfile::Builder::new();
+    builder.prefix("leveret-backup-").suffix(".partial");
+    let mut file = builder.tempfile_in(dir).map_err(failed)?;
+    let summary = write(&mut file)?;
+    file.as_file().sync_all().map_err(failed)?;
+    file.persist(&path).map_err(|e| failed(e.error))?;
+    let synced = std::fs::File::open(dir).and_then(|dir| dir.sync_all());
+    synced.map_err(failed)?;
+    Ok(summary)
+}
+
+/// Copies one backup from the node to `out`, and returns its summary.
+fn pull(
+    client: &mut Client,
+    options: &Options<'_>,
+    out: &mut dyn Write,
+    progress: &mut Progress,
+) -> Result<String, Failure> {
+    let lease = options.seconds("lease");
+    let opened = client.start(&Step::Open {
+        vhost: options.vhost.clone(),
+        lease_s: lease.as_secs(),
+    })?;
+    let (client, token) = (&*client, opened.token.unwrap_or_default());
+    let mut download = Download {
+        client,
+        token: &token,
+        out,
+        chunk: Cursor::default(),
+        is_paced: !options.matches.get_flag("full-speed"),
+        is_busy: false,
+        working_since: Instant::now(),
+        failure: None,
+    };
+    let (running, ended) = channel::<()>();
+    let checked = std::thread::scope(|scope| {
+        // A slow reader of the output can block this thread for longer than the lease.
+        let renew = Step::Renew {
+            token: token.clone(),
+        };
+        scope.spawn(move || {
+            while ended.recv_timeout(lease / 4) == Err(RecvTimeoutError::Timeout) {
+                // The next read reports a node that is gone.
+                let _ = client.call(&renew, &[]);
+            }
+        });
+        let checked = check(&mut download, progress);
+        drop(running);
+        checked
+    });
+    let failure = download.failure.take();
+    // The lease ends by itself if this fails.
+    let _ = client.call(&Step::Close { token }, &[]);
+    checked.map_err(|error| {
+        let invalid = || Failure::new(exit::SOFTWARE, format!("the node's data {error}"));
+        let note = "The backup is incomplete and cannot be restored. Run the command again.";
+        with_note(failure.unwrap_or_else(invalid), note)
+    })
+}
+
+/// Reads a whole backup, shows the progress, and returns a summary.
+fn check(input: impl Read, progress: &mut Progress) -> Result<String, FormatError> {
+    let mut reader = Reader::new(input)?;
+    let (mut queues, mut total, mut done) = (0_u64, 0_u64, 0);
+    while let Some(record) = reader.next()? {
+        match record {
+            Record::Definition(command) => {
+                queues += u64::from(matches!(
+                    *command,
+                    leveret_topology::Command::DeclareQueue(_)
+                ));
+            }
+            Record::Queue(queue) => total = total.saturating_add(queue.messages),
+            Record::Message(message) => {
+                progress.update("Backing up", done, total);
+                done += message.places.len() as u64;
+            }
+        }
+    }
+    let bytes = reader.length();
+    Ok(format!(
+        "Backed up {total} messages in {queues} queues, {bytes} bytes."
+    ))
+}
+
+/// The bytes of a backup as they arrive. Each chunk is also written to `out`.
+struct Download<'a> {
+    client: &'a Client,
+    token: &'a str,
+    out: &'a mut dyn Write,
+    chunk: Cursor<Vec<u8>>,
+    is_paced: bool,
+    /// Clients published during the last request.
+    is_busy: bool,
+    /// The end of the last pause, plus the time spent waiting for `out` since.
+    working_since: Instant,
+    /// The reason why a read failed.
+    failure: Option<Failure>,
+}
+
+impl Download<'_> {
+    fn fetch(&mut self) -> Result<(), Failure> {
+        if self.is_paced && self.is_busy {
+            std::thread::sleep((self.working_since.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX));
+        }
+        self.working_since = Instant::now();
+        let token = self.token.to_owned();
+        let done = self.client.call(&Step::Read { token }, &[])?;
+        let writing_since = Instant::now();
+        let written = self.out.write_all(&done.data);
+        written.and_then(|()| self.out.flush()).map_err(|error| {
+            Failure::new(
+                exit::CANNOT_CREATE,
+                format!("cannot write the backup: {error}"),
+            )
+        })?;
+        self.working_since += writing_since.elapsed();
+        (self.chunk, self.is_busy) = (Cursor::new(done.data), done.is_busy);
+        Ok(())
+    }
+}
+
+impl Read for Download<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.chunk.position() == self.chunk.get_ref().len() as u64
+            && let Err(failure) = self.fetch()
+        {
+            self.failure = Some(failure);
+            return Err(io::ErrorKind::Other.into());
+        }
+        self.chunk.read(buffer)
+    }
+}

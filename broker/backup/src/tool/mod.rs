@@ -1,0 +1,195 @@
+//! The commands `leveret backup` and `leveret restore`.
+
+mod backup;
+mod input;
+mod progress;
+mod restore;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use leveret_ctl::protocol::{Failure, exit};
+use leveret_ctl::remote::Remote;
+
+use self::progress::Progress;
+use crate::protocol::{Done, Step};
+
+/// The switches that locate the node, as in `leveret ctl`: name, value and help.
+const LOCATION: [(&str, &str, &str); 8] = [
+    (
+        "data-dir",
+        "DIR",
+        "The node's data directory [default: as for leveret ctl]",
+    ),
+    ("socket", "PATH", "The node's control socket"),
+    (
+        "node",
+        "NODE",
+        "The node, if it is not the one of the socket",
+    ),
+    (
+        "erlang-cookie",
+        "COOKIE",
+        "The cookie, for a node on another host",
+    ),
+    (
+        "uri",
+        "URI",
+        "A node's HTTP API: http[s]://[user[:password]@]host[:port]",
+    ),
+    (
+        "username",
+        "NAME",
+        "The administrator, if the URI names none",
+    ),
+    (
+        "password-file",
+        "FILE",
+        "A file with the password [default: LEVERET_CTL_PASSWORD]",
+    ),
+    (
+        "cacert",
+        "FILE",
+        "The trusted certificate authorities, in PEM",
+    ),
+];
+
+fn option(name: &'static str, value: &'static str, help: &'static str) -> Arg {
+    Arg::new(name).long(name).value_name(value).help(help)
+}
+
+fn flag(name: &'static str, help: &'static str) -> Arg {
+    Arg::new(name)
+        .long(name)
+        .action(ArgAction::SetTrue)
+        .help(help)
+}
+
+fn seconds(name: &'static str, default: &'static str, help: &'static str) -> Arg {
+    let range = value_parser!(u64).range(1..=3600);
+    option(name, "SECONDS", help)
+        .default_value(default)
+        .value_parser(range)
+}
+
+fn command(name: &'static str, file_help: &'static str, own: Vec<Arg>) -> Command {
+    let file = Arg::new("file").value_name("FILE").required(true);
+    let location = LOCATION.map(|(name, value, help)| {
+        let option = option(name, value, help).help_heading("Reaching the node");
+        option.short((name == "node").then_some('n'))
+    });
+    Command::new(name)
+        .arg(file.value_parser(value_parser!(PathBuf)).help(file_help))
+        .arg(option("vhost", "NAME", "Only this virtual host").short('p'))
+        .args(own)
+        .arg(flag("quiet", "Prints only errors").short('q'))
+        .arg(seconds("timeout", "300", "Timeout of each request to the node").short('t'))
+        .args(location)
+}
+
+/// The subcommands `backup` and `restore` of the `leveret` command line.
+pub fn commands() -> [Command; 2] {
+    let backup = vec![
+        flag("full-speed", "Does not slow down while clients publish"),
+        seconds(
+            "lease",
+            "30",
+            "How long the node keeps the backup's data if this command dies",
+        ),
+    ];
+    let restore = vec![flag("verify", "Only checks the file; contacts no node")];
+    [
+        command("backup", "The file to write, or - for standard output", backup)
+            .about("Writes the definitions and messages of a running node or cluster to a file")
+            .after_help(
+                "Examples:\n  leveret backup monday.backup\n  leveret backup - | gzip > monday.backup.gz",
+            ),
+        command("restore", "The backup, or - for standard input", restore)
+            .about("Fills an empty node or cluster from a backup; run it again to resume")
+            .after_help(
+                "Examples:\n  leveret restore --verify monday.backup\n  leveret restore --vhost orders monday.backup",
+            ),
+    ]
+}
+
+/// Runs the subcommand of [`commands`] that has this name.
+pub fn run(name: &str, matches: &ArgMatches) -> ExitCode {
+    let file = matches.get_one::<PathBuf>("file");
+    let options = Options {
+        file: file
+            .map(PathBuf::as_path)
+            .filter(|file| *file != Path::new("-")),
+        vhost: matches.get_one("vhost").cloned(),
+        matches,
+    };
+    let mut progress = Progress::new(matches.get_flag("quiet"));
+    let result = match name {
+        "backup" => backup::run(&options, &mut progress),
+        _ => restore::run(&options, &mut progress),
+    };
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failure) => {
+            progress.error(&failure.text);
+            ExitCode::from(failure.code)
+        }
+    }
+}
+
+/// The parsed command line.
+struct Options<'a> {
+    /// `None` stands for the standard stream.
+    file: Option<&'a Path>,
+    vhost: Option<String>,
+    matches: &'a ArgMatches,
+}
+
+impl Options<'_> {
+    fn seconds(&self, name: &str) -> Duration {
+        Duration::from_secs(self.matches.get_one(name).copied().unwrap_or_default())
+    }
+}
+
+/// The node that runs all steps of one command.
+struct Client {
+    remote: Remote,
+    timeout: Duration,
+}
+
+impl Client {
+    fn new(options: &Options<'_>) -> Result<Client, Failure> {
+        let given = LOCATION.iter().filter_map(|(name, ..)| {
+            let value = options.matches.get_one::<String>(name)?;
+            Some(((*name).to_owned(), value.clone()))
+        });
+        Ok(Client {
+            remote: Remote::new(given.collect())?,
+            timeout: options.seconds("timeout"),
+        })
+    }
+
+    /// Runs the first step. Later steps go to the same node.
+    fn start(&mut self, step: &Step) -> Result<Done, Failure> {
+        let replied = self.remote.call(step.encode(&[])?, self.timeout);
+        let (node, output) = replied.map_err(|failure| match failure.code {
+            exit::USAGE => Failure::new(
+                exit::UNAVAILABLE,
+                "the node runs a release without backup and restore. Use an upgraded node",
+            ),
+            _ => failure,
+        })?;
+        self.remote.stick_to(node);
+        Done::decode(output)
+    }
+
+    fn call(&self, step: &Step, data: &[u8]) -> Result<Done, Failure> {
+        Done::decode(self.remote.call(step.encode(data)?, self.timeout)?.1)
+    }
+}
+
+/// Adds a line about the consequences to a failure.
+fn with_note(failure: Failure, note: &str) -> Failure {
+    Failure::plain(failure.code, format!("{}\n{note}", failure.text))
+}

@@ -1,0 +1,63 @@
+//! Progress on standard error: one line that is rewritten on a terminal, separate lines elsewhere.
+
+use std::io::{IsTerminal, Write};
+use std::time::{Duration, Instant};
+
+use leveret_ctl::format::escaped;
+
+const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
+/// Returns to the start of the line and erases it.
+const ERASE: &str = "\r\x1b[K";
+
+pub(super) struct Progress {
+    is_quiet: bool,
+    is_terminal: bool,
+    /// The activity that was shown last, and when.
+    shown: (&'static str, Instant),
+}
+
+impl Progress {
+    pub(super) fn new(is_quiet: bool) -> Progress {
+        Progress {
+            is_quiet,
+            is_terminal: std::io::stderr().is_terminal(),
+            shown: ("", Instant::now()),
+        }
+    }
+
+    /// Shows that `done` of `total` messages are through, unless that was shown a moment ago.
+    pub(super) fn update(&mut self, activity: &'static str, done: u64, total: u64) {
+        let (interval, end) = match self.is_terminal {
+            true => (TERMINAL_INTERVAL, ""),
+            false => (LOG_INTERVAL, "\n"),
+        };
+        if self.is_quiet || self.shown.0 == activity && self.shown.1.elapsed() < interval {
+            return;
+        }
+        self.shown = (activity, Instant::now());
+        let percent = u128::from(done) * 100 / u128::from(total.max(1));
+        self.write(&format!(
+            "{activity}: {done} of {total} messages ({percent} %){end}"
+        ));
+    }
+
+    pub(super) fn line(&self, text: &str) {
+        if !self.is_quiet {
+            self.error(text);
+        }
+    }
+
+    /// Prints a line even under `--quiet`.
+    pub(super) fn error(&self, text: &str) {
+        // Names from a file or a node must not control the terminal.
+        let lines: Vec<String> = text.lines().map(escaped).collect();
+        self.write(&(lines.join("\n") + "\n"));
+    }
+
+    fn write(&self, text: &str) {
+        let erase = if self.is_terminal { ERASE } else { "" };
+        // A closed standard error is no reason to stop.
+        let _ = write!(std::io::stderr(), "{erase}{text}");
+    }
+}

@@ -1,0 +1,61 @@
+//! Sends requests to a node for commands that other crates implement, such as `leveret backup`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::args::Invocation;
+use crate::protocol::{Answer, Failure, Output, Request};
+use crate::reply::no_reply_error;
+use crate::tools::Tool;
+use crate::transport::{Target, URI_VARIABLE, has_explicit_target, send};
+
+/// A node, located as `leveret ctl` locates it.
+#[derive(Debug)]
+pub struct Remote {
+    target: Target,
+    /// The node that runs the requests, if the target may be another one.
+    node: Option<String>,
+}
+
+impl Remote {
+    /// Locates a node by the environment and by `leveret ctl`'s global switches, given by their
+    /// long names.
+    ///
+    /// # Errors
+    /// Fails if the URI or its credentials are invalid.
+    pub fn new(options: BTreeMap<String, String>) -> Result<Remote, Failure> {
+        let invocation = Invocation {
+            options,
+            ..Invocation::default()
+        };
+        let is_located =
+            has_explicit_target(&invocation) || std::env::var_os(URI_VARIABLE).is_some();
+        let named = || std::env::var("RABBITMQ_NODENAME").ok();
+        let node = invocation.option("node").map(str::to_owned);
+        Ok(Remote {
+            target: Target::of(Tool::Leveret, &invocation)?,
+            node: node.or_else(|| named().filter(|_| !is_located)),
+        })
+    }
+
+    /// Has this node run all later requests, even if a load balancer passes them to its peers.
+    pub fn stick_to(&mut self, node: String) {
+        self.node = Some(node);
+    }
+
+    /// Sends a request, and returns the name of the node that ran it and its output.
+    ///
+    /// # Errors
+    /// Returns the node's failure, or the reason why there is no reply within `limit`.
+    pub fn call(&self, mut request: Request, limit: Duration) -> Result<(String, Output), Failure> {
+        if let Some(node) = &self.node {
+            request.options.insert("node".to_owned(), node.clone());
+        }
+        let reply = send(&self.target, &request, limit);
+        let reply = reply.map_err(|no_reply| no_reply_error(&request, no_reply))?;
+        match reply.result {
+            Answer::Ok(output) => Ok((reply.node, output)),
+            Answer::Error(failure) => Err(failure),
+        }
+    }
+}
