@@ -10,6 +10,8 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -128,20 +130,15 @@ class Reader:
                 process.wait()
 
 
-@pytest.fixture
-def reader(pytestconfig, tmp_path) -> Iterator[Reader]:
-    if kind(pytestconfig) != "leveret" or pytestconfig.getoption("--broker"):
-        pytest.skip("the manual describes the leveret binary")
-    for program in ("unshare", "nsenter", "ip", "curl"):
-        if not have(program):
-            missing_tool(f"{program} is not installed")
-    (tmp_path / "target/release").mkdir(parents=True)
-    (tmp_path / "target/release/leveret").symlink_to(Path(pytestconfig.getoption("--binary")).resolve())
-    (tmp_path / "docs").symlink_to(ROOT / "docs")
-    (tmp_path / "stand-ins").mkdir()
+@contextmanager
+def reader_in(folder: Path, binary: Path) -> Iterator[Reader]:
+    (folder / "target/release").mkdir(parents=True)
+    (folder / "target/release/leveret").symlink_to(binary)
+    (folder / "docs").symlink_to(ROOT / "docs")
+    (folder / "stand-ins").mkdir()
     for name, script in STAND_INS.items():
-        (tmp_path / "stand-ins" / name).write_text(f"#!/bin/sh\n{script}\n")
-        (tmp_path / "stand-ins" / name).chmod(0o755)
+        (folder / "stand-ins" / name).write_text(f"#!/bin/sh\n{script}\n")
+        (folder / "stand-ins" / name).chmod(0o755)
     create, enter = ([], []) if os.geteuid() == 0 else (["--map-root-user"], ["--user", "--preserve-credentials"])
     # The namespace lives until this process reads the end of its standard input.
     holder = ["unshare", "--net", *create, "sh", "-c", "ip link set lo up && echo up && exec cat"]
@@ -149,19 +146,21 @@ def reader(pytestconfig, tmp_path) -> Iterator[Reader]:
         assert namespace.stdout is not None
         if namespace.stdout.readline() != b"up\n":
             missing_tool("a network namespace needs root or unprivileged user namespaces")
-        made = Reader(tmp_path, ["nsenter", "--target", str(namespace.pid), "--net", *enter])
-        yield made
-        made.close()
+        made = Reader(folder, ["nsenter", "--target", str(namespace.pid), "--net", *enter])
+        try:
+            yield made
+        finally:
+            made.close()
 
 
-def test_readme(reader):
+def follow_readme(reader: Reader) -> None:
     for block in shell_blocks(ROOT / "README.md"):
         reader.follow(block)
     assert "Published 1 message.\nHello, world\n" in reader.output
     reader.check_cluster()
 
 
-def test_getting_started(reader):
+def follow_getting_started(reader: Reader) -> None:
     page = ROOT / "docs/getting-started.md"
     (example,) = re.findall(r"^```python\n(.*?)^```", page.read_text(), re.MULTILINE | re.DOTALL)
     (reader.folder / "example.py").write_text(example)
@@ -172,6 +171,22 @@ def test_getting_started(reader):
     for expected in ("Status of node", "\nHello, world\n", "\nhello\t1\t0\n", '"name":"hello"', 'for user "nova"'):
         assert expected in reader.output
     reader.check_cluster()
+
+
+def test_readme_and_getting_started(pytestconfig, tmp_path):
+    if kind(pytestconfig) != "leveret" or pytestconfig.getoption("--broker"):
+        pytest.skip("the manual describes the leveret binary")
+    for program in ("unshare", "nsenter", "ip", "curl"):
+        if not have(program):
+            missing_tool(f"{program} is not installed")
+
+    def follow(page):
+        with reader_in(tmp_path / page.__name__, Path(pytestconfig.getoption("--binary")).resolve()) as reader:
+            page(reader)
+
+    # The pages run at the same time, because each mostly waits for its cluster.
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(follow, (follow_readme, follow_getting_started)))
 
 
 def test_readme_has_less_than_1000_words():

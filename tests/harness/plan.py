@@ -31,7 +31,7 @@ BESIDE_CHECKS = ("cargo", "spec", "settings", "interop", "crash")
 GATE_PROGRAMS = {
     "settings": ["openssl"],
     "crash": ["strace"],
-    "cluster": ["openssl", "ip"],
+    "cluster": ["openssl", "ip", "curl"],
     "http": ["openssl", "chromium"],
     "partition": ["ip"],
 }
