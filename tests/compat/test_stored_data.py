@@ -159,8 +159,23 @@ def check_expiry(channel, expected):
             assert channel.deliveries(1)[0].body == b"expires"
 
 
-@pytest.mark.parametrize(("fixture", "rebooted"), CASES, ids=[f + "-rebooted" * r for f, r in CASES])
-@pytest.mark.parametrize("version", VERSIONS)
+def cases(selects):
+    """Parametrizes a test with the fixtures for which `selects(version, fixture)` holds."""
+    chosen = [(v, f, r) for v in VERSIONS for f, r in CASES if selects(v, f)]
+    ids = [f"{v}-{f}" + "-rebooted" * r for v, f, r in chosen]
+    return pytest.mark.parametrize(("version", "fixture", "rebooted"), chosen, ids=ids)
+
+
+def is_in_gate(version, fixture):
+    return version == "v1" or fixture.startswith("standalone")
+
+
+@cases(lambda version, fixture: not is_in_gate(version, fixture))
+def test_stored_clusters_of_later_versions_open(unpack, version, fixture, rebooted):
+    test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture, rebooted)
+
+
+@cases(is_in_gate)
 def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture, rebooted):
     nodes, expected = unpack(version, fixture, rebooted)
     # A reboot after a kill is a power cut: the non-durable queues of a cluster stay declared, and are empty.
