@@ -208,6 +208,15 @@ fn new_journal_takes_its_reserve_when_space_runs_low() {
 }
 
 #[test]
+fn new_journal_on_a_nearly_full_disk_begins_with_a_full_segment() {
+    let sim = SimDisk::new();
+    sim.set_capacity(17 * MIB);
+    let journal = open_growing(&sim, SYNCED).journal;
+    assert_eq!(settled_bytes(&journal), 16 * MIB);
+    assert!(journal.is_starved() && journal.has_room(10 * MIB));
+}
+
+#[test]
 fn new_journal_on_a_suddenly_full_disk_admits_only_what_fits() {
     let sim = SimDisk::new();
     sim.set_capacity(100 * MIB);

@@ -31,7 +31,7 @@ pub struct JournalConfig {
     /// Directory of the segments; made if it is not there. Nothing else should live in it.
     pub dir: PathBuf,
     /// Size of a segment's file, a multiple of 4096. A record that does not fit gets a segment of its own.
-    /// The first segment has at most 8 MiB, and that of a pager at most 64 KiB.
+    /// The first segment has at most 8 MiB unless free space is low, and that of a pager at most 64 KiB.
     pub segment_size_bytes: u32,
     /// When to sync.
     pub sync: SyncPolicy,

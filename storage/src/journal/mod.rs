@@ -635,12 +635,8 @@ impl Journal {
     ///
     /// Returns `true` if space is low and that segment is not allocated yet.
     pub fn reserve_if_space_is_low(&self) -> bool {
-        /// Free space is low below this many segments.
-        const LOW_SEGMENTS: u64 = 4;
-        let low_bytes = LOW_SEGMENTS * u64::from(self.shared.config.segment_size_bytes);
         let supply = &self.shared.supply;
-        let has_space = || self.space().is_ok_and(|s| s.available_bytes >= low_bytes);
-        if !supply.is_unreserved() || has_space() {
+        if !supply.is_unreserved() || !supply.is_space_low() {
             return false;
         }
         supply.end_deferral();

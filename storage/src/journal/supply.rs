@@ -30,7 +30,9 @@ use crate::location::Location;
 const FILL_BYTES: usize = 512 << 10;
 /// What the writer may write during a piece of that size for the next piece to be worth while.
 const FILL_BESIDE_BYTES: u64 = FILL_BYTES as u64 / 4;
-/// Maximum size of the first segment of a durable journal.
+/// Free space is low below this many segments.
+const LOW_SEGMENTS: u64 = 4;
+/// Maximum size of the first segment of a durable journal, unless free space is low.
 const FIRST_BYTES: u64 = 8 << 20;
 /// The second segment is deferred until 1/`DEFER_SHARE` of the first is used. The rest of the first
 /// takes the appends while the second is prepared, or until publishers are blocked if it cannot be.
@@ -159,6 +161,13 @@ impl Supply {
             state.wanted = Some(id);
             self.changed.notify_all();
         }
+    }
+
+    /// Whether the disk has too little free space to do without a full segment in reserve.
+    pub(crate) fn is_space_low(&self) -> bool {
+        let low_bytes = LOW_SEGMENTS * self.segment_size_bytes;
+        let space = self.disk.space(&self.dir);
+        !space.is_ok_and(|space| space.available_bytes >= low_bytes)
     }
 
     /// Whether the second segment was deferred and has no disk space allocated yet.
@@ -382,7 +391,7 @@ impl Supply {
     fn size_of(&self, id: u32) -> u64 {
         match (id, self.identity.unsynced) {
             (1, true) => PAGER_FIRST_BYTES.min(self.segment_size_bytes),
-            (1, false) => FIRST_BYTES.min(self.segment_size_bytes),
+            (1, false) if !self.is_space_low() => FIRST_BYTES.min(self.segment_size_bytes),
             _ => self.segment_size_bytes,
         }
     }
