@@ -15,6 +15,7 @@ pub mod admin;
 pub mod cli;
 mod compat;
 mod config_check;
+mod doctor;
 pub mod local_cluster;
 pub mod management;
 pub mod rabbitmq_server;

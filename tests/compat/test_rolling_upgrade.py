@@ -248,6 +248,21 @@ def test_cluster_of_mixed_initial_members_stays_at_version_1(old, new, tmp_path,
     assert equal_mirrors(cluster.nodes)
 
 
+def test_doctor_works_beside_the_previous_release(old, new, tmp_path, closing):
+    cluster = closing(Cluster(new, tmp_path))
+    asked, _, previous = cluster.nodes
+    previous.binary = old
+    cluster.start()
+    gap = f"Not checked: disk latency, certificates and guest access on {name_of(previous)}."
+    until(lambda: gap in ctl(asked, "doctor", code=None), "doctor names the node of the previous release")
+    assert "finalize_upgrade" not in ctl(asked, "doctor", code=None)
+    ctl(previous, "set_vm_memory_high_watermark", "0")
+    until(lambda: f"{name_of(previous)} is low on memory" in ctl(asked, "doctor", code=None), "doctor finds the alarm")
+    restart_with(previous, new)
+    until(lambda: "$ leveret ctl finalize_upgrade" in ctl(asked, "doctor", code=None), "doctor asks to finalize")
+    assert gap not in ctl(asked, "doctor", code=None)
+
+
 def test_new_node_that_joins_an_old_cluster_can_go_back(old, new, tmp_path, closing):
     cluster = closing(Cluster(old, tmp_path, **{"cluster.queue_groups": 1})).start()
     first = cluster.nodes[0]

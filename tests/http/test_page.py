@@ -398,7 +398,7 @@ def test_bookmarks_of_rabbitmqs_page_lead_somewhere(host, page, api, connection)
     name = api.get("/overview").json["node"]
     page.open(f"nodes/{q(name)}")
     expect(page.tab.get_by_role("heading", level=1)).to_have_text(f"Node {name}")
-    expect(page.tab.get_by_role("table", name="Memory").get_by_role("cell", name="other system")).to_be_visible()
+    expect(page.tab.get_by_role("table", name="Memory").get_by_role("cell", name="Message bodies")).to_be_visible()
     expect(page.tab.get_by_role("link", name="Cluster", exact=True)).to_have_attribute("aria-current", "page")
 
 

@@ -265,6 +265,7 @@ fn banner_of_check(request: &Request, node: &str) -> Option<String> {
         "check_protocol_listener" => {
             format!("Asking node {node} if there's an active listener for protocol {first} ...")
         }
+        "doctor" => format!("Asking node {node} what is wrong ..."),
         "check_mirrors" => format!("Comparing all mirrors, asked by node {node} ..."),
         "check_virtual_hosts" => {
             format!("Checking if all vhosts are running on node {node} ...")

@@ -154,6 +154,10 @@ fn execute(
         "wait" => return crate::wait::run(&target, &request, console),
         "report" => return crate::report::run(&target, &request, console),
         "trace" => return crate::trace::run(&target, &request, format, console),
+        "doctor" => {
+            let reply = send(&target, &request, limit);
+            return crate::doctor::show(&request, reply, invocation, format, console);
+        }
         "log_tail_stream" => return crate::log_stream::run(&target, &request, console),
         "await_online_nodes"
         | "await_online_quorum_plus_one"

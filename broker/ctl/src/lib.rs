@@ -26,6 +26,7 @@ pub mod client;
 pub mod columns;
 pub mod completion;
 mod console;
+mod doctor;
 pub mod environment;
 mod files;
 pub mod format;

@@ -6,7 +6,8 @@ const WIDTH = 600, HEIGHT = 150, LEFT = 58, BOTTOM = 20, TOP = 8;
 
 /** Samples of an answer, oldest first: `[[milliseconds, value], …]`. A growing count becomes its rate. */
 export function points(details, isRate) {
-  const samples = (details?.samples || []).slice().reverse();
+  // The broker pads a window that reaches further back than its history.
+  const samples = (details?.samples || []).filter((s) => s.timestamp >= (details.known_since ?? 0)).reverse();
   if (!isRate) return samples.map((s) => [s.timestamp, s.sample]);
   const out = [];
   for (let i = 1; i < samples.length; i++) {
@@ -27,9 +28,12 @@ function ceiling(value, inBytes) {
 /** The times at which a chart begins and ends, below it. */
 function ends(from, to, height) {
   if (!(to > from)) return [];
+  const label = (time) => to - from > 12 * 3600e3
+    ? new Date(time).toLocaleString(undefined, { weekday: "short", hour: "2-digit", minute: "2-digit" })
+    : new Date(time).toLocaleTimeString();
   return [
-    svg("text", { x: LEFT, y: height - 5 }, new Date(from).toLocaleTimeString()),
-    svg("text", { x: WIDTH - 6, y: height - 5, "text-anchor": "end" }, new Date(to).toLocaleTimeString()),
+    svg("text", { x: LEFT, y: height - 5 }, label(from)),
+    svg("text", { x: WIDTH - 6, y: height - 5, "text-anchor": "end" }, label(to)),
   ];
 }
 
@@ -61,6 +65,7 @@ export function chart(title, show, inBytes = false) {
       if (i) path.style.strokeDasharray = `${6 + 2 * i} ${4 + 3 * i}`;
       parts.push(path);
     });
+    if (series.length && !(to > from)) parts.push(svg("text", { x: (LEFT + WIDTH) / 2, y: y(high * 0.75) + 4, "text-anchor": "middle" }, "No samples in this range"));
     drawing.replaceChildren(...parts);
     const last = (line) => line.points.length ? show(line.points[line.points.length - 1][1]) : "–";
     drawing.setAttribute("aria-label", `${title}: ${series.map((s) => `${s.name} ${last(s)}`).join(", ")}`);

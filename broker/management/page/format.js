@@ -6,6 +6,20 @@ export function count(value) {
   return value === undefined || value === null ? "" : whole.format(value);
 }
 
+/** A count that the broker may be unable to give. */
+export function countOrUnknown(value) {
+  return count(value) || "unknown";
+}
+
+/** Says why the message counts of the overview or of a virtual host are not current; empty if they are. */
+export function staleness(totals) {
+  if (!totals.queues_unavailable) return "";
+  const queues = `${count(totals.queues_unavailable)} ${totals.queues_unavailable === 1 ? "queue has" : "queues have"} no leader that answers`;
+  if (totals.messages === undefined) return `${queues}, so the number of messages is unknown.`;
+  if (totals.messages_age_ms === undefined) return `${queues}; those messages are not counted.`;
+  return `${queues}; those messages are counted as they were ${duration(totals.messages_age_ms)} ago.`;
+}
+
 export function rate(value) {
   if (value === undefined || value === null) return "";
   if (value === 0) return "0/s";

@@ -176,6 +176,8 @@ async function begin(problem) {
     session.user = user;
     const named = await api.get("cluster-name").catch(() => ({ name: "" }));
     document.getElementById("cluster-name").textContent = named.name;
+    const about = await api.get("overview?columns=product_version").catch(() => ({}));
+    document.getElementById("version").textContent = about.product_version ?? "";
   } catch (error) {
     api.logOut();
     if (problem) problem.textContent = error.message;

@@ -11,7 +11,8 @@ import { get } from "./api.js";
  */
 export function pagedTable({ caption, where, columns: given, key, pageSize = 100, query = {}, regex = true, named = true }) {
   const columns = given.filter(Boolean);
-  const state = { page: 1, name: "", use_regex: false, sort: undefined, reverse: false };
+  // The state is kept in the browser's history entry, so it survives Back and reload.
+  const state = { page: 1, name: "", use_regex: false, sort: undefined, reverse: false, ...history.state?.[key] };
   const head = h("tr");
   const body = h("tbody");
   const text = h("caption");
@@ -19,11 +20,11 @@ export function pagedTable({ caption, where, columns: given, key, pageSize = 100
   const next = h("button", { type: "button", onclick: () => turn(1) }, "Next");
   const where_ = h("span.quiet", { "aria-live": "polite" });
   let typing;
-  const filter = h("input", { type: "search", id: `filter-${key}`, autocomplete: "off", oninput: (event) => {
+  const filter = h("input", { type: "search", id: `filter-${key}`, autocomplete: "off", value: state.name, oninput: (event) => {
     clearTimeout(typing);
     typing = setTimeout(() => { state.name = event.target.value; state.page = 1; refresh(); }, 250);
   } });
-  const pattern = h("input", { type: "checkbox", id: `regex-${key}`, onchange: (event) => {
+  const pattern = h("input", { type: "checkbox", id: `regex-${key}`, checked: state.use_regex, onchange: (event) => {
     state.use_regex = event.target.checked;
     state.page = 1;
     refresh();
@@ -55,8 +56,11 @@ export function pagedTable({ caption, where, columns: given, key, pageSize = 100
   }
 
   let asked = 0;
+  const address = location.hash;
   async function refresh() {
     const mine = ++asked;
+    // A table that was left may still refresh, and must not write into the next page's entry.
+    if (location.hash === address) history.replaceState({ ...history.state, [key]: state }, "");
     const parameters = new URLSearchParams({ ...query, page: state.page, page_size: pageSize });
     if (state.name) {
       parameters.set("name", state.name);

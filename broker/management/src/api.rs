@@ -9,7 +9,7 @@ use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::broker::Broker;
-use crate::rates::Samples;
+use crate::rates::{Past, Samples};
 use crate::trace_request::TraceRequest;
 use crate::traces::Traces;
 
@@ -17,6 +17,8 @@ use crate::traces::Traces;
 /// a minute or more for a leader, a majority or a disk, and health checks and metrics must still be
 /// served during that time.
 const CHANGES_MAX: usize = 6;
+/// The shortest time between two samplings.
+const GAP_MIN_MS: u64 = 1_000;
 
 /// The state that all HTTP requests of a node share.
 pub struct Api {
@@ -61,12 +63,14 @@ impl Api {
         samples
     }
 
+    /// The cluster's state at the sampling `age_ms` before the latest one.
+    pub fn past(&self, age_ms: u64) -> Past {
+        self.samples().past(age_ms)
+    }
+
     /// Samples the broker's statistics every five seconds, for rates. Never returns.
     pub async fn sample(self: Arc<Self>) {
-        let mut ticks = tokio::time::interval(Duration::from_millis(INTERVAL_MS));
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
-            ticks.tick().await;
             let api = Arc::clone(&self);
             let take_sample = move || {
                 let seen = Samples::look(api.broker());
@@ -78,6 +82,12 @@ impl Api {
                      repeats"
                 );
             }
+            // Windows read the samples at multiples of the interval. Sampling halfway between those
+            // keeps jitter from leaving a step without a sample, which would show as a rate of 0.
+            let now_ms = self.broker.now_ms();
+            let next_ms = (now_ms + GAP_MIN_MS + INTERVAL_MS / 2).next_multiple_of(INTERVAL_MS);
+            let wait = Duration::from_millis(next_ms - INTERVAL_MS / 2 - now_ms);
+            tokio::time::sleep(wait).await;
         }
     }
 }

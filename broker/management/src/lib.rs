@@ -34,6 +34,7 @@ mod restrictions;
 mod routes;
 pub mod server;
 mod text;
+mod totals;
 mod trace_request;
 mod traces;
 mod waiting;
@@ -42,6 +43,7 @@ pub use api::{Api, ApiSlot};
 pub use broker::{Broker, Reach};
 #[doc(hidden)]
 pub use compat::*;
+pub use rates::{Past, QueueSample, entries_behind};
 pub use server::Http;
 pub use text::plain_time;
 pub use trace_request::TraceRequest as TraceQuestion;

@@ -26,16 +26,30 @@ enum Filter {
     Pattern(Pattern),
 }
 
+/// The fields that a filter searches: an item's name and the name of its client.
+const FILTERED: [&str; 3] = [
+    "name",
+    "user_provided_name",
+    "channel_details.user_provided_name",
+];
+
 impl Filter {
     fn retain(&self, items: &mut Vec<Value>) -> Result<()> {
-        fn name(item: &Value) -> &str {
-            let name = item.get("name").and_then(Value::as_str);
-            name.unwrap_or_default()
+        let mut names: Vec<(usize, &str)> = Vec::with_capacity(items.len());
+        for (at, item) in items.iter().enumerate() {
+            let fields = FILTERED.iter().filter_map(|f| dotted(item, f)?.as_str());
+            names.extend(fields.map(|name| (at, name)));
         }
         match self {
-            Filter::Part(part) => items.retain(|i| name(i).to_lowercase().contains(part)),
-            Filter::Pattern(pattern) => pattern.retain(items, name)?,
+            Filter::Part(part) => names.retain(|(_, name)| name.to_lowercase().contains(part)),
+            Filter::Pattern(pattern) => pattern.retain(&mut names, |(_, name)| name)?,
         }
+        let mut matches = vec![false; items.len()];
+        for (at, _) in names {
+            matches[at] = true;
+        }
+        let mut matches = matches.into_iter();
+        items.retain(|_| matches.next() == Some(true));
         Ok(())
     }
 }
@@ -340,6 +354,20 @@ mod tests {
         assert_eq!(names(&list.list(items(), &["name"]).unwrap()), ["Qb"]);
         let none = view("page=1&name=zzz").unwrap();
         assert_eq!(none.list(items(), &["name"]).unwrap()["page_count"], 0);
+    }
+
+    #[test]
+    fn filter_finds_the_name_of_a_client() {
+        let items = vec![
+            json!({"name": "a", "user_provided_name": "Nova-compute"}),
+            json!({"name": "b", "channel_details": {"user_provided_name": "nova-api"}}),
+            json!({"name": "c", "user_provided_name": "cinder"}),
+            json!({"name": "nova", "user_provided_name": "nova"}),
+        ];
+        for query in ["page=1&name=nova", "page=1&name=%5Enova&use_regex=true"] {
+            let list = view(query).unwrap().list(items.clone(), &["name"]).unwrap();
+            assert_eq!(names(&list), ["a", "b", "nova"], "{query}");
+        }
     }
 
     #[test]

@@ -1,19 +1,21 @@
-//! How fast numbers of the cluster, its nodes and its queues grow: samples of every five seconds, kept for ten minutes.
+//! The history of the cluster, its nodes and its queues: a sample every five seconds, thinned as it
+//! ages and kept for a day.
 //!
-//! Node-wide numbers are kept in full. Those of queues are kept only where they changed, and all together at most
-//! [`QUEUE_SAMPLES_MAX`] of them, so that ten thousand idle queues cost next to nothing. What goes through channels and exchanges is
-//! kept by the nodes that have them, and told when it is asked for.
+//! Node-wide numbers are kept in full. A queue's are kept only where they changed, and all queues
+//! share [`QUEUE_SAMPLES_MAX`] samples, so ten thousand idle queues cost next to nothing. The
+//! traffic of channels and exchanges is kept by the nodes that have them.
 
 use leveret_stats::{
-    Churn, Counted, MessageStats, NodeReport, Numbers, QueueReport, Range, Ranges, SAMPLES_MAX,
-    Series, Window,
+    Churn, Counted, DAY_SAMPLES_MAX, INTERVAL_MS, MessageStats, NodeReport, Numbers, QueueReport,
+    Range, Ranges, Series, Window,
 };
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 use serde_json::{Map, Value, json};
 
 use crate::broker::{Broker, Reach};
 
-/// Samples of all queues together: some 25 MB.
+/// Samples of all queues together: some 25 MB. That is a day for 600 queues that change all the
+/// time; with more of them, each history is shorter.
 const QUEUE_SAMPLES_MAX: usize = 200_000;
 
 /// Messages of a queue: all, ready, unacknowledged.
@@ -104,8 +106,52 @@ fn details<const N: usize>(series: Option<&Series<N>>, at: usize, range: Option<
 #[derive(Debug)]
 pub struct Seen {
     now_ms: u64,
+    /// The ids of all queues, including those that no leader reported.
+    declared: FxHashSet<u64>,
     queues: FxHashMap<u64, QueueReport>,
     nodes: Vec<NodeReport>,
+}
+
+/// A queue's length and counters at one sampling.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct QueueSample {
+    /// Messages ready for delivery.
+    pub ready: u64,
+    /// Messages delivered and not acknowledged.
+    pub unacked: u64,
+    /// The message counters.
+    pub stats: MessageStats,
+}
+
+impl QueueSample {
+    fn of(values: [u64; WITH_DEPTHS]) -> QueueSample {
+        let [stats @ .., _, ready, unacked] = values;
+        QueueSample {
+            ready,
+            unacked,
+            stats: MessageStats::of(stats),
+        }
+    }
+}
+
+/// The cluster at an earlier sampling.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Past {
+    /// The time of the sampling; `None` if the history does not reach back that far.
+    pub at_ms: Option<u64>,
+    /// The queues whose history reaches back that far, by id.
+    pub queues: FxHashMap<u64, QueueSample>,
+    /// The replication lag of each node, by name.
+    pub entries_behind: FxHashMap<String, u64>,
+}
+
+#[derive(Debug)]
+struct QueueSamples {
+    series: Messages,
+    /// When the queue's leader last reported it.
+    reported_ms: Option<u64>,
 }
 
 /// Sums of counters of all nodes. They never shrink: a node that is down, or was started again, takes nothing away.
@@ -144,7 +190,9 @@ pub struct Samples {
     message_sums: Sums<STATS>,
     churn: Series<CHURN>,
     churn_sums: Sums<CHURN>,
-    queues: FxHashMap<u64, Messages>,
+    queues: FxHashMap<u64, QueueSamples>,
+    /// The time of the latest sampling; 0 before the first.
+    sampled_ms: u64,
     /// Bytes of memory, bytes of free disk, file descriptors, by node.
     nodes: FxHashMap<String, Series<3>>,
     /// Of each node, whether it runs or not: its absence, and by how many entries it is behind.
@@ -167,8 +215,10 @@ impl Samples {
     /// Looks at everything: may take a moment, so nothing is held meanwhile.
     pub fn look(broker: &dyn Broker) -> Seen {
         broker.sample();
+        let declared = broker.topology().queues().map(|q| q.id.0).collect();
         Seen {
             now_ms: broker.now_ms(),
+            declared,
             queues: broker.queues(Reach::Everywhere),
             nodes: broker.nodes(),
         }
@@ -178,42 +228,103 @@ impl Samples {
     pub fn take(&mut self, seen: Seen) {
         let Seen {
             now_ms,
+            declared,
             queues,
             nodes,
         } = seen;
         for node in &nodes {
             let series = self.standings.entry(node.name.clone()).or_default();
-            let behind = entries_behind(&nodes, &node.name);
-            series.push(now_ms, [absence(node), behind], SAMPLES_MAX);
+            let [_, last] = series.all_at(now_ms);
+            let behind = entries_behind(&nodes, node).unwrap_or(last);
+            series.push(now_ms, [absence(node), behind], DAY_SAMPLES_MAX);
         }
         for node in nodes.iter().filter(|node| node.running) {
             self.message_sums.add(&node.name, node.stats.values());
             self.churn_sums.add(&node.name, node.churn.values());
             let series = self.nodes.entry(node.name.clone()).or_default();
             let values = [node.mem_used, node.disk_free, node.fd_used];
-            series.push(now_ms, values, SAMPLES_MAX);
+            series.push(now_ms, values, DAY_SAMPLES_MAX);
         }
-        let (ready, unacked) = depths(queues.values());
+        let (ready, unacked) = self.take_queues(now_ms, &declared, &queues);
         let values = with_depths(self.message_sums.sums, ready, unacked);
-        self.messages.push(now_ms, values, SAMPLES_MAX);
-        self.churn.push(now_ms, self.churn_sums.sums, SAMPLES_MAX);
-        let samples_max = (QUEUE_SAMPLES_MAX / queues.len().max(1)).min(SAMPLES_MAX);
-        self.queues.retain(|id, _| queues.contains_key(id));
-        for (id, queue) in &queues {
-            let values = with_depths(queue.stats.values(), queue.ready, queue.unacked);
-            let series = self.queues.entry(*id).or_default();
-            series.push(now_ms, values, samples_max);
+        self.messages.push(now_ms, values, DAY_SAMPLES_MAX);
+        self.churn
+            .push(now_ms, self.churn_sums.sums, DAY_SAMPLES_MAX);
+        self.sampled_ms = now_ms;
+    }
+
+    /// Samples the declared queues and returns their ready and unacknowledged messages. A queue
+    /// whose leader did not report keeps its last values.
+    fn take_queues(
+        &mut self,
+        now_ms: u64,
+        declared: &FxHashSet<u64>,
+        reports: &FxHashMap<u64, QueueReport>,
+    ) -> (u64, u64) {
+        self.queues.retain(|id, _| declared.contains(id));
+        let changing = self.queues.values().filter(|q| q.series.has_history());
+        let samples_max = (QUEUE_SAMPLES_MAX / changing.count().max(1)).min(DAY_SAMPLES_MAX);
+        let since_ms = self.messages.known_since_ms();
+        let (mut ready, mut unacked) = (0, 0);
+        for id in declared {
+            // A queue that is first seen after the first sampling was empty until then.
+            let queue = self.queues.entry(*id).or_insert_with(|| QueueSamples {
+                series: Series::zero(since_ms.unwrap_or(0), self.sampled_ms),
+                reported_ms: None,
+            });
+            let values = match reports.get(id) {
+                Some(report) => {
+                    queue.reported_ms = Some(now_ms);
+                    with_depths(report.stats.values(), report.ready, report.unacked)
+                }
+                None if queue.reported_ms.is_some() => queue.series.all_at(now_ms),
+                None => continue,
+            };
+            queue.series.push(now_ms, values, samples_max);
+            let sample = QueueSample::of(values);
+            ready += sample.ready;
+            unacked += sample.unacked;
         }
+        (ready, unacked)
     }
 
     /// A queue's.
     pub fn queue(&self, id: u64) -> Option<&Messages> {
-        self.queues.get(&id)
+        self.queues.get(&id).map(|queue| &queue.series)
+    }
+
+    /// A queue's last reported values, and the time of that report.
+    pub fn last_reported(&self, id: u64) -> Option<(QueueSample, u64)> {
+        let queue = self.queues.get(&id)?;
+        let reported_ms = queue.reported_ms?;
+        let values = queue.series.all_at(reported_ms);
+        Some((QueueSample::of(values), reported_ms))
+    }
+
+    /// The state at the sampling `age_ms` before the latest one.
+    pub fn past(&self, age_ms: u64) -> Past {
+        let at_ms = self.sampled_ms.saturating_sub(age_ms);
+        // Samplings are not exactly on the interval.
+        let lookup_ms = at_ms + INTERVAL_MS / 2;
+        let is_known = |since_ms: Option<u64>| since_ms.is_some_and(|ms| ms <= lookup_ms);
+        let queues = self.queues.iter();
+        let queues = queues.filter(|(_, queue)| is_known(queue.series.known_since_ms()));
+        let nodes = self.standings.iter();
+        let nodes = nodes.filter(|(_, series)| is_known(series.known_since_ms()));
+        Past {
+            at_ms: is_known(self.messages.known_since_ms()).then_some(at_ms),
+            queues: queues
+                .map(|(id, queue)| (*id, QueueSample::of(queue.series.all_at(lookup_ms))))
+                .collect(),
+            entries_behind: nodes
+                .map(|(name, series)| (name.clone(), series.all_at(lookup_ms)[1]))
+                .collect(),
+        }
     }
 
     /// What these queues come to.
     pub fn queues(&self, ids: &[u64], ranges: Ranges) -> Messages {
-        let series = ids.iter().filter_map(|id| self.queues.get(id));
+        let series = ids.iter().filter_map(|id| self.queue(*id));
         let ranges = [ranges.messages, ranges.lengths];
         Series::sum(series, ranges.into_iter().flatten())
     }
@@ -240,11 +351,11 @@ impl Samples {
         &self,
         out: &mut Map<String, Value>,
         node: &NodeReport,
-        behind: u64,
+        behind: Option<u64>,
         range: Option<Range>,
     ) {
         let series = self.standings.get(&node.name);
-        let values = [("absence", absence(node)), ("entries_behind", behind)];
+        let values = [("absence", Some(absence(node))), ("entries_behind", behind)];
         for (at, (name, value)) in values.into_iter().enumerate() {
             out.insert(name.to_owned(), json!(value));
             out.insert(format!("{name}_details"), details(series, at, range));
@@ -261,25 +372,113 @@ fn absence(node: &NodeReport) -> u64 {
     }
 }
 
-/// By how many entries of a log a node is behind, at most, as the leaders of all groups see it.
-pub fn entries_behind(nodes: &[NodeReport], name: &str) -> u64 {
+/// The most entries by which `node` lags in any group, as the leaders in `nodes` see it. Returns
+/// `None` if no leader knows, or if the node is not running and some leader has never heard it.
+pub fn entries_behind(nodes: &[NodeReport], node: &NodeReport) -> Option<u64> {
+    if node.running && node.groups.is_empty() {
+        return Some(0);
+    }
     let groups = nodes.iter().flat_map(|node| &node.groups);
-    let lags = groups.flat_map(|group| &group.lags);
-    let of_node = lags.filter(|(node, _)| node == name);
-    of_node.map(|(_, lag)| *lag).max().unwrap_or(0)
-}
-
-/// Ready and unacknowledged messages of all of them.
-pub fn depths<'a>(queues: impl Iterator<Item = &'a QueueReport>) -> (u64, u64) {
-    queues.fold((0, 0), |(ready, unacked), queue| {
-        (ready + queue.ready, unacked + queue.unacked)
-    })
+    let lags = groups.filter(|group| group.leads).map(|group| {
+        let lag = group.lags.iter().find(|(name, _)| *name == node.name);
+        let leads = group.leader.as_ref() == Some(&node.name);
+        lag.map(|(_, lag)| *lag).or(leads.then_some(0))
+    });
+    if !node.running && lags.clone().any(|lag| lag.is_none()) {
+        return None;
+    }
+    lags.flatten().max()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use leveret_stats::GroupReport;
+    use leveret_stats::{GroupReport, SAMPLES_MAX};
+
+    /// A sampling of queues `0..declared`. `ready` gives the length of those that are reported.
+    fn seen(step: u64, declared: u64, ready: impl Fn(u64) -> Option<u64>) -> Seen {
+        let report = |id| {
+            let report = QueueReport {
+                id,
+                ready: ready(id)?,
+                ..QueueReport::default()
+            };
+            Some((id, report))
+        };
+        Seen {
+            now_ms: step * INTERVAL_MS,
+            declared: (0..declared).collect(),
+            queues: (0..declared).filter_map(report).collect(),
+            nodes: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn queue_without_a_leader_keeps_its_last_length() {
+        let mut samples = Samples::default();
+        samples.take(seen(1, 2, |id| (id == 0).then_some(5)));
+        samples.take(seen(2, 2, |_| None));
+        let (last, reported_ms) = samples.last_reported(0).unwrap();
+        assert_eq!((last.ready, reported_ms), (5, INTERVAL_MS));
+        assert!(samples.last_reported(1).is_none());
+        assert_eq!(QueueSample::of(samples.messages.all_at(u64::MAX)).ready, 5);
+        // A deleted queue is forgotten.
+        samples.take(seen(3, 0, |_| None));
+        assert!(samples.last_reported(0).is_none());
+    }
+
+    #[test]
+    fn past_is_known_only_as_far_as_the_samples_reach() {
+        let mut samples = Samples::default();
+        for step in 100..=104 {
+            samples.take(seen(step, 1 + u64::from(step > 103), |_| Some(step)));
+        }
+        let past = samples.past(10_000);
+        assert_eq!(past.at_ms, Some(102 * INTERVAL_MS));
+        assert_eq!((past.queues[&0].ready, past.queues[&1].ready), (102, 0));
+        let past = samples.past(30_000);
+        assert!(past.at_ms.is_none() && past.queues.is_empty());
+    }
+
+    #[test]
+    fn busy_queues_share_the_sample_budget() {
+        let mut samples = Samples::default();
+        for step in 1..=25 {
+            samples.take(seen(step, 10_000, |_| Some(step)));
+        }
+        let kept = (QUEUE_SAMPLES_MAX / 10_000) as u64;
+        let since_ms = Some((25 - kept + 1) * INTERVAL_MS);
+        let mut all = samples.queues.values();
+        assert!(all.all(|queue| queue.series.known_since_ms() == since_ms));
+        assert_eq!(samples.messages.known_since_ms(), Some(INTERVAL_MS));
+    }
+
+    #[test]
+    fn lag_of_a_node_that_a_leader_never_heard_is_unknown() {
+        let node = |name: &str| NodeReport {
+            name: name.to_owned(),
+            ..NodeReport::default()
+        };
+        let group = |lag| {
+            let mut group = GroupReport {
+                leads: true,
+                leader: Some("a".to_owned()),
+                last_log_index: 900,
+                lags: vec![("b".to_owned(), lag)],
+                ..GroupReport::default()
+            };
+            group.drop_unknown_lags();
+            group
+        };
+        let behind = |lags: [u64; 2]| {
+            let mut nodes = [node("a"), node("b")];
+            nodes[0].running = true;
+            nodes[0].groups = lags.map(group).into();
+            nodes.each_ref().map(|node| entries_behind(&nodes, node))
+        };
+        assert_eq!(behind([3, 40]), [Some(0), Some(40)]);
+        assert_eq!(behind([3, 900]), [Some(0), None]);
+    }
 
     #[test]
     fn samples_are_forgotten_once_for_each_time() {
@@ -306,13 +505,17 @@ mod tests {
             let mut leader = named("a", true);
             leader.groups = [lag, 3]
                 .map(|lag| GroupReport {
+                    leads: true,
                     lags: vec![("b".to_owned(), lag)],
                     ..GroupReport::default()
                 })
                 .into();
-            let nodes = vec![leader, named("b", step < 3)];
+            let mut follower = named("b", step < 3);
+            follower.groups = vec![GroupReport::default()];
+            let nodes = vec![leader, follower];
             samples.take(Seen {
                 now_ms: step * 5_000,
+                declared: FxHashSet::default(),
                 queues: FxHashMap::default(),
                 nodes,
             });
@@ -322,7 +525,7 @@ mod tests {
             "node_stats",
         );
         let mut out = Map::new();
-        samples.put_standing(&mut out, &named("b", false), 40, range.unwrap());
+        samples.put_standing(&mut out, &named("b", false), Some(40), range.unwrap());
         let seen = |name: &str| -> Vec<u64> {
             let samples = out[name]["samples"].as_array().unwrap();
             samples

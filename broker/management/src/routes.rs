@@ -2,8 +2,8 @@
 
 use crate::call::Call;
 use crate::handlers::{
-    absent, access, bindings, cluster, connections, ctl, definitions, exchanges, health, limits,
-    messages, parameters, policies, queues, replicas, shovels, traces, users, vhosts,
+    absent, access, bindings, cluster, connections, ctl, definitions, doctor, exchanges, health,
+    limits, messages, parameters, policies, queues, replicas, shovels, traces, users, vhosts,
 };
 use crate::login::Access::{
     self, Admin, Any, Form, GlobalParameters, Monitor, Policies, Vhost, VhostVisible,
@@ -71,6 +71,8 @@ macro_rules! routes {
 
 routes! {
     "/overview" => [get(Any, cluster::overview, "Totals of the cluster, rates, listeners")],
+    "/doctor" => [get(Any, doctor::get, "What is wrong right now, worst first, as far as the user may see it")],
+    "/doctor/{vhost}" => [get(Vhost, doctor::get, "The same with the queues and clients of one virtual host only")],
     "/cluster-name" => [
         get(Any, cluster::cluster_name, "The cluster's name"),
         put(Admin, cluster::set_cluster_name, "Sets the cluster's name"),

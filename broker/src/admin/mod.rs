@@ -14,6 +14,7 @@ use leveret_node::admin::AdminHandler;
 use leveret_node::cluster::rpc::RequestKind;
 
 pub use forward::{answer_command, answer_remote, is_of_vhost, only_shows};
+pub(crate) use handlers::listing::pid_on;
 pub use handlers::node::FEATURE_FLAGS;
 pub use socket::CtlServer;
 

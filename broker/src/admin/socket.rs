@@ -37,6 +37,7 @@ const READ_ONLY: &[&str] = &[
     "await_",
     "is_",
     "check_",
+    "doctor",
     "alarms",
     "wait",
     "server_version",

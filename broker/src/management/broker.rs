@@ -229,6 +229,8 @@ impl Broker for NodeBroker {
         let topology = self.node.topology();
         self.node.exchange_flows().sample(look, &topology);
         self.node.connections().sample_vhosts(look, &topology);
+        drop(topology);
+        crate::doctor::sample_disk(&self.node);
     }
 
     fn connections(&self, reach: Reach, samples: Option<Samples>) -> Vec<ConnectionReport> {

@@ -5,7 +5,7 @@
 
 mod broker;
 pub mod queries;
-mod report;
+pub(crate) mod report;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -156,9 +156,8 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
         management.serving.push(open);
     }
     node.set_http_listeners(addresses);
-    if !management.serving.is_empty() {
-        handle.spawn(api.sample());
-    }
+    // `doctor` and the other nodes need the samples even if this node has no HTTP listener.
+    handle.spawn(api.sample());
     Ok(management)
 }
 

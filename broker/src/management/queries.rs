@@ -73,7 +73,10 @@ pub enum Ask {
 /// Answers a peer's query in JSON, or returns `None` if it cannot be decoded. This blocks, so it
 /// must not run on a thread that serves connections.
 pub fn answer_here(node: &Node, body: &[u8]) -> Option<Vec<u8>> {
-    let answer = match serde_json::from_slice(body).ok()? {
+    let Ok(ask) = serde_json::from_slice(body) else {
+        return crate::doctor::answer_probe(node, body);
+    };
+    let answer = match ask {
         Ask::Node => serde_json::to_vec(&report::own(node)),
         Ask::Connections(samples) => {
             serde_json::to_vec(&report::connections(node, samples.as_ref()))
@@ -156,6 +159,10 @@ pub fn gather<T: DeserializeOwned>(node: &Node, what: &Ask, own: Vec<T>) -> Vec<
 /// A report for each node, sorted by name. A node that does not answer has no statistics.
 pub fn nodes(node: &Node) -> Vec<NodeReport> {
     let mut others: BTreeMap<u64, NodeReport> = ask_all(node, &Ask::Node);
+    // A node of release 0.1.0 reports an unknown lag as the length of the log.
+    for group in others.values_mut().flat_map(|other| &mut other.groups) {
+        group.drop_unknown_lags();
+    }
     let own = report::own(node);
     let Some(mirror) = node.cluster() else {
         return vec![own];

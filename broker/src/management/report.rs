@@ -258,7 +258,7 @@ fn group(mirror: &ClusterNode, up: &BTreeSet<u64>, number: u32, figures: &Figure
         .map(node_of)
         .filter(|id| up.contains(id) && !mirror.is_cut_off());
     let lags = figures.lags.iter();
-    GroupReport {
+    let mut report = GroupReport {
         group: number,
         leader: leader.map(|id| mirror.name_of(id)),
         leads: leader == Some(mirror.id()),
@@ -273,7 +273,9 @@ fn group(mirror: &ClusterNode, up: &BTreeSet<u64>, number: u32, figures: &Figure
             .collect(),
         own_lag: figures.own_lag,
         spare: live.count().saturating_sub(voters / 2 + 1),
-    }
+    };
+    report.drop_unknown_lags();
+    report
 }
 
 /// A report for each Raft group, and their combined commit latency histogram.

@@ -21,6 +21,7 @@ pub use reports::{
     QueueReport, Samples, ShovelReport, VhostReport,
 };
 pub use series::{
-    Counted, INTERVAL_MS, InvalidRange, Look, Range, Ranges, SAMPLES_MAX, Series, Window,
+    Counted, DAY_SAMPLES_MAX, INTERVAL_MS, InvalidRange, Look, RETENTION_S, Range, Ranges,
+    SAMPLES_MAX, Series, Window,
 };
 pub use versions::{NodeVersion, VersionReport};

@@ -310,13 +310,23 @@ pub struct GroupReport {
     pub snapshot_index: u64,
     /// A moving average of the commit latency in microseconds.
     pub commit_recent_us: u64,
-    /// On the leader: the number of entries by which each follower lags.
+    /// On the leader: the number of entries by which each follower lags, if that is known.
     pub lags: Vec<(String, u64)>,
     /// On the leader: the entries not yet written to its own disk.
     #[serde(default)]
     pub own_lag: u64,
     /// How many more members can fail before the group loses its majority.
     pub spare: usize,
+}
+
+impl GroupReport {
+    /// Removes the lags that are not measurements. A leader counts a member that has never
+    /// answered it as lacking the whole log, and a deposed leader's figures are out of date.
+    pub fn drop_unknown_lags(&mut self) {
+        let (leads, log) = (self.leads, self.last_log_index);
+        self.lags
+            .retain(|(_, lag)| leads && (*lag == 0 || *lag < log));
+    }
 }
 
 /// A distribution of observed values, as a count per bucket.

@@ -8,8 +8,15 @@ use serde_json::{Value, json};
 
 /// The sampling interval; RabbitMQ's `collect_statistics_interval`.
 pub const INTERVAL_MS: u64 = 5_000;
-/// Samples kept per series: ten minutes.
+/// The samples of ten minutes, which is how long a series keeps every sample.
 pub const SAMPLES_MAX: usize = 121;
+/// How far back a series reaches at which resolution, as (age, step) in seconds.
+pub const RETENTION_S: [(u64, u64); 3] = [(600, 5), (3_600, 60), (86_400, 600)];
+/// The samples that a series needs for all of [`RETENTION_S`]. This includes those that
+/// accumulate in the minute between two thinnings.
+pub const DAY_SAMPLES_MAX: usize = 330;
+/// Interval at which a series drops the samples that [`RETENTION_S`] does not need.
+const THINNING_INTERVAL_MS: u64 = 60_000;
 /// Limit on the steps in a requested range.
 const RANGE_MAX: u64 = 500;
 /// Limit on items times samples in a list response; a larger list gets no samples. Each sample is
@@ -125,6 +132,12 @@ impl Window {
         }
     }
 
+    /// A window whose first sample is the value at `ms`, rounded down to a second.
+    pub fn at(ms: u64) -> Window {
+        let (age_s, incr_s) = (1, 1);
+        Window::until(ms, Range { age_s, incr_s })
+    }
+
     /// Returns this window if a list of `count` items can have it within the response's sample
     /// limit.
     pub fn for_each(self, count: usize) -> Option<Window> {
@@ -210,6 +223,8 @@ fn details(
 #[derive(Debug, Default)]
 pub struct Look {
     now_ms: u64,
+    /// The time of the previous pass; 0 if there was none.
+    previous_ms: u64,
     /// Whether every series is reset in this pass.
     forget: bool,
     samples_max: usize,
@@ -224,8 +239,9 @@ impl Look {
         let all = PASS_BYTES_MAX / self.row_bytes.max(1);
         *self = Look {
             now_ms,
+            previous_ms: self.now_ms,
             forget,
-            samples_max: all.min(SAMPLES_MAX),
+            samples_max: all.min(DAY_SAMPLES_MAX),
             row_bytes: 0,
         };
     }
@@ -239,6 +255,8 @@ pub struct Series<const N: usize> {
     sampled_ms: u64,
     /// The time of the sampling before that; 0 if there was none.
     previous_ms: u64,
+    /// The earliest time for which the values are known; 0 before the first sampling.
+    known_since_ms: u64,
 }
 
 impl<const N: usize> Default for Series<N> {
@@ -247,15 +265,39 @@ impl<const N: usize> Default for Series<N> {
             samples: VecDeque::new(),
             sampled_ms: 0,
             previous_ms: 0,
+            known_since_ms: 0,
         }
     }
 }
 
 impl<const N: usize> Series<N> {
+    /// A series whose values were zero from `since_ms` to `until_ms`, such as that of a queue
+    /// which did not exist yet.
+    pub fn zero(since_ms: u64, until_ms: u64) -> Self {
+        Series {
+            sampled_ms: until_ms,
+            known_since_ms: since_ms,
+            ..Series::default()
+        }
+    }
+
+    /// The earliest time for which the values are known; `None` before the first sampling.
+    pub fn known_since_ms(&self) -> Option<u64> {
+        (self.sampled_ms > 0).then_some(self.known_since_ms)
+    }
+
+    /// Whether the series holds more than one sample, and so uses a share of a memory budget.
+    pub fn has_history(&self) -> bool {
+        self.samples.len() > 1
+    }
+
     /// Records the current values. A sample equal to the previous one is not stored, nor are
     /// leading zeros.
     pub fn push(&mut self, now_ms: u64, values: [u64; N], samples_max: usize) {
         (self.previous_ms, self.sampled_ms) = (self.sampled_ms, now_ms);
+        if self.previous_ms == 0 {
+            self.known_since_ms = now_ms;
+        }
         let last = self.samples.back().map_or([0; N], |(_, last)| *last);
         if last != values {
             if self.samples.is_empty() && self.previous_ms > 0 {
@@ -263,14 +305,44 @@ impl<const N: usize> Series<N> {
             }
             self.keep(now_ms, values);
         }
-        let since_ms = now_ms.saturating_sub((SAMPLES_MAX as u64 - 1) * INTERVAL_MS);
-        let is_old = |next: Option<&(u64, _)>| next.is_some_and(|(ms, _)| *ms <= since_ms);
-        while self.samples.len() > samples_max.max(2) || is_old(self.samples.get(1)) {
+        if now_ms / THINNING_INTERVAL_MS != self.previous_ms / THINNING_INTERVAL_MS {
+            self.thin(now_ms);
+        }
+        let [.., (age_max_s, step_s)] = RETENTION_S;
+        let since_ms = now_ms.saturating_sub((age_max_s + step_s) * 1000);
+        while let Some(&(next_ms, _)) = self.samples.get(1)
+            && (self.samples.len() > samples_max.max(2) || next_ms <= since_ms)
+        {
             self.samples.pop_front();
+            self.known_since_ms = next_ms;
         }
         if self.samples.capacity() > 2 * self.samples.len() + 8 {
             self.samples.shrink_to_fit();
         }
+    }
+
+    /// Keeps only the last sample of each step of [`RETENTION_S`], so the value at every multiple
+    /// of the step stays exact. The first sample stays too.
+    fn thin(&mut self, now_ms: u64) {
+        let [(fine_s, _), (medium_s, medium_step_s), (_, coarse_step_s)] = RETENTION_S;
+        let mut kept = 1;
+        for at in 1..self.samples.len() {
+            let sample = self.samples[at];
+            let is_superseded = self.samples.get(at + 1).is_some_and(|(next_ms, _)| {
+                // A window ends up to one step before now, so it starts that much earlier.
+                let step_ms = match now_ms.saturating_sub(*next_ms) / 1000 {
+                    age_s if age_s > medium_s + medium_step_s => coarse_step_s * 1000,
+                    age_s if age_s > fine_s + 10 => medium_step_s * 1000,
+                    _ => return false,
+                };
+                sample.0.div_ceil(step_ms) == next_ms.div_ceil(step_ms)
+            });
+            if !is_superseded {
+                self.samples[kept] = sample;
+                kept += 1;
+            }
+        }
+        self.samples.truncate(kept);
     }
 
     /// Appends a sample. Series are numerous and mostly short, so capacity at most doubles and
@@ -291,14 +363,18 @@ impl<const N: usize> Series<N> {
         if look.row_bytes > PASS_BYTES_MAX / 2 {
             return;
         }
+        if self.sampled_ms == 0 && !look.forget {
+            // The counters were created after the previous pass, at zero.
+            *self = Series::zero(look.previous_ms, look.previous_ms);
+        }
         self.push(look.now_ms, values, look.samples_max);
-        if self.samples.len() > 1 {
+        if self.has_history() {
             look.row_bytes += size_of::<(u64, [u64; N])>();
         }
     }
 
     /// The values at a time. A time before the first sample gets that sample.
-    fn all_at(&self, ms: u64) -> [u64; N] {
+    pub fn all_at(&self, ms: u64) -> [u64; N] {
         let after = self.samples.partition_point(|(when, _)| *when <= ms);
         let sample = self.samples.get(after.saturating_sub(1));
         sample.map_or([0; N], |(_, values)| *values)
@@ -317,6 +393,7 @@ impl<const N: usize> Series<N> {
     ) -> Self {
         let seen = |of: fn(&Self) -> u64| all.clone().map(of).max().unwrap_or(0);
         let (sampled_ms, previous_ms) = (seen(|s| s.sampled_ms), seen(|s| s.previous_ms));
+        let known_since_ms = seen(|s| s.known_since_ms);
         let windows = ranges.into_iter();
         let windows = windows.map(|range| Window::until(sampled_ms, range));
         let mut times: Vec<u64> = windows.flat_map(Window::times).collect();
@@ -335,6 +412,7 @@ impl<const N: usize> Series<N> {
             samples,
             sampled_ms,
             previous_ms,
+            known_since_ms,
         }
     }
 
@@ -373,12 +451,14 @@ impl<const N: usize> Series<N> {
     fn details_with(&self, at: usize, range: Option<Range>, rate_min: f64) -> Value {
         let window = range.map(|range| Window::until(self.sampled_ms, range));
         let times = window.into_iter().flat_map(Window::times);
-        details(
-            self.rate(at),
-            window,
-            times.map(|ms| self.at(ms, at)),
-            rate_min,
-        )
+        let samples = times.map(|ms| self.at(ms, at));
+        let mut details = details(self.rate(at), window, samples, rate_min);
+        // As in RabbitMQ, the window is always full. Tell the reader which samples are padding.
+        let start_ms = window.and_then(|window| window.times().last());
+        if start_ms.is_some_and(|ms| ms < self.known_since_ms) {
+            details["known_since"] = json!(self.known_since_ms);
+        }
+        details
     }
 }
 
@@ -517,12 +597,55 @@ mod tests {
         }
         assert_eq!(series.samples.len(), 10);
         assert_eq!(series.at(0, 0), 990);
-        // A series that is idle for ten minutes keeps only its last value.
-        for n in 1000..1200 {
+        // A series that is idle for a day keeps only its last value.
+        for n in 1000..19_000 {
             series.push(n * INTERVAL_MS, [999], SAMPLES_MAX);
         }
         assert_eq!((series.samples.len(), series.at(0, 0)), (1, 999));
         assert!(series.samples.capacity() <= 10);
+    }
+
+    #[test]
+    fn a_day_fits_into_a_bounded_number_of_samples() {
+        let mut series = Series::<1>::default();
+        // The value is the number of the sampling, which is off the grid by 700 ms.
+        for n in 1..=2 * 17_280 + 77 {
+            series.push(n * INTERVAL_MS - 700, [n], usize::MAX);
+            assert!(series.samples.len() <= DAY_SAMPLES_MAX, "{n}");
+        }
+        for (age, step) in RETENTION_S {
+            let query = format!("msg_rates_age={age}&msg_rates_incr={step}");
+            let details = series.details(0, range(&query));
+            assert_eq!(details.get("known_since"), None, "{query}");
+            let samples = details["samples"].as_array().unwrap();
+            assert_eq!(samples.len() as u64, age / step + 1);
+            for sample in samples {
+                let ms = sample["timestamp"].as_u64().unwrap();
+                assert_eq!(sample["sample"], ms / INTERVAL_MS, "{query}");
+            }
+        }
+    }
+
+    #[test]
+    fn details_mark_samples_that_are_padding() {
+        let minute = range("msg_rates_age=60&msg_rates_incr=5");
+        let mut series = Series::<1>::default();
+        for n in 100..104 {
+            series.push(n * INTERVAL_MS, [n], SAMPLES_MAX);
+        }
+        assert_eq!(series.details(0, minute)["known_since"], 500_000);
+        // A small budget drops the oldest samples.
+        series.push(104 * INTERVAL_MS, [104], 2);
+        assert_eq!(series.details(0, minute)["known_since"], 515_000);
+    }
+
+    #[test]
+    fn series_created_between_passes_starts_at_zero() {
+        let (mut look, mut series) = (Look::default(), Series::<1>::default());
+        look.begin(5_000, false);
+        look.begin(10_000, false);
+        series.look(&mut look, [50]);
+        assert_eq!((series.all_at(1_000), series.rate(0)), ([0], 10.0));
     }
 
     #[test]
@@ -544,7 +667,7 @@ mod tests {
                 .iter()
                 .all(|series| series.samples.is_empty())
         );
-        // With few series, each keeps the full ten minutes.
+        // With few series, each keeps more than ten minutes.
         all.truncate(100);
         for n in 5..200 {
             look.begin(n * INTERVAL_MS, false);
@@ -552,7 +675,7 @@ mod tests {
                 series.look(&mut look, [n; 12]);
             }
         }
-        assert!(all.iter().all(|series| series.samples.len() == SAMPLES_MAX));
+        assert!(all.iter().all(|series| series.samples.len() > SAMPLES_MAX));
         look.begin(200 * INTERVAL_MS, true);
         all[0].look(&mut look, [0; 12]);
         assert!(all[0].samples.is_empty());

@@ -96,6 +96,15 @@ pub const VERBS: &[Verb] = &[
         (0, 0),
         "Fails if the replicas of the queues or of the metadata differ",
     ),
+    with(
+        verb(
+            "doctor",
+            "[--vhost <vhost>] [--window <seconds>]",
+            (0, 0),
+            "Lists what is wrong right now, worst first, with the commands that fix it",
+        ),
+        &[switch("window", None, Takes::Integer)],
+    ),
     verb(
         "check_virtual_hosts",
         "[--timeout <timeout>]",

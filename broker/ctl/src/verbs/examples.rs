@@ -2,6 +2,7 @@
 
 /// One example a line, as typed in a shell after the tool's name.
 const EXAMPLES: &str = r#"
+doctor -p nova --window 300
 status --formatter json
 cluster_status --formatter json
 list_queues name messages consumers

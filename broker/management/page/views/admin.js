@@ -3,8 +3,9 @@ import { get, put, del, path, view } from "../api.js";
 import { plainTable } from "../table.js";
 import { form } from "../form.js";
 import { chart, points } from "../chart.js";
-import { count, rate, rateOf } from "../format.js";
+import { count, countOrUnknown, duration, rate, rateOf, staleness } from "../format.js";
 import { administers, refresh as again, seeVhosts, session } from "../main.js";
+import { rangeBar, samplesOf } from "../range.js";
 
 const TAGS = "administrator, monitoring, policymaker, management; none: no access to this page";
 const tagsOf = (text) => text.split(",").map((tag) => tag.trim()).filter(Boolean).join(",");
@@ -112,6 +113,13 @@ export function user(name) {
   return { title: `User ${name}`, element, refresh };
 }
 
+/** A virtual host's message count, with its age if it is not current. One without queues has no counts. */
+function held(v, messages) {
+  if (!v.queues_unavailable) return count(messages ?? 0);
+  const age = v.messages_age_ms === undefined ? "" : ` (${duration(v.messages_age_ms)} ago)`;
+  return h("span.warn", { title: staleness(v) }, countOrUnknown(messages), age);
+}
+
 export function vhosts() {
   const list = h("section");
   const changed = async () => {
@@ -141,8 +149,8 @@ export function vhosts() {
     fill(list, plainTable("Virtual hosts", [
       { name: "Name", cell: (v) => h("a", { href: view("vhosts", v.name), "data-key": v.name }, v.name) },
       { name: "Description", cell: (v) => v.description },
-      { name: "Ready", number: true, cell: (v) => count(v.messages_ready) },
-      { name: "Unacked", number: true, cell: (v) => count(v.messages_unacknowledged) },
+      { name: "Ready", number: true, cell: (v) => held(v, v.messages_ready) },
+      { name: "Unacked", number: true, cell: (v) => held(v, v.messages_unacknowledged) },
       { name: "Published", number: true, cell: (v) => rate(rateOf(v.message_stats, "publish")) },
       { name: "Delivered", number: true, cell: (v) => rate(rateOf(v.message_stats, "deliver_get")) },
       { name: "", cell: (v) => administers() && h("button.danger", { type: "button", "data-key": `delete-${v.name}`, onclick: () => remove(v.name) }, "Delete") },
@@ -158,16 +166,16 @@ export function vhost(name) {
   const limited = h("section");
   const depth = chart("Messages", (v) => count(Math.round(v)));
   const rates = chart("Rates", rate);
-  const element = h("div", {}, h(".charts", {}, depth.element, rates.element), about, administers() && allowed, limited);
+  const element = h("div", {}, rangeBar(again), h(".charts", {}, depth.element, rates.element), about, administers() && allowed, limited);
   async function refresh() {
-    const window = "lengths_age=60&lengths_incr=5&msg_rates_age=60&msg_rates_incr=5";
+    const window = samplesOf("lengths", "msg_rates");
     const [v, permissions, limits] = await Promise.all([
       get(`${where}?${window}`), administers() ? get(`${where}/permissions`) : [], get(`vhost-limits/${path(name)}`)]);
     const states = Object.entries(v.cluster_state || {}).map(([node, state]) => `${node}: ${state}`);
     const lines = [["Description", v.description || "none"], ["Tags", v.tags.join(", ") || "none"],
       ["Queues without a type are", v.default_queue_type === "undefined" ? "classic" : v.default_queue_type],
       ["Protected from deletion", v.protected_from_deletion ? "yes" : "no"], ["Traced", v.tracing ? "yes" : "no"], ["State", states.join(", ")],
-      ["Messages", `${count(v.messages_ready ?? 0)} ready, ${count(v.messages_unacknowledged ?? 0)} unacknowledged`]];
+      ["Messages", [held(v, v.messages_ready), " ready, ", held(v, v.messages_unacknowledged), " unacknowledged", h("div.warn", {}, staleness(v))]]];
     fill(about, facts(lines));
     depth.update([["ready", "messages_ready"], ["unacknowledged", "messages_unacknowledged"]].map(([title, field]) =>
       ({ name: title, points: points(v[`${field}_details`], false) })));

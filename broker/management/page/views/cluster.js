@@ -1,7 +1,7 @@
 import { h, facts, fill, attempt } from "../dom.js";
 import { get, post, path } from "../api.js";
 import { plainTable } from "../table.js";
-import { bytes, count, duration } from "../format.js";
+import { bytes, count, countOrUnknown, duration } from "../format.js";
 import { nodeTable, stateOf, meter } from "./overview.js";
 import { administers, refresh as again, seeNodes } from "../main.js";
 
@@ -66,8 +66,8 @@ export function cluster() {
       { name: "Leader", cell: (g) => g.leader || h("span.bad", {}, "none") },
       { name: "Term", number: true, cell: (g) => count(g.term) },
       { name: "Committed", number: true, cell: (g) => count(g.commit_index) },
-      { name: "Entries behind", cell: (g) => Object.entries(g.lags || {}).map(([name, lag]) =>
-        h(lag > 1000 ? "div.warn" : "div", {}, `${name}: ${count(lag)}`)) },
+      { name: "Entries behind", cell: (g) => !g.leader ? "unknown" : list.filter((n) => n.name !== g.leader).map(({ name }) =>
+        h(g.lags?.[name] <= 1000 ? "div" : "div.warn", {}, `${name}: ${countOrUnknown(g.lags?.[name])}`)) },
     ], all));
     const upgrade = await get("cluster-version");
     fill(versions, h("h2", {}, "Versions"),
@@ -86,6 +86,16 @@ export function cluster() {
   }
   return { title: "Cluster", element, refresh, seesNodes: true };
 }
+
+const MEMORY = {
+  binary: "Message bodies",
+  other_system: "Queue indexes, connections, metadata and statistics",
+  mapped_files: "Mapped files: the journal and the program (the kernel reclaims these, so they do not count towards the limit)",
+};
+const PROTOCOLS = {
+  amqp: "AMQP", "amqp/ssl": "AMQP over TLS", http: "HTTP API and this page", https: "HTTP API and this page over TLS",
+  "http/prometheus": "Prometheus metrics", "https/prometheus": "Prometheus metrics over TLS",
+};
 
 export function node(name) {
   const about = h("section");
@@ -106,13 +116,13 @@ export function node(name) {
     fill(about, facts(lines));
     const { memory: parts } = n.running ? await get(`${where}/memory`) : {};
     fill(memory, plainTable("Memory", [
-      { name: "Of", cell: ([part]) => part.replaceAll("_", " ") },
+      { name: "Of", cell: ([part]) => MEMORY[part] ?? part },
       { name: "Takes", number: true, cell: ([, size]) => bytes(size) },
-    ], Object.entries(parts || {}).filter(([, size]) => size > 0)));
+    ], Object.entries(parts || {}).filter(([part, size]) => part in MEMORY && size >= 0).sort((a, b) => b[1] - a[1])));
     fill(listens, h("h2", {}, "Listens on"), plainTable(null, [
-      { name: "Protocol", cell: (c) => c.description },
-      { name: "Address", cell: (c) => `${c.ip}:${c.port}` },
-    ], n.contexts || []));
+      { name: "Protocol", cell: (l) => PROTOCOLS[l.protocol] ?? l.protocol },
+      { name: "Address", cell: (l) => `${l.ip_address.includes(":") ? `[${l.ip_address}]` : l.ip_address}:${l.port}` },
+    ], n.listeners || []));
   }
   return { title: `Node ${name}`, element: h("div", {}, about, memory, listens), refresh };
 }

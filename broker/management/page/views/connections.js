@@ -3,7 +3,8 @@ import { get, del, path, view } from "../api.js";
 import { pagedTable, plainTable } from "../table.js";
 import { chart, points } from "../chart.js";
 import { bytes, count, rate, when, rateOf } from "../format.js";
-import { session } from "../main.js";
+import { refresh as again, session } from "../main.js";
+import { rangeBar, samplesOf } from "../range.js";
 
 const listIn = (kind) => session.vhost ? `vhosts/${path(session.vhost)}/${kind}` : kind;
 
@@ -37,10 +38,10 @@ export function connection(name) {
     const gone = await attempt(async () => { await del(where); return true; }, "Closed.");
     if (gone) location.hash = "#/connections";
   };
-  const element = h("div", {}, h(".charts", {}, traffic.element), about, open,
+  const element = h("div", {}, rangeBar(again), h(".charts", {}, traffic.element), about, open,
     h("section", {}, h("button.danger", { type: "button", onclick: close }, "Close this connection")));
   async function refresh() {
-    const [c, channels] = await Promise.all([get(`${where}?data_rates_age=60&data_rates_incr=5`), get(`${where}/channels`)]);
+    const [c, channels] = await Promise.all([get(`${where}?${samplesOf("data_rates")}`), get(`${where}/channels`)]);
     const lines = [["Node", c.node], ["User", c.user], ["Virtual host", c.vhost], ["Client", `${c.peer_host}:${c.peer_port}`],
       ["TLS", c.ssl ? "yes" : "no"], ["State", c.state], ["Connected", when(c.connected_at)],
       ["Heartbeat", c.timeout ? `${c.timeout} s` : "none"], ["Frame size", bytes(c.frame_max)], ["Channels at most", count(c.channel_max)]];
@@ -57,6 +58,7 @@ export function connection(name) {
 
 const channelColumns = [
   { name: "Channel", sort: "name", class: "name", cell: (c) => h("a", { href: view("channels", c.name), "data-key": c.name }, c.name) },
+  { name: "Client", sort: "user_provided_name", class: "name", cell: (c) => c.user_provided_name || "" },
   { name: "User", sort: "user", cell: (c) => c.user },
   { name: "Virtual host", sort: "vhost", cell: (c) => c.vhost },
   { name: "Node", sort: "node", cell: (c) => c.node },
@@ -73,12 +75,12 @@ export function channel(name) {
   const consuming = h("section");
   const flows = h("section");
   const rates = chart("Rates", rate);
-  const element = h("div", {}, h(".charts", {}, rates.element), about, consuming, flows);
+  const element = h("div", {}, rangeBar(again), h(".charts", {}, rates.element), about, consuming, flows);
   async function refresh() {
-    const c = await get(`channels/${path(name)}?msg_rates_age=60&msg_rates_incr=5`);
+    const c = await get(`channels/${path(name)}?${samplesOf("msg_rates")}`);
     const modes = [c.confirm && "confirms", c.transactional && "transactions"].filter(Boolean);
     const lines = [["Connection", h("a", { href: view("connections", c.connection_details.name), "data-key": "connection" }, c.connection_details.name)],
-      ["Node", c.node], ["User", c.user], ["Virtual host", c.vhost], ["State", c.state], ["Mode", modes.join(", ") || "plain"],
+      ["Client", c.user_provided_name || "unnamed"], ["Node", c.node], ["User", c.user], ["Virtual host", c.vhost], ["State", c.state], ["Mode", modes.join(", ") || "plain"],
       ["Prefetch", `${count(c.prefetch_count)} for each consumer, ${count(c.global_prefetch_count)} for all (0: no limit)`],
       ["Unacknowledged", count(c.messages_unacknowledged)], ["Not confirmed yet", count(c.messages_unconfirmed)],
       ["Not committed yet", `${count(c.messages_uncommitted)} messages, ${count(c.acks_uncommitted)} acks`]];

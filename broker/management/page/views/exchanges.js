@@ -5,6 +5,8 @@ import { form } from "../form.js";
 import { chart, points } from "../chart.js";
 import { oneLine, rate, rateOf } from "../format.js";
 import { inVhost, refresh as again, session } from "../main.js";
+import { settingBadges } from "../features.js";
+import { rangeBar, samplesOf } from "../range.js";
 
 const TYPES = ["direct", "fanout", "topic", "headers", "x-consistent-hash", "x-modulus-hash", "x-random", "x-local-random"];
 
@@ -15,7 +17,7 @@ export function features(object) {
     object.auto_delete && h("span.badge", {}, "auto-delete"),
     object.exclusive && h("span.badge", {}, "exclusive"),
     object.internal && h("span.badge", {}, "internal"),
-    Object.keys(object.arguments || {}).length > 0 && h("span.badge", { title: oneLine(object.arguments) }, "arguments"),
+    settingBadges(object),
   ];
 }
 
@@ -128,10 +130,10 @@ export function exchange(vhost, name) {
       return "Bound.";
     },
   });
-  const element = h("div", {}, h(".charts", {}, rates.element), about, out.element, into.element, bind, publishForm(vhost, name),
+  const element = h("div", {}, rangeBar(again), h(".charts", {}, rates.element), about, out.element, into.element, bind, publishForm(vhost, name),
     h("section", {}, h("button.danger", { type: "button", onclick: remove }, "Delete this exchange")));
   async function refresh() {
-    const [x] = await Promise.all([get(`${where}?msg_rates_age=60&msg_rates_incr=5`), out.refresh(), into.refresh()]);
+    const [x] = await Promise.all([get(`${where}?${samplesOf("msg_rates")}`), out.refresh(), into.refresh()]);
     const lines = [["Type", x.type], ["Virtual host", x.vhost], ["Features", features(x)], ["Arguments", oneLine(x.arguments)], ["Policy", x.policy || ""]];
     fill(about, facts(lines));
     rates.update([["published in", "publish_in"], ["published out", "publish_out"]].map(([title, field]) =>

@@ -2,15 +2,17 @@ import { h, fill } from "../dom.js";
 import { get, view } from "../api.js";
 import { bands, chart, points } from "../chart.js";
 import { plainTable } from "../table.js";
-import { bytes, count, duration, rate, rateOf } from "../format.js";
-import { monitors, seeNodes } from "../main.js";
+import { bytes, count, countOrUnknown, duration, rate, rateOf, staleness } from "../format.js";
+import { monitors, refresh as again, seeNodes } from "../main.js";
+import { rangeBar, samplesOf } from "../range.js";
+import { doctorPanel } from "./doctor.js";
 
 /** What the API calls a node's absence: 0, 1, 2. */
 const STATES = [{ name: "up", color: "var(--good)" }, { name: "silent", color: "var(--warn)" }, { name: "down", color: "var(--bad)" }];
-const AGES = [[60, 5, "last minute"], [600, 5, "last ten minutes"]];
 
 export function overview() {
-  let [age, step] = AGES[0];
+  const doctor = doctorPanel();
+  const stale = h("p.warn.stale");
   const tiles = h(".tiles");
   const depth = chart("Messages waiting", (v) => count(Math.round(v)));
   const rates = chart("Message rates", rate);
@@ -20,32 +22,29 @@ export function overview() {
   const lag = chart("Replication lag, in entries", (v) => count(Math.round(v)));
   const nodes = h("section");
   const more = h(".tiles");
-  const choose = h("select", { id: "age", onchange: (event) => {
-    [age, step] = AGES[Number(event.target.value)];
-    refresh().catch(() => {});
-  } }, AGES.map(([, , name], i) => h("option", { value: i }, name)));
-  const element = h("div", {}, tiles,
-    h(".bar", {}, h(".field.inline", {}, h("label", { for: "age" }, "Charts show the"), choose)),
+  const element = h("div", {}, doctor.element, tiles, stale, rangeBar(again),
     h(".charts", {}, depth.element, rates.element, monitors() && [usage.element, disk.element, presence.element, lag.element]),
     nodes, more);
 
   async function refresh() {
-    const window = `lengths_age=${age}&lengths_incr=${step}&msg_rates_age=${age}&msg_rates_incr=${step}&data_rates_age=${age}&data_rates_incr=${step}&node_stats_age=${age}&node_stats_incr=${step}`;
+    const window = samplesOf("lengths", "msg_rates", "node_stats");
     const [all, list] = await Promise.all([get(`overview?${window}`), monitors() ? get(`nodes?${window}`) : []]);
     seeNodes(list);
     const totals = all.object_totals, queued = all.queue_totals, stats = all.message_stats;
     const tile = (number, name, where) => where
-      ? h("a.tile", { href: where, "data-key": name }, h("b", {}, number), h("span", {}, name))
+      ? h("a.tile", { href: where, "data-key": name.split(",")[0] }, h("b", {}, number), h("span", {}, name))
       : h(".tile", {}, h("b", {}, number), h("span", {}, name));
+    const age = queued.messages_age_ms === undefined ? "" : `, ${duration(queued.messages_age_ms)} ago`;
     fill(tiles,
-      tile(count(queued.messages_ready), "ready", "#/queues"),
-      tile(count(queued.messages_unacknowledged), "unacked", "#/queues"),
+      tile(countOrUnknown(queued.messages_ready), `ready${age}`, "#/queues"),
+      tile(countOrUnknown(queued.messages_unacknowledged), `unacked${age}`, "#/queues"),
       tile(rate(rateOf(stats, "publish") ?? 0), "published"),
       tile(rate(rateOf(stats, "deliver_get") ?? 0), "delivered"),
       tile(count(totals.connections), "connections", "#/connections"),
       tile(count(totals.channels), "channels", "#/channels"),
       tile(count(totals.queues), "queues", "#/queues"),
-      tile(count(totals.consumers), "consumers"));
+      tile(queued.queues_unavailable ? "unknown" : count(totals.consumers), "consumers"));
+    stale.textContent = staleness(queued);
     depth.update([["ready", "messages_ready"], ["unacknowledged", "messages_unacknowledged"]].map(([name, field]) =>
       ({ name, points: points(queued[`${field}_details`], false) })));
     rates.update([["publish", "publish"], ["confirm", "confirm"], ["deliver", "deliver_get"], ["acknowledge", "ack"], ["redeliver", "redeliver"]].map(([name, field]) =>
@@ -53,14 +52,14 @@ export function overview() {
     usage.update(list.filter((n) => n.running).map((n) => ({ name: n.name, points: points(n.mem_used_details, false) })));
     disk.update(list.filter((n) => n.running).map((n) => ({ name: n.name, points: points(n.disk_free_details, false) })));
     presence.update(list.map((n) => ({ name: n.name, points: points(n.absence_details, false) })));
-    lag.update(list.map((n) => ({ name: n.name, points: points(n.entries_behind_details, false) })));
+    lag.update(list.map((n) => ({ name: n.name, points: n.entries_behind === null ? [] : points(n.entries_behind_details, false) })));
     fill(nodes, h("h2", {}, "Nodes"), nodeTable(list));
     const churn = all.churn_rates;
     fill(more, ["connection_created", "connection_closed", "channel_created", "channel_closed", "queue_declared", "queue_created", "queue_deleted"].map((name) =>
       tile(rate(rateOf(churn, name)), name.replace("_", "s "))));
   }
   nodes.hidden = !monitors();
-  return { element, refresh, seesNodes: true };
+  return { element, refresh: () => Promise.all([refresh(), doctor.refresh()]), seesNodes: true };
 }
 
 /** A share of a limit, as a bar with words. */
@@ -79,18 +78,6 @@ export function stateOf(node) {
   return h("span.good", {}, "running");
 }
 
-/** By how many log entries a node is behind, at most, in any group. */
-export function lagOf(list, name) {
-  let worst = null;
-  for (const other of list) {
-    for (const group of other.raft_groups || []) {
-      const lag = group.lags?.[name];
-      if (lag !== undefined) worst = Math.max(worst ?? 0, lag);
-    }
-  }
-  return worst;
-}
-
 export function nodeTable(list) {
   const led = (n) => (n.raft_groups || []).filter((g) => g.leader === n.name).length;
   return plainTable(null, [
@@ -102,6 +89,6 @@ export function nodeTable(list) {
     { name: "Free disk", cell: (n) => n.running ? `${bytes(n.disk_free)} (alarm below ${bytes(n.disk_free_limit)})` : "" },
     { name: "Files", cell: (n) => n.running ? meter(n.fd_used, n.fd_total, `${count(n.fd_used)} of ${count(n.fd_total)}`) : "" },
     { name: "Groups led", number: true, cell: (n) => n.running ? count(led(n)) : "" },
-    { name: "Entries behind", number: true, cell: (n) => { const lag = lagOf(list, n.name); return lag === null ? "–" : count(lag); } },
+    { name: "Entries behind", number: true, cell: (n) => list.length === 1 ? "–" : countOrUnknown(n.entries_behind) },
   ].filter(Boolean), list);
 }

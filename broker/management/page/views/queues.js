@@ -3,8 +3,9 @@ import { get, put, post, del, path, view } from "../api.js";
 import { chart, points } from "../chart.js";
 import { pagedTable, plainTable } from "../table.js";
 import { form } from "../form.js";
-import { bytes, count, oneLine, rate, rateOf, when } from "../format.js";
+import { bytes, count, countOrUnknown, oneLine, rate, rateOf, when } from "../format.js";
 import { inVhost, refresh as again, session } from "../main.js";
+import { rangeBar, samplesOf } from "../range.js";
 import { bindingTable, features, fromSource, publishForm, vhostField } from "./exchanges.js";
 
 const link = (q) => h("a", { href: view("queues", q.vhost, q.name), "data-key": `${q.vhost}/${q.name}` }, q.name);
@@ -28,10 +29,10 @@ export function queues() {
       { name: "Policy", sort: "policy", cell: (q) => q.policy || "" },
       { name: "Leader", cell: place },
       { name: "State", sort: "state", cell: (q) => h(q.state === "running" ? "span" : "span.warn", {}, q.state) },
-      { name: "Ready", sort: "messages_ready", number: true, cell: (q) => count(q.messages_ready) },
-      { name: "Unacked", sort: "messages_unacknowledged", number: true, cell: (q) => count(q.messages_unacknowledged) },
-      { name: "Total", sort: "messages", number: true, cell: (q) => count(q.messages) },
-      { name: "Consumers", sort: "consumers", number: true, cell: (q) => count(q.consumers) },
+      { name: "Ready", sort: "messages_ready", number: true, cell: (q) => countOrUnknown(q.messages_ready) },
+      { name: "Unacked", sort: "messages_unacknowledged", number: true, cell: (q) => countOrUnknown(q.messages_unacknowledged) },
+      { name: "Total", sort: "messages", number: true, cell: (q) => countOrUnknown(q.messages) },
+      { name: "Consumers", sort: "consumers", number: true, cell: (q) => countOrUnknown(q.consumers) },
       { name: "Incoming", sort: "message_stats.publish_details.rate", number: true, cell: (q) => rate(rateOf(q.message_stats, "publish")) },
       { name: "Delivered", sort: "message_stats.deliver_get_details.rate", number: true, cell: (q) => rate(rateOf(q.message_stats, "deliver_get")) },
       { name: "Acked", sort: "message_stats.ack_details.rate", number: true, cell: (q) => rate(rateOf(q.message_stats, "ack")) },
@@ -165,27 +166,28 @@ export function queue(vhost, name) {
       return "Bound.";
     },
   });
-  const element = h("div", {}, h(".charts", {}, depth.element, rates.element), about, mirrors, taking, bound.element, bind,
+  const element = h("div", {}, rangeBar(again), h(".charts", {}, depth.element, rates.element), about, mirrors, taking, bound.element, bind,
     publishForm(vhost, "", name), getForm(where), moveForm(vhost, name),
     h("section", {}, h(".bar", {},
       h("button.danger", { type: "button", onclick: purge }, "Purge"),
       h("button.danger", { type: "button", onclick: remove }, "Delete"))));
   async function refresh() {
-    const window = "lengths_age=60&lengths_incr=5&msg_rates_age=60&msg_rates_incr=5";
+    const window = samplesOf("lengths", "msg_rates");
     const [q] = await Promise.all([get(`${where}?${window}`), bound.refresh()]);
     const members = q.members || [], online = q.online || members;
     const several = members.length > 1;
     const status = several ? await get(`queues/quorum/${path(vhost, name)}/status`) : [];
     fill(mirrors, several && mirrorTable(q, status));
+    const known = (text) => q.state === "down" ? h("span.warn", {}, "unknown while the queue has no leader") : text;
     const lines = [
       ["Virtual host", q.vhost], ["Type", q.type], ["Features", features(q)], ["Arguments", oneLine(q.arguments) || "none"],
       ["Policy", q.policy || "none"], ["In force", oneLine(q.effective_policy_definition) || "nothing"], ["State", q.state],
       ["Leader", q.leader || q.node || "none known"],
       ["Mirrors", several ? `${online.length} of ${members.length} are there` : "none"],
       ["On disk", several ? "see its mirrors" : `${count(q.messages_persistent)} of ${count(q.messages)} messages`],
-      ["Messages", `${count(q.messages_ready)} ready, ${count(q.messages_unacknowledged)} unacknowledged`],
-      ["Bytes", `${bytes(q.message_bytes_ready)} ready, ${bytes(q.message_bytes_unacknowledged)} unacknowledged`],
-      ["Consumers", count(q.consumers)], ["Idle since", q.idle_since ? when(Date.parse(q.idle_since) || q.idle_since) : "in use"],
+      ["Messages", known(`${count(q.messages_ready)} ready, ${count(q.messages_unacknowledged)} unacknowledged`)],
+      ["Bytes", known(`${bytes(q.message_bytes_ready)} ready, ${bytes(q.message_bytes_unacknowledged)} unacknowledged`)],
+      ["Consumers", known(count(q.consumers))], ["Idle since", known(q.idle_since ? when(Date.parse(q.idle_since) || q.idle_since) : "in use")],
     ];
     fill(about, facts(lines));
     depth.update([["ready", "messages_ready"], ["unacknowledged", "messages_unacknowledged"]].map(([title, field]) =>
@@ -193,6 +195,7 @@ export function queue(vhost, name) {
     rates.update([["publish", "publish"], ["deliver", "deliver_get"], ["acknowledge", "ack"], ["redeliver", "redeliver"]].map(([title, field]) =>
       ({ name: title, points: points(q.message_stats?.[`${field}_details`], true) })));
     fill(taking, plainTable("Consumers", [
+      { name: "Client", cell: (c) => c.channel_details.user_provided_name || h("span.quiet", {}, "unnamed") },
       { name: "Tag", cell: (c) => c.consumer_tag },
       { name: "Channel", cell: (c) => h("a", { href: view("channels", c.channel_details.name), "data-key": `${c.channel_details.name}/${c.consumer_tag}` }, c.channel_details.name) },
       { name: "Acknowledges", cell: (c) => c.ack_required ? "yes" : "no" },

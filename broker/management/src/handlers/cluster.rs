@@ -1,6 +1,6 @@
 //! The cluster and its nodes: overview, names, flags.
 
-use leveret_stats::{Churn, LoginReport, MessageStats, NodeReport};
+use leveret_stats::{Churn, LoginReport, MessageStats, NodeReport, RETENTION_S};
 use leveret_topology::{ExchangeType, RABBITMQ_VERSION};
 use serde_json::{Map, Value, json};
 
@@ -8,6 +8,7 @@ use super::vhosts::with_samples;
 use crate::broker::Reach;
 use crate::call::Call;
 use crate::reply::{Failure, Reply, Result};
+use crate::totals::Totals;
 use crate::{checks, json, rates};
 
 fn exchange_types() -> Value {
@@ -62,12 +63,13 @@ fn contexts(nodes: &[NodeReport]) -> Value {
 pub fn overview(call: &Call) -> Result {
     let ranges = call.ranges()?;
     let broker = call.broker();
-    let (nodes, queues) = (broker.nodes(), broker.queues(Reach::Everywhere));
+    let nodes = broker.nodes();
     let mut out = Map::new();
     let mut set = |name: &str, value: Value| out.insert(name.to_owned(), value);
     set("management_version", json!(RABBITMQ_VERSION));
     set("rates_mode", json!("detailed"));
-    let policies = json!({"global": [600], "basic": [600], "detailed": [600]});
+    let ages = RETENTION_S.map(|(age_s, _)| age_s);
+    let policies = json!({"global": ages, "basic": ages, "detailed": ages});
     set("sample_retention_policies", policies);
     set("exchange_types", exchange_types());
     set("product_name", json!("Leveret"));
@@ -95,17 +97,19 @@ pub fn overview(call: &Call) -> Result {
     // Who may not see everything is shown what the own virtual hosts come to.
     let topology = call.topology();
     let seen = call.seen(&topology);
-    let (mut exchanges, mut queue_count, mut own) = (0, 0, Vec::new());
+    let (mut exchanges, mut queue_count) = (0, 0);
     for vhost in topology.vhosts() {
         if seen.contains(vhost.name().as_str()) {
             exchanges += vhost.exchanges().len();
             queue_count += vhost.queue_count();
-            if !call.caller.is_monitor() {
-                own.extend(vhost.queues().iter().map(|queue| queue.id.0));
-            }
         }
     }
+    let visible = topology
+        .queues()
+        .filter(|q| seen.contains(q.vhost.as_str()));
+    let own: Vec<u64> = visible.map(|queue| queue.id.0).collect();
     drop(topology);
+    let queues = broker.queues(Reach::Everywhere);
     let all = call.caller.is_monitor();
     let (connections, channels) = match all {
         true => {
@@ -119,10 +123,7 @@ pub fn overview(call: &Call) -> Result {
             (own.len() as u64, channels)
         }
     };
-    let reports: Vec<_> = match all {
-        true => queues.values().collect(),
-        false => own.iter().filter_map(|id| queues.get(id)).collect(),
-    };
+    let reports: Vec<_> = own.iter().filter_map(|id| queues.get(id)).collect();
     let consumers: u64 = reports.iter().map(|q| u64::from(q.consumers)).sum();
     set(
         "object_totals",
@@ -131,7 +132,7 @@ pub fn overview(call: &Call) -> Result {
             "exchanges": exchanges, "queues": queue_count,
         }),
     );
-    let depths = rates::depths(reports.iter().copied());
+    let depths = Totals::of(call, &own, &queues);
     let mut stats = MessageStats::default();
     let mut churn = Churn::default();
     for node in &nodes {
@@ -146,19 +147,25 @@ pub fn overview(call: &Call) -> Result {
     with_samples(call, |samples| {
         let of_own;
         let series = match all {
-            true => Some(&samples.messages),
+            true => &samples.messages,
             false => {
                 of_own = samples.queues(&own, ranges);
-                Some(&of_own)
+                &of_own
             }
         };
         let mut totals = Map::new();
-        rates::put_depths(&mut totals, depths, series, ranges.lengths);
+        depths.put(&mut totals, series, ranges.lengths);
         set("queue_totals", Value::Object(totals));
         let mut of_messages = Map::new();
         if stats != MessageStats::default() {
             let names = MessageStats::NAMES;
-            rates::put_stats(&mut of_messages, &stats, series, ranges.messages, names);
+            rates::put_stats(
+                &mut of_messages,
+                &stats,
+                Some(series),
+                ranges.messages,
+                names,
+            );
         }
         set("message_stats", Value::Object(of_messages));
         let mut of_churn = Map::new();
@@ -182,7 +189,7 @@ fn why_not_stopped(call: &Call, node: &NodeReport) -> Option<String> {
 fn node_value(call: &Call, nodes: &[NodeReport], node: &NodeReport) -> Result<Value> {
     let range = call.ranges()?.nodes;
     let mut out = Map::new();
-    let behind = rates::entries_behind(nodes, &node.name);
+    let behind = rates::entries_behind(nodes, node);
     with_samples(call, |samples| {
         samples.put_standing(&mut out, node, behind, range)
     });
@@ -243,6 +250,7 @@ fn node_value(call: &Call, nodes: &[NodeReport], node: &NodeReport) -> Result<Va
         json!([mechanism("PLAIN"), mechanism("AMQPLAIN")]),
     );
     set("contexts", contexts(std::slice::from_ref(node)));
+    set("listeners", listeners(std::slice::from_ref(node)));
     set("cluster_links", json!([]));
     set("being_in_minority", json!(node.alarms.minority));
     let groups: Value = node
@@ -289,7 +297,7 @@ pub fn node(call: &Call) -> Result {
     call.one(node_value(call, &nodes, node)?)
 }
 
-/// What RabbitMQ tells apart in a node's memory: programs want all of it.
+/// RabbitMQ's memory categories that are always 0 here. Programs expect all of them.
 const PARTS_OF_MEMORY: &[&str] = &[
     "connection_readers",
     "connection_writers",
@@ -310,7 +318,6 @@ const PARTS_OF_MEMORY: &[&str] = &[
     "quorum_ets",
     "metadata_store_ets",
     "other_ets",
-    "binary",
     "msg_index",
     "code",
     "atom",
@@ -318,33 +325,67 @@ const PARTS_OF_MEMORY: &[&str] = &[
     "reserved_unallocated",
 ];
 
-/// `all` in one part, and nothing in the others, as nothing is told apart here.
-fn parts_of_memory(all: u64) -> Map<String, Value> {
-    let parts = PARTS_OF_MEMORY.iter();
-    let parts = parts.map(|part| ((*part).to_owned(), json!(0)));
-    let whole = ("other_system".to_owned(), json!(all));
-    parts.chain([whole]).collect()
+/// A node's resident memory in bytes, split as `memory_breakdown` splits it.
+struct Memory {
+    bodies: u64,
+    other: u64,
+    mapped: u64,
+}
+
+impl Memory {
+    /// Asks the node in the path. Returns `None` if it does not answer.
+    fn of(call: &Call) -> Result<Option<Memory>> {
+        let options = json!({"node": member(call)?, "timeout": "5"});
+        let request = json!({"v": 1, "verb": "memory_breakdown", "options": options});
+        let reply = call.broker().command(request.to_string().as_bytes());
+        let reply = reply.unwrap_or_default();
+        let parts = reply.pointer("/ok/report/value");
+        Ok(parts.map(|parts| {
+            let bytes = |part: &str| parts[part]["bytes"].as_u64().unwrap_or(0);
+            Memory {
+                bodies: bytes("message_bodies"),
+                other: bytes("other"),
+                mapped: bytes("mapped_files"),
+            }
+        }))
+    }
+
+    fn total(&self) -> u64 {
+        self.bodies + self.other + self.mapped
+    }
+
+    /// All of RabbitMQ's categories and `mapped_files`, converted by `scale`. RabbitMQ counts
+    /// message bodies as `binary`.
+    fn parts(&self, scale: impl Fn(u64) -> u64) -> Map<String, Value> {
+        let known = [
+            ("binary", self.bodies),
+            ("other_system", self.other),
+            ("mapped_files", self.mapped),
+        ];
+        let all = PARTS_OF_MEMORY.iter().map(|part| (*part, 0)).chain(known);
+        all.map(|(part, bytes)| (part.to_owned(), json!(scale(bytes))))
+            .collect()
+    }
 }
 
 pub fn memory(call: &Call) -> Result {
-    let node = find(call)?;
-    if !node.running {
+    let Some(used) = Memory::of(call)? else {
         return call.one(json!({"memory": "not_available"}));
-    }
-    let used = node.mem_used;
-    let mut memory = parts_of_memory(used);
+    };
+    let mut memory = used.parts(|bytes| bytes);
     memory.insert("strategy".to_owned(), json!("anonymous"));
-    let total = json!({"rss": used, "allocated": used, "erlang": 0});
+    let total = json!({"rss": used.total(), "allocated": used.bodies + used.other, "erlang": 0});
     memory.insert("total".to_owned(), total);
     call.one(json!({"memory": memory}))
 }
 
 /// In percent.
 pub fn relative_memory(call: &Call) -> Result {
-    if !find(call)?.running {
+    let Some(used) = Memory::of(call)? else {
         return call.one(json!({"memory": "not_available"}));
-    }
-    let mut memory = parts_of_memory(100);
+    };
+    let total = used.total().max(1);
+    let mut memory = used.parts(|bytes| (bytes * 100 + total / 2) / total);
     memory.insert("total".to_owned(), json!(100));
     call.one(json!({"memory": memory}))
 }

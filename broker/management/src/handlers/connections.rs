@@ -162,8 +162,36 @@ fn channel_name(c: &ChannelReport) -> String {
     format!("{} ({})", c.connection, c.number)
 }
 
-fn channel_value(c: &ChannelReport, window: Option<Window>) -> Map<String, Value> {
-    let value = json!({
+/// The names that clients gave to their connections, by connection name.
+struct ClientNames(FxHashMap<String, String>);
+
+impl ClientNames {
+    /// Asks all nodes, unless there are no `channels` to name.
+    fn of(call: &Call, channels: &[ChannelReport]) -> ClientNames {
+        let all = match channels.is_empty() {
+            true => Vec::new(),
+            false => call.broker().connections(Reach::Everywhere, None),
+        };
+        let named = all
+            .into_iter()
+            .filter_map(|c| Some((c.name, c.client_name?)));
+        ClientNames(named.collect())
+    }
+
+    /// Adds the name of the channel's client to an object, if the client has one.
+    fn put(&self, object: &mut Value, channel: &ChannelReport) {
+        if let Some(name) = self.0.get(&channel.connection) {
+            object["user_provided_name"] = json!(name);
+        }
+    }
+}
+
+fn channel_value(
+    c: &ChannelReport,
+    names: &ClientNames,
+    window: Option<Window>,
+) -> Map<String, Value> {
+    let mut value = json!({
         "name": channel_name(c), "number": c.number, "node": c.node, "user": c.user,
         "user_who_performed_action": c.user, "vhost": c.vhost, "state": c.flow.as_str(),
         "confirm": c.confirm, "transactional": c.transactional,
@@ -176,6 +204,7 @@ fn channel_value(c: &ChannelReport, window: Option<Window>) -> Map<String, Value
             "peer_port": c.peer.port(),
         },
     });
+    names.put(&mut value, c);
     let mut fields = match value {
         Value::Object(fields) => fields,
         _ => Map::new(),
@@ -208,7 +237,8 @@ pub fn channels(call: &Call) -> Result {
         .broker()
         .channels(Reach::Everywhere, Channels::All, None);
     let visible = all.iter().filter(|c| is_visible(call, &c.user, &c.vhost));
-    let items = visible.map(|c| Value::Object(channel_value(c, None)));
+    let names = ClientNames::of(call, &all);
+    let items = visible.map(|c| Value::Object(channel_value(c, &names, None)));
     let items = items.collect();
     drop(all);
     let with_samples = |window: Window| {
@@ -238,11 +268,15 @@ pub fn channels(call: &Call) -> Result {
 pub fn channels_of(call: &Call) -> Result {
     let window = call.window()?;
     let connection = find(call)?;
+    let named = connection.client_name.map(|n| (connection.name.clone(), n));
+    let names = ClientNames(named.into_iter().collect());
     let which = Channels::OfConnections([connection.name].into());
     let mut all = call.broker().channels(Reach::Everywhere, which, window);
     all.retain(|c| c.node == connection.node);
     let window = window.and_then(|window| window.for_each(all.len()));
-    let items = all.iter().map(|c| Value::Object(channel_value(c, window)));
+    let items = all
+        .iter()
+        .map(|c| Value::Object(channel_value(c, &names, window)));
     call.list(items.collect(), &["name"])
 }
 
@@ -256,11 +290,12 @@ pub fn channel(call: &Call) -> Result {
     let found = all.into_iter().find(|c| channel_name(c) == name);
     let found = found.ok_or_else(Failure::missing)?;
     own(call, &found.user)?;
-    let mut item = channel_value(&found, window);
+    let names = ClientNames::of(call, std::slice::from_ref(&found));
+    let mut item = channel_value(&found, &names, window);
     let consumers = found
         .consumers
         .iter()
-        .map(|c| consumer_value(call, &found, c));
+        .map(|c| consumer_value(call, &names, &found, c));
     item.insert("consumer_details".to_owned(), consumers.collect());
     let parts = found.publishes.len() + found.deliveries.len();
     let window = window.and_then(|window| window.for_each(parts));
@@ -277,22 +312,25 @@ pub fn channel(call: &Call) -> Result {
     call.one(Value::Object(item))
 }
 
-fn consumer_value(call: &Call, channel: &ChannelReport, c: &ConsumerReport) -> Value {
+fn consumer_value(
+    call: &Call,
+    names: &ClientNames,
+    channel: &ChannelReport,
+    c: &ConsumerReport,
+) -> Value {
     let arguments = match c.priority {
         0 => json!({}),
         priority => json!({"x-priority": priority}),
     };
+    let mut details = channel_details(channel);
+    names.put(&mut details, channel);
     json!({
         "consumer_tag": c.tag, "ack_required": c.ack_required, "prefetch_count": c.prefetch_count,
         "exclusive": c.exclusive, "active": c.active,
         "activity_status": if c.active { "up" } else { "waiting" },
         "arguments": arguments, "consumer_timeout": call.broker().consumer_timeout_ms(),
         "queue": {"name": c.queue, "vhost": channel.vhost},
-        "channel_details": {
-            "name": channel_name(channel), "number": channel.number, "node": channel.node,
-            "connection_name": channel.connection, "user": channel.user,
-            "peer_host": channel.peer.ip(), "peer_port": channel.peer.port(),
-        },
+        "channel_details": details,
     })
 }
 
@@ -302,9 +340,10 @@ pub fn consumers(call: &Call) -> Result {
         .broker()
         .channels(Reach::Everywhere, Channels::All, None);
     let visible = all.iter().filter(|c| is_visible(call, &c.user, &c.vhost));
+    let names = &ClientNames::of(call, &all);
     let items = visible.flat_map(|channel| {
         let consumers = channel.consumers.iter();
-        consumers.map(move |consumer| consumer_value(call, channel, consumer))
+        consumers.map(move |consumer| consumer_value(call, names, channel, consumer))
     });
     call.list(
         items.collect(),
@@ -317,10 +356,11 @@ pub(super) fn of_queue(call: &Call, queue: u64, window: Option<Window>) -> (Valu
     let which = Channels::FromQueue(queue);
     let all = call.broker().channels(Reach::Everywhere, which, window);
     let window = window.and_then(|window| window.for_each(all.len()));
+    let names = ClientNames::of(call, &all);
     let (mut consumers, mut deliveries) = (Vec::new(), Vec::new());
     for channel in &all {
         let own = channel.consumers.iter().filter(|c| c.queue_id == queue);
-        consumers.extend(own.map(|consumer| consumer_value(call, channel, consumer)));
+        consumers.extend(own.map(|consumer| consumer_value(call, &names, channel, consumer)));
         let mut of_queues = channel.deliveries.iter();
         if let Some((_, _, numbers)) = of_queues.find(|(id, ..)| *id == queue) {
             let stats = rates::flow(numbers, window);

@@ -9,6 +9,9 @@ pub fn run(call: &Call) -> Result {
     let body = call.json()?;
     let [verb] = json::fields(&body, ["verb"])?;
     let verb = json::text(verb, "verb")?;
+    if verb == "doctor" {
+        return super::doctor::command(call, body);
+    }
     if !call.caller.is_admin() && !call.broker().only_shows(verb) {
         return Err(Failure::not_authorised("Not administrator user"));
     }

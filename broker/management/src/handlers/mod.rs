@@ -8,6 +8,7 @@ pub mod cluster;
 pub mod connections;
 pub mod ctl;
 pub mod definitions;
+pub mod doctor;
 pub mod exchanges;
 pub mod health;
 pub mod limits;

@@ -101,11 +101,9 @@ pub fn status(call: &Call) -> Result {
     let member = |name: &String| {
         let node = nodes.iter().find(|node| node.name == *name && node.running);
         let Some(node) = node else {
-            // Who leads since it went has never heard how far it was: by all entries, it seems.
-            let last = led.map_or(0, |led| led.last_log_index);
             return json!({
                 "Node Name": name, "Raft State": "noproc", "Membership": "",
-                "Entries Behind": behind(name).filter(|lag| *lag < last),
+                "Entries Behind": behind(name),
             });
         };
         let state = match &place.leader {

@@ -12,6 +12,7 @@ use crate::call::Call;
 use crate::json;
 use crate::rates::{self, Samples};
 use crate::reply::{Failure, Reply, Result};
+use crate::totals::Totals;
 
 /// What AMQP can name.
 const NAME_BYTES_MAX: usize = 255;
@@ -59,23 +60,20 @@ fn queues_of(vhost: &VHost) -> Vec<u64> {
 /// Adds what is in these queues of a virtual host. With many of them it takes a while: the metadata are not to be held then.
 fn put_totals(
     out: &mut Map<String, Value>,
+    call: &Call,
     queues: &[u64],
     reports: &FxHashMap<u64, QueueReport>,
-    samples: &Samples,
     ranges: Ranges,
 ) {
     if queues.is_empty() {
         return;
     }
     let mut stats = MessageStats::default();
-    let (mut ready, mut unacked) = (0, 0);
     for report in queues.iter().filter_map(|queue| reports.get(queue)) {
         stats.add(&report.stats);
-        ready += report.ready;
-        unacked += report.unacked;
     }
-    let series = samples.queues(queues, ranges);
-    rates::put_depths(out, (ready, unacked), Some(&series), ranges.lengths);
+    let series = call.api.samples().queues(queues, ranges);
+    Totals::of(call, queues, reports).put(out, &series, ranges.lengths);
     let mut all = Map::new();
     let names = MessageStats::OF_QUEUE;
     rates::put_stats(&mut all, &stats, Some(&series), ranges.messages, names);
@@ -139,12 +137,10 @@ pub fn list(call: &Call) -> Result {
     };
     if !call.is_set("disable_stats") {
         let reports = call.broker().queues(Reach::Everywhere);
-        let samples = call.api.samples();
         let ranges = ranges.for_each(items.len());
         for (item, queues) in items.iter_mut().zip(&queues) {
-            put_totals(item, queues, &reports, &samples, ranges);
+            put_totals(item, call, queues, &reports, ranges);
         }
-        drop(samples);
         let fits = |window: Option<Window>| window?.for_each(items.len());
         let (bytes, messages) = (fits(call.data_window()?), fits(call.window()?));
         let flows = flows(call, bytes, messages);
@@ -166,7 +162,7 @@ pub fn get(call: &Call) -> Result {
         (basic(vhost, &states(call, &topology)), queues_of(vhost))
     };
     let reports = call.broker().queues(Reach::Everywhere);
-    put_totals(&mut item, &queues, &reports, &call.api.samples(), ranges);
+    put_totals(&mut item, call, &queues, &reports, ranges);
     let (bytes, messages) = (call.data_window()?, call.window()?);
     if let Some(flow) = flows(call, bytes, messages).get(call.vhost()) {
         put_flow(&mut item, flow, bytes, messages);

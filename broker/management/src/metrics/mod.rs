@@ -61,8 +61,11 @@ pub fn write(api: &Api, scope: Scope, query: &[(String, String)]) -> String {
             identity(&mut text, api, "aggregated");
             let queues = own_queues(api, &[]);
             of_node(&mut text, api, &node, &queues);
-            for families in [COARSE, CONSUMERS, FINE] {
-                aggregated(&mut text, families, &queues);
+            // Without a majority the totals are unknown, and 0 would look like data loss.
+            if !node.alarms.minority {
+                for families in [COARSE, CONSUMERS, FINE] {
+                    aggregated(&mut text, families, &queues);
+                }
             }
             node::channels(&mut text, &node, &queues);
         }

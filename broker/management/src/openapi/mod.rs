@@ -80,10 +80,12 @@ fn windows(path: &str) -> Vec<Value> {
         json!({"name": format!("{kind}_{end}"), "in": "query", "description": about, "schema": schema})
     };
     let both = kinds.iter().flat_map(|(kind, what)| {
-        let age = format!("Seconds back for samples of {what}; ten minutes are kept.");
+        let age = format!(
+            "Seconds back for samples of {what}; a day is kept, and a window has at most 500 steps."
+        );
         [
-            parameter(kind, "age", age, 1, 2500),
-            parameter(kind, "incr", "Seconds between them.".to_owned(), 5, 2500),
+            parameter(kind, "age", age, 1, 86_400),
+            parameter(kind, "incr", "Seconds between them.".to_owned(), 5, 86_400),
         ]
     });
     both.collect()
@@ -390,6 +392,12 @@ fn operation(path: &str, op: &Op) -> Value {
     }
     if op.method == "GET" {
         parameters.extend(windows(path));
+    }
+    if path.starts_with("/doctor") {
+        let about = "Seconds over which growth and lack of progress are judged; 60 by default.";
+        let schema = json!({"type": "integer", "minimum": 10, "maximum": 600});
+        parameters
+            .push(json!({"name": "window", "in": "query", "description": about, "schema": schema}));
     }
     if path == "/queues/{vhost}/{queue}/peek" {
         parameters.extend(peeking());

@@ -30,8 +30,13 @@ pub(super) fn pick<T>(
 
 /// The identifier shown in place of an Erlang pid. Channel 0 stands for the connection itself.
 pub(super) fn pid(node: &Node, connection: OwnerId, channel: u16) -> String {
+    pid_on(node.name(), connection, channel)
+}
+
+/// Like [`pid`], for a connection of the named node.
+pub(crate) fn pid_on(node: &str, connection: OwnerId, channel: u16) -> String {
     let (high, low) = ((connection.0 >> 64) as u64, connection.0 as u64);
-    format!("<{}.{high}.{low}.{channel}>", node.name())
+    format!("<{node}.{high}.{low}.{channel}>")
 }
 
 /// Parses the connection out of an identifier made by [`pid`].

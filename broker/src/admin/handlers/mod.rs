@@ -11,8 +11,9 @@ pub(crate) mod cluster_wide;
 mod connections;
 mod definitions;
 mod diagnostics;
+mod doctor;
 pub(crate) mod environment;
-mod listing;
+pub(crate) mod listing;
 pub(crate) mod node;
 mod parameters;
 mod peek;
@@ -79,6 +80,7 @@ fn reply_timeout(request: &Request) -> Option<Duration> {
 
 /// Commands that work before the node has started to serve.
 const ALLOWED_WHILE_STARTING: &[&str] = &[
+    "doctor",
     "ping",
     "stop",
     "shutdown",
@@ -247,6 +249,7 @@ pub fn handle_local(node: &Node, request: &Request) -> Result {
         "check_port_connectivity" => checks::connectivity(node),
         "check_port_listener" => checks::port(node, request),
         "check_protocol_listener" => checks::protocol(node, request),
+        "doctor" => doctor::run(node, request),
         "check_mirrors" => check_mirrors::check(node, request),
         "check_virtual_hosts" => checks::virtual_hosts(node),
         "check_certificate_expiration" => checks::certificates(node, request),

@@ -1,0 +1,67 @@
+//! The rules that turn facts into findings.
+
+mod clients;
+mod nodes;
+mod queues;
+
+use crate::diagnosis::Finding;
+use crate::facts::{Facts, Presence, Scope};
+use crate::text::{counted, some_of};
+
+/// All findings, in no particular order. The facts must be restricted to `scope`.
+pub(crate) fn run(facts: &Facts, scope: &Scope) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if scope.nodes {
+        nodes::check(facts, &mut findings);
+    }
+    queues::check(facts, scope, &mut findings);
+    clients::check(facts, scope, &mut findings);
+    findings
+}
+
+/// What could not be checked, and why.
+pub(crate) fn notes(facts: &Facts, scope: &Scope) -> Vec<String> {
+    let mut notes = Vec::new();
+    if facts.past_age_ms.is_none() {
+        notes.push(format!(
+            "growth, redelivery loops and stuck consumers, because this node has less than {} s \
+             of history.",
+            facts.window_s
+        ));
+    } else {
+        let reported = facts.queues.iter().filter(|queue| queue.now.is_some());
+        let short = reported.filter(|queue| queue.past.is_none()).count() as u64;
+        if short > 0 {
+            notes.push(format!(
+                "growth, redelivery loops and stuck consumers of {}, whose history is shorter \
+                 than {} s.",
+                counted(short, "queue"),
+                facts.window_s
+            ));
+        }
+    }
+    let silent = facts.queues.iter();
+    let silent = silent.filter(|queue| queue.has_leader && queue.now.is_none());
+    if let count @ 1.. = silent.count() as u64 {
+        let queues = counted(count, "queue");
+        notes.push(format!("{queues} that no leader reported just now."));
+    }
+    if scope.nodes {
+        let nodes = facts.nodes.iter();
+        let old = nodes.filter(|node| node.presence == Presence::Running && node.probe.is_none());
+        let old = some_of(old.map(|node| node.name.clone()));
+        if !old.is_empty() {
+            notes.push(format!(
+                "disk latency, certificates and guest access on {old}. A node reports these from \
+                 release 0.2.0 on."
+            ));
+        }
+    }
+    if facts.channels_skipped {
+        notes.push("some of the channels that hold messages, as there are too many.".to_owned());
+    }
+    if scope.vhosts.is_some() {
+        notes.push("other virtual hosts than those requested and accessible.".to_owned());
+    }
+    notes
+}

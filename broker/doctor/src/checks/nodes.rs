@@ -1,0 +1,291 @@
+//! Findings about nodes and the cluster.
+
+use crate::diagnosis::Severity::{Notice, Serious, Warning};
+use crate::diagnosis::{Finding, Kind, Severity};
+use crate::facts::{Facts, Guest, Level, Node, Presence, Probe};
+use crate::shell::ctl;
+use crate::text::{bytes, counted, duration, quoted, some_of};
+
+/// A replica lags from this many entries on. A leader does not hand over to such a replica.
+const LAG_ENTRIES: u64 = 512;
+/// Clocks are skewed from this difference on, at which a node also logs a warning.
+const SKEW_MS: u64 = 2_000;
+/// A disk is slow from this mean sync time on.
+const SLOW_SYNC_MS: u64 = 100;
+/// The mean sync time from which a slow disk is serious.
+const SERIOUS_SYNC_MS: u64 = 1_000;
+/// Fewer syncs than this say too little about a disk.
+const SYNCS_MIN: u64 = 3;
+/// A disk has stalled once a sync is overdue by this much.
+const STALL_MS: u64 = 10_000;
+/// A certificate is reported this many seconds before it expires.
+const EXPIRY_WARNING_S: u64 = 30 * 86_400;
+/// The remaining validity from which a certificate is serious.
+const EXPIRY_SERIOUS_S: u64 = 7 * 86_400;
+
+pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
+    if let Some(why) = &facts.not_started {
+        let subject = "This node".to_owned();
+        let finding = Finding::new(Kind::NotStarted, Serious, subject, "serves no clients yet");
+        findings.push(finding.because(format!("Reason: {why}.")).fix(
+            "If the node waits for its peers, start them.",
+            ctl("cluster_status", None, &[]),
+        ));
+    }
+    if facts.finalize_due {
+        let subject = "The upgrade".to_owned();
+        let finding = Finding::new(Kind::FinalizeDue, Notice, subject, "is not finalized");
+        let evidence = "All nodes support a newer cluster version than the one in use.";
+        findings.push(finding.because(evidence.to_owned()).fix(
+            "Finalize it to enable the new features. Afterwards no node can be downgraded.",
+            ctl("finalize_upgrade", None, &[]),
+        ));
+    }
+    for node in &facts.nodes {
+        if node.presence != Presence::Running {
+            findings.push(down(facts, node));
+            continue;
+        }
+        findings.extend(minority(facts, node));
+        findings.extend(drained(node));
+        findings.extend(near_limits(node));
+        findings.extend(lagging(facts, node));
+        findings.extend(skewed(node));
+        if let Some(probe) = &node.probe {
+            findings.extend(slow_disk(facts, node, probe));
+            findings.extend(certificates(facts, node, probe));
+            findings.extend(guest(facts, node, probe));
+        }
+    }
+}
+
+pub(super) fn about(node: &Node, kind: Kind, severity: Severity, predicate: &str) -> Finding {
+    let mut finding = Finding::new(kind, severity, format!("Node {}", node.name), predicate);
+    finding.node = Some(node.name.clone());
+    finding
+}
+
+/// A command that is addressed to a node.
+pub(super) fn on(node: &Node, command: &str) -> Option<String> {
+    ctl(command, Some(("node", &node.name)), &[])
+}
+
+fn answering(facts: &Facts) -> String {
+    let nodes = facts.nodes.iter();
+    let running = nodes.filter(|n| n.presence == Presence::Running).count();
+    format!("Nodes that answer: {running} of {}.", facts.nodes.len())
+}
+
+fn down(facts: &Facts, node: &Node) -> Finding {
+    let (predicate, advice) = match node.presence {
+        Presence::Down => ("is down", "Start it: run this on its host."),
+        _ => (
+            "does not answer",
+            "Check its host and the network between the nodes. If it has stopped, run this on its \
+             host.",
+        ),
+    };
+    let severity = if node.drained { Warning } else { Serious };
+    let planned = "It was drained before it stopped.";
+    about(node, Kind::NodeDown, severity, predicate)
+        .because(answering(facts))
+        .because(node.drained.then(|| planned.to_owned()))
+        .fix(advice, Some("systemctl start leveret".to_owned()))
+}
+
+fn minority(facts: &Facts, node: &Node) -> Option<Finding> {
+    let effect = "It confirms no publishes, and its queues' lengths are unknown. Stored messages \
+                  are kept.";
+    node.minority.then(|| {
+        about(node, Kind::NoMajority, Serious, "cannot reach a majority")
+            .because(answering(facts))
+            .because(effect.to_owned())
+            .fix(
+                "Start the other nodes or repair the network. If they are lost for good, see \
+                 force_standalone_boot.",
+                on(node, "cluster_status"),
+            )
+    })
+}
+
+fn drained(node: &Node) -> Option<Finding> {
+    node.drained.then(|| {
+        about(node, Kind::NodeDrained, Notice, "is in maintenance")
+            .because("It serves no clients after drain or stop_app.".to_owned())
+            .fix(
+                "When the work is done, revive it. After stop_app, use start_app instead.",
+                on(node, "revive"),
+            )
+    })
+}
+
+pub(super) fn memory_evidence(node: &Node) -> String {
+    let (used, limit) = (bytes(node.memory.now), bytes(node.memory.limit));
+    format!("Memory in use: {used}. Publishers are blocked above {limit}.")
+}
+
+pub(super) fn disk_evidence(node: &Node) -> String {
+    let (free, limit) = (bytes(node.disk_free.now), bytes(node.disk_free.limit));
+    format!("Free disk space: {free}. Publishers are blocked below {limit}.")
+}
+
+fn near_limits(node: &Node) -> impl Iterator<Item = Finding> {
+    let is_high = |of: Level| !of.alarm && of.limit > 0 && of.now >= of.limit - of.limit / 10;
+    let near = |predicate| about(node, Kind::NearLimit, Warning, predicate);
+    let memory = is_high(node.memory).then(|| {
+        near("is close to its memory limit")
+            .because(memory_evidence(node))
+            .fix(
+                "See what uses the memory, or raise vm_memory_high_watermark.",
+                on(node, "memory_breakdown"),
+            )
+    });
+    let free = node.disk_free;
+    let disk = (!free.alarm && free.now < free.limit.saturating_mul(2)).then(|| {
+        near("is low on disk space")
+            .because(disk_evidence(node))
+            .fix(
+                "Free space on its disk, or purge the largest queues.",
+                ctl("list_queues name message_bytes", None, &[]),
+            )
+    });
+    let Level { now, limit, .. } = node.descriptors;
+    let descriptors = is_high(node.descriptors).then(|| {
+        near("is running out of file descriptors")
+            .because(format!("Open: {now} of {limit}."))
+            .fix(
+                "Look for a client that leaks connections, or raise LimitNOFILE.",
+                ctl("list_connections user peer_host", None, &[]),
+            )
+    });
+    [memory, disk, descriptors].into_iter().flatten()
+}
+
+fn lagging(facts: &Facts, node: &Node) -> Option<Finding> {
+    let (before, now) = node.entries_behind?;
+    let evidence = format!(
+        "It is {now} log entries behind, and was {before} behind {} s ago.",
+        facts.window_s
+    );
+    let advice = match now < before {
+        true => "It is catching up. Stop no other node until this command returns.",
+        false => "Check its disk and network. Stop no other node until this command returns.",
+    };
+    (before.min(now) >= LAG_ENTRIES).then(|| {
+        about(
+            node,
+            Kind::ReplicaLagging,
+            Warning,
+            "lags behind the leaders",
+        )
+        .because(evidence)
+        .fix(advice, ctl("await_online_quorum_plus_one", None, &[]))
+        .weighing(now)
+    })
+}
+
+fn skewed(node: &Node) -> Option<Finding> {
+    let clock = node.clock?;
+    let skew_ms = clock.ahead_ms.unsigned_abs();
+    let direction = if clock.ahead_ms > 0 {
+        "ahead of"
+    } else {
+        "behind"
+    };
+    let evidence = format!(
+        "Its clock is {} {direction} this node's. Messages with a TTL expire early or late when \
+         leaders change.",
+        duration(skew_ms / 1000)
+    );
+    (skew_ms.saturating_sub(clock.error_ms) >= SKEW_MS).then(|| {
+        about(node, Kind::ClockSkew, Warning, "has a different time")
+            .because(evidence)
+            .fix(
+                "Run this on the host whose time is wrong, and then restart its node: a node reads \
+                 the time when it starts.",
+                Some("timedatectl set-ntp true".to_owned()),
+            )
+            .weighing(skew_ms)
+    })
+}
+
+fn slow_disk(facts: &Facts, node: &Node, probe: &Probe) -> Option<Finding> {
+    let mean_ms = probe.sync_us / probe.syncs.max(1) / 1000;
+    let finding = if probe.stalled_ms >= STALL_MS {
+        let overdue = duration(probe.stalled_ms / 1000);
+        about(node, Kind::SlowDisk, Serious, "has a stalled disk")
+            .because(format!("A sync of its journal is overdue by {overdue}."))
+    } else if probe.syncs >= SYNCS_MIN && mean_ms >= SLOW_SYNC_MS {
+        let severity = if mean_ms >= SERIOUS_SYNC_MS {
+            Serious
+        } else {
+            Warning
+        };
+        about(node, Kind::SlowDisk, severity, "has a slow disk").because(format!(
+            "{} in the last {} s took {mean_ms} ms on average. Confirms wait for a sync.",
+            counted(probe.syncs, "sync"),
+            facts.window_s
+        ))
+    } else {
+        return None;
+    };
+    let finding = match facts.nodes.len() {
+        1 => finding.fix(
+            "Find out what else uses the disk, or move the data directory to a faster one.",
+            Some("iostat -x 1".to_owned()),
+        ),
+        _ => finding.fix(
+            "Check the disk. Meanwhile, move its clients and leaderships to the other nodes.",
+            on(node, "drain"),
+        ),
+    };
+    Some(finding.weighing(mean_ms))
+}
+
+fn certificates(facts: &Facts, node: &Node, probe: &Probe) -> Vec<Finding> {
+    let one = |(file, expires_ms): &(String, Option<u64>)| {
+        let left_s = expires_ms.map(|ms| ms.checked_sub(facts.now_ms).map(|ms| ms / 1000));
+        let (severity, state) = match left_s {
+            None => (Serious, "cannot be read".to_owned()),
+            Some(None) => (Serious, "has expired".to_owned()),
+            Some(Some(EXPIRY_WARNING_S..)) => return None,
+            Some(Some(left_s)) => (
+                if left_s < EXPIRY_SERIOUS_S {
+                    Serious
+                } else {
+                    Warning
+                },
+                format!("expires in {}", duration(left_s)),
+            ),
+        };
+        let predicate = format!("has a certificate that {state}");
+        let finding = about(node, Kind::Certificate, severity, &predicate)
+            .because(format!("File: {}.", quoted(file)))
+            .fix(
+                "Replace the file and its key, and then check the result.",
+                on(node, "check_certificate_expiration --within 30 --unit days"),
+            );
+        Some(finding.weighing(u64::MAX - expires_ms.unwrap_or(0)))
+    };
+    probe.certificates.iter().filter_map(one).collect()
+}
+
+fn guest(facts: &Facts, node: &Node, probe: &Probe) -> Option<Finding> {
+    let (severity, password) = match facts.guest? {
+        _ if probe.guest_listeners.is_empty() => return None,
+        Guest::DefaultPassword => (Serious, "is the default one, which everybody knows"),
+        Guest::OtherPassword => (Notice, "was changed"),
+    };
+    let predicate = "lets guest log in from other hosts";
+    let listeners = some_of(probe.guest_listeners.iter().cloned());
+    let finding = about(node, Kind::GuestExposed, severity, predicate)
+        .because(format!(
+            "It listens on {listeners}, and loopback_users does not include guest."
+        ))
+        .because(format!("The password {password}."))
+        .fix(
+            "Set loopback_users.guest = true. Or give your clients another user, and delete guest.",
+            ctl("delete_user guest", None, &[]),
+        );
+    Some(finding)
+}

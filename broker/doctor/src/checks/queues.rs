@@ -1,0 +1,318 @@
+//! Findings about queues.
+
+use crate::diagnosis::Severity::{Notice, Serious, Warning};
+use crate::diagnosis::{Finding, Kind, Severity};
+use crate::facts::{Facts, Node, Presence, Queue, Sample, Scope};
+use crate::shell::{ctl, exact_pattern};
+use crate::text::{bytes, counted, duration, quoted, some_of};
+
+/// Less growth than this within the window, in messages, is ordinary variation.
+const GROWTH_MIN: u64 = 10;
+/// Fewer redeliveries than this within the window are no loop.
+const REDELIVERIES_MIN: u64 = 10;
+/// Growth is serious if it fills a disk within this many seconds.
+const FULL_SOON_S: u64 = 86_400;
+/// The smallest length limit that is suggested, in bytes.
+const SUGGESTED_BYTES_MIN: u64 = 64 << 20;
+
+pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
+    findings.extend(unavailable(facts));
+    // A forecast reveals a node's free space.
+    let forecast = Forecast::of(facts).filter(|_| scope.nodes);
+    for queue in &facts.queues {
+        let Some(now) = &queue.now else { continue };
+        let growing = growing(facts, queue, forecast.as_ref());
+        // The finding about growth already says that the queue has no consumer.
+        let unread = unread(facts, queue, now);
+        findings.extend(unread.filter(|f| growing.is_none() || f.kind != Kind::NoConsumer));
+        findings.extend(growing);
+        findings.extend(full(queue, now));
+        findings.extend(looping(facts, queue, now));
+    }
+}
+
+fn name(queue: &Queue) -> String {
+    format!("{} in vhost {}", quoted(&queue.name), quoted(&queue.vhost))
+}
+
+fn about(queue: &Queue, kind: Kind, severity: Severity, predicate: &str) -> Finding {
+    let mut finding = Finding::new(kind, severity, format!("Queue {}", name(queue)), predicate);
+    finding.vhost = Some(queue.vhost.clone());
+    finding.queue = Some(queue.name.clone());
+    finding
+}
+
+/// A command in the queue's virtual host.
+fn within(queue: &Queue, command: &str, args: &[&str]) -> Option<String> {
+    ctl(command, Some(("vhost", &queue.vhost)), args)
+}
+
+/// Advises an operator policy with this `definition` for the queue alone.
+fn limit(finding: Finding, queue: &Queue, advice: &str, definition: &str) -> Finding {
+    // Only one operator policy applies to a queue, so a second one would displace the first.
+    if let Some(policy) = &queue.operator_policy {
+        let advice = format!(
+            "{advice} Add {definition} to operator policy {}.",
+            quoted(policy)
+        );
+        return finding.fix(advice, within(queue, "list_operator_policies", &[]));
+    }
+    let (policy, pattern) = (
+        format!("limit-queue-{}", queue.id),
+        exact_pattern(&queue.name),
+    );
+    let args = [&*policy, &pattern, definition];
+    finding.fix(
+        advice,
+        within(queue, "set_operator_policy --apply-to queues", &args),
+    )
+}
+
+fn unavailable(facts: &Facts) -> Option<Finding> {
+    let queues = facts.queues.iter();
+    let queues = queues.filter(|queue| !queue.has_leader && queue.now.is_none());
+    let first = queues.clone().next()?;
+    let count = queues.clone().count() as u64;
+    let predicate = if count == 1 {
+        "has no leader"
+    } else {
+        "have no leader"
+    };
+    let finding = Finding::new(
+        Kind::QueuesUnavailable,
+        Serious,
+        counted(count, "queue"),
+        predicate,
+    )
+    .because(format!("{}.", some_of(queues.map(name))))
+    .fix(
+        "Their clients wait until a majority of the nodes elects a leader, which takes about a \
+             second in a failover. Otherwise, start the missing nodes.",
+        within(first, "list_unresponsive_queues", &[]),
+    );
+    Some(finding)
+}
+
+/// The growth of a queue that grew in both halves of the window.
+struct Growth {
+    start: Sample,
+    now: Sample,
+    bytes_per_s: f64,
+}
+
+impl Growth {
+    fn of(facts: &Facts, queue: &Queue) -> Option<Growth> {
+        let ([start, middle], now) = (queue.past?, queue.now?);
+        let is_steady = start.length() < middle.length() && middle.length() < now.length();
+        if !is_steady || now.length() - start.length() < GROWTH_MIN {
+            return None;
+        }
+        let mean_bytes = (queue.ready_bytes + queue.unacked_bytes) as f64 / now.length() as f64;
+        let grown = (now.length() - start.length()) as f64;
+        let bytes_per_s = grown * mean_bytes * 1000.0 / facts.past_age_ms?.max(1) as f64;
+        Some(Growth {
+            start,
+            now,
+            bytes_per_s,
+        })
+    }
+}
+
+/// When the queues without a limit fill the first disk. Every node stores every queue.
+struct Forecast<'a> {
+    node: &'a Node,
+    /// The growth of all such queues together.
+    bytes_per_s: f64,
+    full_in_s: u64,
+}
+
+impl<'a> Forecast<'a> {
+    fn of(facts: &'a Facts) -> Option<Forecast<'a>> {
+        let unbounded = facts.queues.iter().filter(|queue| !queue.bounded);
+        let growth = unbounded.filter_map(|queue| Growth::of(facts, queue));
+        let bytes_per_s: f64 = growth.map(|growth| growth.bytes_per_s).sum();
+        let spare = |node: &Node| node.disk_free.now.saturating_sub(node.disk_free.limit);
+        let running = facts
+            .nodes
+            .iter()
+            .filter(|n| n.presence == Presence::Running);
+        let node = running.min_by_key(|node| spare(node))?;
+        (bytes_per_s > 0.0).then(|| Forecast {
+            node,
+            bytes_per_s,
+            full_in_s: (spare(node) as f64 / bytes_per_s) as u64,
+        })
+    }
+}
+
+fn growing(facts: &Facts, queue: &Queue, forecast: Option<&Forecast<'_>>) -> Option<Finding> {
+    let Growth {
+        start,
+        now,
+        bytes_per_s,
+    } = Growth::of(facts, queue)?;
+    let forecast = forecast.filter(|_| !queue.bounded);
+    let is_urgent = forecast.is_some_and(|forecast| forecast.full_in_s < FULL_SOON_S);
+    // A stream grows by design.
+    if queue.stream && !is_urgent {
+        return None;
+    }
+    let severity = if is_urgent { Serious } else { Warning };
+    let finding = about(queue, Kind::QueueGrowing, severity, "keeps growing")
+        .because(format!(
+            "It went from {} to {} messages in {} s ({}/s): {} published, {} consumed, {}.",
+            start.length(),
+            now.length(),
+            facts.past_age_ms? / 1000,
+            bytes(bytes_per_s as u64),
+            now.published.saturating_sub(start.published),
+            now.consumed.saturating_sub(start.consumed),
+            counted(queue.consumers.into(), "consumer"),
+        ))
+        .because(forecast.map(|forecast| {
+            format!(
+                "At {}/s for all growing queues, the disk of {} is full in {}.",
+                bytes(forecast.bytes_per_s as u64),
+                forecast.node.name,
+                duration(forecast.full_in_s)
+            )
+        }))
+        .weighing(bytes_per_s as u64);
+    if queue.bounded {
+        let advice = "Add consumers before the queue's length limit or TTL discards messages.";
+        return Some(finding.fix(advice, within(queue, "list_consumers", &[])));
+    }
+    let size = (queue.ready_bytes + queue.unacked_bytes).saturating_mul(2);
+    let size = size.max(SUGGESTED_BYTES_MIN);
+    let (advice, overflow) = match queue.stream {
+        true => (
+            "Limit the stream, which then discards its oldest messages.",
+            "",
+        ),
+        false => (
+            "Add consumers. To protect the other queues, limit this one: it then rejects publishes \
+             when it is full.",
+            r#","overflow":"reject-publish""#,
+        ),
+    };
+    let definition = format!(r#"{{"max-length-bytes":{size}{overflow}}}"#);
+    Some(limit(finding, queue, advice, &definition))
+}
+
+/// Whether the name is that of a queue which oslo.messaging creates for one process.
+fn is_per_process(name: &str) -> bool {
+    name.contains("_fanout_") || name.starts_with("reply_")
+}
+
+/// Whether the name is that of an oslo.messaging notification queue: a topic and a priority.
+fn is_for_notifications(name: &str) -> bool {
+    const PRIORITIES: [&str; 7] = [
+        "audit", "debug", "info", "warn", "error", "critical", "sample",
+    ];
+    let parts = name.rsplit_once('.');
+    parts.is_some_and(|(topic, end)| topic.contains("notifications") && PRIORITIES.contains(&end))
+}
+
+fn unread(facts: &Facts, queue: &Queue, now: &Sample) -> Option<Finding> {
+    if queue.stream || queue.consumers > 0 || now.ready == 0 {
+        return None;
+    }
+    let start = queue.past.map(|[start, _]| start);
+    // A client polls the queue with basic.get, or its consumer has only just left.
+    if start.is_some_and(|start| now.delivered > start.delivered) {
+        return None;
+    }
+    let has_lasted = start.is_some_and(|start| start.ready > 0);
+    let severity = if has_lasted { Warning } else { Notice };
+    let delete = within(queue, "delete_queue --if-unused", &[&queue.name]);
+    let finding = if is_for_notifications(&queue.name) {
+        let predicate = "collects notifications that nothing reads";
+        about(queue, Kind::UnreadNotifications, severity, predicate).fix(
+            "Start their listener, such as Ceilometer. If none is wanted, set driver = noop in the \
+             services' [oslo_messaging_notifications], and discard the messages.",
+            within(queue, "purge_queue", &[&queue.name]),
+        )
+    } else if is_per_process(&queue.name) {
+        let predicate = "belongs to an OpenStack process that has disconnected";
+        about(queue, Kind::StaleQueue, severity, predicate).fix(
+            "Unless that process reconnects, delete the queue with its messages.",
+            delete,
+        )
+    } else {
+        about(
+            queue,
+            Kind::NoConsumer,
+            severity,
+            "has messages and no consumer",
+        )
+        .fix(
+            "Start its consumer. If nobody needs the messages, delete the queue with them.",
+            delete,
+        )
+    };
+    let waiting = format!(
+        "Waiting: {} ({}), with no consumer.",
+        counted(now.ready, "message"),
+        bytes(queue.ready_bytes)
+    );
+    let idle = has_lasted.then(|| format!("None was delivered in the last {} s.", facts.window_s));
+    Some(finding.because(waiting).because(idle).weighing(now.ready))
+}
+
+fn full(queue: &Queue, now: &Sample) -> Option<Finding> {
+    // A publish is rejected if it would exceed the limit, so the bytes stop short of it.
+    let next_bytes = queue.ready_bytes + queue.ready_bytes / now.ready.max(1);
+    let limit = match queue.rejects_at {
+        (Some(most), _) if now.ready >= most => counted(most, "message"),
+        (_, Some(most)) if next_bytes > most => bytes(most),
+        _ => return None,
+    };
+    let finding = about(
+        queue,
+        Kind::QueueFull,
+        Warning,
+        "is full and rejects publishes",
+    )
+    .because(format!(
+        "It has {} ({}) and {}. Its limit is {limit}.",
+        counted(now.ready, "ready message"),
+        bytes(queue.ready_bytes),
+        counted(queue.consumers.into(), "consumer")
+    ))
+    .fix(
+        "Add consumers, or raise the limit in the queue's policy.",
+        within(
+            queue,
+            "list_queues name policy operator_policy arguments",
+            &[],
+        ),
+    );
+    Some(finding.weighing(now.ready))
+}
+
+fn looping(facts: &Facts, queue: &Queue, now: &Sample) -> Option<Finding> {
+    let [start, middle] = queue.past?;
+    let is_steady = start.redelivered < middle.redelivered && middle.redelivered < now.redelivered;
+    let redelivered = now.redelivered.saturating_sub(start.redelivered);
+    let consumed = now.consumed.saturating_sub(start.consumed);
+    // After a consumer's crash each message is redelivered once and then consumed.
+    if !is_steady || redelivered < REDELIVERIES_MIN || redelivered / 2 < consumed {
+        return None;
+    }
+    let predicate = "delivers the same messages again and again";
+    let finding = about(queue, Kind::RedeliveryLoop, Warning, predicate)
+        .because(format!(
+            "In {} s it redelivered {}, and {consumed} were consumed.",
+            facts.past_age_ms? / 1000,
+            counted(redelivered, "message")
+        ))
+        .weighing(redelivered);
+    if !queue.quorum {
+        let advice = "Make its consumer reject such a message without requeueing it. Or declare the \
+                      queue as a quorum queue, which takes a policy with delivery-limit.";
+        return Some(finding.fix(advice, within(queue, "list_consumers", &[])));
+    }
+    let advice = "Fix the consumer that requeues them. A delivery limit ends the loop: it \
+                  dead-letters such a message, or drops it if the queue has no dead-letter exchange.";
+    Some(limit(finding, queue, advice, r#"{"delivery-limit":20}"#))
+}

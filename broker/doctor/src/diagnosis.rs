@@ -1,0 +1,252 @@
+//! The result of a diagnosis: its order, its size limit and its text form.
+
+use std::cmp::Reverse;
+use std::fmt;
+
+use serde::Serialize;
+
+use crate::text::{counted, some_of};
+
+/// Limit on the findings of one kind that are listed in full. One more finding stands for the rest.
+pub(crate) const LISTED_MAX: usize = 5;
+
+/// How urgent a finding is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// The condition may be intended.
+    Notice,
+    /// The condition needs attention.
+    Warning,
+    /// Clients are affected or soon will be, or the broker is open to anyone.
+    Serious,
+}
+
+/// The type of a finding. Among findings of equal severity, causes come before their effects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Kind {
+    /// The node has not finished starting.
+    NotStarted,
+    /// A node cannot reach a majority.
+    NoMajority,
+    /// A node is down or unreachable.
+    NodeDown,
+    /// Queues have no leader.
+    QueuesUnavailable,
+    /// A memory or disk alarm blocks publishers.
+    PublishersBlocked,
+    /// A disk syncs slowly or not at all.
+    SlowDisk,
+    /// `guest` can log in from other hosts.
+    GuestExposed,
+    /// A certificate has expired, expires soon or is unreadable.
+    Certificate,
+    /// Memory, disk space or file descriptors are close to their limit.
+    NearLimit,
+    /// A client holds messages and acknowledges none.
+    ConsumerStuck,
+    /// A queue delivers the same messages again and again.
+    RedeliveryLoop,
+    /// A queue keeps growing.
+    QueueGrowing,
+    /// A queue is at its length limit and rejects publishes.
+    QueueFull,
+    /// An OpenStack fanout or reply queue has outlived its service.
+    StaleQueue,
+    /// Nothing reads a queue of OpenStack notifications.
+    UnreadNotifications,
+    /// A queue has messages and no consumer.
+    NoConsumer,
+    /// Publishes reach no queue.
+    Unroutable,
+    /// A replica lags behind its leader.
+    ReplicaLagging,
+    /// The clocks of two nodes differ.
+    ClockSkew,
+    /// Backpressure slows publishers down.
+    PublishersThrottled,
+    /// A node is drained.
+    NodeDrained,
+    /// An upgrade can be finalized.
+    FinalizeDue,
+}
+
+/// One thing that is wrong. Names in the texts have their control characters escaped.
+#[derive(Debug, Clone, Serialize)]
+#[non_exhaustive]
+pub struct Finding {
+    /// The type of the finding.
+    pub kind: Kind,
+    /// How urgent it is.
+    pub severity: Severity,
+    /// What is wrong, in one line.
+    pub summary: String,
+    /// The measurements behind it.
+    pub evidence: Vec<String>,
+    /// What to do, and what the command does.
+    pub advice: String,
+    /// A shell command that fixes the problem, or shows more if only a client or the host can fix
+    /// it. `None` if a name in it contains a NUL byte.
+    pub command: Option<String>,
+    /// The number of findings that this one stands for.
+    pub count: usize,
+    /// The node that it is about.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// The virtual host that it is about.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vhost: Option<String>,
+    /// The queue that it is about.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub queue: Option<String>,
+    /// The connection that it is about.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub connection: Option<String>,
+    /// Names the object in a finding that stands for several.
+    #[serde(skip)]
+    pub(crate) subject: String,
+    /// Orders the findings of one kind and severity, highest first.
+    #[serde(skip)]
+    pub(crate) weight: u64,
+}
+
+impl Finding {
+    /// A finding whose summary is `subject` followed by `predicate`.
+    pub(crate) fn new(kind: Kind, severity: Severity, subject: String, predicate: &str) -> Finding {
+        Finding {
+            kind,
+            severity,
+            summary: format!("{subject} {predicate}"),
+            evidence: Vec::new(),
+            advice: String::new(),
+            command: None,
+            count: 1,
+            node: None,
+            vhost: None,
+            queue: None,
+            connection: None,
+            subject,
+            weight: 0,
+        }
+    }
+
+    /// Adds evidence.
+    pub(crate) fn because(mut self, evidence: impl Into<Option<String>>) -> Finding {
+        self.evidence.extend(evidence.into());
+        self
+    }
+
+    /// Sets the advice and the command.
+    pub(crate) fn fix(mut self, advice: impl Into<String>, command: Option<String>) -> Finding {
+        (self.advice, self.command) = (advice.into(), command);
+        self
+    }
+
+    /// Sets the rank among findings of the same kind and severity.
+    pub(crate) fn weighing(self, weight: u64) -> Finding {
+        Finding { weight, ..self }
+    }
+
+    /// One finding that stands for `rest`, which are of one kind and sorted worst first.
+    fn group(rest: &[Finding]) -> Option<Finding> {
+        let worst = rest.first()?;
+        let subjects = some_of(rest.iter().map(|finding| finding.subject.clone()));
+        let more = format!("{} more", rest.len());
+        let group = Finding::new(worst.kind, worst.severity, more, "of the same kind")
+            .because(subjects)
+            .fix(
+                "Fix the findings above, and run the command again to see the next ones.",
+                Some("leveret ctl doctor".to_owned()),
+            );
+        Some(Finding {
+            count: rest.len(),
+            ..group
+        })
+    }
+}
+
+/// Everything that is wrong.
+#[derive(Debug, Clone, Serialize)]
+#[non_exhaustive]
+pub struct Diagnosis {
+    /// `ok`, or the severity of the worst finding.
+    pub result: &'static str,
+    /// The length of the window.
+    pub window_seconds: u64,
+    /// The findings, worst first.
+    pub findings: Vec<Finding>,
+    /// What could not be checked.
+    pub notes: Vec<String>,
+}
+
+impl Severity {
+    fn as_str(self) -> &'static str {
+        match self {
+            Severity::Notice => "notice",
+            Severity::Warning => "warning",
+            Severity::Serious => "serious",
+        }
+    }
+}
+
+impl Diagnosis {
+    pub(crate) fn new(mut all: Vec<Finding>, window_seconds: u64, notes: Vec<String>) -> Diagnosis {
+        all.sort_by(|a, b| {
+            let rank = |f: &Finding| (f.kind, Reverse((f.severity, f.weight)));
+            (rank(a), &a.subject).cmp(&(rank(b), &b.subject))
+        });
+        let mut findings = Vec::new();
+        for of_kind in all.chunk_by(|a, b| a.kind == b.kind) {
+            // A group of one would hide a finding and save nothing.
+            let listed = match of_kind.len() > LISTED_MAX + 1 {
+                true => LISTED_MAX,
+                false => of_kind.len(),
+            };
+            let (listed, rest) = of_kind.split_at(listed);
+            findings.extend_from_slice(listed);
+            findings.extend(Finding::group(rest));
+        }
+        findings.sort_by_key(|finding| Reverse(finding.severity));
+        Diagnosis {
+            result: findings.first().map_or("ok", |f| f.severity.as_str()),
+            window_seconds,
+            findings,
+            notes,
+        }
+    }
+}
+
+impl fmt::Display for Diagnosis {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for finding in &self.findings {
+            let severity = finding.severity.as_str().to_uppercase();
+            writeln!(f, "{severity:<8} {}", finding.summary)?;
+            for line in finding.evidence.iter().chain([&finding.advice]) {
+                writeln!(f, "         {line}")?;
+            }
+            if let Some(command) = &finding.command {
+                writeln!(f, "         $ {command}")?;
+            }
+            writeln!(f)?;
+        }
+        for note in &self.notes {
+            writeln!(f, "Not checked: {note}")?;
+        }
+        let count = |severity| {
+            let findings = self.findings.iter().filter(|f| f.severity == severity);
+            findings.map(|finding| finding.count as u64).sum()
+        };
+        match self.findings.is_empty() {
+            true => writeln!(f, "No problems found."),
+            false => writeln!(
+                f,
+                "{}, {}, {}.",
+                counted(count(Severity::Serious), "serious finding"),
+                counted(count(Severity::Warning), "warning"),
+                counted(count(Severity::Notice), "notice"),
+            ),
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! The input of a diagnosis.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+/// The part of a cluster that a diagnosis may reveal.
+#[derive(Debug, Clone, Deserialize)]
+pub struct Scope {
+    /// The visible virtual hosts; `None` means all.
+    pub vhosts: Option<BTreeSet<String>>,
+    /// Whether findings about nodes and the cluster are visible.
+    pub nodes: bool,
+}
+
+impl Scope {
+    /// The whole cluster.
+    pub const ALL: Scope = Scope {
+        vhosts: None,
+        nodes: true,
+    };
+
+    /// Whether a virtual host is visible.
+    pub fn has(&self, vhost: &str) -> bool {
+        self.vhosts.as_ref().is_none_or(|all| all.contains(vhost))
+    }
+}
+
+/// What is known about a cluster at one moment.
+#[derive(Debug, Clone, Default)]
+pub struct Facts {
+    /// The time, in milliseconds since 1970.
+    pub now_ms: u64,
+    /// The length of the window.
+    pub window_s: u64,
+    /// The age of the samples in [`Queue::past`]; `None` if there are none that old.
+    pub past_age_ms: Option<u64>,
+    /// Why the node that gathered the facts has not finished starting.
+    pub not_started: Option<String>,
+    /// Whether all nodes support a newer cluster version than the one in use.
+    pub finalize_due: bool,
+    /// The `guest` user; `None` if it does not exist.
+    pub guest: Option<Guest>,
+    /// All members, running or not.
+    pub nodes: Vec<Node>,
+    /// All queues.
+    pub queues: Vec<Queue>,
+    /// The open connections on the nodes that answered.
+    pub connections: Vec<Connection>,
+    /// The unroutable publishes within the window, for each virtual host.
+    pub unroutable: Vec<Unroutable>,
+    /// Whether some channels with unacknowledged messages were not examined.
+    pub channels_skipped: bool,
+}
+
+impl Facts {
+    /// Removes the queues and clients outside `scope`.
+    pub(crate) fn restrict(&mut self, scope: &Scope) {
+        self.queues.retain(|queue| scope.has(&queue.vhost));
+        self.connections.retain(|client| scope.has(&client.vhost));
+        self.unroutable.retain(|sum| scope.has(&sum.vhost));
+    }
+}
+
+/// The password of the `guest` user.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Guest {
+    /// The password is `guest`.
+    DefaultPassword,
+    /// The password was changed.
+    OtherPassword,
+}
+
+/// Whether a node answers.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Presence {
+    /// The node answered.
+    #[default]
+    Running,
+    /// The node did not answer, and its process may still run.
+    Unreachable,
+    /// The node's process is known not to run.
+    Down,
+}
+
+/// An amount and its limit.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Level {
+    /// The current amount.
+    pub now: u64,
+    /// The limit.
+    pub limit: u64,
+    /// Whether the limit's alarm is raised.
+    pub alarm: bool,
+}
+
+/// A member of the cluster. Only `name`, `presence` and `drained` are known unless it is running.
+#[derive(Debug, Clone, Default)]
+pub struct Node {
+    /// The node's name.
+    pub name: String,
+    /// Whether the node answered.
+    pub presence: Presence,
+    /// Whether an operator has drained or stopped the node.
+    pub drained: bool,
+    /// Whether the node cannot reach a majority.
+    pub minority: bool,
+    /// Bytes of memory in use, and the high watermark.
+    pub memory: Level,
+    /// Bytes of free disk space, and the amount below which publishers are blocked.
+    pub disk_free: Level,
+    /// Open file descriptors, and their limit.
+    pub descriptors: Level,
+    /// The most log entries by which the node lags in any group: at the start of the window, and
+    /// now.
+    pub entries_behind: Option<(u64, u64)>,
+    /// The node's clock against that of the node that gathered the facts.
+    pub clock: Option<ClockOffset>,
+    /// What only the node itself knows; `None` if it did not say, as release 0.1.0 does not.
+    pub probe: Option<Probe>,
+}
+
+/// A measured difference between two clocks.
+#[derive(Debug, Clone, Copy)]
+pub struct ClockOffset {
+    /// How far the other clock is ahead.
+    pub ahead_ms: i64,
+    /// The uncertainty of the measurement: half of the round trip.
+    pub error_ms: u64,
+}
+
+/// A node's own findings about its disk and its settings. Nodes exchange this as JSON, so the field
+/// names are part of the cluster protocol.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Probe {
+    /// Journal syncs within the window.
+    pub syncs: u64,
+    /// The total duration of those syncs.
+    pub sync_us: u64,
+    /// For how long a sync has been overdue.
+    pub stalled_ms: u64,
+    /// The certificate files of the TLS listeners, and when each expires in milliseconds since
+    /// 1970. The time is `None` if the file is unreadable.
+    pub certificates: Vec<(String, Option<u64>)>,
+    /// The listeners at which `guest` may log in from another host.
+    pub guest_listeners: Vec<String>,
+}
+
+/// A queue.
+#[derive(Debug, Clone, Default)]
+pub struct Queue {
+    /// The queue's id.
+    pub id: u64,
+    /// The virtual host.
+    pub vhost: String,
+    /// The queue's name.
+    pub name: String,
+    /// Whether the queue is a stream, which keeps messages after they are read.
+    pub stream: bool,
+    /// Whether the queue is a quorum queue, the only type to which a policy gives a delivery limit.
+    pub quorum: bool,
+    /// Whether a length limit, a TTL or a retention time removes messages.
+    pub bounded: bool,
+    /// The limits on ready messages and on their bytes, if a full queue rejects publishes.
+    pub rejects_at: (Option<u64>, Option<u64>),
+    /// The operator policy that applies to the queue.
+    pub operator_policy: Option<String>,
+    /// Whether the queue's group has a leader.
+    pub has_leader: bool,
+    /// The queue's state; `None` if no leader reported it.
+    pub now: Option<Sample>,
+    /// The state at the start and in the middle of the window.
+    pub past: Option<[Sample; 2]>,
+    /// Body bytes of the ready messages.
+    pub ready_bytes: u64,
+    /// Body bytes of the unacknowledged messages.
+    pub unacked_bytes: u64,
+    /// Consumers.
+    pub consumers: u32,
+}
+
+/// A queue's length and counters at one time. The counters may restart when the leader changes.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Sample {
+    /// Messages ready for delivery.
+    pub ready: u64,
+    /// Messages delivered and not acknowledged.
+    pub unacked: u64,
+    /// Messages enqueued.
+    pub published: u64,
+    /// Messages delivered to consumers or fetched with basic.get.
+    pub delivered: u64,
+    /// Deliveries of messages that had been delivered before.
+    pub redelivered: u64,
+    /// Messages acknowledged, or delivered in automatic acknowledgement mode.
+    pub consumed: u64,
+}
+
+impl Sample {
+    /// The messages in the queue.
+    pub fn length(&self) -> u64 {
+        self.ready + self.unacked
+    }
+}
+
+/// Why a connection's publishes wait.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Publishing {
+    /// They do not wait.
+    #[default]
+    Free,
+    /// Backpressure slows them down.
+    Throttled,
+    /// An alarm blocks them.
+    Blocked,
+}
+
+/// A client's connection.
+#[derive(Debug, Clone, Default)]
+pub struct Connection {
+    /// The connection's name: `peer -> local`.
+    pub name: String,
+    /// The name that the client gave to itself.
+    pub client_name: Option<String>,
+    /// The identifier that `close_connection` takes.
+    pub pid: String,
+    /// The user.
+    pub user: String,
+    /// The virtual host.
+    pub vhost: String,
+    /// The node that the client is connected to.
+    pub node: String,
+    /// Whether its publishes wait.
+    pub publishing: Publishing,
+    /// Its channels that have unacknowledged messages.
+    pub channels: Vec<Channel>,
+    /// The exchanges at which its publishes were unroutable, with their number since it connected.
+    pub unroutable: Vec<(String, u64)>,
+}
+
+/// A channel that has unacknowledged messages.
+#[derive(Debug, Clone, Default)]
+pub struct Channel {
+    /// Its unacknowledged messages.
+    pub unacked: u64,
+    /// The messages that it received within the window and has to acknowledge.
+    pub delivered: u64,
+    /// The messages that it acknowledged within the window.
+    pub acked: u64,
+    /// The ids of the queues that it received messages from.
+    pub queues: Vec<u64>,
+}
+
+/// The publishes of a virtual host that reached no queue.
+#[derive(Debug, Clone, Default)]
+pub struct Unroutable {
+    /// The virtual host.
+    pub vhost: String,
+    /// Messages that were dropped.
+    pub dropped: u64,
+    /// Mandatory messages, which were returned to their publishers.
+    pub returned: u64,
+}

@@ -1,0 +1,26 @@
+//! Answers "what is wrong right now?": [`diagnose`] turns [`Facts`] into a [`Diagnosis`].
+//!
+//! The crate is pure. The binary gathers the facts, and the CLI, the HTTP API and the web page show
+//! the result. A condition that needs time to be a problem, such as growth, is judged over a
+//! *window* that ends now.
+
+#![forbid(unsafe_code)]
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+mod checks;
+mod diagnosis;
+pub mod facts;
+mod shell;
+#[cfg(test)]
+mod tests;
+mod text;
+
+pub use diagnosis::{Diagnosis, Finding, Kind, Severity};
+pub use facts::{Facts, Scope};
+
+/// Lists what is wrong, worst first. The result reveals nothing outside `scope`.
+pub fn diagnose(mut facts: Facts, scope: &Scope) -> Diagnosis {
+    facts.restrict(scope);
+    let findings = checks::run(&facts, scope);
+    Diagnosis::new(findings, facts.window_s, checks::notes(&facts, scope))
+}

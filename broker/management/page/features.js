@@ -1,0 +1,44 @@
+// The badges that name what the arguments and policies of a queue or an exchange do.
+
+import { h } from "./dom.js";
+
+/** Names by policy key. An argument's key has the prefix `x-`. */
+const NAMES = new Map([
+  ["message-ttl", "TTL"],
+  ["expires", "expires"],
+  ["max-age", "max age"],
+  ["max-length", "max length"],
+  ["max-length-bytes", "max bytes"],
+  ["overflow", "overflow"],
+  ["dead-letter-exchange", "DLX"],
+  ["dead-letter-routing-key", "DL key"],
+  ["dead-letter-strategy", "DL strategy"],
+  ["delivery-limit", "delivery limit"],
+  ["max-priority", "priority"],
+  ["single-active-consumer", "single active"],
+  ["consumer-timeout", "consumer timeout"],
+  ["alternate-exchange", "alternate exchange"],
+  ["ha-policy", "mirrored"],
+  ["ha-mode", "mirrored"],
+]);
+
+/**
+ * A badge for each argument, and for each known key of the policies. Its tooltip has the values.
+ * @param {{arguments?: object, effective_policy_definition?: object}} object
+ */
+export function settingBadges(object) {
+  /** @type {Map<string, string[]>} */
+  const badges = new Map();
+  /** @type {(name: string | undefined, setting: string) => void} */
+  const add = (name, setting) => {
+    if (name) badges.set(name, [...badges.get(name) ?? [], setting]);
+  };
+  for (const [key, value] of Object.entries(object.arguments ?? {})) {
+    // The type has a column of its own.
+    if (key !== "x-queue-type") add(NAMES.get(key.replace(/^x-/, "")) ?? key, `${key}: ${JSON.stringify(value)}`);
+  }
+  for (const [key, value] of Object.entries(object.effective_policy_definition ?? {})) {
+    add(NAMES.get(key), `${key}: ${JSON.stringify(value)} (policy)`);
+  }
+  return [...badges].map(([name, settings]) => h("span.badge", { title: settings.join(", ") }, name));
+}

@@ -1,0 +1,145 @@
+//! Gathers the facts that `leveret_doctor` diagnoses, from all nodes that answer.
+//!
+//! Everything but the `probe` comes from counters and requests that release 0.1.0 has too.
+
+mod clients;
+mod probe;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_doctor::facts::{self, ClockOffset, Guest, Level, Presence, Sample};
+use leveret_doctor::{Diagnosis, Facts, Scope};
+use leveret_management::{ApiSlot, MessageStats, NodeReport, Past, entries_behind};
+use leveret_node::Node;
+use leveret_node::cluster::rpc::RequestKind;
+use leveret_topology::{Overflow, QueueInfo, QueueType};
+pub(crate) use probe::{answer_probe, sample_disk};
+
+use crate::management::{queries, report};
+
+/// Timeout for a peer's clock. A slower answer would say little about the offset.
+const CLOCK_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Diagnoses the cluster over the last `window_s` seconds. Blocks.
+pub(crate) fn diagnose(node: &Node, scope: &Scope, window_s: u64) -> Diagnosis {
+    let api = node.extension::<ApiSlot>().get();
+    let past = |age_ms| api.as_ref().map(|api| api.past(age_ms)).unwrap_or_default();
+    let (start, middle) = (past(window_s * 1000), past(window_s * 500));
+    let mut facts = Facts {
+        window_s,
+        not_started: node.not_ready_reason(),
+        finalize_due: node.version_report().finalize_due,
+        guest: guest(node),
+        nodes: nodes(node, &start, window_s),
+        ..Facts::default()
+    };
+    // A node that is still starting may have outdated metadata.
+    if facts.not_started.is_none() {
+        facts.queues = queues(node, scope, [&start, &middle]);
+    }
+    facts.now_ms = node.now_ms();
+    facts.past_age_ms = start.at_ms.map(|ms| facts.now_ms.saturating_sub(ms));
+    clients::gather(node, scope, &mut facts);
+    leveret_doctor::diagnose(facts, scope)
+}
+
+fn guest(node: &Node) -> Option<Guest> {
+    let topology = node.topology();
+    Some(match topology.user("guest")?.password.verify(b"guest") {
+        true => Guest::DefaultPassword,
+        false => Guest::OtherPassword,
+    })
+}
+
+fn nodes(node: &Node, start: &Past, window_s: u64) -> Vec<facts::Node> {
+    let reports = queries::nodes(node);
+    let mut probes: BTreeMap<String, _> = probe::ask_all(node, window_s);
+    let level = |now, limit, alarm| Level { now, limit, alarm };
+    let one = |report: &NodeReport| facts::Node {
+        name: report.name.clone(),
+        presence: match (report.running, report.silent) {
+            (true, _) => Presence::Running,
+            (false, true) => Presence::Unreachable,
+            (false, false) => Presence::Down,
+        },
+        drained: report.maintenance,
+        minority: report.alarms.minority,
+        memory: level(report.mem_used, report.mem_limit, report.alarms.memory),
+        disk_free: level(report.disk_free, report.disk_free_limit, report.alarms.disk),
+        descriptors: level(report.fd_used, report.fd_total, false),
+        entries_behind: (start.entries_behind.get(&report.name).copied())
+            .zip(entries_behind(&reports, report)),
+        clock: (report.running && report.name != node.name())
+            .then(|| clock_offset(node, &report.name))
+            .flatten(),
+        probe: probes.remove(&report.name),
+    };
+    reports.iter().map(one).collect()
+}
+
+/// Measures a peer's clock against this node's.
+fn clock_offset(node: &Node, peer: &str) -> Option<ClockOffset> {
+    let cluster = node.cluster()?;
+    let id = node.topology().nodes().find(|n| *n.name == *peer)?.id;
+    let asked_ms = node.now_ms();
+    let answer = cluster.request_blocking(id, RequestKind::Clock, &[], CLOCK_TIMEOUT)?;
+    let error_ms = node.now_ms().saturating_sub(asked_ms) / 2;
+    let clock_ms = u64::from_le_bytes(*answer.first_chunk()?);
+    let ahead_ms = clock_ms.wrapping_sub(asked_ms + error_ms).cast_signed();
+    Some(ClockOffset { ahead_ms, error_ms })
+}
+
+fn sample(ready: u64, unacked: u64, stats: &MessageStats) -> Sample {
+    Sample {
+        ready,
+        unacked,
+        published: stats.publish,
+        delivered: stats.deliver_get,
+        redelivered: stats.redeliver,
+        consumed: stats.ack + stats.deliver_no_ack + stats.get_no_ack,
+    }
+}
+
+fn queues(node: &Node, scope: &Scope, past: [&Past; 2]) -> Vec<facts::Queue> {
+    let infos: Vec<Arc<QueueInfo>> = {
+        let topology = node.topology();
+        let visible = topology.queues().filter(|queue| scope.has(&queue.vhost));
+        visible.cloned().collect()
+    };
+    let reports = report::queues(&node.views_everywhere());
+    let mut has_leader: HashMap<u32, bool> = HashMap::new();
+    let one = |info: &Arc<QueueInfo>| {
+        let (id, settings) = (info.id.0, &info.settings);
+        let report = reports.get(&id);
+        let [start, middle] = past.map(|past| {
+            let then = past.queues.get(&id)?;
+            Some(sample(then.ready, then.unacked, &then.stats))
+        });
+        let length_limits = (settings.max_length, settings.max_length_bytes);
+        let age_limit = settings.message_ttl_ms.or(settings.max_age_ms);
+        facts::Queue {
+            id,
+            vhost: info.vhost.to_string(),
+            name: info.name.to_string(),
+            stream: info.kind == QueueType::Stream,
+            quorum: info.kind == QueueType::Quorum,
+            bounded: length_limits != (None, None) || age_limit.is_some(),
+            rejects_at: match settings.overflow {
+                Overflow::DropHead => (None, None),
+                Overflow::RejectPublish | Overflow::RejectPublishDlx => length_limits,
+            },
+            operator_policy: info.operator_policy.as_deref().map(str::to_owned),
+            has_leader: *has_leader
+                .entry(info.group)
+                .or_insert_with(|| report::place(node, info).leader.is_some()),
+            now: report.map(|now| sample(now.ready, now.unacked, &now.stats)),
+            past: start.zip(middle).map(<[Sample; 2]>::from),
+            ready_bytes: report.map_or(0, |now| now.ready_bytes),
+            unacked_bytes: report.map_or(0, |now| now.unacked_bytes),
+            consumers: report.map_or(0, |now| now.consumers),
+        }
+    };
+    infos.iter().map(one).collect()
+}

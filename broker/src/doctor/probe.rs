@@ -1,0 +1,119 @@
+//! The facts that only a node itself knows: its disk's latency, its certificates and its listeners.
+//!
+//! The request travels as a `Report` query. A node of release 0.1.0 cannot decode it and answers
+//! with nothing, which the diagnosis states.
+
+use std::collections::BTreeMap;
+
+use leveret_doctor::facts::Probe;
+use leveret_management::{ListenerReport, Series};
+use leveret_node::Node;
+use leveret_node::cluster::rpc::RequestKind;
+use leveret_storage::Location;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use crate::management::{certificate_ends, listeners};
+
+/// The samples of the longest window, and one before it.
+const SAMPLES_MAX: usize = 123;
+
+/// The variant and field names are part of the wire format.
+#[derive(Serialize, Deserialize)]
+enum Request {
+    Probe { window_s: u64 },
+}
+
+/// The recent history of a node's journal syncs.
+#[derive(Default)]
+struct DiskHistory {
+    /// The number of syncs and their total duration in microseconds.
+    syncs: Series<2>,
+    /// The durable position while writes wait for a sync, and when it was first seen there.
+    waiting: Option<(Location, u64)>,
+}
+
+fn sync_totals(node: &Node) -> [u64; 2] {
+    let syncs = node.store().journal().stats().sync_us;
+    [syncs.count(), syncs.sum]
+}
+
+/// Records the journal's progress. Call every five seconds.
+pub(crate) fn sample_disk(node: &Node) {
+    let (journal, now_ms) = (node.store().journal(), node.now_ms());
+    let (durable, end, totals) = (journal.durable(), journal.end(), sync_totals(node));
+    let mut history = node.extension::<Mutex<DiskHistory>>().lock();
+    history.syncs.push(now_ms, totals, SAMPLES_MAX);
+    let unchanged = history.waiting.filter(|(at, _)| *at == durable);
+    history.waiting = (durable < end).then(|| unchanged.unwrap_or((durable, now_ms)));
+}
+
+/// Whether a client on another host can log in at this listener.
+fn takes_remote_logins(listener: &ListenerReport) -> bool {
+    let has_login = matches!(&*listener.protocol, "amqp" | "amqp/ssl" | "http" | "https");
+    has_login && !listener.address.ip().to_canonical().is_loopback()
+}
+
+fn own(node: &Node, window_s: u64) -> Probe {
+    let (now_ms, config) = (node.now_ms(), node.config());
+    let ([syncs, sync_us], durable) = (sync_totals(node), node.store().journal().durable());
+    let history = node.extension::<Mutex<DiskHistory>>().lock();
+    let start_ms = now_ms.saturating_sub(window_s.saturating_mul(1000));
+    let [syncs_before, sync_us_before] = history.syncs.all_at(start_ms);
+    let waiting = history.waiting.filter(|(at, _)| *at == durable);
+    drop(history);
+    let due_ms = waiting.map(|(_, ms)| ms.saturating_add(config.journal.sync_interval_ms));
+    let certificates = certificate_ends(node).into_iter();
+    let certificates: BTreeMap<_, _> = certificates.map(|(_, file, ends)| (file, ends)).collect();
+    let is_confined = config.access.loopback_users.iter().any(|u| u == "guest");
+    let open = listeners(node).into_iter();
+    let open = open.filter(|listener| !is_confined && takes_remote_logins(listener));
+    Probe {
+        syncs: syncs.saturating_sub(syncs_before),
+        sync_us: sync_us.saturating_sub(sync_us_before),
+        stalled_ms: due_ms.map_or(0, |due_ms| now_ms.saturating_sub(due_ms)),
+        certificates: certificates.into_iter().collect(),
+        guest_listeners: open.map(|listener| listener.address.to_string()).collect(),
+    }
+}
+
+/// Answers a peer's probe in JSON. Returns `None` if the request is something else.
+pub(crate) fn answer_probe(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
+    let Request::Probe { window_s } = serde_json::from_slice(request).ok()?;
+    serde_json::to_vec(&own(node, window_s)).ok()
+}
+
+/// The probes of this node and of the peers that answer, by node name.
+pub(super) fn ask_all(node: &Node, window_s: u64) -> BTreeMap<String, Probe> {
+    let mut probes = BTreeMap::from([(node.name().to_owned(), own(node, window_s))]);
+    let request = serde_json::to_vec(&Request::Probe { window_s });
+    if let (Some(cluster), Ok(request)) = (node.cluster(), request) {
+        let answers = cluster.request_all(RequestKind::Report, &request);
+        probes.extend(answers.into_iter().filter_map(|(id, answer)| {
+            Some((cluster.name_of(id), serde_json::from_slice(&answer).ok()?))
+        }));
+    }
+    probes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_client_listeners_off_loopback_take_remote_logins() {
+        for (address, protocol, expected) in [
+            ("0.0.0.0:5672", "amqp", true),
+            ("[::]:15671", "https", true),
+            ("127.0.0.1:5672", "amqp", false),
+            ("[::ffff:127.0.0.1]:15672", "http", false),
+            ("0.0.0.0:15692", "http/prometheus", false),
+        ] {
+            let listener = ListenerReport {
+                address: address.parse().unwrap(),
+                protocol: protocol.to_owned(),
+            };
+            assert_eq!(takes_remote_logins(&listener), expected, "{address}");
+        }
+    }
+}
