@@ -97,6 +97,20 @@ impl Power {
         })
     }
 
+    /// Records a clean shutdown in epoch 0, for logs that were created and synced before the node's
+    /// first start as a member.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn create_clean(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+        let kept = Kept {
+            epoch: 0,
+            clean: true,
+            boot_id: Vec::new(),
+        };
+        small::replace(disk, &dir.join(FILE), &encode(&kept))
+    }
+
     /// The epoch of this node's logs that do not wait for the disk.
     pub fn epoch(&self) -> u16 {
         self.epoch

@@ -148,6 +148,12 @@ fn execute(
     for name in CLIENT_ONLY_SWITCHES {
         request.options.remove(*name);
     }
+    if verb.name == "join_cluster"
+        && let Ok(environment) = crate::environment::Environment::read()
+        && let Some(port) = environment.get("DIST_PORT")
+    {
+        request.options.insert("dist-port".into(), port.into());
+    }
     let limit = timeout(invocation, verb);
     let reply = match verb.name {
         "await_startup" => return await_startup(&target, &request, limit),

@@ -33,6 +33,9 @@ use leveret_replication::BodyStore;
 /// The error text for a client's change that is refused because the disk is full.
 pub(crate) const DISK_FULL: &str = "no room on the disk";
 
+/// The maximum size of a message body in a cluster. See [`Node::message_bytes_max`].
+pub(crate) const CLUSTER_MESSAGE_BYTES_MAX: u64 = 60 << 20;
+
 /// One broker node, standalone or a member of a cluster. All connections share it.
 pub struct Node {
     pub(crate) config: Config,
@@ -130,11 +133,10 @@ impl Node {
     /// every 50 ms and is sent all uncommitted data again each time; larger messages would starve
     /// the heartbeats between nodes.
     pub fn message_bytes_max(&self) -> u64 {
-        const CLUSTER_MAX: u64 = 60 << 20;
         const STANDALONE_MAX: u64 = 240 << 20;
         let configured = self.config.limits.max_message_size;
         match self.cluster.get() {
-            Some(_) => configured.min(CLUSTER_MAX),
+            Some(_) => configured.min(CLUSTER_MESSAGE_BYTES_MAX),
             None => configured.min(STANDALONE_MAX),
         }
     }

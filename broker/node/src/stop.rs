@@ -11,6 +11,7 @@ pub struct Stop {
     reason: Mutex<Option<String>>,
     wakeup: Notify,
     next: Mutex<Next>,
+    conversion: Notify,
 }
 
 /// What the process does after the node has stopped.
@@ -20,6 +21,8 @@ struct Next {
     restart: Option<Presence>,
     /// The process exits. This overrides any earlier or later restart request.
     exit: bool,
+    /// The standalone node first becomes the first member of a cluster.
+    convert: bool,
 }
 
 impl Stop {
@@ -38,6 +41,25 @@ impl Stop {
     /// Makes the process exit after the node has stopped, as a signal or an operator demands.
     pub fn request_exit(&self) {
         self.next.lock().exit = true;
+    }
+
+    /// Makes a standalone node shut down, convert its data and restart as a cluster member.
+    pub(crate) fn request_conversion(&self) {
+        self.request_restart(Presence::Here);
+        self.next.lock().convert = true;
+        self.conversion.notify_one();
+    }
+
+    /// Whether the node must convert its data when it closes its store.
+    pub fn is_converting(&self) -> bool {
+        self.next.lock().convert
+    }
+
+    /// Waits until a conversion is requested.
+    pub async fn conversion_requested(&self) {
+        while !self.is_converting() {
+            self.conversion.notified().await;
+        }
     }
 
     /// Whether an exit was requested.

@@ -126,6 +126,14 @@ impl Replica {
         });
     }
 
+    /// Adds a queue with the state that [`crate::Machine::export`] returned.
+    pub fn adopt(&mut self, id: QueueId, max_priority: u8, state: QueueState) {
+        self.create(id, max_priority);
+        if let Some(queue) = self.queues.get_mut(&id) {
+            queue.state = state;
+        }
+    }
+
     /// Takes a queue away; says whether it was there. [`Part::Remove`] does this in the order of the log.
     pub fn remove(&mut self, id: QueueId) -> bool {
         self.queues.remove(&id).is_some()

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use leveret_cluster::reclaim::{Live, ReclaimError};
-use leveret_cluster::{GroupId, METADATA_GROUP, STAGED};
+use leveret_cluster::{GroupId, METADATA_GROUP, MIRRORED_DURABLE, STAGED};
 use leveret_queue::entry::batch::{self, read_messages};
 use leveret_queue::entry::{EntryReader, MemoryGauge, Op};
 use leveret_queue::{
@@ -341,6 +341,13 @@ pub struct Relocate<'a> {
 }
 
 impl Relocate<'_> {
+    /// Whether a record of `group` may hold messages of this group. A replicated group also has
+    /// messages in the records of local groups, if the node was standalone before.
+    fn may_own(&self, group: GroupId) -> bool {
+        let is_local = |group| (1..MIRRORED_DURABLE).contains(&group);
+        group == self.group || (is_local(group) && !is_local(self.group))
+    }
+
     /// Copies the live messages in `segments` into new entries, and returns the bytes written.
     ///
     /// `write` gets each entry with the (queue, sequence number) of its messages, appends it and
@@ -396,7 +403,7 @@ impl Relocate<'_> {
                     }
                     record => record?,
                 };
-                if record.header.group != self.group {
+                if !self.may_own(record.header.group) {
                     continue;
                 }
                 let bytes = entry.len() + record.payload.len();

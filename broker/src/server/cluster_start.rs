@@ -5,6 +5,7 @@ use std::sync::Arc;
 use leveret_cluster::name::NodeAddress;
 use leveret_config::Config;
 use leveret_node::cluster::start::Member;
+use leveret_node::membership::grow::listed;
 use leveret_node::{Node, Presence, StartReport};
 use leveret_shovel::registry::check_import;
 
@@ -37,6 +38,9 @@ pub async fn run(
     presence: Presence,
     mut signals: Signals,
 ) -> Result<Begun, String> {
+    if let Some(node) = listed::open(&config, memory_bytes)? {
+        return convert(Arc::new(node), presence, signals).await;
+    }
     let (member, report) =
         Member::open(config, memory_bytes, join_targets, presence, check_import)?;
     let node = Arc::clone(member.node());
@@ -63,6 +67,47 @@ pub async fn run(
         reason = node.stop().wait() => return Err(reason),
     }
     Ok(Begun::Serves(node, report, ctl, signals))
+}
+
+/// Waits until the other listed nodes are known to be empty, then makes a standalone node's data
+/// the cluster's and asks for a restart.
+async fn convert(
+    node: Arc<Node>,
+    presence: Presence,
+    mut signals: Signals,
+) -> Result<Begun, String> {
+    crate::admin::register(&node);
+    let ctl =
+        CtlServer::start(&node).map_err(|e| format!("cannot listen for control commands: {e}"))?;
+    let waited = tokio::select! {
+        waited = listed::wait_for_empty_peers(&node) => waited.map(|()| true),
+        () = ctl.stop_requested() => Ok(false),
+        signal = &mut signals => signal.map(|_| false),
+        reason = node.stop().wait() => return Err(reason),
+    };
+    // A signal during the conversion turns the restart into an exit.
+    let may_be_signalled = waited == Ok(true);
+    let closing = Arc::clone(&node);
+    let mut closed = tokio::task::spawn_blocking(move || {
+        if waited != Ok(true) {
+            closing.checkpoint_and_close_store();
+            return waited.map(drop);
+        }
+        closing.stop().request_restart(presence);
+        listed::convert(&closing)
+    });
+    let closed = tokio::select! {
+        closed = &mut closed => closed,
+        _ = &mut signals, if may_be_signalled => {
+            node.stop().request_exit();
+            closed.await
+        }
+    };
+    closed.map_err(|e| e.to_string())??;
+    Ok(node
+        .stop()
+        .restart_state()
+        .map_or(Begun::Ended, Begun::Anew))
 }
 
 /// Shuts down a partly started node cleanly, since the machine may be switched off next.

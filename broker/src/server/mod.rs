@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_config::{Config, Loaded};
-use leveret_node::membership::{join, replaced, reset};
+use leveret_node::membership::{grow, join, replaced, reset};
 use leveret_node::{Node, machine_memory_bytes};
 use leveret_shovel::registry::check_import;
 use leveret_storage::disk::RealDisk;
@@ -103,6 +103,7 @@ pub fn run(mut config: Config) -> Result<ExitCode, String> {
     let presence = initial_presence();
     let mut signals = signals();
     reset::apply(&config.node.data_dir)?;
+    grow::finish(&config)?;
     let mut join_via = join::apply(&config)?;
     discovery::resolve(&mut config, !join_via.is_empty())?;
     let is_listed = !config.cluster.nodes.is_empty() || !join_via.is_empty();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_net::Listeners;
-use leveret_node::membership::replaced;
+use leveret_node::membership::{grow, replaced};
 use leveret_node::{Maintenance, Node, Presence, STOPPED};
 
 use super::Signals;
@@ -121,6 +121,7 @@ pub(super) async fn serve(
             );
             Some(reason)
         }
+        () = node.stop().conversion_requested() => None,
         notice = is_replaced => {
             tracing::error!(
                 "restarting without clients because a cluster has a member of this name with \
@@ -179,7 +180,7 @@ pub(super) async fn serve(
     let closed = tokio::task::spawn_blocking(move || {
         maintenance.stop();
         if failure.is_none() {
-            stopping.checkpoint_and_close_store();
+            grow::close_store(&stopping);
         }
         failure
     });

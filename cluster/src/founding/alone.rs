@@ -10,12 +10,22 @@ use tokio::sync::watch;
 
 use super::message::{self, kind};
 use super::{Answer, Founders};
-use crate::name::NodeAddress;
+use crate::name::{NodeAddress, NodeName};
 use crate::peers::{DialError, Handler, Inbound, Peers};
 use crate::wire::frame::Frame;
 
 /// For one answer.
 const ASK: Duration = Duration::from_secs(2);
+
+/// The list hash with which a node answers that has a list of nodes and a standalone node's data.
+/// No list has this hash, so empty nodes do not bootstrap a cluster without those data.
+pub const WITH_DATA: [u8; 32] = *b"leveret: this node brings data\r\n";
+
+/// The reply to a request that a standalone node does not know. Version 0.1.0 sends the same text.
+pub const UNKNOWN_REQUEST: &str = "this node runs alone";
+
+/// Handles [`kind::CONVERT`] from the named node. An error is the reason for a refusal.
+pub type Convert = Box<dyn Fn(NodeName) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
 /// A node that runs alone has the name of a member, whose disk is another one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +44,9 @@ pub type Commands = Box<dyn Fn(Bytes) -> BoxFuture<'static, Result<Vec<u8>, Stri
 /// What a node is that runs alone, told to members of a cluster. The handler of [`crate::wire::hello::Purpose::Founding`] there.
 pub struct Alone {
     incarnation: u64,
+    list: [u8; 32],
     commands: Option<Commands>,
+    convert: Option<Convert>,
     told: watch::Sender<Option<Replaced>>,
 }
 
@@ -43,9 +55,23 @@ impl Alone {
     pub fn new(incarnation: u64, commands: Option<Commands>) -> Alone {
         Alone {
             incarnation,
+            list: nobody(),
             commands,
+            convert: None,
             told: watch::Sender::new(None),
         }
+    }
+
+    /// Lets other nodes join this one. Without this, the node answers that it is still starting.
+    pub fn with_convert(self, convert: Convert) -> Alone {
+        let convert = Some(convert);
+        Alone { convert, ..self }
+    }
+
+    /// Makes the node answer with [`WITH_DATA`].
+    pub fn with_data_for_cluster(self) -> Alone {
+        let list = WITH_DATA;
+        Alone { list, ..self }
     }
 
     /// Waits until a member says that this node replaces one; if it has to be `sure`, until one does that hears a majority.
@@ -65,8 +91,9 @@ impl Alone {
         match frame.header.kind {
             kind::ASK => Ok(message::encode_answer(&Answer::Candidate {
                 incarnation: self.incarnation,
-                list: nobody(),
+                list: self.list,
             })),
+            kind::CONVERT => Ok(vec![0]),
             kind::REPLACED => {
                 let word = message::decode_replaced(&frame.body).map_err(|e| e.to_string())?;
                 if word.incarnation != self.incarnation {
@@ -75,7 +102,7 @@ impl Alone {
                 self.told.send_replace(Some(word));
                 Ok(Vec::new())
             }
-            _ => Err("this node runs alone".into()),
+            _ => Err(UNKNOWN_REQUEST.into()),
         }
     }
 }
@@ -84,16 +111,17 @@ impl Handler for Alone {
     fn serve(self: Arc<Self>, inbound: Inbound) -> BoxFuture<'static, ()> {
         Box::pin(super::driver::answer_all(
             inbound,
-            async move |_, frame| match &self.commands {
-                Some(commands) if frame.header.kind == kind::COMMAND => commands(frame.body).await,
+            async move |asker, frame| match (frame.header.kind, &self.commands, &self.convert) {
+                (kind::COMMAND, Some(commands), _) => commands(frame.body).await,
+                (kind::CONVERT, _, Some(convert)) => convert(asker.name).await.map(|()| vec![1]),
                 _ => self.reply(&frame),
             },
         ))
     }
 }
 
-/// The list of a node that has none. Who looks for a cluster has one.
-fn nobody() -> [u8; 32] {
+/// The list hash with which a standalone node answers. A node that looks for a cluster has a list.
+pub fn nobody() -> [u8; 32] {
     Founders::new([]).hash()
 }
 

@@ -14,6 +14,7 @@
 //! replaced    incarnation u64 | sure u8 | count u8 | of each: port u16, name    answered with nothing
 //! command     an operator's, of the node's own form, like its answer
 //! admits      nothing                                  answered with nothing, or with why not
+//! convert     nothing                                  answered with u8: 1 agreed, 0 still starting; or with why not
 //! ```
 
 use super::alone::Replaced;
@@ -38,6 +39,8 @@ pub mod kind {
     pub const COMMAND: u8 = 6;
     /// Could you let a node in now?
     pub const ADMITS: u8 = 7;
+    /// Asks a standalone node to become the first member of a cluster.
+    pub const CONVERT: u8 = 8;
 }
 
 /// A node that wants to be let in.

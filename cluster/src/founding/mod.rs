@@ -319,6 +319,14 @@ fn begin(
     if !founders.names().contains(&identity.name) {
         return Step::Wait(Waiting::NoCluster(identity.name.clone()));
     }
+    let with_data = those(
+        others,
+        answers,
+        |a| matches!(a, Some(Answer::Candidate { list, .. }) if *list == alone::WITH_DATA),
+    );
+    if let Some(founder) = with_data.into_iter().next() {
+        return Step::Wait(Waiting::Founder(founder));
+    }
     let planned = those(others, answers, |a| {
         matches!(a, Some(Answer::Planned { .. }))
     });

@@ -64,7 +64,8 @@ impl ClusterNode {
             });
             match self.propose(&admit, ADMIT_TIMEOUT).await {
                 Ok(_) => tracing::info!(node = id, name, "let into the cluster"),
-                Err(refusal) if refusal.text.starts_with("the id ") => {}
+                // Another node was admitted under this id meanwhile.
+                Err(_) if node.topology().last_node() >= id => {}
                 Err(refusal) => return Err(refusal.text),
             }
         }

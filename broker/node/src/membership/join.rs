@@ -4,27 +4,23 @@
 //! process restarts. With that file, a node without configured peers starts in cluster mode and
 //! uses the file as its peer list. Its standalone data, which holds only the defaults, is removed
 //! before that first start. A node that lost its disk gets all members in the file, one per line.
+//! A first member that was standalone has its own address there.
 
 use std::io;
 use std::path::Path;
-use std::time::Duration;
 
-use leveret_cluster::founding::message::{self, kind};
-use leveret_cluster::founding::{Answer, MEMBERS_MAX};
+use leveret_cluster::founding::MEMBERS_MAX;
 use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::name::{BadName, NAME_BYTES_MAX, NodeAddress};
-use leveret_cluster::peers::{Handlers, Me, Peers, PeersConfig};
-use leveret_cluster::wire::hello::Cookie;
 use leveret_config::Config;
 use leveret_storage::disk::{Disk, RealDisk, small};
 
+use super::join_target::{self, Target};
 use super::reset::remove_store;
 use crate::Node;
 use crate::cluster::config::PORT_DEFAULT;
 
 const FILE: &str = "join";
-/// Timeout for the member's response.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of [`prepare`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,12 +32,24 @@ pub enum Prepared {
 }
 
 /// Checks that this node can join the cluster of `target`, given as `name@host` or
-/// `name@host:port`. Blocks: do not call on a runtime thread.
+/// `name@host:port`. A standalone target becomes the first member of a cluster. Blocks: do not call
+/// on a runtime thread.
 ///
 /// # Errors
 /// Returns the reason why it cannot.
 pub fn prepare(node: &Node, target: &str) -> Result<Prepared, String> {
-    let mut target = NodeAddress::parse(target, PORT_DEFAULT).map_err(|e| e.to_string())?;
+    prepare_with_port(node, target, None)
+}
+
+/// Like [`prepare`], but a target without a port is looked for on `port` before the default one.
+///
+/// # Errors
+/// As for [`prepare`].
+pub fn prepare_with_port(node: &Node, target: &str, port: Option<u16>) -> Result<Prepared, String> {
+    let parse = |port| NodeAddress::parse(target, port).map_err(|e| e.to_string());
+    let target = parse(PORT_DEFAULT)?;
+    let mut addresses = vec![parse(port.unwrap_or(PORT_DEFAULT))?, target.clone()];
+    addresses.dedup();
     if let Some(cluster) = node.cluster() {
         return match cluster.node_named(target.name.as_str()) {
             Some(_) => Ok(Prepared::AlreadyMember),
@@ -63,19 +71,20 @@ pub fn prepare(node: &Node, target: &str) -> Result<Prepared, String> {
         let known = configured
             .into_iter()
             .find(|known| known.name == target.name);
-        target = known.ok_or_else(|| format!(
+        let known = known.ok_or_else(|| format!(
             "{} is not among the nodes of cluster_formation.classic_config.nodes, where this node looks for its cluster",
             target.name
         ))?;
+        addresses = vec![known];
     }
-    let members = ask(node, &target)?;
-    if members.iter().any(|name| name == node.name()) {
+    let Target { address, members } = join_target::contact(node, addresses)?;
+    if members.iter().any(|name| name.as_str() == node.name()) {
         return Err(format!(
             "{0} is a member of that cluster already, with another disk: leveret ctl forget_cluster_node {0} on a member first",
             node.name()
         ));
     }
-    Ok(Prepared::Member(target))
+    Ok(Prepared::Member(address))
 }
 
 /// Records that this node is to join a member's cluster; the process must then restart. Call after
@@ -85,6 +94,12 @@ pub fn prepare(node: &Node, target: &str) -> Result<Prepared, String> {
 /// Returns an error if the node is not empty or the file cannot be written.
 pub fn begin(node: &Node, member: NodeAddress) -> Result<(), String> {
     check_empty(node)?;
+    if !node.has_only_default_content() {
+        tracing::warn!(
+            member = %member.name,
+            "join_cluster discards this node's own definitions; its user, exchanges, policies and parameters are replaced by the cluster's"
+        );
+    }
     note(&node.config().node.data_dir, &[member])
 }
 
@@ -116,8 +131,10 @@ pub fn is_member_dir(data_dir: &Path) -> Result<bool, String> {
     Ok(identity.is_some_and(|identity| identity.phase != Phase::Candidate))
 }
 
-/// Fails if the node has queues, or more than one user or virtual host.
+/// Fails if the node has queues, or more than one user or virtual host. A node with a list of nodes
+/// keeps its store across the restart, so it must have nothing at all.
 fn check_empty(node: &Node) -> Result<(), String> {
+    let keeps_data = !node.config().cluster.nodes.is_empty() && !node.has_only_default_content();
     let topology = node.topology();
     let what = if topology.queues().next().is_some() {
         "queues"
@@ -125,57 +142,17 @@ fn check_empty(node: &Node) -> Result<(), String> {
         "users"
     } else if topology.vhosts().count() > 1 {
         "virtual hosts"
+    } else if keeps_data {
+        "definitions"
     } else {
         return Ok(());
     };
     Err(format!(
-        "this node has {what}, which would be lost: join with an empty data folder"
+        "this node has {what}, which would be lost; nothing was changed. To keep them, run join_cluster on the other node instead, if that one is empty. To discard them, run stop_app and reset first"
     ))
 }
 
-/// Asks `target` for the member names of its cluster, and checks that it can admit a node.
-fn ask(node: &Node, target: &NodeAddress) -> Result<Vec<String>, String> {
-    let cookie = match &node.config().cluster.cookie_file {
-        Some(path) => Cookie::load(path).map_err(|e| e.to_string())?,
-        None => return Err("cluster.cookie_file: a cluster needs a secret".to_owned()),
-    };
-    let name = leveret_cluster::name::NodeName::parse(node.name()).map_err(|e| e.to_string())?;
-    let me = Me::without_cluster(name).map_err(|e| e.to_string())?;
-    let mut config = PeersConfig::new(me, cookie);
-    config.tls = crate::cluster::listener::inter_node_tls(node.config())?;
-    let runtime = tokio::runtime::Handle::current();
-    let (asked, admits) = runtime.block_on(async {
-        let peers = Peers::new(config, Handlers::default());
-        let asked = peers
-            .ask(target, kind::ASK, Vec::new(), REQUEST_TIMEOUT)
-            .await;
-        let admits = match &asked {
-            Ok(_) => peers
-                .ask(target, kind::ADMITS, Vec::new(), REQUEST_TIMEOUT)
-                .await
-                .map(drop),
-            Err(_) => Ok(()),
-        };
-        peers.stop().await;
-        (asked, admits)
-    });
-    let (_, body) = asked.map_err(|e| e.to_string())?;
-    let Answer::Member { members, .. } =
-        message::decode_answer(&body).map_err(|e| e.to_string())?
-    else {
-        return Err(format!(
-            "{0} is no member of a cluster itself: it runs alone. With an empty data folder and cluster_formation.classic_config.nodes.1 = {0} \
-             it founds one, which others can join",
-            target.name
-        ));
-    };
-    // Otherwise this node would disconnect its clients and wait for as long as the cluster lacks a
-    // majority.
-    admits.map_err(|e| format!("{}: {e}", target.name))?;
-    Ok(members.iter().map(|m| m.name.to_string()).collect())
-}
-
-fn write(disk: &dyn Disk, dir: &Path, members: &[NodeAddress]) -> io::Result<()> {
+pub(super) fn write(disk: &dyn Disk, dir: &Path, members: &[NodeAddress]) -> io::Result<()> {
     disk.create_dir_all(dir)?;
     let lines: Vec<String> = members.iter().map(NodeAddress::to_string).collect();
     small::replace(disk, &dir.join(FILE), lines.join("\n").as_bytes())
@@ -211,7 +188,9 @@ pub fn apply(config: &Config) -> Result<Vec<NodeAddress>, String> {
         return Ok(members);
     };
     let known = Identity::read(&RealDisk, &dir).map_err(|e| e.to_string())?;
-    if known.is_none() {
+    // A first member lists itself. Its data are the cluster's, even if the identity file is lost.
+    let own = config.node.name.clone().unwrap_or_else(crate::default_name);
+    if known.is_none() && first.name.as_str() != own {
         remove_store(&config.node.data_dir)?;
     }
     tracing::info!(member = %first, "this node was told to join a cluster");

@@ -7,6 +7,7 @@
 //! - `addresses` keeps the peer list and the address book.
 //! - `admit` and `forget` add and remove other nodes.
 //! - [`join`], `leave` and [`reset`] are the commands with which this node enters or leaves.
+//! - [`grow`] turns a standalone node into the first member of a cluster.
 //! - [`generations`], [`replaced`] and [`force_standalone`] recover from a lost log, a lost disk
 //!   and a lost majority.
 
@@ -16,7 +17,9 @@ mod driver;
 pub mod force_standalone;
 mod forget;
 pub mod generations;
+pub mod grow;
 pub mod join;
+mod join_target;
 mod leave;
 mod plan;
 pub mod replaced;
@@ -28,6 +31,8 @@ use std::sync::atomic::AtomicBool;
 
 use leveret_cluster::GroupId;
 use leveret_cluster::identity::Identity;
+use leveret_cluster::wire::hello::Cookie;
+use leveret_config::Config;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -37,6 +42,14 @@ pub use addresses::AddressSources;
 pub use admit::ClusterHost;
 pub use forget::FORGOTTEN;
 pub use plan::{completion, current_change, must_not_lead, target_members};
+
+/// Loads the configured cookie, without which a node cannot talk to another.
+pub(crate) fn load_cookie(config: &Config) -> Result<Cookie, String> {
+    match &config.cluster.cookie_file {
+        Some(path) => Cookie::load(path).map_err(|e| e.to_string()),
+        None => Err("cluster.cookie_file: a cluster needs a secret. Set this key to a file with the same content on all nodes".to_owned()),
+    }
+}
 
 /// This node's state for membership changes.
 #[derive(Default)]

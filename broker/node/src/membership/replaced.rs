@@ -15,13 +15,12 @@ use futures_util::future::join_all;
 use leveret_cluster::founding::alone::{self, Alone, Commands, Replaced};
 use leveret_cluster::name::NodeName;
 use leveret_cluster::peers::{Handlers, Me, Peer, PeerState, Peers, PeersConfig};
-use leveret_cluster::wire::hello::Cookie;
 use leveret_config::Config;
 use leveret_replication::proposals::no_op;
 use leveret_storage::disk::{Disk, RealDisk, small};
 use leveret_topology::NodeState;
 
-use super::{join, reset};
+use super::{grow, join, reset};
 use crate::cluster::ClusterNode;
 use crate::cluster::config::PORT_DEFAULT;
 use crate::cluster::listener::{inter_node_tls, listen_for_nodes};
@@ -36,36 +35,41 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for the no-op command that confirms a majority.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The inter-node listener of a standalone node.
-struct Listening {
-    peers: Peers,
+/// The inter-node listener of a standalone node. It keeps running when this value is dropped.
+pub(super) struct Listening {
+    pub(super) peers: Peers,
     alone: Arc<Alone>,
 }
 
 impl Listening {
-    /// Starts the listener. Returns `None` if the node has no cookie, since it cannot have been a
-    /// member. Other failures are logged and do not keep the node from serving.
-    async fn start(config: &Config, commands: Option<Commands>) -> Option<Listening> {
-        let cookie = config.cluster.cookie_file.as_deref()?;
-        match Self::listen(config, cookie, commands).await {
+    /// Starts the listener. Returns `None` if the node has no cookie, since it can then neither
+    /// have been a member nor become one. Other failures are logged and do not keep the node from
+    /// serving.
+    async fn start(config: &Config, handler: impl FnOnce(u64) -> Alone) -> Option<Listening> {
+        config.cluster.cookie_file.as_ref()?;
+        match Self::listen(config, PORT_DEFAULT, handler).await {
             Ok(listening) => Some(listening),
             Err(error) => {
-                tracing::warn!("should a cluster know this node, it cannot be told: {error}");
+                tracing::warn!(
+                    %error,
+                    "cannot open the inter-node port; this standalone node serves clients, but other nodes cannot join or reach it. Correct the cause or set cluster.listen, and restart"
+                );
                 None
             }
         }
     }
 
-    async fn listen(
+    /// Listens on `port` unless the configuration names an address. `handler` is given the disk id.
+    pub(super) async fn listen(
         config: &Config,
-        cookie: &Path,
-        commands: Option<Commands>,
+        port: u16,
+        handler: impl FnOnce(u64) -> Alone,
     ) -> Result<Listening, String> {
-        let cookie = Cookie::load(cookie).map_err(|e| e.to_string())?;
+        let cookie = super::load_cookie(config)?;
         let name = config.node.name.clone().unwrap_or_else(default_name);
         let name = NodeName::parse(&name).map_err(|e| e.to_string())?;
         let me = Me::without_cluster(name).map_err(|e| e.to_string())?;
-        let alone = Arc::new(Alone::new(me.incarnation, commands));
+        let alone = Arc::new(handler(me.incarnation));
         let mut peers = PeersConfig::new(me, cookie);
         peers.tls = inter_node_tls(config)?;
         let handlers = Handlers {
@@ -73,19 +77,20 @@ impl Listening {
             ..Handlers::default()
         };
         let peers = Peers::new(peers, handlers);
-        listen_for_nodes(config, &peers, PORT_DEFAULT).await?;
+        listen_for_nodes(config, &peers, port).await?;
         Ok(Listening { peers, alone })
     }
 }
 
 /// On a standalone node, waits until a member with a majority reports that this node has replaced a
 /// member. Never returns if the node cannot have been one. Meanwhile the listener accepts commands
-/// from remote operators who have the cookie.
+/// from remote operators, and nodes that join, if they have the cookie.
 pub async fn wait_for_notice(node: &Arc<Node>) -> Replaced {
     let commanded = Arc::downgrade(node);
     let commands: Commands =
         Box::new(move |command| Box::pin(handle_external(commanded.clone(), command)));
-    match Listening::start(node.config(), Some(commands)).await {
+    let handler = |disk_id| Alone::new(disk_id, Some(commands)).with_convert(grow::handler(node));
+    match Listening::start(node.config(), handler).await {
         Some(listening) => listening.alone.replaced(true).await,
         None => std::future::pending().await,
     }
@@ -110,7 +115,8 @@ pub fn may_be_member(config: &Config) -> Result<bool, String> {
 /// # Errors
 /// Returns an error if the join file cannot be written.
 pub async fn wait_before_first_start(config: &Config) -> Result<(), String> {
-    let Some(listening) = Listening::start(config, None).await else {
+    let Some(listening) = Listening::start(config, |disk_id| Alone::new(disk_id, None)).await
+    else {
         return Ok(());
     };
     let notice = tokio::time::timeout(NOTICE_TIMEOUT, listening.alone.replaced(false)).await;

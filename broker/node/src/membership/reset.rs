@@ -121,7 +121,20 @@ pub fn apply(dir: &Path) -> Result<bool, String> {
     if !is_ordered(dir)? {
         return Ok(false);
     }
-    tracing::warn!(data_dir = %dir.display(), "this node was reset: all that it had is removed");
+    tracing::warn!(data_dir = %dir.display(), "this node was reset; erasing its queues, messages, users and cluster membership");
+    delete_ordered(dir).map(|()| true)
+}
+
+/// Deletes the data of a node whose store is closed. The next start resumes after a crash.
+pub(super) fn erase(dir: &Path) -> Result<(), String> {
+    let _lock = lock(dir)?;
+    check(dir)?;
+    order(dir).map_err(|e| format!("{}: {e}", dir.display()))?;
+    delete_ordered(dir)
+}
+
+/// Deletes the data and then the marker. The caller holds the lock.
+fn delete_ordered(dir: &Path) -> Result<(), String> {
     check(dir)?;
     remove(dir, STORE)?;
     remove(dir, CLUSTER)?;
@@ -129,8 +142,7 @@ pub fn apply(dir: &Path) -> Result<bool, String> {
     RealDisk
         .remove(&ordered)
         .and_then(|()| RealDisk.sync_dir(dir))
-        .map_err(|e| format!("{}: {e}", ordered.display()))?;
-    Ok(true)
+        .map_err(|e| format!("{}: {e}", ordered.display()))
 }
 
 /// Whether `dir` contains a node's data.

@@ -29,7 +29,7 @@ const RESTARTED: u8 = 2;
 #[derive(Debug)]
 pub struct Metadata {
     log: GroupLog,
-    pub(super) next_index: u64,
+    pub(crate) next_index: u64,
 }
 
 impl Metadata {

@@ -22,7 +22,7 @@ use leveret_replication::{BodyStore, Relocate};
 use leveret_storage::{AppendError, Journal, Record};
 use leveret_topology::{QueueInfo, Refusal};
 use leveret_trace::Tracing;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 use super::follow_up::FollowUp;
 use super::transaction::{Committed, Part};
@@ -164,6 +164,11 @@ impl QueueGroup {
         let state = &mut *guard;
         let result = f(&mut state.machine, &self.store, &mut state.effects);
         (result, self.finish(guard))
+    }
+
+    /// Locks the group, so that its queues do not change until the guard is dropped.
+    pub(crate) fn lock_machine(&self) -> MappedMutexGuard<'_, Machine> {
+        MutexGuard::map(self.state.lock(), |state| &mut state.machine)
     }
 
     /// Whether any part of `entry` would be journaled.

@@ -4,6 +4,7 @@
 mod default_content;
 pub(crate) mod definitions;
 mod recovery;
+mod unused;
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -128,7 +129,7 @@ impl Node {
         Ok((node, report))
     }
 
-    fn open_on(
+    pub(crate) fn open_on(
         config: Config,
         memory_bytes: u64,
         disk: Arc<dyn Disk>,

@@ -5,6 +5,7 @@
 
 mod backup;
 mod entries;
+mod export;
 mod lead;
 mod leader;
 mod recovery;

@@ -145,7 +145,7 @@ impl Machine {
     }
 }
 
-fn snapshot_queue(q: &Queue) -> QueueState {
+pub(super) fn snapshot_queue(q: &Queue) -> QueueState {
     let journaled = |h: &Hot| h.location.is_journaled();
     let mut levels: Vec<Vec<(Seq, Location)>> =
         vec![Vec::new(); usize::from(q.settings.max_priority) + 1];

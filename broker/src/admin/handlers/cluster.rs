@@ -49,7 +49,8 @@ pub fn forget(node: &Node, request: &Request) -> Result {
 
 /// `join_cluster NODE`: restarts the process as a member of that node's cluster.
 pub fn join(node: &Node, request: &Request) -> Result {
-    let member = match join::prepare(node, arg(request, 0)?).map_err(refused)? {
+    let port = super::dist_port::of(request);
+    let member = match join::prepare_with_port(node, arg(request, 0)?, port).map_err(refused)? {
         Prepared::Member(member) => member,
         Prepared::AlreadyMember => {
             let text = "The node is already a member of this cluster".to_owned();

@@ -11,6 +11,7 @@ pub(crate) mod cluster_wide;
 mod connections;
 mod definitions;
 mod diagnostics;
+mod dist_port;
 mod doctor;
 pub(crate) mod environment;
 pub(crate) mod listing;

@@ -9,6 +9,7 @@ mod nodes;
 mod parameters;
 mod policies;
 pub(crate) mod queues;
+mod regroup;
 mod users;
 mod vhosts;
 

@@ -113,16 +113,7 @@ impl Bootstrap {
     ) -> Result<Identity, String> {
         let founded = self
             .founding
-            .found(peers, own, seeds, |why| {
-                match why.ends_by_itself() {
-                    true => tracing::info!("waiting for the cluster: {why}"),
-                    false => tracing::warn!("waiting for the cluster: {why}"),
-                }
-                match why {
-                    Waiting::Unreachable(_) => node.set_awaits_initial_members(why.to_string()),
-                    _ => node.set_not_ready_reason(Some(why.to_string())),
-                }
-            })
+            .found(peers, own, seeds, |why| report_waiting(node, why))
             .await
             .map_err(|e| e.to_string())?;
         let (Founded::TakePart(identity) | Founded::Initialise(identity, _)) = founded;
@@ -151,5 +142,17 @@ impl Bootstrap {
     /// Records in the identity file that this node has completed its first start as a member.
     pub(super) async fn mark_member(&self) -> Result<(), String> {
         self.founding.mark_member().await.map_err(|e| e.to_string())
+    }
+}
+
+/// Logs why the node is not in a cluster yet, and makes it the answer to operators' commands.
+pub(crate) fn report_waiting(node: &Node, why: &Waiting) {
+    match why.ends_by_itself() {
+        true => tracing::info!("waiting for the cluster: {why}"),
+        false => tracing::warn!("waiting for the cluster: {why}"),
+    }
+    match why {
+        Waiting::Unreachable(_) => node.set_awaits_initial_members(why.to_string()),
+        _ => node.set_not_ready_reason(Some(why.to_string())),
     }
 }

@@ -23,28 +23,34 @@ use bootstrap::Bootstrap;
 use catch_up::{ensure_defaults, wait_for_leaders};
 use files::ClusterFiles;
 
+pub(crate) use bootstrap::report_waiting;
 pub use catch_up::announce_and_catch_up;
 pub use groups::{Members, Services, start_groups};
 
 fn standalone_data_error(data_dir: &Path) -> String {
     format!(
-        "{} has the data of a node that ran alone: they do not become a cluster's; start with an empty folder",
+        "{} has the data of a standalone node, which cannot be merged into a cluster; they are unchanged. Start with an empty data directory to join the cluster",
         data_dir.display()
+    )
+}
+
+/// Whether a store failed to open because of its content, as a standalone node's does in cluster
+/// mode.
+pub(crate) fn is_undecodable(error: &StartError) -> bool {
+    matches!(
+        error,
+        StartError::Open(
+            OpenError::Restore { .. } | OpenError::Journal(JournalError::Replay { .. })
+        )
     )
 }
 
 /// Explains why a member's store did not open. A standalone node's data cannot be replayed in
 /// cluster mode, and must not be reported as damaged.
 fn explain_open_error(data_dir: &Path, error: &StartError) -> String {
-    let is_undecodable = matches!(
-        error,
-        StartError::Open(
-            OpenError::Restore { .. } | OpenError::Journal(JournalError::Replay { .. })
-        )
-    );
     // A cluster member writes its identity before anything else.
     match Identity::read(&RealDisk, &data_dir.join("cluster")) {
-        Ok(None) if is_undecodable => standalone_data_error(data_dir),
+        Ok(None) if is_undecodable(error) => standalone_data_error(data_dir),
         _ => error.to_string(),
     }
 }
@@ -73,10 +79,7 @@ impl Member {
         validator: crate::admin::ParameterValidator,
     ) -> Result<(Member, StartReport), String> {
         let configured = founders(&config)?;
-        let cookie = match &config.cluster.cookie_file {
-            Some(path) => Cookie::load(path).map_err(|e| e.to_string())?,
-            None => return Err("cluster.cookie_file: a cluster needs a secret".to_owned()),
-        };
+        let cookie = crate::membership::load_cookie(&config)?;
         let data_dir = config.node.data_dir.clone();
         let (mut node, report, recovered) = Node::start_member(config, memory_bytes)
             .map_err(|e| explain_open_error(&data_dir, &e))?;
@@ -118,7 +121,7 @@ impl Member {
             false => configured.clone(),
         };
         let name = NodeName::parse(node.name()).map_err(|e| e.to_string())?;
-        let own = own_address(node.config(), &name, &seeds);
+        let own = own_address(node.config(), &name, &configured);
         let files = ClusterFiles::create(&node.config().node.data_dir)?;
         let (identity, is_forced) = files.open_identity(&node, &name, fresh, &mut recovered)?;
 
@@ -179,10 +182,14 @@ impl Member {
     }
 }
 
-/// This node's inter-node address. A node that is not among `seeds` joins the listed nodes, and
-/// derives its address from its name.
-fn own_address(config: &Config, name: &NodeName, seeds: &[NodeAddress]) -> NodeAddress {
-    let listed = seeds.iter().find(|address| address.name == *name);
+/// This node's inter-node address. A node that is not among the `configured` ones derives it from
+/// its name.
+pub(crate) fn own_address(
+    config: &Config,
+    name: &NodeName,
+    configured: &[NodeAddress],
+) -> NodeAddress {
+    let listed = configured.iter().find(|address| address.name == *name);
     let listen = config.cluster.listen.as_ref();
     listed.cloned().unwrap_or_else(|| NodeAddress {
         host: name.host().trim_matches(['[', ']']).to_owned(),

@@ -1,0 +1,195 @@
+//! Builds the state of a one-node cluster from a standalone node's metadata and queues.
+//!
+//! Queues keep their ids and messages keep their numbers, so journaled messages are not copied: the
+//! new checkpoints refer to the same records.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use leveret_cluster::name::NodeName;
+use leveret_cluster::{GroupId, METADATA_GROUP};
+use leveret_queue::{Location, Machine, Replica, StoreError};
+use leveret_replication::proposals::Applied;
+use leveret_storage::disk::Disk;
+use leveret_storage::{Journal, RecordKind};
+use leveret_topology::{CloseConnection, Command, QueueId, Topology};
+
+use super::files;
+use crate::Node;
+use crate::cluster::ClusterNode;
+use crate::metadata::apply::settings;
+use crate::node::CLUSTER_MESSAGE_BYTES_MAX;
+
+/// The lowest index at which a group's log begins. A learner with an empty log must look too far
+/// behind to vote, or the group would wait for its snapshot before it commits anything.
+const FIRST_INDEX_MIN: u64 = 1024;
+/// Limit on copied bytes that wait in memory for the journal's writer.
+const UNSYNCED_BYTES_MAX: u64 = 16 << 20;
+/// Free space that is needed for the checkpoints, besides that for copied messages.
+const CHECKPOINT_SPACE_BYTES: u64 = 1 << 20;
+
+/// Converts the node's data and closes its store.
+pub(super) fn run(node: &Node, disk: &dyn Disk) -> Result<(), String> {
+    let name = match prepare(node, disk) {
+        Ok(name) => name,
+        Err(error) => {
+            node.checkpoint_and_close_store();
+            return Err(error);
+        }
+    };
+    files::commit(node, disk, name)
+}
+
+/// Stages the new checkpoints and, on success, closes the store.
+fn prepare(node: &Node, disk: &dyn Disk) -> Result<NodeName, String> {
+    let name = NodeName::parse(node.name()).map_err(|e| e.to_string())?;
+    // This is the state that a start finds until the conversion is committed.
+    node.checkpoint().map_err(|e| e.to_string())?;
+    // Hold all locks until the journal is closed. A request that outlived the shutdown could
+    // otherwise be confirmed and be missing from the new checkpoints.
+    let metadata = node.metadata.lock();
+    let mut topology = Topology::restore(&node.topology().snapshot()).map_err(|e| e.to_string())?;
+    let machines: Vec<_> = node.groups().iter().map(|g| g.lock_machine()).collect();
+    for machine in &machines {
+        check_sizes(node, machine).map_err(|error| error.describe(&topology))?;
+    }
+    check_space(node, machines.iter().map(|m| m.unjournaled_bytes()).sum())?;
+    let index = metadata.next_index.max(FIRST_INDEX_MIN);
+    delete_exclusive_queues(&mut topology, index)?;
+    let machines_by_id: Vec<&Machine> = machines.iter().map(|machine| &**machine).collect();
+    let mut states = queue_states(node, &mut topology, &machines_by_id)?;
+    let mut state = index.to_le_bytes().to_vec();
+    Applied::default().encode(&mut state);
+    state.extend_from_slice(&topology.snapshot());
+    states.push((METADATA_GROUP, state));
+    files::stage(node, disk, index, &states)?;
+    node.close_store();
+    Ok(name)
+}
+
+/// Deletes the exclusive queues of connections that did not close in time.
+fn delete_exclusive_queues(topology: &mut Topology, index: u64) -> Result<(), String> {
+    let owners: Vec<_> = topology
+        .queues()
+        .filter_map(|queue| queue.exclusive_owner)
+        .collect();
+    for connection in owners {
+        let close = Command::CloseConnection(CloseConnection { connection });
+        topology.apply(index, &close).map_err(|e| e.text)?;
+    }
+    Ok(())
+}
+
+/// Spreads the queues evenly over the replicated groups, in `topology` too, and returns each
+/// group's encoded state. `machines` are those of the local groups, from group 1 on.
+fn queue_states(
+    node: &Node,
+    topology: &mut Topology,
+    machines: &[&Machine],
+) -> Result<Vec<(GroupId, Vec<u8>)>, String> {
+    // This runtime is never started. It defines the groups and their checkpoint format.
+    let groups_per_class = node.config().cluster.queue_groups.into();
+    let cluster = ClusterNode::new(files::NODE, 0, groups_per_class, node.bodies());
+    let (mut placed, mut moves) = ([0; 2], Vec::new());
+    topology.regroup(|queue| {
+        let count = &mut placed[usize::from(queue.durable)];
+        let group = cluster.choose_group(*count, queue.durable, false);
+        *count += 1;
+        moves.push((queue.clone(), group));
+        group
+    });
+    let mut replicas: BTreeMap<GroupId, Replica> = BTreeMap::new();
+    let mut unsynced = 0;
+    for (queue, group) in moves {
+        let failed = |cause: &str| format!("{}: {cause}", queue.resource());
+        let at = (queue.group as usize).checked_sub(1);
+        let machine = at.and_then(|at| machines.get(at));
+        let machine = machine.ok_or_else(|| failed("its group does not exist"))?;
+        let mut append = |entry| append(node.store().journal(), group, entry, &mut unsynced);
+        let state = machine.export(queue.id.0, &**node.bodies(), &mut append);
+        let state = state.map_err(|error| failed(&error.0))?;
+        let replica = replicas.entry(group).or_default();
+        replica.adopt(queue.id.0, settings(&queue).max_priority, state);
+    }
+    let states = cluster.groups().iter().map(|mirrored| {
+        let group = &mirrored.group;
+        group.replace(replicas.remove(&group.id()).unwrap_or_default());
+        (group.id(), group.checkpoint())
+    });
+    Ok(states.collect())
+}
+
+/// Appends copied messages as a record that a standalone node's recovery ignores.
+fn append(
+    journal: &Journal,
+    group: GroupId,
+    entry: Bytes,
+    unsynced: &mut u64,
+) -> Result<Location, StoreError> {
+    let failed = |error: leveret_storage::AppendError| StoreError(error.to_string());
+    if *unsynced >= UNSYNCED_BYTES_MAX {
+        journal.wait_durable(journal.end()).map_err(failed)?;
+        *unsynced = 0;
+    }
+    let bytes = entry.len() as u64;
+    if !journal.has_room(bytes) {
+        return Err(StoreError("the disk is full".to_owned()));
+    }
+    *unsynced += bytes;
+    let at = journal.append(RecordKind::Relocated, 0, group, 0, 0, entry, false);
+    Ok(Location(at.map_err(failed)?.to_u64()))
+}
+
+/// Checks that the disk can take `copied` bytes of transient messages and the checkpoints.
+pub(super) fn check_space(node: &Node, copied: u64) -> Result<(), String> {
+    let journal = node.store().journal();
+    let space = journal.space().map_err(|e| e.to_string())?;
+    // The journal takes space in whole segments, and keeps one ready.
+    let needed = copied + node.config().journal.segment_size_bytes + CHECKPOINT_SPACE_BYTES;
+    if space.available_bytes >= needed && !journal.is_starved() {
+        return Ok(());
+    }
+    Err(format!(
+        "it needs {} MiB of free disk space and has {} MiB. Free some space, or consume its transient messages",
+        needed.div_ceil(1 << 20),
+        space.available_bytes >> 20
+    ))
+}
+
+/// Why a group's messages cannot be replicated.
+pub(super) enum Unreplicable {
+    TooLarge(QueueId),
+    Unreadable(StoreError),
+}
+
+impl Unreplicable {
+    pub(super) fn describe(self, topology: &Topology) -> String {
+        match self {
+            Unreplicable::TooLarge(id) => {
+                let queue = topology.queue_by_id(id);
+                format!(
+                    "{} holds a message above a cluster's limit of {} MiB. Consume that message first",
+                    queue.map_or_else(|| "a queue".to_owned(), |q| q.resource().to_string()),
+                    CLUSTER_MESSAGE_BYTES_MAX >> 20
+                )
+            }
+            Unreplicable::Unreadable(error) => error.0,
+        }
+    }
+}
+
+/// Checks that no message is too large to be sent to another node, which could never catch up.
+pub(super) fn check_sizes(node: &Node, machine: &Machine) -> Result<(), Unreplicable> {
+    let segments = node.store().journal().segments();
+    // A record does not cross segments, so only the start of each segment has to be read.
+    let may_hold = |at: Location| {
+        let found = segments.binary_search_by_key(&at.segment(), |segment| segment.id);
+        let sealed = found.ok().map(|at| &segments[at]).filter(|s| s.sealed);
+        sealed.is_none_or(|s| u64::from(at.offset()) + CLUSTER_MESSAGE_BYTES_MAX <= s.bytes_used)
+    };
+    match machine.find_body_over(CLUSTER_MESSAGE_BYTES_MAX, &**node.bodies(), &may_hold) {
+        Ok(None) => Ok(()),
+        Ok(Some(queue)) => Err(Unreplicable::TooLarge(QueueId(queue))),
+        Err(error) => Err(Unreplicable::Unreadable(error)),
+    }
+}

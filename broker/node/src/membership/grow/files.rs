@@ -1,0 +1,180 @@
+//! Switches a data directory from standalone to cluster mode, so that a crash leaves one of the two.
+//!
+//! 1. [`stage`] writes the new checkpoints as `next-NAME`, which recovery ignores.
+//! 2. [`commit`] writes the identity of a member. This is the commit point.
+//! 3. [`finish`] runs at every start. Without that identity it deletes the staged checkpoints.
+//!    With it, it writes the member's other files, deletes the checkpoints of the local groups and
+//!    renames the staged ones. It can be repeated for as long as a staged checkpoint exists.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use leveret_cluster::identity::{Identity, Phase};
+use leveret_cluster::name::NodeName;
+use leveret_cluster::peers::Peer;
+use leveret_cluster::power::Power;
+use leveret_cluster::raft::checkpoint::Head;
+use leveret_cluster::raft::types::{Membership, StoredMembership, Vote, log_id, member_id};
+use leveret_cluster::wire::hello::random;
+use leveret_cluster::{GroupId, MIRRORED_DURABLE, address_book};
+use leveret_config::{Config, PeerDiscovery};
+use leveret_storage::Location;
+use leveret_storage::checkpoint::{self, Covers};
+use leveret_storage::disk::Disk;
+
+use crate::Node;
+use crate::cluster::config::founders;
+use crate::cluster::start::own_address;
+use crate::membership::join;
+
+/// The first member's node id.
+pub(super) const NODE: u64 = 1;
+/// The Raft term of the first checkpoints.
+const TERM: u64 = 1;
+/// Prefix of a staged checkpoint's name.
+const STAGED: &str = "next-";
+
+type Error = Box<dyn std::error::Error>;
+
+fn checkpoints_dir(config: &Config) -> PathBuf {
+    config.node.data_dir.join("checkpoints")
+}
+
+fn cluster_dir(config: &Config) -> PathBuf {
+    config.node.data_dir.join("cluster")
+}
+
+/// Stages a checkpoint for each Raft group. Each says that this node is the only voter and that the
+/// log is purged up to `index`, so other nodes get the state as a snapshot.
+pub(super) fn stage(
+    node: &Node,
+    disk: &dyn Disk,
+    index: u64,
+    states: &[(GroupId, Vec<u8>)],
+) -> Result<(), String> {
+    let (journal, dir) = (node.store().journal(), checkpoints_dir(node.config()));
+    let location = journal.end();
+    journal.wait_durable(location).map_err(|e| e.to_string())?;
+    let (me, last) = (member_id(NODE, 0), Some(log_id(TERM, index)));
+    let voters = Membership::new_with_defaults(vec![[me].into()], []);
+    let head = Head {
+        member: me,
+        vote: Some(Vote::new_committed(TERM, me)),
+        purged: last,
+        applied: last,
+        membership: StoredMembership::new(last, voters),
+    };
+    let write = |name: &str, covers: Covers, data: &[u8]| {
+        checkpoint::write(disk, &dir, &format!("{STAGED}{name}"), &covers, data)
+            .map_err(|e| e.to_string())
+    };
+    let nothing = Covers {
+        journal: journal.uuid(),
+        location: Location::ZERO,
+        group: 0,
+        index: 0,
+        term: 0,
+    };
+    for (group, state) in states {
+        let covers = Covers {
+            location,
+            group: *group,
+            index,
+            term: TERM,
+            ..nothing
+        };
+        write(&format!("group-{group}"), covers, &head.encode(state))?;
+    }
+    // This marker makes recovery start at the checkpoints instead of at the journal's beginning.
+    write("round", nothing, &[])
+}
+
+/// Makes the node the first member of a new cluster. The store must be closed.
+pub(super) fn commit(node: &Node, disk: &dyn Disk, name: NodeName) -> Result<(), String> {
+    let candidate = Identity::candidate(name, node.store().journal().uuid());
+    let identity = Identity {
+        phase: Phase::Member,
+        cluster: random().map_err(|e| e.to_string())?,
+        queue_groups: node.config().cluster.queue_groups,
+        node: NODE,
+        ..candidate.map_err(|e| e.to_string())?
+    };
+    let written = identity.write(disk, &cluster_dir(node.config()));
+    written.map_err(|e| e.to_string())
+}
+
+/// Installs or discards the staged checkpoints, if there are any.
+pub(super) fn finish(config: &Config, disk: &Arc<dyn Disk>) -> Result<(), String> {
+    try_finish(config, disk).map_err(|error| {
+        format!(
+            "{}: cannot complete or undo the conversion into a cluster member: {error}. No data are lost; correct the cause and start the node again",
+            config.node.data_dir.display()
+        )
+    })
+}
+
+fn try_finish(config: &Config, disk: &Arc<dyn Disk>) -> Result<(), Error> {
+    let dir = checkpoints_dir(config);
+    // A missing or unreadable folder is handled when the store is opened.
+    if !staged(&**disk, &dir).is_ok_and(|files| !files.is_empty()) {
+        return Ok(());
+    }
+    let _lock = disk.lock(&dir)?;
+    let files = staged(&**disk, &dir)?;
+    let identity = Identity::read(&**disk, &cluster_dir(config))?;
+    let Some(identity) = identity.filter(|identity| identity.phase == Phase::Member) else {
+        tracing::warn!(
+            "the conversion into a cluster member was interrupted; this node is still standalone, with its durable queues and persistent messages. Run join_cluster again on the joining node"
+        );
+        for file in files {
+            disk.remove(&dir.join(file))?;
+        }
+        return Ok(disk.sync_dir(&dir)?);
+    };
+    write_member_files(config, disk, &identity)?;
+    for name in checkpoint::list(&**disk, &dir)? {
+        let group = name.strip_prefix("group-").and_then(|id| id.parse().ok());
+        if group.is_some_and(|group| (1..MIRRORED_DURABLE).contains(&group)) {
+            disk.remove(&dir.join(format!("{name}.checkpoint")))?;
+        }
+    }
+    disk.sync_dir(&dir)?;
+    for file in files {
+        disk.rename(&dir.join(&file), &dir.join(&file[STAGED.len()..]))?;
+    }
+    disk.sync_dir(&dir)?;
+    tracing::info!("this node is now the first member of a cluster, with its standalone data");
+    Ok(())
+}
+
+/// The file names of the staged checkpoints.
+fn staged(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<String>> {
+    let mut files = disk.list(dir)?;
+    files.retain(|file| file.starts_with(STAGED) && file.ends_with(".checkpoint"));
+    files.sort();
+    Ok(files)
+}
+
+/// Writes the files that a member has besides its identity, and makes the identity durable.
+fn write_member_files(
+    config: &Config,
+    disk: &Arc<dyn Disk>,
+    identity: &Identity,
+) -> Result<(), Error> {
+    let dir = cluster_dir(config);
+    disk.sync_dir(&dir)?;
+    let listed = founders(config)?;
+    let own = Peer {
+        node: NODE,
+        incarnation: Some(identity.incarnation),
+        address: own_address(config, &identity.name, &listed),
+    };
+    if listed.is_empty() && config.cluster.discovery == PeerDiscovery::ClassicConfig {
+        // This file makes a node without a list start in cluster mode.
+        join::write(&**disk, &dir, std::slice::from_ref(&own.address))?;
+    }
+    address_book::write(&**disk, &dir, &[own])?;
+    // Record a clean shutdown, or the first start would discard the non-durable queues' messages.
+    Ok(Power::create_clean(&**disk, &dir)?)
+}

@@ -1,0 +1,95 @@
+//! Converts a standalone node, with its data, into the first member of a new cluster.
+//!
+//! - `accept` answers a node that runs `join_cluster` against this one, and [`listed`] handles a
+//!   start with a list of nodes.
+//! - `convert` builds the Raft groups' first checkpoints from the running node.
+//! - `files` switches the data directory over to them, atomically.
+//!
+//! See `docs/internals/bootstrap.md`.
+
+mod convert;
+mod files;
+pub mod listed;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use leveret_cluster::founding::alone::Convert;
+use leveret_cluster::name::NodeName;
+use leveret_config::Config;
+use leveret_storage::disk::RealDisk;
+
+use crate::{Node, Presence};
+
+/// Handles the requests of joining nodes, one at a time.
+pub(super) fn handler(node: &Arc<Node>) -> Convert {
+    let node = Arc::new(parking_lot::Mutex::new(Arc::downgrade(node)));
+    Box::new(move |joiner| {
+        let node = Arc::clone(&node);
+        let accepted = tokio::task::spawn_blocking(move || {
+            let serialized = node.lock();
+            let node = serialized.upgrade().ok_or("it is shutting down")?;
+            accept(&node, &joiner)
+        });
+        Box::pin(async move { accepted.await.map_err(|e| e.to_string())? })
+    })
+}
+
+/// Agrees to become the first member of a cluster that `joiner` will join, and makes the server
+/// shut down for that. Blocks. Calls must not overlap.
+///
+/// # Errors
+/// Returns the reason for a refusal. The node then continues to serve.
+fn accept(node: &Node, joiner: &NodeName) -> Result<(), String> {
+    if node.stop().is_converting() {
+        return Ok(());
+    }
+    let guard = node.admin_lock().try_acquire("join_cluster")?;
+    if node.serving_state().presence() != Presence::Here || node.stop().is_exiting() {
+        return Err("it is stopped or drained. Run `leveret ctl start_app` on it".to_owned());
+    }
+    for group in node.groups() {
+        // The group's lock must be released before the topology's is taken.
+        let checked = convert::check_sizes(node, &group.lock_machine());
+        checked.map_err(|error| error.describe(&node.topology()))?;
+    }
+    let groups = node.groups().iter();
+    convert::check_space(
+        node,
+        groups.map(|g| g.lock_machine().unjournaled_bytes()).sum(),
+    )?;
+    tracing::info!(
+        %joiner,
+        "another node joins this standalone node; disconnecting the clients and restarting as the first member of a cluster"
+    );
+    if let Some(guard) = guard {
+        guard.hold_until_exit();
+    }
+    node.stop().request_conversion();
+    Ok(())
+}
+
+/// Closes the store of a node that has shut down in order, and first converts its data if another
+/// node is joining it. Call after the clients are disconnected and the maintenance thread has
+/// stopped. Blocks.
+pub fn close_store(node: &Node) {
+    if !node.stop().is_converting() {
+        return node.checkpoint_and_close_store();
+    }
+    if let Err(error) = convert::run(node, &RealDisk) {
+        tracing::error!(
+            %error,
+            "cannot become the first member of a cluster; restarting standalone, which loses non-durable queues and transient messages. Correct the cause and run join_cluster again"
+        );
+    }
+}
+
+/// Completes a conversion that was committed, or discards one that was not. Call at every start,
+/// before the store is opened.
+///
+/// # Errors
+/// Returns an error if a file cannot be changed. The next start tries again.
+pub fn finish(config: &Config) -> Result<(), String> {
+    files::finish(config, &(Arc::new(RealDisk) as _))
+}

@@ -1,0 +1,170 @@
+//! The requests that `join_cluster` sends to its target before this node restarts. A standalone
+//! target is asked to become the first member of a cluster, and is awaited.
+
+use std::time::{Duration, Instant};
+
+use leveret_cluster::founding::message::{self, kind};
+use leveret_cluster::founding::{Answer, alone};
+use leveret_cluster::name::{NodeAddress, NodeName};
+use leveret_cluster::peers::{DialError, Handlers, Me, Peers, PeersConfig, RequestError};
+use leveret_cluster::wire::handshake::HandshakeError;
+
+use crate::Node;
+use crate::cluster::listener::inter_node_tls;
+
+/// Timeout for one response.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a closed port is retried. The target may be restarting for another joining node.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for a standalone target to become a member. The CLI's default timeout is longer.
+const CONVERSION_TIMEOUT: Duration = Duration::from_secs(240);
+/// Interval between attempts.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A member that can admit this node.
+pub(super) struct Target {
+    pub(super) address: NodeAddress,
+    /// The names of its cluster's members.
+    pub(super) members: Vec<NodeName>,
+}
+
+/// Contacts a node at the first of `addresses` where it answers, and waits until it can admit this
+/// node. Blocks: do not call on a runtime thread.
+pub(super) fn contact(node: &Node, addresses: Vec<NodeAddress>) -> Result<Target, String> {
+    let name = NodeName::parse(node.name()).map_err(|e| e.to_string())?;
+    let me = Me::without_cluster(name).map_err(|e| e.to_string())?;
+    let mut config = PeersConfig::new(me, super::load_cookie(node.config())?);
+    config.tls = inter_node_tls(node.config())?;
+    tokio::runtime::Handle::current().block_on(async {
+        let mut contact = Contact {
+            peers: Peers::new(config, Handlers::default()),
+            addresses,
+            was_standalone: false,
+            converting: None,
+        };
+        let target = contact.run(node).await;
+        contact.peers.stop().await;
+        target
+    })
+}
+
+/// Why an attempt did not find a member.
+enum Failure {
+    Retry(String),
+    Final(String),
+}
+
+struct Contact {
+    peers: Peers,
+    /// Where the target may listen. Only the address that answers is kept.
+    addresses: Vec<NodeAddress>,
+    /// The target has answered as a standalone node, so it is expected to restart.
+    was_standalone: bool,
+    /// The disk id of the target's process that agreed to convert. Each process has its own.
+    converting: Option<u64>,
+}
+
+impl Contact {
+    async fn run(&mut self, node: &Node) -> Result<Target, String> {
+        let started = Instant::now();
+        loop {
+            let why = match self.attempt().await {
+                Ok(target) => return Ok(target),
+                Err(Failure::Final(why)) => return Err(why),
+                Err(Failure::Retry(why)) => why,
+            };
+            let timeout = match self.was_standalone {
+                true => CONVERSION_TIMEOUT,
+                false => RESTART_TIMEOUT,
+            };
+            if started.elapsed() >= timeout || node.stop().is_exiting() {
+                return Err(why);
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    async fn attempt(&mut self) -> Result<Target, Failure> {
+        let (address, answer) = self.ask().await?;
+        let name = &address.name;
+        match answer {
+            Answer::Member { members, .. } => {
+                // Otherwise this node would disconnect its clients and wait for as long as the
+                // cluster lacks a majority.
+                match self.request(&address, kind::ADMITS).await {
+                    Ok(_) => Ok(Target {
+                        members: members.into_iter().map(|member| member.name).collect(),
+                        address,
+                    }),
+                    Err(e) if self.was_standalone => Err(Failure::Retry(format!("{name}: {e}"))),
+                    Err(e) => Err(Failure::Final(format!("{name}: {e}"))),
+                }
+            }
+            Answer::Candidate { incarnation, list } if list == alone::nobody() => {
+                self.was_standalone = true;
+                Err(self.request_conversion(&address, incarnation).await)
+            }
+            _ => Err(Failure::Final(format!(
+                "{name} is still waiting for the nodes in its list and cannot admit a node. `leveret ctl cluster_status` on it says why"
+            ))),
+        }
+    }
+
+    /// Asks the target what it is.
+    async fn ask(&mut self) -> Result<(NodeAddress, Answer), Failure> {
+        let mut first_error = None;
+        for address in self.addresses.clone() {
+            match self.request(&address, kind::ASK).await {
+                Ok(body) => {
+                    self.addresses = vec![address.clone()];
+                    let answer = message::decode_answer(&body);
+                    return Ok((address, answer.map_err(|e| Failure::Final(e.to_string()))?));
+                }
+                Err(error) => first_error = first_error.or(Some(error)),
+            }
+        }
+        Err(match first_error {
+            Some(error @ DialError::Nobody(_)) => Failure::Retry(format!(
+                "{error}. Check that the node runs and has the cookie: a node without one opens no inter-node port"
+            )),
+            Some(
+                error @ (DialError::Handshake(HandshakeError::Stream(_)) | DialError::Request(_)),
+            ) => Failure::Retry(error.to_string()),
+            Some(error) if self.was_standalone => Failure::Retry(error.to_string()),
+            Some(error) => Failure::Final(error.to_string()),
+            None => Failure::Final("the node has no address".to_owned()),
+        })
+    }
+
+    async fn request_conversion(&mut self, address: &NodeAddress, disk_id: u64) -> Failure {
+        let name = &address.name;
+        if self.converting.is_some_and(|known| known != disk_id) {
+            return Failure::Final(format!(
+                "{name} restarted and is still standalone; its log says why. This node is unchanged"
+            ));
+        }
+        match self.request(address, kind::CONVERT).await {
+            Ok(body) if body[..] == [1] => self.converting = Some(disk_id),
+            Err(DialError::Request(RequestError::Failed(reason))) => {
+                return Failure::Final(match reason == alone::UNKNOWN_REQUEST {
+                    true => format!(
+                        "{name} is a standalone node of version 0.1.0, which cannot be joined. Upgrade it first"
+                    ),
+                    false => {
+                        format!("{name} cannot become the first member of a cluster: {reason}")
+                    }
+                });
+            }
+            // The target is starting, is checking its data, or has just restarted.
+            Ok(_) | Err(_) => {}
+        }
+        Failure::Retry(format!(
+            "{name} has not finished its conversion into a cluster member. This node is unchanged; run join_cluster again"
+        ))
+    }
+
+    async fn request(&self, address: &NodeAddress, kind: u8) -> Result<bytes::Bytes, DialError> {
+        let asked = self.peers.ask(address, kind, Vec::new(), REQUEST_TIMEOUT);
+        asked.await.map(|(_, body)| body)
+    }
+}

@@ -1,0 +1,27 @@
+//! Moves queues to other groups, when a standalone node's metadata become a cluster's.
+
+use std::sync::Arc;
+
+use crate::model::QueueInfo;
+use crate::state::Topology;
+
+impl Topology {
+    /// Assigns each queue, in the order of their ids, to the group that `group_of` returns. This is
+    /// not a command: call it only on a state that no log has been applied to since it was copied.
+    pub fn regroup(&mut self, mut group_of: impl FnMut(&QueueInfo) -> u32) {
+        let mut queues: Vec<Arc<QueueInfo>> = self.queues().cloned().collect();
+        queues.sort_unstable_by_key(|queue| queue.id);
+        for before in queues {
+            let after = Arc::new(QueueInfo {
+                group: group_of(&before),
+                ..QueueInfo::clone(&before)
+            });
+            let vhost = self.vhosts.get_mut(&before.vhost);
+            if let Some(slot) = vhost.and_then(|vhost| vhost.queues.get_mut(&before.name)) {
+                *slot = Arc::clone(&after);
+            }
+            self.queues_by_id.insert(after.id, after);
+        }
+        self.version += 1;
+    }
+}
