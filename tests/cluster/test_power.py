@@ -61,7 +61,7 @@ def test_a_node_that_lost_its_log_learns_it_and_votes_again(cluster, name):
     wait_for_members(cluster.nodes[0], 0, (0, 0, 1))
     # What waits for the disk lost nothing.
     assert all(there == {at: (0, True) for at in (1, 2, 3)} for _, there in members(cluster.nodes[0], "durable"))
-    assert cluster.nodes[2].log_path.read_text().count("the machine started again") == 1
+    assert cluster.nodes[2].log_path.read_text().count("host rebooted without a clean shutdown") == 1
     # Its votes count again: one more may go now, and nothing is lost.
     connection.close()
     cluster.nodes[0].kill()

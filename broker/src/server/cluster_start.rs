@@ -60,7 +60,7 @@ pub async fn run(
             });
         }
         signal = &mut signals => {
-            tracing::info!(signal = signal?, "stopped while it waited for its cluster");
+            tracing::info!(signal = signal?, "stopping while waiting for the cluster");
             close(&node).await?;
             return Ok(Begun::Ended);
         }

@@ -18,7 +18,10 @@ pub(super) fn initial_presence() -> Presence {
 
 /// Restarts the process into `presence`. Returns only on failure, with the error text.
 pub(super) fn restart(presence: Presence) -> String {
-    format!("cannot begin anew: {}", exec(presence))
+    format!(
+        "cannot restart the process: {}. Its data are intact; start it again",
+        exec(presence)
+    )
 }
 
 /// Replaces this process with the same program and arguments (`exec`). Returns only on failure.

@@ -190,10 +190,10 @@ impl Founding {
             kind::JOIN => {
                 let joiner = message::decode_join(&frame.body).map_err(malformed)?;
                 if joiner.address.name != *from {
-                    return Err("a node joins under its own name".into());
+                    return Err("a node can join only under its own name".into());
                 }
                 if self.identity().phase != Phase::Member {
-                    return Err("this node is no member itself".into());
+                    return Err("it is not a cluster member yet".into());
                 }
                 let joined = self.host.admit(joiner).await?;
                 Ok(message::encode_joined(&joined))
@@ -261,7 +261,7 @@ impl Founding {
                     let sent = to.map(|address| peers.ask(address, kind::PLAN, body.clone(), ASK));
                     for refused in join_all(sent).await.into_iter().filter_map(Result::err) {
                         // The next round shows what came of it.
-                        tracing::warn!("founding: {refused}");
+                        tracing::warn!(error = %refused, "an initial member did not accept the bootstrap plan; retrying. If this repeats, read that node's log");
                     }
                     continue;
                 }

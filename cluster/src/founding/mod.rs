@@ -217,16 +217,16 @@ impl fmt::Display for Waiting {
             Waiting::Unreachable(names) => {
                 write!(
                     f,
-                    "no answer from {}: all founders have to be there once",
+                    "no answer from {}: the cluster forms when all listed nodes are up. Start them, and check the inter-node port and the cookie",
                     list(names)
                 )
             }
             Waiting::OtherList(names) => write!(
                 f,
-                "another list of cluster_formation.classic_config.nodes on {}",
+                "another list of cluster_formation.classic_config.nodes, or none, on {}. Give all nodes the same list and restart them",
                 list(names)
             ),
-            Waiting::Founder(name) => write!(f, "{name} founds the cluster"),
+            Waiting::Founder(name) => write!(f, "{name} is creating the cluster"),
             // Perhaps the list has it under another name: then nobody founds, however long all wait.
             Waiting::NoCluster(name) => write!(
                 f,
@@ -235,11 +235,15 @@ impl fmt::Display for Waiting {
             ),
             Waiting::LostFounder(names) => write!(
                 f,
-                "the founding was not finished and this node's disk is not the one that began it: \
+                "this node lost its disk while it was creating the cluster: \
                  empty the data directories of {}",
                 list(names)
             ),
-            Waiting::OtherCluster(names) => write!(f, "{} belong to another cluster", list(names)),
+            Waiting::OtherCluster(names) => write!(
+                f,
+                "{} belong to another cluster. Correct the list, or reset those nodes",
+                list(names)
+            ),
             Waiting::Replaced(name) => write!(
                 f,
                 "{name} is a member already, with another disk: leveret ctl forget_cluster_node {name} \
@@ -247,9 +251,11 @@ impl fmt::Display for Waiting {
             ),
             Waiting::Stopped(via) => write!(
                 f,
-                "it is stopped (start_app), and no member of the cluster that {via} is in"
+                "it is stopped (start_app), and joins the cluster of {via} only after start_app or join_cluster"
             ),
-            Waiting::Refused(via, reason) => write!(f, "{via} does not let this node in: {reason}"),
+            Waiting::Refused(via, reason) => {
+                write!(f, "{via} refuses to admit this node: {reason}")
+            }
         }
     }
 }
@@ -443,7 +449,7 @@ pub fn take_plan(
     }
     if founders.first() != Some(from) || plan.list != founders.hash() {
         return Err(format!(
-            "{from} has another list of founders, or does not found"
+            "{from} has another list of nodes, or is not the first in it"
         ));
     }
     match identity.phase {
@@ -456,7 +462,7 @@ pub fn take_plan(
         })),
         _ if identity.cluster == plan.cluster && identity.node == own.node => Ok(None),
         _ => Err(format!(
-            "{} has its place in another cluster",
+            "{} already belongs to another cluster",
             identity.name
         )),
     }

@@ -95,7 +95,7 @@ impl ClusterNode {
         self.membership.connect(connections, peers);
         for peer in before {
             if !peers.iter().any(|p| p.node == peer.node) {
-                tracing::info!(peer = peer.node, name = %peer.address.name, "node was removed from the cluster");
+                tracing::info!(peer = %peer.address.name, "node was removed from the cluster");
                 self.handle_peer_lost(peer.node);
                 // The failure detector does not watch a removed node, so release its consumers
                 // here.
@@ -113,7 +113,7 @@ impl ClusterNode {
         match written.await {
             Ok(Ok(())) => true,
             Ok(Err(error)) => {
-                tracing::error!(%error, "the list of members was not written");
+                tracing::error!(%error, "cannot save the peer addresses; after a restart this node may not find members that were added recently. It retries; check the disk");
                 false
             }
             Err(_) => false,

@@ -29,7 +29,7 @@ impl ClusterNode {
     /// Admits a joining node. On success the node is in the metadata.
     pub async fn admit(&self, joiner: Joiner) -> Result<Joined, String> {
         if !self.ready.load(Ordering::Acquire) {
-            return Err("the member that was asked is not there yet itself".into());
+            return Err("the member is still starting".into());
         }
         if let Some(reason) = self.missing_majority() {
             return Err(reason);
@@ -37,11 +37,11 @@ impl ClusterNode {
         // If this is the last member, it is about to delete the cluster, and the joining node would
         // be left alone in it.
         if self.membership.is_leaving.load(Ordering::SeqCst) {
-            return Err("the member that was asked leaves itself".into());
+            return Err("the member is leaving the cluster".into());
         }
         let name = joiner.address.name.as_str();
         loop {
-            let node = self.node().ok_or("the node stops")?;
+            let node = self.node().ok_or("this node is shutting down")?;
             let id = {
                 let topology = node.topology();
                 let known = topology.nodes().find(|n| n.name == name);
@@ -54,7 +54,7 @@ impl ClusterNode {
                 topology.last_node() + 1
             };
             if id > NODE_MAX {
-                return Err("all ids of nodes were given".into());
+                return Err("the cluster has used all 65,535 node ids".into());
             }
             let admit = Command::AdmitNode(AdmitNode {
                 node: id,
@@ -63,7 +63,7 @@ impl ClusterNode {
                 disk: joiner.incarnation,
             });
             match self.propose(&admit, ADMIT_TIMEOUT).await {
-                Ok(_) => tracing::info!(node = id, name, "let into the cluster"),
+                Ok(_) => tracing::info!(node = id, name, "admitted a node to the cluster"),
                 // Another node was admitted under this id meanwhile.
                 Err(_) if node.topology().last_node() >= id => {}
                 Err(refusal) => return Err(refusal.text),
@@ -72,7 +72,12 @@ impl ClusterNode {
     }
 
     fn join_response(&self, topology: &Topology, node: u64) -> Result<Joined, String> {
-        let cluster = self.peers.get().ok_or("the node starts")?.me().cluster;
+        let cluster = self
+            .peers
+            .get()
+            .ok_or("this node is still starting")?
+            .me()
+            .cluster;
         let mut joined = Joined {
             cluster,
             queue_groups: self.queue_groups(),
@@ -149,7 +154,7 @@ impl Host for ClusterHost {
         Box::pin(async move {
             match cluster {
                 Some(cluster) => cluster.admit(joiner).await,
-                None => Err("the member that was asked is not there yet itself".to_owned()),
+                None => Err("the member is still starting".to_owned()),
             }
         })
     }

@@ -145,10 +145,10 @@ impl ClusterNode {
             }
             let this = Arc::clone(self);
             tokio::spawn(async move {
-                tracing::info!(group, ?step, "members change");
+                tracing::info!(group, ?step, "changing the members of a group");
                 let taken = raft.take_step(step).await;
                 if let Err(error) = &taken {
-                    tracing::debug!(group, ?step, %error, "membership: later again");
+                    tracing::debug!(group, ?step, %error, "membership change failed; retrying");
                 }
                 if taken.is_err() || matches!(step, Step::HandOver(_)) {
                     tokio::time::sleep(STEP_BACKOFF).await;

@@ -46,22 +46,24 @@ pub fn prepare(node: &Node) -> Result<(), String> {
         if super::replaced::unmark(&node.config().node.data_dir)? {
             return Ok(());
         }
-        return Err("this node is alone already, or has not found its cluster yet".to_owned());
+        return Err(
+            "this node is already standalone, or has not joined its cluster yet".to_owned(),
+        );
     };
     if cluster_node.missing_majority().is_none() {
         return Err(
-            "this node hears a majority of the cluster: forget_cluster_node removes those that are gone"
+            "this node hears a majority of the cluster: use forget_cluster_node to remove the lost nodes"
                 .to_owned(),
         );
     }
     if let Some(name) = already_standalone(node, cluster_node) {
         return Err(format!(
-            "{name} has gone on as a cluster of its own already: this node joins it with an empty data folder"
+            "{name} has gone on as a new cluster already. Add this node to it with an empty data directory"
         ));
     }
     if cluster_node.without_majority() < MINORITY_MIN {
         return Err(format!(
-            "this node may be about to find the others: it has to be without a majority for {} s",
+            "this node may still reach its peers. Try again when it has been without a majority for {} s",
             MINORITY_MIN.as_secs()
         ));
     }
@@ -71,18 +73,19 @@ pub fn prepare(node: &Node) -> Result<(), String> {
         || !has_all_durable_logs(cluster_node)
     {
         return Err(
-            "this node has not got everything of its cluster yet: use another one".to_owned(),
+            "this node has not received all of its cluster's data. Run the command on another node"
+                .to_owned(),
         );
     }
     // Some groups may have moved on without a leaving node. A node that started without its peers
     // may not know that it is leaving, because its metadata is not applied.
     if leaves(node, cluster_node) && cluster_node.up_nodes().len() > 1 {
-        return Err("this node was being removed from its cluster: use another one".to_owned());
+        return Err("this node was being removed from its cluster and may lack data. Run the command on another node".to_owned());
     }
     let cluster = random().map_err(|e| e.to_string())?;
     if let Some(name) = announce_to_peers(cluster_node) {
         return Err(format!(
-            "{name} was told the same, and only one node goes on alone. If that one is lost, start this node again first"
+            "force_standalone_boot was also run on {name}, and only one node may continue. If that node is lost, restart this one and try again"
         ));
     }
     write(&RealDisk, &dir, &cluster).map_err(|e| {
@@ -172,7 +175,7 @@ pub fn begin(
     };
     if identity.phase != Phase::Member {
         return Err(format!(
-            "{}: this node is no member of a cluster, and cannot go on with what it has of one",
+            "{}: force_standalone_boot is pending, but this node never became a cluster member. Start it with an empty data directory",
             dir.join(FILE).display()
         ));
     }
@@ -182,7 +185,7 @@ pub fn begin(
         identity.write(disk, dir).map_err(|e| e.to_string())?;
         tracing::warn!(
             groups,
-            "this node was told to go on alone: it is a cluster of its own now, with what it has"
+            "force_standalone_boot made this node a new cluster; messages that were confirmed without it are lost. Add the other nodes with empty data directories"
         );
     }
     Ok(true)
@@ -204,7 +207,7 @@ pub async fn forget_others(
     disk: &dyn Disk,
     dir: &Path,
 ) -> Result<(), String> {
-    let node = cluster_node.node().ok_or("the node stops")?;
+    let node = cluster_node.node().ok_or("this node is shutting down")?;
     if leaves(&node, cluster_node) {
         // The last node stays even if its removal was requested.
         let keep = Command::KeepNode(ChangeNode {

@@ -21,7 +21,7 @@ impl ClusterNode {
     /// # Errors
     /// Returns the reason for a refusal, or what the removal still waits for at the timeout.
     pub fn forget(&self, name: &str, timeout: Duration) -> Result<(), String> {
-        let node = self.node().ok_or("the node stops")?;
+        let node = self.node().ok_or("this node is shutting down")?;
         let known = self.node_named(name);
         let known = known.ok_or_else(|| format!("{name} is no member of this cluster"))?;
         if known.id == self.id() {
@@ -39,9 +39,11 @@ impl ClusterNode {
                 let under_way = current_change(&node.topology()).map(|n| (n.name.clone(), n.state));
                 return Err(match under_way {
                     Some((other, NodeState::Joining)) => format!(
-                        "{name} goes when {other} has joined: start that node, or forget it too"
+                        "{name} will be removed once {other} has joined. Start that node, or forget it too"
                     ),
-                    _ => format!("{name} is being removed; the groups have not all let it go yet"),
+                    _ => format!(
+                        "{name} is being removed; some groups still have it as a member. The removal continues in the background"
+                    ),
                 });
             }
             std::thread::sleep(RECONCILE_INTERVAL / 5);

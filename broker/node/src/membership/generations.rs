@@ -206,7 +206,7 @@ impl Generations {
         if let Some(power) = self.power.get()
             && let Err(error) = power.end_clean()
         {
-            tracing::warn!(%error, "that this node ended in order is not on disk");
+            tracing::warn!(%error, "cannot record the clean shutdown; after a reboot this node will fetch its non-durable queues from its peers again. Check the disk");
         }
     }
 
@@ -318,7 +318,7 @@ impl ClusterNode {
         tracing::warn!(
             group,
             generation = command.generation,
-            "a majority of the nodes lost the log of a group in a power cut: it is formed anew, without messages"
+            "a majority of the nodes lost the log of a group in a power cut; recreating the group, whose non-durable queues have lost their messages"
         );
         // Never resend it: a late command would empty a group that has recovered.
         let form = Command::FormGroup(command);
@@ -379,12 +379,20 @@ impl ClusterNode {
         generation: u32,
     ) -> Result<(), String> {
         let mirrored = self.groups().get(at).ok_or("no such group")?;
-        let (network, service) = self.generations.network.get().ok_or("the node starts")?;
+        let (network, service) = self
+            .generations
+            .network
+            .get()
+            .ok_or("this node is still starting")?;
         let group = mirrored.group.id();
         let Some(old) = mirrored.raft.take() else {
             return Ok(());
         };
-        tracing::warn!(group, generation, "the group is formed anew");
+        tracing::warn!(
+            group,
+            generation,
+            "the group is formed anew; the messages in its non-durable queues are lost. The queues stay declared, and durable queues are not affected"
+        );
         service.remove(u16::try_from(group).unwrap_or(u16::MAX));
         mirrored.group.step_down();
         mirrored.session.set_leader(None);
@@ -393,7 +401,10 @@ impl ClusterNode {
         let until = Instant::now() + STOP_TIMEOUT;
         while old.may_write() {
             if Instant::now() >= until {
-                return Err("its tasks do not end".to_owned());
+                return Err(
+                    "the tasks of its previous generation did not stop. Restart this node"
+                        .to_owned(),
+                );
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

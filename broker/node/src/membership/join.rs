@@ -54,7 +54,7 @@ pub fn prepare_with_port(node: &Node, target: &str, port: Option<u16>) -> Result
         return match cluster.node_named(target.name.as_str()) {
             Some(_) => Ok(Prepared::AlreadyMember),
             None => Err(format!(
-                "this node is a member of a cluster, and {} is not one of it",
+                "this node is a member of a cluster that does not include {}. Run stop_app and reset first, which erases its data",
                 target.name
             )),
         };
@@ -63,7 +63,7 @@ pub fn prepare_with_port(node: &Node, target: &str, port: Option<u16>) -> Result
         return Err("a node cannot join itself".to_owned());
     }
     if is_member(node)? {
-        return Err("this node is a member of a cluster, and looks for it".to_owned());
+        return Err("this node is a member of a cluster and is waiting for its peers. Run force_reset first, which erases its data".to_owned());
     }
     check_empty(node)?;
     let configured = crate::cluster::config::founders(node.config())?;
@@ -193,7 +193,7 @@ pub fn apply(config: &Config) -> Result<Vec<NodeAddress>, String> {
     if known.is_none() && first.name.as_str() != own {
         remove_store(&config.node.data_dir)?;
     }
-    tracing::info!(member = %first, "this node was told to join a cluster");
+    tracing::info!(member = %first, "starting as a cluster member without a list of nodes");
     Ok(members)
 }
 

@@ -27,7 +27,7 @@ impl ClusterNode {
     /// # Errors
     /// Returns the reason why the node is still a member.
     pub fn leave(&self, timeout: Duration) -> Result<(), String> {
-        let node = self.node().ok_or("the node stops")?;
+        let node = self.node().ok_or("this node is shutting down")?;
         let until = Instant::now() + timeout;
         self.membership.is_leaving.store(true, Ordering::SeqCst);
         let left = self.try_leave(&node, until);
@@ -83,7 +83,7 @@ impl ClusterNode {
             return Err(reason);
         }
         if Instant::now() >= until {
-            return Err("the cluster has not let the node go in time".to_owned());
+            return Err("the cluster did not remove this node in time".to_owned());
         }
         std::thread::sleep(POLL_INTERVAL);
         Ok(())
@@ -91,7 +91,7 @@ impl ClusterNode {
 
     /// Proposes this node's removal and waits until it is complete.
     fn request_removal(&self, node: &Node, forget: &Command, until: Instant) -> Result<(), String> {
-        let runtime = self.runtime().ok_or("the node starts")?;
+        let runtime = self.runtime().ok_or("this node is still starting")?;
         let (sender, outcome) = std::sync::mpsc::channel();
         let on_done = move |result: Result<_, leveret_topology::Refusal>| {
             // The caller may have timed out.
@@ -117,7 +117,7 @@ impl ClusterNode {
     /// Withdraws the removal. Returns an error with the reason `why`, unless the node has been
     /// removed in the meantime.
     fn withdraw_removal(&self, why: &str) -> Result<(), String> {
-        let runtime = self.runtime().ok_or("the node starts")?;
+        let runtime = self.runtime().ok_or("this node is still starting")?;
         let keep = Command::KeepNode(ChangeNode { node: self.id() });
         let kept = runtime.block_on(self.propose(&keep, WITHDRAW_TIMEOUT));
         if kept.is_err() {
@@ -125,9 +125,9 @@ impl ClusterNode {
         }
         match kept {
             _ if self.was_forgotten() => Ok(()),
-            Ok(_) => Err(format!("{why}. It stays a member, and has all that it had")),
+            Ok(_) => Err(format!("{why}. It stays a member and keeps its data")),
             Err(_) => Err(format!(
-                "{why}. It has all that it had; whether it stays a member is told when it hears the others again"
+                "{why}. It keeps its data, and learns whether it is still a member when it reaches its peers again"
             )),
         }
     }

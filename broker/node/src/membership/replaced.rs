@@ -125,7 +125,9 @@ pub async fn wait_before_first_start(config: &Config) -> Result<(), String> {
     let Ok(notice) = notice else {
         return Ok(());
     };
-    tracing::warn!("this node has no data, and is a member of a cluster, which it looks for now");
+    tracing::warn!(
+        "this node has no data but a cluster member's name; it serves no clients. Run `leveret ctl forget_cluster_node` for it on a member, and it joins as a new node"
+    );
     join::note(&config.node.data_dir, &notice.members)
 }
 
@@ -158,7 +160,7 @@ pub fn refusal(node: &Node) -> Result<Option<String>, String> {
     Ok(Some(format!(
         "{name} is a member of the cluster of {members}, with another disk, and has {queues} queues of its own here: \
          leveret ctl forget_cluster_node {name} on a member first; then, on this node, reset and join_cluster to be a member again, \
-         or force_standalone_boot to go on alone with what it has"
+         or force_standalone_boot to keep these data as a standalone node"
     )))
 }
 
@@ -223,11 +225,13 @@ impl ClusterNode {
         match alone::tell(connections, &peer.address, &notice).await {
             Ok(()) if sure => tracing::warn!(
                 %name,
-                "a node with another disk ran alone under this member's name, and was told: leveret ctl forget_cluster_node {name} lets it in as a new one"
+                "a member lost its disk and started standalone; it serves no clients now. Run `leveret ctl forget_cluster_node {name}` to let it join as a new node"
             ),
             Ok(()) => {}
             // The next probe retries.
-            Err(error) => tracing::debug!(%name, %error, "a node that runs alone was not told"),
+            Err(error) => {
+                tracing::debug!(%name, %error, "cannot notify a member that started standalone")
+            }
         }
     }
 }

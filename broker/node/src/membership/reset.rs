@@ -73,7 +73,7 @@ pub fn check(dir: &Path) -> Result<(), String> {
         match std::fs::symlink_metadata(&path) {
             Ok(found) if found.is_symlink() => {
                 return Err(format!(
-                    "{} is a symbolic link, which is not followed: stop the node, and empty what it names by hand",
+                    "{} is a symbolic link, which is not followed: nothing was erased. Stop the node and empty the link's target yourself",
                     path.display()
                 ));
             }

@@ -55,7 +55,7 @@ fn leave(node: &Node) -> Result<()> {
     match join::is_member(node).map_err(refused)? {
         false => Ok(()),
         true => Err(refused(format!(
-            "its cluster cannot let the node go: {why}. force_reset does not ask it; forget_cluster_node on another node comes after that"
+            "the cluster cannot remove this node, so nothing was erased: {why}. To erase it anyway, run force_reset, and then forget_cluster_node on another node"
         ))),
     }
 }

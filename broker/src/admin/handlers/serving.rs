@@ -34,7 +34,7 @@ fn await_disconnects(node: &Node) -> Result<()> {
     match wait_until(|| !node.serving_state().is_listening() && node.connections().is_empty()) {
         true => Ok(()),
         false => Err(refused(format!(
-            "{} clients are still there",
+            "{} clients are still connected. Run the command again",
             node.connections().len()
         ))),
     }
@@ -78,7 +78,7 @@ pub fn revive(node: &Node) -> Result {
         true => Ok(Output::Done.into()),
         false => Err(refused(match node.not_ready_reason() {
             Some(why) => format!("the node does not serve yet: {why}"),
-            None => "the node does not listen again yet".to_owned(),
+            None => "the node has not reopened its listeners yet; its log says why".to_owned(),
         })),
     }
 }
@@ -103,7 +103,9 @@ pub fn resume(node: &Node) -> Result {
     };
     match wait_until(|| node.serving_state().is_listening() || stays_closed()) {
         true => Ok(Output::Done.into()),
-        false => Err(refused("the node does not listen again yet")),
+        false => Err(refused(
+            "the node has not reopened its listeners yet; its log says why",
+        )),
     }
 }
 

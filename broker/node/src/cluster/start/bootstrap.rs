@@ -125,7 +125,7 @@ impl Bootstrap {
     pub(super) fn create_runtime(&self, node: &Node, identity: &Identity) -> Arc<ClusterNode> {
         if identity.queue_groups != node.config().cluster.queue_groups {
             tracing::warn!(
-                "cluster.queue_groups is {}, as the cluster was founded with, whatever is configured",
+                "ignoring the configured cluster.queue_groups; the cluster was created with {}, which cannot change. Set the key to that value",
                 identity.queue_groups
             );
         }

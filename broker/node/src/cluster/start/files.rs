@@ -66,7 +66,7 @@ impl ClusterFiles {
             // The node would be admitted but could not take part, which would block later
             // membership changes.
             return Err(format!(
-                "{}: the file `identity` is missing, which says whose data these are: put it back, or start with an empty folder",
+                "{}: the file `identity` is missing, so these cluster data cannot be used. Restore the file, or start with an empty data directory",
                 dir.display()
             ));
         }
@@ -108,7 +108,7 @@ impl ClusterFiles {
         if power.lost() {
             tracing::warn!(
                 epoch = power.epoch(),
-                "the machine started again since this node ran: what it did not wait for the disk with is learned from the others"
+                "host rebooted without a clean shutdown of this node; discarding the logs of non-durable queues and resyncing them from peers"
             );
         }
         Ok(power)

@@ -43,7 +43,7 @@ pub async fn start_groups(
     mut recovered: Recovered,
     members: &Members,
 ) -> Result<(), String> {
-    let cluster = Arc::clone(node.cluster().ok_or("this node is alone")?);
+    let cluster = Arc::clone(node.cluster().ok_or("this node is standalone")?);
     cluster.begin(node, peers.clone());
     let me = cluster.own_member(METADATA_GROUP, 0);
     let rate = NetworkConfig {
