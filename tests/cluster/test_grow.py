@@ -218,13 +218,14 @@ def test_join_cluster_uses_the_dist_port_of_the_cli(trio, monkeypatch):
 @pytest.mark.parametrize("delay_s", (0, 0.02, 0.1, 0.4))
 def test_both_nodes_are_killed_during_the_conversion(trio, delay_s):
     one, two, three = trio.nodes
-    start(one, two, three)
+    start(one, three)
     fill(one, "q")
-    with ThreadPoolExecutor() as pool:
+    # Without its inter-node port the joiner cannot be admitted, however late it is killed.
+    with socket.create_server(("127.0.0.1", trio.ports[1])), ThreadPoolExecutor() as pool:
+        start(two)
         pool.submit(ctl, two, "join_cluster", address(trio), code=None)
         until(lambda: "another node joins" in one.log(), "the conversion does not begin")
-        # The joiner dies before it is admitted, and never returns.
-        two.kill()
+        two.close()
         time.sleep(delay_s)
         one.kill()
     one.start()
@@ -235,9 +236,10 @@ def test_both_nodes_are_killed_during_the_conversion(trio, delay_s):
     assert keeps(three, "q")
 
 
-def test_backlog_is_replicated_and_its_old_segments_are_compacted(trio):
+def test_backlog_reaches_a_joiner_that_is_killed_and_old_segments_are_compacted(trio):
     one, two, _ = trio.nodes
     one.settings |= {"journal.checkpoint_interval_ms": "200", "cluster.log_keep_bytes": "0"}
+    one.settings["cluster.catch_up_bytes_per_second"] = "2MiB"
     start(one, two)
     channel = connect(one).channel()
     channel.confirm_delivery()
@@ -249,8 +251,10 @@ def test_backlog_is_replicated_and_its_old_segments_are_compacted(trio):
             channel.basic_publish("", "few", b"%d" % n, PERSISTENT)
     old = sorted((one.data_dir / "journal").glob("*.journal"))[:8]
     ctl(two, "join_cluster", address(trio))
+    until(lambda: len(list((two.data_dir / "journal").glob("*.journal"))) > 3, "no messages are copied")
+    two.kill()
+    two.start()
     wait_for_voters(one, 2)
-    two.wait_serving()
     assert equal_mirrors(trio.nodes) == 5
     channel = connect(two).channel()
     assert channel.queue_delete("many").method.message_count == 200

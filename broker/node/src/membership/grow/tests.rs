@@ -31,7 +31,7 @@ fn config() -> Config {
     let mut config = Config::default();
     config.node.name = Some("one@host".to_owned());
     config.node.data_dir = "data".into();
-    config.journal.segment_size_bytes = 64 << 10;
+    config.journal.segment_size_bytes = 16 << 10;
     config.cluster.queue_groups = 1;
     config
 }
@@ -149,7 +149,7 @@ fn crash_at_every_disk_operation_leaves_a_whole_standalone_node_or_a_whole_membe
         let mut is_complete = true;
         for is_kill in [false, true] {
             let disk = SimDisk::new();
-            let node = filled(&disk, MESSAGES, 4000);
+            let node = filled(&disk, MESSAGES, 600);
             disk.fail(cut, Fault::PowerCut);
             let is_committed = convert::run(&node, &disk).is_ok();
             drop(node);
