@@ -378,7 +378,7 @@ pub(super) async fn answer_all(
     while let Ok(Some(frame)) = inbound.next().await {
         let header = frame.header;
         let compatible = match header.kind {
-            kind::PLAN | kind::JOIN | kind::ADMITS => inbound.check_versions(),
+            kind::PLAN | kind::JOIN | kind::ADMITS | kind::CONVERT => inbound.check_versions(),
             _ => Ok(()),
         };
         let reply = match compatible {

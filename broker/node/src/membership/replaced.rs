@@ -91,7 +91,12 @@ pub async fn wait_for_notice(node: &Arc<Node>) -> Replaced {
         Box::new(move |command| Box::pin(handle_external(commanded.clone(), command)));
     let handler = |disk_id| Alone::new(disk_id, Some(commands)).with_convert(grow::handler(node));
     match Listening::start(node.config(), handler).await {
-        Some(listening) => listening.alone.replaced(true).await,
+        Some(listening) => {
+            listening
+                .peers
+                .set_data_version(node.store().data_version());
+            listening.alone.replaced(true).await
+        }
         None => std::future::pending().await,
     }
 }

@@ -139,9 +139,15 @@ fn try_finish(config: &Config, disk: &Arc<dyn Disk>) -> Result<(), Error> {
             disk.remove(&dir.join(format!("{name}.checkpoint")))?;
         }
     }
-    disk.sync_dir(&dir)?;
-    for file in files {
-        disk.rename(&dir.join(&file), &dir.join(&file[STAGED.len()..]))?;
+    // The metadata go last. Version 0.1.0 knows nothing of staged checkpoints, and refuses a member
+    // for as long as it has a standalone node's metadata.
+    let is_metadata = |file: &String| *file == format!("{STAGED}group-0.checkpoint");
+    let (metadata, others): (Vec<_>, Vec<_>) = files.into_iter().partition(is_metadata);
+    for files in [others, metadata] {
+        disk.sync_dir(&dir)?;
+        for file in files {
+            disk.rename(&dir.join(&file), &dir.join(&file[STAGED.len()..]))?;
+        }
     }
     disk.sync_dir(&dir)?;
     tracing::info!("this node is now the first member of a cluster, with its standalone data");
