@@ -11,6 +11,8 @@ pub struct Scope {
     pub vhosts: Option<BTreeSet<String>>,
     /// Whether findings about nodes and the cluster are visible.
     pub nodes: bool,
+    /// The only user whose connections are visible; `None` means all users.
+    pub user: Option<String>,
 }
 
 impl Scope {
@@ -18,6 +20,7 @@ impl Scope {
     pub const ALL: Scope = Scope {
         vhosts: None,
         nodes: true,
+        user: None,
     };
 
     /// Whether a virtual host is visible.
@@ -58,6 +61,9 @@ impl Facts {
     pub(crate) fn restrict(&mut self, scope: &Scope) {
         self.queues.retain(|queue| scope.has(&queue.vhost));
         self.connections.retain(|client| scope.has(&client.vhost));
+        if let Some(user) = &scope.user {
+            self.connections.retain(|client| client.user == *user);
+        }
         self.unroutable.retain(|sum| scope.has(&sum.vhost));
     }
 }

@@ -576,6 +576,7 @@ fn tenant_sees_nothing_of_other_vhosts_or_of_nodes() {
     let scope = Scope {
         vhosts: Some(["own".to_owned()].into()),
         nodes: false,
+        user: None,
     };
     let diagnosis = diagnose(facts, &scope);
     let kinds: Vec<Kind> = diagnosis.findings.iter().map(|f| f.kind).collect();
@@ -583,6 +584,25 @@ fn tenant_sees_nothing_of_other_vhosts_or_of_nodes() {
     let text = format!("{diagnosis:?}");
     for hidden in ["@h", "nova", "tasks", "secret", "'/'", "full in"] {
         assert!(!text.contains(hidden), "{hidden} in {text}");
+    }
+}
+
+#[test]
+fn tenant_sees_no_connection_of_another_user_in_a_shared_vhost() {
+    for (user, is_named) in [("owner", true), ("neighbour", false)] {
+        let mut facts = healthy();
+        stop_acking(&mut facts);
+        facts.connections[0].user = "owner".to_owned();
+        facts.connections[0].publishing = Publishing::Throttled;
+        let scope = Scope {
+            vhosts: Some(["/".to_owned()].into()),
+            nodes: false,
+            user: Some(user.to_owned()),
+        };
+        let text = diagnose(facts, &scope).to_string();
+        for part in ["nova-compute", "10.0.0.9"] {
+            assert_eq!(text.contains(part), is_named, "{text}");
+        }
     }
 }
 

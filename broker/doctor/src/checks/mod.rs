@@ -63,5 +63,8 @@ pub(crate) fn notes(facts: &Facts, scope: &Scope) -> Vec<String> {
     if scope.vhosts.is_some() {
         notes.push("other virtual hosts than those requested and accessible.".to_owned());
     }
+    if scope.user.is_some() {
+        notes.push("the connections of other users.".to_owned());
+    }
     notes
 }

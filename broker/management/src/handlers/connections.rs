@@ -162,8 +162,9 @@ fn channel_name(c: &ChannelReport) -> String {
     format!("{} ({})", c.connection, c.number)
 }
 
-/// The names that clients gave to their connections, by connection name.
-struct ClientNames(FxHashMap<String, String>);
+/// The names that clients gave to their connections, by node and connection name. Behind a
+/// proxy, connections of two nodes can have the same name.
+struct ClientNames(FxHashMap<(String, String), String>);
 
 impl ClientNames {
     /// Asks all nodes, unless there are no `channels` to name.
@@ -174,13 +175,14 @@ impl ClientNames {
         };
         let named = all
             .into_iter()
-            .filter_map(|c| Some((c.name, c.client_name?)));
+            .filter_map(|c| Some(((c.node, c.name), c.client_name?)));
         ClientNames(named.collect())
     }
 
     /// Adds the name of the channel's client to an object, if the client has one.
     fn put(&self, object: &mut Value, channel: &ChannelReport) {
-        if let Some(name) = self.0.get(&channel.connection) {
+        let key = (channel.node.clone(), channel.connection.clone());
+        if let Some(name) = self.0.get(&key) {
             object["user_provided_name"] = json!(name);
         }
     }

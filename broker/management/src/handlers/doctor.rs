@@ -14,8 +14,11 @@ fn run(call: &Call, mut options: Map<String, Value>) -> Result<Value> {
         let topology = call.topology();
         let vhosts = topology.vhosts().map(|vhost| vhost.name());
         let entered = vhosts.filter(|name| call.caller.enters(&topology, name));
+        // As in `/connections`, only a monitoring user sees the connections of other users.
+        let is_monitor = call.caller.is_monitor();
+        let user = (!is_monitor).then_some(&call.caller.name);
         let scope = json!({
-            "vhosts": entered.collect::<Vec<_>>(), "nodes": call.caller.is_monitor(),
+            "vhosts": entered.collect::<Vec<_>>(), "nodes": is_monitor, "user": user,
         });
         options.insert("scope".to_owned(), json!(scope.to_string()));
     }
