@@ -166,7 +166,7 @@ pub struct Queue {
     pub stream: bool,
     /// Whether the queue is a quorum queue, the only type to which a policy gives a delivery limit.
     pub quorum: bool,
-    /// Whether a length limit, a TTL or a retention time removes messages.
+    /// Whether a length limit, a TTL, a retention time or the queue's expiry removes messages.
     pub bounded: bool,
     /// The limits on ready messages and on their bytes, if a full queue rejects publishes.
     pub rejects_at: (Option<u64>, Option<u64>),

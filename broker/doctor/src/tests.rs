@@ -260,6 +260,16 @@ fn openstack_queues_get_their_own_advice() {
 }
 
 #[test]
+fn stale_queue_that_expires_is_not_also_reported_as_growing() {
+    one(Kind::StaleQueue, Warning, &["delete_queue"], |facts| {
+        facts.queues = vec![Queue {
+            bounded: true,
+            ..abandoned("scheduler_fanout_0f3a", [10, 1 << 20, 1 << 21])
+        }];
+    });
+}
+
+#[test]
 fn full_queue_is_reported_by_either_limit() {
     for (rejects_at, part) in [
         ((Some(60), None), "is 60 messages"),
@@ -350,6 +360,21 @@ fn unroutable_publishes_name_client_and_exchange() {
                 facts.connections[0].unroutable = vec![("nova".to_owned(), 9)];
             },
         );
+    }
+}
+
+#[test]
+fn openstack_broadcast_without_listeners_is_a_notice() {
+    for (severity, other) in [(Notice, "scheduler_fanout"), (Warning, "nova")] {
+        one(Kind::Unroutable, severity, &["4 dropped"], |facts| {
+            facts.unroutable = vec![Unroutable {
+                vhost: "/".to_owned(),
+                dropped: 4,
+                returned: 0,
+            }];
+            let exchanges = ["neutron-vo-Port-1.9_fanout", other];
+            facts.connections[0].unroutable = exchanges.map(|name| (name.to_owned(), 2)).into();
+        });
     }
 }
 

@@ -118,7 +118,9 @@ fn queues(node: &Node, scope: &Scope, past: [&Past; 2]) -> Vec<facts::Queue> {
             Some(sample(then.ready, then.unacked, &then.stats))
         });
         let length_limits = (settings.max_length, settings.max_length_bytes);
-        let age_limit = settings.message_ttl_ms.or(settings.max_age_ms);
+        let consumers = report.map_or(0, |now| now.consumers);
+        let expiry = settings.expires_ms.filter(|_| consumers == 0);
+        let age_limit = settings.message_ttl_ms.or(settings.max_age_ms).or(expiry);
         facts::Queue {
             id,
             vhost: info.vhost.to_string(),
@@ -138,7 +140,7 @@ fn queues(node: &Node, scope: &Scope, past: [&Past; 2]) -> Vec<facts::Queue> {
             past: start.zip(middle).map(<[Sample; 2]>::from),
             ready_bytes: report.map_or(0, |now| now.ready_bytes),
             unacked_bytes: report.map_or(0, |now| now.unacked_bytes),
-            consumers: report.map_or(0, |now| now.consumers),
+            consumers,
         }
     };
     infos.iter().map(one).collect()

@@ -156,15 +156,18 @@ fn stuck(facts: &Facts, queues: &HashMap<u64, &Queue>, client: &Connection) -> O
 }
 
 fn unroutable(facts: &Facts, sum: &Unroutable) -> Option<Finding> {
-    let severity = match (sum.dropped, sum.returned) {
-        (0, 0) => return None,
-        (0, _) => Notice,
-        _ => Warning,
-    };
+    if sum.dropped == 0 && sum.returned == 0 {
+        return None;
+    }
     let clients = facts.connections.iter().filter(|c| c.vhost == sum.vhost);
     let mut sources: Vec<_> = clients
         .flat_map(|client| client.unroutable.iter().map(move |to| (client, to)))
         .collect();
+    // oslo.messaging casts to `TOPIC_fanout` whether or not any service listens to the topic.
+    let mut exchanges = sources.iter().map(|(_, (exchange, _))| exchange);
+    let is_broadcast = !sources.is_empty() && exchanges.all(|name| name.ends_with("_fanout"));
+    let is_expected = sum.dropped == 0 || is_broadcast;
+    let severity = if is_expected { Notice } else { Warning };
     sources.sort_by_key(|(_, (_, count))| Reverse(*count));
     let sources = some_of(sources.iter().map(|(client, (exchange, count))| {
         format!(

@@ -22,8 +22,11 @@ pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
     for queue in &facts.queues {
         let Some(now) = &queue.now else { continue };
         let growing = growing(facts, queue, forecast.as_ref());
-        // The finding about growth already says that the queue has no consumer.
         let unread = unread(facts, queue, now);
+        // Every restart of an OpenStack service leaves queues that grow until they expire.
+        let is_stale = unread.as_ref().is_some_and(|f| f.kind == Kind::StaleQueue);
+        let growing = growing.filter(|_| !(is_stale && queue.bounded));
+        // The finding about growth already says that the queue has no consumer.
         findings.extend(unread.filter(|f| growing.is_none() || f.kind != Kind::NoConsumer));
         findings.extend(growing);
         findings.extend(full(queue, now));
