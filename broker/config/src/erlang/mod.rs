@@ -49,6 +49,8 @@ const HARMLESS: &[&str] = &[
 
 /// Maximum length of a parameter's name. The limit bounds the keys made from nested names.
 const NAME_BYTES_MAX: usize = 255;
+/// An argument's value with more words must be the last of its flag. The limit bounds parsing time.
+const VALUE_WORDS_MAX: usize = 128;
 /// The parameter that binds RabbitMQ's inter-node port to one interface.
 const DIST_INTERFACE: (&str, &str) = ("kernel", "inet_dist_use_interface");
 const NO_EQUIVALENT: &str = "Tunes Erlang, or a part of RabbitMQ that Leveret does not have.";
@@ -93,36 +95,32 @@ impl Settings {
             let Some((flag, mut rest)) = group.split_first() else {
                 continue;
             };
-            if *flag == "-proto_dist" && rest.iter().any(|word| word.contains("tls")) {
-                self.warnings.push(format!(
-                    "{origin}: `-proto_dist` has no effect: traffic between nodes is not \
-                     encrypted unless `cluster.ssl_options.*` is set"
-                ));
-            }
             if matches!(*flag, "-config" | "-args_file") {
-                self.warnings.push(format!(
-                    "{origin}: the file of `{flag}` is not read, and its restrictions do not \
-                     apply. Move its settings to advanced.config"
-                ));
+                let message = format!(
+                    "`{flag}` is not supported, and its file may restrict access. Move the file's \
+                     settings to advanced.config"
+                );
+                self.problem(origin, message);
             }
             let Some(application) = flag.strip_prefix('-').filter(|_| rest.len() > 1) else {
                 self.ignore((*flag).to_owned(), origin, NO_EQUIVALENT);
                 continue;
             };
-            while let [name, value, after @ ..] = rest {
-                // A value that is not a term by itself contains spaces and takes all that is left.
-                let (value, after) = match term::parse(value) {
-                    Ok(value) => (value, after),
-                    Err(_) => {
-                        let whole = [&[*value], after].concat().join(" ");
-                        (term::parse(&whole).ok().flatten(), [].as_slice())
-                    }
-                };
+            while let [name, after_name @ ..] = rest
+                && !after_name.is_empty()
+            {
+                let (value, after) = take_value(after_name).unwrap_or((Term::Opaque, &[]));
+                let hides_parameters =
+                    value == Term::Opaque && after.is_empty() && after_name.len() > 1;
+                if hides_parameters && is_translated(application) {
+                    let message = format!(
+                        "the value of `{application}.{name}` is not an Erlang term, so the \
+                         parameters after it cannot be read. Correct or remove it"
+                    );
+                    self.problem(origin, message);
+                }
                 match is_translated(application) || (application, *name) == DIST_INTERFACE {
-                    true => {
-                        let value = value.unwrap_or(Term::Opaque);
-                        self.add_parameter(application, name, &value, origin);
-                    }
+                    true => self.add_parameter(application, name, &value, origin),
                     // The words after another flag may be secrets, so only the flag is logged.
                     false => self.ignore((*flag).to_owned(), origin, NO_EQUIVALENT),
                 }
@@ -239,6 +237,22 @@ impl Settings {
         let origin = origin.to_owned();
         self.ignored.push(IgnoredSetting { key, origin, why });
     }
+}
+
+/// Parses the shortest run of `words` that is a term. Returns it with the remaining words.
+fn take_value<'a>(words: &'a [&'a str]) -> Option<(Term, &'a [&'a str])> {
+    let mut counts = (1..words.len().min(VALUE_WORDS_MAX)).chain([words.len()]);
+    counts.find_map(|count| {
+        let (value, after) = words.split_at(count);
+        Some((term::parse(&value.join(" ")).ok()??, after))
+    })
+}
+
+/// Whether an Erlang command line turns on TLS between nodes.
+pub(crate) fn has_distribution_tls(line: &str) -> bool {
+    let words = line.split_whitespace();
+    let mut pairs = words.clone().zip(words.skip(1));
+    pairs.any(|(flag, value)| flag == "-proto_dist" && value.contains("tls"))
 }
 
 fn is_translated(application: &str) -> bool {

@@ -281,9 +281,25 @@ fn erlang_arguments_are_followed() {
 }
 
 #[test]
-fn erlang_flags_that_may_restrict_access_have_a_warning() {
-    let loaded = load(&[], &[(ARGUMENTS, "-proto_dist inet_tls -config /more")]);
-    assert_eq!(loaded.unwrap().warnings.len(), 2);
+fn erlang_flags_that_may_restrict_access_stop_the_start() {
+    for flag in ["-config", "-args_file", "-proto_dist"] {
+        let error = load(&[], &[(ARGUMENTS, &format!("{flag} inet_tls"))]).unwrap_err();
+        assert!(error.contains(&format!("`{flag}`")), "{error}");
+    }
+    load(&[], &[(ARGUMENTS, "-proto_dist inet6_tcp")]).unwrap();
+    let tls = [(ARGUMENTS, "-proto_dist inet_tls")];
+    conf("cluster.ssl_options.certfile = /", &tls).unwrap();
+}
+
+#[test]
+fn argument_with_spaces_does_not_hide_the_next_one() {
+    let line = "-rabbit log_levels [{a, b}] tcp_listeners [1, 2] auth_mechanisms ['EXTERNAL']";
+    let config = load(&[], &[(ARGUMENTS, line)]).unwrap().config;
+    assert_eq!(config.net.tcp_listeners.len(), 2);
+    assert_eq!(config.access.mechanisms, [Mechanism::External]);
+    let line = "-rabbit log_levels [{a, b} auth_mechanisms ['EXTERNAL']";
+    let error = load(&[], &[(ARGUMENTS, line)]).unwrap_err();
+    assert!(error.contains("`rabbit.log_levels` is not an"), "{error}");
 }
 
 #[test]
