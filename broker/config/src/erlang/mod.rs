@@ -19,6 +19,7 @@ use translate::{Translation, elements, pair};
 
 /// The applications whose parameters are translated, with the first word of their keys.
 const APPLICATIONS: &[(&str, Option<&str>)] = &[
+    ("amqp_client", Some("amqp_client")),
     ("rabbit", None),
     ("rabbitmq_management", Some("management")),
     ("rabbitmq_prometheus", Some("prometheus")),
@@ -41,11 +42,17 @@ const HARMLESS: &[&str] = &[
     "config_entry_decoder",
     "cluster_formation",
     "definitions.hashing_algorithm",
+    "incoming_message_interceptors",
     "log",
+    "message_interceptors",
     "ssl_apps",
     "ssl_hibernate_after",
     "track_auth_attempt_source",
 ];
+
+/// Options of sockets, TLS and the web server that restrict nothing, whichever listener has them.
+const TUNING: &str = "backlog cowboy_opts customize_hostname_check handshake_timeout \
+    hibernate_after num_acceptors server_name_indication session_tickets user_timeout";
 
 /// Maximum length of a parameter's name. The limit bounds the keys made from nested names.
 const NAME_BYTES_MAX: usize = 255;
@@ -275,10 +282,13 @@ pub(crate) fn concerns_access(key: &Key) -> bool {
     let is_tls_tuning = matches!(words, [_, ssl, option] if ssl == "ssl"
         && find(&Key::single("ssl_options").child(option))
             .is_some_and(|(_, spec)| spec.effect == Effect::NoEffect));
-    if is_tls_tuning
-        || harmless.any(|prefix| key.starts_with(&prefix))
-        || words.iter().any(|word| word == "cowboy_opts")
-    {
+    // These keys contain a name that the operator chose.
+    let is_named = words
+        .first()
+        .is_some_and(|first| first.starts_with("default_") || first == "loopback_users");
+    let is_tuning = |word: &String| TUNING.split(' ').any(|option| option == word);
+    let is_listener_tuning = !is_named && words.iter().any(is_tuning);
+    if is_tls_tuning || harmless.any(|prefix| key.starts_with(&prefix)) || is_listener_tuning {
         return false;
     }
     let mut parts = words.iter().flat_map(|word| word.split('_'));

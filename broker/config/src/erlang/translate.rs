@@ -32,8 +32,12 @@ const RENAMED: &[(&str, &str)] = &[
         "management.http.max_body_size",
     ),
     (
-        "management.hide_allow_header",
+        "management.hide_http_allow_header",
         "management.http.hide_allow_header",
+    ),
+    (
+        "management.listener.max_connections",
+        "management.tcp.max_connections",
     ),
     ("management.tcp_config", "management.tcp"),
     ("management.ssl_config", "management.ssl"),
@@ -98,6 +102,10 @@ impl Translation {
             _ if entry_key(path).is_some() => {
                 let entry = entry_key(path).zip(joined(term));
                 entry.and_then(|(key, value)| self.set(key, &value))
+            }
+            ("ssl_options.versions", Term::Atom(_)) => {
+                self.numbered(path, std::iter::once(scalar(term)));
+                Some(())
             }
             ("auth_mechanisms", _) => self.list(path, term),
             (_, Term::List(items)) if items.is_empty() => Some(()),

@@ -267,6 +267,30 @@ fn tuning_is_ignored() {
 }
 
 #[test]
+fn tuning_of_listeners_does_not_stop_the_start() {
+    let terms = "[{ssl, [{protocol_version, 'tlsv1.3'}]},
+        {rabbit, [{ssl_options, [{hibernate_after, 6000}, {session_tickets, disabled}]},
+            {tcp_listen_options, [{user_timeout, 5}]},
+            {incoming_message_interceptors, [{set_header_timestamp, true}]}]},
+        {rabbitmq_management, [{listener, [{num_acceptors, 4}, {max_connections, 9}]}]}].";
+    let config = load(&[("advanced.config", terms)], &[]).unwrap().config;
+    assert_eq!(config.ignored.len(), 5);
+    assert_eq!(config.tls.versions, [TlsVersion::V1_3]);
+    assert_eq!(config.restrictions().management.connections_max, Some(9));
+    assert!(advanced("{default_users, [{backlog, [{read, {a, b}}]}]}").is_err());
+}
+
+#[test]
+fn restrictions_of_other_applications_are_not_ignored() {
+    let terms = |text| load(&[("advanced.config", text)], &[]);
+    let hidden = terms("[{rabbitmq_management, [{hide_http_allow_header, true}]}].");
+    assert!(hidden.unwrap().config.restrictions().api.hide_allow_header);
+    let error = terms("[{amqp_client, [{ssl_options, [{verify, verify_peer}]}]}].").unwrap_err();
+    assert!(error.contains("amqp_client.ssl_options.verify"), "{error}");
+    terms("[{amqp_client, [{prefer_ipv6, true}, {ssl_options, []}]}].").unwrap();
+}
+
+#[test]
 fn erlang_arguments_are_followed() {
     let line = r#"+P 9 -rabbitmq_management load_definitions "/" -rabbit consumer_timeout 36 tcp_listeners [1, 2]"#;
     let config = load(&[], &[(ARGUMENTS, line)]).unwrap().config;
