@@ -62,7 +62,11 @@ impl Loaded {
     ) -> Result<Self, ConfigError> {
         let mut sources = Sources::default();
         match path {
-            Some(path) if path.is_dir() => sources.add_additional(&path.join("*.conf")),
+            Some(path) if path.is_dir() => {
+                sources.add_additional(&path.join("*.conf"));
+                sources.add_advanced(&path.join("rabbitmq.config"));
+                sources.add_advanced(&path.join("advanced.config"));
+            }
             Some(path) => {
                 let directory = directory_of(path);
                 sources.add_main(path);
@@ -94,8 +98,8 @@ impl Loaded {
         let mut main = [with_suffix(&stem, ".conf")]
             .into_iter()
             .chain(named.clone());
-        let main = main.find(|path| path.is_file());
-        let classic = Some(with_suffix(&stem, ".config")).filter(|path| path.is_file());
+        let main = main.find(|path| may_be_file(path));
+        let classic = Some(with_suffix(&stem, ".config")).filter(|path| may_be_file(path));
         if let (Some(main), Some(classic)) = (&main, &classic) {
             sources.settings.warnings.push(format!(
                 "{} and {} are both read, and the second takes precedence; RabbitMQ reads only \
@@ -147,7 +151,7 @@ impl Loaded {
             None => sources.add_advanced(&directory.join("advanced.config")),
             Some(named) => {
                 let candidates = [named.clone(), with_suffix(&named, ".config")];
-                match candidates.iter().find(|path| path.is_file()) {
+                match candidates.iter().find(|path| may_be_file(path)) {
                     Some(path) => sources.add_advanced(path),
                     None => sources.settings.warnings.push(format!(
                         "RABBITMQ_ADVANCED_CONFIG_FILE = {}: there is no such file; starting without it",
@@ -181,7 +185,7 @@ impl Sources {
     }
 
     fn add_advanced(&mut self, path: &Path) {
-        if path.is_file() && !self.files.iter().any(|known| known == path) {
+        if may_be_file(path) && !self.files.iter().any(|known| known == path) {
             self.files.push(path.to_owned());
             self.term_files.push(path.to_owned());
         }
@@ -291,6 +295,11 @@ fn prefer_absolute(settings: &mut Settings) {
             settings.all.retain(|setting| setting.key != relative);
         }
     }
+}
+
+/// An inaccessible path counts as a file, so that reading it reports the error.
+fn may_be_file(path: &Path) -> bool {
+    path.is_file() || files::is_inaccessible(path)
 }
 
 fn non_empty(variables: Variables, name: &str) -> Option<String> {

@@ -441,6 +441,28 @@ fn directory_that_cannot_be_listed_stops_the_start() {
 }
 
 #[test]
+fn file_that_cannot_be_examined_stops_the_start() {
+    for name in ["rabbitmq.conf", "rabbitmq.config", "advanced.config"] {
+        let directory = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink(name, directory.path().join(name)).unwrap();
+        let error = Loaded::for_rabbitmq_server(directory.path(), &|_| None, &[]).unwrap_err();
+        let expected = format!("{name}: cannot be read");
+        assert!(error.to_string().contains(&expected), "{error}");
+    }
+}
+
+#[test]
+fn directory_as_main_file_includes_its_erlang_terms() {
+    for name in ["rabbitmq.config", "advanced.config"] {
+        let directory = tempfile::tempdir().unwrap();
+        let terms = "[{rabbit, [{auth_mechanisms, ['EXTERNAL']}]}].";
+        std::fs::write(directory.path().join(name), terms).unwrap();
+        let loaded = Loaded::for_server(Some(directory.path()), &|_| None, &[]).unwrap();
+        assert_eq!(loaded.config.access.mechanisms, [Mechanism::External]);
+    }
+}
+
+#[test]
 fn reference_that_is_not_a_name_is_literal() {
     let text = "default_pass = a$(k9!x)z$()$(9a)$(a-b)";
     let access = conf(text, &[("a-b", "set")]).unwrap().config.access;
