@@ -79,6 +79,9 @@ def test_api_cannot_change_operator_policies_or_replicas(node):
         api.delete("/operator-policies/%2F/p"),
         api.post("/definitions", {"parameters": [parameter]}),
         api.post("/ctl", {"v": 1, "verb": "clear_operator_policy", "args": ["p"]}),
+        api.post("/ctl", {"v": 1, "verb": "remove_classic_queue_mirroring_from_policies", "args": []}),
+        api.post("/ctl", {"v": 1, "verb": "restore", "args": []}),
+        api.post("/ctl", {"v": 1, "verb": "restore_write", "args": []}),
         api.delete("/queues/quorum/replicas/on/a@b/shrink"),
         api.post("/ctl", {"v": 1, "verb": "shrink", "args": ["a@b"]}),
     ]

@@ -47,9 +47,12 @@ pub(crate) fn check_route(rules: &ApiRestrictions, method: &str, path: &str) -> 
 /// Refuses with 405 a CLI command that can perform a locked operation.
 pub(crate) fn check_verb(rules: &ApiRestrictions, verb: &str) -> Result<()> {
     match verb {
-        "set_operator_policy" | "clear_operator_policy" | "import_definitions" => {
-            refuse_if(rules.operator_policies_locked, POLICIES_LOCKED)
-        }
+        "set_operator_policy"
+        | "clear_operator_policy"
+        | "import_definitions"
+        | "remove_classic_queue_mirroring_from_policies"
+        | "restore"
+        | "restore_write" => refuse_if(rules.operator_policies_locked, POLICIES_LOCKED),
         "add_member" | "add_replica" | "delete_member" | "delete_replica" | "grow" | "shrink" => {
             refuse_if(rules.replicas_locked, REPLICAS_LOCKED)
         }

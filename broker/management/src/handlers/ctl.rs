@@ -26,6 +26,16 @@ pub fn run(call: &Call) -> Result {
         }
     }
     crate::restrictions::check_verb(&call.broker().restrictions().api, verb)?;
+    let changes_user = matches!(
+        verb,
+        "delete_user" | "change_password" | "clear_password" | "set_user_tags"
+    );
+    let user = body.get("args").and_then(|args| args.get(0)?.as_str());
+    if changes_user && user.is_some_and(|user| super::users::is_protected(call, user)) {
+        return Err(Failure::bad_request(
+            "Protected users cannot be modified via the HTTP API",
+        ));
+    }
     match call.broker().command(&call.body) {
         Some(reply) => Ok(Reply::Json(reply)),
         None => Err(Failure::bad_request("not a request of the command line")),

@@ -62,7 +62,7 @@ fn configured_hashing(call: &Call) -> HashingAlgorithm {
 }
 
 /// Whether the user has the tag `protected`, with which only the CLI may change it.
-fn is_protected(call: &Call, name: &str) -> bool {
+pub(super) fn is_protected(call: &Call, name: &str) -> bool {
     let topology = call.topology();
     topology
         .user(name)
