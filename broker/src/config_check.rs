@@ -9,6 +9,9 @@ use std::process::ExitCode;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use leveret_config::{Config, Loaded};
 use leveret_net::tls::TlsState;
+use leveret_node::membership::join;
+
+use crate::server::discovery;
 
 /// The definition of `leveret config`.
 pub(crate) fn command() -> Command {
@@ -59,7 +62,15 @@ pub(crate) fn main(matches: &ArgMatches) -> Result<ExitCode, String> {
     // A closed pipe must not change the exit code.
     let mut out = std::io::stdout();
     let _ = out.write_all(loaded.report(overrides).as_bytes());
-    check(&loaded.config, creates_cookie)?;
+    let mut config = loaded.config;
+    let has_joined = join::has_joined(&config.node.data_dir);
+    discovery::resolve(&mut config, has_joined)?;
+    if !config.cluster.nodes.is_empty() {
+        let nodes = config.cluster.nodes.iter();
+        let lines: Vec<String> = nodes.map(|node| node.escape_debug().to_string()).collect();
+        let _ = writeln!(out, "Initial members:\n  {}\n", lines.join("\n  "));
+    }
+    check(&config, creates_cookie)?;
     let _ = writeln!(out, "The configuration is valid.");
     Ok(ExitCode::SUCCESS)
 }

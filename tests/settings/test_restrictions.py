@@ -307,3 +307,31 @@ def test_config_check_shows_origins_and_writes_nothing(pytestconfig, tmp_path):
         assert f"Ignored:\n  raft.wal_max_entries  # {etc}/rabbitmq.conf:2: Tuning" in checked.stdout
         assert "tulip" not in checked.stdout
     assert sorted(tmp_path.rglob("*")) == before
+
+
+def test_config_check_derives_the_members_as_a_start_does(pytestconfig, tmp_path):
+    etc = tmp_path / "etc/rabbitmq"
+    etc.mkdir(parents=True)
+
+    def check(more="", **variables):
+        (etc / "rabbitmq.conf").write_text(f"cluster_formation.peer_discovery_backend = k8s\n{more}")
+        before = sorted(tmp_path.rglob("*"))
+        environment = {"SYS_PREFIX": str(tmp_path), "RABBITMQ_NODENAME": "rabbit@mq-1.nodes", **variables}
+        checked = run(pytestconfig.getoption("--binary"), "config", "check", "--rabbitmq-server", env=environment)
+        assert sorted(tmp_path.rglob("*")) == before
+        return checked
+
+    refused = check()
+    assert refused.returncode == 1 and "target_cluster_size_hint is not set" in refused.stderr
+    size = "cluster_formation.target_cluster_size_hint = 2"
+    refused = check(size)
+    assert refused.returncode == 1 and "cluster.cookie_file" in refused.stderr
+    valid = check(size, RABBITMQ_ERLANG_COOKIE="tulip")
+    assert valid.returncode == 0, valid.stderr
+    assert "Initial members:\n  rabbit@mq-0.nodes:25672\n  rabbit@mq-1.nodes:25672\n" in valid.stdout
+
+    # A node that `join_cluster` has told its cluster needs no list.
+    (tmp_path / "data/cluster").mkdir(parents=True)
+    (tmp_path / "data/cluster/join").write_text("rabbit@mq-0.nodes:25672")
+    joined = check(LEVERET_DATA_DIR=str(tmp_path / "data"), RABBITMQ_ERLANG_COOKIE="tulip")
+    assert joined.returncode == 0, joined.stderr

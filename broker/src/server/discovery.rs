@@ -17,7 +17,7 @@ const SIZE_MAX: u32 = 64;
 ///
 /// # Errors
 /// Fails if the list cannot be derived, unless the node knows its cluster from `join_cluster`.
-pub(super) fn resolve(config: &mut Config, has_joined: bool) -> Result<(), String> {
+pub(crate) fn resolve(config: &mut Config, has_joined: bool) -> Result<(), String> {
     if config.cluster.discovery == PeerDiscovery::ClassicConfig || !config.cluster.nodes.is_empty()
     {
         return Ok(());

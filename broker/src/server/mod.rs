@@ -3,7 +3,7 @@
 
 mod announce;
 pub(crate) mod cluster_start;
-mod discovery;
+pub(crate) mod discovery;
 mod in_process;
 mod listeners;
 mod log_escape;

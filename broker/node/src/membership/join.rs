@@ -121,6 +121,11 @@ pub fn is_member(node: &Node) -> Result<bool, String> {
     is_member_dir(&node.config().node.data_dir)
 }
 
+/// Whether `data_dir` has a readable record of the members to contact. Changes nothing.
+pub fn has_joined(data_dir: &Path) -> bool {
+    read(&RealDisk, &data_dir.join("cluster")).is_ok_and(|members| !members.is_empty())
+}
+
 /// Whether the data in `data_dir` belongs to a cluster member.
 ///
 /// # Errors
