@@ -20,6 +20,7 @@ use leveret_cluster::name::NodeName;
 use leveret_config::Config;
 use leveret_storage::disk::RealDisk;
 
+use crate::backup::is_held;
 use crate::{Node, Presence};
 
 /// Handles the requests of joining nodes, one at a time.
@@ -48,6 +49,17 @@ fn accept(node: &Node, joiner: &NodeName) -> Result<(), String> {
     let guard = node.admin_lock().try_acquire("join_cluster")?;
     if node.serving_state().presence() != Presence::Here || node.stop().is_exiting() {
         return Err("it is stopped or drained. Run `leveret ctl start_app` on it".to_owned());
+    }
+    // A node that has just learned that it has a cluster member's name must not form another one.
+    if node.stop().restart_state().is_some() {
+        return Err("it is restarting; its log says why".to_owned());
+    }
+    // A cluster might refuse the backup's largest message, and the conversion cannot be undone.
+    if let Some(vhost) = node.topology().vhosts().find(|vhost| is_held(vhost)) {
+        return Err(format!(
+            "a restore is unfinished in vhost {:?}. Complete it, or delete the vhost",
+            vhost.name().as_str()
+        ));
     }
     for group in node.groups() {
         // The group's lock must be released before the topology's is taken.

@@ -10,12 +10,14 @@ use leveret_config::Config;
 use leveret_queue::{EntryBuilder, NewMessage, QueueState, Store};
 use leveret_storage::disk::Disk;
 use leveret_storage::disk::sim::{Fault, SimDisk};
+use leveret_topology::{ApplyTo, Command, SetPolicy};
 
 use super::listed::{Obstacle, obstacle};
 use super::{convert, files};
-use crate::Node;
+use crate::backup::HOLD_POLICY;
 use crate::cluster::ClusterNode;
 use crate::metadata::replicated::MetadataMachine;
+use crate::{Node, Presence};
 
 const DEFINITIONS: &str = r#"{"queues": [
     {"name": "durable", "vhost": "/", "durable": true, "auto_delete": false, "arguments": {"x-max-priority": 2}},
@@ -202,6 +204,28 @@ fn full_disk_refuses_the_conversion_and_keeps_the_node_serving() {
     assert!(convert::run(&node, &disk).is_err());
     drop(node);
     assert_eq!(recover(&disk), (false, expected(false, MESSAGES)));
+}
+
+#[test]
+fn unfinished_restore_or_pending_restart_refuses_the_conversion() {
+    let node = filled(&SimDisk::new(), 1, 4);
+    let joiner = NodeName::parse("two@host").expect("a name");
+    let hold = SetPolicy {
+        vhost: "/".into(),
+        name: HOLD_POLICY.into(),
+        operator: true,
+        pattern: ".*".to_owned(),
+        definition: [("max-length".to_owned(), 9.into())].into_iter().collect(),
+        priority: 0,
+        apply_to: ApplyTo::Queues,
+    };
+    node.propose(&Command::SetPolicy(hold)).expect("valid");
+    let refusal = super::accept(&node, &joiner).expect_err("held");
+    assert!(refusal.contains("restore is unfinished"), "{refusal}");
+    node.stop().request_restart(Presence::Here);
+    let refusal = super::accept(&node, &joiner).expect_err("restarting");
+    assert!(refusal.contains("is restarting"), "{refusal}");
+    assert!(!node.stop().is_converting());
 }
 
 #[test]
