@@ -2,10 +2,11 @@
 
 import re
 import struct
+import time
 
 import pytest
 import upgrade_steps
-from harness.cluster import ctl, equal_mirrors, name_of, rows, status
+from harness.cluster import Cluster, ctl, equal_mirrors, name_of, rows, status
 from harness.servers import StartFailed
 from stored_data import BOOT_ID, Nodes
 from test_stored_data import check_definitions, unpack  # noqa: F401 (a fixture)
@@ -106,6 +107,21 @@ def test_cluster_is_finalized_only_while_all_nodes_run(unpack):  # noqa: F811
     assert equal_mirrors(nodes.nodes)
 
 
+def test_node_that_waits_for_its_cluster_does_not_finalize(pytestconfig, tmp_path):
+    cluster = Cluster(pytestconfig.getoption("--binary"), tmp_path)
+    node = cluster.nodes[0]
+    try:
+        node.start(wait=False)
+        while "does not serve yet" not in ctl(node, "finalize_upgrade", code=69):
+            assert node.process.poll() is None, node.log()
+            time.sleep(0.02)
+        assert "has not finished starting" in ctl(node, "enable_feature_flag", "all")
+        assert "has not finished starting" in ctl(node, "enable_feature_flag", FLAG, code=69)
+        assert not (node.data_dir / VERSION_FILE).exists()
+    finally:
+        cluster.close()
+
+
 def test_interrupted_finalize_completes_by_itself(unpack):  # noqa: F811
     nodes, _ = unpack("v1", "cluster-stopped", False)
     # The first step of a finalize, after which all nodes have stopped.
@@ -135,7 +151,8 @@ def test_new_cluster_has_the_newest_version_and_skips_no_entry(new_cluster):
         third: rewrite_entry(third, b'{"DeclareQueue"', lambda entry: entry.replace(b'"v":1', b'"v":9')),
     }
     first.start(wait=False)
-    for node, (index, term, group) in entries.items():
+    # The second start shows that the first has not moved past the entry.
+    for node, (index, term, group) in 2 * list(entries.items()):
         node.start(wait=False)
         assert node.wait() == 1
         assert f"cannot apply committed entry {index} (term {term}) of group {group}: " in node.log()

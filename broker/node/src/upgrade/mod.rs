@@ -109,18 +109,29 @@ impl Node {
 
     /// The cluster version and each node's build. Sends no request.
     pub fn version_report(&self) -> VersionReport {
+        let was_ready = self.not_ready_reason().is_none();
         let members = self.cluster().map(|cluster| cluster.node_versions(self));
         let members = members.filter(|members| !members.is_empty());
         let nodes = members.unwrap_or_else(|| vec![self.own_version()]);
-        report(self.cluster_version(), nodes)
+        let mut report = report(self.cluster_version(), nodes);
+        // Until a member has caught up, its metadata may lack the nodes that run an older build.
+        if report.finalize_due && !was_ready {
+            report.finalize_due = false;
+            report.upgrade_status = format!(
+                "The upgrade cannot be finalized yet: {} has not finished starting",
+                self.name()
+            );
+        }
+        report
     }
 
     /// Raises the cluster version to the newest that all nodes support, and returns it. Afterwards
     /// older builds refuse the nodes' data. Blocks: do not call on a runtime thread.
     ///
     /// # Errors
-    /// A node is down or runs an older build, in which case nothing has changed. Or a node has not
-    /// stored the version in time, in which case the cluster finishes when it has.
+    /// This node is starting, or a node is down or runs an older build, in which case nothing has
+    /// changed. Or a node has not stored the version in time, in which case the cluster finishes
+    /// when it has.
     pub fn finalize_upgrade(&self) -> Result<Version, String> {
         let report = self.version_report();
         if report.cluster_version >= NEWEST {
