@@ -136,7 +136,11 @@ pub struct MetadataMachine {
 /// command can be committed, and every release refuses it in the same way.
 fn exceeds_decoder_limit(error: &str) -> bool {
     let cause = error.strip_prefix("not a metadata command: ");
-    let limits = ["recursion limit exceeded", "field table "];
+    let limits = [
+        "recursion limit exceeded",
+        "field table is nested deeper",
+        "field table of ",
+    ];
     cause.is_some_and(|cause| limits.iter().any(|limit| cause.starts_with(limit)))
 }
 
@@ -500,11 +504,24 @@ mod tests {
     }
 
     #[test]
+    fn too_large_argument_is_refused() {
+        use leveret_protocol::field_table::{FieldValue, TABLE_SIZE_MAX};
+        let large = FieldValue::Array(vec![FieldValue::LongStr(vec![b'a'; TABLE_SIZE_MAX])]);
+        let mut declare = leveret_topology::DeclareQueue::new("/", "q");
+        declare.arguments.insert("large", large);
+        let kept = applied(&[(1, 1, Command::DeclareQueue(declare))]);
+        assert_eq!(*kept.refused.lock(), [(1, 1)]);
+    }
+
+    #[test]
     fn metadata_stops_at_an_entry_that_it_cannot_apply() {
         let header = numbered(2, &up(1, 0)).slice(..32);
         let with_json = |json: &str| Bytes::from([&header[..], json.as_bytes()].concat());
         let later_version = numbered(2, &Command::set_cluster_version(NEWEST + 1));
+        // The argument is a table with one value of the type `?`.
+        let later_type = r#"{"v":1,"command":{"DeclareQueue":{"arguments":[["a",{"w":"AD8="}]]}}}"#;
         for (entry, reason) in [
+            (with_json(later_type), "unknown type"),
             (Bytes::from_static(&[9; 40]), "unknown kind of entry"),
             (with_json(r#"{"v":2,"command":{}}"#), "version 2"),
             (with_json(r#"{"v":1,"command":{"New":{}}}"#), "`New`"),
