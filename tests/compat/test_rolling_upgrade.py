@@ -17,7 +17,7 @@ from harness.history import Confirm, Send
 from harness.management import Three
 from harness.options import address
 from harness.paths import TESTS
-from harness.servers import Leveret, StartFailed
+from harness.servers import Leveret, StartFailed, free_port
 from harness.switches import timing_is_checked
 from previous_release import previous_binary
 from wire import Wire
@@ -277,6 +277,18 @@ def test_new_node_that_joins_an_old_cluster_can_go_back(old, new, tmp_path, clos
     assert status(joiner)["cluster_version"] == 1
     restart_with(joiner, old)
     assert equal_mirrors(cluster.nodes)
+
+
+def test_listed_standalone_node_does_not_raise_the_version_of_a_joiner(old, new, tmp_path, closing):
+    cluster = closing(Cluster(old, tmp_path, **{"cluster.queue_groups": 1})).start()
+    standalone = cluster.add(alone=True)
+    port = standalone.settings["cluster.listen"].rpartition(":")[2]
+    listed = {**cluster.founders(), "cluster_formation.classic_config.nodes.4": f"{name_of(standalone)}:{port}"}
+    joiner = cluster.make(free_port(), listed)
+    standalone.binary = joiner.binary = new
+    standalone.start()
+    joiner.start()
+    assert status(joiner)["versions"][name_of(joiner)]["data_version"] == 1
 
 
 def test_finalized_cluster_refuses_the_previous_release(old, new, tmp_path, closing):

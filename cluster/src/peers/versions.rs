@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use super::{Entry, Inner, Link, Peers, kind};
 use crate::name::NodeName;
 use crate::version::{NEWEST, V1, Version, VersionRange};
-use crate::wire::hello::{Hello, NodeId, Purpose};
+use crate::wire::hello::{ClusterId, Hello, NodeId, Purpose};
 use crate::wire::sender::Lane;
 
 /// The longest build text that is kept, in characters.
@@ -35,8 +35,8 @@ pub struct Release {
 pub(super) struct Versions {
     data_version: AtomicU16,
     build: Mutex<String>,
-    /// The ranges of the nodes that [`Peers::ask`] has reached.
-    asked: Mutex<BTreeMap<NodeName, VersionRange>>,
+    /// The cluster and the range of each node that [`Peers::ask`] has reached.
+    asked: Mutex<BTreeMap<NodeName, (ClusterId, VersionRange)>>,
 }
 
 impl Default for Versions {
@@ -60,7 +60,7 @@ impl Versions {
     pub(super) fn record_asked(&self, hello: &Hello) {
         self.asked
             .lock()
-            .insert(hello.name.clone(), hello.versions());
+            .insert(hello.name.clone(), (hello.cluster, hello.versions()));
     }
 
     /// Sends this node's range and build, if `link` is a `raft` connection.
@@ -146,7 +146,13 @@ impl Peers {
 
     /// The range that a node had when [`Peers::ask`] last reached it.
     pub fn versions_of(&self, name: &NodeName) -> Option<VersionRange> {
-        self.0.versions.asked.lock().get(name).copied()
+        Some(self.0.versions.asked.lock().get(name)?.1)
+    }
+
+    /// Like [`Peers::versions_of`], but `None` unless the node was a member of `cluster` then.
+    pub fn versions_of_member(&self, name: &NodeName, cluster: ClusterId) -> Option<VersionRange> {
+        let (its_cluster, versions) = *self.0.versions.asked.lock().get(name)?;
+        (its_cluster == cluster).then_some(versions)
     }
 }
 

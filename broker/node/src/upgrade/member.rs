@@ -10,6 +10,7 @@ use leveret_cluster::peers::{PeerState, Peers};
 use leveret_cluster::version::{
     NEWEST, Version, VersionRange, required_data_version, stored_by_all, supported_by_all,
 };
+use leveret_cluster::wire::hello::ClusterId;
 use leveret_stats::NodeVersion;
 use leveret_topology::Command;
 
@@ -56,16 +57,19 @@ impl Node {
 /// Settles this node's data version after bootstrap, before it receives any log entry.
 ///
 /// The node that creates a cluster (`is_creator`) takes the newest version that all `seeds`
-/// support. A node that has just been admitted takes the version of the members that it contacted.
+/// support. A node that has just been admitted takes the version of the members of `cluster` that
+/// it contacted. Other seeds do not count: a standalone node's version would finalize the cluster.
 pub(crate) async fn adopt_version(
     node: &Arc<Node>,
     peers: &Peers,
     seeds: &[NodeAddress],
+    cluster: ClusterId,
     is_creator: bool,
 ) -> Result<(), String> {
     let range_of = |seed: &NodeAddress| match seed.name.as_str() == node.name() {
         true => Some(node.own_range()),
-        false => peers.versions_of(&seed.name),
+        false if is_creator => peers.versions_of(&seed.name),
+        false => peers.versions_of_member(&seed.name, cluster),
     };
     let ranges: Vec<_> = seeds.iter().map(range_of).collect();
     let version = match is_creator {

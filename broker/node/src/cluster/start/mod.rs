@@ -139,7 +139,7 @@ impl Member {
             new: identity.node == 1 && identity.phase == Phase::Planned,
         };
         let is_creator = members.new && fresh && !recovered.has_raft(METADATA_GROUP);
-        upgrade::adopt_version(&node, &peers, &seeds, is_creator).await?;
+        upgrade::adopt_version(&node, &peers, &seeds, identity.cluster, is_creator).await?;
         // From here on, only a clean shutdown shows that nothing was lost. So this comes after the
         // earlier steps that can fail.
         let power = files.open_power(&recovered)?;
