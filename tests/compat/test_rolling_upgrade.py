@@ -344,3 +344,21 @@ def test_backup_works_before_the_finalize_and_restore_only_after(old, new, closi
     assert "finalize_upgrade" in run(node, "restore")
     assert equal_mirrors(cluster.nodes) > 0
     assert "Restored 12 messages" in run(closing(Leveret(new, tmp_path / "fresh")).start(), "restore")
+
+
+def test_pcre_pattern_waits_for_the_finalize(old, new, tmp_path, closing):
+    cluster = closing(Cluster(new, tmp_path, **{"cluster.queue_groups": 1}))
+    previous, current, _ = cluster.nodes
+    previous.binary = old
+    cluster.start()
+    set_policy = ("set_policy", "p", r"^[\w-.]+$", '{"max-length": 1}')
+    # The previous release proposes the pattern unchecked, so every replica has to refuse it.
+    assert "is invalid" in ctl(previous, *set_policy, code=None)
+    assert "finalize_upgrade" in ctl(current, *set_policy, code=None)
+    assert not any("max-length" in ctl(node, "list_policies") for node in cluster.nodes)
+    assert equal_mirrors(cluster.nodes)
+    upgrade_steps.replace_binary(previous, new)
+    until(lambda: "finalize_upgrade" in ctl(current, "cluster_status"), "a finalize is due")
+    upgrade_steps.run(current, upgrade_steps.FINALIZE)
+    ctl(current, *set_policy)
+    assert "max-length" in ctl(previous, "list_policies")

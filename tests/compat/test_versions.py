@@ -76,7 +76,10 @@ def test_standalone_node_is_finalized_only_on_request(unpack):  # noqa: F811
     assert state() == (1, True, "disabled")
     assert "run `leveret ctl finalize_upgrade`" in ctl(node, "cluster_status")
     assert not (node.data_dir / VERSION_FILE).exists()
+    pcre_policy = {"pattern": r"^[\w-.]+$", "definition": {"max-length": 1}}
+    assert "needs cluster version 2" in api.put("/policies/%2F/pcre", pcre_policy).json["reason"]
     assert api.put(f"/feature-flags/{FLAG}/enable", {}).status == 204
+    assert api.put("/policies/%2F/pcre", pcre_policy).status == 201
     assert state() == (2, False, "enabled")
 
     nodes.stop()

@@ -20,6 +20,7 @@ HOSTILE = (
     "amq.default",
     " ",
 )
+PROBES = ("reached-target-cluster-size", "ready-to-serve-clients", "is-in-service", "below-node-connection-limit")
 
 
 def operations(api):
@@ -36,6 +37,8 @@ def fill(path, value):
 def test_no_route_lets_anybody_in_without_a_login(api):
     nobody, seen = api.user(None), 0
     for method, path in operations(api):
+        if path.removeprefix("/api/health/checks/") in PROBES:
+            continue
         answer = nobody.send(method, fill(path, "x"), {} if method in ("PUT", "POST") else None)
         assert (answer.status, answer.json["error"]) == (401, "not_authorized"), (method, path)
         assert answer.headers["www-authenticate"].startswith("Basic"), (method, path)

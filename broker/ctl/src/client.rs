@@ -16,7 +16,7 @@ use crate::timeouts::{await_startup, poll_until_ready, timeout};
 use crate::tools::Tool;
 use crate::transport::{Target, URI_VARIABLE, has_explicit_target, send};
 use crate::usage::{CommandLine, check, general_help, help, unknown, usage_error, verb_help};
-use crate::{offline, validate};
+use crate::{eval, offline, validate};
 
 /// The environment variable that names the target node.
 const NODE_VARIABLE: &str = "RABBITMQ_NODENAME";
@@ -48,8 +48,20 @@ pub fn run(tool: Tool, words: Vec<String>, console: &mut Console<'_>) -> u8 {
         true => String::new(),
         false => words.join(" "),
     };
-    let invocation = parse(tool, words);
-    match execute(tool, &invocation, &given, console) {
+    let mut invocation = parse(tool, words);
+    let result = match eval::rewrite(tool, &mut invocation) {
+        true => {
+            let mut quiet = Console {
+                out: &mut std::io::sink(),
+                err: &mut *console.err,
+                input: &mut *console.input,
+            };
+            let checked = execute(tool, &invocation, "", &mut quiet);
+            eval::term(checked).and_then(|term| print(console, term))
+        }
+        false => execute(tool, &invocation, &given, console),
+    };
+    match result {
         Ok(()) => exit::OK,
         Err(failure) => {
             // If standard error is closed, the exit code still reports the failure.

@@ -4,6 +4,8 @@ use std::fs::{File, Permissions};
 use std::io::{BufRead, BufReader, ErrorKind, IsTerminal, Read, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 
+use leveret_topology::definitions_text;
+
 use crate::console::Console;
 use crate::protocol::{Failure, Output, REQUEST_BYTES_MAX, Request, exit};
 use crate::usage::{CommandLine, usage_error};
@@ -40,25 +42,29 @@ pub(crate) fn read_definitions(
     console: &mut Console<'_>,
 ) -> Result<String, Failure> {
     let bytes_max = REQUEST_BYTES_MAX as u64;
-    let mut text = String::new();
+    let mut bytes = Vec::new();
     let path = request.arg(0).unwrap_or("-");
     let read = if path == "-" {
         (&mut *console.input)
             .take(bytes_max)
-            .read_to_string(&mut text)
+            .read_to_end(&mut bytes)
     } else {
-        File::open(path).and_then(|file| file.take(bytes_max).read_to_string(&mut text))
+        File::open(path).and_then(|file| file.take(bytes_max).read_to_end(&mut bytes))
     };
+    let unreadable =
+        |why: String| Failure::new(exit::DATA_ERROR, format!("cannot read {path}: {why}"));
     match read {
-        Ok(_) => Ok(text),
+        Ok(REQUEST_BYTES_MAX) => Err(unreadable(format!(
+            "definitions must be smaller than {REQUEST_BYTES_MAX} bytes; split the file"
+        ))),
+        Ok(_) => definitions_text(&bytes)
+            .map(String::from)
+            .map_err(unreadable),
         Err(error) if error.kind() == ErrorKind::NotFound => {
             let what = format!("Bad argument: File {path} does not exist");
             Err(usage_error(line, exit::DATA_ERROR, &what))
         }
-        Err(error) => Err(Failure::new(
-            exit::DATA_ERROR,
-            format!("cannot read {path}: {error}"),
-        )),
+        Err(error) => Err(unreadable(error.to_string())),
     }
 }
 

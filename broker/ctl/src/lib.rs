@@ -28,6 +28,7 @@ pub mod completion;
 mod console;
 mod doctor;
 pub mod environment;
+mod eval;
 mod files;
 pub mod format;
 mod log_stream;

@@ -45,9 +45,12 @@ pub const BUILT_IN_PLUGINS: &[&str] = &[
     "rabbitmq_management",
     "rabbitmq_management_agent",
     "rabbitmq_peer_discovery_common",
+    "rabbitmq_peer_discovery_k8s",
     "rabbitmq_prometheus",
+    "rabbitmq_random_exchange",
     "rabbitmq_shovel",
     "rabbitmq_shovel_management",
+    "rabbitmq_tracing",
     "rabbitmq_web_dispatch",
 ];
 

@@ -129,6 +129,14 @@ pub trait Broker: Send + Sync + 'static {
     /// # Errors
     /// What is wrong with it.
     fn check_parameter(&self, command: &Command, user: &str) -> Result<(), Refusal>;
+    /// The id that tells this cluster from all others.
+    fn cluster_id(&self) -> Option<String> {
+        None
+    }
+    /// The configured `cluster_formation.target_cluster_size_hint`.
+    fn target_cluster_size(&self) -> Option<usize> {
+        None
+    }
     /// The shovels of the cluster.
     fn shovels(&self) -> Vec<ShovelReport>;
     /// Has a shovel begin anew, on whichever node it runs; false: it runs on none that answers.

@@ -43,6 +43,7 @@ pub use api::{Api, ApiSlot};
 pub use broker::{Broker, Reach};
 #[doc(hidden)]
 pub use compat::*;
+pub use handlers::absent::removed_features;
 pub use rates::{Past, QueueSample, entries_behind};
 pub use server::Http;
 pub use text::plain_time;

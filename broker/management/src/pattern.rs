@@ -4,8 +4,8 @@
 
 use std::time::{Duration, Instant};
 
-use fancy_regex::{Regex, RegexBuilder};
-use leveret_topology::check_pattern;
+use fancy_regex::Regex;
+use leveret_topology::compile_pattern;
 
 use crate::reply::{Failure, Result};
 
@@ -26,13 +26,12 @@ pub struct Pattern {
 impl Pattern {
     /// Compiles an expression; `None`: it is none, or none that policies may have.
     pub fn new(source: &str, ignores_case: bool) -> Option<Pattern> {
-        check_pattern(source).ok()?;
-        let mut builder = RegexBuilder::new(source);
-        let regex = builder
-            .case_insensitive(ignores_case)
-            .backtrack_limit(BACKTRACK_MAX)
-            .delegate_size_limit(PROGRAM_BYTES_MAX)
-            .build();
+        let regex = compile_pattern(source, &|builder| {
+            builder
+                .case_insensitive(ignores_case)
+                .backtrack_limit(BACKTRACK_MAX)
+                .delegate_size_limit(PROGRAM_BYTES_MAX);
+        });
         Some(Pattern {
             regex: Box::new(regex.ok()?),
             patience: PATIENCE,
@@ -70,6 +69,10 @@ mod tests {
         pattern.patience = Duration::ZERO;
         let failure = pattern.retain(&mut names, |name| name).unwrap_err();
         assert_eq!(failure.status, 400);
+        let mut names = vec!["A.b-1", "axb", "a.b/"];
+        let pcre = Pattern::new(r"^\Qa.b\E[\w-.]{0,255}$", true).unwrap();
+        pcre.retain(&mut names, |name| name).unwrap();
+        assert_eq!(names, ["A.b-1"]);
         assert!(Pattern::new("(", false).is_none());
         assert!(Pattern::new(r"(a|b\g<1>)", false).is_none());
         assert!(Pattern::new("((?=)){9000000000000000000}", false).is_none());

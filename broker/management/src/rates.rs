@@ -54,7 +54,7 @@ pub fn put_stats(
             Some(series) => series.growing_details(at, range),
             None => Messages::default().growing_details(at, range),
         };
-        out.insert(format!("{name}_details"), details);
+        out.insert(format!("{name}_details"), with_a_sample(details, value));
     }
 }
 
@@ -90,9 +90,20 @@ pub fn put_depths(
         out.insert((*name).to_owned(), json!(value));
         out.insert(
             format!("{name}_details"),
-            details(series, STATS + at, range),
+            with_a_sample(details(series, STATS + at, range), value),
         );
     }
+}
+
+/// Gives an object that has not been sampled yet its current value as the only sample. Clients
+/// index the list without checking it.
+fn with_a_sample(mut details: Value, value: u64) -> Value {
+    if details["samples"].as_array().is_some_and(Vec::is_empty) {
+        let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+        details["samples"] = json!([{"sample": value, "timestamp": now.as_secs() * 1000}]);
+        details["avg"] = json!(value as f64);
+    }
+    details
 }
 
 fn details<const N: usize>(series: Option<&Series<N>>, at: usize, range: Option<Range>) -> Value {

@@ -98,7 +98,7 @@ routes! {
     "/cluster-version" => [get(Any, crate::handlers::upgrade::cluster_version, "The cluster version, each node's build, and whether a finalize is due")],
     "/feature-flags" => [get(Any, crate::handlers::upgrade::feature_flags, "Feature flags: RabbitMQ's, which are all enabled, and one for the cluster version")],
     "/feature-flags/{name}/enable" => [put(Admin, crate::handlers::upgrade::enable_feature_flag, "Enables a feature flag; `all` finalizes an upgrade if that is due")],
-    "/deprecated-features" => [get(Any, cluster::deprecated_features, "Deprecated features: none")],
+    "/deprecated-features" => [get(Any, absent::deprecated_features, "Deprecated features of RabbitMQ that are absent")],
     "/deprecated-features/used" => [get(Any, cluster::deprecated_features, "Deprecated features in use: none")],
     "/federation-links" => [get(Monitor, absent::nothing, "Links of federation: none")],
     "/federation-links/{vhost}" => [get(Monitor, absent::nothing, "Links of a virtual host: none")],

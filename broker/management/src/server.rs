@@ -23,6 +23,7 @@ use tower_service::Service;
 #[doc(hidden)]
 pub use crate::api::Api;
 use crate::call::Call;
+use crate::handlers::health;
 use crate::login::{self, Access, check, log_in};
 use crate::metrics::{self, Scope};
 use crate::reply::{Failure, empty, json_response, typed};
@@ -289,7 +290,13 @@ async fn answer(
     };
     let (caller, reason) = match blocking(logging_in).await {
         Ok(logged_in) => logged_in,
-        Err(failure) => return failure.into_response(),
+        Err(failure) => {
+            let Some(probe) = health::probe(route.path) else {
+                return failure.into_response();
+            };
+            let answer = blocking(move || Ok(probe(api.broker())?.into_response())).await;
+            return answer.unwrap_or_else(Failure::into_response);
+        }
     };
     let bytes_max = restrictions::body_bytes_max(&api.broker().restrictions().api);
     let body = match body_of(request, bytes_max).await {

@@ -9,7 +9,7 @@ use leveret_topology::{ImportOptions, plan_import};
 
 use crate::cluster::config::founders;
 use crate::cluster::listener::load_inter_node_tls;
-use crate::startup::definitions::definition_files;
+use crate::startup::definition_files;
 
 /// Checks the restrictions, the form of the definitions, the node names, the cookie and the
 /// inter-node certificates. Changes nothing.
@@ -34,7 +34,7 @@ pub fn check_config(config: &Config) -> Result<(), String> {
 }
 
 fn check_definitions(path: &Path) -> Result<(), String> {
-    for (file, text) in definition_files(path).map_err(|e| e.to_string())? {
+    for (file, text) in definition_files::read(path).map_err(|e| e.to_string())? {
         let options = ImportOptions {
             vhost: None,
             user: None,

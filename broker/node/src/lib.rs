@@ -13,6 +13,7 @@ pub mod auth;
 pub mod backup;
 mod clock;
 pub mod cluster;
+mod cluster_id;
 mod compat;
 mod config_check;
 mod connections;

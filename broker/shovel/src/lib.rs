@@ -16,6 +16,7 @@
 
 mod compat;
 pub mod definition;
+mod federation;
 pub mod migrate;
 pub mod registry;
 pub mod shovel;

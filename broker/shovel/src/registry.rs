@@ -92,8 +92,8 @@ impl Shovels {
     }
 }
 
-/// Checks a command that sets a shovel's parameter; every other command passes. `may_enter` says
-/// whether the caller may use a virtual host that the parameter names.
+/// Checks a command that sets a shovel or federation parameter; every other command passes.
+/// `may_enter` says whether the caller may use a virtual host that the parameter names.
 ///
 /// # Errors
 /// The parameter is invalid; the text is RabbitMQ's.
@@ -104,10 +104,10 @@ pub fn check(
     let Command::SetParameter(set) = command else {
         return Ok(());
     };
-    if set.component != COMPONENT {
-        return Ok(());
-    }
-    let errors = validate(&set.name, &set.value, may_enter);
+    let errors = match set.component.as_str() {
+        COMPONENT => validate(&set.name, &set.value, may_enter),
+        other => crate::federation::validate(other, &set.name, &set.value),
+    };
     match errors.is_empty() {
         true => Ok(()),
         false => Err(Refusal::new(

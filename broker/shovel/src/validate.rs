@@ -11,11 +11,11 @@ use serde_json::{Map, Value};
 pub type MayEnter<'a> = &'a dyn Fn(&str) -> Result<(), String>;
 
 /// What is wrong with a field; `None`: nothing.
-type Wrong = Option<String>;
-type Check = fn(&str, &Value) -> Wrong;
+pub(crate) type Wrong = Option<String>;
+pub(crate) type Check = fn(&str, &Value) -> Wrong;
 
 /// A value of JSON as RabbitMQ prints it: an Erlang term, with objects as lists of pairs.
-fn term(value: &Value) -> String {
+pub(crate) fn term(value: &Value) -> String {
     match value {
         Value::Null => "null".to_owned(),
         Value::Bool(value) => value.to_string(),
@@ -41,28 +41,28 @@ fn term(value: &Value) -> String {
     }
 }
 
-fn should(name: &str, what: &str, value: &Value) -> Wrong {
+pub(crate) fn should(name: &str, what: &str, value: &Value) -> Wrong {
     Some(format!(
         "{name} should be {what}, actually was {}",
         term(value)
     ))
 }
 
-fn text(name: &str, value: &Value) -> Wrong {
+pub(crate) fn text(name: &str, value: &Value) -> Wrong {
     match value {
         Value::String(_) => None,
         _ => should(name, "binary", value),
     }
 }
 
-fn number(name: &str, value: &Value) -> Wrong {
+pub(crate) fn number(name: &str, value: &Value) -> Wrong {
     match value {
         Value::Number(_) => None,
         _ => should(name, "a number", value),
     }
 }
 
-fn boolean(name: &str, value: &Value) -> Wrong {
+pub(crate) fn boolean(name: &str, value: &Value) -> Wrong {
     match value {
         Value::Bool(_) => None,
         _ => should(name, "boolean", value),
@@ -82,7 +82,7 @@ fn table(name: &str, value: &Value) -> Wrong {
     }
 }
 
-fn one_of(name: &str, value: &Value, words: &[&str]) -> Wrong {
+pub(crate) fn one_of(name: &str, value: &Value, words: &[&str]) -> Wrong {
     let Value::String(word) = value else {
         return should(name, "binary", value);
     };
@@ -93,7 +93,7 @@ fn one_of(name: &str, value: &Value, words: &[&str]) -> Wrong {
     should(name, &format!("one of [{}]", quoted.join(",")), value)
 }
 
-fn ack_mode(name: &str, value: &Value) -> Wrong {
+pub(crate) fn ack_mode(name: &str, value: &Value) -> Wrong {
     one_of(name, value, &["no-ack", "on-publish", "on-confirm"])
 }
 
@@ -187,7 +187,7 @@ fn uri(name: &str, value: &Value, may_enter: MayEnter<'_>) -> Wrong {
 }
 
 /// A text that may be a URI, without what may be its password.
-fn hidden(whole: &str) -> String {
+pub(crate) fn hidden(whole: &str) -> String {
     let (scheme, rest) = whole.split_once("://").unwrap_or(("", whole));
     let place = rest.rsplit_once('@').map_or(rest, |(_, place)| place);
     match scheme {
@@ -230,12 +230,12 @@ const FIELDS: &[(&str, Option<Check>)] = &[
 ];
 
 /// Terms that nobody knows, in one line; `None`: there are none.
-fn unrecognised(terms: &[String], name: &str) -> Wrong {
+pub(crate) fn unrecognised(terms: &[String], name: &str) -> Wrong {
     let terms = terms.join(",");
     (!terms.is_empty()).then(|| format!("Unrecognised terms [{terms}] in {name}"))
 }
 
-fn pair(name: &str, value: &Value) -> String {
+pub(crate) fn pair(name: &str, value: &Value) -> String {
     format!("{{<<\"{name}\">>,{}}}", term(value))
 }
 

@@ -276,6 +276,16 @@ impl Broker for NodeBroker {
         crate::server::dial(&self.node, &self.amqp, caller, trusted)
     }
 
+    fn cluster_id(&self) -> Option<String> {
+        Some(self.node.cluster_id())
+    }
+
+    fn target_cluster_size(&self) -> Option<usize> {
+        let mut given = self.node.config().given.iter();
+        let hint = given.rfind(|(key, _)| key == "cluster_formation.target_cluster_size_hint")?;
+        hint.1.parse().ok()
+    }
+
     fn check_parameter(&self, command: &Command, user: &str) -> Result<(), Refusal> {
         crate::shovels::check(&self.node, command, Some(user))
     }

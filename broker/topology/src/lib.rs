@@ -49,8 +49,9 @@ pub use access::{
 pub use command::*;
 pub use defaults::DefaultContent;
 pub use definitions::{
-    DefinitionsError, Exported, ImportOptions, ImportStep, RABBITMQ_VERSION, arguments_from_json,
-    arguments_to_json, hide_exported, hide_passwords, keep_passwords, plan_import,
+    DefinitionsError, Exported, ImportOptions, ImportPlan, ImportStep, RABBITMQ_VERSION,
+    arguments_from_json, arguments_to_json, definitions_text, hide_exported, hide_passwords,
+    keep_passwords, plan_import,
 };
 pub use limits::VhostLimits;
 pub use model::{
@@ -62,7 +63,7 @@ pub use ops::arguments::{check_consume_arguments, takes_queue_argument};
 pub use ops::exchanges::check_not_default;
 pub use ops::queues::{check_exclusive_access, in_use, not_empty};
 pub use outcome::{BindingChange, Outcome, QueueChange};
-pub use pattern::{Pattern, PatternError, check_pattern};
+pub use pattern::{Pattern, PatternError, check_pattern, compile_pattern};
 pub use policy::{ApplyTo, Policy, parse_max_age};
 pub use refusal::Refusal;
 pub use routing::{MessageAttributes, NoAttributes, Publication};

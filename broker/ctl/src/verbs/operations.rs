@@ -110,7 +110,7 @@ pub const VERBS: &[Verb] = &[
             "list_deprecated_features",
             "[--used] [<column> ...]",
             (0, ANY),
-            "Lists deprecated features; Leveret has none",
+            "Lists RabbitMQ's deprecated features that are absent",
         ),
         USED,
     ),

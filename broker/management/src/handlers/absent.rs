@@ -10,6 +10,24 @@ use crate::reply::{Failure, Reply, Result};
 /// Rows that RabbitMQ's `top` shows if no number is asked for.
 const ROWS: u64 = 20;
 
+/// The deprecated features of RabbitMQ that Leveret lacks, as RabbitMQ lists those it has removed.
+/// Leveret deprecates nothing that it offers.
+pub fn removed_features() -> Vec<Value> {
+    vec![json!({
+        "name": "ram_node_type",
+        "desc": "Every node stores its metadata on disk",
+        "deprecation_phase": "removed",
+        "state": "denied",
+        "provided_by": "rabbit",
+        "doc_url": "",
+    })]
+}
+
+/// Lists [`removed_features`].
+pub fn deprecated_features(call: &Call) -> Result {
+    call.list(removed_features(), &["name"])
+}
+
 /// A list with nothing in it; what the path names has to be there.
 pub fn nothing(call: &Call) -> Result {
     let topology = call.topology();

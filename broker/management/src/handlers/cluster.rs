@@ -218,10 +218,13 @@ fn node_value(call: &Call, nodes: &[NodeReport], node: &NodeReport) -> Result<Va
     set("disk_free_alarm", json!(node.alarms.disk));
     set("fd_used", json!(node.fd_used));
     set("fd_total", json!(node.fd_total));
-    set("sockets_used", json!(node.connections));
+    // Each connection and listener has a socket and a task, which stands in for an Erlang process.
+    // Nagios' check_rabbitmq_server takes 0 for a missing value.
+    let sockets = node.connections + node.listeners.len() as u64;
+    set("sockets_used", json!(sockets));
     set("sockets_total", json!(node.fd_total));
-    set("proc_used", json!(0));
-    set("proc_total", json!(0));
+    set("proc_used", json!(sockets));
+    set("proc_total", json!(node.fd_total));
     set("run_queue", json!(0));
     set("processors", json!(node.processors));
     set("rates_mode", json!("detailed"));

@@ -1,6 +1,6 @@
 //! Definitions, whole and of a virtual host.
 
-use leveret_topology::{Topology, hide_exported};
+use leveret_topology::{Topology, definitions_text, hide_exported};
 
 use crate::call::Call;
 use crate::reply::{Failure, Reply, Result};
@@ -37,7 +37,10 @@ fn uploaded(body: &[u8]) -> Option<&[u8]> {
     loop {
         let (head, part) = split(rest, b"\r\n\r\n")?;
         let (content, further) = split(part, &end)?;
-        if String::from_utf8_lossy(head).contains("; name=\"file\"") {
+        let head = String::from_utf8_lossy(head).to_ascii_lowercase();
+        // .NET's HttpClient does not quote the name.
+        let mut fields = head.split([';', '\r', '\n']).map(str::trim);
+        if fields.any(|field| matches!(field, "name=\"file\"" | "name=file")) {
             return Some(content);
         }
         rest = further;
@@ -51,9 +54,11 @@ pub fn import(call: &Call) -> Result {
         return Err(Failure::not_found("vhost_not_found"));
     }
     let body = uploaded(&call.body).unwrap_or(&call.body);
-    if body.is_empty() {
+    let text = definitions_text(body).map_err(Failure::bad_request)?;
+    if text.trim().is_empty() {
         return Ok(Reply::Done);
     }
+    let body = text.as_bytes();
     if serde_json::from_slice::<serde::de::IgnoredAny>(body).is_err() {
         return Err(Failure::bad_request("failed_to_parse_json"));
     }
@@ -80,6 +85,8 @@ mod tests {
         for end in 0..form.len() - 8 {
             assert_eq!(uploaded(&form.as_bytes()[..end]), None, "{end}");
         }
+        let unquoted = form.replace("; name=\"file\"", ";name=file");
+        assert_eq!(uploaded(unquoted.as_bytes()), uploaded(form.as_bytes()));
         let other = part("other", "{}") + "--b--\r\n";
         for none in ["", "{}", "--", "--\r\n", &other] {
             assert_eq!(uploaded(none.as_bytes()), None, "{none}");

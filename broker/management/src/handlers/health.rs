@@ -6,6 +6,7 @@ use leveret_stats::{ListenerReport, NodeReport};
 use serde_json::{Map, Value, json};
 
 use super::amqp::{refused_in_full, short};
+use crate::broker::Broker;
 use crate::call::Call;
 use crate::checks;
 use crate::pattern::Pattern;
@@ -124,8 +125,24 @@ pub fn virtual_hosts(call: &Call) -> Result {
     }
 }
 
+/// The check at a route's path, if it is one that needs no login. Kubernetes probes and load
+/// balancers send none.
+pub fn probe(path: &str) -> Option<fn(&dyn Broker) -> Result> {
+    let check: fn(&dyn Broker) -> Result = match path.strip_prefix("/health/checks/")? {
+        "below-node-connection-limit" => |broker| has_room(&broker.node()),
+        "is-in-service" => |broker| is_in_service(&broker.node()),
+        "ready-to-serve-clients" => |broker| is_ready(&broker.node()),
+        "reached-target-cluster-size" => |broker| has_target_size(broker, false),
+        _ => return None,
+    };
+    Some(check)
+}
+
 pub fn connection_limit(call: &Call) -> Result {
-    let node = this(call);
+    has_room(&this(call))
+}
+
+fn has_room(node: &NodeReport) -> Result {
     match node
         .connection_max
         .is_none_or(|most| node.connections < most)
@@ -153,7 +170,10 @@ pub fn quorum_critical(call: &Call) -> Result {
 }
 
 pub fn in_service(call: &Call) -> Result {
-    let node = this(call);
+    is_in_service(&this(call))
+}
+
+fn is_in_service(node: &NodeReport) -> Result {
     if node.alarms.minority {
         return failed("the node hears no majority of its cluster", Value::Null);
     }
@@ -165,28 +185,44 @@ pub fn in_service(call: &Call) -> Result {
 
 /// In service, listening, and with room for one more connection.
 pub fn ready(call: &Call) -> Result {
+    is_ready(&this(call))
+}
+
+fn is_ready(node: &NodeReport) -> Result {
     let is_amqp = |listener: &ListenerReport| listener.protocol.starts_with("amqp");
-    match in_service(call)? {
+    match is_in_service(node)? {
         failed @ Reply::Status(..) => Ok(failed),
         // Its listeners are suspended, or it hears a majority again and is about to listen.
-        _ if !this(call).listeners.iter().any(is_amqp) => {
+        _ if !node.listeners.iter().any(is_amqp) => {
             failed("the node does not listen for clients", Value::Null)
         }
-        _ => connection_limit(call),
+        _ => has_room(node),
     }
 }
 
 pub fn cluster_size(call: &Call) -> Result {
-    let nodes = call.broker().nodes();
+    has_target_size(call.broker(), true)
+}
+
+/// Whether the configured number of nodes run, or all members if none is configured. `names_nodes`
+/// is false for a caller that has not logged in.
+fn has_target_size(broker: &dyn Broker, names_nodes: bool) -> Result {
+    let nodes = broker.nodes();
     let down: Vec<&str> = nodes
         .iter()
         .filter(|node| !node.running)
         .map(|node| node.name.as_str())
         .collect();
-    match down.is_empty() {
-        true => ok(),
-        false => failed("nodes of the cluster are missing", json!({"missing": down})),
+    let online = nodes.len() - down.len();
+    let target = broker.target_cluster_size().unwrap_or(nodes.len());
+    if online >= target {
+        return ok();
     }
+    let mut more = json!({"online": online, "target": target});
+    if names_nodes {
+        more["missing"] = json!(down);
+    }
+    failed("nodes of the cluster are missing", more)
 }
 
 pub fn metadata(call: &Call) -> Result {

@@ -1,5 +1,7 @@
 //! Runtime parameters, of virtual hosts and global.
 
+use std::collections::BTreeMap;
+
 use leveret_topology::{
     ClearGlobalParameter, ClearParameter, Command, Name, SetGlobalParameter, SetParameter,
     SetVhostLimits, VHost,
@@ -100,20 +102,27 @@ pub fn delete(call: &Call) -> Result {
     Ok(Reply::Done)
 }
 
-pub fn list_global(call: &Call) -> Result {
+/// The global parameters. The cluster's id is listed with them unless one of its name is stored.
+fn global(call: &Call) -> BTreeMap<String, Value> {
+    let id = call.broker().cluster_id();
+    let id = id.map(|id| ("internal_cluster_id".to_owned(), Value::from(id)));
     let topology = call.topology();
-    let all = topology.global_parameters();
-    let items = all
-        .map(|(name, value)| json!({"name": name, "value": value}))
-        .collect();
-    drop(topology);
-    call.list(items, &["name"])
+    let stored = topology.global_parameters();
+    let stored = stored.map(|(name, value)| (name.to_owned(), value.clone()));
+    let mut all = BTreeMap::from_iter(id);
+    all.extend(stored);
+    all
+}
+
+pub fn list_global(call: &Call) -> Result {
+    let all = global(call).into_iter();
+    let items = all.map(|(name, value)| json!({"name": name, "value": value}));
+    call.list(items.collect(), &["name"])
 }
 
 pub fn get_global(call: &Call) -> Result {
     let name = call.param("name");
-    let found = call.topology().global_parameter(name).cloned();
-    let value = found.ok_or_else(Failure::missing)?;
+    let value = global(call).remove(name).ok_or_else(Failure::missing)?;
     call.one(json!({"name": name, "value": value}))
 }
 

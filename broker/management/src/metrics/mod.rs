@@ -128,6 +128,7 @@ fn identity(text: &mut Text, api: &Api, endpoint: &str) {
         .topology()
         .global_parameter("internal_cluster_id")
         .cloned();
+    let name = name.or_else(|| broker.cluster_id().map(Value::from));
     let id = name.as_ref().and_then(Value::as_str).unwrap_or(&cluster);
     let identity = labels(&[
         ("rabbitmq_node", broker.node_name()),

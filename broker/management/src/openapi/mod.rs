@@ -446,6 +446,10 @@ fn operation(path: &str, op: &Op) -> Value {
         "operationId": format!("{}{}", op.method.to_lowercase(), path.replace(['/', '{', '}'], "_")),
         "responses": responses, "security": [{"basic": []}],
     });
+    if crate::handlers::health::probe(path).is_some() {
+        out["description"] = json!("Needs no login.");
+        out["security"] = json!([{}, {"basic": []}]);
+    }
     if let (Some(fields), Some(schema)) = (out.as_object_mut(), body(path, op.method)) {
         let has_to_be_there = schema["required"].as_array().is_some_and(|r| !r.is_empty());
         let kind = match op.access {

@@ -70,6 +70,11 @@ pub struct Membership {
 }
 
 impl Membership {
+    /// The cluster's uuid, once this node's identity is known.
+    pub(crate) fn cluster_uuid(&self) -> Option<[u8; 16]> {
+        self.identity.get().map(|identity| identity.cluster)
+    }
+
     /// Sets the address sources and this node's identity. Called once at startup.
     pub fn begin(&self, sources: AddressSources, identity: Identity) {
         let _ = self.sources.set(sources);

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use leveret_cluster::GroupId;
+use leveret_cluster::version::V2;
 use leveret_config::LeaderLocator;
 use leveret_protocol::ReplyCode;
 use leveret_topology::{CloseConnection, Command, Outcome, OwnerId, Pattern, Refusal, SetPolicy};
@@ -145,6 +146,11 @@ impl Node {
     /// within a minute.
     pub fn propose_and_wait(&self, command: &Command) -> Proposed {
         command.check_keeps_cluster_version()?;
+        if self.cluster_version() < V2
+            && let Some(pattern) = command.pcre_pattern()
+        {
+            self.require_version(V2, &format!("the pattern '{pattern}'"))?;
+        }
         if let Command::SetPolicy(set) = command {
             self.try_pattern(set, PATTERN_TIMEOUT)?;
         }

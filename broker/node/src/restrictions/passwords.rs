@@ -82,7 +82,6 @@ impl Node {
         if rules.length_min.is_none() && rules.pattern.is_none() {
             return Ok(());
         }
-        let file = file.strip_prefix("\u{feff}".as_bytes()).unwrap_or(file);
         let file: Value = serde_json::from_slice(file)
             .map_err(|error| format!("definitions: not JSON: {error}"))?;
         for user in file

@@ -1,16 +1,16 @@
 //! Imports definitions in RabbitMQ's JSON format, at startup and on an operator's request.
 
-use std::path::{Path, PathBuf};
-
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use leveret_storage::Location;
 use leveret_topology::{
-    Command, ImportOptions, Name, SetGlobalParameter, keep_passwords, plan_import,
+    Command, ImportOptions, ImportPlan, ImportStep, Name, SetGlobalParameter, definitions_text,
+    keep_passwords,
 };
 use sha2::{Digest, Sha256};
 
 use super::StartError;
+use super::definition_files::{self, failed};
 use crate::{Node, random};
 
 /// The global parameter that holds the hash of the last imported definitions. Its `internal_`
@@ -26,6 +26,18 @@ pub struct Imported {
     pub durable: Option<Location>,
 }
 
+/// Limit on the warnings of one import that are logged or shown. The rest are only counted.
+const WARNINGS_MAX: usize = 100;
+
+/// An import of one or more files.
+#[derive(Default)]
+struct Import {
+    imported: Imported,
+    warnings: Vec<String>,
+    /// The bindings whose source or destination was missing. A later file may declare it.
+    unbound: Vec<ImportStep>,
+}
+
 impl Node {
     /// Imports the configured definitions, unless `skip_if_unchanged` is set and their hash matches
     /// the last import.
@@ -33,7 +45,7 @@ impl Node {
         let Some(path) = &self.config.definitions.path else {
             return Ok(());
         };
-        let files = definition_files(path)?;
+        let files = definition_files::read(path)?;
         let hash = self.config.definitions.skip_if_unchanged.then(|| {
             let hasher = Sha256::new();
             let hasher = files
@@ -45,11 +57,14 @@ impl Node {
             tracing::info!(path = %path.display(), "definitions skipped: they are unchanged");
             return Ok(());
         }
+        let mut import = Import::default();
         for (file, text) in &files {
-            self.import(text, None, None)
+            self.import_file(&mut import, text, None, None)
                 .map_err(|reason| failed(file, reason))?;
             tracing::info!(file = %file.display(), "definitions imported");
         }
+        self.finish_import(import)
+            .map_err(|reason| failed(path, reason))?;
         if let Some(value) = hash {
             let name = Name::from(IMPORTED_HASH);
             let set = Command::SetGlobalParameter(SetGlobalParameter { name, value });
@@ -69,17 +84,55 @@ impl Node {
         vhost: Option<&str>,
         user: Option<&str>,
     ) -> Result<Imported, String> {
+        let (imported, _) = self.import_with_warnings(file, vhost, user)?;
+        Ok(imported)
+    }
+
+    /// Like [`Node::import`], and also returns the warnings that it logs: one line for each part of
+    /// the file that did not take effect as written.
+    ///
+    /// # Errors
+    /// As [`Node::import`].
+    pub fn import_with_warnings(
+        &self,
+        file: &[u8],
+        vhost: Option<&str>,
+        user: Option<&str>,
+    ) -> Result<(Imported, Vec<String>), String> {
+        let mut import = Import::default();
+        self.import_file(&mut import, file, vhost, user)?;
+        self.finish_import(import)
+    }
+
+    fn import_file(
+        &self,
+        import: &mut Import,
+        file: &[u8],
+        vhost: Option<&str>,
+        user: Option<&str>,
+    ) -> Result<(), String> {
         let options = ImportOptions {
             vhost,
             user,
             salt: &mut random::bytes,
         };
-        let steps = plan_import(file, options).map_err(|e| e.to_string())?;
-        if vhost.is_none() {
-            self.check_imported_passwords(file)?;
+        let text = definitions_text(file).map_err(|reason| format!("definitions: {reason}"))?;
+        let plan = ImportPlan::new(text.as_bytes(), options, self.password_hashing());
+        let plan = plan.map_err(|e| e.to_string())?;
+        if vhost.is_none() && !plan.steps.is_empty() {
+            self.check_imported_passwords(text.as_bytes())?;
         }
-        let mut imported = Imported::default();
-        for mut step in steps {
+        import.warnings.extend(plan.warnings);
+        for mut step in plan.steps {
+            if self.metadata_is_current(self.now_ms()) && step.repeats_policy(&self.topology()) {
+                import.imported.count += 1;
+                continue;
+            }
+            if let Some(difference) = step.conflict(&self.topology()) {
+                let object = &step.object;
+                let warning = format!("{object}: it exists and stays unchanged: {difference}");
+                import.warnings.push(warning);
+            }
             if let Command::DeclareQueue(declare) = &mut step.command {
                 let durable = declare.durable && declare.exclusive_owner.is_none();
                 let group = self.choose_group(&declare.vhost, &declare.name, durable, false);
@@ -95,48 +148,56 @@ impl Node {
             }
             let checked = (self.validate_parameter)(&step.command);
             match checked.and_then(|()| self.propose_and_wait(&step.command)) {
-                Ok((_, durable)) => {
-                    imported.count += 1;
-                    imported.durable = imported.durable.max(durable);
-                }
+                Ok((_, durable)) => import.imported.add(durable),
+                Err(refusal) if step.may_be_skipped(&refusal) => import.unbound.push(step),
+                Err(refusal) => return Err(format!("{}: {refusal}", step.object)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Retries the bindings that lacked an end, and logs the warnings.
+    fn finish_import(&self, import: Import) -> Result<(Imported, Vec<String>), String> {
+        let Import {
+            mut imported,
+            mut warnings,
+            unbound,
+        } = import;
+        for step in unbound {
+            match self.propose_and_wait(&step.command) {
+                Ok((_, durable)) => imported.add(durable),
                 Err(refusal) if step.may_be_skipped(&refusal) => {
-                    tracing::debug!(object = step.object, %refusal, "passed over");
+                    warnings.push(format!("{}: skipped: {refusal}", step.object));
                 }
                 Err(refusal) => return Err(format!("{}: {refusal}", step.object)),
             }
         }
-        Ok(imported)
+        if let Some(more @ 1..) = warnings.len().checked_sub(WARNINGS_MAX) {
+            warnings.truncate(WARNINGS_MAX);
+            warnings.push(format!("{more} more warnings are not shown"));
+        }
+        for warning in &warnings {
+            tracing::warn!(
+                detail = warning.as_str(),
+                "a definition was not imported as written; the rest is in effect. Correct the file \
+                 and import it again"
+            );
+        }
+        Ok((imported, warnings))
     }
 }
 
-fn failed(path: &Path, reason: String) -> StartError {
-    StartError::Definitions {
-        path: path.to_path_buf(),
-        reason,
+impl Imported {
+    fn add(&mut self, durable: Option<Location>) {
+        self.count += 1;
+        self.durable = self.durable.max(durable);
     }
-}
-
-/// Reads a definitions file, or a directory's `.json` files in name order. Returns paths and
-/// contents.
-pub(crate) fn definition_files(path: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>, StartError> {
-    let mut files = vec![path.to_path_buf()];
-    if path.is_dir() {
-        let entries = std::fs::read_dir(path).map_err(|e| failed(path, e.to_string()))?;
-        let paths = entries.flatten().map(|entry| entry.path());
-        files = paths
-            .filter(|path| path.extension().is_some_and(|e| e == "json"))
-            .collect();
-        files.sort();
-    }
-    let read = |file: PathBuf| match std::fs::read(&file) {
-        Ok(text) => Ok((file, text)),
-        Err(error) => Err(failed(&file, error.to_string())),
-    };
-    files.into_iter().map(read).collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use leveret_config::Config;
     use leveret_topology::DeleteUser;
 
@@ -180,6 +241,47 @@ mod tests {
         drop(node);
         write(r#"{"users": [{"name": "ann"}]}"#);
         assert_eq!(users(&start(dir.path(), false)), ["ann", "bob"]);
+    }
+
+    #[test]
+    fn a_binding_waits_for_later_files_and_is_reported_if_an_end_stays_missing() {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = dir.path().join("definitions.json");
+        std::fs::create_dir(&folder).unwrap();
+        let bindings = |queue: &str| {
+            let binding = serde_json::json!({
+                "vhost": "/", "source": "amq.topic", "destination": queue,
+                "destination_type": "queue",
+            });
+            serde_json::json!({"vhosts": [{"name": "/"}], "bindings": [binding]}).to_string()
+        };
+        std::fs::write(folder.join("bindings.json"), bindings("orders")).unwrap();
+        let queues = r#"{"queues": [{"vhost": "/", "name": "orders"}]}"#;
+        std::fs::write(folder.join("queues"), queues).unwrap();
+        let node = start(dir.path(), false);
+        assert_eq!(node.topology().vhost("/").unwrap().bindings().len(), 1);
+        let misspelt = bindings("order");
+        let (_, warnings) = node
+            .import_with_warnings(misspelt.as_bytes(), None, None)
+            .unwrap();
+        assert!(
+            warnings.len() == 1 && warnings[0].contains("no queue 'order'"),
+            "{warnings:?}"
+        );
+    }
+
+    #[test]
+    fn an_unchanged_policy_is_not_proposed_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let policy = r#""policies": [
+            {"vhost": "/", "name": "p", "pattern": "q", "definition": {"max-length": 1}}]"#;
+        let file = format!(r#"{{"vhosts": [{{"name": "/"}}], {policy}}}"#);
+        std::fs::write(dir.path().join("definitions.json"), file).unwrap();
+        let node = start(dir.path(), false);
+        let version = node.topology().version();
+        node.import(format!("{{{policy}}}").as_bytes(), None, None)
+            .unwrap();
+        assert_eq!(node.topology().version(), version);
     }
 
     /// After a crash, every ready message would be marked as redelivered.

@@ -2,6 +2,7 @@
 //! transient.
 
 mod default_content;
+pub(crate) mod definition_files;
 pub(crate) mod definitions;
 mod recovery;
 mod unused;

@@ -105,6 +105,7 @@ impl Definitions {
             !gone.contains(&(kind, key(binding, "destination")))
                 && !gone.contains(&("exchange", key(binding, "source")))
         });
+        remarks.extend(unexported_exchanges(&value, &bindings));
         put(&mut value, "bindings", bindings);
         let mut kept = Vec::new();
         for parameter in items(&mut value, "parameters") {
@@ -211,6 +212,30 @@ impl Definitions {
     }
 }
 
+/// One remark for each exchange that has bindings and is missing from the export. RabbitMQ omits
+/// internal exchanges.
+fn unexported_exchanges(export: &Value, bindings: &[Value]) -> Vec<String> {
+    let exchanges = export.get("exchanges").and_then(Value::as_array);
+    let exchanges = exchanges.into_iter().flatten();
+    let exported: BTreeSet<_> = exchanges.map(|exchange| key(exchange, "name")).collect();
+    let sources = bindings.iter().map(|binding| key(binding, "source"));
+    let to_exchanges = bindings
+        .iter()
+        .filter(|b| text(b, "destination_type") == "exchange");
+    let missing: BTreeSet<_> = sources
+        .chain(to_exchanges.map(|binding| key(binding, "destination")))
+        .filter(|bound| !exported.contains(bound))
+        .filter(|(_, name)| !name.is_empty() && !name.starts_with("amq."))
+        .collect();
+    let remark = |(vhost, name): (String, String)| {
+        format!(
+            "exchange {vhost}/{name} is not exported by the source, as internal exchanges are not: \
+             its bindings are skipped unless you declare it here first"
+        )
+    };
+    missing.into_iter().map(remark).collect()
+}
+
 fn put(value: &mut Value, name: &str, items: Vec<Value>) {
     if let Some(slot) = value.get_mut(name) {
         *slot = Value::Array(items);
@@ -250,6 +275,20 @@ mod tests {
             ]
         );
         assert_eq!(parts[4]["rabbit_version"], "3.10.8");
+    }
+
+    #[test]
+    fn a_bound_exchange_that_the_export_omits_is_named_once() {
+        let bound = |source: &str, to: &str| json!({"vhost": "/", "source": source, "destination": to, "destination_type": "exchange"});
+        let remarks = Definitions::of(json!({
+            "exchanges": [{"vhost": "/", "name": "x", "type": "topic"}],
+            "bindings": [bound("x", "hidden"), bound("hidden", "x"), bound("amq.topic", "x")],
+        }))
+        .remarks();
+        assert!(
+            remarks.len() == 1 && remarks[0].contains("//hidden"),
+            "{remarks:?}"
+        );
     }
 
     #[test]

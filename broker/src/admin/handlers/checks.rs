@@ -257,6 +257,13 @@ pub fn virtual_hosts(node: &Node) -> Result {
     ))
 }
 
+/// `list_deprecated_features [--used]`. A removed feature is never in use.
+pub fn list_deprecated(request: &Request) -> Result {
+    let features = leveret_management::removed_features().into_iter();
+    let features = features.filter(|_| !request.flag("used"));
+    super::listing::pick(request, features, |feature, column| feature[column].clone())
+}
+
 /// `check_if_any_deprecated_features_are_used`.
 pub fn deprecated() -> Result {
     passed("Cluster reported no deprecated features in use".to_owned())

@@ -22,11 +22,16 @@ pub fn export(node: &Node, request: &Request) -> Result {
 /// Imports definitions. The import is not atomic: items before a rejected one stay.
 pub fn import(node: &Node, request: &Request) -> Result {
     let definitions = request.option("definitions").unwrap_or_default();
-    let imported = node
-        .import(definitions.as_bytes(), None, None)
+    let (imported, warnings) = node
+        .import_with_warnings(definitions.as_bytes(), None, None)
         .map_err(|why| Failure::new(exit::DATA_ERROR, why))?;
+    let mut text = "Successfully imported definitions.".to_owned();
+    for warning in warnings {
+        text.push_str("\nWarning: ");
+        text.push_str(&leveret_ctl::format::escaped(&warning));
+    }
     Ok(Handled {
         durable: imported.durable,
-        ..Output::Message("Successfully imported definitions.".to_owned()).into()
+        ..Output::Message(text).into()
     })
 }

@@ -255,7 +255,7 @@ pub fn handle_local(node: &Node, request: &Request) -> Result {
         "check_virtual_hosts" => checks::virtual_hosts(node),
         "check_certificate_expiration" => checks::certificates(node, request),
         "check_if_any_deprecated_features_are_used" => checks::deprecated(),
-        "list_deprecated_features" => listing::pick(request, Vec::<()>::new(), |(), _| Value::Null),
+        "list_deprecated_features" => checks::list_deprecated(request),
         "list_unresponsive_queues" => listing::unresponsive(node, request),
         "remove_classic_queue_mirroring_from_policies" => policies::remove_mirroring(node),
         "list_policies_with_classic_queue_mirroring" => policies::list_mirroring(node, false),

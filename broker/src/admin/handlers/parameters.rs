@@ -96,7 +96,10 @@ pub fn clear_global(node: &Node, request: &Request) -> Result {
 
 pub fn list_global(node: &Node, request: &Request) -> Result {
     let topology = node.topology();
-    let all = topology.global_parameters();
+    let id = json!(node.cluster_id());
+    let mut all = std::collections::BTreeMap::from([("internal_cluster_id", &id)]);
+    all.extend(topology.global_parameters());
+    let all = all.into_iter();
     let all = all.map(|(name, value)| vec![json!(name), json!(shown(request, value))]);
     rows(&["name", "value"], all.collect())
 }

@@ -1,13 +1,61 @@
 //! `rabbitmq-plugins` commands. The supported plugins are built in and enabled unless settings
 //! disable them. No others can be added.
+//!
+//! A plugin counts as implicitly enabled until `enable` or `set` names it. Ansible disables every
+//! explicitly enabled plugin that a task does not name, and enables each one that is not listed.
+
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
 use leveret_topology::{Pattern, RABBITMQ_VERSION};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::{Result, arg};
 use leveret_ctl::offline::{BUILT_IN_PLUGINS, check_plugins_exist};
+
+/// The file in the data directory that lists the explicitly enabled plugins, one on each line. It
+/// affects only the output of `list`.
+const EXPLICIT_FILE: &str = "explicit_plugins";
+
+fn file_error(error: std::io::Error) -> Failure {
+    let text = format!("cannot use the file {EXPLICIT_FILE} in the data directory: {error}");
+    Failure::new(exit::SOFTWARE, text)
+}
+
+/// The plugins that `enable` or `set` named.
+fn explicit(node: &Node) -> Result<BTreeSet<String>> {
+    match std::fs::read_to_string(node.config().node.data_dir.join(EXPLICIT_FILE)) {
+        Ok(text) => Ok(text.lines().map(str::to_owned).collect()),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(BTreeSet::new()),
+        Err(error) => Err(file_error(error)),
+    }
+}
+
+/// Changes the list of explicitly enabled plugins. No plugin starts or stops.
+fn change_explicit(node: &Node, change: impl FnOnce(&mut BTreeSet<String>)) -> Result {
+    static WRITER: Mutex<()> = Mutex::new(());
+    let _writer = WRITER.lock();
+    let before = explicit(node)?;
+    let mut names = before.clone();
+    change(&mut names);
+    if names != before {
+        let path = node.config().node.data_dir.join(EXPLICIT_FILE);
+        let new = path.with_extension("new");
+        let text: String = names.iter().map(|name| format!("{name}\n")).collect();
+        let written = std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, &path));
+        written.map_err(file_error)?;
+    }
+    let mut text = "Plugin configuration unchanged.".to_owned();
+    for name in before.difference(&names) {
+        text.push_str(&format!(
+            "\n{name} is built in, and stays implicitly enabled."
+        ));
+    }
+    Ok(Output::Message(text).into())
+}
 
 /// The enabled plugins.
 pub fn enabled(node: &Node) -> Vec<&'static str> {
@@ -41,12 +89,15 @@ pub fn list(node: &Node, request: &Request) -> Result {
         Failure::new(exit::DATA_ERROR, text)
     })?;
     let only_on = request.flag("enabled") || request.flag("implicitly-enabled");
+    let only_explicit = request.flag("enabled") && !request.flag("implicitly-enabled");
+    let explicit = explicit(node)?;
     let version = RABBITMQ_VERSION;
     let shown: Vec<(&str, bool)> = BUILT_IN_PLUGINS
         .iter()
         .filter(|name| pattern.is_match(name))
         .map(|name| (*name, plugin_is_enabled(node, name)))
         .filter(|(_, on)| *on || !only_on)
+        .filter(|(name, _)| !only_explicit || explicit.contains(*name))
         .collect();
     let width = shown.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
     let minimal = request.flag("minimal");
@@ -60,15 +111,21 @@ pub fn list(node: &Node, request: &Request) -> Result {
     for (name, on) in &shown {
         let line = match (minimal, on) {
             (true, _) => format!("{name}\n"),
-            (false, true) => format!("[E*] {name:width$} {version}\n"),
+            (false, true) if explicit.contains(*name) => format!("[E*] {name:width$} {version}\n"),
+            (false, true) => format!("[e*] {name:width$} {version}\n"),
             (false, false) => format!("[  ] {name:width$} {version}\n"),
         };
         text.push_str(&line);
     }
     let one = |(name, on): &(&str, bool)| {
+        let enabled = match (on, explicit.contains(*name)) {
+            (true, true) => "enabled",
+            (true, false) => "implicit",
+            (false, _) => "not_enabled",
+        };
         json!({
             "name": name,
-            "enabled": if *on { "enabled" } else { "not_enabled" },
+            "enabled": enabled,
             "running": on,
             "version": version,
             "running_version": on.then_some(version),
@@ -116,6 +173,12 @@ pub fn is_enabled(node: &Node, request: &Request) -> Result {
 /// `enable NAME...`: succeeds only if the plugins are built in and already enabled.
 pub fn enable(node: &Node, request: &Request) -> Result {
     arg(request, 0)?;
+    check_enabled(node, request)?;
+    change_explicit(node, |names| names.extend(request.args.iter().cloned()))
+}
+
+/// Checks that the plugins that a request names are built in and running.
+fn check_enabled(node: &Node, request: &Request) -> Result<()> {
     check_plugins_exist(request)?;
     let off: Vec<&str> = request
         .args
@@ -124,8 +187,7 @@ pub fn enable(node: &Node, request: &Request) -> Result {
         .filter(|name| !plugin_is_enabled(node, name))
         .collect();
     if off.is_empty() {
-        let text = "Plugin configuration unchanged.";
-        return Ok(Output::Message(text.to_owned()).into());
+        return Ok(());
     }
     Err(Failure::new(
         exit::UNAVAILABLE,
@@ -136,13 +198,25 @@ pub fn enable(node: &Node, request: &Request) -> Result {
     ))
 }
 
-/// `disable NAME...`: succeeds only if the plugins are already disabled or unknown.
+/// `disable NAME...`: reverts an `enable`, and succeeds for plugins that are disabled or unknown.
+/// It never reports success while a port or a way to log in stays open.
 pub fn disable(node: &Node, request: &Request) -> Result {
     arg(request, 0)?;
-    let is_there =
-        |name: &&String| BUILT_IN_PLUGINS.contains(&name.as_str()) && plugin_is_enabled(node, name);
-    match request.args.iter().find(is_there) {
-        None => Ok(Output::Message("Plugin configuration unchanged.".to_owned()).into()),
+    let explicit = explicit(node)?;
+    let is_refused = |name: &&String| {
+        let admits_clients = matches!(
+            name.as_str(),
+            "rabbitmq_auth_mechanism_ssl"
+                | "rabbitmq_management"
+                | "rabbitmq_prometheus"
+                | "rabbitmq_web_dispatch"
+        );
+        enabled(node).contains(&name.as_str()) && (admits_clients || !explicit.contains(*name))
+    };
+    match request.args.iter().find(is_refused) {
+        None => change_explicit(node, |names| {
+            names.retain(|name| !request.args.contains(name))
+        }),
         Some(on) => Err(Failure::new(
             exit::UNAVAILABLE,
             format!(
@@ -155,7 +229,12 @@ pub fn disable(node: &Node, request: &Request) -> Result {
 /// `set NAME...`: like `enable`. Unlike in RabbitMQ, the other plugins stay enabled.
 pub fn set(node: &Node, request: &Request) -> Result {
     match request.args.is_empty() {
-        false => enable(node, request),
+        false => {
+            check_enabled(node, request)?;
+            change_explicit(node, |names| {
+                *names = request.args.iter().cloned().collect()
+            })
+        }
         true => Err(Failure::new(
             exit::UNAVAILABLE,
             "nothing was done: plugins are built in, and settings turn them off",

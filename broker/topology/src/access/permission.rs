@@ -146,7 +146,12 @@ impl TopicPattern {
         for (name, value) in variables {
             source = source.replace(&format!("{{{name}}}"), value);
         }
-        Pattern::permission(&source).is_ok_and(|pattern| pattern.is_match(routing_key))
+        if source.is_empty() {
+            return routing_key.is_empty();
+        }
+        // The values never change the syntax, so all releases agree on the result.
+        Pattern::with_syntax(&source, self.pattern.syntax())
+            .is_ok_and(|pattern| pattern.is_match(routing_key))
     }
 }
 

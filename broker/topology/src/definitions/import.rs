@@ -2,18 +2,64 @@
 //! applied by itself, since the id of a queue is the index of its command; as
 //! in RabbitMQ, what was imported before an error stays.
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use leveret_protocol::ReplyCode;
+use rustc_hash::FxHashSet;
 use serde_json::{Map, Value};
 
-use super::json;
+use super::file::Sections;
+use super::item::{Item, pairs};
 use crate::access::{HashingAlgorithm, PasswordHash, SALT_SIZE};
 use crate::command::{
     ChangeBinding, Command, DeclareExchange, DeclareQueue, PutUser, PutVhost, SetGlobalParameter,
     SetParameter, SetPermissions, SetPolicy, SetTopicPermissions, SetUserLimits,
 };
-use crate::model::{Arguments, Destination, Key, Name};
+use crate::model::{Destination, Key, Name};
 use crate::policy::ApplyTo;
 use crate::refusal::Refusal;
+
+/// The sections in the order of their import, and whether the definitions of one virtual host
+/// have them.
+const SECTIONS: [(&str, bool, PlanItem); 11] = [
+    ("users", false, |plan, item| plan.user(item)),
+    ("vhosts", false, |plan, item| plan.vhost(item)),
+    ("users", false, |plan, item| plan.permissions_of_user(item)),
+    ("permissions", false, |plan, item| plan.permission(item)),
+    ("topic_permissions", false, |plan, item| {
+        plan.topic_permission(item)
+    }),
+    ("exchanges", true, |plan, item| plan.exchange(item)),
+    ("global_parameters", false, |plan, item| {
+        plan.global_parameter(item)
+    }),
+    ("policies", true, |plan, item| plan.policy(item)),
+    ("parameters", true, |plan, item| plan.parameter(item)),
+    ("queues", true, |plan, item| plan.queue(item)),
+    ("bindings", true, |plan, item| plan.binding(item)),
+];
+
+/// The names that follow `amq.` in the exchanges of every virtual host, which exports may list.
+const PREDECLARED: [&str; 7] = [
+    "direct",
+    "fanout",
+    "headers",
+    "match",
+    "rabbitmq.log",
+    "rabbitmq.trace",
+    "topic",
+];
+
+/// The tags that grant a user something.
+const ROLES: &[&str] = &[
+    "administrator",
+    "impersonator",
+    "management",
+    "monitoring",
+    "policymaker",
+];
+
+const RESERVED: &str = "skipped, because names that start with 'amq.' are reserved";
 
 /// What the file does not say.
 pub struct ImportOptions<'a> {
@@ -44,6 +90,16 @@ impl ImportStep {
     }
 }
 
+/// The commands that import a file, and the parts of the file that they leave out.
+#[derive(Debug, Clone, Default, PartialEq)]
+#[non_exhaustive]
+pub struct ImportPlan {
+    /// The commands, in order.
+    pub steps: Vec<ImportStep>,
+    /// One line for each object or field that will not take effect as written.
+    pub warnings: Vec<String>,
+}
+
 /// Definitions that cannot be imported.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{object}: {reason}")]
@@ -67,136 +123,71 @@ pub fn plan_import(
     file: &[u8],
     options: ImportOptions<'_>,
 ) -> Result<Vec<ImportStep>, DefinitionsError> {
-    let file: Value = serde_json::from_slice(file).map_err(|error| DefinitionsError {
-        object: "definitions".to_owned(),
-        reason: format!("not JSON: {error}"),
-    })?;
-    let Value::Object(sections) = file else {
-        let (object, reason) = ("definitions".to_owned(), "not an object".to_owned());
-        return Err(DefinitionsError { object, reason });
-    };
-    let version = ["rabbitmq_version", "rabbit_version"]
-        .iter()
-        .find_map(|key| sections.get(*key)?.as_str())
-        .unwrap_or_default()
-        .to_owned();
-    let mut plan = Plan {
-        options,
-        version,
-        steps: Vec::new(),
-    };
-    if plan.options.vhost.is_none() {
-        plan.section(&sections, "users", Plan::user)?;
-        plan.section(&sections, "vhosts", Plan::vhost)?;
-        plan.section(&sections, "permissions", Plan::permission)?;
-        plan.section(&sections, "topic_permissions", Plan::topic_permission)?;
+    ImportPlan::new(file, options, HashingAlgorithm::default()).map(|plan| plan.steps)
+}
+
+impl ImportPlan {
+    /// Plans an import like [`plan_import`]. Clear-text passwords are hashed with `hashing`.
+    ///
+    /// # Errors
+    /// Names the first malformed object.
+    pub fn new(
+        file: &[u8],
+        options: ImportOptions<'_>,
+        hashing: HashingAlgorithm,
+    ) -> Result<ImportPlan, DefinitionsError> {
+        let sections = Sections::parse(file).map_err(|reason| DefinitionsError {
+            object: "definitions".to_owned(),
+            reason,
+        })?;
+        let mut plan = Plan {
+            options,
+            hashing,
+            sections: &sections.by_name,
+            done: ImportPlan::default(),
+        };
+        if sections.by_name.is_empty() {
+            plan.warn("definitions", "the file is empty");
+        }
+        for name in &sections.repeated {
+            plan.warn(name, "the key is repeated, and only its last value is read");
+        }
+        let is_global = plan.options.vhost.is_none();
+        for (name, value) in &sections.by_name {
+            let has_items = value.as_array().is_some_and(|items| !items.is_empty());
+            match SECTIONS.iter().find(|(known, ..)| known == name) {
+                None if has_items => plan.warn(name, "skipped, because the section is unknown"),
+                Some((_, false, _)) if has_items && !is_global => {
+                    plan.warn(name, "skipped in an import into one virtual host");
+                }
+                _ => {}
+            }
+        }
+        for (name, per_vhost, plan_item) in SECTIONS {
+            if per_vhost || is_global {
+                plan.section(name, plan_item)?;
+            }
+        }
+        // The users are read twice.
+        let mut seen = FxHashSet::default();
+        plan.done.warnings.retain(|line| seen.insert(line.clone()));
+        Ok(plan.done)
     }
-    plan.section(&sections, "exchanges", Plan::exchange)?;
-    if plan.options.vhost.is_none() {
-        plan.section(&sections, "global_parameters", Plan::global_parameter)?;
-    }
-    plan.section(&sections, "policies", Plan::policy)?;
-    plan.section(&sections, "parameters", Plan::parameter)?;
-    plan.section(&sections, "queues", Plan::queue)?;
-    plan.section(&sections, "bindings", Plan::binding)?;
-    Ok(plan.steps)
 }
 
-struct Plan<'a> {
-    options: ImportOptions<'a>,
-    version: String,
-    steps: Vec<ImportStep>,
+struct Plan<'a, 'o> {
+    options: ImportOptions<'o>,
+    hashing: HashingAlgorithm,
+    sections: &'a Map<String, Value>,
+    done: ImportPlan,
 }
 
-/// One object of a section.
-struct Item<'a> {
-    fields: &'a Map<String, Value>,
-    /// What errors call it.
-    object: String,
-}
-
+type PlanItem = fn(&mut Plan<'_, '_>, &Item<'_>) -> Planned;
 type Planned = Result<(), DefinitionsError>;
 
-impl<'a> Item<'a> {
-    fn error(&self, reason: impl Into<String>) -> DefinitionsError {
-        DefinitionsError {
-            object: self.object.clone(),
-            reason: reason.into(),
-        }
-    }
-
-    /// A field that counts as missing when it is null.
-    fn get(&self, key: &str) -> Option<&'a Value> {
-        self.fields.get(key).filter(|value| !value.is_null())
-    }
-
-    fn text(&self, key: &str) -> Result<&'a str, DefinitionsError> {
-        let value = self
-            .get(key)
-            .ok_or_else(|| self.error(format!("'{key}' is missing")))?;
-        value
-            .as_str()
-            .ok_or_else(|| self.error(format!("'{key}' is not a string")))
-    }
-
-    fn text_or(&self, key: &str, default: &'a str) -> Result<&'a str, DefinitionsError> {
-        if self.get(key).is_some() {
-            self.text(key)
-        } else {
-            Ok(default)
-        }
-    }
-
-    /// The name of a queue or exchange, which AMQP bounds.
-    fn short(&self, key: &str) -> Result<Name, DefinitionsError> {
-        let text = self.text(key)?;
-        if text.len() > 255 {
-            return Err(self.error(format!("'{key}' is longer than 255 octets")));
-        }
-        Ok(Name::from(text))
-    }
-
-    fn flag(&self, key: &str) -> Result<bool, DefinitionsError> {
-        match self.get(key) {
-            None => Ok(false),
-            Some(Value::Bool(value)) => Ok(*value),
-            Some(_) => Err(self.error(format!("'{key}' is not a boolean"))),
-        }
-    }
-
-    fn arguments(&self) -> Result<Arguments, DefinitionsError> {
-        match self.get("arguments") {
-            None => Ok(Arguments::new()),
-            Some(Value::Object(fields)) => {
-                json::exported(fields).map_err(|reason| self.error(reason))
-            }
-            Some(Value::Array(list)) if list.is_empty() => Ok(Arguments::new()),
-            Some(_) => Err(self.error("'arguments' is not an object")),
-        }
-    }
-
-    /// Tags: a list, or one string with commas.
-    fn tags(value: &Value) -> Option<Vec<Name>> {
-        let names: Vec<&str> = match value {
-            Value::String(text) => text.split(',').collect(),
-            Value::Array(list) => list.iter().map(Value::as_str).collect::<Option<_>>()?,
-            _ => return None,
-        };
-        let names = names
-            .into_iter()
-            .map(str::trim)
-            .filter(|name| !name.is_empty());
-        Some(names.map(Name::from).collect())
-    }
-}
-
-impl Plan<'_> {
-    fn section(
-        &mut self,
-        sections: &Map<String, Value>,
-        name: &str,
-        plan: fn(&mut Self, &Item<'_>) -> Planned,
-    ) -> Planned {
+impl Plan<'_, '_> {
+    fn section(&mut self, name: &str, plan: PlanItem) -> Planned {
+        let sections = self.sections;
         let list = match sections.get(name) {
             None | Some(Value::Null) => return Ok(()),
             Some(Value::Array(list)) => list,
@@ -211,20 +202,22 @@ impl Plan<'_> {
         for (index, value) in list.iter().enumerate() {
             let object = format!("{name}[{index}]");
             let Some(fields) = value.as_object() else {
-                return Err(DefinitionsError {
-                    object,
-                    reason: "not an object".to_owned(),
-                });
+                self.warn(&object, "skipped, because it is not an object");
+                continue;
             };
-            plan(
-                self,
-                &Item {
-                    fields,
-                    object: self.describe(name, fields).unwrap_or(object),
-                },
-            )?;
+            let object = self.describe(name, fields).unwrap_or(object);
+            let item = Item { fields, object };
+            for (key, meant) in item.misspelt() {
+                let text = format!("'{key}' is ignored; the field is spelt '{meant}'");
+                self.warn(&item.object, &text);
+            }
+            plan(self, &item)?;
         }
         Ok(())
+    }
+
+    fn warn(&mut self, object: &str, text: &str) {
+        self.done.warnings.push(format!("{object}: {text}"));
     }
 
     /// What an object is called, when it says enough of itself.
@@ -264,7 +257,7 @@ impl Plan<'_> {
     }
 
     fn add(&mut self, item: &Item<'_>, command: Command) {
-        self.steps.push(ImportStep {
+        self.done.steps.push(ImportStep {
             object: item.object.clone(),
             command,
         });
@@ -273,6 +266,10 @@ impl Plan<'_> {
     fn vhost_of(&self, item: &Item<'_>) -> Result<Name, DefinitionsError> {
         match self.options.vhost {
             Some(vhost) => Ok(Name::from(vhost)),
+            None if item.get("vhost").is_none() => Err(item.error(
+                "'vhost' is missing. Import the definitions of one virtual host with \
+                 POST /api/definitions/VHOST",
+            )),
             None => item.text("vhost").map(Name::from),
         }
     }
@@ -280,11 +277,21 @@ impl Plan<'_> {
     fn user(&mut self, item: &Item<'_>) -> Planned {
         let name = Name::from(item.text("name")?);
         let tags = match item.get("tags") {
+            // Before tags, a user had this flag.
+            None if item.flag("administrator", false)? => Some(vec![Name::from("administrator")]),
             None => Some(Vec::new()),
             Some(value) => {
                 Some(Item::tags(value).ok_or_else(|| item.error("'tags' are not strings"))?)
             }
         };
+        for tag in tags.iter().flatten() {
+            let is_variant =
+                |role: &&&str| role.eq_ignore_ascii_case(tag) && **role != tag.as_str();
+            if let Some(role) = ROLES.iter().find(is_variant) {
+                let text = format!("the tag '{tag}' grants nothing; the role is spelt '{role}'");
+                self.warn(&item.object, &text);
+            }
+        }
         let password = Some(self.password(item)?);
         let (must_be_new, must_exist) = (false, false);
         let put = PutUser {
@@ -295,24 +302,37 @@ impl Plan<'_> {
             must_exist,
         };
         self.add(item, Command::PutUser(put));
-        if let Some(Value::Object(limits)) = item.get("limits") {
-            let set = SetUserLimits {
-                user: name,
-                limits: limits.clone(),
-            };
+        if let Some(limits) = item.table("limits")? {
+            let set = SetUserLimits { user: name, limits };
             self.add(item, Command::SetUserLimits(set));
         }
         Ok(())
     }
 
+    /// Plans the permissions that a user lists itself, by virtual host.
+    fn permissions_of_user(&mut self, user: &Item<'_>) -> Planned {
+        let name = user.text("name")?;
+        let Some(Value::Object(by_vhost)) = user.get("permissions") else {
+            return Ok(());
+        };
+        for (vhost, patterns) in by_vhost {
+            let mut fields = patterns.as_object().cloned().unwrap_or_default();
+            fields.insert("user".to_owned(), name.into());
+            fields.insert("vhost".to_owned(), vhost.as_str().into());
+            let object = self.describe("permissions", &fields).unwrap_or_default();
+            let fields = &fields;
+            self.permission(&Item { fields, object })?;
+        }
+        Ok(())
+    }
+
     fn password(&mut self, item: &Item<'_>) -> Result<PasswordHash, DefinitionsError> {
-        let algorithm = match item.get("hashing_algorithm") {
-            None => default_algorithm(&self.version),
-            Some(_) => {
-                let name = item.text("hashing_algorithm")?;
+        let named = match item.text_or("hashing_algorithm", "")? {
+            "" => None,
+            name => Some(
                 HashingAlgorithm::from_name(name)
-                    .ok_or_else(|| item.error(format!("unknown hashing algorithm '{name}'")))?
-            }
+                    .ok_or_else(|| item.error(format!("unknown hashing algorithm '{name}'")))?,
+            ),
         };
         match (item.get("password"), item.get("password_hash")) {
             (Some(_), Some(_)) => Err(item.error("has both a password and a password hash")),
@@ -321,13 +341,39 @@ impl Plan<'_> {
                 Ok(PasswordHash::new(
                     item.text("password")?,
                     salt,
-                    HashingAlgorithm::Sha256,
+                    self.hashing,
                 ))
             }
-            (None, Some(_)) => PasswordHash::from_base64(item.text("password_hash")?, algorithm)
-                .ok_or_else(|| item.error("'password_hash' is not base64")),
+            (None, Some(_)) => self.password_hash(item, named),
             (None, None) => Ok(PasswordHash::default()),
         }
+    }
+
+    /// Reads a hash. If the file names no algorithm, the length of the hash identifies it.
+    fn password_hash(
+        &mut self,
+        item: &Item<'_>,
+        named: Option<HashingAlgorithm>,
+    ) -> Result<PasswordHash, DefinitionsError> {
+        let invalid = || item.error("'password_hash' is not base64");
+        // The `base64` tool wraps a SHA-512 hash over two lines.
+        let text: String = item.text("password_hash")?.split_whitespace().collect();
+        let bytes = STANDARD.decode(&text).map_err(|_| invalid())?.len();
+        let fitting = algorithm_of_size(bytes);
+        let algorithm = named.or(fitting).unwrap_or(self.hashing);
+        if bytes > 0 && fitting != Some(algorithm) {
+            let name = algorithm.as_str();
+            let text = format!("no password will match, because the hash is not one of {name}");
+            self.warn(&item.object, &text);
+        }
+        PasswordHash::from_base64(&text, algorithm).ok_or_else(invalid)
+    }
+
+    /// Whether the file has a parameter that sets the limits of a virtual host.
+    fn has_limits_parameter(&self, vhost: &str) -> bool {
+        let parameters = self.sections.get("parameters").and_then(Value::as_array);
+        let mut parameters = parameters.into_iter().flatten();
+        parameters.any(|p| p["component"] == "vhost-limits" && p["vhost"] == vhost)
     }
 
     fn vhost(&mut self, item: &Item<'_>) -> Planned {
@@ -341,11 +387,17 @@ impl Plan<'_> {
             None => Vec::new(),
             Some(value) => Item::tags(value).ok_or_else(|| item.error("'tags' are not strings"))?,
         };
+        let name = item.text("name")?;
+        let limits = item.get("limits").and_then(pairs).unwrap_or_default();
+        if !limits.is_empty() && !self.has_limits_parameter(name) {
+            let text = "'limits' is ignored; set limits with a parameter of 'vhost-limits'";
+            self.warn(&item.object, text);
+        }
         let put = PutVhost {
-            name: Name::from(item.text("name")?),
+            name: Name::from(name),
             description: text("description").to_owned(),
             tags,
-            default_queue_type: Some(Name::from(text("default_queue_type"))),
+            default_queue_type: Some(Name::from(queue_type(text("default_queue_type")))),
             tracing: item.get("tracing").and_then(Value::as_bool),
             protected_from_deletion: either("protected_from_deletion").and_then(Value::as_bool),
             user: self.options.user.map(Name::from),
@@ -380,16 +432,20 @@ impl Plan<'_> {
 
     fn exchange(&mut self, item: &Item<'_>) -> Planned {
         let name = item.short("name")?;
-        if name.is_empty() || name.starts_with("amq.") {
+        let reserved = name.strip_prefix("amq.");
+        if reserved.is_some_and(|rest| !PREDECLARED.contains(&rest)) {
+            self.warn(&item.object, RESERVED);
+        }
+        if name.is_empty() || reserved.is_some() {
             return Ok(());
         }
         let declare = DeclareExchange {
             vhost: self.vhost_of(item)?,
             name,
             kind: Name::from(item.text("type")?),
-            durable: item.flag("durable")?,
-            auto_delete: item.flag("auto_delete")?,
-            internal: item.flag("internal")?,
+            durable: item.flag("durable", true)?,
+            auto_delete: item.flag("auto_delete", false)?,
+            internal: item.flag("internal", false)?,
             arguments: item.arguments()?,
             user: self.options.user.map(Name::from),
             keep_existing: true,
@@ -422,11 +478,8 @@ impl Plan<'_> {
             .get("value")
             .ok_or_else(|| item.error("'value' is missing"))?;
         if component == "operator_policy" {
-            let fields = value
-                .as_object()
-                .ok_or_else(|| item.error("'value' is not an object"))?;
             let inner = Item {
-                fields,
+                fields: &item.table("value")?.unwrap_or_default(),
                 object: item.object.clone(),
             };
             let set = set_policy(&inner, vhost, name, true)?;
@@ -437,7 +490,11 @@ impl Plan<'_> {
             vhost,
             component: Name::from(component),
             name,
-            value: value.clone(),
+            // The value of an upstream set is a list.
+            value: match pairs(value).filter(|fields| !fields.is_empty()) {
+                Some(fields) => Value::Object(fields),
+                None => value.clone(),
+            },
         };
         self.add(item, Command::SetParameter(set));
         Ok(())
@@ -446,20 +503,34 @@ impl Plan<'_> {
     fn queue(&mut self, item: &Item<'_>) -> Planned {
         let name = item.short("name")?;
         if name.starts_with("amq.") {
+            self.warn(&item.object, RESERVED);
             return Ok(());
         }
         if name.is_empty() {
             return Err(item.error("the name is empty"));
         }
         let mut arguments = item.arguments()?;
-        let kind = item.text_or("type", "classic")?;
-        if kind != "classic" && !arguments.contains("x-queue-type") {
-            arguments.insert("x-queue-type", kind);
+        match arguments.text("x-queue-type").map(queue_type) {
+            // RabbitMQ 3.13 gave queues this type in virtual hosts without a default type.
+            Some("undefined") => arguments.insert("x-queue-type", "classic"),
+            Some(kind) => {
+                let kind = kind.to_owned();
+                arguments.insert("x-queue-type", kind.as_str());
+            }
+            None if arguments.contains("x-queue-type") => {}
+            None => match queue_type(item.text_or("type", "classic")?) {
+                "classic" => {}
+                kind @ ("quorum" | "stream") => arguments.insert("x-queue-type", kind),
+                kind => self.warn(
+                    &item.object,
+                    &format!("the unknown type '{kind}' is ignored"),
+                ),
+            },
         }
         let vhost = self.vhost_of(item)?;
         let declare = DeclareQueue {
-            durable: item.flag("durable")?,
-            auto_delete: item.flag("auto_delete")?,
+            durable: item.flag("durable", true)?,
+            auto_delete: item.flag("auto_delete", false)?,
             arguments,
             user: self.options.user.map(Name::from),
             keep_existing: true,
@@ -473,7 +544,12 @@ impl Plan<'_> {
         let source = item.short("source")?;
         let destination = item.short("destination")?;
         if source.is_empty() {
-            // A queue is bound to the default exchange by being there.
+            // Every queue is bound to the default exchange by its name.
+            let key = item.get("routing_key").and_then(Value::as_str);
+            if key.is_some_and(|key| key != destination.as_str()) {
+                let text = "skipped, because the default exchange routes only by queue name";
+                self.warn(&item.object, text);
+            }
             return Ok(());
         }
         let destination = match item.text("destination_type")? {
@@ -500,8 +576,8 @@ fn set_policy(
     name: Name,
     operator: bool,
 ) -> Result<SetPolicy, DefinitionsError> {
-    let definition = item.get("definition").and_then(pairs);
-    let definition = definition.ok_or_else(|| item.error("'definition' is not an object"))?;
+    let definition = item.table("definition")?;
+    let definition = definition.ok_or_else(|| item.error("'definition' is missing"))?;
     let priority = match item.get("priority") {
         None => 0,
         Some(value) => value
@@ -524,29 +600,22 @@ fn set_policy(
     })
 }
 
-/// The fields of an object; RabbitMQ writes some as a list of pairs.
-fn pairs(value: &Value) -> Option<Map<String, Value>> {
-    match value {
-        Value::Object(fields) => Some(fields.clone()),
-        Value::Array(list) => list
-            .iter()
-            .map(|pair| match pair.as_array()?.as_slice() {
-                [name, value] => Some((name.as_str()?.to_owned(), value.clone())),
-                _ => None,
-            })
-            .collect(),
-        _ => None,
+/// The queue type for a name, which some versions of RabbitMQ export as an Erlang module.
+fn queue_type(name: &str) -> &str {
+    match name {
+        "rabbit_classic_queue" => "classic",
+        "rabbit_quorum_queue" => "quorum",
+        "rabbit_stream_queue" => "stream",
+        name => name,
     }
 }
 
-/// The algorithm of hashes that name none, by the RabbitMQ they come from.
-fn default_algorithm(version: &str) -> HashingAlgorithm {
-    let is_old = ["1.", "2.", "3.0.", "3.1.", "3.2.", "3.3.", "3.4.", "3.5."]
-        .iter()
-        .any(|prefix| version.starts_with(prefix));
-    if is_old {
-        HashingAlgorithm::Md5
-    } else {
-        HashingAlgorithm::Sha256
+/// The algorithm whose salted hashes have this many bytes.
+fn algorithm_of_size(bytes: usize) -> Option<HashingAlgorithm> {
+    match bytes.checked_sub(SALT_SIZE)? {
+        16 => Some(HashingAlgorithm::Md5),
+        32 => Some(HashingAlgorithm::Sha256),
+        64 => Some(HashingAlgorithm::Sha512),
+        _ => None,
     }
 }

@@ -1,15 +1,21 @@
 //! Definitions: the state as RabbitMQ's `definitions.json`, of RabbitMQ 3.x
 //! and 4.x, of everything or of one vhost.
 
+mod existing;
 mod export;
+mod file;
 mod import;
+mod item;
 mod json;
 mod secrets;
 
 pub use export::{Exported, RABBITMQ_VERSION};
-pub use import::{DefinitionsError, ImportOptions, ImportStep, plan_import};
+pub use file::definitions_text;
+pub use import::{DefinitionsError, ImportOptions, ImportPlan, ImportStep, plan_import};
 pub use json::{arguments as arguments_from_json, object as arguments_to_json};
 pub use secrets::{hide_exported, hide_passwords, keep_passwords};
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod variant_tests;

@@ -294,7 +294,6 @@ fn errors_name_the_object() {
     let cases = [
         (json!([]), "definitions: not an object"),
         (json!({"queues": {}}), "queues: not a list"),
-        (json!({"queues": [1]}), "queues[0]: not an object"),
         (
             json!({"queues": [{"vhost": "/"}]}),
             "queues[0]: 'name' is missing",

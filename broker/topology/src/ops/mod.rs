@@ -7,6 +7,7 @@ mod cluster_version;
 pub(crate) mod exchanges;
 mod nodes;
 mod parameters;
+mod pattern_version;
 mod policies;
 pub(crate) mod queues;
 mod regroup;
@@ -31,6 +32,7 @@ impl Topology {
     /// # Errors
     /// A refusal changes nothing.
     pub fn apply(&mut self, index: u64, command: &Command) -> Result<Outcome, Refusal> {
+        self.check_pattern_version(command)?;
         let mut outcome = match command {
             Command::DeclareExchange(command) => self.apply_declare_exchange(command),
             Command::DeleteExchange(command) => self.apply_delete_exchange(command),

@@ -1,8 +1,14 @@
 //! Regular expressions of permissions and policies, compiled once.
+//!
+//! A pattern is read in the syntax of `fancy_regex`, as release 0.1.0 reads it. Only a pattern that
+//! this syntax refuses is read as PCRE. So every release that accepts a pattern matches the same
+//! names with it, which keeps replicas equal during an upgrade.
+
+mod pcre;
 
 use std::fmt;
 
-use fancy_regex::{Expr, Regex, RegexBuilder};
+use fancy_regex::{CompileError, Expr, Regex, RegexBuilder};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Most steps of backtracking for one match. A pattern that needs more for some
@@ -25,12 +31,25 @@ const SIZE_MAX: usize = 10_000;
 /// thousand letters are.
 const CLASS_SIZE: usize = 32;
 
+/// What a class without Unicode properties counts for in PCRE, where `\w` is ASCII.
+const ASCII_CLASS_SIZE: usize = 2;
+
+/// The syntax in which a pattern is read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Syntax {
+    /// That of `fancy_regex`.
+    Native,
+    /// PCRE. Metadata may hold such a pattern from cluster version 2.
+    Pcre,
+}
+
 /// A regular expression in the dialect of Perl, with look-around, searched for
 /// anywhere in a name.
 #[derive(Clone)]
 pub struct Pattern {
     source: Box<str>,
     program: Program,
+    syntax: Syntax,
 }
 
 #[derive(Clone)]
@@ -51,17 +70,30 @@ impl Pattern {
     /// Compiles a pattern; the empty one matches every name.
     ///
     /// # Errors
-    /// As [`check_pattern`].
+    /// As [`compile_pattern`].
     pub fn new(source: &str) -> Result<Pattern, PatternError> {
+        Pattern::with_syntax(source, Syntax::Native)
+            .or_else(|_| Pattern::with_syntax(source, Syntax::Pcre))
+    }
+
+    /// Compiles a pattern in one syntax.
+    pub(crate) fn with_syntax(source: &str, syntax: Syntax) -> Result<Pattern, PatternError> {
         let program = match source {
             "" | ".*" | "^.*" | ".*$" | "^.*$" => Program::Everything,
             "^$" => Program::Empty,
-            _ => Program::Regex(Box::new(compile(source)?)),
+            _ => Program::Regex(Box::new(compile(source, syntax, &|builder| {
+                builder.backtrack_limit(BACKTRACK_STEPS_MAX);
+            })?)),
         };
         Ok(Pattern {
             source: source.into(),
             program,
+            syntax,
         })
+    }
+
+    pub(crate) fn syntax(&self) -> Syntax {
+        self.syntax
     }
 
     /// Compiles a pattern of a permission: the empty one matches the empty name
@@ -74,6 +106,7 @@ impl Pattern {
             return Ok(Pattern {
                 source: source.into(),
                 program: Program::Empty,
+                syntax: Syntax::Native,
             });
         }
         Pattern::new(source)
@@ -103,28 +136,53 @@ impl Pattern {
 /// When it is no regular expression, longer than 4096 octets, refers to its own
 /// groups too often, or repeats too much.
 pub fn check_pattern(source: &str) -> Result<(), PatternError> {
+    let checked = checked(source, Syntax::Native).or_else(|_| checked(source, Syntax::Pcre));
+    checked.map(drop)
+}
+
+/// Compiles a pattern in the syntax of [`Pattern`], with the options that `configure` sets.
+///
+/// # Errors
+/// As [`check_pattern`], and if the compiled pattern is too large.
+pub fn compile_pattern(
+    source: &str,
+    configure: &dyn Fn(&mut RegexBuilder),
+) -> Result<Regex, PatternError> {
+    compile(source, Syntax::Native, configure).or_else(|_| compile(source, Syntax::Pcre, configure))
+}
+
+/// Returns a pattern in the syntax of `fancy_regex`, if it is within the limits.
+fn checked(source: &str, syntax: Syntax) -> Result<String, PatternError> {
+    let refused = |text: &str| PatternError(text.to_owned());
     if source.len() > PATTERN_LEN_MAX {
-        return Err(PatternError(format!(
-            "longer than {PATTERN_LEN_MAX} octets"
-        )));
+        return Err(refused(&format!("longer than {PATTERN_LEN_MAX} octets")));
     }
-    let tree = Expr::parse_tree(source).map_err(|error| PatternError(error.to_string()))?;
+    let native = match syntax {
+        Syntax::Native => source.to_owned(),
+        Syntax::Pcre => pcre::translate(source)
+            .ok_or_else(|| refused("a character class or an escape is invalid or incomplete"))?,
+    };
+    let tree = Expr::parse_tree(&native).map_err(describe)?;
     if tree.contains_subroutines || tree.backrefs.iter().count() > REFERRED_MAX {
-        let text = "it refers to its own groups too often";
-        return Err(PatternError(text.to_owned()));
+        return Err(refused("it refers to its own groups too often"));
     }
-    if size(&tree.expr) > SIZE_MAX {
-        return Err(PatternError("it repeats too much".to_owned()));
+    if size(&tree.expr, syntax) > SIZE_MAX {
+        return Err(refused("it repeats too much"));
     }
-    Ok(())
+    Ok(native)
 }
 
 /// Characters of an expression whose repetitions are written out.
-fn size(expr: &Expr) -> usize {
-    let parts = expr.children_iter().map(size);
+fn size(expr: &Expr, syntax: Syntax) -> usize {
+    let parts = expr.children_iter().map(|child| size(child, syntax));
     let inner = parts.fold(0, usize::saturating_add).max(1);
+    let is_ascii =
+        |class: &str| class.is_ascii() && !class.contains("\\p") && !class.contains("\\P");
     match expr {
         Expr::Literal { val, .. } => val.len(),
+        Expr::Delegate { inner, .. } if syntax == Syntax::Pcre && is_ascii(inner) => {
+            ASCII_CLASS_SIZE
+        }
         Expr::Delegate { .. } => CLASS_SIZE,
         Expr::Repeat { lo, hi, .. } => {
             let times = if *hi == usize::MAX { *lo } else { *hi };
@@ -134,12 +192,33 @@ fn size(expr: &Expr) -> usize {
     }
 }
 
-fn compile(source: &str) -> Result<Regex, PatternError> {
-    check_pattern(source)?;
-    RegexBuilder::new(source)
-        .backtrack_limit(BACKTRACK_STEPS_MAX)
-        .build()
-        .map_err(|error| PatternError(error.to_string()))
+fn compile(
+    source: &str,
+    syntax: Syntax,
+    configure: &dyn Fn(&mut RegexBuilder),
+) -> Result<Regex, PatternError> {
+    let mut builder = RegexBuilder::new(&checked(source, syntax)?);
+    configure(&mut builder);
+    builder.build().map_err(describe)
+}
+
+/// Names the cause of an error. A position is left out, because it may be one in a translation.
+fn describe(error: fancy_regex::Error) -> PatternError {
+    let cause = match &error {
+        fancy_regex::Error::ParseError(_, cause) => Some(cause.to_string()),
+        fancy_regex::Error::CompileError(cause) => match &**cause {
+            CompileError::InnerError(inner) => match inner.syntax_error() {
+                Some(syntax) => {
+                    let text = syntax.to_string();
+                    text.rsplit("error: ").next().map(str::to_owned)
+                }
+                None => inner.size_limit().map(|_| "it repeats too much".to_owned()),
+            },
+            _ => None,
+        },
+        _ => None,
+    };
+    PatternError(cause.unwrap_or_else(|| error.to_string()))
 }
 
 impl PartialEq for Pattern {
@@ -220,7 +299,7 @@ mod tests {
             "((?=)){9000000000000000000}",
             "((?=)){20000,}",
             "(((?=)){1000}){1000}",
-            r"(?=\w{200}a)(?=\w{200}b)",
+            r"(?=\pL{200}a)(?=\pL{200}b)",
         ] {
             assert!(Pattern::new(source).is_err(), "{source}");
         }
@@ -234,7 +313,25 @@ mod tests {
     }
 
     #[test]
+    fn patterns_of_the_first_release_keep_their_meaning() {
+        for (source, name) in [
+            (r"^\w$", "é"),
+            ("^[a[bc]]$", "c"),
+            (r"\<a", "a"),
+            (r"^\h$", "f"),
+        ] {
+            let pattern = Pattern::new(source).unwrap();
+            assert!(pattern.is_match(name), "{source}");
+        }
+    }
+
+    #[test]
     fn nonsense_is_refused() {
+        let error = Pattern::new("[z-a]").unwrap_err().to_string();
+        assert!(
+            error.starts_with("invalid character class range"),
+            "{error}"
+        );
         assert!(Pattern::new("(").is_err());
         assert!(Pattern::new(&"a".repeat(PATTERN_LEN_MAX + 1)).is_err());
     }

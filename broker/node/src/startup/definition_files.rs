@@ -1,0 +1,103 @@
+//! Finds and reads the files that `load_definitions` names.
+
+use std::path::{Path, PathBuf};
+
+use leveret_topology::definitions_text;
+
+use super::StartError;
+
+/// Limit on the size of a directory's file whose name does not end in `.json`.
+const OTHER_FILE_BYTES_MAX: u64 = 256 << 20;
+
+/// The endings that editors, package managers and operators give to an inactive copy of a file.
+const COPY_ENDINGS: &[&str] = &["~", ".bak", ".disabled", ".old", ".orig"];
+
+pub(super) fn failed(path: &Path, reason: impl ToString) -> StartError {
+    StartError::Definitions {
+        path: path.to_path_buf(),
+        reason: reason.to_string(),
+    }
+}
+
+/// Reads a definitions file, or a directory's files in name order. Returns paths and contents.
+pub(crate) fn read(path: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>, StartError> {
+    if !path.is_dir() {
+        let text = std::fs::read(path).map_err(|error| failed(path, error))?;
+        return Ok(vec![(path.to_path_buf(), text)]);
+    }
+    let entries = std::fs::read_dir(path).map_err(|error| failed(path, error))?;
+    let paths: Result<Vec<_>, _> = entries.map(|entry| entry.map(|e| e.path())).collect();
+    let mut paths = paths.map_err(|error| failed(path, error))?;
+    paths.sort();
+    let mut files = Vec::new();
+    for file in paths {
+        let name = file.file_name().unwrap_or_default().to_string_lossy();
+        let text = if name.ends_with(".json") {
+            std::fs::read(&file).map_err(|error| failed(&file, error))?
+        } else if name.starts_with('.') && file.is_dir() {
+            // Kubernetes keeps the versions of a mounted ConfigMap in hidden directories.
+            continue;
+        } else {
+            match read_other(&file, &name) {
+                Ok(text) => text,
+                Err(reason) => {
+                    tracing::warn!(
+                        file = %file.display(),
+                        reason,
+                        "skipped a file in the definitions directory; nothing of it is imported. \
+                         If it holds definitions, give it a name that ends in .json"
+                    );
+                    continue;
+                }
+            }
+        };
+        files.push((file, text));
+    }
+    Ok(files)
+}
+
+/// Reads a file whose name does not end in `.json`, if it holds a JSON object.
+///
+/// # Errors
+/// The reason for skipping the file. A backup is skipped because it could restore old passwords.
+fn read_other(file: &Path, name: &str) -> Result<Vec<u8>, String> {
+    let is_copy = name.contains(".json") || COPY_ENDINGS.iter().any(|end| name.ends_with(end));
+    if is_copy || name.starts_with('.') {
+        return Err("it is named like a backup or a hidden file".to_owned());
+    }
+    let metadata = file.metadata().map_err(|error| error.to_string())?;
+    if !metadata.is_file() || metadata.len() > OTHER_FILE_BYTES_MAX {
+        return Err("it is not a regular file of at most 256 MiB".to_owned());
+    }
+    let bytes = std::fs::read(file).map_err(|error| error.to_string())?;
+    let text = definitions_text(&bytes)?;
+    let parsed = serde_json::from_str::<serde_json::Map<String, serde_json::Value>>(&text);
+    parsed.map_err(|error| format!("it is not a JSON object: {error}"))?;
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_yields_all_definitions_except_backups() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name);
+        std::fs::create_dir(path("..data")).unwrap();
+        for name in [
+            "1.json",
+            "2-queues",
+            "3.JSON",
+            "1.json.bak",
+            "2-queues~",
+            "..data/4.conf",
+        ] {
+            std::fs::write(path(name), "{}").unwrap();
+        }
+        std::fs::write(path("README"), "Definitions go here.").unwrap();
+        std::os::unix::fs::symlink(path("..data/4.conf"), path("4.conf")).unwrap();
+        let found: Vec<PathBuf> = read(dir.path()).unwrap().into_iter().map(|f| f.0).collect();
+        assert_eq!(found, ["1.json", "2-queues", "3.JSON", "4.conf"].map(path));
+    }
+}

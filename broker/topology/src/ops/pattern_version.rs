@@ -1,0 +1,107 @@
+//! Keeps patterns that release 0.1.0 cannot compile out of the metadata until cluster version 2.
+
+use crate::command::Command;
+use crate::pattern::{Pattern, Syntax};
+use crate::refusal::Refusal;
+use crate::state::Topology;
+
+/// The first cluster version that allows [`Syntax::Pcre`].
+const PCRE_VERSION: u16 = 2;
+
+impl Command {
+    /// The first pattern of this command that is valid only as PCRE, and so needs cluster
+    /// version 2.
+    pub fn pcre_pattern(&self) -> Option<&str> {
+        let sources: &[&String] = match self {
+            Command::SetPolicy(set) => &[&set.pattern],
+            Command::SetPermissions(set) => &[&set.configure, &set.write, &set.read],
+            Command::SetTopicPermissions(set) => &[&set.write, &set.read],
+            _ => return None,
+        };
+        let is_pcre = |source: &str| Pattern::new(source).is_ok_and(|p| p.syntax() == Syntax::Pcre);
+        sources
+            .iter()
+            .copied()
+            .map(String::as_str)
+            .find(|source| is_pcre(source))
+    }
+}
+
+impl Topology {
+    /// Refuses a command that a replica of release 0.1.0 refuses for its pattern. That release
+    /// proposes a pattern without checking it, so the check must be part of applying the command.
+    ///
+    /// A standalone node has no version in its metadata, and checks before it proposes.
+    pub(super) fn check_pattern_version(&self, command: &Command) -> Result<(), Refusal> {
+        if self.nodes.is_empty() || self.cluster_version() >= PCRE_VERSION {
+            return Ok(());
+        }
+        match command.pcre_pattern() {
+            Some(source) => Err(Refusal::precondition(format!(
+                "the pattern '{source}' needs cluster version {PCRE_VERSION}"
+            ))),
+            None => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::access::TopicPermissions;
+    use crate::command::{SetPermissions, SetTopicPermissions};
+    use crate::testing::{State, policy};
+
+    const PCRE: &str = r"^[\w-.]+$";
+
+    #[test]
+    fn a_cluster_applies_pcre_patterns_only_from_version_2() {
+        let mut state = State::new();
+        let up = json!({"NodeUp": {"node": 1, "name": "a@b", "incarnation": 1}});
+        state.apply(serde_json::from_value::<Command>(up).unwrap());
+        state.apply(Command::PutUser(crate::command::PutUser {
+            name: "ann".into(),
+            password: None,
+            tags: None,
+            must_be_new: true,
+            must_exist: false,
+        }));
+        let commands = [
+            Command::SetPolicy(policy("p", PCRE, json!({"max-length": 1}))),
+            Command::SetPermissions(SetPermissions {
+                user: "ann".into(),
+                vhost: "/".into(),
+                configure: String::new(),
+                write: "^a".to_owned(),
+                read: PCRE.to_owned(),
+            }),
+            Command::SetTopicPermissions(SetTopicPermissions {
+                user: "ann".into(),
+                vhost: "/".into(),
+                exchange: "amq.topic".into(),
+                write: PCRE.to_owned(),
+                read: String::new(),
+            }),
+        ];
+        for command in &commands {
+            assert!(state.refused(command.clone()).contains("cluster version 2"));
+        }
+        state.apply(policy("native", r"^[\w.-]+$", json!({"max-length": 1})));
+        state.apply(Command::set_cluster_version(2));
+        for command in commands {
+            state.apply(command);
+        }
+        let restored = Topology::restore(&state.topology.snapshot()).unwrap();
+        assert_eq!(restored.snapshot(), state.topology.snapshot());
+    }
+
+    #[test]
+    fn variables_do_not_change_the_syntax_of_a_topic_pattern() {
+        let topic = TopicPermissions::new("^{username}$", r"^\Q{username}\E$").unwrap();
+        assert!(!topic.write.is_match("a", &[("username", PCRE)]));
+        assert!(topic.read.is_match("a.b", &[("username", "a.b")]));
+        assert!(!topic.read.is_match("axb", &[("username", "a.b")]));
+    }
+}
