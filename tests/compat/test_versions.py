@@ -140,7 +140,7 @@ def test_new_cluster_has_the_newest_version_and_skips_no_entry(new_cluster):
     first, second, third = new_cluster.nodes
     new_cluster.apis[0].eventually("/cluster-version", lambda versions: versions["cluster_version"] == 2)
     assert not status(first)["finalize_due"]
-    assert rows(first, "list_global_parameters") == []
+    assert [row["name"] for row in rows(first, "list_global_parameters")] == ["internal_cluster_id"]
     channel = new_cluster.connect().channel()
     channel.confirm()
     channel.declare("marked-queue", durable=True)

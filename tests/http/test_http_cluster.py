@@ -220,7 +220,7 @@ def test_all_nodes_give_the_cluster_one_name(three):
         (identity,) = [family for family in exposed(three, api) if family.name == "rabbitmq_identity_info"]
         (sample,) = identity.samples
         seen |= {sample.labels["rabbitmq_cluster"], sample.labels["rabbitmq_cluster_permanent_id"]}
-    assert seen == {name_of(three.nodes[0])}
+    assert seen == {name_of(three.nodes[0]), three.apis[0].get("/global-parameters/internal_cluster_id").json["value"]}
 
 
 def test_what_becomes_of_messages_is_counted(three, name):
