@@ -18,6 +18,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use leveret_config::ApiRestrictions;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 use tower_service::Service;
 
 #[doc(hidden)]
@@ -294,8 +295,12 @@ async fn answer(
             let Some(probe) = health::probe(route.path) else {
                 return failure.into_response();
             };
-            let answer = blocking(move || Ok(probe(api.broker())?.into_response())).await;
-            return answer.unwrap_or_else(Failure::into_response);
+            let permit = probe_permits(route.path).acquire().await;
+            let answer = blocking(move || {
+                let _permit = permit;
+                Ok(probe(api.broker())?.into_response())
+            });
+            return answer.await.unwrap_or_else(Failure::into_response);
         }
     };
     let bytes_max = restrictions::body_bytes_max(&api.broker().restrictions().api);
@@ -337,6 +342,18 @@ async fn blocking<T: Send + 'static>(
     match tokio::task::spawn_blocking(work).await {
         Ok(result) => result,
         Err(_) => Err(Failure::new(500, "internal_server_error", "see the log")),
+    }
+}
+
+/// Limits the health checks that run at once for callers without a login. Each occupies a blocking
+/// thread and walks all connections. The check that waits for other nodes has its own limit, so
+/// that a hung peer does not delay the readiness probes.
+fn probe_permits(path: &str) -> &'static Semaphore {
+    static LOCAL: Semaphore = Semaphore::const_new(2);
+    static CLUSTER_WIDE: Semaphore = Semaphore::const_new(2);
+    match path.ends_with("/reached-target-cluster-size") {
+        true => &CLUSTER_WIDE,
+        false => &LOCAL,
     }
 }
 
