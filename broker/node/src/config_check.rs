@@ -35,6 +35,9 @@ pub fn check_config(config: &Config) -> Result<(), String> {
 
 fn check_definitions(path: &Path) -> Result<(), String> {
     for (file, text) in definition_files::read(path).map_err(|e| e.to_string())? {
+        if definition_files::is_optional(path, &file) {
+            continue;
+        }
         let options = ImportOptions {
             vhost: None,
             user: None,

@@ -19,6 +19,12 @@ pub(super) fn failed(path: &Path, reason: impl ToString) -> StartError {
     }
 }
 
+/// Whether an error in a file that [`read`] found at `path` is only a warning. Release 0.1.0
+/// ignores a directory's files whose names do not end in `.json`, so they must not stop a start.
+pub(crate) fn is_optional(path: &Path, file: &Path) -> bool {
+    file != path && file.extension().is_none_or(|ending| ending != "json")
+}
+
 /// Reads a definitions file, or a directory's files in name order. Returns paths and contents.
 pub(crate) fn read(path: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>, StartError> {
     if !path.is_dir() {

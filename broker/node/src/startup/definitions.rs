@@ -59,9 +59,15 @@ impl Node {
         }
         let mut import = Import::default();
         for (file, text) in &files {
-            self.import_file(&mut import, text, None, None)
-                .map_err(|reason| failed(file, reason))?;
-            tracing::info!(file = %file.display(), "definitions imported");
+            match self.import_file(&mut import, text, None, None) {
+                Ok(()) => tracing::info!(file = %file.display(), "definitions imported"),
+                Err(reason) if definition_files::is_optional(path, file) => {
+                    let file = file.display();
+                    let warning = format!("{file}: the rest of the file is skipped: {reason}");
+                    import.warnings.push(warning);
+                }
+                Err(reason) => return Err(failed(file, reason)),
+            }
         }
         self.finish_import(import)
             .map_err(|reason| failed(path, reason))?;
@@ -146,7 +152,19 @@ impl Node {
                     keep_passwords(&mut set.value, present);
                 }
             }
-            let checked = (self.validate_parameter)(&step.command);
+            let mut checked = (self.validate_parameter)(&step.command);
+            // Release 0.1.0 stores and exports any federation parameter, and none has an effect.
+            // The warning omits the reason, which can quote a password.
+            if let Command::SetParameter(set) = &step.command
+                && set.component.starts_with("federation-")
+                && checked.is_err()
+            {
+                let object = &step.object;
+                let warning =
+                    format!("{object}: it is stored, but RabbitMQ would refuse its value");
+                import.warnings.push(warning);
+                checked = Ok(());
+            }
             match checked.and_then(|()| self.propose_and_wait(&step.command)) {
                 Ok((_, durable)) => import.imported.add(durable),
                 Err(refusal) if step.may_be_skipped(&refusal) => import.unbound.push(step),
@@ -268,6 +286,18 @@ mod tests {
             warnings.len() == 1 && warnings[0].contains("no queue 'order'"),
             "{warnings:?}"
         );
+    }
+
+    #[test]
+    fn an_error_in_a_file_without_the_json_ending_does_not_stop_the_start() {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = dir.path().join("definitions.json");
+        std::fs::create_dir(&folder).unwrap();
+        let write = |name: &str, text: &str| std::fs::write(folder.join(name), text).unwrap();
+        write("1-draft", r#"{"queues": [{"name": "q"}]}"#);
+        write("2-stale", r#"{"queues": [{"vhost": "gone", "name": "q"}]}"#);
+        write("3.json", r#"{"users": [{"name": "ann"}]}"#);
+        assert_eq!(users(&start(dir.path(), false)), ["ann"]);
     }
 
     #[test]

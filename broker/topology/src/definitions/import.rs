@@ -278,7 +278,9 @@ impl Plan<'_, '_> {
         let name = Name::from(item.text("name")?);
         let tags = match item.get("tags") {
             // Before tags, a user had this flag.
-            None if item.flag("administrator", false)? => Some(vec![Name::from("administrator")]),
+            None if matches!(item.flag("administrator", false), Ok(true)) => {
+                Some(vec![Name::from("administrator")])
+            }
             None => Some(Vec::new()),
             Some(value) => {
                 Some(Item::tags(value).ok_or_else(|| item.error("'tags' are not strings"))?)
@@ -302,9 +304,13 @@ impl Plan<'_, '_> {
             must_exist,
         };
         self.add(item, Command::PutUser(put));
-        if let Some(limits) = item.table("limits")? {
-            let set = SetUserLimits { user: name, limits };
-            self.add(item, Command::SetUserLimits(set));
+        match item.get("limits").map(pairs) {
+            Some(Some(limits)) => {
+                let set = SetUserLimits { user: name, limits };
+                self.add(item, Command::SetUserLimits(set));
+            }
+            Some(None) => self.warn(&item.object, "'limits' is ignored; it is not an object"),
+            None => {}
         }
         Ok(())
     }
@@ -321,7 +327,10 @@ impl Plan<'_, '_> {
             fields.insert("vhost".to_owned(), vhost.as_str().into());
             let object = self.describe("permissions", &fields).unwrap_or_default();
             let fields = &fields;
-            self.permission(&Item { fields, object })?;
+            // Release 0.1.0 ignores this field, so its form must not stop a start.
+            if let Err(error) = self.permission(&Item { fields, object }) {
+                self.warn(&error.object, &format!("skipped: {}", error.reason));
+            }
         }
         Ok(())
     }

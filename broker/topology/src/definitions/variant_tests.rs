@@ -134,6 +134,14 @@ fn everything_that_is_left_out_has_one_warning() {
         ),
         (json!({"users": [null]}), "users[0]: skipped"),
         (
+            json!({"users": [{"name": "u", "limits": "", "administrator": 0}]}),
+            "'limits' is ignored",
+        ),
+        (
+            json!({"users": [{"name": "u", "permissions": {"read": ".*"}}]}),
+            "is missing",
+        ),
+        (
             json!({"queues": [{"vhost": "/", "name": "amq.q"}]}),
             "reserved",
         ),
