@@ -169,3 +169,19 @@ def test_nodes_are_killed_and_restarted_by_command(local):
     os.kill(local.process.pid, signal.SIGTERM)
     assert local.ended() == 0
     assert "cannot reach a local cluster" in act("kill", "1", code=1)
+
+
+def test_await_online_nodes_waits_on_a_node_that_is_starting(local):
+    binary, folder = local.words[0], local.words[-1]
+
+    def run(*words):
+        return subprocess.run([binary, *words], capture_output=True, text=True, timeout=DEADLINE_S)
+
+    for action, node in ("kill", "1"), ("kill", "2"), ("kill", "3"), ("restart", "1"):
+        assert run("local-cluster", "--dir", folder, action, node).returncode == 0
+    until(lambda: run("ctl", "--data-dir", folder, "ping").returncode == 0, "node 1 does not start", describe=local.said)
+    done = run("ctl", "--data-dir", folder, "await_online_nodes", "2", "--timeout", "1")
+    assert done.returncode == 70 and "timed out while waiting" in done.stderr and "does not serve yet" in done.stderr, done
+    assert run("local-cluster", "--dir", folder, "restart", "2").returncode == 0
+    done = run("ctl", "--data-dir", folder, "await_online_nodes", "2")
+    assert done.returncode == 0, done

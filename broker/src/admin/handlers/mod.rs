@@ -126,7 +126,12 @@ pub fn handle(node: &Node, request: &Request) -> Result {
         && !ALLOWED_WHILE_STARTING.contains(&request.verb.as_str())
     {
         let text = format!("node {} does not serve yet: {why}", node.name());
-        let failure = Failure::new(exit::UNAVAILABLE, text);
+        // The client repeats `await_online_nodes` only after a temporary failure.
+        let code = match request.verb.as_str() {
+            "await_online_nodes" => exit::TEMPORARY,
+            _ => exit::UNAVAILABLE,
+        };
+        let failure = Failure::new(code, text);
         return Err(
             match request.verb == "wait" && node.awaits_initial_members() {
                 true => failure.with_value(serde_json::json!({ FOUNDERS_MISSING: why })),
