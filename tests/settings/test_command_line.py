@@ -166,3 +166,10 @@ def test_message_that_cannot_be_written_stays_in_the_queue(amqp, binary, server,
         done = subprocess.run(words, stdout=full, stderr=subprocess.PIPE, text=True, timeout=60)
     assert done.returncode == 1 and "cannot write" in done.stderr
     assert amqp("consume", name, "--count", 1) == "kept\n"
+
+
+def test_second_broker_is_told_what_to_change(run, server, tmp_path):
+    port = server.port
+    assert f"port {port} is in use" in run("local-cluster", "--nodes", 1, "--dir", tmp_path, "--base-port", port, code=1)
+    assert "Stop the program that has the port" in run("server", "--data-dir", tmp_path / "data", "--port", port, code=1)
+    assert "choose another data directory" in run("server", "--data-dir", server.data_dir, "--port", port, code=1)

@@ -9,12 +9,21 @@ use tokio::net::{TcpListener, TcpStream};
 
 /// An address could not be listened on.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot listen on {address}: {source}")]
+#[error("cannot listen on {address}: {source}{}", advice(.source))]
 pub struct BindError {
     /// The address as it was configured.
     pub address: String,
     /// What the system said.
     pub source: io::Error,
+}
+
+/// The action to append to a [`BindError`].
+fn advice(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::AddrInUse => ". Stop the program that has the port, or configure another",
+        io::ErrorKind::AddrNotAvailable => ". Configure an address of this host",
+        _ => "",
+    }
 }
 
 /// Listens on `address`: on each address of a name, on every interface for a port alone.

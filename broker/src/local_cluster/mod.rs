@@ -225,6 +225,23 @@ impl LocalCluster {
         )
     }
 
+    /// Fails if another program has a node's AMQP port. Otherwise only that node would exit, and
+    /// clients of the printed URL would reach the other program.
+    fn check_ports(&self) -> Result<(), String> {
+        if self.settings.iter().any(|s| s.starts_with("listeners.tcp")) {
+            return Ok(());
+        }
+        for port in self.base_port..self.base_port + self.nodes {
+            let bound = std::net::TcpListener::bind(("127.0.0.1", port));
+            if bound.is_err_and(|error| error.kind() == std::io::ErrorKind::AddrInUse) {
+                return Err(format!(
+                    "port {port} is in use. Stop the broker that has it, or choose another --base-port"
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// Runs the nodes until this process gets a termination signal or all nodes have exited.
     ///
     /// # Errors
@@ -252,6 +269,7 @@ impl LocalCluster {
         runtime.block_on(async {
             let mut signals = signals()?;
             let control = Control::bind(&self.dir)?;
+            self.check_ports()?;
             say(&self.table());
             let mut nodes = Nodes::start(self, program, &self.hints())?;
             let outcome = loop {

@@ -189,7 +189,8 @@ pub fn check_unlocked(dir: &Path) -> Result<(), String> {
 }
 
 fn in_use(dir: &Path) -> String {
-    format!("{}: another process uses it", dir.display())
+    let dir = dir.display();
+    format!("{dir}: another process uses it. Stop that node, or choose another data directory")
 }
 
 /// Takes the lock that an open journal holds.
