@@ -173,3 +173,15 @@ def test_second_broker_is_told_what_to_change(run, server, tmp_path):
     assert f"port {port} is in use" in run("local-cluster", "--nodes", 1, "--dir", tmp_path, "--base-port", port, code=1)
     assert "Stop the program that has the port" in run("server", "--data-dir", tmp_path / "data", "--port", port, code=1)
     assert "choose another data directory" in run("server", "--data-dir", server.data_dir, "--port", port, code=1)
+
+
+def test_config_check_refuses_the_peer_discovery_that_a_start_refuses(run, tmp_path):
+    check = ["config", "check", "--data-dir", tmp_path, "--set", "cluster_formation.peer_discovery_backend=k8s"]
+    assert "target_cluster_size_hint is not set" in run(*check, code=1)
+    check += ["--set", "cluster_formation.target_cluster_size_hint=3"]
+    assert "leveret.node_name is not set" in run(*check, code=1)
+    check += ["--node-name", "rabbit@mq-1.nodes"]
+    assert "cluster.cookie_file" in run(*check, code=1)
+    (tmp_path / "cookie").touch(0o600)
+    (tmp_path / "cookie").write_text("cookie-of-the-test")
+    assert "is valid" in run(*check, "--set", f"cluster.cookie_file={tmp_path}/cookie")

@@ -65,6 +65,9 @@ fn members(name: &str, given: &[(String, String)]) -> Result<Vec<String>, String
         return Err(format!("{SIZE_KEY} must be from 1 to {SIZE_MAX}"));
     }
     let first = u64::from(number(FIRST_KEY)?.unwrap_or(0));
+    if name.is_empty() {
+        return Err("leveret.node_name is not set".to_owned());
+    }
     let (before, after) = around_ordinal(name).ok_or_else(|| {
         format!("the node name {name:?} is not of the form NAME@STATEFULSET-ORDINAL[.DOMAIN]")
     })?;
