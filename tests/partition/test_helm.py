@@ -156,6 +156,13 @@ def test_chart_passes_lint_and_its_selectors_match():
     assert ("Secret", "mq-leveret") not in render("auth.existingSecret=own")
 
 
+def test_only_a_changed_configuration_restarts_the_pods():
+    def pod(value):
+        return render(value)["StatefulSet", "mq-leveret"]["spec"]["template"]
+
+    assert pod("replicas=5") == pod("replicas=3") != pod("config=heartbeat = 7")
+
+
 def test_pods_form_a_cluster_and_survive_a_rolling_update(pods):
     objects = render(*SECRETS)
     pods[0].start(objects)

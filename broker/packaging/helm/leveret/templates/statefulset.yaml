@@ -16,7 +16,8 @@ spec:
     metadata:
       labels: {{- include "leveret.labels" . | nindent 8 }}
       annotations:
-        checksum/config: {{ include "leveret.config" . | sha256sum | quote }}
+        # Without the size: a restart of the remaining pods while the cluster shrinks would cost its majority.
+        checksum/config: {{ .Values.config | toString | sha256sum | quote }}
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
