@@ -16,7 +16,8 @@ from harness.switches import missing_tool
 
 IMAGE = ROOT / "broker/packaging/image"
 DEADLINE_S = 60
-ANONYMOUS = "volumes/" + "5f" * 32 + "/_data"
+# The mount table shows no `volumes/` before the name if Docker's volumes have their own file system.
+ANONYMOUS = "5f" * 32 + "/_data"
 
 
 class Container:
@@ -28,7 +29,7 @@ class Container:
         self.bin = self.root / "usr/local/bin"
         # The user rabbitmq may not be able to reach the checkout.
         shutil.copy(binary, self.bin / "leveret")
-        for name in ("rabbitmq-server", "rabbitmqctl"):
+        for name in ("rabbitmq-server", "rabbitmq-diagnostics"):
             (self.bin / name).symlink_to("leveret")
         listeners = f"listeners.tcp.default = 127.0.0.1:{self.port}\nmanagement.tcp = none\nprometheus.tcp = none\n"
         for path in ("etc/leveret/leveret.conf", "usr/share/leveret/leveret.conf", "etc/rabbitmq/rabbitmq.conf"):
@@ -64,6 +65,11 @@ class Container:
             time.sleep(0.02)
         return pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1", self.port, credentials=pika.PlainCredentials(user, password)))
 
+    def check_health(self):
+        """Runs the image's HEALTHCHECK, which does not pass through the entry point."""
+        words = ["nsenter", "--mount", "--target", str(self.process.pid), self.bin / "rabbitmq-diagnostics", "check_running"]
+        subprocess.run(words, env=self.environment, check=True, timeout=DEADLINE_S)
+
     def stop(self):
         self.process.send_signal(signal.SIGTERM)
         assert self.process.wait(DEADLINE_S) == 0
@@ -93,6 +99,7 @@ def test_default_command_takes_rabbitmqs_variables_files_and_volume(container):
         container.connect()
     (journal,) = (container.folder / "volume/mnesia").glob("rabbit@*/journal")
     assert journal.stat().st_uid == 999
+    container.check_health()
 
 
 @pytest.mark.leveret_only

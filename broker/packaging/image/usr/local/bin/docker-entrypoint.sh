@@ -34,7 +34,7 @@ fi
 # Whether the user mounted this directory. The container runtime also mounts each VOLUME of the
 # image that the user did not, from a directory with a random name of 64 hexadecimal digits.
 is_mounted_by_user() {
-    awk -v path="$1" '$5 == path { print $4 }' /proc/self/mountinfo | tail -n 1 | grep -Evq 'volumes/[0-9a-f]{64}(/_data)?$'
+    awk -v path="$1" '$5 == path { print $4 }' /proc/self/mountinfo | tail -n 1 | grep -Evq '/[0-9a-f]{64}(/_data)?$'
 }
 
 uses_leveret_data() {
