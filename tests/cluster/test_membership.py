@@ -274,7 +274,7 @@ def test_a_member_without_its_identity_is_no_new_node(cluster):
     three.kill()
     shutil.rmtree(three.data_dir / "cluster")
     for _ in range(2):
-        with pytest.raises(StartFailed, match="whose data these are"):
+        with pytest.raises(StartFailed, match="the file `identity` is missing"):
             three.start()
 
 
