@@ -270,7 +270,8 @@ pub fn channels(call: &Call) -> Result {
 pub fn channels_of(call: &Call) -> Result {
     let window = call.window()?;
     let connection = find(call)?;
-    let named = connection.client_name.map(|n| (connection.name.clone(), n));
+    let key = (connection.node.clone(), connection.name.clone());
+    let named = connection.client_name.map(|name| (key, name));
     let names = ClientNames(named.into_iter().collect());
     let which = Channels::OfConnections([connection.name].into());
     let mut all = call.broker().channels(Reach::Everywhere, which, window);
