@@ -404,6 +404,23 @@ def test_dead_letters_in_motion_are_never_missed(nodes_of, size):
         thread.join()
 
 
+@BOTH_SIZES
+def test_shovelled_messages_are_never_missed(nodes_of, size, tmp_path):
+    """The idle queues make a capture last longer than one move."""
+    node, bodies = nodes_of(size)[0], numbered(50)
+    names = ["ping", *(f"idle-{number}" for number in range(3000 if size == 1 else 30)), "pong"]
+    (tmp_path / "queues").write_text(json.dumps({"queues": [{"vhost": "/", "name": name, "durable": False} for name in names]}))
+    ctl(node, "import_definitions", str(tmp_path / "queues"))
+    with connect(node) as connection:
+        publish(connection.channel(), "ping", bodies)
+    for source, target in (("ping", "pong"), ("pong", "ping")):
+        shovel = {"src-uri": "amqp://", "src-queue": source, "dest-uri": "amqp://", "dest-queue": target, "src-prefetch-count": 10}
+        ctl(node, "set_parameter", "shovel", source, json.dumps(shovel))
+    until(lambda: "pong" in saved(node)[1], "messages circulate")
+    for _ in range(10):
+        assert sorted({message.content[-5:] for queue in saved(node)[1].values() for message in queue}) == bodies
+
+
 def test_backup_survives_the_loss_of_another_node(cluster):
     """The node that is killed leads the queue. The second backup goes over the inter-node port."""
     bodies = fill_backlog(cluster.nodes[0], "durable")

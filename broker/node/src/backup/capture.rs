@@ -1,6 +1,7 @@
 //! Captures the messages of all queues, so that none that stays unacknowledged is missed.
 //!
-//! A standalone node captures one queue per lock acquisition, and defers dead letters meanwhile.
+//! A standalone node locks all groups before it captures the first. A shovel could otherwise move a
+//! message from a queue that is not captured yet to one that is, and it would be missing from both.
 //!
 //! A cluster member captures its own replicas. They apply their logs independently, so a dead
 //! letter can have left its source in one replica before it has reached its target in another. The
@@ -14,7 +15,7 @@ use leveret_queue::capture::QueueCapture;
 use leveret_queue::{EntryBuilder, NewMessage, Replica};
 use leveret_replication::SegmentPin;
 use leveret_topology::{QueueId, QueueInfo, QueueType};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 use super::await_cluster;
 use crate::Node;
@@ -34,6 +35,10 @@ pub struct Capture {
 #[derive(Default)]
 struct CaptureLock(Mutex<()>);
 
+/// A standalone node's capture holds the write lock. Moving a local dead letter holds a read lock.
+#[derive(Default)]
+struct DeadLetterLock(RwLock<()>);
+
 impl Node {
     /// Captures the queues that `wanted` accepts. The topology is up to date on return.
     ///
@@ -44,20 +49,34 @@ impl Node {
         let pin = self.bodies.pins().pin_all();
         let groups = match self.cluster() {
             Some(cluster) => self.capture_replicas(cluster, wanted)?,
-            None => self.without_dead_lettering(|| self.capture_local(wanted)),
+            None => self.capture_local(wanted),
         };
         Ok(Capture { groups, pin })
     }
 
+    /// Makes captures wait, so that none finds a dead letter in both its source and its target.
+    pub(crate) fn defer_capture(&self) -> RwLockReadGuard<'_, ()> {
+        self.extension::<DeadLetterLock>().0.read()
+    }
+
     fn capture_local(&self, wanted: impl Fn(&QueueInfo) -> bool) -> Vec<Vec<QueueCapture>> {
+        let _no_dead_letters = self.extension::<DeadLetterLock>().0.write();
         let mut queues: Vec<Arc<QueueInfo>> = self.topology().queues().cloned().collect();
         queues.retain(|queue| wanted(queue));
         queues.sort_unstable_by_key(|queue| (queue.group, queue.id));
-        let capture = |queue: &Arc<QueueInfo>| self.group(queue.group)?.capture(queue.id.0);
-        let groups = queues.chunk_by(|a, b| a.group == b.group);
-        groups
-            .map(|queues| queues.iter().filter_map(capture).collect())
-            .collect()
+        // Transactions lock groups in the same ascending order.
+        let mut locked = Vec::new();
+        for queues in queues.chunk_by(|a, b| a.group == b.group) {
+            if let Some(group) = queues.first().and_then(|queue| self.group(queue.group)) {
+                locked.push((group.lock_for_capture(), queues));
+            }
+        }
+        // Each group is unlocked as soon as it is captured.
+        let captures = locked.into_iter().map(|(capture, queues)| {
+            let captured = queues.iter().filter_map(|queue| capture(queue.id.0));
+            captured.collect()
+        });
+        captures.collect()
     }
 
     fn capture_replicas(

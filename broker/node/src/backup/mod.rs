@@ -5,7 +5,6 @@
 
 mod capture;
 mod fill;
-pub(crate) mod gate;
 
 use std::time::{Duration, Instant};
 

@@ -18,7 +18,7 @@ use crate::{Attributes, Counts, FollowUp, Node};
 
 impl Node {
     /// Publishes a local queue's dead letter to its targets, then settles it at its source.
-    pub(crate) fn dead_letter(&self, dead: DeadLetter, now_ms: u64) -> FollowUp {
+    pub(super) fn dead_letter(&self, dead: DeadLetter, now_ms: u64) -> FollowUp {
         let source = self.topology().queue_by_id(QueueId(dead.queue)).cloned();
         // A deleted queue has nothing to settle, and RabbitMQ does not dead-letter its messages.
         let Some(source) = source else {

@@ -57,7 +57,8 @@ impl Node {
                 }
             }
             for dead in std::mem::take(&mut follow_up.dead) {
-                more.merge(self.dead_letter_or_defer(dead, now_ms));
+                let _moving = self.defer_capture();
+                more.merge(self.dead_letter(dead, now_ms));
             }
             for queue in std::mem::take(&mut follow_up.unused) {
                 self.delete_unused(queue);

@@ -431,9 +431,11 @@ impl QueueGroup {
         Some(queue.peek(skip, count, PEEK_BYTES_MAX, &*self.store))
     }
 
-    /// Captures one queue for a backup. The caller must have pinned the journal and the pager.
-    pub(crate) fn capture(&self, id: QueueId) -> Option<QueueCapture> {
-        self.state.lock().machine.capture(id)
+    /// Returns a function that captures a queue for a backup, and keeps the group locked until it
+    /// is dropped. The caller must have pinned the journal and the pager.
+    pub(crate) fn lock_for_capture(&self) -> impl Fn(QueueId) -> Option<QueueCapture> {
+        let state = self.state.lock();
+        move |id| state.machine.capture(id)
     }
 
     /// The consumers of all queues.
