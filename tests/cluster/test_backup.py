@@ -1,5 +1,6 @@
 """`leveret backup` and `leveret restore`, on one node and on three."""
 
+import base64
 import collections
 import contextlib
 import json
@@ -516,6 +517,27 @@ def test_resumed_restore_gives_each_message_once(nodes_of, size, tmp_path):
         channel.queue_declare("shovelled", durable=True)
         assert [body for _, _, body in take(channel, "shovelled", 3)] == numbered(3)
     assert rows(target[-1], "list_operator_policies") == []
+
+
+def send_step(node, verb, step, data=b""):
+    """Sends one step of the fixture's restore, and returns the reply."""
+    options = {"step": json.dumps({"Restore": [{"backup": "example", "vhost": None}, step]}), "data": base64.b64encode(data).decode()}
+    with socket.socket(socket.AF_UNIX) as client, contextlib.chdir(node.data_dir):
+        client.connect("ctl.sock")
+        client.sendall(json.dumps({"v": 1, "verb": verb, "args": [], "options": options}).encode() + b"\n")
+        return client.makefile().readline()
+
+
+@BOTH_SIZES
+def test_stream_takes_nothing_behind_refused_messages(nodes_of, size):
+    """A resume skips as many messages as the stream has, so it could never fill a gap."""
+    node, events = nodes_of(size)[0], [["/", "events"]]
+    with interrupted(node, ["restore", FIXTURE], b'\\"Write\\"', 1):
+        pass
+    payloads = [struct.pack("<QHBBIIBQQH", 0, 1, 0, 0, 2, 0, 0, offset, NO_TTL, 0) for offset in (41, 50)]
+    batch = b"".join(struct.pack("<I", len(payload)) + payload for payload in payloads)
+    assert "refused messages" in send_step(node, "restore_write", {"Write": {"token": None, "queues": events}}, batch)
+    assert '"counts":[1]' in send_step(node, "restore_write", {"Count": events})
 
 
 def uri(managed, user):

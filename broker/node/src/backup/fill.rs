@@ -4,6 +4,7 @@
 //! only restored messages, and nothing leaves them (`Settings::held`). Because the policy is
 //! metadata, the hold survives restarts and leader changes.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leveret_cluster::GroupId;
@@ -43,12 +44,22 @@ impl Node {
     /// # Errors
     /// Fails if the journal is poisoned or the cluster has no majority.
     pub fn fill(&self, entries: Vec<(GroupId, EntryBuilder)>) -> Result<bool, String> {
-        let mut pending = Vec::new();
+        let is_accepted = |(id, (number, refused)): (GroupId, (u64, Refused))| {
+            await_cluster(|| self.committed(id) >= number).map(|()| refused.lock().is_empty())
+        };
+        // One entry per group is in flight. A stream takes any offset above its last, so it would
+        // accept an entry behind a refused one and keep a gap.
+        let mut in_flight = BTreeMap::new();
         for (id, entry) in entries {
             if let Some(session) = self.session(id) {
+                if let Some(previous) = in_flight.remove_entry(&id)
+                    && !is_accepted(previous)?
+                {
+                    return Ok(false);
+                }
                 let refused = Refused::default();
                 let number = session.submit(Some(entry), &[], None, Some(&refused));
-                pending.push((session, number, refused));
+                in_flight.insert(id, (number, refused));
                 continue;
             }
             let Some(group) = self.group(id) else {
@@ -62,8 +73,8 @@ impl Node {
         let journal = self.store.journal();
         let synced = journal.wait_durable(journal.end());
         synced.map_err(|error| error.to_string())?;
-        await_cluster(|| pending.iter().all(|(to, n, _)| to.committed() >= *n))?;
-        Ok(pending.iter().all(|(.., ops)| ops.lock().is_empty()))
+        let mut last = in_flight.into_iter();
+        last.try_fold(true, |all, entry| Ok(is_accepted(entry)? && all))
     }
 
     /// The number of ready messages in each queue. The leaders are asked concurrently.
