@@ -540,6 +540,18 @@ def test_stream_takes_nothing_behind_refused_messages(nodes_of, size):
     assert '"counts":[1]' in send_step(node, "restore_write", {"Count": events})
 
 
+@BOTH_SIZES
+def test_hold_closes_connections_and_is_not_exported(nodes_of, size, tmp_path):
+    nodes = nodes_of(size)
+    connection = connect(nodes[-1])
+    with interrupted(nodes[0], ["restore", FIXTURE], b'\\"Write\\"', 1):
+        pass
+    with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match=r"320.*being restored"):
+        until(lambda: connection.process_data_events(0.05), "the connection is closed")
+    ctl(nodes[0], "export_definitions", str(tmp_path / "definitions"))
+    assert json.loads((tmp_path / "definitions").read_text())["parameters"] == []
+
+
 def uri(managed, user):
     return "--uri", f"http://{user}@127.0.0.1:{managed.api.port}"
 

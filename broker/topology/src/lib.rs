@@ -69,3 +69,6 @@ pub use refusal::Refusal;
 pub use routing::{MessageAttributes, NoAttributes, Publication};
 pub use snapshot::SnapshotError;
 pub use state::{Topology, VHost};
+
+/// The name of the operator policy with which a restore holds a virtual host's queues.
+pub const HOLD_POLICY: &str = "internal_restore";

@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 use leveret_cluster::version::V2;
 use leveret_ctl::protocol::Failure;
 use leveret_node::Node;
-use leveret_node::backup::{HOLD_POLICY, is_held};
+use leveret_node::backup::is_held;
 use leveret_protocol::ReplyCode;
 use leveret_queue::{EntryBuilder, NewMessage};
 use leveret_topology::{
-    ApplyTo, ClearGlobalParameter, Command, DeclareQueue, DeletePolicy, DeleteUser, Name,
-    QueueInfo, QueueType, SetGlobalParameter, SetPolicy, Topology, VHost,
+    ApplyTo, ClearGlobalParameter, Command, DeclareQueue, DeletePolicy, DeleteUser, HOLD_POLICY,
+    Name, QueueInfo, QueueType, SetGlobalParameter, SetPolicy, Topology, VHost,
 };
 use serde::{Deserialize, Serialize};
 

@@ -10,14 +10,11 @@ use std::sync::Arc;
 use leveret_cluster::GroupId;
 use leveret_protocol::ReplyCode;
 use leveret_queue::EntryBuilder;
-use leveret_topology::{QueueInfo, Refusal, Topology, VHost};
+use leveret_topology::{HOLD_POLICY, QueueInfo, Refusal, Topology, VHost};
 
 use super::await_cluster;
 use crate::pending_reply::{Answer, PendingReply, Question};
 use crate::{Node, Refused};
-
-/// The name of the operator policy that holds a virtual host's queues.
-pub const HOLD_POLICY: &str = "internal_restore";
 
 /// Whether an unfinished restore holds this virtual host.
 pub fn is_held(vhost: &VHost) -> bool {

@@ -9,7 +9,7 @@ mod fill;
 use std::time::{Duration, Instant};
 
 pub use capture::Capture;
-pub use fill::{HOLD_POLICY, check_not_held, is_held};
+pub use fill::{check_not_held, is_held};
 
 /// Timeout for the cluster to commit a batch.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);

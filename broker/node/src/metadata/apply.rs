@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use leveret_cluster::GroupId;
 use leveret_queue::{Overflow, SessionId, Settings};
 use leveret_replication::proposals::NumberedCommand;
-use leveret_topology::{NodeInfo, Outcome, QueueInfo, QueueType, Topology};
+use leveret_topology::{Command, HOLD_POLICY, NodeInfo, Outcome, QueueInfo, QueueType, Topology};
 
 use crate::{Counts, FollowUp, Node};
 
@@ -42,7 +42,7 @@ pub(crate) fn settings(queue: &QueueInfo) -> Settings {
         stream: is_stream,
     };
     match queue.operator_policy.as_deref() {
-        Some(crate::backup::HOLD_POLICY) => settings.held(),
+        Some(HOLD_POLICY) => settings.held(),
         _ => settings,
     }
 }
@@ -95,7 +95,7 @@ impl Node {
         drop(metadata);
         self.run_follow_up(follow_up, now_ms);
         if let Ok(outcome) = &result {
-            self.close_affected_connections(outcome);
+            self.close_affected_connections(&numbered.command, outcome);
         }
         if let Some(cluster) = self.cluster() {
             cluster
@@ -196,8 +196,18 @@ impl Node {
         }
     }
 
-    /// Closes the connections of a deleted virtual host or user.
-    pub(super) fn close_affected_connections(&self, outcome: &Outcome) {
+    /// Closes the connections of a deleted virtual host or user, and of a virtual host that a
+    /// restore holds. Held queues would drop their publishes.
+    pub(super) fn close_affected_connections(&self, command: &Command, outcome: &Outcome) {
+        if let Command::SetPolicy(set) = command
+            && set.operator
+            && set.name == HOLD_POLICY
+        {
+            self.connections.close_where(
+                |c| c.vhost == set.vhost,
+                &format!("vhost '{}' is being restored from a backup", set.vhost),
+            );
+        }
         if let Some(vhost) = &outcome.vhost_deleted {
             self.connections.close_where(
                 |c| c.vhost == *vhost,

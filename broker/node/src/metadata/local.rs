@@ -145,7 +145,7 @@ impl Node {
         drop(topology_guard);
         drop(metadata);
         self.run_follow_up(follow_up, now_ms);
-        self.close_affected_connections(&outcome);
+        self.close_affected_connections(command, &outcome);
         Ok((outcome, at))
     }
 

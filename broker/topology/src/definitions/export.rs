@@ -182,6 +182,8 @@ fn parameters(vhost: &VHost) -> Vec<Value> {
     let parameter = |component: &str, name: &str, value: Value| json!({"vhost": vhost.name(), "component": component, "name": name, "value": value});
     let mut all: Vec<Value> = vhost
         .operator_policies()
+        // An import of the hold would lock the clients out, with no restore to release it.
+        .filter(|policy| policy.name != crate::HOLD_POLICY)
         .map(|policy| {
             let Policy {
                 pattern,
