@@ -552,6 +552,10 @@ def test_hold_closes_connections_and_is_not_exported(nodes_of, size, tmp_path):
     assert json.loads((tmp_path / "definitions").read_text())["parameters"] == []
 
 
+def test_step_is_refused_under_another_verb(node):
+    assert "do not understand" in send_step(node, "backup_read", {"Begin": {"body_bytes_max": 0}})
+
+
 def uri(managed, user):
     return "--uri", f"http://{user}@127.0.0.1:{managed.api.port}"
 

@@ -83,19 +83,22 @@ fn malformed<E>(_: E) -> Failure {
 }
 
 impl Step {
-    pub(crate) fn encode(&self, data: &[u8]) -> Result<Request, Failure> {
+    fn verb(&self) -> &'static str {
         let [backup, backup_read, restore, restore_write] = VERBS;
-        let verb = match self {
+        match self {
             Step::Open { .. } => backup,
             Step::Read { .. } | Step::Renew { .. } | Step::Close { .. } => backup_read,
             Step::Restore(_, RestoreStep::Begin { .. } | RestoreStep::Finish(_)) => restore,
             Step::Restore(..) => restore_write,
-        };
+        }
+    }
+
+    pub(crate) fn encode(&self, data: &[u8]) -> Result<Request, Failure> {
         let step = serde_json::to_string(self).map_err(malformed)?;
         let options = [("step", step), ("data", STANDARD.encode(data))];
         Ok(Request {
             v: VERSION,
-            verb: verb.to_owned(),
+            verb: self.verb().to_owned(),
             args: Vec::new(),
             options: options.map(|(name, text)| (name.to_owned(), text)).into(),
         })
@@ -103,7 +106,11 @@ impl Step {
 
     pub(crate) fn decode(request: &Request) -> Result<(Step, Vec<u8>), Failure> {
         let option = |name| request.option(name).unwrap_or_default();
-        let step = serde_json::from_str(option("step")).map_err(malformed)?;
+        let step: Step = serde_json::from_str(option("step")).map_err(malformed)?;
+        // The log and the restrictions of the HTTP API go by the verb.
+        if step.verb() != request.verb {
+            return Err(malformed(()));
+        }
         Ok((step, STANDARD.decode(option("data")).map_err(malformed)?))
     }
 }
