@@ -8,7 +8,8 @@ use std::sync::Arc;
 use leveret_protocol::ReplyCode;
 use leveret_topology::{
     Binding, ChangeBinding, Command, DeclareExchange, DeclareQueue, Destination, ExchangeInfo,
-    Exported, ImportOptions, Name, PutVhost, QueueInfo, Refusal, Topology, plan_import,
+    Exported, HOLD_POLICY, ImportOptions, Name, PutVhost, QueueInfo, Refusal, Topology,
+    plan_import,
 };
 use serde_json::Value;
 
@@ -25,6 +26,9 @@ pub(crate) enum Phase {
 /// The phase of a command, or `None` if a backup cannot contain it.
 pub(crate) fn phase(command: &Command) -> Option<Phase> {
     match command {
+        // These would change the restore's own state, or the cluster version.
+        Command::SetPolicy(set) if set.operator && set.name == HOLD_POLICY => None,
+        Command::SetGlobalParameter(set) if set.name.starts_with("internal_") => None,
         Command::SetPolicy(_)
         | Command::DeclareExchange(_)
         | Command::DeclareQueue(_)

@@ -2,6 +2,7 @@
 
 use std::io::Read;
 
+use leveret_protocol::{PropertiesError, PropertiesRef};
 use leveret_topology::Command;
 
 use super::{Kind, MAGIC, MessageRecord, PAYLOAD_BYTES_MAX, QueueRecord, Start, VERSION};
@@ -232,6 +233,12 @@ impl<R: Read> Reader<R> {
         let frames = &self.frames;
         let message = MessageRecord::decode(&frames.payload).filter(|m| !m.places.is_empty());
         let message = message.ok_or_else(|| frames.damaged("its message is malformed"))?;
+        // The headers are not judged: the firehose nests them deeper than a publisher may.
+        use PropertiesError::{Trailing, Truncated, UnknownFlags};
+        let properties = PropertiesRef::new(message.properties).validate();
+        if matches!(properties, Err(Trailing | Truncated | UnknownFlags(_))) {
+            return Err(frames.damaged("its message has malformed properties"));
+        }
         for place in &message.places {
             let queue = self.queues.get_mut(place.queue as usize);
             let queue = queue.filter(|queue| queue.messages > 0 && queue.last_record != frames.at);

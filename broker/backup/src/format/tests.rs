@@ -1,4 +1,4 @@
-use leveret_topology::{Command, DeclareQueue, DeleteVhost};
+use leveret_topology::{ApplyTo, Command, DeclareQueue, DeleteVhost, HOLD_POLICY, SetPolicy};
 use proptest::prelude::*;
 
 use super::*;
@@ -167,7 +167,24 @@ fn contradictions_are_refused_despite_correct_checksums() {
     let define = |command| Record::Definition(Box::new(command));
     let delete = Command::DeleteVhost(DeleteVhost { name: "/".into() });
     let declare = Command::DeclareQueue(DeclareQueue::new("/", "q"));
+    let version = Command::set_cluster_version(9);
+    let hold = Command::SetPolicy(SetPolicy {
+        vhost: "/".into(),
+        name: HOLD_POLICY.into(),
+        operator: true,
+        pattern: "^$".to_owned(),
+        definition: serde_json::Map::new().into_iter().collect(),
+        priority: 0,
+        apply_to: ApplyTo::Queues,
+    });
+    let cut = Record::Message(MessageRecord {
+        properties: &[0x10, 0],
+        ..message(vec![place(0, 0)], b"")
+    });
     for (records, reason) in [
+        (vec![define(version)], "not a definition"),
+        (vec![define(hold)], "not a definition"),
+        (vec![plain(1), cut], "malformed properties"),
         (vec![plain(1)], "before all messages"),
         (vec![plain(0), at(&[(0, 0)])], "no queue expects"),
         (vec![plain(1), at(&[(1, 0)])], "no queue expects"),
