@@ -269,7 +269,7 @@ fn write(
         true => Ok(()),
         false => Err(temporary(
             "a queue refused messages: the disk is full, or the queue has changed since its \
-             messages were counted",
+             messages were counted. If a stream makes no progress, delete it before you resume",
         )),
     }
 }
