@@ -10,11 +10,10 @@ use leveret_config::Config;
 use leveret_queue::{EntryBuilder, NewMessage, QueueState, Store};
 use leveret_storage::disk::Disk;
 use leveret_storage::disk::sim::{Fault, SimDisk};
-use leveret_topology::{ApplyTo, Command, SetPolicy};
+use leveret_topology::{ApplyTo, Command, HOLD_POLICY, SetPolicy};
 
 use super::listed::{Obstacle, obstacle};
 use super::{convert, files};
-use crate::backup::HOLD_POLICY;
 use crate::cluster::ClusterNode;
 use crate::metadata::replicated::MetadataMachine;
 use crate::{Node, Presence};
