@@ -5,6 +5,8 @@
 FROM rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .
+# The commit that `leveret --version` shows: --build-arg LEVERET_COMMIT=$(git rev-parse --short HEAD)
+ARG LEVERET_COMMIT
 RUN cargo build --release --locked -p leveret
 
 FROM debian:bookworm-slim

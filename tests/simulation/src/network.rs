@@ -663,8 +663,7 @@ impl Client {
 
 async fn append_once(group: Group, body: Bytes) -> Option<Bytes> {
     let (_, _, request) = rpc::decode_append::<NodeRuntime>(&body).ok()?;
-    let mut results = group.append(stream::iter([request]).boxed());
-    let result = results.next().await?.ok()?;
+    let result = group.heartbeat(request).await.ok()?;
     Some(rpc::encode_appended::<NodeRuntime>(&result).into())
 }
 
