@@ -228,6 +228,26 @@ def test_failed_sync_ends_the_process_and_confirms_nothing_more(launch, tmp_path
     server.close()
 
 
+def test_failed_sync_of_the_next_segment_ends_the_process(launch, tmp_path):
+    """An I/O error is not a full disk: the node exits instead of blocking its publishers for ever."""
+    if not have("strace"):
+        missing_tool("strace is not installed")
+    server = launch("supply")
+    # A segment is prepared under the name of a spare, numbered from 0.
+    only_second = ["-P", str(server.data_dir / "journal" / "spare-1")]
+    inject = ["-e", "trace=fdatasync,fsync", "-e", "inject=fdatasync,fsync:error=EIO"]
+    server.start(prefix=["strace", "-f", "-qq", "-o", str(tmp_path / "trace"), *only_second, *inject])
+    declare(server, "q")
+    flood = Flood(server, "q")
+    wait(lambda: flood.over is not None, "the connection to end", 60)
+    flood.finish()
+    assert server.wait() != 0
+    assert "new segment" in server.log()
+    server.start()
+    assert content(server, "q")[: flood.confirmed] == [body(number) for number in range(flood.confirmed)]
+    server.close()
+
+
 def test_reading_while_full(launch, small_disk):
     """What is there can be read and acked while publishers are blocked, over a restart as well."""
     settings = {**SMALL, "disk_free_limit.absolute": "16MiB", "journal.checkpoint_interval_ms": 200}

@@ -211,7 +211,10 @@ impl Journal {
             let shared = Arc::clone(&self.shared);
             let supply = thread::Builder::new()
                 .name("journal-supply".into())
-                .spawn(move || shared.supply.run())?;
+                .spawn(move || {
+                    let action = "write and sync a new segment in";
+                    shared.supply.run(|dir, e| shared.fail(action, dir, e));
+                })?;
             let shared = Arc::clone(&self.shared);
             let writer = Arc::clone(&self.writer);
             let writer = thread::Builder::new()

@@ -21,6 +21,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
+use rustix::io::Errno;
 
 use super::segment::{Identity, encode_header, segment_path, spare_path};
 use crate::disk::{Disk, DiskFile};
@@ -242,8 +243,10 @@ impl Supply {
         self.changed.notify_all();
     }
 
-    /// The thread's loop; returns after [`Supply::close`].
-    pub(crate) fn run(&self) {
+    /// The thread's loop; returns after [`Supply::close`]. It calls `on_io_error` the first time
+    /// that the device fails: unlike a lack of space, that does not pass by waiting.
+    pub(crate) fn run(&self, on_io_error: impl FnOnce(&Path, &io::Error)) {
+        let mut on_io_error = Some(on_io_error);
         loop {
             let mut state = self.state.lock();
             loop {
@@ -263,6 +266,17 @@ impl Supply {
             }
             drop(state);
             self.work();
+            let code = self
+                .state
+                .lock()
+                .failed
+                .as_ref()
+                .map(io::Error::raw_os_error);
+            if code == Some(Some(Errno::IO.raw_os_error()))
+                && let Some(report) = on_io_error.take()
+            {
+                report(&self.dir, &Errno::IO.into());
+            }
         }
     }
 
