@@ -57,6 +57,8 @@ pub(crate) fn read_definitions(
         Ok(REQUEST_BYTES_MAX) => Err(unreadable(format!(
             "definitions must be smaller than {REQUEST_BYTES_MAX} bytes; split the file"
         ))),
+        // An empty pipe usually means that the command before it failed.
+        Ok(0) if path == "-" => Err(unreadable("standard input is empty".to_owned())),
         Ok(_) => definitions_text(&bytes)
             .map(String::from)
             .map_err(unreadable),
