@@ -270,7 +270,7 @@ def test_a_node_tells_what_it_sees_around_it(own):
 
 def test_what_is_not_there_says_why(own):
     node, tools = own
-    for line, why in ((f"{C} eval 1.", "Erlang"), (f"{C} encode a b", "encrypted"), (f"{D} schema_info", "cluster_status"), (f"{C} help eval", "Erlang")):
+    for line, why in ((f"{C} eval 1.", "Erlang"), (f"{C} encode a b", "encrypt"), (f"{D} schema_info", "cluster_status"), (f"{C} help eval", "Erlang")):
         assert why in tools.call(line, 69)[1], line
 
 
@@ -310,7 +310,7 @@ def test_what_comes_to_the_log_is_shown_as_it_comes(own, launch):
     try:
         assert stream.stdout.readline().startswith("Streaming logs from node")
         connect(logs).close()
-        while " open " not in (line := stream.stdout.readline()):
+        while "connection opened" not in (line := stream.stdout.readline()):
             assert line, "it ended"
     finally:
         stream.kill()

@@ -109,8 +109,8 @@ mod tests {
         );
         let reset = lock.try_acquire("reset").expect("the first");
         for command in RESTARTING_COMMANDS.iter().chain(SHARED_COMMANDS) {
-            let refused = lock.try_acquire(command).expect_err("a reset is under way");
-            assert!(refused.contains("reset is under way"), "{refused}");
+            let refused = lock.try_acquire(command).expect_err("a reset is running");
+            assert!(refused.contains("while reset is running"), "{refused}");
         }
         assert!(lock.is_busy());
         drop(reset);
