@@ -28,7 +28,7 @@ def confirmed_rate(options: argparse.Namespace, node: Leveret, work: Path) -> fl
     """Runs one publisher and one consumer as fast as they can go."""
     report = work / "load.json"
     load = [options.bench, "run", "--uri", node.url(), *MESSAGES, "--prefetch", "1000", "--ack-every", "100"]
-    subprocess.run([*load, "--time", str(options.time), "--warmup", "1", "--json", report], check=True, stdout=subprocess.DEVNULL)
+    subprocess.run([*load, "--time", str(options.time), "--warmup", "1", "--quiet", "--json", report], check=True, stdout=subprocess.DEVNULL)
     return float(json.loads(report.read_text())["outcome"]["confirmed_per_s"])
 
 
