@@ -875,8 +875,15 @@ def test_any_node_lists_what_all_have(nodes, open_channel, name):
     for at, channel in enumerate(channels):
         channel.basic_qos(prefetch_count=7)
         channel.basic_consume(names[0], lambda *_: None, consumer_tag=f"{name}-{at}")
+    queues = {}
+
+    def all_have_leaders(node):
+        # A queue's cells are empty while its leadership moves, as it does after an earlier test restarted a node.
+        queues.update({row["name"]: row for row in rows(node, "list_queues", "name", "messages", "consumers", "leader")})
+        return all(queues[queue]["messages"] != "" and queues[queue]["leader"] for queue in names)
+
     for node in nodes:
-        queues = {row["name"]: row for row in rows(node, "list_queues", "name", "messages", "consumers", "leader")}
+        until(lambda node=node: all_have_leaders(node), "a listing in which every queue has a leader")
         assert [queues[queue]["messages"] for queue in names] == list(range(6))
         assert queues[names[0]]["consumers"] == 3
         assert {queues[queue]["leader"] for queue in names} <= {f"node{at}@127.0.0.1" for at in (1, 2, 3)}

@@ -35,10 +35,13 @@ def unpack(folder):
     shutil.copytree(Path(find_spec("oslo_messaging").origin).parent, unpacked / "oslo_messaging")
     (unpacked / "oslo_messaging/tests/functional/test_rabbitmq.py").unlink()
     if not timing_is_checked():
-        # test_simple_batch is a benchmark too: it leaves about a second for 100 confirmed notifications. Here it gets four, as with Kafka.
+        # test_simple_batch is a benchmark too: it leaves about a second for 100 confirmed notifications. Here it gets 30, and
+        # waits for its three batches instead of for a silence. The last, partial batch comes only with the timeout.
         tests = unpacked / "oslo_messaging/tests/functional/test_functional.py"
         before, after = tests.read_text().split("get_timeout = 3\n        batch_timeout = 2\n")
-        tests.write_text(f"{before}get_timeout = 10\n        batch_timeout = 5\n{after}")
+        first, rest = after.split("events = listener.get_events(timeout=get_timeout)\n")
+        batches = "events = [listener.events.get(timeout=get_timeout) for _ in range(3)] + listener.get_events()\n"
+        tests.write_text(f"{before}get_timeout = 120\n        batch_timeout = 30\n{first}{batches}{rest}")
     return unpacked
 
 
