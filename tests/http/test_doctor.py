@@ -207,6 +207,17 @@ def test_nothing_claims_zero_messages_or_a_lag_that_is_unknown(three, chromium):
     assert api.delete("/queues/%2F/kept").status == 204
 
 
+def test_one_queue_names_its_clients_only_on_request(launch):
+    managed = start(launch, "paged")
+    with managed.server as node, connect(node, "worker") as client:
+        channel = client.channel()
+        channel.queue_declare("tasks")
+        channel.basic_consume("tasks", lambda *_: None)
+        for query, expected in (("", None), ("?client_names=true", "worker")):
+            (consumer,) = managed.api.get(f"/queues/%2F/tasks{query}").json["consumer_details"]
+            assert consumer["channel_details"].get("user_provided_name") == expected
+
+
 def test_the_page_names_clients_and_features_and_keeps_its_order(chromium, launch):
     managed = start(launch, "paged")
     with managed.server as node, connect(node, "nova-compute:4711") as client, opened(chromium, managed.api.port) as page:

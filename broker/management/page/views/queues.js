@@ -173,7 +173,7 @@ export function queue(vhost, name) {
       h("button.danger", { type: "button", onclick: remove }, "Delete"))));
   async function refresh() {
     const window = samplesOf("lengths", "msg_rates");
-    const [q] = await Promise.all([get(`${where}?${window}`), bound.refresh()]);
+    const [q] = await Promise.all([get(`${where}?${window}&client_names=true`), bound.refresh()]);
     const members = q.members || [], online = q.online || members;
     const several = members.length > 1;
     const status = several ? await get(`queues/quorum/${path(vhost, name)}/status`) : [];

@@ -359,7 +359,9 @@ pub(super) fn of_queue(call: &Call, queue: u64, window: Option<Window>) -> (Valu
     let which = Channels::FromQueue(queue);
     let all = call.broker().channels(Reach::Everywhere, which, window);
     let window = window.and_then(|window| window.for_each(all.len()));
-    let names = ClientNames::of(call, &all);
+    // The names cost a listing of all connections, and monitoring tools request every queue.
+    let wants_names = call.is_set("client_names");
+    let names = ClientNames::of(call, if wants_names { &all } else { &[] });
     let (mut consumers, mut deliveries) = (Vec::new(), Vec::new());
     for channel in &all {
         let own = channel.consumers.iter().filter(|c| c.queue_id == queue);
