@@ -106,7 +106,7 @@ routes! {
     "/federation-links/{vhost}/state/down" => [get(Monitor, absent::nothing, "Links of a virtual host that are down: none")],
     "/federation-links/vhost/{vhost}/{id}/{node}/restart" => [
         get(Monitor, absent::missing, "A link: there is none"),
-        delete(Policies, absent::missing, "Has a link begin anew: there is none"),
+        delete(Policies, absent::missing, "Restarts a federation link; Leveret has none"),
     ],
     "/ctl" => [post(Monitor, ctl::run, "A verb of the command line, for `leveret ctl --uri`")],
     "/rebalance/queues" => [post(Admin, cluster::rebalance, "Spreads leaders evenly over the nodes at once")],
@@ -150,7 +150,7 @@ routes! {
     ],
     "/shovels/vhost/{vhost}/{name}/restart" => [
         get(Monitor, shovels::get, "A shovel: its parameter"),
-        delete(Policies, shovels::restart, "Has a shovel begin anew"),
+        delete(Policies, shovels::restart, "Restarts a shovel"),
     ],
     "/traces" => [get(Admin, traces::list, "What is traced to files")],
     "/traces/{vhost}" => [get(Admin, traces::list, "What is traced of a virtual host")],

@@ -76,9 +76,10 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
                         DRAINED_REASON => "Run `leveret ctl revive` to accept clients again",
                         _ => "Run `leveret ctl start_app` to accept clients again",
                     };
+                    // Scripts written for 0.1.0 count the words in parentheses.
                     tracing::warn!(
-                        "clients are sent away: {reason}; their unacknowledged messages are \
-                         requeued. {advice}"
+                        "closing all client connections (clients are sent away): {reason}; their \
+                         unacknowledged messages are requeued. {advice}"
                     );
                     stopped = Some(open.stop().await);
                     since_ms = 0;

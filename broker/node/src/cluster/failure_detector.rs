@@ -209,7 +209,7 @@ impl ClusterNode {
             return;
         };
         tracing::warn!(
-            "the cluster marked this node down while it was unreachable; clients are sent away, \
+            "the cluster marked this node down while it was unreachable; clients are disconnected, \
              and their exclusive queues are lost with their messages. The node rejoins by itself"
         );
         node.connections().close_where(|_| true, MARKED_DOWN_REASON);

@@ -391,7 +391,7 @@ impl ClusterNode {
         tracing::warn!(
             group,
             generation,
-            "the group is formed anew; the messages in its non-durable queues are lost. The queues stay declared, and durable queues are not affected"
+            "the group is recreated empty; the messages in its non-durable queues are lost. The queues stay declared, and durable queues are not affected"
         );
         service.remove(u16::try_from(group).unwrap_or(u16::MAX));
         mirrored.group.step_down();
