@@ -13,7 +13,8 @@ from test_stored_data import check_definitions, unpack  # noqa: F401 (a fixture)
 
 pytestmark = pytest.mark.leveret_only
 
-FLAG = "leveret_cluster_version_2"
+NEWEST = 3
+FLAG = f"leveret_cluster_version_{NEWEST}"
 VERSION_FILE = "checkpoints/group-4294967295.checkpoint"
 
 
@@ -63,7 +64,7 @@ def test_standalone_node_is_finalized_only_on_request(unpack):  # noqa: F811
     nodes.start()
     (node,), (api,) = nodes.nodes, nodes.apis
     version = upgrade_steps.run(node, upgrade_steps.SHOW_VERSION)
-    assert re.fullmatch(r"leveret \d+\.\d+\.\d+ \(commit \w+, protocol versions 1 to 2\)\n", version)
+    assert re.fullmatch(r"leveret \d+\.\d+\.\d+ \(commit \w+, protocol versions 1 to 3\)\n", version)
 
     def state():
         versions = api.get("/cluster-version").json
@@ -80,12 +81,12 @@ def test_standalone_node_is_finalized_only_on_request(unpack):  # noqa: F811
     assert "needs cluster version 2" in api.put("/policies/%2F/pcre", pcre_policy).json["reason"]
     assert api.put(f"/feature-flags/{FLAG}/enable", {}).status == 204
     assert api.put("/policies/%2F/pcre", pcre_policy).status == 201
-    assert state() == (2, False, "enabled")
+    assert state() == (NEWEST, False, "enabled")
 
     nodes.stop()
-    header = b"LEVCHKP\n" + struct.pack("<I64x", 3)
+    header = b"LEVCHKP\n" + struct.pack("<I64x", NEWEST + 1)
     (node.data_dir / VERSION_FILE).write_bytes(header + struct.pack("<I", crc32c(header)))
-    with pytest.raises(StartFailed, match="data is at version 3, and the newest version of this build is 2"):
+    with pytest.raises(StartFailed, match="data is at version 4, and the newest version of this build is 3"):
         node.start()
 
 
@@ -105,7 +106,7 @@ def test_cluster_is_finalized_only_while_all_nodes_run(unpack):  # noqa: F811
     upgrade_steps.run(first, upgrade_steps.FINALIZE)
     assert all((node.data_dir / VERSION_FILE).exists() for node in nodes.nodes)
     for api in nodes.apis:
-        api.eventually("/cluster-version", lambda versions: versions["cluster_version"] == 2)
+        api.eventually("/cluster-version", lambda versions: versions["cluster_version"] == NEWEST)
     check_definitions(nodes, expected)
     assert equal_mirrors(nodes.nodes)
 
@@ -128,17 +129,17 @@ def test_node_that_waits_for_its_cluster_does_not_finalize(pytestconfig, tmp_pat
 def test_interrupted_finalize_completes_by_itself(unpack):  # noqa: F811
     nodes, _ = unpack("v1", "cluster-stopped", False)
     # The first step of a finalize, after which all nodes have stopped.
-    header = b"LEVCHKP\n" + struct.pack("<I64x", 2)
+    header = b"LEVCHKP\n" + struct.pack("<I64x", NEWEST)
     (nodes.nodes[2].data_dir / VERSION_FILE).write_bytes(header + struct.pack("<I", crc32c(header)))
     nodes.start()
     for api in nodes.apis:
-        api.eventually("/cluster-version", lambda versions: versions["cluster_version"] == 2)
+        api.eventually("/cluster-version", lambda versions: versions["cluster_version"] == NEWEST)
     assert all((node.data_dir / VERSION_FILE).exists() for node in nodes.nodes)
 
 
 def test_new_cluster_has_the_newest_version_and_skips_no_entry(new_cluster):
     first, second, third = new_cluster.nodes
-    new_cluster.apis[0].eventually("/cluster-version", lambda versions: versions["cluster_version"] == 2)
+    new_cluster.apis[0].eventually("/cluster-version", lambda versions: versions["cluster_version"] == NEWEST)
     assert not status(first)["finalize_due"]
     assert [row["name"] for row in rows(first, "list_global_parameters")] == ["internal_cluster_id"]
     channel = new_cluster.connect().channel()

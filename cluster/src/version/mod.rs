@@ -27,10 +27,12 @@ pub type Version = u16;
 
 /// The version of release 0.1.0.
 pub const V1: Version = 1;
-/// The version of release 0.2.0.
+/// Adds the data version, the restore of backups and PCRE patterns.
 pub const V2: Version = 2;
+/// The version of release 0.2.0.
+pub const V3: Version = 3;
 /// The newest version that this build supports.
-pub const NEWEST: Version = V2;
+pub const NEWEST: Version = V3;
 
 /// The versions that a node can use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

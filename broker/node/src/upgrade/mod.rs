@@ -199,18 +199,21 @@ mod tests {
 
     #[test]
     fn finalize_is_due_only_while_all_nodes_run_the_new_build() {
-        let with = |other| report(V1, vec![node("a", true, (1, 2)), other]);
-        assert!(with(node("b", true, (1, 2))).finalize_due);
+        let with = |other| report(V1, vec![node("a", true, (1, NEWEST)), other]);
+        assert!(with(node("b", true, (1, NEWEST))).finalize_due);
         for (other, status) in [
             (node("b", true, (1, 1)), "yet: b has build 0.1.0"),
-            (node("b", false, (1, 2)), "yet: b is not running"),
-            (node("b", false, (2, 2)), "no node can be rolled back"),
+            (node("b", false, (1, NEWEST)), "yet: b is not running"),
+            (
+                node("b", false, (NEWEST, NEWEST)),
+                "no node can be rolled back",
+            ),
         ] {
             let report = with(other);
             assert!(!report.finalize_due);
             assert!(report.upgrade_status.contains(status), "{report:?}");
         }
-        assert!(!report(V2, vec![node("a", true, (2, 2))]).finalize_due);
+        assert!(!report(NEWEST, vec![node("a", true, (NEWEST, NEWEST))]).finalize_due);
     }
 
     #[test]
