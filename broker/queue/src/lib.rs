@@ -20,6 +20,7 @@ pub mod entry;
 pub mod fuzzing;
 mod link;
 mod machine;
+pub mod memory;
 mod queue;
 mod ready;
 mod replica;
