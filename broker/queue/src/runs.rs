@@ -86,6 +86,66 @@ impl RunSet {
         self.runs.iter()
     }
 
+    /// The runs in order.
+    pub fn iter(&self) -> impl Iterator<Item = Run> + '_ {
+        self.runs.iter().copied()
+    }
+
+    /// The runs in order, from the first one that ends after `seq`.
+    pub fn iter_from(&self, seq: Seq) -> impl Iterator<Item = Run> + '_ {
+        let at = self.runs.partition_point(|r| r.end() <= seq);
+        self.runs.range(at..).copied()
+    }
+
+    /// The runs in the segments that `wanted` accepts, in order.
+    pub fn iter_in<'a>(
+        &'a self,
+        wanted: impl Fn(u32) -> bool + Clone + 'a,
+    ) -> impl Iterator<Item = Run> + 'a {
+        self.iter().filter(move |r| wanted(r.location.segment()))
+    }
+
+    /// The number of messages in each segment. A segment may come several times.
+    pub fn segments(&self) -> impl Iterator<Item = (u32, u64)> + '_ {
+        self.iter().map(|r| (r.location.segment(), r.count.into()))
+    }
+
+    /// The first run.
+    pub fn first(&self) -> Option<Run> {
+        self.runs.front().copied()
+    }
+
+    /// The last run.
+    pub fn last(&self) -> Option<Run> {
+        self.runs.back().copied()
+    }
+
+    /// The run that a message is in.
+    pub fn get(&self, seq: Seq) -> Option<Run> {
+        self.find(seq).copied()
+    }
+
+    /// The number of messages below `end`.
+    pub fn count_below(&self, end: Seq) -> u64 {
+        let below = self.iter().take_while(|run| run.first < end);
+        below.map(|run| run.end().min(end) - run.first).sum()
+    }
+
+    /// Removes the messages below `end` and returns them.
+    pub fn split_front(&mut self, end: Seq) -> RunSet {
+        let mut front = RunSet::default();
+        while let Some(run) = self.first_in(0, end) {
+            self.take_front(run.count);
+            front.push_run(run);
+        }
+        front
+    }
+
+    /// Adds a set whose numbers are all above those of this one.
+    pub fn append(&mut self, other: RunSet) {
+        other.iter().for_each(|run| self.push_run(run));
+    }
+
     /// The first run.
     pub fn front(&self) -> Option<&Run> {
         self.runs.front()

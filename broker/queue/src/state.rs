@@ -45,6 +45,11 @@ impl QueueState {
     }
 
     /// The run that a live message is in.
+    pub fn get(&self, seq: Seq) -> Option<crate::Run> {
+        self.levels.iter().find_map(|level| level.get(seq))
+    }
+
+    /// Like [`QueueState::get`], at the memory cost of [`RunSet::find`].
     pub fn find(&self, seq: Seq) -> Option<&crate::Run> {
         self.levels.iter().find_map(|level| level.find(seq))
     }
