@@ -7,7 +7,8 @@ dev-dependencies, so cargo resolves the same features each time and reuses what 
 import os
 import random
 import sys
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any
 
 WORKSPACE = ["--workspace", "--locked", "--profile", "gate"]
 
@@ -23,9 +24,10 @@ CHECKS = {
 # Parts that start brokers.
 BROKER_PARTS = ("cargo", "spec", "settings", "interop", "crash", "compat", "cluster", "http", "mirrored", "partition", "abuse")
 PARTS = (*CHECKS, "runner", *BROKER_PARTS)
-# The gate runs these checks at idle priority beside these parts, none of which starts a cluster of processes.
+# The gate runs these checks and Rust test binaries at idle priority beside the other parts, which mostly wait.
+# The binaries only compute: they have no timeout that a busy machine could expire.
 BACKGROUND_CHECKS = ("clippy", "docs")
-BESIDE_CHECKS = ("cargo", "spec", "settings", "interop", "crash")
+BACKGROUND_TESTS = ("crash", "dead_letters", "failover", "random_commands", "replica", "scenarios", "seeds", "streams")
 
 # The programs that a part needs in the gate, and those that its other tests need too.
 GATE_PROGRAMS = {
@@ -48,10 +50,19 @@ LONG_SEEDS = 20_000
 
 
 def background_checks(parts: Collection[str], full: bool) -> dict[str, list[list[str]]]:
-    """The checks that run beside the tests. There are none when tests assert wall-clock bounds."""
+    """The commands that run beside the other parts. There are none when tests assert wall-clock bounds."""
     if full or "cargo" not in parts:
         return {}
-    return {part: CHECKS[part] for part in BACKGROUND_CHECKS if part in parts}
+    tests = ["env", f"LEVERET_SIM_SEEDS={GATE_SEEDS}", "cargo", "test", *WORKSPACE, "--no-fail-fast"]
+    tests += [f"--test={name}" for name in BACKGROUND_TESTS]
+    return {"cargo": [tests], **{part: CHECKS[part] for part in BACKGROUND_CHECKS if part in parts}}
+
+
+def foreground_targets(metadata: Mapping[str, Any]) -> list[str]:
+    """Cargo's options for what `--tests` selects, without the background tests. `metadata` is the output of `cargo metadata`."""
+    targets = [target for package in metadata["packages"] for target in package["targets"] if target["test"]]
+    named = {(kind, target["name"]) for target in targets for kind in target["kind"] if kind in ("test", "bench", "example")}
+    return ["--lib", "--bins", *sorted(f"--{kind}={name}" for kind, name in named if kind != "test" or name not in BACKGROUND_TESTS)]
 
 
 def programs(parts: Iterable[str], full: bool, server: str) -> list[str]:
@@ -70,6 +81,8 @@ def builds(parts: Collection[str], full: bool, needs_binary: bool) -> list[list[
         commands.append(["cargo", "build", *WORKSPACE, "--bins", "--test", "lapin"])
     if needs_binary and full:
         commands.append(["cargo", "build", "--release", "--locked", "-p", "leveret"])
+    if "abuse" in parts and full:
+        commands.append(["cargo", "build", "--release", "--locked", "-p", "leveret-bench"])
     return commands
 
 

@@ -5,6 +5,7 @@ test left behind are found by their data folder, which is under one temporary fo
 """
 
 import argparse
+import json
 import os
 import re
 import shutil
@@ -85,7 +86,7 @@ class Run:
             sys.stdout.flush()
             output.append(line)
             # Cargo has released the lock of the build folder when a test binary runs.
-            if "--tests" in command and line.startswith("running "):
+            if "--lib" in command and line.startswith("running "):
                 self.background.start()
         code = self.child.wait()
         signal.alarm(0)
@@ -135,7 +136,11 @@ class Run:
         if self.options.server == "leveret" and not self.options.broker:
             environment |= {"LEVERET_TEST_RUN": "1", "LEVERET_TEST_BINARY": str(self.binary())}
         count = self.cargo_test([*command, "--doc"], {})
-        count.add(self.cargo_test([*command, "--tests"], environment))
+        targets = ["--tests"]
+        if not self.options.full:
+            metadata = subprocess.check_output(["cargo", "metadata", "--no-deps", "--format-version=1"], cwd=ROOT)
+            targets = plan.foreground_targets(json.loads(metadata))
+        count.add(self.cargo_test([*command, *targets], environment))
         if self.options.full:
             # With the broker selected too, the simulation reuses the libraries of the release binary.
             command = ["cargo", "test", "--release", "--locked", "-p", "leveret", "-p", "leveret-simulation", "--test", "seeds"]
@@ -143,7 +148,9 @@ class Run:
         return count
 
     def cargo_test(self, command, environment):
-        code, output = self.command(command, **environment)
+        return self.cargo_count(*self.command(command, **environment))
+
+    def cargo_count(self, code, output):
         count = Count(names=[f"cargo: {name}" for name in CARGO_FAILED.findall(output)])
         for passed, failed, ignored in CARGO_RESULT.findall(output):
             count.add(Count(int(passed), int(failed), int(ignored)))
@@ -370,7 +377,10 @@ def main():
         for outcome in run.background.finish():
             print("+", *outcome.command, flush=True)
             print(outcome.output, end="", flush=True)
-            count = run.at_least_one_failure(Count(passed=int(outcome.code == 0)), outcome.code, outcome.part)
+            if outcome.part == "cargo":
+                count = run.cargo_count(outcome.code, outcome.output)
+            else:
+                count = run.at_least_one_failure(Count(passed=int(outcome.code == 0)), outcome.code, outcome.part)
             total.add(count)
             note(outcome.part, time.monotonic() - outcome.seconds, f"{count} (in the background)")
 
@@ -391,8 +401,6 @@ def main():
             programs.result()
         note("build", started)
         for part in with_broker:
-            if part not in plan.BESIDE_CHECKS:
-                finish_background()
             run_part(part)
         finish_background()
         note("all", began)

@@ -1,5 +1,6 @@
 """Checks that run in the background report every outcome, failures included."""
 
+from harness import plan
 from harness.background import Background
 
 
@@ -22,3 +23,11 @@ def test_a_cancelled_command_counts_as_failed():
     background.start()
     background.cancel()
     assert [outcome.code != 0 for outcome in background.finish()] == [True, True]
+
+
+def test_each_rust_test_binary_runs_in_the_foreground_or_in_the_background():
+    kinds = {"core": "lib", "seeds": "test", "wire": "test", "stages": "bench"}
+    targets = [{"name": name, "kind": [kind], "test": True} for name, kind in kinds.items()]
+    metadata = {"packages": [{"targets": [*targets, {"name": "demo", "kind": ["example"], "test": False}]}]}
+    assert plan.foreground_targets(metadata) == ["--lib", "--bins", "--bench=stages", "--test=wire"]
+    assert "--test=seeds" in plan.background_checks(["cargo"], full=False)["cargo"][0]
