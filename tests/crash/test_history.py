@@ -1,7 +1,7 @@
 """The checker finds what faulty brokers do: one history for each kind of fault."""
 
 import pytest
-from harness.history import Ack, AckDurable, Begin, Confirm, End, Message, Receive, Refuse, Return, Send, check
+from harness.history import Ack, AckDurable, Begin, Confirm, End, Message, Receive, Refuse, Return, Send, Wake, check
 
 KILL = End(killed=True)
 ONE, TWO, THREE = (Message("p", number) for number in (1, 2, 3))
@@ -98,6 +98,13 @@ def test_message_acked_for_good_stays_away():
 def test_ack_without_a_later_confirm_may_be_forgotten():
     history = [*sends(ONE, TWO), receive(ONE), AckDurable(1), Ack(ONE, "q", 1), receive(ONE, 2, True)]
     assert faults(*history) == {}
+
+
+def test_unmarked_copy_that_a_paused_node_writes_after_the_marked_one_is_a_fault():
+    marked, unmarked, wake = receive(ONE, 2, True), receive(ONE, 1), Wake(frozenset({1}))
+    assert faults(*sends(ONE), marked, wake, unmarked) == {"unmarked_duplicates": 1}
+    assert faults(*sends(ONE), marked, unmarked, wake) == {}
+    assert faults(*sends(ONE), marked, wake, receive(ONE, 1, True)) == {}
 
 
 def test_returned_message_is_a_fault():

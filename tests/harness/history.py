@@ -63,6 +63,13 @@ class End:
 
 
 @dataclass
+class Wake:
+    """The paused node of these sessions is about to continue. They have read all that it wrote before, so the rest is written later."""
+
+    sessions: frozenset
+
+
+@dataclass
 class Receive:
     """A delivery. `session` is the consumer's connection; `intact` is whether the body is what was sent."""
 
@@ -155,6 +162,8 @@ class Ledger:
         self.life = 0
         self.killed = set()
         self.sent_in = {}
+        # For each session of a paused node, the messages that had arrived elsewhere when the node continued.
+        self.arrived_before = {}
 
     def take(self, event):
         getattr(self, "take_" + type(event).__name__.lower())(event)
@@ -166,6 +175,10 @@ class Ledger:
 
     def take_begin(self, event):
         pass
+
+    def take_wake(self, event):
+        arrived = {key for key, deliveries in self.received.items() if deliveries}
+        self.arrived_before |= dict.fromkeys(event.sessions, arrived)
 
     def take_end(self, event):
         if event.killed:
@@ -191,7 +204,7 @@ class Ledger:
             self.report.corrupt.append(f"{event.message} in {event.queue}")
         seen = Delivery(self.life, event.session, event.redelivered)
         earlier = self.received[key]
-        may_be_first = all(seen.may_precede(other) for other in earlier)
+        may_be_first = all(seen.may_precede(other) for other in earlier) and key not in self.arrived_before.get(event.session, ())
         what = f"{event.message} in {event.queue}: {seen} after {earlier}"
         if key in self.durably_acked and not may_be_first:
             self.report.resurrected.append(what)

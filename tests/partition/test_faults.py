@@ -28,7 +28,7 @@ def test_the_leaders_node_hangs(trial, rounds):
             with run.fault(f"SIGSTOP of node {victim + 1}, the leader of most groups", victim):
                 run.nodes[victim].freeze()
                 run.load(5)
-                run.nodes[victim].thaw()
+                run.thaw(victim)
             run.load(1)
         run.accept()
 
@@ -48,7 +48,7 @@ def test_nodes_differ_in_how_long_they_wait_for_a_silent_one(trial, peer):
             with run.fault(f"SIGSTOP of node {victim + 1}", victim):
                 run.nodes[victim].freeze()
                 run.load(seconds)
-                run.nodes[victim].thaw()
+                run.thaw(victim)
             with run.fault(f"node {victim + 1} cut off", victim):
                 run.nodes.network.isolate(victim)
                 run.load(seconds)
@@ -90,7 +90,7 @@ def test_a_node_hangs_and_another_one_is_killed_when_it_wakes_up(trial):
                 run.nodes[victim].freeze()
                 run.load(4)
                 successor = next(at for at in (run.nodes.leader(), 0, 1) if at != victim)
-                run.nodes[victim].thaw()
+                run.thaw(victim)
                 run.nodes.kill(successor)
                 run.load(1)
                 run.nodes.start()

@@ -15,7 +15,7 @@ from collections import OrderedDict, defaultdict, deque
 
 from harness.bodies import decode, encode
 from harness.cluster import equal_mirrors
-from harness.history import Begin, Confirm, Message, Receive, Refuse, Return, Send
+from harness.history import Begin, Confirm, Message, Receive, Refuse, Return, Send, Wake
 from harness.servers import clock
 from verdict import Over, judge, longest_pause
 from wire import HEARTBEAT, Broker, Disconnected, Refused, Silence, Wire
@@ -119,7 +119,7 @@ class Notes:
         """What became of the messages that these sentences name, and of the sessions."""
         named = [message for message in self.sends if any(str(message) in sentence for sentence in sentences)]
         for when, event in zip(self.times, self.events, strict=True):
-            if isinstance(event, Begin | Over) or event.message in named:
+            if isinstance(event, Begin | Over | Wake) or event.message in named:
                 home = f" on node {self.homes[event.session] + 1}" if hasattr(event, "session") else ""
                 yield f"{clock(when)} {event}{home}"
 
@@ -401,6 +401,11 @@ class Trial:
             pauses[kind] = max(pauses.get(kind, 0.0), pause)
         text = ", ".join(f"{pause:.2f} s for publishers that {kind}" for kind, pause in sorted(pauses.items()))
         self.lines.append(f"{name} ({healed - began:.1f} s): longest pause {text}; all confirmed {back:.2f} s after it")
+
+    def thaw(self, at):
+        """Continues a paused node, and tells the checker that its deliveries arrive after all earlier ones."""
+        self.notes.add(Wake(frozenset(session for session, home in list(self.notes.homes.items()) if home == at)))
+        self.nodes[at].thaw()
 
     # The end.
 

@@ -133,6 +133,10 @@ pub trait Broker: Send + Sync + 'static {
     fn cluster_id(&self) -> Option<String> {
         None
     }
+    /// The number of dead letters that this node did not route because of a cycle.
+    fn dead_letter_cycles(&self) -> u64 {
+        0
+    }
     /// The configured `cluster_formation.target_cluster_size_hint`.
     fn target_cluster_size(&self) -> Option<usize> {
         None

@@ -91,6 +91,8 @@ pub trait Link: Send + Sync {
     fn wait_room(&self, waiter: Waiter) -> bool;
     /// The queue is gone or passed on: the consumer is cancelled (RabbitMQ extension, consumer_cancel_notify).
     fn cancelled(&self, handle: u64);
+    /// Other consumers may have got the messages that wait in this link: marks them as redelivered.
+    fn mark_redelivered(&self) {}
     /// What the consumer is from now on; `None`: its queue has no single active one any more.
     fn stands(&self, _handle: u64, _standing: Option<Standing>) {}
 }

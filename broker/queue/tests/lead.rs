@@ -1106,3 +1106,40 @@ fn who_reads_a_stream_goes_on_behind_what_it_had_with_the_next_leader() {
     assert_eq!(group.live(), [1, 2, 3, 4, 5, 6]);
     assert_eq!(group.depth(), (6, 0));
 }
+
+#[test]
+fn delivery_limit_counts_only_deliveries_that_were_lost_with_their_leader() {
+    let mut group = Group::new(Settings {
+        delivery_limit: Some(1),
+        count_deliveries: true,
+        ..Settings::default()
+    });
+    group.publish(1..3);
+    let link = FakeLink::new(1 << 20);
+    let counts = || -> Vec<_> {
+        link.take()
+            .iter()
+            .map(|d| (d.seq, d.delivery_count))
+            .collect()
+    };
+    group.consume(windowed(&link, 1, 1));
+    assert_eq!(counts(), [(1, None)]);
+
+    // The consumer outlives two leaders, and then returns the message.
+    let mut slot = None;
+    for _ in 0..2 {
+        group.next_leader();
+        let reattached = group.consume(windowed(&link, 1, 1));
+        assert_eq!(group.claim(reattached, &[1]), [Some(1)]);
+        group.go();
+        slot = Some(reattached);
+    }
+    group.settle(slot, (1, 1, 1), Settle::Requeue);
+    assert_eq!(counts(), [(1, Some(1))]);
+
+    // The consumer is lost with the leader. The second message was never delivered.
+    group.change_leader();
+    group.consume(windowed(&link, 1, 1));
+    assert_eq!(counts(), [(2, None)]);
+    assert_eq!(group.live(), [2]);
+}

@@ -276,6 +276,10 @@ impl Broker for NodeBroker {
         crate::server::dial(&self.node, &self.amqp, caller, trusted)
     }
 
+    fn dead_letter_cycles(&self) -> u64 {
+        self.node.dead_letter_cycles()
+    }
+
     fn cluster_id(&self) -> Option<String> {
         Some(self.node.cluster_id())
     }

@@ -57,6 +57,12 @@ pub(super) fn whole(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Nam
     }
     let help = "Queues for which this node knows no leader; their messages are in no total";
     text.gauge("leveret_queues_without_leader", help, leaderless(api, node));
+    let help = "Dead letters that a queue did not get because they would form a cycle";
+    text.counter(
+        "leveret_dead_letter_cycles_total",
+        help,
+        api.broker().dead_letter_cycles(),
+    );
     logins(text, api);
 }
 

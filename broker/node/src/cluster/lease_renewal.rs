@@ -90,6 +90,7 @@ impl ClusterNode {
     /// Polls the peers to renew the metadata lease.
     pub(crate) fn renew_lease(self: &Arc<Self>) {
         let (round, nodes) = self.lease.start_poll(&**self);
+        self.renew_delivery_lease(self.id, round.asked_ms);
         for node in nodes {
             self.request_clock(node);
             let cluster = Arc::clone(self);
@@ -113,6 +114,7 @@ impl ClusterNode {
             index: u64::from_le_bytes(*index),
             leads: *leads == 1,
         };
+        self.renew_delivery_lease(node, round.asked_ms);
         self.lease.record_response(self, round, node, response);
     }
 }

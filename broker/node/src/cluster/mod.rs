@@ -18,6 +18,7 @@ mod clocks;
 pub mod compare;
 mod compat;
 pub mod config;
+pub mod delivery_lease;
 mod disk_watchdog;
 mod failover_log;
 mod failure_detector;

@@ -83,6 +83,8 @@ pub struct ClusterNode {
     pub(super) stalled: AtomicBool,
     /// The lease that allows this node to route by its own metadata.
     pub(super) lease: crate::metadata::lease::MetadataLease,
+    /// The lease that allows this node to write deliveries without the redelivered flag.
+    pub(crate) delivery_lease: super::delivery_lease::DeliveryLease,
     /// Clock offsets to the peers.
     pub(super) clocks: clocks::Clocks,
     /// Members that lag far behind in a group's log.
@@ -178,6 +180,7 @@ impl ClusterNode {
             minority_since: Mutex::new(Some(Instant::now())),
             stalled: AtomicBool::new(false),
             lease: crate::metadata::lease::MetadataLease::default(),
+            delivery_lease: super::delivery_lease::DeliveryLease::default(),
             clocks: clocks::Clocks::default(),
             lagging: lag::LagReports::default(),
             transfers: Mutex::default(),

@@ -94,7 +94,7 @@ impl PollResponse {
 /// One round of polling the peers.
 #[derive(Clone, Copy, Debug)]
 pub struct PollRound {
-    asked_ms: u64,
+    pub(crate) asked_ms: u64,
     /// Whether the leader's response to this round may restore an expired lease.
     may_restore: bool,
 }

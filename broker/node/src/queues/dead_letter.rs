@@ -58,7 +58,7 @@ impl Node {
             Some(key) => vec![key.as_bytes().to_vec()],
             None => original_keys(routing_key, &headers),
         };
-        add_death(&mut headers, source, dead, now_ms);
+        let deaths = add_death(&mut headers, source, dead, now_ms);
         if source.settings.dead_letter_routing_key.is_some() {
             // `x-death` records the CC keys. The message is routed by the new key only.
             headers.remove("CC");
@@ -73,7 +73,14 @@ impl Node {
         let attributes = Attributes::new(&properties_ref);
         let mut queues = self.route_own(&source.vhost, &exchange, &key_refs, &attributes);
         if dead.reason != DeadReason::Rejected {
-            queues.retain(|queue| !is_cycle(&headers, queue.name.as_bytes()));
+            let cyclic: Vec<_> = queues
+                .extract_if(.., |queue| {
+                    is_cycle(&headers, deaths, queue.name.as_bytes())
+                })
+                .collect();
+            if !dead.refused {
+                self.report_cycle(source, &cyclic, now_ms);
+            }
         }
         if self.tracing().has_watches() {
             self.trace_dead(source, dead, exchange.as_str(), &queues, now_ms);
@@ -101,6 +108,7 @@ impl Node {
             let entry = (!dead.done.contains(&queue)).then(|| {
                 let mut entry = EntryBuilder::with_capacity(256 + body.len() + properties.len());
                 entry.enqueue(&ids, &message, journal);
+                entry.set_deaths(deaths);
                 if dead.again {
                     entry.may_be_again();
                 }

@@ -5,6 +5,7 @@
 //! groups (`replicated`), where an operation travels to the leader and is answered later.
 //! `GroupHandle` chooses between the two with one `match` per operation or batch.
 
+mod cycles;
 pub(crate) mod dead_letter;
 pub(crate) mod follow_up;
 pub(crate) mod local;
@@ -14,6 +15,8 @@ mod stats;
 mod stats_codec;
 pub(crate) mod transaction;
 mod x_death;
+
+pub(crate) use cycles::Cycles;
 
 use std::sync::Arc;
 

@@ -31,9 +31,15 @@ fn deaths(headers: &FieldTable) -> &[FieldValue] {
 }
 
 /// RabbitMQ's cycle detection: a message is not routed to a queue that it has already been
-/// dead-lettered from, unless a client has rejected it since.
-pub(super) fn is_cycle(headers: &FieldTable, queue: &[u8]) -> bool {
-    for death in deaths(headers) {
+/// dead-lettered from, unless a client has rejected or published it since. `own` is the result of
+/// [`add_death`].
+pub(super) fn is_cycle(headers: &FieldTable, own: u8, queue: &[u8]) -> bool {
+    let own = if own == u8::MAX {
+        usize::MAX
+    } else {
+        own.into()
+    };
+    for death in deaths(headers).iter().take(own) {
         let FieldValue::Table(death) = death else {
             continue;
         };
@@ -48,13 +54,14 @@ pub(super) fn is_cycle(headers: &FieldTable, queue: &[u8]) -> bool {
 }
 
 /// Records a death in `x-death`, which has one counted entry per queue and reason, most recent
-/// first.
+/// first. Returns how many of the first entries the broker has written since a client published the
+/// message.
 pub(super) fn add_death(
     headers: &mut FieldTable,
     source: &QueueInfo,
     dead: &DeadLetter,
     now_ms: u64,
-) {
+) -> u8 {
     let (exchange, routing_key, raw, _) = dead.message.content();
     let queue = source.name.as_bytes();
     let reason = dead.reason.as_str().as_bytes();
@@ -63,6 +70,8 @@ pub(super) fn add_death(
         matches!(entry, FieldValue::Table(t)
             if text(t, "queue") == Some(queue) && text(t, "reason") == Some(reason))
     });
+    let own = dead.message.deaths();
+    let own = own.saturating_add(u8::from(known.is_none_or(|at| at >= own.into())));
     let entry = match known.map(|at| entries.remove(at)) {
         Some(FieldValue::Table(mut entry)) => {
             let count = entry
@@ -105,4 +114,5 @@ pub(super) fn add_death(
             FieldValue::LongStr(exchange.to_vec()),
         );
     }
+    own
 }

@@ -221,6 +221,7 @@ impl Node {
             latest_command: AtomicU64::new(0),
             groups,
             counters: Counters::default(),
+            cycles: crate::queues::Cycles::default(),
             exchange_flows: crate::ExchangeFlows::default(),
             reply_routes: ReplyRoutes::default(),
             connections: Connections::default(),

@@ -271,21 +271,21 @@ impl EntryBuilder {
 
     /// A message by itself, in no queue.
     pub fn single(message: &NewMessage<'_>) -> Option<super::Message> {
-        Self::single_counted(message, false, None)
+        Self::single_counted(message, None)
     }
 
-    /// The same, counted by `gauge`. `again`: see [`EntryBuilder::may_be_again`].
+    /// The same, with the history and the memory gauge of `original`.
     pub(crate) fn single_counted(
         message: &NewMessage<'_>,
-        again: bool,
-        gauge: Option<Arc<MemoryGauge>>,
+        original: Option<&super::Message>,
     ) -> Option<super::Message> {
         let mut entry = EntryBuilder::with_capacity(256);
         entry.enqueue(&[], message, false);
-        if again {
+        if original.is_some_and(super::Message::may_be_again) {
             entry.may_be_again();
         }
-        let entry = entry.finish(gauge);
+        entry.set_deaths(original.map_or(0, super::Message::deaths));
+        let entry = entry.finish(original.and_then(super::Message::gauge));
         let reader = super::EntryReader::new(&entry).ok()?;
         let op = reader.ops().next()?.ok()?;
         Some(reader.message(&op))
@@ -403,6 +403,7 @@ impl EntryBuilder {
         head[8] = exchange.len() as u8;
         head[9] = routing_key.len() as u8;
         head[10] = message.priority();
+        head[11] = message.deaths();
         head[12..16].copy_from_slice(&expiration.to_le_bytes());
         head[16..24].copy_from_slice(&message.time_ms().to_le_bytes());
         self.buf.extend_from_slice(&head);
@@ -519,6 +520,11 @@ impl EntryBuilder {
     /// All its messages may be in their queues already, or may have been there: they count as redelivered.
     pub fn may_be_again(&mut self) {
         self.each_message(|head| head[1] |= FLAG_AGAIN);
+    }
+
+    /// Sets [`Message::deaths`](super::Message::deaths) of all its messages.
+    pub fn set_deaths(&mut self, deaths: u8) {
+        self.each_message(|head| head[19] = deaths);
     }
 
     /// Shows the header of each message that is enqueued.

@@ -305,6 +305,12 @@ impl Message {
         self.op().get(18).copied().unwrap_or(0)
     }
 
+    /// How many of the first `x-death` entries the broker has written since a client published the
+    /// message. 255 stands for all.
+    pub fn deaths(&self) -> u8 {
+        self.op().get(19).copied().unwrap_or(0)
+    }
+
     /// The op that holds it: what [`Message::in_buffer`] makes the message of again, elsewhere.
     pub fn op_bytes(&self) -> &[u8] {
         self.op().get(..self.encoded_len()).unwrap_or_default()
@@ -350,7 +356,7 @@ impl Message {
             priority: self.priority(),
             time_ms: self.time_ms(),
         };
-        EntryBuilder::single_counted(&message, self.may_be_again(), self.gauge())
+        EntryBuilder::single_counted(&message, Some(self))
     }
 
     /// Whether its entry is a part of something larger, perhaps of a mapped segment, whose file stays on the disk as long as the entry lives.

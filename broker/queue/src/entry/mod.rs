@@ -23,7 +23,8 @@
 //! Enqueue (1)   flags: 1 persistent, 2 has expiration, 4 expiration is in seconds, 8 may be in its queues already
 //!         8  body_len u32
 //!        12  props_len u32
-//!        16  exchange_len u8, routing_key_len u8, priority u8, reserved u8
+//!        16  exchange_len u8, routing_key_len u8, priority u8, deaths u8
+//!            deaths: how many `x-death` entries the broker has written since a client published it; 0.1.0 ignores this
 //!        20  expiration u32             milliseconds, or seconds where those do not fit
 //!        24  time_ms u64              when it was published, the proposer's wall clock
 //!        32  slots × u16, exchange, routing key, properties, body, padding

@@ -278,6 +278,7 @@ impl Machine {
                     .then_some(hot.returns),
                 remaining: 0,
             };
+            queue.log_delivery(&hot, ctx);
             match holder.and_then(|slot| queue.consumers.find(slot)) {
                 Some(holder) => {
                     match holder.spec.no_ack {

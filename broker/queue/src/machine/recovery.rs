@@ -150,6 +150,13 @@ pub(super) fn snapshot_queue(q: &Queue) -> QueueState {
     let mut levels: Vec<Vec<(Seq, Location)>> =
         vec![Vec::new(); usize::from(q.settings.max_priority) + 1];
     let mut returns: BTreeMap<Seq, u32> = q.returns.iter().map(|(s, n)| (*s, *n)).collect();
+    if q.settings.delivery_limit.is_some() {
+        let held = q.consumers.iter().flat_map(|(_, c)| c.held());
+        returns.extend(
+            held.filter(|h| journaled(h))
+                .map(|h| (h.seq, q.returns_if_lost(h))),
+        );
+    }
     let held = q.consumers.iter().flat_map(|(_, c)| c.held());
     let waiting = q.ready.parts().flat_map(|(_, hot, _)| hot);
     for hot in held

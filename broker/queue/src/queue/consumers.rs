@@ -251,6 +251,7 @@ impl Queue {
     }
 
     pub(super) fn hold_again(&mut self, slot: ConsumerSlot, mut hot: Hot) -> Option<u64> {
+        self.uncount_delivery(&mut hot);
         let consumer = self.consumers.find(slot)?;
         if let Some(limiter) = &consumer.spec.limiter {
             limiter.occupy(1);

@@ -147,6 +147,11 @@ impl Queue {
                 break;
             };
             deliveries.take(&hot);
+            if self.is_over_delivery_limit(&hot) {
+                self.give_back_place(index);
+                self.discard(hot, crate::DeadReason::DeliveryLimit, ctx);
+                continue;
+            }
             self.hand_over(index, hot, ctx);
             self.consumers.rotate();
         }
@@ -231,6 +236,7 @@ impl Queue {
         if hot.redelivered {
             self.counters.redelivered += 1;
         }
+        self.log_delivery(&hot, ctx);
         let Some(consumer) = self.consumers.get(index) else {
             self.ready.put_back(hot);
             return;

@@ -7,6 +7,7 @@ mod ahead;
 mod consumers;
 mod dead;
 mod deliver;
+mod delivery_limit;
 mod expiry;
 mod stream;
 
@@ -418,6 +419,11 @@ impl Queue {
         let Some(mut hot) = self.ready.pop() else {
             return Ok(None);
         };
+        if self.is_over_delivery_limit(&hot) {
+            self.discard(hot, DeadReason::DeliveryLimit, ctx);
+            ctx.effects.is_unfinished = true;
+            return Ok(None);
+        }
         hot.claimable = false;
         self.delivered_end = self.delivered_end.max(hot.seq.saturating_add(1));
         self.keep_ahead(hot.seq, ctx.now_ms, ctx.effects);

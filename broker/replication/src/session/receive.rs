@@ -46,6 +46,8 @@ impl Session {
             }
             FromLeader::Claimed { key, numbers } => {
                 if let Some(consumer) = inner.consumer(key) {
+                    // The leader sends the numbers only if the consumer has lost a message.
+                    consumer.spec.link.mark_redelivered();
                     // The reattach numbered the unacked messages from 1. Some may have been settled
                     // since.
                     for held in consumer.held.iter_mut() {

@@ -1,0 +1,56 @@
+//! Counts and logs the dead letters that are not routed because they would form a cycle.
+
+use std::sync::Arc;
+
+use leveret_topology::QueueInfo;
+use parking_lot::Mutex;
+
+use crate::Node;
+
+/// Log lines per second. The `total` of the next line includes the messages that got no line.
+const LINES_PER_SECOND_MAX: u32 = 100;
+
+/// The node's dead-letter cycles since its start.
+#[derive(Default)]
+pub(crate) struct Cycles(Mutex<Tally>);
+
+#[derive(Default)]
+struct Tally {
+    total: u64,
+    /// The second of the last log line, and the lines in that second.
+    second: u64,
+    lines: u32,
+}
+
+impl Node {
+    /// The number of dead letters that this node did not route to a queue because of a cycle.
+    pub fn dead_letter_cycles(&self) -> u64 {
+        self.cycles.0.lock().total
+    }
+
+    pub(super) fn report_cycle(&self, source: &QueueInfo, targets: &[Arc<QueueInfo>], now_ms: u64) {
+        let Some(target) = targets.first() else {
+            return;
+        };
+        let mut tally = self.cycles.0.lock();
+        tally.total += 1;
+        if tally.second != now_ms / 1000 {
+            (tally.second, tally.lines) = (now_ms / 1000, 0);
+        }
+        if tally.lines >= LINES_PER_SECOND_MAX {
+            return;
+        }
+        tally.lines += 1;
+        let total = tally.total;
+        drop(tally);
+        tracing::warn!(
+            vhost = source.vhost.as_str(),
+            queue = source.name.as_str(),
+            target = target.name.as_str(),
+            total,
+            "dead-letter cycle: the target has dead-lettered this message before and does not get \
+             it again. The message is dropped, unless dead-lettering is at-least-once. Check the \
+             dead-letter exchanges of these queues"
+        );
+    }
+}

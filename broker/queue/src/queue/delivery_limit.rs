@@ -1,0 +1,43 @@
+//! Enforces the delivery limit when a consumer is lost together with the queue's leader.
+//!
+//! A leader counts a delivery when the message returns, which a dead leader never sees. A queue
+//! with a limit therefore logs the next count when it delivers. The next leader, or the restarted
+//! node, reads that count for each message, and takes it back if the consumer still holds the
+//! message. The delivery does not wait for the log, so a crash right after it can miss one count.
+
+use super::dead::marked;
+use super::{Ctx, Queue};
+use crate::ready::Hot;
+
+impl Queue {
+    /// The count that a held message has if its consumer and this leader are both lost.
+    pub fn returns_if_lost(&self, hot: &Hot) -> u32 {
+        let is_limited = self.settings.delivery_limit.is_some();
+        hot.returns.saturating_add(u32::from(is_limited))
+    }
+
+    /// Logs a delivery in a queue with a limit.
+    #[inline]
+    pub fn log_delivery(&self, hot: &Hot, ctx: &mut Ctx<'_>) {
+        if self.settings.delivery_limit.is_some() && hot.location.is_journaled() {
+            let count = (hot.seq, self.returns_if_lost(hot));
+            ctx.effects.make_room();
+            ctx.effects.journal.returned(self.id, &[count]);
+            ctx.effects.is_awaited = true;
+        }
+    }
+
+    /// Takes back the logged count of a message whose consumer has reattached.
+    pub(super) fn uncount_delivery(&self, hot: &mut Hot) {
+        if self.settings.delivery_limit.is_some() && marked(hot.returns).is_none() {
+            hot.returns = hot.returns.saturating_sub(1);
+        }
+    }
+
+    /// Whether a message used up its deliveries under an earlier leader.
+    #[inline]
+    pub(super) fn is_over_delivery_limit(&self, hot: &Hot) -> bool {
+        let limit = self.settings.delivery_limit;
+        hot.seq < self.restored_below && limit.is_some_and(|limit| hot.returns > limit)
+    }
+}
