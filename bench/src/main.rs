@@ -31,6 +31,7 @@ mod net;
 mod relay;
 mod rpc;
 mod scenario;
+mod soak;
 mod stats;
 mod stop;
 mod uri;
@@ -76,7 +77,7 @@ fn main() -> ExitCode {
 /// Runs a subcommand; false if an integrity verdict found a fault.
 fn run(command: &str, flags: Flags) -> error::Result<bool> {
     match command {
-        "run" | "rpc" | "idle" | "backlog" | "churn" => stop::listen(Second::Exits)?,
+        "run" | "rpc" | "idle" | "backlog" | "churn" | "soak" => stop::listen(Second::Exits)?,
         // Brokers that it has started are not left behind.
         "compare" => stop::listen(Second::Hurries)?,
         _ => {}
@@ -90,6 +91,7 @@ fn run(command: &str, flags: Flags) -> error::Result<bool> {
         "limit" => compare::limit(flags),
         "relay" => relay::relay(flags),
         "churn" => scenario::churn(flags),
+        "soak" => soak::soak(flags),
         "--version" | "version" => {
             println!("leveret-bench {}", env!("CARGO_PKG_VERSION"));
             Ok(true)

@@ -30,6 +30,7 @@ use broker::Candidate;
 use child::run_self;
 pub use limit::limit;
 use limits::Limits;
+pub(crate) use plot::{Chart, Line, Scale};
 use record::Record;
 use scenario::{Scenario, Step};
 

@@ -83,12 +83,7 @@ pub fn next_frame(bytes: &[u8], frame_max: usize) -> Result<Option<Frame<'_>>, W
 }
 
 /// Appends a frame of `kind` whose payload `fill` writes.
-pub(super) fn put_frame(
-    out: &mut Vec<u8>,
-    kind: u8,
-    channel: u16,
-    fill: impl FnOnce(&mut Vec<u8>),
-) {
+pub fn put_frame(out: &mut Vec<u8>, kind: u8, channel: u16, fill: impl FnOnce(&mut Vec<u8>)) {
     out.push(kind);
     out.extend_from_slice(&channel.to_be_bytes());
     let size_at = out.len();

@@ -32,6 +32,8 @@ pub mod id {
     pub const QUEUE_DECLARE_OK: u32 = of(50, 11);
     pub const QUEUE_BIND: u32 = of(50, 20);
     pub const QUEUE_BIND_OK: u32 = of(50, 21);
+    pub const QUEUE_PURGE: u32 = of(50, 30);
+    pub const QUEUE_PURGE_OK: u32 = of(50, 31);
     pub const QUEUE_DELETE: u32 = of(50, 40);
     pub const QUEUE_DELETE_OK: u32 = of(50, 41);
     pub const QUEUE_UNBIND: u32 = of(50, 50);

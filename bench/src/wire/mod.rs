@@ -10,7 +10,7 @@ mod method;
 mod properties;
 mod template;
 
-pub use frame::{FRAME_OVERHEAD, Frame, FrameKind, next_frame};
+pub use frame::{FRAME_OVERHEAD, Frame, FrameKind, next_frame, put_frame};
 pub use method::{Cursor, FieldValue, MethodWriter, Table, id, method_id, put_ack};
 pub use properties::Properties;
 pub use template::{MessageTemplate, STAMP_BYTES, Stamp, pattern_matches};

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::record::Record;
 use super::spread::Spread;
-use svg::{Chart, Line, Scale};
+pub(crate) use svg::{Chart, Line, Scale};
 
 /// A plot and where it goes.
 pub struct Plot {

@@ -1,0 +1,23 @@
+"""The short form of `bench/soak.py`."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from harness.paths import ROOT
+from harness.switches import timing_is_checked
+
+pytestmark = pytest.mark.leveret_only
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_seeded_mix_of_heavy_loads_passes_the_verdict(pytestconfig, tmp_path, nodes):
+    binary = Path(pytestconfig.getoption("--binary"))
+    command = [sys.executable, ROOT / "bench/soak.py", f"--nodes={nodes}", f"--binary={binary}", f"--bench={binary.with_name('leveret-bench')}"]
+    command += [f"--work={tmp_path}", "--time=90", "--backlog=100k", f"--out={tmp_path / 'soak.md'}"]
+    if not timing_is_checked():
+        command.append("--wait-limit=60k")
+    assert subprocess.run(command, check=False).returncode == 0
+    assert {plot.name for plot in (tmp_path / "soak-plots").iterdir()} == {"memory.svg", "disk.svg", "latency.svg"}
