@@ -231,6 +231,24 @@ impl Consumer {
         self.taken(out.len() - before);
     }
 
+    /// The delivery number from which on `numbers` has at most `max` held messages. It is less than
+    /// the end of a range that is not empty, and the start once no held message precedes it.
+    pub fn start_of_last(&self, numbers: std::ops::Range<u64>, max: u32) -> u64 {
+        let end = numbers.end.min(self.base + self.unacked.len() as u64);
+        let from = if end > self.base {
+            end.saturating_sub(u64::from(max)).max(self.base)
+        } else {
+            let stragglers = self.stragglers.range(..end).rev();
+            let last = stragglers.take(max as usize).last();
+            last.map_or(0, |(number, _)| *number)
+        };
+        let lowest = self.stragglers.keys().next().map_or(self.base, |n| *n);
+        match from <= lowest {
+            true => numbers.start,
+            false => from.max(numbers.start),
+        }
+    }
+
     /// Takes held messages back by their numbers in the queue. `hint`: the number among the consumer's deliveries that the
     /// first had, the others following it; where that is wrong they are searched for.
     pub fn take_seqs(&mut self, hint: u64, first: Seq, count: u32, out: &mut Vec<Hot>) {

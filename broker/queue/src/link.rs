@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
-use crate::{ConsumerSlot, Message, QueueId, Seq, Standing, UnderWay};
+use crate::{ConsumerSlot, Message, QueueId, Run, Seq, Standing, UnderWay};
 
 /// Where a message is on disk: `segment << 32 | offset` of its record, bit 63 set when it is in the pager.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -101,6 +101,20 @@ pub trait Link: Send + Sync {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoreError(pub String);
 
+impl StoreError {
+    const DEFERRED: &str = "the read is deferred";
+
+    /// The result of a [`Store::try_read`] that has to be repeated later. It is not a failure.
+    pub fn deferred() -> StoreError {
+        StoreError(Self::DEFERRED.to_owned())
+    }
+
+    /// Whether this is [`StoreError::deferred`].
+    pub fn is_deferred(&self) -> bool {
+        self.0 == Self::DEFERRED
+    }
+}
+
 /// A message read back from disk.
 #[derive(Clone, Debug)]
 pub struct Stored {
@@ -128,6 +142,30 @@ pub trait Store: Send + Sync {
         max: usize,
         out: &mut Vec<Stored>,
     ) -> Result<(), StoreError>;
+
+    /// Like [`Store::read`] for the messages of `run`, but never waits for the disk. It may return
+    /// only the first of them. `group` is the queue's group. Returns the bytes that it examined.
+    ///
+    /// # Errors
+    /// [`StoreError::deferred`] if the first message is being loaded in the background; otherwise
+    /// as [`Store::read`].
+    fn try_read(
+        &self,
+        _group: u32,
+        queue: QueueId,
+        run: Run,
+        out: &mut Vec<Stored>,
+    ) -> Result<u64, StoreError> {
+        let max = run.count as usize;
+        self.read(queue, run.first, run.count, run.location, max, out)?;
+        Ok(0)
+    }
+
+    /// A hint that the queue will soon read these runs, in this order.
+    fn read_ahead(&self, _group: u32, _queue: QueueId, _runs: Vec<Run>) {}
+
+    /// Drops a value that takes long to free, on another thread if the store has one.
+    fn dispose(&self, _garbage: Box<dyn Send>) {}
 
     /// Writes one transient message out; the location has [`Location::PAGED`] set.
     ///

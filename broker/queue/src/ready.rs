@@ -7,12 +7,15 @@
 //! A stream is all in the tail, but for the oldest messages once it is to be seen whether they are to go.
 
 mod peek;
+mod seek;
 mod slice;
+mod upcoming;
 
 use std::collections::VecDeque;
 
 use smallvec::SmallVec;
 
+pub(crate) use self::seek::Seek;
 pub(crate) use self::slice::{ByTime, read_run};
 use crate::{Location, Message, QueueId, Run, RunSet, Seq, Store, StoreError, Stored};
 
@@ -191,6 +194,9 @@ impl Level {
             if found.is_ok() && stored.first().is_some_and(|s| s.seq == first) {
                 return Ok(stored);
             }
+            if found.is_err_and(|error| error.is_deferred()) {
+                return Err(StoreError::deferred());
+            }
             stored.clear();
         }
         ctx.store
@@ -205,9 +211,10 @@ impl Level {
             // Up to the next one beside.
             let next = self.beside.front().map_or(Seq::MAX, |hot| hot.seq);
             if let Some(run) = run.filter(|run| run.first < next) {
-                self.refilled = (self.refilled * REFILL_GROWTH).clamp(1, REFILL_MESSAGES);
-                let max = u64::from(self.refilled).min(next - run.first) as u32;
+                let refilled = (self.refilled * REFILL_GROWTH).clamp(1, REFILL_MESSAGES);
+                let max = u64::from(refilled).min(next - run.first) as u32;
                 let stored = self.read_run(ctx, &run, max)?;
+                self.refilled = refilled;
                 self.tail.take_front(stored.len() as u32);
                 if let Some((_, last)) = self.walked
                     && stored.len() < run.count as usize

@@ -1,6 +1,8 @@
 //! Named cases of the machine: each was wrong once, or is too large or too rare for random commands.
 
 mod common;
+#[path = "common/slices.rs"]
+mod slices;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

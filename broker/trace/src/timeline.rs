@@ -137,13 +137,14 @@ impl Timeline {
     }
 
     /// Whether to report an event. Every node records a queue's deletion, so it is reported only if
-    /// it removes a message that had not left yet.
+    /// it removes a message that had not left yet. So is a purge, whose range includes gaps.
     fn is_new(&mut self, what: &EventKind) -> bool {
         let is_deleted = matches!(what, EventKind::QueueDeleted { .. });
         if !is_deleted && !matches!(what, EventKind::Gone { .. }) {
             return true;
         }
-        let mut is_new = !is_deleted;
+        let is_purge = matches!(what, EventKind::Gone { why, .. } if why == "purged");
+        let mut is_new = !is_deleted && !is_purge;
         let places: Vec<_> = self.known(what).copied().collect();
         for place in places {
             is_new |= self.left.insert(place);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Effects, Lead, Machine, Outcome};
+use super::{Effects, Lead, MOVED_AT_ONCE, Machine, Outcome};
 use crate::entry::{EntryBuf, EntryBuilder, EntryError, EntryReader, Op};
 use crate::queue::Ctx;
 use crate::ready::Hot;
@@ -237,8 +237,18 @@ impl Machine {
         table.clear();
         table.extend(reader.queues());
         let result = self.apply_ops(&reader, &mut table, location, store);
+        let mut backlog_moved = 0;
         for ((id, _), (_, first)) in table.iter().zip(reader.queues()) {
             if let Some(queue) = self.queues.get_mut(id) {
+                // A due timer means work on a backlog. A fanout must not do a slice for each queue.
+                let is_due = queue.timer_ms <= now_ms.saturating_add(1);
+                if is_due
+                    && backlog_moved >= MOVED_AT_ONCE
+                    && queue.ready.messages() > MOVED_AT_ONCE
+                {
+                    continue;
+                }
+                let ready = queue.ready.messages();
                 effects.make_room();
                 queue.fresh_from = first;
                 queue.run_staged(&mut Ctx {
@@ -251,6 +261,9 @@ impl Machine {
                     staging: &mut self.staging,
                 });
                 queue.fresh_from = Seq::MAX;
+                if is_due {
+                    backlog_moved += ready.saturating_sub(queue.ready.messages());
+                }
                 effects.crowded |= queue.is_crowded();
                 match self.lead {
                     Lead::Local => self.staging.flush_if_many(),

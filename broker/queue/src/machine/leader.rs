@@ -196,7 +196,10 @@ impl Machine {
         self.with(id, now_ms, store, effects, |queue, ctx| {
             let mut held = Vec::new();
             for range in ranges {
-                queue.take_held(range.slot, range.first, range.count, ctx, &mut held);
+                match how == Settle::Requeue && queue.requeues_in_slices(range.count, ctx) {
+                    true => queue.requeue_range(range.slot, range.first, range.count),
+                    false => queue.take_held(range.slot, range.first, range.count, ctx, &mut held),
+                }
             }
             queue.settle(held, how, ctx);
             queue.run(ctx);
@@ -419,7 +422,7 @@ impl Machine {
                 }
             });
             moved += here.unwrap_or(0);
-            if moved >= MOVED_AT_ONCE {
+            if moved >= MOVED_AT_ONCE || effects.reads.is_spent(now_ms) {
                 return;
             }
         }

@@ -19,7 +19,7 @@ use std::collections::hash_map::Entry;
 use rustc_hash::FxHashMap;
 
 use crate::entry::EntryBuilder;
-use crate::queue::{Ahead, Ctx, Queue, Staging};
+use crate::queue::{Ahead, Ctx, Queue, REQUEUE_MAX, ReadBudget, Staging};
 use crate::{
     ConsumerView, DeadReason, Depth, Link, Message, QueueId, QueueState, QueueView, Seq, Settings,
     Share, Store, StoreError, Waiter,
@@ -59,7 +59,7 @@ pub struct Effects {
     full: Vec<EntryBuilder>,
     /// A delivery waits until what is in `journal` is committed.
     pub is_awaited: bool,
-    /// So much had expired before what basic.get is to find that others get the group first: call [`Machine::get`] again.
+    /// basic.get has to wait for the disk, or for more slices of expiry or of a requeue: call [`Machine::get`] again.
     pub is_unfinished: bool,
     /// Queues of a mirrored group that are named for the first time, and their highest priority levels: to be proposed before the
     /// entry that names them ([`crate::BatchBuilder::create`]).
@@ -82,10 +82,11 @@ pub struct Effects {
     /// Messages that left their queues since the driver looked last; of very many not all.
     pub gone: Vec<Gone>,
     pub(crate) timers: Vec<(u64, QueueId)>,
+    pub(crate) reads: ReadBudget,
 }
 
 /// Notes in [`Effects::gone`] at most; of more is not told.
-const GONE_MAX: usize = 64 * 1024;
+pub(crate) const GONE_MAX: usize = 64 * 1024;
 
 /// Messages that are delivered, expire or are dropped in several queues before others get the group: a few milliseconds.
 const MOVED_AT_ONCE: u64 = 4096;
@@ -209,6 +210,12 @@ impl QueueRef<'_> {
         self.0.peek(skip, messages_max, bytes_max, store)
     }
 
+    /// The runs that [`QueueRef::peek`] reads for these arguments, so that the caller can load them
+    /// before it takes the group's lock for the peek.
+    pub fn runs_to_peek(&self, skip: u64, messages_max: usize) -> Vec<crate::Run> {
+        self.0.ready.upcoming(skip, messages_max as u64)
+    }
+
     /// Whether the log says that a message may have been delivered: before that, nobody is to get it.
     pub fn may_have_delivered(&self, seq: Seq) -> bool {
         self.0.ahead.covers(seq)
@@ -312,6 +319,9 @@ impl Machine {
             if is_attached || self.lead != Lead::Local {
                 consumer.spec.link.cancelled(consumer.spec.handle);
             }
+        }
+        if depth.ready + depth.unacked > u64::from(REQUEUE_MAX) {
+            store.dispose(queue);
         }
         Some(Removed { depth, wakes })
     }

@@ -92,6 +92,11 @@ impl Queue {
 
     /// The channel is gone: everything that the consumer holds returns to its place. `claimable`: it may come back and claim it.
     pub fn release(&mut self, slot: ConsumerSlot, claimable: bool, ctx: &mut Ctx<'_>) {
+        let count = self.consumers.find(slot).map_or(0, |c| c.unacked_len);
+        if self.requeues_in_slices(count, ctx) {
+            self.requeue_all(slot, count, claimable);
+            return self.detach(slot, ctx);
+        }
         let Some(consumer) = self.consumers.find(slot) else {
             return;
         };
@@ -174,7 +179,7 @@ impl Queue {
     }
 
     /// A consumer does not hold `taken` of its messages any more: its window moves.
-    fn gave_up(&mut self, slot: ConsumerSlot, taken: u32, ctx: &mut Ctx<'_>) {
+    pub(super) fn gave_up(&mut self, slot: ConsumerSlot, taken: u32, ctx: &mut Ctx<'_>) {
         let Some(consumer) = self.consumers.find(slot).filter(|_| taken > 0) else {
             return;
         };
@@ -204,6 +209,7 @@ impl Queue {
             // It was held by somebody who has said so before, or is gone.
             return Ok(());
         }
+        self.finish_requeue(ctx);
         let end = first.saturating_add(u64::from(count));
         let before = out.len();
         let (ready, refill, _) = self.refill(ctx.store);
@@ -227,6 +233,7 @@ impl Queue {
         if self.stream.is_some() {
             return Ok(self.hold_read(slot, held));
         }
+        self.finish_requeue(ctx);
         let mut numbers = Vec::with_capacity(held.len());
         let mut got = Vec::new();
         for stretch in held.chunk_by(|a, b| a.checked_add(1) == Some(*b)) {

@@ -259,8 +259,12 @@ impl Queue {
             hot.message = self.load(hot, ctx);
         }
         let Some(message) = hot.message.clone() else {
-            // The node stops for it.
+            let is_first_try = !letter.refused;
             self.wait(letter);
+            if is_first_try && let Some(dead) = &mut self.dead {
+                // It keeps its place before the other waiting ones.
+                dead.waiting.rotate_right(1);
+            }
             return false;
         };
         ctx.effects.dead.push(DeadLetter {
@@ -293,10 +297,16 @@ impl Queue {
         let Some(dead) = &mut self.dead else {
             return Ok(());
         };
-        for (seq, reason) in std::mem::take(&mut dead.marked) {
+        let mut marked = std::mem::take(&mut dead.marked).into_iter();
+        while let Some((seq, reason)) = marked.next() {
             let mut taken = Vec::new();
             let (ready, refill, _) = self.refill(ctx.store);
-            ready.take(&refill, seq, seq.saturating_add(1), &|_| true, &mut taken)?;
+            let end = seq.saturating_add(1);
+            if let Err(error) = ready.take(&refill, seq, end, &|_| true, &mut taken) {
+                let left = std::iter::once((seq, reason)).chain(marked);
+                self.dead.get_or_insert_default().marked = left.collect();
+                return Err(error);
+            }
             for mut hot in taken {
                 hot.returns = mark(reason);
                 hot.redelivered = true;
@@ -309,13 +319,18 @@ impl Queue {
         dead.holds = false;
         if !self.settings.dead_letter {
             // There is no exchange for them any more.
-            let waiting = std::mem::take(&mut dead.waiting);
+            let slice = dead.waiting.len().min(MESSAGES_MAX);
+            let waiting: Vec<Seq> = dead.waiting.drain(..slice).collect();
+            let has_more = !dead.waiting.is_empty();
             let refused = std::mem::take(&mut dead.refused).into_values();
             let left = refused.chain(waiting);
             let left: Vec<Letter> = left.filter_map(|seq| dead.remove(seq)).collect();
             left.iter().for_each(|letter| dead.forget(letter));
             for letter in left {
                 self.settled(&letter.hot, letter.reason as u8, ctx);
+            }
+            if has_more {
+                self.ring(ctx.now_ms.saturating_add(1), ctx);
             }
             return Ok(());
         }
@@ -450,7 +465,8 @@ impl Queue {
         self.ring(at_ms, ctx);
     }
 
-    fn ring(&mut self, at_ms: u64, ctx: &mut Ctx<'_>) {
+    /// Sets the timer to `at_ms`, unless it is set to an earlier time.
+    pub(super) fn ring(&mut self, at_ms: u64, ctx: &mut Ctx<'_>) {
         if at_ms < self.timer_ms {
             self.timer_ms = at_ms;
             ctx.effects.timers.push((at_ms, self.id));

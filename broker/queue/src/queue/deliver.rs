@@ -169,7 +169,7 @@ impl Queue {
             || is_near(settings.max_length_bytes, self.ready.bytes())
     }
 
-    fn give_back_place(&mut self, index: u32) {
+    pub(super) fn give_back_place(&mut self, index: u32) {
         if let Some(consumer) = self.consumers.get(index)
             && !consumer.spec.no_ack
             && let Some(limiter) = &consumer.spec.limiter

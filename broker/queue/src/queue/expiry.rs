@@ -32,6 +32,14 @@ impl Quota {
         }
     }
 
+    /// Of messages over a length limit, when no publish is being applied.
+    fn backlog() -> Quota {
+        Quota {
+            messages: 8 * 1024,
+            bytes: Quota::BYTES,
+        }
+    }
+
     pub(super) fn is_over(&self) -> bool {
         self.messages == 0 || self.bytes == 0
     }
@@ -209,7 +217,10 @@ impl Queue {
     pub(super) fn drop_excess(&mut self, ctx: &mut Ctx<'_>) -> Result<bool, StoreError> {
         let max = self.settings.max_length.unwrap_or(u64::MAX);
         let max_bytes = self.settings.max_length_bytes.unwrap_or(u64::MAX);
-        let mut quota = Quota::surplus();
+        let mut quota = match self.fresh_from {
+            Seq::MAX => Quota::backlog(),
+            _ => Quota::surplus(),
+        };
         while self.ready.messages() > max || self.ready.bytes() > max_bytes {
             if quota.is_over() {
                 return Ok(false);
@@ -269,12 +280,17 @@ impl Queue {
         let is_unused = self.settings.expires_ms.is_some_and(|expires| {
             self.consumers.attached == 0 && self.last_used_ms.saturating_add(expires) <= ctx.now_ms
         });
+        let last_used_ms = self.last_used_ms;
         if is_unused {
             // Should the deletion not come about, look again after a while.
             self.last_used_ms = ctx.now_ms;
         }
-        self.run(ctx);
-        if is_unused {
+        let is_deferred = self.run_staged(ctx);
+        ctx.staging.flush();
+        if is_deferred && self.settings.dead_letter {
+            // The retry shows whether expired messages have to be dead-lettered first.
+            self.last_used_ms = last_used_ms;
+        } else if is_unused {
             if !self.owes_letters(ctx) {
                 ctx.effects.unused.push(self.id);
             }

@@ -1,7 +1,8 @@
 //! One queue: what waits, who consumes, what is unacknowledged.
 //!
 //! `deliver`: from what waits to consumers; `ahead`: how far that may go; `expiry`: what leaves undelivered; `dead`: what of that has to arrive
-//! elsewhere; `consumers`: attach, release, what comes back; `stream`: what is read and stays.
+//! elsewhere; `consumers`: attach, release, what comes back; `stream`: what is read and stays; `reading`: reads that do not
+//! wait for the disk; `requeue`: large requeues in slices; `purge`: dropping all ready messages.
 
 mod ahead;
 mod consumers;
@@ -9,21 +10,28 @@ mod dead;
 mod deliver;
 mod delivery_limit;
 mod expiry;
+mod purge;
+mod reading;
+mod requeue;
 mod stream;
 
-use rustc_hash::{FxHashMap, FxHashSet};
+use rustc_hash::FxHashMap;
 
 pub(crate) use self::ahead::Ahead;
 use self::dead::Dead;
 pub use self::dead::{Share, UnderWay};
 pub(crate) use self::deliver::{Place, Staging};
 use self::expiry::{Expire, Quota, Ttls};
+pub(crate) use self::reading::ReadBudget;
+use self::reading::Reading;
+pub(crate) use self::requeue::REQUEUE_MAX;
+use self::requeue::Returning;
 pub(crate) use self::stream::Stream;
 use crate::consumer::Consumers;
 use crate::entry::SETTLED_ACKED;
 use crate::machine::{Effects, GetResult, Gone, Settle};
 use crate::ready::{Hot, Ready, Refill};
-use crate::{DeadReason, Location, QueueId, Seq, Settings, Store, StoreError};
+use crate::{DeadReason, Location, QueueId, Run, Seq, Settings, Store, StoreError};
 
 /// How many messages a queue holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -112,6 +120,10 @@ pub(crate) struct Queue {
     pub use_noted: bool,
     /// What it has besides if it is a stream.
     pub stream: Option<Box<Stream>>,
+    /// Set while its backlog is read from the disk.
+    reading: Option<Box<Reading>>,
+    /// Unacked messages that are being requeued in slices.
+    returning: Vec<Returning>,
     ttls: Ttls,
     /// Until then what has just expired waits for who is about to get it.
     offered_until_ms: u64,
@@ -161,6 +173,8 @@ impl Queue {
             stream: settings.stream.then(|| Box::new(Stream::new(1))),
             settings,
             ttls: Ttls::new(settings.message_ttl_ms, settings.stream),
+            reading: None,
+            returning: Vec::new(),
             next_seq: 1,
             admitted: (0, 0),
             announced: false,
@@ -202,9 +216,10 @@ impl Queue {
             Some(_) => (0, 0),
             None => (self.unacked, self.unacked_bytes),
         };
+        let returning = self.returning_messages().min(unacked);
         Depth {
-            ready: self.ready.messages(),
-            unacked,
+            ready: self.ready.messages() + returning,
+            unacked: unacked - returning,
             ready_bytes: self.ready.bytes(),
             unacked_bytes,
             consumers: self.consumers.attached,
@@ -277,20 +292,29 @@ impl Queue {
     }
 
     /// As [`Self::run`], but the deliveries stay on their stages.
-    pub fn run_staged(&mut self, ctx: &mut Ctx<'_>) {
+    /// Returns `true` if it stopped at a deferred read or in a requeue; the timer is set then.
+    pub fn run_staged(&mut self, ctx: &mut Ctx<'_>) -> bool {
         if ctx.is_armed {
-            return;
+            return false;
+        }
+        if !self.returning.is_empty() && !self.requeue_slice(ctx) {
+            self.ring(ctx.now_ms.saturating_add(1), ctx);
+            return true;
         }
         if self.settings.is_held() {
             // No consumer will read the recent messages.
             if let Some(stream) = &mut self.stream {
                 stream.forget();
             }
-            return;
+            return false;
         }
-        if let Err(error) = self.try_run(ctx) {
+        let (result, is_deferred) = self.bounded(ctx, Queue::try_run);
+        if let Err(error) = result
+            && !error.is_deferred()
+        {
             ctx.effects.failure.get_or_insert(error);
         }
+        is_deferred
     }
 
     fn try_run(&mut self, ctx: &mut Ctx<'_>) -> Result<(), StoreError> {
@@ -339,11 +363,15 @@ impl Queue {
 
     fn load(&self, hot: &Hot, ctx: &mut Ctx<'_>) -> Option<crate::Message> {
         let mut out = Vec::with_capacity(1);
-        match ctx
-            .store
-            .read(self.id, hot.seq, 1, hot.location, 1, &mut out)
-        {
-            Ok(()) => out.pop().map(|s| s.message),
+        let run = Run {
+            first: hot.seq,
+            location: hot.location,
+            count: 1,
+            span: 0,
+        };
+        match ctx.store.try_read(ctx.group, self.id, run, &mut out) {
+            Ok(_) => out.pop().map(|s| s.message),
+            Err(error) if error.is_deferred() => None,
             Err(error) => {
                 ctx.effects.failure.get_or_insert(error);
                 None
@@ -399,20 +427,35 @@ impl Queue {
         }
     }
 
+    /// Removes expired messages and reads the first other one. Returns `false` if more have expired
+    /// than one slice removes.
+    fn load_front(&mut self, ctx: &mut Ctx<'_>) -> Result<bool, StoreError> {
+        if self.expires() && !self.expire(ctx, Expire::ForGet, &mut Quota::expired())? {
+            return Ok(false);
+        }
+        let (ready, refill, _) = self.refill(ctx.store);
+        ready.front(&refill)?;
+        Ok(true)
+    }
+
     /// Takes the first waiting message for basic.get; of a stream there is none to take.
     pub fn get(&mut self, ctx: &mut Ctx<'_>) -> Result<Option<Hot>, StoreError> {
         if self.stream.is_some() || self.settings.is_held() {
             return Ok(None);
         }
         self.used(ctx.now_ms);
-        if self.expires() && !self.expire(ctx, Expire::ForGet, &mut Quota::expired())? {
+        let is_at_front = self.returning.is_empty()
+            && match self.bounded(ctx, Queue::load_front).0 {
+                Err(error) if error.is_deferred() => false,
+                loaded => loaded?,
+            };
+        if !is_at_front {
             ctx.effects.is_unfinished = true;
             // Its dead letters are to leave meanwhile.
             self.run(ctx);
             return Ok(None);
         }
-        let (ready, refill, _) = self.refill(ctx.store);
-        if ready.front(&refill)?.is_none() {
+        if self.ready.is_empty() {
             self.counters.got_empty += 1;
             return Ok(None);
         }
@@ -464,62 +507,6 @@ impl Queue {
             })
         });
         Ok(shown.collect())
-    }
-
-    /// Drops everything that waits.
-    pub fn purge(&mut self, ctx: &mut Ctx<'_>) -> u64 {
-        let count = self.ready.messages();
-        let (hot, tails) = self.ready.drain();
-        // Bytes of the tail are not known one by one, but together; a segment's run has less than 4 GiB.
-        let waiting = hot.iter().filter(|h| h.location.is_journaled());
-        let waiting: u64 = waiting.map(|h| u64::from(h.size)).sum();
-        let held: u64 = self.held().map(|h| u64::from(h.size)).sum();
-        let mut tail_bytes = self.journaled_bytes.saturating_sub(held + waiting);
-        for h in &hot {
-            self.settled(h, crate::entry::SETTLED_PURGED, ctx);
-        }
-        for run in tails.iter().flat_map(|t| t.runs()) {
-            ctx.effects.note_gone(Gone {
-                queue: self.id,
-                first: run.first,
-                count: run.count,
-                reason: crate::entry::SETTLED_PURGED,
-                at_ms: ctx.now_ms,
-            });
-            if run.location.is_journaled() {
-                let bytes = u32::try_from(tail_bytes).unwrap_or(u32::MAX);
-                tail_bytes -= u64::from(bytes);
-                ctx.effects.journal.settle_range(
-                    self.id,
-                    crate::entry::SETTLED_PURGED,
-                    run.first,
-                    run.count,
-                    bytes,
-                );
-            } else {
-                ctx.store.release(run.location, run.count);
-            }
-        }
-        if !self.returns.is_empty() {
-            let held: FxHashSet<Seq> = self.held().map(|h| h.seq).collect();
-            self.returns.retain(|seq, _| held.contains(seq));
-        }
-        self.journaled_messages = self.count_journaled();
-        self.journaled_bytes = held;
-        self.used(ctx.now_ms);
-        count
-    }
-
-    /// Lets go of what waits in the pager; the queue is about to be dropped.
-    pub fn release_paged(&mut self, store: &dyn Store) {
-        let (_, tails) = self.ready.drain();
-        for run in tails
-            .iter()
-            .flat_map(|t| t.runs())
-            .filter(|r| !r.location.is_journaled())
-        {
-            store.release(run.location, run.count);
-        }
     }
 
     /// Messages in the journal that are not waiting.

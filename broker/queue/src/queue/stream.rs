@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::{Ctx, Queue};
 use crate::consumer::State;
-use crate::ready::{ByTime, Hot};
+use crate::ready::{ByTime, Hot, Seek};
 use crate::{ConsumerSlot, Location, Message, Seq, Start, Store, StoreError, Stored};
 
 /// The last messages in memory at most, while some consumer has not had them.
@@ -55,6 +55,8 @@ pub(crate) struct Stream {
     cursors: Vec<Option<Cursor>>,
     /// Who was the furthest behind when that was looked for last, and what it was to get next.
     slowest: Option<(Seq, u32)>,
+    /// The searches for a time that a deferred read has interrupted, by consumer index.
+    seeks: BTreeMap<u32, Seek>,
 }
 
 /// How far a consumer is.
@@ -105,6 +107,7 @@ impl Stream {
             by_time: None,
             cursors: Vec::new(),
             slowest: None,
+            seeks: BTreeMap::new(),
         }
     }
 
@@ -121,6 +124,11 @@ impl Stream {
         if self.slowest.is_some_and(is_behind) {
             self.slowest = None;
         }
+    }
+
+    /// The number of the last message that was read from the disk.
+    pub(super) fn last_read(&self) -> Seq {
+        self.slices.back().map_or(self.end, |slice| slice.last)
     }
 
     fn cursor(&self, index: u32) -> Option<Cursor> {
@@ -289,6 +297,7 @@ impl Queue {
     pub(super) fn end_reading(&mut self, index: u32) {
         if let Some(stream) = &mut self.stream {
             stream.place(index, None);
+            stream.seeks.remove(&index);
         }
     }
 
@@ -296,16 +305,21 @@ impl Queue {
         self.stream.as_ref()?.cursor(index)
     }
 
-    /// The number that a consumer of a stream goes on with. `None`: it is none of a stream.
+    /// The number that a consumer of a stream goes on with. `None`: it is none of a stream, or the
+    /// search for its start time continues in later slices.
     pub fn goes_on_with(
         &mut self,
         slot: ConsumerSlot,
-        ctx: &Ctx<'_>,
+        ctx: &mut Ctx<'_>,
     ) -> Result<Option<Seq>, StoreError> {
         if self.consumers.find(slot).is_none() {
             return Ok(None);
         }
-        self.find_start(slot.index, ctx)?;
+        let (found, _) = self.bounded(ctx, |queue, ctx| queue.find_start(slot.index, ctx));
+        match found {
+            Err(error) if error.is_deferred() => return Ok(None),
+            found => found?,
+        }
         Ok(self.cursor(slot.index).map(|cursor| cursor.next))
     }
 
@@ -318,13 +332,22 @@ impl Queue {
             return Ok(());
         };
         let known = self.stream.as_ref().and_then(|stream| stream.by_time);
+        let begun = self.stream.as_mut().and_then(|s| s.seeks.remove(&index));
+        let mut seek = begun.unwrap_or_else(|| Seek::new(since_ms, known));
         let (ready, refill, _) = self.refill(ctx.store);
-        let found = ready.since(&refill, since_ms, known)?;
+        if let Err(error) = ready.seek(&refill, &mut seek) {
+            if let Some(stream) = &mut self.stream {
+                stream.seeks.insert(index, seek);
+            }
+            return Err(error);
+        }
+        let found = seek.found;
         let is_there = ready.last_seq().is_some_and(|last| found.next <= last);
         if let Some(stream) = &mut self.stream {
             // The next one may ask for a moment earlier.
             let is_near = |known: ByTime| {
-                known.since_ms <= since_ms && found.next - known.next < u64::from(SLICE_MESSAGES)
+                known.since_ms <= since_ms
+                    && found.next.saturating_sub(known.next) < u64::from(SLICE_MESSAGES)
             };
             if !known.is_some_and(is_near) {
                 stream.by_time = Some(found);
@@ -359,7 +382,10 @@ impl Queue {
             left -= 1;
             // Each consumer may have a connection of its own.
             ctx.staging.flush_if_many();
-            self.find_start(index, ctx)?;
+            if let Err(error) = self.find_start(index, ctx) {
+                self.postpone(index, error)?;
+                continue;
+            }
             let cursor = self.cursor(index).filter(|cursor| cursor.next < end);
             let Some(cursor) = cursor else {
                 self.consumers.deactivate(index, State::AtEnd);
@@ -368,10 +394,14 @@ impl Queue {
             if !self.may_take(index, ctx) {
                 continue;
             }
-            match self.read(index, cursor, ctx)? {
-                Some(stored) => self.pass_on(index, stored, ctx),
+            match self.read(index, cursor, ctx) {
+                Ok(Some(stored)) => self.pass_on(index, stored, ctx),
                 // All of it was too old, or too much.
-                None => self.consumers.deactivate(index, State::AtEnd),
+                Ok(None) => self.consumers.deactivate(index, State::AtEnd),
+                Err(error) => {
+                    self.give_back_place(index);
+                    self.postpone(index, error)?;
+                }
             }
             if left.is_multiple_of(SLICE_MESSAGES) {
                 self.consumers.rotate();
@@ -381,6 +411,17 @@ impl Queue {
             stream.forget_read();
         }
         Ok(true)
+    }
+
+    /// Skips a consumer until the next run if its read was deferred, so that the others continue.
+    /// Returns any other error.
+    fn postpone(&mut self, index: u32, error: StoreError) -> Result<(), StoreError> {
+        let Some(stream) = self.stream.as_mut().filter(|_| error.is_deferred()) else {
+            return Err(error);
+        };
+        stream.told = 0;
+        self.consumers.deactivate(index, State::AtEnd);
+        Ok(())
     }
 
     /// The first message that a consumer has not had.

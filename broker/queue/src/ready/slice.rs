@@ -1,6 +1,6 @@
 //! Reading a stream: its messages stay where they are.
 
-use super::{Hot, REFILL_GROWTH, REFILL_MESSAGES, Ready, Refill};
+use super::{Hot, Ready, Refill};
 use crate::{Location, QueueId, Run, Seq, Store, StoreError, Stored};
 
 /// Where a stream goes on from a time.
@@ -33,11 +33,12 @@ pub(crate) fn read_run(
         !stored.is_empty() && stored.iter().zip(run.first..).all(|(s, n)| s.seq == n)
     };
     // They may have moved since, so it need not be right.
-    if run.passes(near)
-        && let Ok(stored) = walk(near)
-        && are_right(&stored)
-    {
-        return Ok(stored);
+    if run.passes(near) {
+        match walk(near) {
+            Ok(stored) if are_right(&stored) => return Ok(stored),
+            Err(error) if error.is_deferred() => return Err(error),
+            _ => {}
+        }
     }
     let stored = walk(run.location)?;
     match are_right(&stored) {
@@ -108,64 +109,5 @@ impl Ready {
         let run = level.tail.runs().next_back();
         let last = run.map(|run| run.end().saturating_sub(1));
         last.or_else(|| level.head.back().map(|hot| hot.seq))
-    }
-
-    /// Looks for the first message that came at `since_ms` or later. `known`: what was found for another time.
-    pub fn since(
-        &self,
-        refill: &Refill<'_>,
-        since_ms: u64,
-        known: Option<ByTime>,
-    ) -> Result<ByTime, StoreError> {
-        let known = known.filter(|known| known.since_ms <= since_ms);
-        let mut found = ByTime {
-            since_ms,
-            next: known.map_or(1, |known| known.next),
-            near: known.map_or(Location::NONE, |known| known.near),
-        };
-        let Some(level) = self.levels.first() else {
-            return Ok(found);
-        };
-        // In the last run that begins before that time, or at the beginning of the next one.
-        let (mut low, mut high) = (0_usize, level.tail.runs().len());
-        while low < high {
-            let middle = low.midpoint(high);
-            let Some(run) = level.tail.runs().nth(middle) else {
-                break;
-            };
-            let first = self.slice(refill, run.first, Location::NONE, 1)?;
-            let is_before = first
-                .first()
-                .is_some_and(|s| s.message.time_ms() < since_ms);
-            if !is_before {
-                high = middle;
-                continue;
-            }
-            low = middle + 1;
-            if run.first > found.next {
-                (found.next, found.near) = (run.first, Location::NONE);
-            }
-        }
-        let mut max = 1;
-        loop {
-            let stored = self.slice(refill, found.next, found.near, max)?;
-            if stored.is_empty() {
-                return Ok(found);
-            }
-            for Stored {
-                seq,
-                message,
-                location,
-            } in stored
-            {
-                found.near = location;
-                if message.time_ms() >= since_ms {
-                    found.next = seq;
-                    return Ok(found);
-                }
-                found.next = seq.saturating_add(1);
-            }
-            max = (max * REFILL_GROWTH).min(REFILL_MESSAGES);
-        }
     }
 }

@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use leveret_queue::entry::{EntryReader, MemoryGauge, Op, batch};
+use leveret_queue::entry::{EntryReader, MemoryGauge, Op, SETTLED_PURGED, batch};
 use leveret_queue::{
     ConsumerSpec, Delivery, Effects, EntryBuf, EntryBuilder, Limiter, Link, Location, Machine,
-    Message, NewMessage, Outcome, QueueId, QueueState, Seq, Settings, Standing, Store, StoreError,
-    Stored, UnderWay, Waiter, checkpoint,
+    Message, NewMessage, Outcome, QueueId, QueueState, Run, Seq, Settings, Standing, Store,
+    StoreError, Stored, UnderWay, Waiter, checkpoint,
 };
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -33,6 +33,8 @@ struct Disk {
     next_page: u64,
     /// Messages of each segment of the pager that are still wanted.
     wanted_pages: BTreeMap<u32, u32>,
+    /// The reads that were deferred once, and succeed from then on.
+    deferred: BTreeSet<(QueueId, Seq, Location)>,
 }
 
 /// A journal and a pager: entries by location, read by walking forward within a segment.
@@ -45,6 +47,14 @@ pub struct FakeStore {
     /// Records that reads stepped over or read.
     pub walked: AtomicU64,
     pub under_way: Arc<UnderWay>,
+    /// Nothing is in the page cache: `try_read` defers each read once.
+    pub cold: AtomicBool,
+    /// Reads that waited for the disk while it was cold.
+    pub cold_reads: AtomicU64,
+    /// The bytes that `try_read` reports as examined.
+    pub read_cost: AtomicU64,
+    /// Runs that were requested ahead.
+    pub read_ahead: AtomicUsize,
 }
 
 fn reserve(next: &mut u64, bytes: usize) -> u64 {
@@ -65,6 +75,11 @@ impl FakeStore {
         let copy = EntryBuf::shared(Bytes::copy_from_slice(entry));
         disk.records.insert(at, copy.clone());
         (Location(at), copy)
+    }
+
+    /// The number of reads that were deferred.
+    pub fn deferred(&self) -> usize {
+        lock(&self.disk).deferred.len()
     }
 
     /// Where the next record goes, or a little behind.
@@ -120,6 +135,26 @@ pub fn messages_of(entry: &Arc<EntryBuf>, queue: QueueId) -> Vec<(Seq, Message)>
 }
 
 impl Store for FakeStore {
+    fn try_read(
+        &self,
+        _: u32,
+        queue: QueueId,
+        run: Run,
+        out: &mut Vec<Stored>,
+    ) -> Result<u64, StoreError> {
+        let key = (queue, run.first, run.location);
+        if self.cold.load(Ordering::SeqCst) && lock(&self.disk).deferred.insert(key) {
+            return Err(StoreError::deferred());
+        }
+        let max = run.count as usize;
+        self.read(queue, run.first, run.count, run.location, max, out)?;
+        Ok(self.read_cost.load(Ordering::SeqCst))
+    }
+
+    fn read_ahead(&self, _: u32, _: QueueId, runs: Vec<Run>) {
+        self.read_ahead.fetch_add(runs.len(), Ordering::SeqCst);
+    }
+
     fn read(
         &self,
         queue: QueueId,
@@ -133,6 +168,9 @@ impl Store for FakeStore {
             return Err(StoreError("injected".into()));
         }
         let disk = lock(&self.disk);
+        if self.cold.load(Ordering::SeqCst) && !disk.deferred.contains(&(queue, first, from)) {
+            self.cold_reads.fetch_add(1, Ordering::SeqCst);
+        }
         let range = from.0..(u64::from(from.segment()) + 1) << 32;
         let mut next = first;
         let wanted = |next: Seq, taken: usize| next < first + u64::from(count) && taken < max;
@@ -388,12 +426,14 @@ pub fn naive_live(log: &[(Location, Arc<EntryBuf>)]) -> Live {
                         *seq += 1;
                     }
                 }
-                Op::Settle(slot, _) => {
+                Op::Settle(slot, reason) => {
                     let queue = live.entry(table[usize::from(slot)].0).or_default();
                     for range in op.ranges() {
                         for seq in range.first..range.first + u64::from(range.count) {
+                            // The range of a purge includes gaps.
+                            let may_be_gap = reason == SETTLED_PURGED && seq > range.first;
                             assert!(
-                                queue.remove(&seq).is_some(),
+                                queue.remove(&seq).is_some() || may_be_gap,
                                 "settled {seq}, which is not alive"
                             );
                         }

@@ -60,10 +60,15 @@ impl Oracle {
                             *seq += 1;
                         }
                     }
-                    Op::Settle(slot, _) => {
+                    Op::Settle(slot, reason) => {
                         let queue = table[usize::from(slot)].0;
                         for range in op.ranges() {
                             for seq in range.first..range.first + u64::from(range.count) {
+                                // The range of a purge includes gaps.
+                                let is_purge = reason == leveret_queue::entry::SETTLED_PURGED;
+                                if is_purge && self.settled.contains(&(queue, seq)) {
+                                    continue;
+                                }
                                 if !self.done.contains(&(queue, seq)) {
                                     return Err(format!("{seq} of {queue} settled by nobody"));
                                 }

@@ -1,0 +1,134 @@
+//! Purging a queue, and releasing a deleted one. Neither reads a body or visits every run.
+
+use rustc_hash::FxHashSet;
+
+use super::{Ctx, Queue};
+use crate::entry::SETTLED_PURGED;
+use crate::machine::{GONE_MAX, Gone};
+use crate::ready::Hot;
+use crate::{Location, RunSet, Seq, Store};
+
+/// The journaled messages of a purge, for a search by ascending sequence number.
+struct Purged<'a> {
+    /// The messages that were in memory, ascending.
+    hot: Vec<Seq>,
+    /// Each level's runs, with its first message that the search has not passed.
+    tails: Vec<(&'a RunSet, Seq)>,
+}
+
+impl Purged<'_> {
+    /// The first message at or after `from`. `from` must not decrease between calls.
+    fn first_from(&mut self, from: Seq) -> Option<Seq> {
+        self.tails.retain_mut(|(tail, next)| {
+            if *next >= from {
+                return true;
+            }
+            let run = tail.iter_from(from).find(|run| run.location.is_journaled());
+            run.map(|run| *next = run.first.max(from)).is_some()
+        });
+        let hot = self.hot.get(self.hot.partition_point(|seq| *seq < from));
+        self.tails
+            .iter()
+            .map(|(_, next)| next)
+            .chain(hot)
+            .min()
+            .copied()
+    }
+}
+
+/// Releases the messages of `tail` that are in the pager, and returns the number of the others.
+fn release_paged(tail: &RunSet, store: &dyn Store) -> u64 {
+    let mut journaled = 0;
+    for (segment, messages) in tail.segments() {
+        let location = Location(u64::from(segment) << 32);
+        match location.is_journaled() {
+            true => journaled += messages,
+            false => store.release(location, u32::try_from(messages).unwrap_or(u32::MAX)),
+        }
+    }
+    journaled
+}
+
+impl Queue {
+    /// Drops all ready messages and returns their number.
+    ///
+    /// The log gets one range for all messages between two unacked ones, including the gaps that
+    /// settled messages have left. Its size therefore does not depend on the backlog.
+    pub fn purge(&mut self, ctx: &mut Ctx<'_>) -> u64 {
+        self.finish_requeue(ctx);
+        let count = self.ready.messages();
+        let (hot, tails) = self.ready.drain();
+        self.note_purged(&hot, &tails, ctx);
+        let journaled = hot.iter().filter(|hot| hot.location.is_journaled());
+        let mut purged = Purged {
+            hot: journaled.map(|hot| hot.seq).collect(),
+            tails: Vec::new(),
+        };
+        purged.hot.sort_unstable();
+        let mut messages = purged.hot.len() as u64;
+        let mut last = purged.hot.last().copied().unwrap_or(0);
+        for tail in &tails {
+            let journaled = release_paged(tail, ctx.store);
+            if journaled > 0 {
+                messages += journaled;
+                last = last.max(tail.last().map_or(0, |run| run.end() - 1));
+                purged.tails.push((tail, 0));
+            }
+        }
+        let mut held: Vec<Seq> = self.held().map(|hot| hot.seq).collect();
+        held.sort_unstable();
+        let held_bytes: u64 = self.held().map(|hot| u64::from(hot.size)).sum();
+        // Only the sum of the bodies' sizes is known. A range carries less than 4 GiB of it, and
+        // only if it has a live message, so the width guarantees enough such ranges.
+        let mut bytes = self.journaled_bytes.saturating_sub(held_bytes);
+        let range_max = u64::from(u32::MAX);
+        let width = match bytes.div_ceil(range_max) {
+            0 | 1 => range_max,
+            ranges => (messages / ranges).clamp(1, range_max),
+        };
+        let mut from = 1;
+        while let Some(first) = purged.first_from(from) {
+            let next_held = held.get(held.partition_point(|seq| *seq <= first));
+            let end = first.saturating_add(width).min(last.saturating_add(1));
+            from = next_held.map_or(end, |seq| end.min(*seq));
+            let share = bytes.min(range_max);
+            bytes -= share;
+            let (journal, count) = (&mut ctx.effects.journal, (from - first) as u32);
+            journal.settle_range(self.id, SETTLED_PURGED, first, count, share as u32);
+        }
+        self.journaled_messages = held.len() as u64;
+        self.journaled_bytes = held_bytes;
+        if !self.returns.is_empty() {
+            let held: FxHashSet<Seq> = held.into_iter().collect();
+            self.returns.retain(|seq, _| held.contains(seq));
+        }
+        self.used(ctx.now_ms);
+        count
+    }
+
+    /// Reports purged messages to message tracing.
+    fn note_purged(&self, hot: &[Hot], tails: &[RunSet], ctx: &mut Ctx<'_>) {
+        if !ctx.effects.watched {
+            return;
+        }
+        let runs = tails.iter().flat_map(|tail| tail.iter());
+        let ranges = hot.iter().map(|hot| (hot.seq, 1));
+        let ranges = ranges.chain(runs.map(|run| (run.first, run.count)));
+        for (first, count) in ranges.take(GONE_MAX) {
+            ctx.effects.note_gone(Gone {
+                queue: self.id,
+                first,
+                count,
+                reason: SETTLED_PURGED,
+                at_ms: ctx.now_ms,
+            });
+        }
+    }
+
+    /// Releases the ready messages that are in the pager. The queue is about to be dropped.
+    pub fn release_paged(&self, store: &dyn Store) {
+        for (_, _, tail) in self.ready.parts() {
+            release_paged(tail, store);
+        }
+    }
+}
