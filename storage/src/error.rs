@@ -202,7 +202,7 @@ pub enum ReadError {
     #[error("no record starts at location {0}")]
     NotARecord(Location),
     /// The operating system refused.
-    #[error("cannot map {}: {source}", path.display())]
+    #[error("cannot read {}: {source}", path.display())]
     Io {
         /// The segment's file.
         path: PathBuf,

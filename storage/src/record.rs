@@ -117,7 +117,7 @@ pub struct Record {
     pub header: RecordHeader,
     /// Where it starts.
     pub location: Location,
-    /// A slice of the mapped segment, or of the appender's bytes while the record is not written yet.
+    /// A slice of a read buffer (in replay, of the mapped segment), or of the appender's bytes while the record is not written yet.
     pub payload: Bytes,
 }
 
@@ -233,6 +233,18 @@ pub fn parse_header(bytes: &[u8], segment: u32, offset: usize, seed: u32) -> Res
         .get(offset..)
         .and_then(|rest| rest.first_chunk())
         .ok_or(Fault::Empty)?;
+    parse_header_at(header, segment, offset, seed, bytes.len())
+}
+
+/// Judges a header that was read from `offset` of a segment whose records end by `limit`.
+#[inline]
+pub(crate) fn parse_header_at(
+    header: &[u8; HEADER_BYTES],
+    segment: u32,
+    offset: usize,
+    seed: u32,
+    limit: usize,
+) -> Result<Parsed, Fault> {
     let place = u32::try_from(offset).map_err(|_| Fault::Empty)?;
     if field!(header, 0, u32) != header_crc(header, seed, place) {
         let empty = header.iter().all(|byte| *byte == 0);
@@ -245,7 +257,7 @@ pub fn parse_header(bytes: &[u8], segment: u32, offset: usize, seed: u32) -> Res
         return Err(Fault::Fields);
     }
     let next = offset + stored_bytes(len as usize);
-    if next > bytes.len() {
+    if next > limit {
         return Err(Fault::Length);
     }
     let header = RecordHeader {
@@ -314,14 +326,22 @@ pub fn scan_headers(
     (first..range.end)
         .step_by(ALIGN_BYTES)
         .filter_map(move |at| {
-            let head: &[u8; 16] = bytes.get(at..)?.first_chunk()?;
-            // Cheap tests first: most of what is scanned is zeros, or the past of a recycled file.
-            if head[14] != 0 || head[15] != 0 || RecordKind::from_u8(head[12]).is_none() {
+            if !may_be_header(bytes, at) {
                 return None;
             }
             let parsed = parse_header(bytes, segment, at, seed).ok()?;
             Some((at, parsed.header))
         })
+}
+
+/// A cheap test before the checksum: most of what is scanned is zeros, or the past of a recycled
+/// file.
+#[inline]
+pub(crate) fn may_be_header(bytes: &[u8], at: usize) -> bool {
+    at + HEADER_BYTES <= bytes.len()
+        && RecordKind::from_u8(bytes[at + 12]).is_some()
+        && bytes[at + 14] == 0
+        && bytes[at + 15] == 0
 }
 
 #[cfg(test)]

@@ -357,3 +357,146 @@ fn a_pager_passes_over_what_a_crash_made_of_the_last_one() {
         append(&opened.journal, 1, 100, true).unwrap();
     }
 }
+
+/// One kind of damage to the file of a segment. Returns the bytes that it affects.
+fn injure(disk: &SimDisk, id: u32, kind: usize, at: usize) -> std::ops::Range<usize> {
+    use leveret_storage::disk::Disk;
+    let mut content = disk.content(&file(id)).unwrap();
+    let affected = match kind {
+        0 => {
+            content[at] ^= 4;
+            at..at + 1
+        }
+        1 => {
+            let end = content.len().min(at + 700);
+            content[at..end].iter_mut().for_each(|byte| *byte = !*byte);
+            at..end
+        }
+        2 => {
+            content.truncate(at);
+            at..usize::MAX
+        }
+        3 => {
+            disk.remove(&file(id)).unwrap();
+            return 0..usize::MAX;
+        }
+        _ => {
+            disk.set_unreadable(&file(id), at / 4096 * 4096..at / 4096 * 4096 + 4096);
+            return at / 4096 * 4096..at / 4096 * 4096 + 4096;
+        }
+    };
+    disk.set_content(&file(id), &content);
+    affected
+}
+
+/// The records that `injure` left whole.
+fn spared(made: &Made, id: u32, affected: &std::ops::Range<usize>) -> Vec<Kept> {
+    let is_hit = |record: &Kept| {
+        record.location.segment() == id
+            && (record.location.offset() as usize) < affected.end
+            && affected.start < record.end().offset() as usize
+    };
+    made.kept.iter().filter(|r| !is_hit(r)).cloned().collect()
+}
+
+#[test]
+fn a_walk_skips_exactly_the_damaged_records_and_reports_them() {
+    let made = make(60, false);
+    for (kind, at) in (0..5).flat_map(|kind| (4096..9000).step_by(331).map(move |at| (kind, at))) {
+        let disk = copy(&made.disk);
+        let journal = open_sim(&disk, Location::ZERO).unwrap().journal;
+        let held = journal.read(Location::new(2, 4096)).unwrap();
+        let affected = injure(&disk, 2, kind, at);
+        let walk = journal.walk(Location::ZERO).skipping_damage();
+        let walked: Vec<Kept> = walk.map(|record| record.unwrap().into()).collect();
+        assert_eq!(walked, spared(&made, 2, &affected), "{kind} at {at}");
+        assert!(made.kept.contains(&held.into()));
+        let reported = journal.damage().take_new();
+        assert_eq!(reported.len(), 1);
+        assert_eq!(reported[0].damage.path, file(2));
+        assert_eq!(reported[0].is_io_error, kind == 4);
+        assert!(journal.walk(Location::ZERO).any(|record| record.is_err()));
+        assert_eq!(journal.damage().take_new(), [], "reported once");
+    }
+}
+
+#[test]
+fn damage_that_checkpoints_cover_does_not_refuse_the_start() {
+    let made = make(60, false);
+    let from = made.kept.iter().rfind(|r| r.location.segment() == 2);
+    let from = from.unwrap().location;
+    let later = made.kept.iter().filter(|record| record.location >= from);
+    let later: Vec<Kept> = later.cloned().collect();
+    let older = (0..4).flat_map(|kind| [(1, kind, 9), (1, kind, 5000)]);
+    for (id, kind, at) in older.chain([(2, 0, 4100), (2, 0, 4137), (2, 1, 5000)]) {
+        let disk = copy(&made.disk);
+        injure(&disk, id, kind, at);
+        let opened = open_sim(&disk, from).unwrap();
+        assert_eq!(opened.records, later, "{kind} at {id}:{at}");
+        if id == 2 || at == 9 && kind != 3 {
+            assert_eq!(opened.journal.damage().segments(), [id]);
+        }
+    }
+}
+
+#[test]
+fn a_patched_journal_opens_with_all_intact_records() {
+    use leveret_storage::offline::{Covered, survey};
+    let made = make(60, false);
+    let last = made.kept.last().unwrap();
+    let from = made
+        .kept
+        .iter()
+        .filter(|r| r.location.segment() == 2)
+        .nth(3);
+    let covered = Covered {
+        uuid: Some(UUID),
+        from: from.unwrap().location,
+        end: last.end(),
+    };
+    let whole = survey(&made.disk, Path::new("j"), covered).unwrap();
+    assert_eq!(whole.damage, []);
+    let places = [20, 4100, 4200, 5000, 8000].map(|at| (2, at)).into_iter();
+    let places = places.chain([(3, 6000), (last.location.segment(), 4100)]);
+    for (id, at, kind) in places.flat_map(|(id, at)| (0..4).map(move |kind| (id, at, kind))) {
+        let disk = copy(&made.disk);
+        let mut expected = spared(&made, id, &injure(&disk, id, kind, at));
+        expected.retain(|record| record.location >= covered.from);
+        let found = survey(&disk, Path::new("j"), covered).unwrap();
+        assert!(!found.damage.is_empty(), "{kind} at {id}:{at}");
+        found.patch().unwrap();
+        disk.crash(0);
+        let mut opened = open_sim(&disk, covered.from).unwrap();
+        opened.records.retain(|record| record.group != u32::MAX);
+        assert_eq!(opened.records, expected, "{kind} at {id}:{at}");
+        assert!(opened.report.end >= covered.end);
+    }
+}
+
+#[test]
+fn a_truncated_last_segment_is_not_a_torn_tail() {
+    let disk = SimDisk::new();
+    let opened = open_sim(&disk, Location::ZERO).unwrap();
+    append(&opened.journal, 1, 100, true).unwrap();
+    let second = append(&opened.journal, 2, 100, true).unwrap();
+    opened.journal.step(false);
+    drop(opened);
+    for cut in [0, 8, 64] {
+        let disk = copy(&disk);
+        injure(&disk, 1, 2, second.location.offset() as usize + cut);
+        assert!(refusal(&disk, Location::ZERO).2.contains("truncated"));
+    }
+}
+
+#[test]
+fn records_go_to_a_new_file_after_a_segment_is_abandoned() {
+    let disk = SimDisk::new();
+    let journal = open_sim(&disk, Location::ZERO).unwrap().journal;
+    append(&journal, 1, 100, true).unwrap();
+    journal.step(false);
+    injure(&disk, 1, 3, 0);
+    journal.abandon_segment(1).unwrap();
+    let kept = append(&journal, 2, 100, true).unwrap();
+    journal.step(false);
+    assert_eq!(Kept::from(journal.read(kept.location).unwrap()), kept);
+}

@@ -71,6 +71,8 @@ pub trait DiskFile: Send + Sync {
     fn sync_data(&self) -> io::Result<()>;
     /// A view of the first `len` bytes, which the file must have. The view outlives the file and its name.
     fn map(&self, len: u64) -> io::Result<Arc<dyn Mapping>>;
+    /// Passes a hint about `range` to the page cache, if there is one.
+    fn advise(&self, _range: Range<u64>, _advice: Advice) {}
 }
 
 /// What will happen with a part of a mapping.

@@ -2,6 +2,8 @@
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, IoSlice};
+use std::num::NonZeroU64;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -9,7 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::mapping::RealMapping;
-use super::{DirLock, Disk, DiskFile, Mapping, Space};
+use super::{Advice, DirLock, Disk, DiskFile, Mapping, Space};
 
 /// The most buffers one `pwritev` takes (Linux `UIO_MAXIOV`).
 const BUFFERS_PER_WRITE_MAX: usize = 1024;
@@ -166,5 +168,15 @@ impl DiskFile for RealFile {
 
     fn map(&self, len: u64) -> io::Result<Arc<dyn Mapping>> {
         Ok(Arc::new(RealMapping::new(&self.0, len)?))
+    }
+
+    fn advise(&self, range: Range<u64>, advice: Advice) {
+        let advice = match advice {
+            Advice::WillNeed | Advice::Populate => rustix::fs::Advice::WillNeed,
+            Advice::DontNeed => rustix::fs::Advice::DontNeed,
+        };
+        if let Some(len) = NonZeroU64::new(range.end.saturating_sub(range.start)) {
+            let _ = rustix::fs::fadvise(&self.0, range.start, Some(len), advice);
+        }
     }
 }

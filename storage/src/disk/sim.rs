@@ -49,6 +49,8 @@ struct Inode {
     durable: Vec<u8>,
     /// All contents since the last sync of each sector written since, oldest first.
     versions: BTreeMap<usize, Vec<Vec<u8>>>,
+    /// Bytes whose reads fail with an I/O error.
+    unreadable: Range<usize>,
 }
 
 impl Inode {
@@ -374,6 +376,14 @@ impl SimDisk {
         true
     }
 
+    /// Makes reads of these bytes of a file fail with an I/O error. An empty range ends that.
+    pub fn set_unreadable(&self, path: &Path, range: Range<usize>) {
+        let node = self.state.lock().names.get(path).cloned();
+        if let Some(node) = node {
+            node.lock().unreadable = range;
+        }
+    }
+
     fn file(&self, node: Node, life: u64) -> Arc<dyn DiskFile> {
         Arc::new(SimFile {
             disk: self.clone(),
@@ -556,6 +566,9 @@ impl DiskFile for SimFile {
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         let node = self.node.lock();
         let start = offset as usize;
+        if start < node.unreadable.end && node.unreadable.start < start + buffer.len() {
+            return Err(rustix::io::Errno::IO.into());
+        }
         let part = node.current.get(start..start + buffer.len());
         buffer.copy_from_slice(part.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())

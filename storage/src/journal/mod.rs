@@ -22,6 +22,8 @@ use crate::location::Location;
 use crate::record::{self, PAYLOAD_BYTES_MAX, Record, RecordHeader, RecordKind};
 use append::Wait;
 use config::{JournalConfig, SyncPolicy};
+use damage::DamageRegister;
+use reader::{SegmentReader, Unread};
 use recovery::RecoveryReport;
 use segment::{Identity, Segment, SegmentInfo};
 use stats::{Counters, JournalStats};
@@ -32,6 +34,9 @@ use writer::Writer;
 
 pub(crate) mod append;
 pub(crate) mod config;
+pub(crate) mod damage;
+pub mod offline;
+mod reader;
 pub(crate) mod recovery;
 mod scan;
 pub(crate) mod segment;
@@ -70,6 +75,7 @@ pub(crate) struct Shared {
     written: AtomicU64,
     durable: AtomicU64,
     segments: RwLock<BTreeMap<u32, Arc<Segment>>>,
+    damage: DamageRegister,
     supply: Supply,
     counters: Counters,
     events: Events,
@@ -166,7 +172,12 @@ impl Journal {
         let active = recovered.active;
         let capacity = u32::try_from(active.file_bytes).unwrap_or(u32::MAX);
         recovered.supply.defer_if_small(end, active.file_bytes);
+        let damage = DamageRegister::default();
+        let skipped = recovered.segments.values();
+        let skipped = skipped.filter_map(|segment| segment.skipped_damage.get());
+        skipped.for_each(|range| damage.report(range.clone()));
         let shared = Arc::new(Shared {
+            damage,
             tail: Mutex::new(Tail::new(end, capacity, &config)),
             room: Condvar::new(),
             written: AtomicU64::new(end.to_u64()),
@@ -485,21 +496,26 @@ impl Journal {
         if offset >= limit {
             return Err(ReadError::NotARecord(location));
         }
-        let bytes = segment.slice(&*self.shared.disk, 0..limit)?;
-        match record::parse(&bytes, segment.id, offset, segment.seed) {
-            Ok(parsed) if parsed.header.kind.is_internal() => Err(ReadError::NotARecord(location)),
-            Ok(parsed) => {
-                let len = parsed.header.len as usize;
-                let payload = bytes.slice(parsed.payload_start..parsed.payload_start + len);
-                Ok(Record {
-                    header: parsed.header,
-                    location,
-                    payload,
-                })
+        let read = SegmentReader::open(&*self.shared.disk, segment, offset, limit)
+            .and_then(|mut reader| reader.record(offset, Verify::All));
+        match read {
+            Ok((parsed, _)) if parsed.header.kind.is_internal() => {
+                Err(ReadError::NotARecord(location))
             }
-            Err(fault) => Err(ReadError::Damaged(
-                segment.damage(offset as u64, fault.to_string()),
-            )),
+            Ok((parsed, payload)) => Ok(Record {
+                header: parsed.header,
+                location,
+                payload,
+            }),
+            Err(Unread::Damaged(_)) if !self.has_segment(location.segment()) => {
+                Err(ReadError::NoSegment(location))
+            }
+            Err(unread) => {
+                if let Unread::Damaged(range) = &unread {
+                    self.damage().report(range.clone());
+                }
+                Err(unread.into())
+            }
         }
     }
 
@@ -549,18 +565,14 @@ impl Journal {
 
     /// Starts reading `bytes` bytes from `location` on into memory; a hint, does not wait. Ends with the segment.
     pub fn prefetch(&self, location: Location, bytes: usize) {
-        if let Some(segment) = self.shared.segment(location.segment()) {
-            let start = location.offset() as usize;
-            let range = start..start.saturating_add(bytes);
-            let _ = segment.advise(&*self.shared.disk, range, Advice::WillNeed);
-        }
+        let start = u64::from(location.offset());
+        let range = start..start.saturating_add(bytes as u64);
+        self.advise(location.segment(), range, Advice::WillNeed);
     }
 
-    /// Gives the memory of a segment's mapped pages back; they stay readable.
+    /// Drops a segment from the page cache, so that the next read comes from the disk.
     pub fn release(&self, segment: u32) {
-        if let Some(segment) = self.shared.segment(segment) {
-            let _ = segment.advise(&*self.shared.disk, 0..usize::MAX, Advice::DontNeed);
-        }
+        self.advise(segment, 0..u64::MAX, Advice::DontNeed);
     }
 
     /// All segments that have, or had, records; in order.
@@ -589,7 +601,8 @@ impl Journal {
         let segment = removed.ok_or(JournalError::NotSealed(id))?;
         let path = segment.path.clone();
         let file_bytes = segment.file_bytes;
-        let reusable = Arc::into_inner(segment).is_some_and(|segment| !segment.in_use());
+        let is_intact = !self.damage().forget(id);
+        let reusable = is_intact && Arc::into_inner(segment).is_some_and(|s| !s.in_use());
         self.shared
             .counters
             .segments_removed
@@ -610,7 +623,17 @@ impl Journal {
         let sealed = id < self.written().segment();
         let segment = self.shared.segment(id).filter(|_| sealed);
         let segment = segment.ok_or(JournalError::NotSealed(id))?;
-        recovery::verify_sealed(&segment, &*self.shared.disk)
+        match self
+            .walk_segment(Location::new(id, 0))
+            .find_map(Result::err)
+        {
+            None => Ok(()),
+            Some(ReadError::Damaged(damage)) => Err(JournalError::Damaged(damage)),
+            Some(ReadError::Io { source, .. }) => {
+                Err(JournalError::io("read", &segment.path)(source))
+            }
+            Some(_) => Err(JournalError::NotSealed(id)),
+        }
     }
 
     /// What the journal did since it was opened.

@@ -153,7 +153,7 @@ pub(super) fn recover(
         clear_pager(config, disk, &names)?;
         names.retain(|name| parse_segment_name(name).is_none());
     }
-    let (identity, segments) = read_headers(config, disk, &names)?;
+    let (identity, segments) = read_headers(config, disk, &names, from)?;
     let supply = Supply::new(
         Arc::clone(disk),
         dir.clone(),
@@ -220,15 +220,24 @@ fn read_headers(
     config: &JournalConfig,
     disk: &Arc<dyn Disk>,
     names: &[String],
+    from: Location,
 ) -> Result<(Identity, BTreeMap<u32, Arc<Segment>>), JournalError> {
     let dir = &config.dir;
     let mut identity = None;
     let mut segments = BTreeMap::new();
+    let mut damaged = Vec::new();
     for id in names.iter().filter_map(|name| parse_segment_name(name)) {
         let path = segment_path(dir, id);
         let file = disk.open(&path).map_err(JournalError::io("open", &path))?;
         let file_bytes = file.len().map_err(JournalError::io("read", &path))?;
-        let found = read_header(file.as_ref(), &path, id)?;
+        let found = match read_header(file.as_ref(), &path, id) {
+            // Replay does not need this segment, and each of its records has its own checksum.
+            Err(_) if id < from.segment() => {
+                damaged.push((id, file_bytes));
+                continue;
+            }
+            found => found?,
+        };
         if found.unsynced == config.syncs() {
             return Err(JournalError::PolicyMismatch {
                 path,
@@ -241,6 +250,12 @@ fn read_headers(
         segments.insert(id, Arc::new(Segment::new(dir, id, file_bytes, &found.uuid)));
     }
     if let Some(identity) = identity {
+        for (id, file_bytes) in damaged {
+            let segment = Segment::new(dir, id, file_bytes, &identity.uuid);
+            let range = segment.damaged_from(0, "the segment header is damaged".into());
+            segment.skipped_damage.get_or_init(|| range);
+            segments.insert(id, Arc::new(segment));
+        }
         return Ok((identity, segments));
     }
     let uuid = config.uuid.map_or_else(random_uuid, Ok);
@@ -336,13 +351,14 @@ impl Recovery<'_> {
 
     fn read_segment(
         &mut self,
-        segment: &Segment,
+        segment: &Arc<Segment>,
         unit: &mut Unit,
         replay: Replay<'_>,
     ) -> Result<Scan, JournalError> {
         let from = self.from;
         let report = &mut self.report;
-        scan(segment, self.disk.as_ref(), |offset, parsed, bytes| {
+        let covered = from.offset() as usize * usize::from(segment.id == from.segment());
+        scan(segment, &**self.disk, covered, |offset, parsed, bytes| {
             report.bytes += (parsed.next - offset) as u64;
             let location = Location::new(segment.id, offset as u32);
             let next = Location::new(segment.id, parsed.next as u32);
@@ -374,6 +390,9 @@ impl Recovery<'_> {
         };
         if let Fault::Kind(_) | Fault::Fields = fault {
             return refuse("the header's checksum is good".into());
+        }
+        if segment.is_cut_off(scan.end, fault == Fault::Length) {
+            return refuse("the file was truncated".into());
         }
         if let Some(at) = find_proof(segment, &scan.bytes, disk, scan.end, Some(scan.end))? {
             return refuse(format!(
@@ -570,15 +589,4 @@ fn zero_rest(
         zeroed += (end - start) as u64;
     }
     Ok((file, zeroed))
-}
-
-/// Reads a sealed segment whole; the first fault is damage.
-pub(super) fn verify_sealed(segment: &Segment, disk: &dyn Disk) -> Result<(), JournalError> {
-    let scan = scan(segment, disk, |_, _, _| Ok(()))?;
-    match scan.stop {
-        Stop::Sealed => Ok(()),
-        Stop::Bad(fault) => Err(JournalError::Damaged(
-            segment.damage(scan.end as u64, format!("{fault}, in a sealed segment")),
-        )),
-    }
 }

@@ -1,11 +1,15 @@
 //! Reading one segment from its first record to where its records end.
 //!
-//! Used by recovery and by the scrub. Reads through the mapping in large steps, each brought in first so that what the disk
+//! Used by recovery. Reads through the mapping in large steps, each brought in first so that what the disk
 //! cannot give is an error with an offset, and given back behind the reader so that a scan leaves nothing resident.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::reader::{SegmentReader, Unread};
 use super::segment::{SEGMENT_HEADER_BYTES, Segment};
+use super::walk::Verify;
 use crate::disk::{Advice, Disk};
 use crate::error::{JournalError, ReadError};
 use crate::record::{self, Fault, Parsed, RecordKind};
@@ -42,12 +46,15 @@ pub(super) struct Scan {
 }
 
 /// Reads records until the seal or the first place that is none, and shows each to `visit` with its offset.
+///
+/// Checkpoints cover the records below the offset `covered`. Damage among them is skipped, provided
+/// that the journal provably reaches that offset.
 pub(super) fn scan(
-    segment: &Segment,
+    segment: &Arc<Segment>,
     disk: &dyn Disk,
+    covered: usize,
     mut visit: impl FnMut(usize, &Parsed, &Bytes) -> Result<(), JournalError>,
 ) -> Result<Scan, JournalError> {
-    let bytes = whole(segment, disk)?;
     let start = SEGMENT_HEADER_BYTES as usize;
     let mut scan = Scan {
         stop: Stop::Sealed,
@@ -55,13 +62,66 @@ pub(super) fn scan(
         proven: start,
         marked: false,
         used: false,
-        bytes: bytes.clone(),
+        bytes: whole(segment, disk)?,
     };
+    let read = scan_on(segment, disk, &mut scan, &mut visit);
+    let is_damaged = matches!(read, Err(JournalError::Unreadable { .. }))
+        || matches!(scan.stop, Stop::Bad(Fault::Empty | Fault::Header))
+        || matches!(scan.stop, Stop::Bad(Fault::Payload | Fault::Padding));
+    if is_damaged
+        && scan.end < covered
+        && let Some(is_sealed) = skip_covered(segment, disk, scan.end, covered)
+    {
+        (scan.stop, scan.end, scan.proven) = (Stop::Sealed, covered, covered);
+        (scan.used, scan.marked) = (true, false);
+        if !is_sealed {
+            scan_on(segment, disk, &mut scan, &mut visit)?;
+        }
+        return Ok(scan);
+    }
+    read.map(|()| scan)
+}
+
+/// Follows the intact headers from `offset` to `covered`, and returns whether the last record is
+/// the seal. Returns `None` if no intact record ends or starts at `covered`.
+fn skip_covered(
+    segment: &Arc<Segment>,
+    disk: &dyn Disk,
+    mut offset: usize,
+    covered: usize,
+) -> Option<bool> {
+    let limit = segment.file_bytes as usize;
+    let mut reader = SegmentReader::open(disk, Arc::clone(segment), offset, limit).ok()?;
+    let mut is_sealed = false;
+    while offset < covered && !is_sealed {
+        match reader.record(offset, Verify::All) {
+            Ok((parsed, _)) => {
+                (offset, is_sealed) = (parsed.next, parsed.header.kind == RecordKind::Seal);
+            }
+            Err(Unread::Damaged(mut range)) => {
+                reader.find_end(&mut range).ok()?;
+                offset = range.end as usize;
+                segment.skipped_damage.get_or_init(|| range);
+            }
+            Err(Unread::Transient(_)) => return None,
+        }
+    }
+    (offset == covered).then_some(is_sealed)
+}
+
+/// Continues a scan at `scan.end`.
+fn scan_on(
+    segment: &Segment,
+    disk: &dyn Disk,
+    scan: &mut Scan,
+    visit: &mut impl FnMut(usize, &Parsed, &Bytes) -> Result<(), JournalError>,
+) -> Result<(), JournalError> {
+    let bytes = scan.bytes.clone();
     let mut window = Window {
         segment,
         disk,
         start: 0,
-        end: 0,
+        end: scan.end,
     };
     loop {
         window.reach(scan.end + record::HEADER_BYTES, scan.end)?;
@@ -77,7 +137,7 @@ pub(super) fn scan(
             Ok(parsed) => parsed,
             Err(fault) => {
                 scan.stop = Stop::Bad(fault);
-                return Ok(scan);
+                return Ok(());
             }
         };
         visit(scan.end, &parsed, &bytes)?;
@@ -86,7 +146,7 @@ pub(super) fn scan(
         scan.proven = scan.proven.max(parsed.header.durable.offset() as usize);
         scan.marked = parsed.header.kind == RecordKind::Mark;
         if parsed.header.kind == RecordKind::Seal {
-            return Ok(scan);
+            return Ok(());
         }
     }
 }

@@ -1,16 +1,17 @@
-//! A segment's file: its name, its header (`FORMAT.md` section 2), and the mapping through which it is read.
+//! A segment's file: its name, its header (`FORMAT.md` section 2), and the mapping through which start-up reads it.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use crate::DamagedRange;
 use crate::disk::{Advice, Disk, DiskFile, Mapping};
 use crate::error::{Damage, JournalError, ReadError};
-use crate::record::segment_seed;
+use crate::record::{HEADER_BYTES, segment_seed};
 
 /// Bytes before the first record. A block of its own, so that no write of a record ever touches the header's sectors.
 pub(crate) const SEGMENT_HEADER_BYTES: u32 = 4096;
@@ -54,6 +55,8 @@ pub(crate) struct Segment {
     /// End of the last record once sealed; 0 before.
     sealed_end: AtomicU32,
     mapping: Mutex<Option<Arc<dyn Mapping>>>,
+    /// Damage that start-up skipped, because checkpoints cover it.
+    pub skipped_damage: OnceLock<DamagedRange>,
 }
 
 impl Segment {
@@ -65,6 +68,7 @@ impl Segment {
             seed: segment_seed(uuid, id),
             sealed_end: AtomicU32::new(0),
             mapping: Mutex::new(None),
+            skipped_damage: OnceLock::new(),
         }
     }
 
@@ -75,6 +79,14 @@ impl Segment {
     /// End of the last record, if the segment is sealed.
     pub(crate) fn sealed_end(&self) -> Option<u32> {
         Some(self.sealed_end.load(Ordering::Acquire)).filter(|end| *end > 0)
+    }
+
+    /// Whether records that end at `offset` prove that the file was truncated. No crash shortens a
+    /// file, except that it can undo the growth for an oversize record, which is a segment's first.
+    /// `is_too_long` means that an intact header there announces more bytes than the file has.
+    pub(crate) fn is_cut_off(&self, offset: usize, is_too_long: bool) -> bool {
+        (offset + HEADER_BYTES) as u64 > self.file_bytes
+            || is_too_long && offset > SEGMENT_HEADER_BYTES as usize
     }
 
     /// The bytes of `range`. The caller only asks for what is written and will not be written again.

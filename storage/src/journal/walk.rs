@@ -1,16 +1,15 @@
 //! Records in order, from a location to the end: through files, then through what is in memory.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
-
-use bytes::Bytes;
 
 use super::Journal;
-use super::segment::{SEGMENT_HEADER_BYTES, Segment};
+use super::reader::{SegmentReader, Unread};
+use super::segment::SEGMENT_HEADER_BYTES;
 use super::tail::Pending;
+use crate::DamagedRange;
 use crate::error::ReadError;
 use crate::location::Location;
-use crate::record::{self, Record, RecordHeader, RecordKind};
+use crate::record::{Record, RecordKind};
 
 /// Records taken out of memory under one lock.
 const TAIL_BATCH: usize = 64;
@@ -20,7 +19,7 @@ const TAIL_BATCH: usize = 64;
 pub enum Verify {
     /// Header and payload.
     All,
-    /// The header only: payload pages are not touched.
+    /// The header only.
     Headers,
 }
 
@@ -32,15 +31,11 @@ pub struct Walk<'a> {
     /// The last segment that is walked.
     last_segment: u32,
     verify: Verify,
-    view: Option<View>,
+    reader: Option<SegmentReader>,
     tail: VecDeque<Pending>,
     failed: bool,
-}
-
-/// Bytes of one segment that will not change.
-struct View {
-    segment: Arc<Segment>,
-    bytes: Bytes,
+    /// The damage that was skipped, or `None` if damage ends the walk.
+    skipped: Option<Vec<DamagedRange>>,
 }
 
 impl<'a> Walk<'a> {
@@ -55,10 +50,24 @@ impl<'a> Walk<'a> {
             position: from,
             last_segment,
             verify,
-            view: None,
+            reader: None,
+            skipped: None,
             tail: VecDeque::new(),
             failed: false,
         }
+    }
+
+    /// Continues at the next intact record after damage, instead of returning an error. The damage
+    /// is still reported to [`Journal::damage`].
+    #[must_use]
+    pub fn skipping_damage(mut self) -> Self {
+        self.skipped = Some(Vec::new());
+        self
+    }
+
+    /// The damage that the walk has skipped so far.
+    pub fn skipped(&self) -> &[DamagedRange] {
+        self.skipped.as_deref().unwrap_or_default()
     }
 
     /// Where the next record will be looked for.
@@ -72,51 +81,96 @@ impl<'a> Walk<'a> {
         Some(Err(error))
     }
 
-    /// Steps over the next record in the view; `Ok(None)` at the view's end.
+    /// Reads the next record of the open segment; `Ok(None)` at the end of its readable bytes.
     #[inline]
-    fn next_in_view(&mut self) -> Result<Option<(Location, RecordHeader, usize)>, ReadError> {
-        let Some(view) = &self.view else {
-            return Ok(None);
-        };
-        loop {
-            let offset = self.position.offset() as usize;
-            if self.position.segment() != view.segment.id || offset >= view.bytes.len() {
-                return Ok(None);
+    fn next_in_file(&mut self) -> Result<Option<Record>, ReadError> {
+        while let Some(reader) = &mut self.reader {
+            let location = self.position;
+            let (id, offset) = (reader.segment.id, location.offset() as usize);
+            if location.segment() != id || offset >= reader.limit {
+                break;
             }
-            let segment = &view.segment;
-            let parsed = match self.verify {
-                Verify::All => record::parse(&view.bytes, segment.id, offset, segment.seed),
-                Verify::Headers => {
-                    record::parse_header(&view.bytes, segment.id, offset, segment.seed)
+            let (parsed, payload) = match reader.record(offset, self.verify) {
+                Ok(record) => record,
+                Err(unread) => {
+                    self.skip(unread)?;
+                    continue;
                 }
             };
-            let parsed = parsed.map_err(|fault| {
-                ReadError::Damaged(segment.damage(offset as u64, fault.to_string()))
-            })?;
-            let location = self.position;
-            self.position = Location::new(segment.id, parsed.next as u32);
+            self.position = Location::new(id, parsed.next as u32);
             match parsed.header.kind {
-                RecordKind::Seal => {
-                    let next = segment.id.saturating_add(1);
-                    self.position = Location::new(next, SEGMENT_HEADER_BYTES);
-                    return Ok(None);
-                }
+                RecordKind::Seal => self.leave_segment(),
                 RecordKind::Mark => {}
-                _ => return Ok(Some((location, parsed.header, parsed.payload_start))),
+                _ => {
+                    return Ok(Some(Record {
+                        header: parsed.header,
+                        location,
+                        payload,
+                    }));
+                }
             }
         }
+        Ok(None)
     }
 
-    /// Finds more to walk: the next view or records in memory. `false` at the end of the journal.
+    fn leave_segment(&mut self) {
+        let next = self.position.segment().saturating_add(1);
+        self.position = Location::new(next, SEGMENT_HEADER_BYTES);
+    }
+
+    /// Reports damage at the current position, and moves past it if the walk skips damage.
+    #[cold]
+    fn skip(&mut self, unread: Unread) -> Result<(), ReadError> {
+        let id = self.position.segment();
+        let mut range = match unread {
+            Unread::Damaged(range) if self.journal.has_segment(id) => range,
+            Unread::Damaged(_) => return self.skip_missing(),
+            Unread::Transient(error) => return Err(error),
+        };
+        self.journal.damage().report(range.clone());
+        let Some(skipped) = &mut self.skipped else {
+            return Err(ReadError::Damaged(range.damage));
+        };
+        // Without a reader the file is gone, and with it everything that is written so far.
+        let mut limit = self.journal.written();
+        if let Some(reader) = &mut self.reader {
+            reader.find_end(&mut range)?;
+            let is_sealed = id < limit.segment() && reader.limit >= self.journal.limit_of(id);
+            if !is_sealed {
+                limit = Location::new(id, reader.limit as u32);
+            }
+        }
+        let end = Location::new(id, range.end).min(limit);
+        skipped.push(range);
+        match end.offset() {
+            DamagedRange::TO_END => self.leave_segment(),
+            _ => self.position = end,
+        }
+        Ok(())
+    }
+
+    /// The same for a segment that the journal does not have.
+    #[cold]
+    fn skip_missing(&mut self) -> Result<(), ReadError> {
+        let range = self.journal.report_missing(self.position);
+        let skipped = self.skipped.as_mut();
+        skipped
+            .ok_or(ReadError::NoSegment(self.position))?
+            .push(range);
+        self.leave_segment();
+        Ok(())
+    }
+
+    /// Finds more to walk: the next file or records in memory. `false` at the end of the journal.
     fn refill(&mut self) -> Result<bool, ReadError> {
-        self.view = None;
+        self.reader = None;
         loop {
             if self.position.segment() > self.last_segment {
                 return Ok(false);
             }
             let written = self.journal.written();
             if self.position < written {
-                return self.next_view(written);
+                return self.open(written).map(|()| true);
             }
             let mut records = Vec::new();
             let tail = self.journal.shared.tail.lock();
@@ -131,7 +185,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    fn next_view(&mut self, written: Location) -> Result<bool, ReadError> {
+    fn open(&mut self, written: Location) -> Result<(), ReadError> {
         let from = self.position;
         if from == Location::ZERO {
             let first = self.journal.shared.segments.read().keys().next().copied();
@@ -140,23 +194,35 @@ impl<'a> Walk<'a> {
             self.position = Location::new(from.segment(), SEGMENT_HEADER_BYTES);
         }
         if self.position >= written {
-            return Ok(true);
+            return Ok(());
         }
-        let segment = self.journal.shared.segment(self.position.segment());
-        let segment = segment.ok_or(ReadError::NoSegment(from))?;
+        let Some(segment) = self.journal.shared.segment(self.position.segment()) else {
+            return self.skip_missing();
+        };
         let limit = self.journal.readable_end(&segment);
-        if self.position.offset() as usize >= limit {
+        let offset = self.position.offset() as usize;
+        if offset >= limit {
             if segment.sealed_end().is_none() {
-                return Err(ReadError::NotARecord(from));
+                let reason = "the file is shorter than its records".into();
+                return self.skip(Unread::Damaged(segment.damaged_from(offset, reason)));
             }
             // A former end, right behind the seal.
-            let next = segment.id.saturating_add(1);
-            self.position = Location::new(next, SEGMENT_HEADER_BYTES);
-            return Ok(true);
+            self.leave_segment();
+            return Ok(());
         }
-        let bytes = segment.slice(&*self.journal.shared.disk, 0..limit)?;
-        self.view = Some(View { segment, bytes });
-        Ok(true)
+        match SegmentReader::open(&*self.journal.shared.disk, segment, offset, limit) {
+            Ok(reader) => self.reader = Some(reader),
+            Err(unread) => self.skip(unread)?,
+        }
+        Ok(())
+    }
+}
+
+impl Journal {
+    /// The end of the readable bytes of a segment, or 0 if it was removed.
+    fn limit_of(&self, id: u32) -> usize {
+        let segment = self.shared.segment(id);
+        segment.map_or(0, |segment| self.readable_end(&segment))
     }
 }
 
@@ -166,16 +232,8 @@ impl Iterator for Walk<'_> {
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         while !self.failed {
-            match self.next_in_view() {
-                Ok(Some((location, header, start))) => {
-                    let view = self.view.as_ref()?;
-                    let payload = view.bytes.slice(start..start + header.len as usize);
-                    return Some(Ok(Record {
-                        header,
-                        location,
-                        payload,
-                    }));
-                }
+            match self.next_in_file() {
+                Ok(Some(record)) => return Some(Ok(record)),
                 Ok(None) => {}
                 Err(error) => return self.fail(error),
             }

@@ -1,0 +1,158 @@
+//! The register of damage that reads have found, and the journal's operations for a scrubber.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::Journal;
+use super::reader::SegmentReader;
+use super::segment::segment_path;
+use crate::disk::Advice;
+use crate::record::HEADER_BYTES;
+use crate::{AppendError, Damage, Location, RecordKind};
+
+/// The kind of a filler record, which only takes up space. Replay ignores it.
+pub(crate) const FILLER_KIND: RecordKind = RecordKind::Checkpoint;
+/// The group of a filler record. No group has this id.
+pub(crate) const FILLER_GROUP: u32 = u32::MAX;
+/// Limit on the payload of one filler record.
+pub(crate) const FILLER_BYTES_MAX: usize = 16 << 20;
+/// Limit on the ranges that the register keeps for one segment.
+const RANGES_MAX: usize = 256;
+
+/// Bytes of one segment that hold no readable record.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DamagedRange {
+    /// The first record that cannot be read, or offset 0 for the segment's header.
+    pub start: Location,
+    /// The offset of the next intact record, or [`DamagedRange::TO_END`].
+    pub end: u32,
+    /// The group of the record, if the range is one record with an intact header.
+    pub group: Option<u32>,
+    /// The disk returned an error. Unlike wrong bytes, that may be temporary.
+    pub is_io_error: bool,
+    /// The file, the offset and the reason.
+    pub damage: Damage,
+}
+
+impl DamagedRange {
+    /// The end of a range after which no intact record is known.
+    pub const TO_END: u32 = u32::MAX;
+}
+
+/// The damage that reads of one journal have found, until its segment is removed.
+#[derive(Debug, Default)]
+pub struct DamageRegister(Mutex<BTreeMap<u32, SegmentDamage>>);
+
+#[derive(Debug, Default)]
+struct SegmentDamage {
+    starts: Vec<u32>,
+    /// The first range that was reported since the last [`DamageRegister::take_new`].
+    new: Option<DamagedRange>,
+}
+
+impl DamageRegister {
+    /// Records damage. Reporting the same range again has no effect.
+    pub fn report(&self, range: DamagedRange) {
+        let mut segments = self.0.lock();
+        let known = segments.entry(range.start.segment()).or_default();
+        if known.starts.len() < RANGES_MAX && !known.starts.contains(&range.start.offset()) {
+            known.starts.push(range.start.offset());
+            known.new.get_or_insert(range);
+        }
+    }
+
+    /// Returns one range for each segment that has new damage since the last call.
+    pub fn take_new(&self) -> Vec<DamagedRange> {
+        let mut segments = self.0.lock();
+        let new = segments.values_mut().filter_map(|known| known.new.take());
+        new.collect()
+    }
+
+    /// The segments with reported damage.
+    pub fn segments(&self) -> Vec<u32> {
+        self.0.lock().keys().copied().collect()
+    }
+
+    /// Forgets the damage of a segment, and returns whether it had any.
+    pub fn forget(&self, segment: u32) -> bool {
+        self.0.lock().remove(&segment).is_some()
+    }
+}
+
+impl Journal {
+    /// The register to which every failed read of this journal is reported.
+    pub fn damage(&self) -> &DamageRegister {
+        &self.shared.damage
+    }
+
+    /// Reports a read from a segment that the journal does not have.
+    pub(super) fn report_missing(&self, at: Location) -> DamagedRange {
+        let range = DamagedRange {
+            start: Location::new(at.segment(), 0),
+            end: DamagedRange::TO_END,
+            group: None,
+            is_io_error: false,
+            damage: Damage {
+                path: segment_path(&self.shared.config.dir, at.segment()),
+                offset: 0,
+                reason: "the file is missing".into(),
+            },
+        };
+        self.damage().report(range.clone());
+        range
+    }
+
+    /// Whether the journal has this segment, which it has not once the segment is removed.
+    pub fn has_segment(&self, id: u32) -> bool {
+        self.shared.segment(id).is_some()
+    }
+
+    /// Verifies the header block of a segment, and reports damage in it.
+    pub fn check_header(&self, id: u32) -> Option<DamagedRange> {
+        let reader = SegmentReader::open(&*self.shared.disk, self.shared.segment(id)?, 0, 0);
+        let range = reader.ok()?.check_header()?;
+        self.damage().report(range.clone());
+        Some(range)
+    }
+
+    /// Returns up to `bytes_max` stored bytes of a range, if the disk still has them.
+    pub fn raw_bytes(&self, range: &DamagedRange, bytes_max: usize) -> Option<Vec<u8>> {
+        let file = self.shared.disk.open(&range.damage.path).ok()?;
+        let start = u64::from(range.start.offset());
+        let len = file.len().ok()?.min(range.end.into()).checked_sub(start)?;
+        let mut bytes = vec![0; bytes_max.min(len as usize)];
+        file.read_exact_at(&mut bytes, start).ok()?;
+        Some(bytes)
+    }
+
+    /// Fills the rest of segment `id` if it is still written to, so that later records go to a new
+    /// file. Returns once the segment is sealed.
+    ///
+    /// # Errors
+    /// The journal is poisoned or closed.
+    pub fn abandon_segment(&self, id: u32) -> Result<(), AppendError> {
+        loop {
+            let (end, capacity) = self.shared.tail.lock().place();
+            if end.segment() != id || self.is_starved() {
+                return Ok(());
+            }
+            // The filler's header and the seal need space, too.
+            let rest = capacity.saturating_sub(end.offset()) as usize;
+            let len = rest.saturating_sub(2 * HEADER_BYTES).min(FILLER_BYTES_MAX);
+            let filler = Bytes::from(vec![0; len]);
+            self.append(FILLER_KIND, 0, FILLER_GROUP, 0, 0, filler, false)?;
+            self.wait_durable(self.end())?;
+        }
+    }
+
+    /// Passes a hint about bytes of a segment to the page cache.
+    pub(super) fn advise(&self, id: u32, range: std::ops::Range<u64>, advice: Advice) {
+        if let Some(segment) = self.shared.segment(id)
+            && let Ok(file) = self.shared.disk.open(&segment.path)
+        {
+            file.advise(range.start..range.end.min(segment.file_bytes), advice);
+        }
+    }
+}
