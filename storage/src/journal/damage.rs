@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use super::Journal;
 use super::reader::SegmentReader;
 use super::segment::segment_path;
-use crate::disk::Advice;
+use crate::disk::{Advice, Disk};
 use crate::record::HEADER_BYTES;
 use crate::{AppendError, Damage, Location, RecordKind};
 
@@ -39,6 +39,21 @@ pub struct DamagedRange {
 impl DamagedRange {
     /// The end of a range after which no intact record is known.
     pub const TO_END: u32 = u32::MAX;
+
+    /// Whether the range is only the segment's header block, which holds no record.
+    pub fn is_segment_header(&self) -> bool {
+        self.end == super::segment::SEGMENT_HEADER_BYTES
+    }
+
+    /// Returns up to `bytes_max` stored bytes of the range, if the disk still has them.
+    pub fn raw_bytes(&self, disk: &dyn Disk, bytes_max: usize) -> Option<Vec<u8>> {
+        let file = disk.open(&self.damage.path).ok()?;
+        let start = u64::from(self.start.offset());
+        let len = file.len().ok()?.min(self.end.into()).checked_sub(start)?;
+        let mut bytes = vec![0; bytes_max.min(len as usize)];
+        file.read_exact_at(&mut bytes, start).ok()?;
+        Some(bytes)
+    }
 }
 
 /// The damage that reads of one journal have found, until its segment is removed.
@@ -68,6 +83,13 @@ impl DamageRegister {
         let mut segments = self.0.lock();
         let new = segments.values_mut().filter_map(|known| known.new.take());
         new.collect()
+    }
+
+    /// Keeps the damage that is known in a segment out of [`DamageRegister::take_new`].
+    pub fn mark_handled(&self, segment: u32) {
+        if let Some(known) = self.0.lock().get_mut(&segment) {
+            known.new = None;
+        }
     }
 
     /// The segments with reported damage.
@@ -115,16 +137,6 @@ impl Journal {
         let range = reader.ok()?.check_header()?;
         self.damage().report(range.clone());
         Some(range)
-    }
-
-    /// Returns up to `bytes_max` stored bytes of a range, if the disk still has them.
-    pub fn raw_bytes(&self, range: &DamagedRange, bytes_max: usize) -> Option<Vec<u8>> {
-        let file = self.shared.disk.open(&range.damage.path).ok()?;
-        let start = u64::from(range.start.offset());
-        let len = file.len().ok()?.min(range.end.into()).checked_sub(start)?;
-        let mut bytes = vec![0; bytes_max.min(len as usize)];
-        file.read_exact_at(&mut bytes, start).ok()?;
-        Some(bytes)
     }
 
     /// Fills the rest of segment `id` if it is still written to, so that later records go to a new

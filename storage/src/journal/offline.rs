@@ -107,6 +107,11 @@ pub fn survey<'a>(
 }
 
 impl Survey<'_> {
+    /// The journal's uuid.
+    pub fn uuid(&self) -> [u8; 16] {
+        self.uuid
+    }
+
     fn segment(&self, id: u32) -> Arc<Segment> {
         let file = self.disk.open(&segment_path(&self.dir, id));
         let len = file.and_then(|file| file.len()).unwrap_or(0);
