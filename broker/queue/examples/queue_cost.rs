@@ -149,7 +149,7 @@ fn backlog(messages: u64) {
     let start = Instant::now();
     let state = machine.snapshot();
     let took = start.elapsed();
-    let runs: usize = state[0].1.levels.iter().map(|l| l.runs().len()).sum();
+    let runs: usize = state[0].1.levels.iter().map(|l| l.run_count()).sum();
     let bytes = checkpoint::encode(&state);
     println!(
         "  snapshot in {took:?}: {runs} runs, {} bytes of checkpoint",
@@ -157,7 +157,7 @@ fn backlog(messages: u64) {
     );
     println!(
         "  {:.6} bytes of index a message",
-        runs as f64 * 24.0 / messages as f64
+        bytes.len() as f64 / messages as f64
     );
     let start = Instant::now();
     let mut again = Machine::new(0);

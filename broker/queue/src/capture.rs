@@ -8,7 +8,9 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
 use crate::ready::Hot;
-use crate::{Location, Message, QueueId, QueueState, Run, Seq, Store, StoreError, TtlHistory};
+use crate::{
+    Location, Message, QueueId, QueueState, Run, RunSet, Seq, Store, StoreError, TtlHistory,
+};
 
 /// Messages that all cursors of a [`CaptureReader`] together read ahead, at most.
 const READ_AHEAD_MESSAGES: usize = 256 * 1024;
@@ -31,6 +33,15 @@ impl Piece {
     }
 }
 
+/// The captured messages of one priority level.
+#[derive(Debug, Default)]
+struct Level {
+    /// The messages that the queue tracked one by one, in any order, with their redelivered flags.
+    pieces: Vec<(Piece, bool)>,
+    /// The other messages. The blocks are shared with the queue.
+    runs: RunSet,
+}
+
 /// The live messages of one queue at one moment.
 #[derive(Debug)]
 pub struct QueueCapture {
@@ -40,8 +51,7 @@ pub struct QueueCapture {
     ttls: TtlHistory,
     /// Messages below this sequence number may have been delivered.
     delivered_end: Seq,
-    /// The pieces of each priority level in any order, each with its redelivered flag.
-    levels: Vec<Vec<(Piece, bool)>>,
+    levels: Vec<Level>,
 }
 
 impl QueueCapture {
@@ -67,25 +77,24 @@ impl QueueCapture {
         let ttls = state.ttls.clone();
         let mut capture = Self::new(id, state.next_seq, is_stream, ttls, state.delivered_end);
         for (level, runs) in state.levels.iter().enumerate() {
-            capture.add_runs(level, runs.runs());
+            capture.add_runs(level, runs);
         }
         capture
     }
 
-    fn level(&mut self, level: usize) -> &mut Vec<(Piece, bool)> {
+    fn level(&mut self, level: usize) -> &mut Level {
         if level >= self.levels.len() {
-            self.levels.resize_with(level + 1, Vec::new);
+            self.levels.resize_with(level + 1, Level::default);
         }
         &mut self.levels[level]
     }
 
-    pub(crate) fn add_runs<'a>(&mut self, level: usize, runs: impl Iterator<Item = &'a Run>) {
-        let pieces = runs.map(|run| (Piece::Disk(*run), false));
-        self.level(level).extend(pieces);
+    pub(crate) fn add_runs(&mut self, level: usize, runs: &RunSet) {
+        self.level(level).runs.merge(runs.clone());
     }
 
     pub(crate) fn add_hot(&mut self, hot: &Hot, redelivered: bool) {
-        let pieces = self.level(usize::from(hot.level));
+        let pieces = &mut self.level(usize::from(hot.level)).pieces;
         if let Some(message) = hot
             .message
             .as_ref()
@@ -124,18 +133,20 @@ impl QueueCapture {
             Piece::Disk(run) => u64::from(run.count),
             Piece::Memory(..) => 1,
         };
-        self.levels.iter().flatten().map(count).sum()
+        let of_level =
+            |level: &Level| level.runs.len() + level.pieces.iter().map(count).sum::<u64>();
+        self.levels.iter().map(of_level).sum()
     }
 
     /// The segments that hold captured messages, as [`Location::segment`] gives them, with repeats.
     pub fn segments(&self) -> impl Iterator<Item = u32> {
-        self.levels
-            .iter()
-            .flatten()
-            .filter_map(|(piece, _)| match piece {
-                Piece::Disk(run) => Some(run.location.segment()),
-                Piece::Memory(..) => None,
-            })
+        let pieces = self.levels.iter().flat_map(|level| &level.pieces);
+        let of_pieces = pieces.filter_map(|(piece, _)| match piece {
+            Piece::Disk(run) => Some(run.location.segment()),
+            Piece::Memory(..) => None,
+        });
+        let of_runs = self.levels.iter().flat_map(|level| level.runs.segments());
+        of_pieces.chain(of_runs.map(|(segment, _)| segment))
     }
 }
 
@@ -158,6 +169,7 @@ struct Cursor {
     /// The index of the queue's capture.
     queue: usize,
     pieces: VecDeque<(Piece, bool)>,
+    runs: RunSet,
     buffer: VecDeque<(Seq, Message, bool)>,
     /// The record of the last message read from disk.
     near: Location,
@@ -170,6 +182,13 @@ impl Cursor {
     fn fill(&mut self, queue: QueueId, max: usize, store: &dyn Store) -> Result<(), StoreError> {
         if !self.buffer.is_empty() {
             return Ok(());
+        }
+        let next_piece = self.pieces.front().map(|(piece, _)| piece.first());
+        if let Some(first) = self.runs.first_seq()
+            && next_piece.is_none_or(|piece| first < piece)
+            && let Some(run) = self.runs.take_front(u32::MAX)
+        {
+            self.pieces.push_front((Piece::Disk(run), false));
         }
         let (run, redelivered) = match self.pieces.pop_front() {
             Some((Piece::Disk(run), redelivered)) => (run, redelivered),
@@ -221,11 +240,15 @@ impl CaptureReader {
     pub fn new(mut queues: Vec<QueueCapture>) -> CaptureReader {
         let mut cursors = Vec::new();
         for (queue, capture) in queues.iter_mut().enumerate() {
-            for mut pieces in capture.levels.drain(..).filter(|level| !level.is_empty()) {
+            for Level { mut pieces, runs } in capture.levels.drain(..) {
+                if pieces.is_empty() && runs.is_empty() {
+                    continue;
+                }
                 pieces.sort_by_key(|(piece, _)| piece.first());
                 cursors.push(Cursor {
                     queue,
                     pieces: pieces.into(),
+                    runs,
                     buffer: VecDeque::new(),
                     near: Location::NONE,
                     message_bytes: READ_BYTES,

@@ -1,6 +1,7 @@
 //! The bytes of a group's checkpoint: positions and small state, no bodies.
 //!
-//! Little-endian:
+//! Version 1 lists every run in 24 bytes. Version 3 has the same frame around the states of
+//! `compact`. Little-endian:
 //! ```text
 //! version u32 = 1 | queues u32
 //! queues × { queue_id u64, state }
@@ -12,27 +13,108 @@
 //! ```
 //! Runs, returns and TTLs ascend by number.
 
+mod compact;
+
 use std::collections::BTreeMap;
 
+pub use self::compact::{BlockAddress, Load, Locate};
 use crate::entry::{EntryError, u32_at, u64_at};
 use crate::{Location, QueueId, QueueState, Run, RunSet, TtlHistory};
 
-const VERSION: u32 = 1;
+const PLAIN_VERSION: u32 = 1;
+const COMPACT_VERSION: u32 = 3;
+
+/// The format in which states are written.
+#[derive(Clone, Copy)]
+pub enum Format<'a> {
+    /// Version 1, which every release reads.
+    Plain,
+    /// Version 3. It embeds the blocks for which the function returns no address.
+    Compact(Locate<'a>),
+}
+
+impl std::fmt::Debug for Format<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Format({})", self.version())
+    }
+}
+
+impl Format<'_> {
+    /// Version 3 without references to index files.
+    pub const SELF_CONTAINED: Format<'static> = Format::Compact(&|_| None);
+
+    pub(crate) fn version(self) -> u32 {
+        match self {
+            Format::Plain => PLAIN_VERSION,
+            Format::Compact(_) => COMPACT_VERSION,
+        }
+    }
+
+    /// Encodes the state of one queue.
+    pub(crate) fn encode_state(self, state: &QueueState, out: &mut Vec<u8>) {
+        match self {
+            Format::Plain => encode_plain_state(state, out),
+            Format::Compact(locate) => compact::encode_state(state, locate, out),
+        }
+    }
+}
+
+/// Reads the states of a checkpoint in either format.
+pub(crate) struct StateReader<'a> {
+    is_compact: bool,
+    load: Load<'a>,
+}
+
+impl<'a> StateReader<'a> {
+    pub fn new(version: u32, load: Load<'a>) -> Result<Self, EntryError> {
+        let is_compact = match version {
+            PLAIN_VERSION => false,
+            COMPACT_VERSION => true,
+            _ => return Err(EntryError::Version(version as u8)),
+        };
+        Ok(StateReader { is_compact, load })
+    }
+
+    /// The least bytes of a state.
+    pub fn bytes_min(&self) -> usize {
+        match self.is_compact {
+            true => compact::STATE_BYTES_MIN,
+            false => PLAIN_STATE_BYTES_MIN,
+        }
+    }
+
+    /// Decodes the state of one queue.
+    pub fn read(&mut self, c: &mut Cursor<'_>) -> Result<QueueState, EntryError> {
+        let state = match self.is_compact {
+            true => compact::decode_state(c, self.load)?,
+            false => decode_plain_state(c)?,
+        };
+        // A body has less than 4 GiB.
+        match state.bytes > state.messages().saturating_mul(u64::from(u32::MAX)) {
+            true => c.malformed(),
+            false => Ok(state),
+        }
+    }
+}
+
+/// Encodes the state of a group's queues in version 1.
+pub fn encode(queues: &[(QueueId, QueueState)]) -> Vec<u8> {
+    encode_as(queues, Format::Plain)
+}
 
 /// Encodes the state of a group's queues.
-pub fn encode(queues: &[(QueueId, QueueState)]) -> Vec<u8> {
+pub fn encode_as(queues: &[(QueueId, QueueState)], format: Format<'_>) -> Vec<u8> {
     let mut out = Vec::with_capacity(64 + queues.len() * 64);
-    out.extend_from_slice(&VERSION.to_le_bytes());
+    out.extend_from_slice(&format.version().to_le_bytes());
     out.extend_from_slice(&(queues.len() as u32).to_le_bytes());
     for (id, state) in queues {
         out.extend_from_slice(&id.to_le_bytes());
-        encode_state(state, &mut out);
+        format.encode_state(state, &mut out);
     }
     out
 }
 
-/// Encodes the state of one queue.
-pub(crate) fn encode_state(state: &QueueState, out: &mut Vec<u8>) {
+fn encode_plain_state(state: &QueueState, out: &mut Vec<u8>) {
     for word in [state.next_seq, state.delivered_end, state.bytes] {
         out.extend_from_slice(&word.to_le_bytes());
     }
@@ -40,9 +122,9 @@ pub(crate) fn encode_state(state: &QueueState, out: &mut Vec<u8>) {
     out.extend_from_slice(&(state.ttls.words().len() as u16).to_le_bytes());
     out.extend_from_slice(&(state.returns.len() as u32).to_le_bytes());
     for level in &state.levels {
-        out.extend_from_slice(&(level.runs().len() as u32).to_le_bytes());
+        out.extend_from_slice(&(level.run_count() as u32).to_le_bytes());
         out.extend_from_slice(&[0; 4]);
-        for run in level.runs() {
+        for run in level.iter() {
             out.extend_from_slice(&run.first.to_le_bytes());
             out.extend_from_slice(&run.location.0.to_le_bytes());
             out.extend_from_slice(&run.count.to_le_bytes());
@@ -83,6 +165,20 @@ impl<'a> Cursor<'a> {
         Ok(value)
     }
 
+    /// A variable-length integer that fits into `T`.
+    fn varint<T: TryFrom<u64>>(&mut self) -> Result<T, EntryError> {
+        let value = crate::varint::take(self.bytes, &mut self.at);
+        let value = value.and_then(|value| T::try_from(value).ok());
+        value.ok_or(EntryError::Malformed(self.at))
+    }
+
+    fn bytes(&mut self, len: usize) -> Result<&'a [u8], EntryError> {
+        let bytes = self.bytes.get(self.at..).and_then(|rest| rest.get(..len));
+        let bytes = bytes.ok_or(EntryError::Malformed(self.at))?;
+        self.at += len;
+        Ok(bytes)
+    }
+
     fn run(&mut self) -> Result<Run, EntryError> {
         Ok(Run {
             first: self.u64()?,
@@ -116,31 +212,35 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// Bytes of a queue's state at least, and of a queue with it.
-pub(crate) const STATE_BYTES_MIN: usize = 32;
+/// The least bytes of a state in version 1.
+const PLAIN_STATE_BYTES_MIN: usize = 32;
 
-/// Decodes what [`encode`] wrote.
+/// Decodes a checkpoint that names no index file.
 ///
 /// # Errors
 /// An unknown version, or lengths that do not add up.
 pub fn decode(bytes: &[u8]) -> Result<Vec<(QueueId, QueueState)>, EntryError> {
+    decode_with(bytes, &mut |_| None)
+}
+
+/// Decodes what [`encode_as`] wrote. `load` supplies the blocks that are not embedded.
+///
+/// # Errors
+/// An unknown version, lengths that do not add up, or a missing block.
+pub fn decode_with(bytes: &[u8], load: Load<'_>) -> Result<Vec<(QueueId, QueueState)>, EntryError> {
     let mut c = Cursor::new(bytes);
-    let version = c.u32()?;
-    if version != VERSION {
-        return Err(EntryError::Version(version as u8));
-    }
-    let queues = c.count(8 + STATE_BYTES_MIN)?;
+    let mut states = StateReader::new(c.u32()?, load)?;
+    let queues = c.count(8 + states.bytes_min())?;
     let mut all = Vec::with_capacity(queues);
     for _ in 0..queues {
         let id = c.u64()?;
-        all.push((id, decode_state(&mut c)?));
+        all.push((id, states.read(&mut c)?));
     }
     c.end()?;
     Ok(all)
 }
 
-/// Decodes the state of one queue.
-pub(crate) fn decode_state(c: &mut Cursor<'_>) -> Result<QueueState, EntryError> {
+fn decode_plain_state(c: &mut Cursor<'_>) -> Result<QueueState, EntryError> {
     let (next_seq, delivered_end, bytes) = (c.u64()?, c.u64()?, c.u64()?);
     let counts = c.u32()?;
     let (levels, ttls) = (counts & 0xffff, counts >> 16);
@@ -171,10 +271,6 @@ pub(crate) fn decode_state(c: &mut Cursor<'_>) -> Result<QueueState, EntryError>
             return c.malformed();
         }
         state.levels.push(set);
-    }
-    // A body has less than 4 GiB.
-    if state.bytes > state.messages().saturating_mul(u64::from(u32::MAX)) {
-        return c.malformed();
     }
     let mut next = 0;
     for _ in 0..returns {

@@ -3,10 +3,11 @@
 
 use bytes::Bytes;
 
+use crate::checkpoint::Format;
 use crate::entry::{EntryReader, Op, batch};
 use crate::{
-    BatchBuilder, EntryBuf, EntryBuilder, Location, Machine, NewMessage, NoStore, Part, Replica,
-    Seq, Settings, checkpoint,
+    BatchBuilder, Block, EntryBuf, EntryBuilder, Location, Machine, NewMessage, NoStore, Part,
+    Replica, Seq, Settings, checkpoint,
 };
 
 /// An entry: what is read is within bounds, writes again to an entry that reads the same, and neither `apply` nor
@@ -130,11 +131,23 @@ fn replay(buf: &std::sync::Arc<EntryBuf>) {
 
 /// A checkpoint: what decodes also encodes, to the same bytes, and restores.
 pub fn checkpoint(data: &[u8]) {
-    let Ok(state) = checkpoint::decode(data) else {
+    if let Some(block) = Block::parse(data) {
+        assert_eq!(block.runs().count(), block.run_count());
+    }
+    // Every slot of every index file holds one message, whose number is the slot's.
+    let mut slots = 0..1024;
+    let mut load = |at: checkpoint::BlockAddress| {
+        let mut bytes = vec![1];
+        crate::varint::put(&mut bytes, at.slot.into());
+        slots.next().and(Block::parse(&bytes)).map(Into::into)
+    };
+    let Ok(state) = checkpoint::decode_with(data, &mut load) else {
         return;
     };
     let again = checkpoint::encode(&state);
     assert_eq!(checkpoint::decode(&again).as_ref(), Ok(&state));
+    let compact = checkpoint::encode_as(&state, Format::SELF_CONTAINED);
+    assert_eq!(checkpoint::decode(&compact).as_ref(), Ok(&state));
     let mut machine = Machine::new(0);
     for (id, state) in state {
         let settings = Settings {
@@ -227,6 +240,8 @@ pub fn replica(data: &[u8]) {
         Replica::decode(&again).map(|r| r.digest()),
         Ok(replica.digest())
     );
+    let compact = Replica::decode(&replica.encode_as(Format::SELF_CONTAINED));
+    assert_eq!(compact.map(|r| r.encode()), Ok(again));
     let queues = replica.queues().map(|(id, _)| (id, Settings::default()));
     let mut machine = Machine::lead(0, &replica, queues, Location(9), 0);
     machine.go(0, &NoStore, &mut crate::Effects::default());

@@ -29,6 +29,7 @@ mod settings;
 mod state;
 mod tags;
 mod ttl;
+mod varint;
 
 pub use consumer::{ConsumerSlot, ConsumerSpec, ConsumerView, Standing, Start, UnackedRange};
 pub use entry::{
@@ -39,11 +40,12 @@ pub use link::{
     Stored, Waiter,
 };
 pub use machine::{
-    DeadLetter, Effects, GetResult, Gone, Machine, Outcome, QueueRef, Removed, SeqRange, Settle,
+    DeadLetter, Effects, FrozenQueues, GetResult, Gone, Machine, Outcome, QueueRef, Removed,
+    SeqRange, Settle,
 };
 pub use queue::{Counters, Depth, QueueView, Share, UnderWay};
 pub use replica::{Applied, PartOutcome, Replica};
-pub use runs::{Run, RunSet};
+pub use runs::{Block, BlockFile, Run, RunSet};
 pub use settings::{DeadReason, Overflow, Settings};
 pub use state::QueueState;
 pub use tags::{SettleRange, Tags};

@@ -6,12 +6,13 @@
 //!
 //! A stream is all in the tail, but for the oldest messages once it is to be seen whether they are to go.
 
+mod pack;
 mod peek;
 mod seek;
 mod slice;
 mod upcoming;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use smallvec::SmallVec;
 
@@ -74,6 +75,9 @@ const TRANSIENT_BYTES_MAX: u64 = 64 << 20;
 const TIGHT_MESSAGES_MAX: usize = 128;
 /// Fewer messages than these go back to their places one by one.
 const MERGE_MIN: usize = 8;
+/// The most messages that are shifted to make room for one that comes back. A head that would need
+/// more is cut there, and its rest waits beside the tail.
+const SHIFT_MAX: usize = 256;
 /// Places that an empty head keeps for what comes next: what one read of a socket can bring.
 const HEAD_PLACES_KEPT: usize = 2048;
 /// Messages that leave memory with each that comes, where the pager had no room for them.
@@ -92,8 +96,9 @@ struct Level {
     refilled: u32,
     /// The last message that was read for the tail, and its record.
     walked: Option<(Seq, Location)>,
-    /// Came back, and their places are among those of the tail.
-    beside: VecDeque<Hot>,
+    /// Messages behind the head that wait in memory because others came back before them, or
+    /// because they came back themselves.
+    beside: BTreeMap<Seq, Hot>,
     late: VecDeque<Hot>,
 }
 
@@ -207,10 +212,12 @@ impl Level {
     /// Makes the head hold a message with its body, unless the level is empty.
     fn fill(&mut self, ctx: &Refill<'_>, level: u8) -> Result<(), StoreError> {
         while self.head.is_empty() {
-            let run = self.tail.front().copied();
             // Up to the next one beside.
-            let next = self.beside.front().map_or(Seq::MAX, |hot| hot.seq);
-            if let Some(run) = run.filter(|run| run.first < next) {
+            let next = self.beside.keys().next().copied().unwrap_or(Seq::MAX);
+            let tail_first = self.tail.first_seq().unwrap_or(Seq::MAX);
+            if tail_first < next
+                && let Some(run) = self.tail.first()
+            {
                 let refilled = (self.refilled * REFILL_GROWTH).clamp(1, REFILL_MESSAGES);
                 let max = u64::from(refilled).min(next - run.first) as u32;
                 let stored = self.read_run(ctx, &run, max)?;
@@ -226,9 +233,15 @@ impl Level {
                     self.head_bytes += u64::from(hot.size);
                     self.head.push_back(hot);
                 }
-            } else if let Some(hot) = self.beside.pop_front() {
-                self.head_bytes += u64::from(hot.size);
-                self.head.push_back(hot);
+            } else if !self.beside.is_empty() {
+                while self.head.len() < SHIFT_MAX
+                    && let Some(entry) = self.beside.first_entry()
+                    && *entry.key() <= tail_first
+                {
+                    let hot = entry.remove();
+                    self.head_bytes += u64::from(hot.size);
+                    self.head.push_back(hot);
+                }
             } else if self.late.is_empty() {
                 return Ok(());
             } else {
@@ -286,23 +299,35 @@ impl Level {
 
     /// Numbers below it go into the head, others beside the tail.
     fn head_end(&self) -> Seq {
-        let tail = self.tail.front().map_or(Seq::MAX, |run| run.first);
-        let beside = self.beside.front().map_or(Seq::MAX, |hot| hot.seq);
+        let tail = self.tail.first_seq().unwrap_or(Seq::MAX);
+        let beside = self.beside.keys().next().copied().unwrap_or(Seq::MAX);
         tail.min(beside)
     }
 
     fn put_back(&mut self, hot: Hot) {
         if hot.seq >= self.head_end() {
-            let at = self.beside.partition_point(|h| h.seq < hot.seq);
-            return self.beside.insert(at, hot);
+            self.beside.insert(hot.seq, hot);
+            return;
         }
         self.head_bytes += u64::from(hot.size);
         match self.head.front() {
             Some(front) if front.seq < hot.seq => {
                 let at = self.head.partition_point(|h| h.seq < hot.seq);
+                if at.min(self.head.len() - at) > SHIFT_MAX {
+                    self.cut_head(at);
+                }
                 self.head.insert(at, hot);
             }
             _ => self.head.push_front(hot),
+        }
+    }
+
+    /// Moves the head's messages from position `at` on beside the tail. A message moves there once
+    /// for each time that it enters the head, so the amortized cost is logarithmic.
+    fn cut_head(&mut self, at: usize) {
+        for hot in self.head.drain(at..) {
+            self.head_bytes -= u64::from(hot.size);
+            self.beside.insert(hot.seq, hot);
         }
     }
 
@@ -320,7 +345,10 @@ impl Level {
         take_from(&mut self.head, first, end, may_take, out);
         let taken = out.iter().skip(before);
         self.head_bytes -= taken.map(|hot| u64::from(hot.size)).sum::<u64>();
-        take_from(&mut self.beside, first, end, may_take, out);
+        let beside = self.beside.range(first..end.max(first));
+        let beside = beside.filter(|(_, hot)| may_take(hot));
+        let seqs: Vec<Seq> = beside.map(|(seq, _)| *seq).collect();
+        out.extend(seqs.iter().filter_map(|seq| self.beside.remove(seq)));
         take_from(&mut self.late, first, end, may_take, out);
         while let Some(run) = self.tail.first_in(first, end) {
             let stored = self.read_run(ctx, &run, REFILL_MESSAGES)?;
@@ -333,11 +361,19 @@ impl Level {
 
     /// As `put_back` for each, but every message that has to make room moves once.
     fn put_all_back(&mut self, mut back: Vec<Hot>) {
+        // Merging shifts the whole head up to the last message that comes back.
+        let shifted_max = SHIFT_MAX + 4 * back.len();
+        let first_kept = self.head.get(shifted_max).map(|hot| hot.seq);
+        if first_kept
+            .zip(back.last())
+            .is_some_and(|(seq, last)| last.seq > seq)
+        {
+            return back.into_iter().for_each(|hot| self.put_back(hot));
+        }
         let end = self.head_end();
         if back.last().is_some_and(|hot| hot.seq >= end) {
             let beside = back.split_off(back.partition_point(|hot| hot.seq < end));
-            self.beside.extend(beside);
-            self.beside.make_contiguous().sort_by_key(|hot| hot.seq);
+            self.beside.extend(beside.into_iter().map(|h| (h.seq, h)));
         }
         let last = match back.last() {
             Some(hot) if back.len() >= MERGE_MIN => hot.seq,
@@ -635,7 +671,7 @@ impl Ready {
         let mut tails = Vec::new();
         for level in &mut self.levels {
             hot.extend(level.head.drain(..));
-            hot.extend(level.beside.drain(..));
+            hot.extend(std::mem::take(&mut level.beside).into_values());
             hot.extend(level.late.drain(..));
             tails.push(std::mem::take(&mut level.tail));
             *level = Level::default();
@@ -661,17 +697,24 @@ impl Ready {
 
     /// Messages in memory and runs on disk, for a checkpoint: (level, hot messages, runs).
     pub fn parts(&self) -> impl Iterator<Item = (usize, impl Iterator<Item = &Hot>, &RunSet)> {
-        self.levels
-            .iter()
-            .enumerate()
-            .map(|(i, l)| (i, l.head.iter().chain(&l.beside).chain(&l.late), &l.tail))
+        self.levels.iter().enumerate().map(|(i, l)| {
+            (
+                i,
+                l.head.iter().chain(l.beside.values()).chain(&l.late),
+                &l.tail,
+            )
+        })
     }
 
     /// Points to where a message is now.
     pub fn relocate(&mut self, seq: Seq, to: Location) -> bool {
         let barrier = self.barrier;
         for level in &mut self.levels {
-            for part in [&mut level.head, &mut level.beside, &mut level.late] {
+            if let Some(hot) = level.beside.get_mut(&seq) {
+                hot.moved(to);
+                return true;
+            }
+            for part in [&mut level.head, &mut level.late] {
                 if let Ok(at) = part.binary_search_by_key(&seq, |h| h.seq)
                     && let Some(hot) = part.get_mut(at)
                 {
@@ -679,9 +722,7 @@ impl Ready {
                     return true;
                 }
             }
-            if level.tail.contains(seq) {
-                level.tail.remove(seq, 1);
-                level.tail.insert_behind(seq, to, barrier);
+            if level.tail.relocate(seq, to, barrier) {
                 return true;
             }
         }
@@ -696,8 +737,11 @@ impl Ready {
         bytes_max: usize,
         store: &dyn Store,
     ) -> usize {
-        let runs = self.levels.iter().flat_map(|level| level.tail.runs());
-        let runs: Vec<Run> = runs.filter(|run| leaves(run.location)).copied().collect();
+        /// Runs per call. The next call continues with the others.
+        const RUNS_MAX: usize = 16 * 1024;
+        let is_left = |segment: u32| leaves(Location(u64::from(segment) << 32));
+        let runs = self.levels.iter().flat_map(|l| l.tail.iter_in(is_left));
+        let runs: Vec<Run> = runs.take(RUNS_MAX).collect();
         let mut written = 0;
         for run in runs {
             // The rest of a longer one follows with the next call.
@@ -733,18 +777,16 @@ impl Ready {
     /// How many there are that somebody may claim; on disk those are the ones with numbers below `end`.
     pub fn claimable(&self, end: Seq) -> u64 {
         let parts = self.parts().map(|(_, hot, tail)| {
-            let runs = tail.runs().take_while(|run| run.first < end);
-            let on_disk: u64 = runs.map(|run| run.end().min(end) - run.first).sum();
-            hot.filter(|hot| hot.claimable).count() as u64 + on_disk
+            hot.filter(|hot| hot.claimable).count() as u64 + tail.count_below(end)
         });
         parts.sum()
     }
 
     /// The messages in memory.
     pub fn hot_mut(&mut self) -> impl Iterator<Item = &mut Hot> {
-        self.levels
-            .iter_mut()
-            .flat_map(|level| [&mut level.head, &mut level.beside, &mut level.late])
-            .flatten()
+        self.levels.iter_mut().flat_map(|level| {
+            let head = level.head.iter_mut();
+            head.chain(level.beside.values_mut()).chain(&mut level.late)
+        })
     }
 }

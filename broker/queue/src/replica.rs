@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
 
-use crate::checkpoint::{Cursor, STATE_BYTES_MIN, decode_state, encode_state};
+use crate::checkpoint::{Cursor, Format, Load, StateReader};
 use crate::entry::batch::{self, Part, SessionId};
 use crate::entry::{EntryBuf, EntryError, EntryReader};
 use crate::state::{self, Keeps, Target, Targets};
@@ -107,7 +107,6 @@ impl Targets for Queues<'_> {
 
 /// `LVRP` in front of a replica's checkpoint.
 const MAGIC: u32 = u32::from_le_bytes(*b"LVRP");
-const VERSION: u32 = 1;
 
 impl Replica {
     /// A group without queues and sessions.
@@ -296,7 +295,7 @@ impl Replica {
         for (id, queue) in &mut self.queues {
             for (at, level) in queue.state.levels.iter_mut().enumerate() {
                 let mut placed = RunSet::default();
-                for run in level.runs().flat_map(|run| find(*id, at, run)) {
+                for run in level.iter().flat_map(|run| find(*id, at, &run)) {
                     self.floor = self.floor.max(run.location.next());
                     placed.push_run(run);
                 }
@@ -340,13 +339,8 @@ impl Replica {
             head.into_iter().for_each(&mut put);
             for (level, set) in state.levels.iter().enumerate() {
                 // Where one run ends and the next begins is a matter of the journal.
-                let mut runs = set.runs().peekable();
-                while let Some(first) = runs.next() {
-                    let mut end = first.end();
-                    while let Some(next) = runs.next_if(|next| next.first == end) {
-                        end = next.end();
-                    }
-                    [level as u64, first.first, end]
+                for range in set.ranges() {
+                    [level as u64, range.start, range.end]
                         .into_iter()
                         .for_each(&mut put);
                 }
@@ -371,10 +365,15 @@ impl Replica {
     /// flags: 1 it has had a consumer, 2 it is to be deleted, 4 (with 2) as it is empty
     /// ```
     pub fn encode(&self) -> Vec<u8> {
+        self.encode_as(Format::Plain)
+    }
+
+    /// Like [`Replica::encode`], with the version and the states of `format`.
+    pub fn encode_as(&self, format: Format<'_>) -> Vec<u8> {
         let mut out = Vec::with_capacity(64 + self.queues.len() * 80);
         for word in [
             MAGIC,
-            VERSION,
+            format.version(),
             self.sessions.len() as u32,
             self.queues.len() as u32,
         ] {
@@ -389,26 +388,31 @@ impl Replica {
             out.extend_from_slice(&id.to_le_bytes());
             out.extend_from_slice(&u32::from(queue.max_priority).to_le_bytes());
             out.extend_from_slice(&queue.flags().to_le_bytes());
-            encode_state(&queue.state, &mut out);
+            format.encode_state(&queue.state, &mut out);
         }
         out
     }
 
-    /// Decodes what [`Replica::encode`] wrote.
+    /// Decodes a checkpoint that names no index file.
     ///
     /// # Errors
     /// An unknown version, or lengths that do not add up.
     pub fn decode(bytes: &[u8]) -> Result<Self, EntryError> {
+        Replica::decode_with(bytes, &mut |_| None)
+    }
+
+    /// Decodes what [`Replica::encode_as`] wrote. `load` supplies the blocks that are not embedded.
+    ///
+    /// # Errors
+    /// An unknown version, lengths that do not add up, or a missing block.
+    pub fn decode_with(bytes: &[u8], load: Load<'_>) -> Result<Self, EntryError> {
         let mut c = Cursor::new(bytes);
         if c.u32()? != MAGIC {
             return Err(EntryError::Malformed(0));
         }
-        let version = c.u32()?;
-        if version != VERSION {
-            return Err(EntryError::Version(version as u8));
-        }
+        let mut states = StateReader::new(c.u32()?, load)?;
         let sessions = c.count(24)?;
-        let queues = c.count(16 + STATE_BYTES_MIN)?;
+        let queues = c.count(16 + states.bytes_min())?;
         let mut replica = Replica::new();
         for _ in 0..sessions {
             let session = SessionId {
@@ -435,9 +439,8 @@ impl Replica {
                 return c.malformed();
             };
             next = id.checked_add(1);
-            let state = decode_state(&mut c)?;
-            let runs = state.levels.iter().flat_map(|level| level.runs());
-            let last = runs.map(|run| run.location).max();
+            let state = states.read(&mut c)?;
+            let last = state.levels.iter().filter_map(RunSet::location_max).max();
             replica.floor = replica
                 .floor
                 .max(last.map_or(Location::START, Location::next));

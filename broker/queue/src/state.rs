@@ -36,12 +36,13 @@ impl QueueState {
 
     /// Live messages.
     pub fn messages(&self) -> u64 {
-        self.levels.iter().map(RunSet::len).sum()
+        let levels = self.levels.iter().map(RunSet::len);
+        levels.fold(0, u64::saturating_add)
     }
 
     /// Whether a message lives.
     pub fn contains(&self, seq: Seq) -> bool {
-        self.levels.iter().any(|level| level.contains(seq))
+        self.levels.iter().rev().any(|level| level.contains(seq))
     }
 
     /// The run that a live message is in.
@@ -77,11 +78,14 @@ impl QueueState {
     }
 
     fn settle(&mut self, range: SettledRange) {
-        let removed: u64 = self
-            .levels
-            .iter_mut()
-            .map(|level| level.remove(range.first, range.count))
-            .sum();
+        let mut removed = 0;
+        // Messages leave from the highest level first, so the lower ones are rarely searched.
+        for level in self.levels.iter_mut().rev().filter(|l| !l.is_empty()) {
+            removed += level.remove(range.first, range.count);
+            if removed == u64::from(range.count) {
+                break;
+            }
+        }
         let end = range.first.saturating_add(u64::from(range.count));
         self.delivered_end = self.delivered_end.max(end);
         if removed == 0 {
@@ -106,8 +110,8 @@ impl QueueState {
     /// Points to where a message is now, if it lives.
     pub fn relocate(&mut self, seq: Seq, to: Location, barrier: Location) {
         for level in &mut self.levels {
-            if level.remove(seq, 1) > 0 {
-                level.insert_behind(seq, to, barrier);
+            if level.relocate(seq, to, barrier) {
+                return;
             }
         }
     }

@@ -110,7 +110,7 @@ impl BodyStore {
         let body_bytes = queue.bytes.checked_div(queue.messages()).unwrap_or(0);
         let each = self.overhead_bytes.load(Ordering::Relaxed) + body_bytes;
         let moved = self.moved.lock();
-        for run in queue.levels.iter().flat_map(|level| level.runs()) {
+        for run in queue.levels.iter().flat_map(|level| level.iter()) {
             let records = moved.get(&run.location.segment());
             let known = records.and_then(|records| records.get(&(run.location.offset(), id)));
             let segment = live.entry(run.location.segment()).or_default();
@@ -475,7 +475,7 @@ fn live_in_entry(
         queues.get(at).is_some_and(|(_, state)| {
             // Check the location too: an older copy, or a truncated Raft entry, can have the same
             // sequence number.
-            let run = state.find(seq);
+            let run = state.get(seq);
             run.is_some_and(|run| run.location == location || !staged && run.covers(location))
         })
     };

@@ -80,11 +80,7 @@ pub(crate) fn subtract(range: Range<Seq>, known: &[Range<Seq>]) -> Ranges {
 /// Iterates over a queue's live messages as runs: consecutive messages in one journal record.
 pub(crate) fn runs(replica: &Replica, queue: QueueId) -> impl Iterator<Item = Run> + '_ {
     let levels = replica.queue(queue).map(|state| state.levels.iter());
-    levels
-        .into_iter()
-        .flatten()
-        .flat_map(|level| level.runs())
-        .copied()
+    levels.into_iter().flatten().flat_map(|level| level.iter())
 }
 
 /// Returns the part of a run that lies within `range`.

@@ -27,7 +27,7 @@ impl Machine {
         }
         for (level, in_memory, tail) in queue.ready.parts() {
             in_memory.for_each(|hot| capture.add_hot(hot, hot.redelivered));
-            capture.add_runs(level, tail.runs());
+            capture.add_runs(level, tail);
         }
         Some(capture)
     }

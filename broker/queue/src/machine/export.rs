@@ -88,9 +88,9 @@ impl Machine {
     ) -> Result<Option<QueueId>, StoreError> {
         for queue in self.queues.values() {
             let mut found = in_memory(queue).any(|hot| u64::from(hot.size) > limit);
-            let runs = queue.ready.parts().flat_map(|(_, _, tail)| tail.runs());
+            let runs = queue.ready.parts().flat_map(|(_, _, tail)| tail.iter());
             for run in runs.filter(|run| queue.ready.bytes() > limit && may_hold(run.location)) {
-                read_run(queue.id, *run, store, &mut |stored| {
+                read_run(queue.id, run, store, &mut |stored| {
                     found |= u64::from(stored.message.body_len()) > limit;
                     Ok(!found && may_hold(stored.location))
                 })?;
@@ -136,8 +136,8 @@ fn unjournaled(queue: &Queue) -> Vec<(usize, Source<'_>)> {
         sources.push((usize::from(hot.level), source));
     }
     for (level, _, tail) in queue.ready.parts() {
-        let paged = tail.runs().filter(|run| !run.location.is_journaled());
-        sources.extend(paged.map(|run| (level, Source::Pager(*run))));
+        let paged = tail.iter_in(|id| !Location(u64::from(id) << 32).is_journaled());
+        sources.extend(paged.map(|run| (level, Source::Pager(run))));
     }
     sources.sort_unstable_by_key(|(level, source)| match source {
         Source::Memory(hot, _) => (*level, hot.seq),

@@ -53,6 +53,24 @@ impl Machine {
         machine
     }
 
+    /// Makes the machine's index share the blocks of `replica`, which frees its own copies. Each
+    /// call does a few milliseconds of work and removes the finished queues from `queues`.
+    pub fn share_index(&mut self, replica: &Replica, queues: &mut Vec<QueueId>) {
+        /// Exceeds the number of priority levels, each of which may redo one block per call.
+        const BLOCKS_MAX: usize = 384;
+        let mut budget = BLOCKS_MAX;
+        for _ in 0..BLOCKS_MAX {
+            let Some(&id) = queues.last() else { return };
+            if let (Some(queue), Some(state)) = (self.queues.get_mut(&id), replica.queue(id)) {
+                queue.ready.share(&state.levels, &mut budget);
+            }
+            if budget == 0 {
+                return;
+            }
+            queues.pop();
+        }
+    }
+
     /// No message gets a number below `first` from now on. For a group that was formed anew: what clients hold of the messages before must
     /// not be taken for messages of now.
     pub fn number_from(&mut self, first: Seq) {

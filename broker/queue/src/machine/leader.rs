@@ -440,6 +440,9 @@ impl Machine {
             let Some(queue) = self.queues.get_mut(&id) else {
                 continue;
             };
+            if queue.consumers.attached == 0 && queue.stream.is_none() {
+                looks += queue.ready.pack_heads(queue.redelivered_below);
+            }
             let held = queue.consumers.iter_mut().flat_map(|c| c.held_mut());
             for hot in queue.ready.hot_mut().chain(held) {
                 looks += 1;

@@ -11,6 +11,7 @@ mod leader;
 mod recovery;
 
 pub use leader::{SeqRange, Settle};
+pub use recovery::FrozenQueues;
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

@@ -115,14 +115,14 @@ impl Machine {
 
     /// The replicated state of every durable queue, for a checkpoint.
     pub fn snapshot(&self) -> Vec<(QueueId, QueueState)> {
-        let mut all: Vec<_> = self
-            .queues
-            .values()
-            .filter(|q| q.settings.durable)
-            .map(|q| (q.id, snapshot_queue(q)))
-            .collect();
-        all.sort_unstable_by_key(|(id, _)| *id);
-        all
+        self.freeze().into_states()
+    }
+
+    /// The part of [`Machine::snapshot`] that needs the machine. It copies the positions of the
+    /// messages in memory, and shares the index of the others.
+    pub fn freeze(&self) -> FrozenQueues {
+        let durable = self.queues.values().filter(|q| q.settings.durable);
+        FrozenQueues(durable.map(|q| (q.id, freeze_queue(q))).collect())
     }
 
     /// Points to where messages are now (they were relocated).
@@ -145,7 +145,50 @@ impl Machine {
     }
 }
 
+/// The durable queues of a machine at one moment.
+#[derive(Debug)]
+pub struct FrozenQueues(Vec<(QueueId, FrozenQueue)>);
+
+impl FrozenQueues {
+    /// The state of each queue, ascending by id.
+    pub fn into_states(self) -> Vec<(QueueId, QueueState)> {
+        let states = self.0.into_iter().map(|(id, q)| (id, q.into_state()));
+        let mut states: Vec<_> = states.collect();
+        states.sort_unstable_by_key(|(id, _)| *id);
+        states
+    }
+}
+
+#[derive(Debug)]
+struct FrozenQueue {
+    /// Its levels are the tails, which include messages in the pager.
+    state: QueueState,
+    /// The journaled messages of each level that are not in its tail, in any order.
+    hot: Vec<Vec<(Seq, Location)>>,
+}
+
+impl FrozenQueue {
+    fn into_state(self) -> QueueState {
+        let FrozenQueue { mut state, hot } = self;
+        state.levels.resize_with(hot.len(), RunSet::default);
+        for (level, mut hot) in state.levels.iter_mut().zip(hot) {
+            let mut tail = std::mem::take(level).into_journaled();
+            hot.sort_unstable_by_key(|(seq, _)| *seq);
+            for (seq, location) in hot {
+                tail.move_front(seq, level);
+                level.insert(seq, location);
+            }
+            level.append(tail);
+        }
+        state
+    }
+}
+
 pub(super) fn snapshot_queue(q: &Queue) -> QueueState {
+    freeze_queue(q).into_state()
+}
+
+fn freeze_queue(q: &Queue) -> FrozenQueue {
     let journaled = |h: &Hot| h.location.is_journaled();
     let mut levels: Vec<Vec<(Seq, Location)>> =
         vec![Vec::new(); usize::from(q.settings.max_priority) + 1];
@@ -173,34 +216,13 @@ pub(super) fn snapshot_queue(q: &Queue) -> QueueState {
             *count = hot.returns.max(*count);
         }
     }
-    let mut tails = q.ready.parts().map(|(_, _, tail)| tail);
-    let levels = levels
-        .into_iter()
-        .map(|mut hot| {
-            hot.sort_unstable_by_key(|(seq, _)| *seq);
-            let mut set = RunSet::default();
-            let tail_runs = tails.next().into_iter().flat_map(|tail| tail.runs());
-            let mut tail_runs = tail_runs.filter(|r| r.location.is_journaled()).peekable();
-            for (seq, location) in hot {
-                while tail_runs.peek().is_some_and(|r| r.first < seq) {
-                    if let Some(run) = tail_runs.next() {
-                        set.push_run(*run);
-                    }
-                }
-                set.insert(seq, location);
-            }
-            for run in tail_runs {
-                set.push_run(*run);
-            }
-            set
-        })
-        .collect();
-    QueueState {
+    let state = QueueState {
         next_seq: q.next_seq,
         delivered_end: q.delivered_end,
         bytes: q.journaled_bytes,
-        levels,
+        levels: q.ready.parts().map(|(_, _, tail)| tail.clone()).collect(),
         returns,
         ttls: q.ttl_history(),
-    }
+    };
+    FrozenQueue { state, hot: levels }
 }

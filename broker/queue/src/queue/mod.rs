@@ -519,9 +519,7 @@ impl Queue {
     /// Messages in the journal, one by one: what `journaled_messages` has to be.
     pub fn count_journaled(&self) -> u64 {
         let waiting = self.ready.parts().map(|(_, hot, tail)| {
-            let runs = tail.runs().filter(|run| run.location.is_journaled());
-            let runs: u64 = runs.map(|run| u64::from(run.count)).sum();
-            hot.filter(|hot| hot.location.is_journaled()).count() as u64 + runs
+            hot.filter(|hot| hot.location.is_journaled()).count() as u64 + tail.journaled_len()
         });
         self.held().count() as u64 + waiting.sum::<u64>()
     }

@@ -96,15 +96,15 @@ impl Look<'_> {
         for hot in &of.head {
             self.one(hot, level)?;
         }
-        let mut beside = of.beside.iter().peekable();
-        for run in of.tail.runs() {
+        let mut beside = of.beside.values().peekable();
+        for run in of.tail.iter() {
             if self.is_over() {
                 return Ok(());
             }
             while let Some(hot) = beside.next_if(|hot| hot.seq < run.first) {
                 self.one(hot, level)?;
             }
-            self.run(run, level)?;
+            self.run(&run, level)?;
         }
         for hot in beside.chain(&of.late) {
             self.one(hot, level)?;

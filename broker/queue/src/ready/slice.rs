@@ -106,7 +106,7 @@ impl Ready {
     /// The last message's number.
     pub fn last_seq(&self) -> Option<Seq> {
         let level = self.levels.first()?;
-        let run = level.tail.runs().next_back();
+        let run = level.tail.last();
         let last = run.map(|run| run.end().saturating_sub(1));
         last.or_else(|| level.head.back().map(|hot| hot.seq))
     }

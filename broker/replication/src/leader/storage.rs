@@ -50,8 +50,8 @@ impl ReplicatedGroup {
         let mut queues: Vec<(QueueId, QueueState)> = {
             let state = self.state.lock();
             let there = |queue: &QueueState| {
-                let mut runs = queue.levels.iter().flat_map(|level| level.runs());
-                runs.any(|run| segments.contains(&run.location.segment()))
+                let mut used = queue.levels.iter().flat_map(|level| level.segments());
+                used.any(|(segment, _)| segments.contains(&segment))
             };
             let queues = state.replica.queues().filter(|(_, queue)| there(queue));
             queues.map(|(id, queue)| (id, queue.clone())).collect()

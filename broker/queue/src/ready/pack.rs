@@ -1,0 +1,46 @@
+//! Reduces the memory of a ready list's index.
+
+use super::{Hot, Ready};
+use crate::{RunSet, Seq};
+
+impl Ready {
+    /// Turns the messages in each head that are on disk into runs of the tail, which frees their bodies and about 50
+    /// bytes each. The first message stays, because the queue's timer needs its deadline. Returns
+    /// how many messages were packed.
+    ///
+    /// Messages below `redelivered_below` get their marks back when they are read.
+    pub fn pack_heads(&mut self, redelivered_below: Seq) -> usize {
+        /// Bounds the work of one call. The rest follows with the next call.
+        const MESSAGES_MAX: usize = 16 * 1024;
+        let mut packed = 0;
+        for level in &mut self.levels {
+            let fits_run = |hot: &Hot| {
+                let is_restored = hot.seq < redelivered_below;
+                let is_plain = hot.redelivered == is_restored && hot.claimable == is_restored;
+                is_plain && hot.returns == 0 && hot.location.is_some()
+            };
+            let behind_first = level.head.iter().skip(1).rev().take(MESSAGES_MAX - packed);
+            let count = behind_first.take_while(|hot| fits_run(hot)).count();
+            if count == 0 {
+                continue;
+            }
+            let mut runs = RunSet::default();
+            for hot in level.head.drain(level.head.len() - count..) {
+                level.head_bytes -= u64::from(hot.size);
+                runs.insert_behind(hot.seq, hot.location, self.barrier);
+            }
+            runs.append(std::mem::take(&mut level.tail));
+            level.tail = runs;
+            level.head.shrink_to_fit();
+            packed += count;
+        }
+        packed
+    }
+
+    /// Shares the blocks of a replica's `levels` with the tails; see [`RunSet::share`].
+    pub fn share(&mut self, levels: &[RunSet], budget: &mut usize) {
+        for (level, replicated) in self.levels.iter_mut().zip(levels) {
+            level.tail.share(replicated, budget);
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! Unsigned LEB128 integers: seven bits a byte, low bits first.
+
+/// Appends `value`.
+#[inline]
+pub(crate) fn put(out: &mut Vec<u8>, mut value: u64) {
+    while value >= 0x80 {
+        out.push(value as u8 | 0x80);
+        value >>= 7;
+    }
+    out.push(value as u8);
+}
+
+/// Reads the integer at `at` and moves `at` past it. Returns `None` if it is cut off or too long.
+#[inline]
+pub(crate) fn take(bytes: &[u8], at: &mut usize) -> Option<u64> {
+    let (mut value, mut shift) = (0, 0);
+    while shift < 64 && *at < bytes.len() {
+        let byte = bytes[*at];
+        *at += 1;
+        value |= ((byte & 0x7f) as u64) << shift;
+        if byte < 0x80 {
+            return Some(value);
+        }
+        shift += 7;
+    }
+    None
+}
