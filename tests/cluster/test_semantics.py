@@ -33,7 +33,9 @@ def trio(pytestconfig, tmp_path_factory):
     """Three nodes that the tests of this file share; what a test has killed is started again after it."""
     if kind(pytestconfig) != "leveret" or pytestconfig.getoption("--broker"):
         pytest.skip("a cluster is made of the leveret binary")
-    made = Cluster(pytestconfig.getoption("--binary"), tmp_path_factory.mktemp("semantics") / "cluster")
+    # The tests of alarms here are those of the cluster-wide alarm; test_sick_node.py has the default.
+    settings = {"cluster.alarm_scope": "cluster"}
+    made = Cluster(pytestconfig.getoption("--binary"), tmp_path_factory.mktemp("semantics") / "cluster", **settings)
     try:
         yield made.start()
     finally:

@@ -37,6 +37,10 @@ pub enum Kind {
     QueuesUnavailable,
     /// A memory or disk alarm blocks publishers.
     PublishersBlocked,
+    /// A node has an alarm, and the other nodes store new messages without it.
+    ReplicasPaused,
+    /// A node leads nothing because its disk or its link is slower than its peers'.
+    SlowNode,
     /// A disk syncs slowly or not at all.
     SlowDisk,
     /// `guest` can log in from other hosts.

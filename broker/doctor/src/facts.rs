@@ -111,6 +111,12 @@ pub struct Node {
     pub drained: bool,
     /// Whether the node cannot reach a majority.
     pub minority: bool,
+    /// Whether the node has an alarm, and the other nodes go on without it.
+    pub replicas_paused: bool,
+    /// Whether the node accepts no leadership because its disk is slower than its peers' disks.
+    pub slow_disk: bool,
+    /// Whether the node accepts no leadership because its link is slower than its peers' links.
+    pub slow_link: bool,
     /// Bytes of memory in use, and the high watermark.
     pub memory: Level,
     /// Bytes of free disk space, and the amount below which publishers are blocked.

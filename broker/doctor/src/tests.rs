@@ -414,6 +414,19 @@ fn blocked_publishers_come_with_the_reason() {
 }
 
 #[test]
+fn paused_and_slow_nodes_are_not_said_to_block_publishers() {
+    let parts = ["c@h is low on disk space", "without it"];
+    one(Kind::ReplicasPaused, Serious, &parts, |facts| {
+        facts.nodes[2].disk_free.alarm = true;
+        facts.nodes[2].replicas_paused = true;
+        facts.nodes[2].entries_behind = Some((1000, 9000));
+    });
+    one(Kind::SlowNode, Warning, &["b@h", "network link"], |facts| {
+        facts.nodes[1].slow_link = true;
+    });
+}
+
+#[test]
 fn resources_are_reported_before_their_limit() {
     one(Kind::NearLimit, Warning, &["memory"], |f| {
         f.nodes[0].memory.now = 4 * GIB - 1

@@ -116,8 +116,12 @@ export function seeNodes(nodes) {
   for (const n of nodes) {
     if (!n.running) wrong.push(`${n.name} ${n.silent ? "does not answer" : "is down"}`);
     if (n.being_in_minority) wrong.push(`${n.name} hears no majority`);
-    if (n.mem_alarm) wrong.push(`${n.name}: memory alarm, publishers are blocked`);
-    if (n.disk_free_alarm) wrong.push(`${n.name}: disk alarm, publishers are blocked`);
+    const paused = n.publishers_blocked ? "its replicas are paused and its publishers are blocked" : "its replicas are paused";
+    const effect = n.replicas_paused ? paused : "publishers are blocked";
+    if (n.mem_alarm) wrong.push(`${n.name}: memory alarm, ${effect}`);
+    if (n.disk_free_alarm) wrong.push(`${n.name}: disk alarm, ${effect}`);
+    if (n.slow_disk) wrong.push(`${n.name}: slow disk, the other nodes lead`);
+    if (n.slow_link) wrong.push(`${n.name}: slow link, the other nodes lead`);
   }
   tell(alarms, wrong.join("; "));
 }

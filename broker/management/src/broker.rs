@@ -81,6 +81,10 @@ pub trait Broker: Send + Sync + 'static {
     fn check_password(&self, _password: &str) -> Result<(), String> {
         Ok(())
     }
+    /// How alarms and slowness affect the reachable nodes. The default knows of no node.
+    fn conditions(&self) -> Vec<leveret_stats::NodeCondition> {
+        Vec::new()
+    }
     /// The hash function of new passwords.
     fn password_hashing(&self) -> HashingAlgorithm {
         HashingAlgorithm::default()

@@ -1,6 +1,6 @@
 //! Health checks: what is judged, once for the HTTP API and for the command line, which say it each in RabbitMQ's words for it.
 
-use leveret_stats::{ListenerReport, NodeReport};
+use leveret_stats::{ListenerReport, NodeCondition, NodeReport};
 
 /// A listener's certificate: its port, its file, and when it ends in milliseconds since 1970; `None`: it cannot be read.
 pub type CertificateEnd = (u16, String, Option<u64>);
@@ -62,6 +62,17 @@ pub fn period_ms(count: u64, unit: &str) -> Option<u64> {
 pub fn ending(mut all: Vec<CertificateEnd>, until_ms: u64) -> Vec<CertificateEnd> {
     all.retain(|(_, _, ends_ms)| ends_ms.is_none_or(|ends_ms| ends_ms <= until_ms));
     all
+}
+
+/// A node's entry among `all`. Without one, its own alarms are taken to block its publishers.
+pub(crate) fn condition(all: Vec<NodeCondition>, node: &NodeReport) -> NodeCondition {
+    let found = all.into_iter().find(|one| one.name == node.name);
+    found.unwrap_or_else(|| {
+        let mut condition = NodeCondition::default();
+        condition.publishers_blocked =
+            node.alarms.memory || node.alarms.disk || node.alarms.minority;
+        condition
+    })
 }
 
 /// Whether a group would have no majority without this node of several.

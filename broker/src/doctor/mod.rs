@@ -57,6 +57,8 @@ fn nodes(node: &Node, start: &Past, window_s: u64) -> Vec<facts::Node> {
     let reports = queries::nodes(node);
     let mut probes: BTreeMap<String, _> = probe::ask_all(node, window_s);
     let level = |now, limit, alarm| Level { now, limit, alarm };
+    let conditions = node.conditions();
+    let condition = |report: &NodeReport| conditions.iter().find(|c| c.name == report.name);
     let one = |report: &NodeReport| facts::Node {
         name: report.name.clone(),
         presence: match (report.running, report.silent) {
@@ -66,6 +68,9 @@ fn nodes(node: &Node, start: &Past, window_s: u64) -> Vec<facts::Node> {
         },
         drained: report.maintenance,
         minority: report.alarms.minority,
+        replicas_paused: condition(report).is_some_and(|c| c.replicas_paused),
+        slow_disk: condition(report).is_some_and(|c| c.slow_disk),
+        slow_link: condition(report).is_some_and(|c| c.slow_link),
         memory: level(report.mem_used, report.mem_limit, report.alarms.memory),
         disk_free: level(report.disk_free, report.disk_free_limit, report.alarms.disk),
         descriptors: level(report.fd_used, report.fd_total, false),

@@ -145,6 +145,10 @@ impl Broker for NodeBroker {
         queries::logins_of(&self.node, node, by_source)
     }
 
+    fn conditions(&self) -> Vec<leveret_stats::NodeCondition> {
+        self.node.conditions()
+    }
+
     fn forget_logins(&self, node: &str) -> bool {
         queries::forget_logins(&self.node, node)
     }

@@ -5,6 +5,7 @@
 
 #![forbid(unsafe_code)]
 
+mod condition;
 mod counters;
 mod login_throttle;
 mod logins;
@@ -12,6 +13,7 @@ mod reports;
 mod series;
 mod versions;
 
+pub use condition::NodeCondition;
 pub use counters::{Churn, MessageStats};
 pub use login_throttle::Guesses;
 pub use logins::{Attempts, LoginReport, Logins};

@@ -1,7 +1,7 @@
 //! The other nodes, the HTTP API and the metrics.
 
 use super::KeySpec;
-use crate::config::{PartitionHandling, PeerDiscovery};
+use crate::config::{Config, PartitionHandling, PeerDiscovery};
 use crate::kind::Kind;
 
 pub(super) const ONE_NODE: &str =
@@ -9,6 +9,15 @@ pub(super) const ONE_NODE: &str =
 const ALL_INTERFACES: &str = "RabbitMQ's default is every interface.";
 const SOME_CERTIFICATE: &str = "PEM file of the TLS port's certificate; that of `ssl_options` when neither it nor the key is given.";
 const PORT_MAX: u64 = u16::MAX as u64;
+const ALARM_SCOPE: &str = "cluster.alarm_scope";
+
+impl Config {
+    /// Whether an alarm on one node blocks the publishers of all nodes (`cluster.alarm_scope`).
+    pub fn has_cluster_wide_alarms(&self) -> bool {
+        let given = self.given.iter().rfind(|(key, _)| key == ALARM_SCOPE);
+        given.is_some_and(|(_, value)| value == "cluster")
+    }
+}
 
 pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::used(
@@ -74,6 +83,13 @@ pub(super) const KEYS: &[KeySpec] = &[
             c.cluster.minority_grace_ms = n
         }),
         "Leveret's own: how long a node that hears no majority keeps its clients, blocked, before it sends them away. Health checks do not wait for it. It cannot be longer: after 10 s the others count the node as down, and its clients have to go in any case.",
+    ),
+    KeySpec::used(
+        ALARM_SCOPE,
+        "node",
+        // `Config::has_cluster_wide_alarms` reads the value.
+        Kind::Choice(&[("node", |_| {}), ("cluster", |_| {})]),
+        "Leveret's own: whom a memory or disk alarm affects. With `node`, the other nodes go on without the node that has it, as long as they are a majority. With `cluster`, it blocks the publishers of all nodes, as in RabbitMQ. Set the same on all nodes.",
     ),
     KeySpec::used(
         "cluster_partition_handling",

@@ -37,18 +37,23 @@ fn publishers(facts: &Facts, state: Publishing) -> Option<String> {
     (count > 0).then(|| format!("Affects {}: {names}.", counted(count, "connection")))
 }
 
-/// An alarm on any node blocks the publishers of all nodes.
+/// An alarm blocks the publishers of all nodes, unless its node's replicas are paused. Then only a
+/// memory alarm blocks any, and only on that node.
 fn blocked(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
     let waiting = publishers(facts, Publishing::Blocked);
     let kind = Kind::PublishersBlocked;
     if !scope.nodes {
         let nodes = || facts.nodes.iter();
-        let resource = match nodes().any(|node| node.disk_free.alarm) {
+        let resource = match nodes().any(|node| node.disk_free.alarm && !node.replicas_paused) {
             true => "disk space",
             false if nodes().any(|node| node.memory.alarm) => "memory",
             false => return,
         };
-        let finding = Finding::new(kind, Serious, "All publishers".to_owned(), "are blocked")
+        let subject = match nodes().any(|node| node.replicas_paused) {
+            true => "The publishers of one node",
+            false => "All publishers",
+        };
+        let finding = Finding::new(kind, Serious, subject.to_owned(), "are blocked")
             .because(format!("A node is low on {resource}."))
             .because(waiting)
             .fix("Tell the broker's operator.", ctl("alarms", None, &[]));
@@ -56,12 +61,11 @@ fn blocked(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
     }
     for node in &facts.nodes {
         if node.memory.alarm {
-            let finding = about(
-                node,
-                kind,
-                Serious,
-                "is low on memory and blocks all publishers",
-            );
+            let predicate = match node.replicas_paused {
+                true => "is low on memory and blocks its own publishers",
+                false => "is low on memory and blocks all publishers",
+            };
+            let finding = about(node, kind, Serious, predicate);
             findings.push(
                 finding
                     .because(memory_evidence(node))
@@ -73,7 +77,7 @@ fn blocked(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
                     ),
             );
         }
-        if node.disk_free.alarm {
+        if node.disk_free.alarm && !node.replicas_paused {
             let predicate = "is low on disk space and blocks all publishers";
             let finding = about(node, kind, Serious, predicate).because(disk_evidence(node));
             findings.push(finding.because(waiting.clone()).fix(

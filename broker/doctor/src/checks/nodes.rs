@@ -49,7 +49,8 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
         findings.extend(minority(facts, node));
         findings.extend(drained(node));
         findings.extend(near_limits(node));
-        findings.extend(lagging(facts, node));
+        findings.extend(paused(node).or_else(|| lagging(facts, node)));
+        findings.extend(slow_node(node));
         findings.extend(skewed(node));
         if let Some(probe) = &node.probe {
             findings.extend(slow_disk(facts, node, probe));
@@ -126,7 +127,7 @@ pub(super) fn memory_evidence(node: &Node) -> String {
 
 pub(super) fn disk_evidence(node: &Node) -> String {
     let (free, limit) = (bytes(node.disk_free.now), bytes(node.disk_free.limit));
-    format!("Free disk space: {free}. Publishers are blocked below {limit}.")
+    format!("Free disk space: {free}. The alarm is raised below {limit}.")
 }
 
 fn near_limits(node: &Node) -> impl Iterator<Item = Finding> {
@@ -159,6 +160,42 @@ fn near_limits(node: &Node) -> impl Iterator<Item = Finding> {
             )
     });
     [memory, disk, descriptors].into_iter().flatten()
+}
+
+fn paused(node: &Node) -> Option<Finding> {
+    let (resource, evidence) = match node.disk_free.alarm {
+        true => ("disk space", disk_evidence(node)),
+        false => ("memory", memory_evidence(node)),
+    };
+    let effect = "The other nodes store new messages without it. If one of them fails, all \
+                  publishers are blocked.";
+    node.replicas_paused.then(|| {
+        let predicate = format!("is low on {resource} and has paused its replicas");
+        about(node, Kind::ReplicasPaused, Serious, &predicate)
+            .because(evidence)
+            .because(effect.to_owned())
+            .fix(
+                format!(
+                    "Free {resource} on its host, or consume or purge the largest queues. It \
+                     then catches up by itself."
+                ),
+                ctl("list_queues name message_bytes", None, &[]),
+            )
+    })
+}
+
+fn slow_node(node: &Node) -> Option<Finding> {
+    let predicate = match (node.slow_disk, node.slow_link) {
+        (true, _) => "has a much slower disk than its peers",
+        (false, true) => "has a much slower network link than its peers",
+        (false, false) => return None,
+    };
+    let effect = "It hands over its leaderships, and gets them back once it is well.";
+    let finding = about(node, Kind::SlowNode, Warning, predicate).because(effect.to_owned());
+    Some(finding.fix(
+        "Check its host. To move its clients to the other nodes meanwhile, drain it.",
+        on(node, "drain"),
+    ))
 }
 
 fn lagging(facts: &Facts, node: &Node) -> Option<Finding> {

@@ -216,6 +216,11 @@ fn node_value(call: &Call, nodes: &[NodeReport], node: &NodeReport) -> Result<Va
     set("disk_free", json!(node.disk_free));
     set("disk_free_limit", json!(node.disk_free_limit));
     set("disk_free_alarm", json!(node.alarms.disk));
+    let condition = checks::condition(call.broker().conditions(), node);
+    set("publishers_blocked", json!(condition.publishers_blocked));
+    set("replicas_paused", json!(condition.replicas_paused));
+    set("slow_disk", json!(condition.slow_disk));
+    set("slow_link", json!(condition.slow_link));
     set("fd_used", json!(node.fd_used));
     set("fd_total", json!(node.fd_total));
     // Each connection and listener has a socket and a task, which stands in for an Erlang process.

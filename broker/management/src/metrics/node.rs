@@ -8,6 +8,7 @@ use crate::api::Api;
 
 /// What a node has besides its objects.
 pub(super) fn whole(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Named]) {
+    let condition = crate::checks::condition(api.broker().conditions(), node);
     let alarms = [
         (
             "alarms_file_descriptor_limit",
@@ -28,6 +29,26 @@ pub(super) fn whole(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Nam
             "leveret_alarms_minority",
             "is 1 while the node hears no majority of its cluster",
             node.alarms.minority,
+        ),
+        (
+            "leveret_publishers_blocked",
+            "is 1 while publishers that are connected to the node are blocked",
+            condition.publishers_blocked,
+        ),
+        (
+            "leveret_replicas_paused",
+            "is 1 while the node has an alarm and the others store messages without it",
+            condition.replicas_paused,
+        ),
+        (
+            "leveret_slow_disk",
+            "is 1 while the node leads nothing because its disk is slower than its peers' disks",
+            condition.slow_disk,
+        ),
+        (
+            "leveret_slow_link",
+            "is 1 while the node leads nothing because its link is slower than its peers' links",
+            condition.slow_link,
         ),
     ];
     for (name, help, on) in alarms {

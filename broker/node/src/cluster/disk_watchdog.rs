@@ -1,7 +1,7 @@
 //! Stops the node if its disk stalls, or has no space for the metadata, while the rest of the
 //! cluster makes progress.
 //!
-//! Unwritten data piles up in memory until the memory alarm blocks publishers on all nodes. A
+//! Unwritten data piles up in memory until the memory alarm pauses this node's replicas. A
 //! member must also persist a new leader's term before it continues, so this node would apply no
 //! metadata, and metadata changes wait for every reachable node. The process therefore exits, as it
 //! does after a failed write.

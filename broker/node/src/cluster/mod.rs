@@ -6,6 +6,7 @@
 //! | Startup | [`start`], [`config`], `listener` |
 //! | Traffic between nodes | [`rpc`], `relay`, `clocks` |
 //! | Failures | `failure_detector`, `quorum`, `reachability`, `lease_renewal`, `disk_watchdog` |
+//! | Full and slow nodes | [`health`] |
 //! | Leaders | `leadership`, `lag`, `failover_log` |
 //! | Upkeep | `tick`, `checkpoint`, [`compare`], `stats` |
 //!
@@ -22,6 +23,7 @@ pub mod delivery_lease;
 mod disk_watchdog;
 mod failover_log;
 mod failure_detector;
+pub mod health;
 mod lag;
 mod leadership;
 mod lease_renewal;

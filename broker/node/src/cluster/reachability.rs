@@ -83,8 +83,9 @@ impl ClusterNode {
         }
     }
 
-    /// Encodes the reachability report. While this node starts, shuts down or cannot read all of
-    /// its messages, it flags its own id as relayed, so that no peer transfers a leadership to it.
+    /// Encodes the reachability report. While this node starts, shuts down, is sick or cannot read
+    /// all of its messages, it flags its own id as relayed, so that no peer transfers a leadership
+    /// to it.
     pub(super) fn reachability_report(&self, up: &BTreeSet<u64>) -> Vec<u64> {
         let unreadable = *self.last_read_failure.lock();
         let reads = unreadable.is_none_or(|last| last.elapsed() >= READ_FAILURE_BACKOFF);
@@ -92,7 +93,7 @@ impl ClusterNode {
             self.ready.load(Ordering::Acquire) && !self.shutting_down.load(Ordering::Acquire);
         let peers = self.peers.get();
         let is_direct = |node: u64| match node == self.id {
-            true => is_here && reads,
+            true => is_here && reads && !self.health.declines_leadership(),
             false => peers.is_none_or(|peers| peers.through(node).is_none()),
         };
         let id = |node: &u64| match is_direct(*node) {

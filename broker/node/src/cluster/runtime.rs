@@ -89,6 +89,8 @@ pub struct ClusterNode {
     pub(super) clocks: clocks::Clocks,
     /// Members that lag far behind in a group's log.
     pub(super) lagging: lag::LagReports,
+    /// What is known of the nodes' alarms and latencies.
+    pub(super) health: super::health::Health,
     /// The outcome of recent leadership transfers, per target node.
     pub(super) transfers: Mutex<leadership::balance::TransferHistory>,
     /// The failover that is in progress, for the log.
@@ -183,6 +185,7 @@ impl ClusterNode {
             delivery_lease: super::delivery_lease::DeliveryLease::default(),
             clocks: clocks::Clocks::default(),
             lagging: lag::LagReports::default(),
+            health: Default::default(),
             transfers: Mutex::default(),
             failover: Mutex::default(),
             orphans: Arc::default(),
@@ -232,6 +235,7 @@ impl ClusterNode {
         tokio::spawn(Arc::clone(self).follow_peers());
         tokio::spawn(Arc::clone(self).run_ticks());
         tokio::spawn(Arc::clone(self).follow_versions());
+        tokio::spawn(Arc::clone(self).watch_health());
         tokio::spawn(Arc::clone(self).drive_membership());
         tokio::spawn(Arc::clone(self).notify_replaced_nodes());
     }

@@ -1,11 +1,16 @@
 //! Resource alarms. Low memory or disk space blocks publishers (RabbitMQ's `connection.blocked`
 //! extension) and never consumers.
+//!
+//! In a cluster, alarms are *contained* while the reachable nodes without one are a majority. Then
+//! only a node's own memory alarm blocks its publishers. Otherwise any alarm blocks all publishers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use leveret_config::{Limit, ResourcesConfig};
 use parking_lot::{Mutex, MutexGuard};
+
+use crate::cluster::health::policy::is_majority;
 
 /// Alarm thresholds. They start as configured, and an operator can change them at run time.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -29,16 +34,31 @@ impl Limits {
     }
 }
 
+/// The nodes that a commit needs, and those that are reachable.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Quorum {
+    /// This node's id.
+    pub(crate) own: u64,
+    /// A commit needs a majority of each of these sets.
+    pub(crate) voter_sets: Vec<BTreeSet<u64>>,
+    /// This node and its reachable peers.
+    pub(crate) up: BTreeSet<u64>,
+}
+
 /// The state of all alarms that affect this node.
 #[derive(Debug)]
 pub struct Alarms {
     memory: AtomicBool,
     disk: AtomicBool,
     minority: AtomicBool,
-    /// (memory, disk) alarms of other nodes by node id. They block publishers here too.
+    /// (memory, disk) alarms of other nodes by node id.
     others: Mutex<BTreeMap<u64, (bool, bool)>>,
     /// `others` is not empty.
     any_peer: AtomicBool,
+    /// `None` where alarms are never contained: on a standalone node, before cluster version 3, and
+    /// with `cluster.alarm_scope = cluster`. Locked before `others`.
+    quorum: Mutex<Option<Quorum>>,
+    contained: AtomicBool,
     limits: Mutex<Limits>,
     disk_check: Mutex<()>,
 }
@@ -52,6 +72,8 @@ impl Alarms {
             minority: AtomicBool::new(false),
             others: Mutex::default(),
             any_peer: AtomicBool::new(false),
+            quorum: Mutex::default(),
+            contained: AtomicBool::new(false),
             limits: Mutex::new(Limits {
                 memory: resources.memory_high_watermark,
                 disk: resources.disk_free_limit,
@@ -76,10 +98,46 @@ impl Alarms {
     /// Whether publishers are blocked.
     #[inline]
     pub fn any(&self) -> bool {
-        self.memory.load(Ordering::Acquire)
-            || self.disk.load(Ordering::Acquire)
-            || self.minority.load(Ordering::Acquire)
-            || self.any_peer.load(Ordering::Acquire)
+        self.memory() || self.minority() || (self.is_raised() && !self.is_contained())
+    }
+
+    /// Whether this node or a peer has a memory or disk alarm.
+    pub(crate) fn is_raised(&self) -> bool {
+        self.memory() || self.disk() || self.any_peer.load(Ordering::Acquire)
+    }
+
+    /// Whether a majority of the cluster can write without the nodes that have an alarm.
+    pub(crate) fn is_contained(&self) -> bool {
+        self.contained.load(Ordering::Acquire)
+    }
+
+    /// The peers that have an alarm, unless alarms are cluster-wide.
+    pub(crate) fn pausable_peers(&self) -> BTreeSet<u64> {
+        match *self.quorum.lock() {
+            Some(_) => self.others.lock().keys().copied().collect(),
+            None => BTreeSet::new(),
+        }
+    }
+
+    /// Sets the cluster's quorum. Returns whether that changed whether alarms are contained.
+    pub(super) fn set_quorum(&self, quorum: Quorum) -> bool {
+        *self.quorum.lock() = Some(quorum);
+        self.review_containment()
+    }
+
+    /// Recomputes whether alarms are contained. Returns whether that changed.
+    fn review_containment(&self) -> bool {
+        let quorum = self.quorum.lock();
+        let contained = quorum.as_ref().is_some_and(|quorum| {
+            let others = self.others.lock();
+            let can_write = |id: &u64| match *id == quorum.own {
+                true => !self.memory() && !self.disk(),
+                false => !others.contains_key(id),
+            };
+            let writers = quorum.up.iter().copied().filter(can_write).collect();
+            is_majority(&quorum.voter_sets, &writers)
+        });
+        self.contained.swap(contained, Ordering::AcqRel) != contained
     }
 
     /// Sets another node's alarms. Returns whether they changed.
@@ -90,7 +148,12 @@ impl Alarms {
             false => others.remove(&node),
         };
         self.any_peer.store(!others.is_empty(), Ordering::Release);
-        before.unwrap_or_default() != (memory, disk)
+        drop(others);
+        let is_changed = before.unwrap_or_default() != (memory, disk);
+        if is_changed {
+            self.review_containment();
+        }
+        is_changed
     }
 
     /// The other nodes that have an alarm, as (node, memory, disk).
@@ -128,14 +191,18 @@ impl Alarms {
             self.memory.swap(memory, Ordering::AcqRel),
             self.disk.swap(disk, Ordering::AcqRel),
         );
-        before != (memory, disk)
+        let is_changed = before != (memory, disk);
+        if is_changed {
+            self.review_containment();
+        }
+        is_changed
     }
 
-    /// The reason for `connection.blocked` in RabbitMQ's words, or `None` without an alarm.
+    /// The reason for `connection.blocked` in RabbitMQ's words, or `None` if publishers may go on.
     pub fn reason(&self) -> Option<String> {
-        let others = self.others();
-        let disk = self.disk() || others.iter().any(|(_, _, disk)| *disk);
-        let memory = self.memory() || others.iter().any(|(_, memory, _)| *memory);
+        let (others, blocks_all) = (self.others(), !self.is_contained());
+        let disk = blocks_all && (self.disk() || others.iter().any(|(_, _, disk)| *disk));
+        let memory = self.memory() || (blocks_all && others.iter().any(|(_, memory, _)| *memory));
         let resources = match (disk, memory) {
             (true, true) => "disk & memory",
             (true, false) => "disk",
@@ -152,6 +219,34 @@ impl Alarms {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn alarms_block_everyone_only_without_a_healthy_majority() {
+        let alarms = Alarms::new(&ResourcesConfig::default(), 1 << 30);
+        let set_up = |up: &[u64]| {
+            alarms.set_quorum(Quorum {
+                own: 1,
+                voter_sets: vec![BTreeSet::from([1, 2, 3])],
+                up: up.iter().copied().collect(),
+            })
+        };
+        let blocked = || {
+            assert_eq!(alarms.any(), alarms.reason().is_some());
+            alarms.reason()
+        };
+        set_up(&[1, 2, 3]);
+        alarms.set_peer(2, true, true);
+        assert_eq!(blocked(), None);
+        alarms.set(false, true);
+        assert_eq!(blocked().as_deref(), Some("low on disk & memory"));
+        alarms.set_peer(2, false, false);
+        assert_eq!(blocked(), None, "the others store this node's publishes");
+        assert!(set_up(&[1, 2]));
+        assert_eq!(blocked().as_deref(), Some("low on disk"));
+        assert!(set_up(&[1, 2, 3]));
+        alarms.set(true, true);
+        assert_eq!(blocked().as_deref(), Some("low on memory"));
+    }
 
     #[test]
     fn alarms_of_other_nodes_block_and_clear_independently() {

@@ -2,6 +2,7 @@
 
 use leveret_config::Limit;
 
+use super::alarms::Quorum;
 use super::cgroup::process_memory;
 use crate::outbox::Event;
 use crate::{Limits, Node};
@@ -38,7 +39,7 @@ impl Node {
     }
 
     /// Raises or clears the disk alarm according to current free space. Blocks on a stalled disk.
-    pub(super) fn check_disk(&self) {
+    pub(crate) fn check_disk(&self) {
         let _guard = self.alarms.lock_disk_check();
         self.store.journal().reserve_if_space_is_low();
         let limit_bytes = self.limits().disk_bytes();
@@ -84,8 +85,10 @@ impl Node {
     fn set_alarms(&self, now: impl FnOnce(&Limits) -> (bool, bool)) {
         let limits = self.alarms.limits();
         let (memory, disk) = now(&limits);
+        let was_blocked = self.alarms.any();
         if self.alarms.set(memory, disk) {
-            self.broadcast_alarms();
+            self.log_own_alarms();
+            self.announce_change(was_blocked);
             if let Some(cluster) = self.cluster() {
                 cluster.broadcast_alarms(memory, disk);
             }
@@ -93,14 +96,52 @@ impl Node {
         drop(limits);
     }
 
-    /// Records a peer's alarms, or clears them when the peer is gone. As in RabbitMQ, an alarm on
-    /// one node blocks publishers on all.
+    /// Records a peer's alarms, or clears them when the peer is gone. They block this node's
+    /// publishers unless they are contained.
     pub fn set_peer_alarms(&self, node: u64, memory: bool, disk: bool) {
         let limits = self.alarms.limits();
+        let was_blocked = self.alarms.any();
         if self.alarms.set_peer(node, memory, disk) {
-            self.broadcast_alarms();
+            self.announce_change(was_blocked);
         }
         drop(limits);
+    }
+
+    /// Records which nodes a commit needs and which are reachable, so that alarms can be contained.
+    pub(crate) fn set_quorum(&self, quorum: Quorum) {
+        let limits = self.alarms.limits();
+        let before = self.alarms.reason();
+        if self.alarms.set_quorum(quorum) {
+            if self.alarms.memory() || self.alarms.disk() {
+                self.log_own_alarms();
+            }
+            if self.alarms.reason() != before {
+                self.broadcast_alarms();
+            }
+        }
+        drop(limits);
+    }
+
+    /// Notifies the connections after an alarm changed, unless it concerns no publisher here.
+    fn announce_change(&self, was_blocked: bool) {
+        if was_blocked || self.alarms.any() {
+            self.broadcast_alarms();
+        }
+    }
+
+    /// Logs this node's alarms if they are contained.
+    fn log_own_alarms(&self) {
+        match (self.alarms.memory(), self.alarms.disk()) {
+            _ if !self.alarms.is_contained() => {}
+            (false, false) => tracing::info!("the resource alarm has ended; this node catches up"),
+            (memory, disk) => tracing::warn!(
+                memory,
+                disk,
+                "this node has a resource alarm and pauses its replicas; the other nodes lead and \
+                 store new messages without it. Free memory or disk space, and stop no other node \
+                 until it has caught up"
+            ),
+        }
     }
 
     /// The names of the nodes that have an alarm, separated by commas.

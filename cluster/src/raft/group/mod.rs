@@ -13,12 +13,14 @@
 //! - `role`: who leads, elections after a leader's death, and leaders that hand themselves over.
 //! - `members`: changes of the members.
 //! - `inbound`: what other members ask.
+//! - `pause`: members to which the leader sends no entries.
 //! - `guards`: guards against defects of the pinned openraft.
 
 mod config;
 mod guards;
 mod inbound;
 mod members;
+mod pause;
 mod propose;
 mod role;
 
@@ -45,6 +47,7 @@ use crate::{GroupId, LogStore, RecoveredGroup, is_durable};
 
 pub use config::{GroupConfig, Timing};
 pub use inbound::{Appended, Asked, Inbound};
+use pause::{Pauses, PausingNetwork};
 pub use propose::ProposeError;
 use propose::{Backlog, InFlight, send_backlog};
 pub use role::Role;
@@ -106,6 +109,7 @@ pub struct RaftGroup<R: AsyncRuntime, M: Machine> {
     log: Arc<RaftLog>,
     checkpoints: Arc<CheckpointState>,
     flight: Arc<InFlight>,
+    pauses: Arc<Pauses>,
     backlog: Arc<Mutex<Backlog>>,
     role: <R::Watch as Watch>::Receiver<Role>,
     /// Counts the pre-votes that were refused because this member has more of the log.
@@ -193,10 +197,11 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         let refused = |reason: String| StartError::Raft { group, reason };
         let settings = config.openraft().validate();
         let settings = settings.map_err(|e| refused(e.to_string()))?;
+        let pauses = Arc::new(Pauses::default());
         let raft = Raft::new(
             config.member,
             Arc::new(settings),
-            network,
+            PausingNetwork::<R, N>::new(network, Arc::clone(&pauses)),
             LogStorage::<R>::new(Arc::clone(&log)),
             machine,
         )
@@ -234,6 +239,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
             log,
             checkpoints,
             flight: Arc::default(),
+            pauses,
             backlog,
             role,
             ahead: Arc::new(Mutex::new(R::Watch::channel(0).0)),
@@ -328,11 +334,15 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     /// # Errors
     /// The group has stopped.
     pub async fn purge(&self) -> Result<Option<LogId>, GroupError> {
+        self.purge_keeping(self.config.log_keep_bytes).await
+    }
+
+    async fn purge_keeping(&self, keep_bytes: u64) -> Result<Option<LogId>, GroupError> {
         let Some(applied) = self.covered().applied else {
             return Ok(None);
         };
         let lowest = self.checkpoints.sending.lowest();
-        let keep = last_bytes(self.store.journal(), self.config.log_keep_bytes);
+        let keep = last_bytes(self.store.journal(), keep_bytes);
         let point = self.log.with_index(|index| {
             let limit = lowest.map_or(applied.index, |lowest| lowest.min(applied.index));
             index.purge_point(keep, index.id_of(limit).unwrap_or(applied))
@@ -354,9 +364,9 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     }
 
     /// Whether a member has nearly all of the log, as far as this leader knows. Nobody leads for a while if it hands over to another one: that one does not
-    /// stand, as it lacks what is committed.
+    /// stand, as it lacks what is committed. A paused member is never near.
     pub fn is_near(&self, member: MemberId) -> bool {
-        self.lag(member).is_some_and(|lag| lag < NEAR_ENTRIES)
+        !self.pauses.has(member) && self.lag(member).is_some_and(|lag| lag < NEAR_ENTRIES)
     }
 
     /// Index of the last entry that is committed as far as this member has heard, whether it has it or not.

@@ -79,7 +79,9 @@ impl ClusterNode {
             return Some(reason);
         }
         let node = self.node()?;
-        let up = self.up_nodes();
+        // A peer with an alarm may be far behind, and publishers are blocked once it is needed.
+        let alarmed = node.alarms().pausable_peers();
+        let up = &self.up_nodes() - &alarmed;
         // A node that lost a log in a power cut votes again only after it has resynced, under a new
         // member id.
         let available = |raft: &NodeGroup| -> BTreeSet<MemberId> {
@@ -107,12 +109,14 @@ impl ClusterNode {
         })?;
         let others = missing.iter().filter(|id| **id != self.id());
         let (late, down): (Vec<u64>, Vec<u64>) = others.partition(|id| up.contains(id));
+        let (full, down): (Vec<u64>, Vec<u64>) = down.iter().partition(|id| alarmed.contains(id));
         let names = |ids: Vec<u64>| {
             let names: Vec<String> = ids.into_iter().map(|id| self.name_of(id)).collect();
             names.join(", ")
         };
         let missing = match (down.is_empty(), late.is_empty()) {
             (false, _) => format!("start {} first", names(down)),
+            _ if !full.is_empty() => format!("end the resource alarm on {} first", names(full)),
             (true, false) => format!("wait until {} has caught up", names(late)),
             (true, true) => "there are too few nodes".to_owned(),
         };

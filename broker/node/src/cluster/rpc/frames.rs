@@ -40,6 +40,12 @@ pub(crate) mod kind {
     pub const LEADS_MAJORITY: u8 = 9;
     /// A member of a group that the sender leads lags far behind: `member u64`.
     pub const IS_LAGGING: u8 = 10;
+    /// The sender's latencies, from cluster version 3 on: `sync_us u64, round_trip_us u64, slow
+    /// u64`. Bit 0 of `slow` is the disk, and bit 1 the link.
+    pub const LATENCY: u8 = 24;
+    /// The replica of a sender that has an alarm, from cluster version 3 on: `applied_index u64,
+    /// messages u64, bytes u64, free_bytes u64`.
+    pub const REPLICA: u8 = 25;
 }
 
 fn parts(head: Vec<u8>, tail: Option<Bytes>) -> Vec<Bytes> {
@@ -246,6 +252,15 @@ impl ClusterNode {
                 }
             }
             kind::IS_LAGGING => self.lagging.record((group, u64_at(0)?)),
+            kind::LATENCY => {
+                let received = self.health.latencies.receive(from, &frame.body);
+                received.ok_or("truncated frame")?;
+            }
+            kind::REPLICA => {
+                self.mirrored(group).ok_or("unknown group")?;
+                let received = self.health.replicas.receive(group, from, &frame.body);
+                received.ok_or("truncated frame")?;
+            }
             rpc::kind::REQUEST..=rpc::kind::REPLY => self.handle_rpc_frame(from, frame)?,
             _ => return Err("unknown frame type"),
         }

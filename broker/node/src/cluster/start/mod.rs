@@ -87,6 +87,8 @@ impl Member {
         let node = Arc::new(node);
         node.serving_state().set(presence);
         node.set_not_ready_reason(Some("it looks for its cluster".to_owned()));
+        // Peers must learn of a full disk before they send what this node has missed.
+        node.check_disk();
         let member = Member {
             node,
             fresh: report.fresh,

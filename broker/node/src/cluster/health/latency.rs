@@ -1,0 +1,223 @@
+//! Measures this node's disk and link, exchanges the figures with the peers, and applies the rules
+//! of [`super::slow`].
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::FutureExt;
+use leveret_cluster::METADATA_GROUP;
+use parking_lot::Mutex;
+use tokio::task::JoinHandle;
+
+use super::slow::{
+    DISK_MARGIN_US, LINK_MARGIN_US, Probation, SyncMeter, compare, majority_round_trip,
+};
+use super::{decode_words, encode_words};
+use crate::Node;
+use crate::cluster::ClusterNode;
+use crate::cluster::rpc::RequestKind;
+use crate::cluster::rpc::frames::kind;
+
+/// How long a peer's report stays valid.
+const REPORT_TTL: Duration = Duration::from_secs(3);
+/// A round trip is the minimum of this many, which leaves out time spent in queues.
+const ROUND_TRIPS_KEPT: usize = 3;
+
+/// What is slow on a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Slowness {
+    pub(super) disk: bool,
+    pub(super) link: bool,
+}
+
+/// A node's figures: the body of a `LATENCY` frame.
+#[derive(Clone, Copy, Debug, Default)]
+struct Report {
+    sync_us: u64,
+    round_trip_us: u64,
+    slowness: Slowness,
+}
+
+/// The latest figures of all nodes.
+#[derive(Default)]
+pub(crate) struct Latencies {
+    reports: Mutex<BTreeMap<u64, (Instant, Report)>>,
+    round_trips_us: Mutex<BTreeMap<u64, VecDeque<u64>>>,
+}
+
+impl Latencies {
+    /// Records a `LATENCY` frame. Returns `None` if it is truncated.
+    pub(crate) fn receive(&self, from: u64, body: &[u8]) -> Option<()> {
+        let [sync_us, round_trip_us, flags] = decode_words(body)?;
+        let slowness = Slowness {
+            disk: flags & 1 != 0,
+            link: flags & 2 != 0,
+        };
+        let report = Report {
+            sync_us,
+            round_trip_us,
+            slowness,
+        };
+        let mut reports = self.reports.lock();
+        reports.retain(|_, (at, _)| at.elapsed() < REPORT_TTL);
+        reports.insert(from, (Instant::now(), report));
+        Some(())
+    }
+
+    fn report(&self, node: u64) -> Option<Report> {
+        let (at, report) = *self.reports.lock().get(&node)?;
+        (at.elapsed() < REPORT_TTL).then_some(report)
+    }
+
+    pub(super) fn slowness(&self, node: u64) -> Slowness {
+        self.report(node).unwrap_or_default().slowness
+    }
+}
+
+fn micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}
+
+fn keep(recent: &mut VecDeque<u64>, value: u64) {
+    recent.push_front(value);
+    recent.truncate(ROUND_TRIPS_KEPT);
+}
+
+/// Times one sync of an unlinked file in `dir`. The first sync, which allocates, is not timed.
+fn probe_disk(dir: &Path) -> io::Result<u64> {
+    let path = dir.join("sync-probe.tmp");
+    let file = File::create(&path)?;
+    std::fs::remove_file(&path)?;
+    let mut took = Duration::ZERO;
+    for byte in [1, 2] {
+        let begun = Instant::now();
+        file.write_all_at(&[byte; 512], 0)?;
+        file.sync_data()?;
+        took = begun.elapsed();
+    }
+    Ok(micros(took))
+}
+
+/// The state of the measurements between samples.
+#[derive(Default)]
+pub(super) struct LatencyWatch {
+    meter: SyncMeter,
+    probe: Option<JoinHandle<io::Result<u64>>>,
+    /// By how much the last samples were late because the runtime was busy.
+    delays_us: VecDeque<u64>,
+    disk: Probation,
+    link: Probation,
+}
+
+impl LatencyWatch {
+    pub(super) fn slowness(&self) -> Slowness {
+        Slowness {
+            disk: self.disk.is_active(),
+            link: self.link.is_active(),
+        }
+    }
+
+    /// Takes one sample. `delay` is how late the runtime woke the caller.
+    pub(super) fn sample(&mut self, cluster: &Arc<ClusterNode>, node: &Node, delay: Duration) {
+        let voters = cluster.voters();
+        let mut peers = &voters & &cluster.up_nodes();
+        peers.remove(&cluster.id());
+        let sync_us = self.measure_disk(node);
+        let round_trip_us = self.measure_link(cluster, &peers, voters.len(), delay);
+        // A peer with an alarm writes almost nothing, and cannot take over.
+        for (id, ..) in node.alarms().others() {
+            peers.remove(&id);
+        }
+        let latencies = &cluster.health.latencies;
+        let reports = Vec::from_iter(peers.iter().filter_map(|id| latencies.report(*id)));
+        let judge = |own, of: fn(&Report) -> u64, margin_us| {
+            let theirs = reports.iter().map(of).collect();
+            compare(own, theirs, voters.len(), margin_us)
+        };
+        let before = self.slowness();
+        let disk = judge(sync_us, |report| report.sync_us, DISK_MARGIN_US);
+        self.disk.observe(disk);
+        // A busy runtime delays both the request and the response, which is not the link's fault.
+        let busy_us = self.delays_us.iter().max().map_or(0, |us| us * 2);
+        let link_us = round_trip_us.map(|us| us.saturating_sub(busy_us));
+        let link = judge(link_us, |report| report.round_trip_us, LINK_MARGIN_US);
+        self.link.observe(link);
+        let now = self.slowness();
+        log_change("disk", before.disk, now.disk, sync_us);
+        log_change("link", before.link, now.link, round_trip_us);
+        let body = encode_words(&[
+            self.meter.reported_us(),
+            round_trip_us.unwrap_or(u64::MAX),
+            u64::from(now.disk) | u64::from(now.link) << 1,
+        ]);
+        latencies.receive(cluster.id(), &body);
+        cluster.broadcast(kind::LATENCY, METADATA_GROUP, &body);
+    }
+
+    /// The disk's latency. An idle disk is probed, but only while it is suspected or slow.
+    fn measure_disk(&mut self, node: &Node) -> Option<u64> {
+        let journal = node.store().journal();
+        let syncs = journal.stats().sync_us;
+        let is_pending = journal.durable() < journal.end();
+        let delay_us = node.config().journal.sync_interval_ms.saturating_mul(1000);
+        let measured = self
+            .meter
+            .sample(syncs.count(), syncs.sum, is_pending, delay_us);
+        let finished = self.probe.take_if(|probe| probe.is_finished());
+        if measured.is_some() || !self.disk.needs_samples() {
+            return measured;
+        }
+        if self.probe.is_some() {
+            return Some(self.meter.latest_us());
+        }
+        let dir = node.config().node.data_dir.clone();
+        self.probe = Some(tokio::task::spawn_blocking(move || probe_disk(&dir)));
+        let probed_us = finished?.now_or_never()?.ok()?.ok()?;
+        self.meter.record(probed_us);
+        Some(probed_us)
+    }
+
+    /// Pings the peers, and returns the round trip to a majority as of the earlier pings.
+    fn measure_link(
+        &mut self,
+        cluster: &Arc<ClusterNode>,
+        peers: &BTreeSet<u64>,
+        voters: usize,
+        delay: Duration,
+    ) -> Option<u64> {
+        keep(&mut self.delays_us, micros(delay));
+        for peer in peers.iter().copied() {
+            let (shared, sent) = (Arc::clone(cluster), Instant::now());
+            let on_response = move |response: Option<_>| {
+                if response.is_some() {
+                    let mut all = shared.health.latencies.round_trips_us.lock();
+                    keep(all.entry(peer).or_default(), micros(sent.elapsed()));
+                }
+            };
+            cluster.request(peer, RequestKind::Clock, &[], Box::new(on_response));
+        }
+        let mut all = cluster.health.latencies.round_trips_us.lock();
+        all.retain(|peer, _| peers.contains(peer));
+        let least = all.values().filter_map(|recent| recent.iter().min());
+        majority_round_trip(least.copied().collect(), voters)
+    }
+}
+
+fn log_change(part: &str, was_slow: bool, is_slow: bool, latency_us: Option<u64>) {
+    let latency_ms = latency_us.unwrap_or(0) / 1000;
+    match (was_slow, is_slow) {
+        (false, true) => tracing::warn!(
+            part,
+            latency_ms,
+            "this node is much slower than its peers; it hands over its leaderships, and still \
+             serves clients and stores messages. Check its {part}"
+        ),
+        (true, false) => tracing::info!(part, "this node is as fast as its peers again"),
+        _ => {}
+    }
+}

@@ -1,0 +1,284 @@
+//! Decides whether this node is *slow*: its disk or its link takes much longer than those of a
+//! majority. All of it is pure; time is counted in samples, and latencies are in microseconds.
+
+use std::time::Duration;
+
+/// The interval between two samples.
+pub const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
+/// A disk is slow only if its syncs take at least this much longer than the peers'.
+pub const DISK_MARGIN_US: u64 = 10_000;
+/// A link is slow only if its round trips take at least this much longer than the peers'.
+pub const LINK_MARGIN_US: u64 = 20_000;
+
+const SAMPLE_US: u64 = SAMPLE_INTERVAL.as_micros() as u64;
+/// A latency is slow from this multiple of the reference on, and well up to half of that.
+const SLOW_FACTOR: u64 = 4;
+/// The excess of slow samples over others at which the node is slow: 2 s.
+const TRIP_SAMPLES: u32 = 8;
+/// The well samples that end a probation: 10 s. The number doubles with each relapse, to 160 s.
+const PROBATION_MIN: u32 = 40;
+const PROBATION_MAX: u32 = 640;
+/// The well samples that one slow sample cancels during a probation.
+const SETBACK: u32 = 8;
+/// Trouble counts as a relapse for this many samples after a probation: 5 minutes.
+const RELAPSE_SAMPLES: u32 = 1200;
+
+/// How one measurement compares with those of the peers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sample {
+    /// Much slower than a majority.
+    Slow,
+    /// Neither slow nor well.
+    Marginal,
+    /// About as fast as a majority, or faster.
+    Well,
+    /// There is no measurement, or no majority to compare it with.
+    Unknown,
+}
+
+/// The `rank`th smallest value, counted from 1.
+fn nth_smallest(mut values: Vec<u64>, rank: usize) -> Option<u64> {
+    values.sort_unstable();
+    values.get(rank.checked_sub(1)?).copied()
+}
+
+/// The round trip in which a node reaches a majority of `voters`, given its round trips to peers.
+/// One slow link between two nodes does not raise it.
+pub fn majority_round_trip(round_trips: Vec<u64>, voters: usize) -> Option<u64> {
+    nth_smallest(round_trips, voters / 2)
+}
+
+/// Compares this node's latency with the latency that a majority of `voters` achieves without it.
+pub fn compare(own: Option<u64>, peers: Vec<u64>, voters: usize, margin_us: u64) -> Sample {
+    let Some((own, reference)) = own.zip(nth_smallest(peers, voters / 2 + 1)) else {
+        return Sample::Unknown;
+    };
+    let limit = |divisor: u64| {
+        let multiple = reference.saturating_mul(SLOW_FACTOR / divisor);
+        multiple.max(reference.saturating_add(margin_us / divisor))
+    };
+    match own {
+        _ if own >= limit(1) => Sample::Slow,
+        _ if own > limit(2) => Sample::Marginal,
+        _ => Sample::Well,
+    }
+}
+
+/// Hysteresis over samples. Lasting trouble starts a *probation*, during which the node accepts no
+/// leadership. Only a longer run of well samples ends it.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Probation {
+    /// The excess of slow samples over others, outside a probation.
+    score: u32,
+    /// The well samples that are still needed; 0 outside a probation.
+    remaining: u32,
+    /// The length of the current or the last probation.
+    length: u32,
+    /// The samples for which new trouble still counts as a relapse.
+    relapse: u32,
+}
+
+impl Probation {
+    /// Whether the probation is running.
+    pub fn is_active(&self) -> bool {
+        self.remaining > 0
+    }
+
+    /// Whether a verdict is pending or in force, so that an idle node should keep measuring.
+    pub fn needs_samples(&self) -> bool {
+        self.is_active() || self.score > 0
+    }
+
+    /// Starts the probation, or restarts the running one.
+    pub fn start(&mut self) {
+        if !self.is_active() {
+            self.length = match self.relapse {
+                0 => PROBATION_MIN,
+                _ => PROBATION_MAX.min(self.length * 2),
+            };
+        }
+        (self.score, self.remaining, self.relapse) = (0, self.length, RELAPSE_SAMPLES);
+    }
+
+    /// Records one sample.
+    pub fn observe(&mut self, sample: Sample) {
+        if self.is_active() {
+            match sample {
+                Sample::Slow => self.remaining = self.length.min(self.remaining + SETBACK),
+                Sample::Well => self.remaining -= 1,
+                Sample::Marginal | Sample::Unknown => {}
+            }
+            return;
+        }
+        self.relapse = self.relapse.saturating_sub(1);
+        match sample {
+            Sample::Slow if self.score + 1 >= TRIP_SAMPLES => self.start(),
+            Sample::Slow => self.score += 1,
+            Sample::Well | Sample::Marginal => self.score = self.score.saturating_sub(1),
+            Sample::Unknown => {}
+        }
+    }
+}
+
+/// Derives the disk's latency from the journal's counters.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SyncMeter {
+    /// The counters at the previous sample: syncs, and their total duration.
+    counters: (u64, u64),
+    /// The samples in a row at which data awaited a sync and none completed.
+    waiting: u64,
+    latest_us: u64,
+    peak_us: u64,
+    /// For how much longer `peak_us` is reported.
+    peak_left_us: u64,
+}
+
+impl SyncMeter {
+    /// Takes one sample from the journal's cumulative counters. `is_pending`: some data is not
+    /// durable yet, which is normal for `delay_us`. Returns `None` if the disk was idle.
+    pub fn sample(
+        &mut self,
+        syncs: u64,
+        total_us: u64,
+        is_pending: bool,
+        delay_us: u64,
+    ) -> Option<u64> {
+        let (syncs_before, total_before) = std::mem::replace(&mut self.counters, (syncs, total_us));
+        self.peak_left_us = self.peak_left_us.saturating_sub(SAMPLE_US);
+        let mean =
+            (total_us.wrapping_sub(total_before)).checked_div(syncs.saturating_sub(syncs_before));
+        let is_waiting = mean.is_none() && is_pending;
+        let waited_us = (self.waiting * SAMPLE_US).saturating_sub(delay_us);
+        self.waiting = if is_waiting { self.waiting + 1 } else { 0 };
+        let latency = mean.or(is_waiting.then_some(self.latest_us.max(waited_us)))?;
+        self.record(latency);
+        Some(latency)
+    }
+
+    /// Records a latency that was measured in another way.
+    pub fn record(&mut self, latency_us: u64) {
+        self.latest_us = latency_us;
+        if latency_us >= self.reported_us() {
+            self.peak_us = latency_us;
+            self.peak_left_us = latency_us.saturating_mul(2).saturating_add(2 * SAMPLE_US);
+        }
+    }
+
+    /// The most recent latency.
+    pub fn latest_us(&self) -> u64 {
+        self.latest_us
+    }
+
+    /// The latency that peers compare themselves with. A peak is held for twice its length: when
+    /// shared storage recovers, the node whose last slow sync ends last must not look slow.
+    pub fn reported_us(&self) -> u64 {
+        match self.peak_left_us {
+            0 => self.latest_us,
+            _ => self.peak_us,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: u64 = 1000;
+
+    fn disk(own_ms: u64, peers_ms: &[u64], voters: usize) -> Sample {
+        let peers = peers_ms.iter().map(|ms| ms * MS).collect();
+        compare(Some(own_ms * MS), peers, voters, DISK_MARGIN_US)
+    }
+
+    /// The number of these samples after which the probation starts or ends.
+    fn until_change(probation: &mut Probation, sample: Sample) -> Option<u32> {
+        let before = probation.is_active();
+        (1..5000).find(|_| {
+            probation.observe(sample);
+            probation.is_active() != before
+        })
+    }
+
+    #[test]
+    fn node_is_slow_only_beside_a_fast_majority() {
+        assert_eq!(disk(50, &[1, 2], 3), Sample::Slow);
+        assert_eq!(disk(9, &[1, 1], 3), Sample::Marginal);
+        assert_eq!(disk(5, &[1, 1], 3), Sample::Well);
+        assert_eq!(disk(1000, &[900, 700], 3), Sample::Well, "all are slow");
+        assert_eq!(disk(1000, &[1, 900], 3), Sample::Well, "two are slow");
+        assert_eq!(disk(1000, &[1, 1, 1, 900], 5), Sample::Slow);
+        assert_eq!(disk(1000, &[1], 3), Sample::Unknown, "one is down");
+        assert_eq!(disk(1000, &[1], 2), Sample::Unknown);
+        assert_eq!(compare(None, vec![1, 1], 3, 0), Sample::Unknown);
+    }
+
+    #[test]
+    fn one_slow_link_does_not_make_its_ends_slow() {
+        assert_eq!(majority_round_trip(vec![200, 1], 3), Some(1));
+        assert_eq!(majority_round_trip(vec![200, 210], 3), Some(200));
+        assert_eq!(majority_round_trip(vec![9, 1, 200, 200], 5), Some(9));
+        assert_eq!(majority_round_trip(Vec::new(), 1), None);
+    }
+
+    #[test]
+    fn short_bursts_start_no_probation() {
+        let mut probation = Probation::default();
+        for at in 0..1000 {
+            probation.observe(if at % 14 < 7 {
+                Sample::Slow
+            } else {
+                Sample::Well
+            });
+            assert!(!probation.is_active());
+        }
+    }
+
+    #[test]
+    fn probation_needs_evidence_to_end_and_doubles_after_a_relapse() {
+        let mut probation = Probation::default();
+        for length in [40, 80, 160, 320, 640, 640] {
+            assert_eq!(until_change(&mut probation, Sample::Slow), Some(8));
+            assert_eq!(until_change(&mut probation, Sample::Unknown), None);
+            assert_eq!(until_change(&mut probation, Sample::Marginal), None);
+            assert_eq!(until_change(&mut probation, Sample::Well), Some(length));
+        }
+        assert_eq!(until_change(&mut probation, Sample::Well), None);
+        probation.start();
+        assert_eq!(until_change(&mut probation, Sample::Well), Some(40));
+    }
+
+    #[test]
+    fn intermittent_trouble_keeps_the_probation_running() {
+        let mut probation = Probation::default();
+        probation.start();
+        for at in 0..1000 {
+            probation.observe(if at % 40 < 8 {
+                Sample::Slow
+            } else {
+                Sample::Well
+            });
+            assert!(probation.is_active());
+        }
+    }
+
+    #[test]
+    fn sync_in_progress_counts_before_it_completes() {
+        let mut meter = SyncMeter::default();
+        assert_eq!(meter.sample(10, 20 * MS, true, 100 * MS), Some(2 * MS));
+        assert_eq!(meter.sample(10, 20 * MS, false, 100 * MS), None);
+        let stalled = [(); 3].map(|()| meter.sample(10, 20 * MS, true, 100 * MS));
+        assert_eq!(stalled, [2, 150, 400].map(|ms| Some(ms * MS)));
+    }
+
+    #[test]
+    fn peak_outlasts_the_slow_syncs_of_peers() {
+        let mut meter = SyncMeter::default();
+        meter.sample(1, 5000 * MS, true, 0);
+        let mut reported_at = |count: u64| {
+            meter.sample(1 + count, (5000 + count) * MS, true, 0);
+            meter.reported_us()
+        };
+        assert!((1..=40).all(|count| reported_at(count) == 5000 * MS));
+        assert_eq!((41..=44).map(reported_at).last(), Some(MS));
+    }
+}

@@ -1,0 +1,30 @@
+"""A node whose link is slow leads nothing until the link is well."""
+
+import os
+
+import pytest
+from harness.cluster import name_of, status
+
+
+@pytest.mark.timeout(300)
+def test_node_with_a_slow_link_leads_nothing_until_it_is_well(trial, peer):
+    if peer:
+        pytest.skip("a promise of Leveret only")
+    if not os.path.exists("/dev/net/tun"):
+        pytest.skip("the kernel has no TAP devices, which the slow link is made of")
+    with trial(slow=True, **{"cluster.queue_groups": 2}) as run:
+        slow = run.nodes.leader()
+        asked, relay = run.nodes[(slow + 1) % 3], run.nodes.network.relays[slow]
+
+        def leaders():
+            return {group["leader"] for group in status(asked)["groups"]}
+
+        with run.fault(f"50 ms each way to node {slow + 1}", slow):
+            relay.set(50, 0, 0)
+            run.until(lambda: not leaders() & {None, name_of(run.nodes[slow])}, "the slow node still leads")
+            assert "this node is much slower than its peers" in run.nodes[slow].log()
+            run.load(3)
+            assert name_of(run.nodes[slow]) not in leaders()
+            relay.set()
+        run.until(lambda: name_of(run.nodes[slow]) in leaders(), "the node gets no leadership back")
+        run.accept()
