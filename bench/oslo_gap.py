@@ -1,0 +1,114 @@
+#!/usr/bin/env python3
+"""Measures for how long an oslo.messaging service gets no reply when a node of three is killed or drained.
+
+The service calls its own RPC server every 50 ms. Each node fails in turn, because oslo.messaging shuffles its addresses.
+Build first: `bench/measure build`. Run it with the Python of `tests/run`, which has oslo.messaging.
+"""
+
+import argparse
+import itertools
+import multiprocessing
+import sys
+import tempfile
+import threading
+import time
+from contextlib import closing, suppress
+from multiprocessing.connection import Connection
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[1]
+sys.path.insert(0, str(ROOT / "tests"))
+
+import oslo_messaging  # noqa: E402
+from harness.cluster import Cluster, ctl  # noqa: E402
+from oslo_config import cfg  # noqa: E402
+
+SETTINGS: dict[str, dict[str, object]] = {
+    "defaults": {},
+    "shuffle": {"kombu_failover_strategy": "shuffle"},
+    "no delay": {"kombu_reconnect_delay": 0},
+    "shuffle, short delay": {"kombu_failover_strategy": "shuffle", "kombu_reconnect_delay": 0.1},
+    "shuffle, no delay": {"kombu_failover_strategy": "shuffle", "kombu_reconnect_delay": 0},
+}
+CALL_INTERVAL_S = 0.05
+GIVE_UP_S = 60
+# The service has recovered when it has had replies without a gap for this long.
+STEADY_S = 3
+
+
+class Endpoint:
+    def ping(self, _context: object) -> None:
+        pass
+
+
+def service(url: str, settings: dict[str, object], replies: Connection) -> None:
+    """Sends the time of each reply. Every call has a thread, so that a lost call delays no other."""
+    cfg.CONF([], project="bench")
+    transport = oslo_messaging.get_rpc_transport(cfg.CONF, url)
+    for option, value in settings.items():
+        cfg.CONF.set_override(option, value, group="oslo_messaging_rabbit")
+    target = oslo_messaging.Target(topic="compute", server="host")
+    oslo_messaging.get_rpc_server(transport, target, [Endpoint()], executor="threading").start()
+    client = oslo_messaging.get_rpc_client(transport, target, timeout=GIVE_UP_S)
+    lock = threading.Lock()
+
+    def call() -> None:
+        with suppress(oslo_messaging.MessagingException, OSError):
+            client.call({}, "ping")
+            with lock:
+                replies.send(time.monotonic())
+
+    while True:
+        threading.Thread(target=call, daemon=True).start()
+        time.sleep(CALL_INTERVAL_S)
+
+
+def longest_gap(replies: Connection) -> float:
+    times = [time.monotonic()]
+    steady_since = times[0]
+    while times[-1] - steady_since < STEADY_S:
+        if not replies.poll(GIVE_UP_S):
+            return GIVE_UP_S
+        times.append(max(times[-1], replies.recv()))
+        if times[-1] - times[-2] > 0.5:
+            steady_since = times[-1]
+    return max(later - earlier for earlier, later in itertools.pairwise(times))
+
+
+def measure(cluster: Cluster, settings: dict[str, object], fault: str, rounds: int) -> list[float]:
+    url = "rabbit://" + ",".join(f"guest:guest@127.0.0.1:{node.port}" for node in cluster.nodes) + "/"
+    replies, sender = multiprocessing.Pipe(duplex=False)
+    process = multiprocessing.Process(target=service, args=(url, settings, sender))
+    process.start()
+    gaps = []
+    try:
+        for node in cluster.nodes * rounds:
+            longest_gap(replies)
+            begin = node.kill if fault == "kill" else lambda node=node: ctl(node, "drain")
+            failing = threading.Thread(target=begin)
+            failing.start()
+            gaps.append(longest_gap(replies))
+            failing.join()
+            cluster.start() if fault == "kill" else ctl(node, "revive")
+    finally:
+        process.kill()
+        process.join()
+    return gaps
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--binary", default=ROOT / "target/release/leveret")
+    parser.add_argument("--rounds", type=int, default=2)
+    parser.add_argument("--settings", action="append", choices=list(SETTINGS))
+    parser.add_argument("--fault", action="append", choices=["kill", "drain"])
+    options = parser.parse_args()
+    with tempfile.TemporaryDirectory() as folder, closing(Cluster(options.binary, Path(folder))) as cluster:
+        cluster.start()
+        for name, fault in itertools.product(options.settings or SETTINGS, options.fault or ["kill", "drain"]):
+            gaps = measure(cluster, SETTINGS[name], fault, options.rounds)
+            print(f"{name}, {fault}: longest {max(gaps):.2f} s of", " ".join(f"{gap:.2f}" for gap in gaps), flush=True)
+
+
+if __name__ == "__main__":
+    main()
