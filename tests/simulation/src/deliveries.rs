@@ -1,6 +1,7 @@
 //! What must hold of deliveries, by what clients get and settle.
 //!
 //! - A message is delivered once at most without the redelivered mark, and those of a consumer without it come in the queue's order.
+//! - A node that wakes from a long pause delivers no message without the mark after a marked copy has arrived.
 //! - What a consumer holds is given to nobody else, unless its node could not be heard for so long that a leader went without it
 //!   (*forfeited*): then it is not safe any more, and its settles may be void.
 //! - A settle that was safe and is committed is in the log, and the message never comes again.
@@ -44,6 +45,8 @@ pub struct Arrival<'a> {
     pub seq: Seq,
     /// It may have been delivered before.
     pub redelivered: bool,
+    /// The client's node has just woken from a long pause.
+    pub after_pause: bool,
     /// The queue gives what came first first.
     pub in_order: bool,
     /// Its client has to settle it.
@@ -70,6 +73,8 @@ pub(crate) struct Given {
     left: BTreeMap<(u64, SessionId), u64>,
     /// Delivered without the mark.
     unmarked: BTreeMap<u64, Holder>,
+    /// Delivered with the mark.
+    marked: BTreeSet<u64>,
     held: BTreeMap<u64, Holding>,
     /// Acknowledged or dropped; not known to be committed.
     settling: BTreeMap<u64, Holding>,
@@ -106,6 +111,7 @@ impl Given {
     /// A message that was lost with its group was sent again.
     pub(crate) fn comes_again(&mut self, id: u64) {
         self.unmarked.remove(&id);
+        self.marked.remove(&id);
         self.over.remove(&id);
         self.held.remove(&id);
         self.settling.remove(&id);
@@ -140,6 +146,13 @@ impl Given {
         let stale = from < self.newest || self.left.get(&(id, who.session)) != forfeits;
         self.arrived += 1;
         self.again += u64::from(redelivered);
+        if redelivered {
+            self.marked.insert(id);
+        } else if arrival.after_pause && self.marked.contains(&id) {
+            return Err(format!(
+                "message {id} ({queue}:{seq}) came to {who:?} unmarked after a pause, behind a marked copy"
+            ));
+        }
         if !redelivered && let Some(before) = self.unmarked.insert(id, who) {
             return Err(format!(
                 "message {id} ({queue}:{seq}) came to {who:?} unmarked, as to {before:?} before"

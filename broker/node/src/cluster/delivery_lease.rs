@@ -38,22 +38,6 @@ impl DeliveryLease {
     /// at once. Calls `before_restore` before an expired lease becomes valid again.
     pub fn renew(
         &self,
-        view: &impl ClusterView,
-        node: u64,
-        asked_ms: u64,
-        before_restore: impl FnOnce(),
-    ) {
-        let mut reachable = view.others();
-        reachable.retain(|peer| view.hears(*peer));
-        let peers = Peers {
-            voters: &view.voters(),
-            reachable: &reachable,
-        };
-        self.record(&peers, (node, asked_ms), || view.now_ms(), before_restore);
-    }
-
-    fn record(
-        &self,
         peers: &Peers<'_>,
         (node, asked_ms): (u64, u64),
         now_ms: impl FnOnce() -> u64,
@@ -87,15 +71,26 @@ impl DeliveryLease {
 impl ClusterNode {
     /// Renews the delivery lease. Deliveries that waited while it was expired are marked first.
     pub(super) fn renew_delivery_lease(&self, peer: u64, asked_ms: u64) {
-        self.delivery_lease.renew(self, peer, asked_ms, || {
-            for connection in self
-                .node()
-                .iter()
-                .flat_map(|node| node.connections().list())
-            {
-                connection.outbox.mark_redelivered();
-            }
-        });
+        let mut reachable = self.others();
+        reachable.retain(|peer| self.hears(*peer));
+        let peers = Peers {
+            voters: &self.voters(),
+            reachable: &reachable,
+        };
+        self.delivery_lease.renew(
+            &peers,
+            (peer, asked_ms),
+            || self.now_ms(),
+            || {
+                for connection in self
+                    .node()
+                    .iter()
+                    .flat_map(|node| node.connections().list())
+                {
+                    connection.outbox.mark_redelivered();
+                }
+            },
+        );
     }
 }
 
@@ -109,10 +104,12 @@ impl Node {
     }
 }
 
-struct Peers<'a> {
-    voters: &'a BTreeSet<u64>,
-    /// Without this node.
-    reachable: &'a [u64],
+/// The other nodes, as the lease's node sees them.
+pub struct Peers<'a> {
+    /// The voters of the metadata group.
+    pub voters: &'a BTreeSet<u64>,
+    /// The reachable nodes, without this one.
+    pub reachable: &'a [u64],
 }
 
 #[cfg(test)]
@@ -124,7 +121,7 @@ mod tests {
         let voters = &BTreeSet::from([1, 2, 3]);
         let mut restores = 0;
         for node in [1].iter().chain(answering) {
-            lease.record(
+            lease.renew(
                 &Peers { voters, reachable },
                 (*node, now_ms),
                 || now_ms,

@@ -4,6 +4,8 @@
 //! a leader announces goes over the announcer's connection, and a session begins anew with a leader when either way between them
 //! is another one than it claimed on.
 
+mod delivery_lease;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -198,6 +200,7 @@ pub struct Host {
     looked_ms: AtomicU64,
     beat_ms: AtomicU64,
     asked_ms: AtomicU64,
+    lease: delivery_lease::Lease,
     random: Mutex<Random>,
     clients: OnceLock<Arc<Clients>>,
     failed: Arc<AtomicBool>,
@@ -388,6 +391,7 @@ impl Host {
                 looked_ms: AtomicU64::new(now_ms),
                 beat_ms: AtomicU64::new(0),
                 asked_ms: AtomicU64::new(0),
+                lease: delivery_lease::Lease::default(),
                 random: Mutex::new(making.random),
                 clients: OnceLock::new(),
                 failed: making.failed,
@@ -513,6 +517,8 @@ impl Host {
                 }
             }
             Frame::Leads(group, reign) => self.led_by(group, leader(from.node, reign), on),
+            Frame::Poll(ms) => self.push(from.node, &Frame::Polled(ms)),
+            Frame::Polled(ms) => self.renew_lease(from.node, ms),
             Frame::WhoLeads => {
                 for kept in &self.groups {
                     self.tell_leader(kept, from.node);
@@ -646,6 +652,7 @@ impl Host {
         let gap = now_ms - self.looked_ms.swap(now_ms, Ordering::Relaxed);
         self.dial();
         self.look_at_peers(now_ms, gap);
+        self.poll_peers();
         let due: Vec<SessionId> = {
             let mut coming = self.coming.lock();
             let due = coming.extract_if(.., |(at, _)| *at <= now_ms);

@@ -20,6 +20,10 @@ pub enum Frame {
     WhoLeads,
     /// The sender knows no leader of the group.
     WhoLeadsIt(GroupId),
+    /// The sender renews its delivery lease at this time.
+    Poll(u64),
+    /// The answer to the poll of this time.
+    Polled(u64),
 }
 
 /// Term and era.
@@ -36,6 +40,8 @@ impl Frame {
             Frame::Leads(group, reign) => (2, *group, *reign, 0),
             Frame::WhoLeads => (3, 0, (0, 0), 0),
             Frame::WhoLeadsIt(group) => (4, *group, (0, 0), 0),
+            Frame::Poll(ms) => (5, 0, (0, 0), *ms),
+            Frame::Polled(ms) => (6, 0, (0, 0), *ms),
         };
         let words = [kind, u64::from(group), term, era, to];
         let mut out: Vec<u8> = words.iter().flat_map(|word| word.to_le_bytes()).collect();
@@ -64,6 +70,8 @@ impl Frame {
             1 => Frame::Down(group, reign, word(4)?, FromLeader::decode(&rest).ok()?),
             2 => Frame::Leads(group, reign),
             3 => Frame::WhoLeads,
+            5 => Frame::Poll(word(4)?),
+            6 => Frame::Polled(word(4)?),
             _ => Frame::WhoLeadsIt(group),
         })
     }
