@@ -25,6 +25,7 @@ mod clock;
 mod compare;
 mod error;
 mod flags;
+mod fleet;
 mod integrity;
 mod load;
 mod net;
@@ -77,7 +78,9 @@ fn main() -> ExitCode {
 /// Runs a subcommand; false if an integrity verdict found a fault.
 fn run(command: &str, flags: Flags) -> error::Result<bool> {
     match command {
-        "run" | "rpc" | "idle" | "backlog" | "churn" | "soak" => stop::listen(Second::Exits)?,
+        "run" | "rpc" | "idle" | "backlog" | "churn" | "soak" | "fleet" => {
+            stop::listen(Second::Exits)?
+        }
         // Brokers that it has started are not left behind.
         "compare" => stop::listen(Second::Hurries)?,
         _ => {}
@@ -91,6 +94,7 @@ fn run(command: &str, flags: Flags) -> error::Result<bool> {
         "limit" => compare::limit(flags),
         "relay" => relay::relay(flags),
         "churn" => scenario::churn(flags),
+        "fleet" => fleet::fleet(flags),
         "soak" => soak::soak(flags),
         "--version" | "version" => {
             println!("leveret-bench {}", env!("CARGO_PKG_VERSION"));

@@ -1,0 +1,174 @@
+//! One non-blocking connection of the fleet: it plays its script, then sends and receives messages.
+
+use std::collections::VecDeque;
+use std::io::{ErrorKind, Read, Write};
+use std::net::SocketAddr;
+
+use mio::net::TcpStream;
+use mio::{Interest, Registry, Token};
+
+use super::plan::{FRAME_MAX, Step};
+use crate::error::{Context, Error, Result};
+use crate::net::other_method;
+use crate::wire::{
+    Cursor, FrameKind, MethodWriter, Properties, id, method_id, next_frame, put_ack, put_frame,
+};
+
+/// The start of each message's body.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Stamp {
+    pub(super) is_cast: bool,
+    /// The caller, and the number of its start.
+    pub(super) process: usize,
+    pub(super) start: u32,
+    pub(super) sent_ns: u64,
+}
+
+impl Stamp {
+    /// The frames that publish a persistent message of `size` bytes.
+    pub(super) fn frames(self, exchange: &str, key: &str, size: usize) -> Vec<u8> {
+        let mut body = vec![u8::from(self.is_cast)];
+        body.extend((self.process as u32).to_be_bytes());
+        body.extend(self.start.to_be_bytes());
+        body.extend(self.sent_ns.to_be_bytes());
+        body.resize(size.max(body.len()), b' ');
+        let mut out = Vec::new();
+        MethodWriter::frame(&mut out, 1, id::BASIC_PUBLISH, |m| {
+            m.u16(0).short(exchange).short(key).u8(0)
+        });
+        put_frame(&mut out, 2, 1, |header| {
+            header.extend([0, 60, 0, 0]);
+            header.extend((body.len() as u64).to_be_bytes());
+            Properties {
+                delivery_mode: Some(2),
+                ..Properties::typical()
+            }
+            .put(header);
+        });
+        put_frame(&mut out, 3, 1, |payload| payload.extend(&body));
+        out
+    }
+
+    fn read(body: &[u8]) -> Result<Stamp> {
+        let mut body = Cursor::new(body);
+        Ok(Stamp {
+            is_cast: body.u8()? == 1,
+            process: body.u32()? as usize,
+            start: body.u32()?,
+            sent_ns: body.u64()?,
+        })
+    }
+}
+
+/// An open socket.
+pub(super) struct Link {
+    stream: TcpStream,
+    /// The first step is sent, and waits for its answer.
+    script: VecDeque<Step>,
+    input: Vec<u8>,
+    output: Vec<u8>,
+    awaits_confirm: bool,
+}
+
+impl Link {
+    pub(super) fn connect(
+        address: SocketAddr,
+        script: Vec<Step>,
+        registry: &Registry,
+        token: Token,
+    ) -> Result<Link> {
+        let mut stream = TcpStream::connect(address).context("connecting")?;
+        stream.set_nodelay(true).context("TCP_NODELAY")?;
+        registry
+            .register(&mut stream, token, Interest::READABLE | Interest::WRITABLE)
+            .context("epoll")?;
+        let output = script
+            .first()
+            .map(|(bytes, _)| bytes.clone())
+            .unwrap_or_default();
+        Ok(Link {
+            stream,
+            script: script.into(),
+            input: Vec::new(),
+            output,
+            awaits_confirm: false,
+        })
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        self.script.is_empty()
+    }
+
+    /// Reads and writes what the socket allows. As in oslo.messaging, each delivery is acknowledged at once,
+    /// and one message of `outgoing` at a time is sent and stays there until its confirm.
+    pub(super) fn work(
+        &mut self,
+        outgoing: &mut VecDeque<Vec<u8>>,
+        received: &mut Vec<Stamp>,
+    ) -> Result<()> {
+        let mut buffer = [0; FRAME_MAX];
+        loop {
+            match self.stream.read(&mut buffer) {
+                Ok(0) => return Err(Error::Eof),
+                Ok(length) => self.input.extend(buffer.get(..length).unwrap_or_default()),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                Err(error) => return Err(error).context("reading"),
+            }
+            self.parse(outgoing, received)?;
+        }
+        if let Some(message) = outgoing
+            .front()
+            .filter(|_| self.is_ready() && !self.awaits_confirm)
+        {
+            self.output.extend(message);
+            self.awaits_confirm = true;
+        }
+        while !self.output.is_empty() {
+            match self.stream.write(&self.output) {
+                Ok(length) => drop(self.output.drain(..length)),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                Err(error) => return Err(error).context("writing"),
+            }
+        }
+        Ok(())
+    }
+
+    fn parse(&mut self, outgoing: &mut VecDeque<Vec<u8>>, received: &mut Vec<Stamp>) -> Result<()> {
+        let mut parsed = 0;
+        while let Some(frame) = next_frame(self.input.get(parsed..).unwrap_or_default(), FRAME_MAX)?
+        {
+            parsed += frame.wire_len();
+            let (method, mut arguments) = match frame.kind {
+                FrameKind::Method => method_id(frame.payload)?,
+                FrameKind::Body => {
+                    received.push(Stamp::read(frame.payload)?);
+                    continue;
+                }
+                FrameKind::Header | FrameKind::Heartbeat => continue,
+            };
+            match method {
+                id::BASIC_DELIVER => {
+                    arguments.short()?;
+                    put_ack(&mut self.output, arguments.u64()?, false);
+                }
+                id::BASIC_ACK => {
+                    self.awaits_confirm = false;
+                    outgoing.pop_front();
+                }
+                id::BASIC_NACK => return Err(Error::Failed("the broker nacked a message".into())),
+                _ if self
+                    .script
+                    .front()
+                    .is_some_and(|(_, answer)| *answer == method) =>
+                {
+                    self.script.pop_front();
+                    self.output
+                        .extend(self.script.front().into_iter().flat_map(|(bytes, _)| bytes));
+                }
+                _ => drop(other_method(method, arguments)?),
+            }
+        }
+        self.input.drain(..parsed);
+        Ok(())
+    }
+}
