@@ -71,6 +71,13 @@ pub trait DiskFile: Send + Sync {
     fn sync_data(&self) -> io::Result<()>;
     /// A view of the first `len` bytes, which the file must have. The view outlives the file and its name.
     fn map(&self, len: u64) -> io::Result<Arc<dyn Mapping>>;
+    /// Like [`DiskFile::read_exact_at`], but fails with `WouldBlock` if the bytes are not in the page
+    /// cache. Where the file system cannot tell, it waits for the disk.
+    fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.read_exact_at(buffer, offset)
+    }
+    /// Makes reads through this handle fetch only the pages that they ask for.
+    fn disable_read_ahead(&self) {}
     /// Passes a hint about `range` to the page cache, if there is one.
     fn advise(&self, _range: Range<u64>, _advice: Advice) {}
 }

@@ -170,6 +170,26 @@ impl DiskFile for RealFile {
         Ok(Arc::new(RealMapping::new(&self.0, len)?))
     }
 
+    fn read_cached_at(&self, mut buffer: &mut [u8], mut offset: u64) -> io::Result<()> {
+        use rustix::io::{Errno, ReadWriteFlags, preadv2};
+        while !buffer.is_empty() {
+            let buffers = &mut [io::IoSliceMut::new(buffer)];
+            match preadv2(&self.0, buffers, offset, ReadWriteFlags::NOWAIT) {
+                Ok(0) | Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL | Errno::PERM) => {
+                    return self.read_exact_at(buffer, offset);
+                }
+                Ok(read) => (buffer, offset) = (&mut buffer[read..], offset + read as u64),
+                Err(Errno::INTR) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
+    fn disable_read_ahead(&self) {
+        let _ = rustix::fs::fadvise(&self.0, 0, None, rustix::fs::Advice::Random);
+    }
+
     fn advise(&self, range: Range<u64>, advice: Advice) {
         let advice = match advice {
             Advice::WillNeed | Advice::Populate => rustix::fs::Advice::WillNeed,

@@ -13,7 +13,7 @@ use super::segment::Segment;
 use super::walk::Verify;
 use crate::disk::{Disk, DiskFile};
 use crate::error::ReadError;
-use crate::record::{self, ALIGN_BYTES, HEADER_BYTES, Parsed};
+use crate::record::{self, ALIGN_BYTES, HEADER_BYTES, Parsed, RecordHeader};
 use crate::{DamagedRange, Location};
 
 /// The size of the first read. Each further read is twice as large.
@@ -49,6 +49,15 @@ fn means_damage(error: &io::Error) -> bool {
         || Errno::from_io_error(error).is_some_and(|errno| lost.contains(&errno))
 }
 
+/// How a reader uses the page cache.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Access {
+    /// The kernel does not read ahead.
+    pub is_exact: bool,
+    /// A read fails with `WouldBlock` instead of waiting for the disk.
+    pub is_cached_only: bool,
+}
+
 /// An open segment and a window of its bytes.
 pub(crate) struct SegmentReader {
     pub segment: Arc<Segment>,
@@ -58,6 +67,7 @@ pub(crate) struct SegmentReader {
     window: Bytes,
     window_start: usize,
     chunk_bytes: usize,
+    is_cached_only: bool,
 }
 
 impl SegmentReader {
@@ -77,7 +87,24 @@ impl SegmentReader {
             window: Bytes::new(),
             window_start: 0,
             chunk_bytes: CHUNK_BYTES_MIN,
+            is_cached_only: false,
         })
+    }
+
+    /// Applies `access` to all further reads.
+    pub(crate) fn with_access(mut self, access: Access) -> SegmentReader {
+        if access.is_exact {
+            self.file.disable_read_ahead();
+        }
+        self.is_cached_only = access.is_cached_only;
+        self
+    }
+
+    fn read(&self, buffer: &mut [u8], offset: usize) -> io::Result<()> {
+        match self.is_cached_only {
+            true => self.file.read_cached_at(buffer, offset as u64),
+            false => self.file.read_exact_at(buffer, offset as u64),
+        }
     }
 
     /// Moves the window over `len` bytes at `offset`, and returns their position in it.
@@ -94,11 +121,11 @@ impl SegmentReader {
         let ahead = self.chunk_bytes.max(len + HEADER_BYTES);
         let mut buffer = vec![0; ahead.min(self.limit.saturating_sub(offset)).max(len)];
         self.chunk_bytes = (self.chunk_bytes * 2).min(CHUNK_BYTES_MAX);
-        if self.file.read_exact_at(&mut buffer, offset as u64).is_err() {
+        if self.read(&mut buffer, offset).is_err() {
             // The fault may lie in the bytes that were only read ahead.
             self.chunk_bytes = CHUNK_BYTES_MIN;
             buffer.truncate(len);
-            self.file.read_exact_at(&mut buffer, offset as u64)?;
+            self.read(&mut buffer, offset)?;
         }
         (self.window, self.window_start) = (buffer.into(), offset);
         Ok(())
@@ -119,10 +146,28 @@ impl SegmentReader {
         offset: usize,
         verify: Verify,
     ) -> Result<(Parsed, Bytes), Unread> {
+        self.record_if(offset, verify, &|_| true)
+    }
+
+    /// Like [`SegmentReader::record`], but with an empty payload unless `is_read` accepts the header.
+    #[inline]
+    pub(crate) fn record_if(
+        &mut self,
+        offset: usize,
+        verify: Verify,
+        is_read: &impl Fn(&RecordHeader) -> bool,
+    ) -> Result<(Parsed, Bytes), Unread> {
         let at = self.reach(offset, HEADER_BYTES);
         let at = at.map_err(|error| failed(&self.segment, offset, error))?;
         let parsed = self.parse_header(at);
         let parsed = parsed.map_err(|fault| damaged(&self.segment, offset, fault.to_string()))?;
+        if !is_read(&parsed.header) {
+            if parsed.next - offset > CHUNK_BYTES_MIN {
+                // The next record may be as large and be skipped too.
+                self.chunk_bytes = CHUNK_BYTES_MIN;
+            }
+            return Ok((parsed, Bytes::new()));
+        }
         self.payload(offset, &parsed, verify)
             .map(|payload| (parsed, payload))
             .map_err(|unread| match unread {

@@ -3,13 +3,13 @@
 use std::collections::VecDeque;
 
 use super::Journal;
-use super::reader::{SegmentReader, Unread};
+use super::reader::{Access, SegmentReader, Unread};
 use super::segment::SEGMENT_HEADER_BYTES;
 use super::tail::Pending;
 use crate::DamagedRange;
 use crate::error::ReadError;
 use crate::location::Location;
-use crate::record::{Record, RecordKind};
+use crate::record::{Record, RecordHeader, RecordKind};
 
 /// Records taken out of memory under one lock.
 const TAIL_BATCH: usize = 64;
@@ -31,6 +31,7 @@ pub struct Walk<'a> {
     /// The last segment that is walked.
     last_segment: u32,
     verify: Verify,
+    access: Access,
     reader: Option<SegmentReader>,
     tail: VecDeque<Pending>,
     failed: bool,
@@ -50,6 +51,7 @@ impl<'a> Walk<'a> {
             position: from,
             last_segment,
             verify,
+            access: Access::default(),
             reader: None,
             skipped: None,
             tail: VecDeque::new(),
@@ -62,6 +64,21 @@ impl<'a> Walk<'a> {
     #[must_use]
     pub fn skipping_damage(mut self) -> Self {
         self.skipped = Some(Vec::new());
+        self
+    }
+
+    /// Turns off the kernel's read-ahead, so that the disk reads only what the walk does.
+    #[must_use]
+    pub fn exact(mut self) -> Self {
+        self.access.is_exact = true;
+        self
+    }
+
+    /// Never waits for the disk. Bytes that are not in the page cache end the walk with a
+    /// [`ReadError::Io`] of kind `WouldBlock`.
+    #[must_use]
+    pub fn cached_only(mut self) -> Self {
+        self.access.is_cached_only = true;
         self
     }
 
@@ -83,14 +100,17 @@ impl<'a> Walk<'a> {
 
     /// Reads the next record of the open segment; `Ok(None)` at the end of its readable bytes.
     #[inline]
-    fn next_in_file(&mut self) -> Result<Option<Record>, ReadError> {
+    fn next_in_file(
+        &mut self,
+        is_read: &impl Fn(&RecordHeader) -> bool,
+    ) -> Result<Option<Record>, ReadError> {
         while let Some(reader) = &mut self.reader {
             let location = self.position;
             let (id, offset) = (reader.segment.id, location.offset() as usize);
             if location.segment() != id || offset >= reader.limit {
                 break;
             }
-            let (parsed, payload) = match reader.record(offset, self.verify) {
+            let (parsed, payload) = match reader.record_if(offset, self.verify, is_read) {
                 Ok(record) => record,
                 Err(unread) => {
                     self.skip(unread)?;
@@ -211,7 +231,7 @@ impl<'a> Walk<'a> {
             return Ok(());
         }
         match SegmentReader::open(&*self.journal.shared.disk, segment, offset, limit) {
-            Ok(reader) => self.reader = Some(reader),
+            Ok(reader) => self.reader = Some(reader.with_access(self.access)),
             Err(unread) => self.skip(unread)?,
         }
         Ok(())
@@ -231,8 +251,20 @@ impl Iterator for Walk<'_> {
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
+        self.next_reading(|_| true)
+    }
+}
+
+impl Walk<'_> {
+    /// Returns the next record. Its payload is read and verified only if `is_read` accepts its
+    /// header, and may be empty otherwise.
+    #[inline]
+    pub fn next_reading(
+        &mut self,
+        is_read: impl Fn(&RecordHeader) -> bool,
+    ) -> Option<Result<Record, ReadError>> {
         while !self.failed {
-            match self.next_in_file() {
+            match self.next_in_file(&is_read) {
                 Ok(Some(record)) => return Some(Ok(record)),
                 Ok(None) => {}
                 Err(error) => return self.fail(error),
