@@ -155,6 +155,10 @@ pub trait Broker: Send + Sync + 'static {
     fn versions(&self) -> VersionReport {
         VersionReport::default()
     }
+    /// The number of this node's slices of work that took over 100 ms, by operation.
+    fn long_slices(&self) -> Vec<(&'static str, u64)> {
+        Vec::new()
+    }
     /// Raises the cluster version to the newest that all nodes support.
     ///
     /// # Errors

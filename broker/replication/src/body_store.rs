@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use leveret_cluster::reclaim::{Live, ReclaimError};
-use leveret_cluster::{GroupId, METADATA_GROUP, MIRRORED_DURABLE, STAGED};
-use leveret_queue::entry::batch::{self, read_messages};
+use leveret_cluster::{GroupId, MIRRORED_DURABLE, STAGED};
+use leveret_queue::entry::batch;
 use leveret_queue::entry::{EntryReader, MemoryGauge, Op};
 use leveret_queue::{
     EntryBuf, EntryBuilder, Location, Message, QueueId, QueueState, Seq, Store, StoreError, Stored,
@@ -22,6 +22,7 @@ use leveret_storage::{Journal, ReadError, Record, RecordKind};
 use parking_lot::Mutex;
 
 use crate::Pins;
+use crate::reader::Reader;
 
 /// The group id of all records in the pager.
 const PAGER_GROUP: u32 = 1;
@@ -49,6 +50,7 @@ pub struct BodyStore {
     moved: Mutex<HashMap<u32, Moved>>,
     under_way: Arc<UnderWay>,
     pins: Pins,
+    pub(crate) reader: Reader,
 }
 
 /// Message counts of one pager segment.
@@ -91,6 +93,7 @@ impl BodyStore {
         fatal: Fatal,
     ) -> Self {
         BodyStore {
+            reader: Reader::new(Arc::clone(&journal), Arc::clone(&pager)),
             journal,
             pager,
             gauge,
@@ -250,37 +253,27 @@ impl Store for BodyStore {
         max: usize,
         out: &mut Vec<Stored>,
     ) -> Result<(), StoreError> {
-        /// Read-ahead while a backlog is drained.
-        const PREFETCH_BYTES: usize = 1 << 20;
-        let (journal, at) = self.split(from);
-        let mark = from.0 & Location::PAGED;
-        let wanted = first..first + u64::from(count);
-        if count > 1 {
-            journal.prefetch(at, PREFETCH_BYTES);
-        }
-        for record in journal.walk_segment(at) {
-            let record = record.map_err(|e| StoreError(e.to_string()))?;
-            // Skip metadata records, which share the journal and have another format.
-            let messages = matches!(
-                record.header.kind,
-                RecordKind::Entry | RecordKind::Relocated
-            );
-            if !messages || record.header.group == METADATA_GROUP {
-                continue;
-            }
-            if is_staged(&record) && record.location != at {
-                // Skip staged snapshot copies, which may have gaps where this run has none. A copy
-                // that the replica uses starts a run of its own.
-                continue;
-            }
-            let location = Location(record.location.to_u64() | mark);
-            read_messages(&record.payload, location, queue, &wanted, max, out)
-                .map_err(|e| StoreError(format!("record at {}: {e}", record.location)))?;
-            if out.len() >= max || out.last().is_some_and(|last| last.seq + 1 >= wanted.end) {
-                break;
-            }
-        }
-        Ok(())
+        let seqs = first..first.saturating_add(u64::from(count));
+        self.reader.read(queue, seqs, from, max, out)
+    }
+
+    fn try_read(
+        &self,
+        group: u32,
+        queue: QueueId,
+        run: leveret_queue::Run,
+        out: &mut Vec<Stored>,
+    ) -> Result<u64, StoreError> {
+        self.reader.set_tight(self.memory_tight());
+        self.reader.try_read(group, queue, run, out)
+    }
+
+    fn read_ahead(&self, group: u32, queue: QueueId, runs: Vec<leveret_queue::Run>) {
+        self.reader.read_ahead(group, queue, runs);
+    }
+
+    fn dispose(&self, garbage: Box<dyn Send>) {
+        self.reader.spawn(Box::new(move || drop(garbage)));
     }
 
     fn page_out(

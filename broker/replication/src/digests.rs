@@ -9,6 +9,7 @@
 //! [`leveret_queue::entry::Part::Check`].
 
 use std::collections::VecDeque;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -82,7 +83,7 @@ pub struct ReplicaDigest {
     pub index: u64,
     /// SHA-256, in hex, of the state that must be equal on all replicas.
     pub digest: String,
-    /// Microseconds spent computing the digest, during which the replica was blocked.
+    /// Microseconds spent computing the digest.
     pub took_us: u64,
 }
 
@@ -125,25 +126,35 @@ impl ReplicaDigest {
 
 /// The digests of one group's most recent checks.
 #[derive(Debug, Default)]
-pub struct RecentDigests(VecDeque<(CheckId, ReplicaDigest)>);
+pub struct RecentDigests(VecDeque<(CheckId, Arc<OnceLock<ReplicaDigest>>)>);
 
 impl RecentDigests {
     /// Computes and stores the digest for a check. If two leaders proposed the same check, the
     /// first entry counts.
     pub fn note(&mut self, id: CheckId, compute: impl FnOnce() -> ReplicaDigest) {
-        if self.get(id).is_some() {
-            return;
+        if let Some(digest) = self.reserve(id) {
+            digest.get_or_init(compute);
         }
-        self.0.truncate(DIGESTS_KEPT - 1);
-        self.0.push_front((id, compute()));
     }
 
-    /// Returns the digest for a check, if it is still kept.
+    /// Returns the place for a check's digest, which the caller computes later, or `None` if the
+    /// check is known.
+    pub(crate) fn reserve(&mut self, id: CheckId) -> Option<Arc<OnceLock<ReplicaDigest>>> {
+        if self.0.iter().any(|(known, _)| *known == id) {
+            return None;
+        }
+        let digest = Arc::default();
+        self.0.truncate(DIGESTS_KEPT - 1);
+        self.0.push_front((id, Arc::clone(&digest)));
+        Some(digest)
+    }
+
+    /// Returns the digest for a check, if it is computed and still kept.
     pub fn get(&self, id: CheckId) -> Option<&ReplicaDigest> {
         let mut digests = self.0.iter();
         digests
             .find(|(known, _)| *known == id)
-            .map(|(_, digest_of)| digest_of)
+            .and_then(|(_, digest)| digest.get())
     }
 }
 

@@ -46,6 +46,7 @@
 //! | [`transfer`] | resumable snapshots for replicas that are new or far behind |
 //! | [`digests`] | state digests for `leveret ctl check_mirrors` |
 //! | [`BodyStore`] | message bodies on disk, on standalone nodes too |
+//! | [`slices`] | the group lock, which reports holds of over 100 ms |
 //! | [`blocking`] | large copies that must not stall the async runtime |
 //!
 //! [`Session`]: session::Session
@@ -71,8 +72,10 @@ pub mod leader;
 pub mod message;
 mod pins;
 pub mod proposals;
+mod reader;
 mod reply;
 pub mod session;
+pub mod slices;
 mod staging;
 pub mod transfer;
 

@@ -314,6 +314,10 @@ impl Broker for NodeBroker {
         self.node.version_report()
     }
 
+    fn long_slices(&self) -> Vec<(&'static str, u64)> {
+        leveret_replication::slices::long_slices()
+    }
+
     fn finalize_upgrade(&self) -> Result<(), String> {
         self.node.finalize_upgrade().map(drop)
     }

@@ -6,6 +6,7 @@
 mod logs;
 mod node;
 mod objects;
+mod slices;
 mod text;
 mod versions;
 
@@ -100,6 +101,7 @@ fn of_node(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Named]) {
     logs::raft(text, node);
     logs::journal(text, node);
     versions::write(text, api.broker());
+    slices::write(text, api.broker());
 }
 
 fn identity(text: &mut Text, api: &Api, endpoint: &str) {

@@ -18,13 +18,15 @@ use leveret_queue::{
     GetResult, Limiter, Location, Machine, QueueId, QueueView, Seq, Settings, StoreError, Waiter,
 };
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};
+use leveret_replication::slices::{TimedGuard, TimedMutex};
 use leveret_replication::{BodyStore, Relocate};
 use leveret_storage::{AppendError, Journal, Record};
 use leveret_topology::{QueueInfo, Refusal};
 use leveret_trace::Tracing;
-use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+use parking_lot::{MappedMutexGuard, MutexGuard};
 
 use super::follow_up::FollowUp;
+use super::settle_slices;
 use super::transaction::{Committed, Part};
 use crate::Node;
 
@@ -52,7 +54,7 @@ struct State {
 /// A group of unreplicated queues that share one lock and one log.
 pub struct QueueGroup {
     id: GroupId,
-    state: Mutex<State>,
+    state: TimedMutex<State>,
     store: Arc<BodyStore>,
     gauge: Arc<MemoryGauge>,
     tracing: Arc<Tracing>,
@@ -80,11 +82,14 @@ impl QueueGroup {
         let next = machine.next_timer_ms().unwrap_or(u64::MAX);
         QueueGroup {
             id,
-            state: Mutex::new(State {
-                machine,
-                log,
-                effects,
-            }),
+            state: TimedMutex::new(
+                id,
+                State {
+                    machine,
+                    log,
+                    effects,
+                },
+            ),
             store,
             gauge,
             tracing,
@@ -121,7 +126,7 @@ impl QueueGroup {
     }
 
     /// Logs the settlements that the machine made itself, unlocks, and returns the follow-up work.
-    fn finish(&self, mut guard: MutexGuard<'_, State>) -> FollowUp {
+    fn finish(&self, mut guard: TimedGuard<'_, State>) -> FollowUp {
         let state = &mut *guard;
         Self::log_settles(state);
         if let Some(failure) = state.effects.failure.take() {
@@ -160,7 +165,24 @@ impl QueueGroup {
         &self,
         f: impl FnOnce(&mut Machine, &BodyStore, &mut Effects) -> R,
     ) -> (R, FollowUp) {
-        let mut guard = self.state.lock();
+        self.with_guard(self.state.lock(), f)
+    }
+
+    /// Like [`QueueGroup::with`], for an operation on a backlog. A long slice is reported by name.
+    fn slice<R>(
+        &self,
+        operation: &'static str,
+        queue: QueueId,
+        f: impl FnOnce(&mut Machine, &BodyStore, &mut Effects) -> R,
+    ) -> (R, FollowUp) {
+        self.with_guard(self.state.lock_queue(operation, queue), f)
+    }
+
+    fn with_guard<R>(
+        &self,
+        mut guard: TimedGuard<'_, State>,
+        f: impl FnOnce(&mut Machine, &BodyStore, &mut Effects) -> R,
+    ) -> (R, FollowUp) {
         let state = &mut *guard;
         let result = f(&mut state.machine, &self.store, &mut state.effects);
         (result, self.finish(guard))
@@ -168,7 +190,7 @@ impl QueueGroup {
 
     /// Locks the group, so that its queues do not change until the guard is dropped.
     pub(crate) fn lock_machine(&self) -> MappedMutexGuard<'_, Machine> {
-        MutexGuard::map(self.state.lock(), |state| &mut state.machine)
+        MutexGuard::map(self.state.lock_untimed(), |state| &mut state.machine)
     }
 
     /// Whether any part of `entry` would be journaled.
@@ -188,18 +210,21 @@ impl QueueGroup {
         sync: bool,
         now_ms: u64,
     ) -> Result<(Submitted, FollowUp), AppendError> {
-        let mut guard = self.state.lock();
-        let state = &mut *guard;
+        let mut guard = self.state.lock_for("publish_and_settle");
         let mut submitted = Submitted::default();
         let mut watched = None;
-        for range in settles {
-            Self::settle(state, &self.store, range, now_ms);
+        // Settlements are logged first, so that a publisher confirm also covers the client's earlier
+        // acks.
+        if settle_slices::are_many(settles) {
+            let settle = || self.settle_in_slices(&mut guard, settles, now_ms);
+            submitted.settled = run_blocking(LONG_BYTES, settle);
+        } else if !settles.is_empty() {
+            for range in settles {
+                Self::settle(&mut guard, &self.store, range, now_ms);
+            }
+            submitted.settled = Self::log_settles(&mut guard);
         }
-        if !settles.is_empty() {
-            // Settlements are logged first, so that a publisher confirm also covers the client's
-            // earlier acks.
-            submitted.settled = Self::log_settles(state);
-        }
+        let state = &mut *guard;
         if let Some(mut entry) = entry {
             let outcome = state
                 .machine
@@ -245,6 +270,28 @@ impl QueueGroup {
         machine.settle(queue, &[range], how, now_ms, store, effects);
     }
 
+    /// Applies and logs many settlements, and lets other threads take the lock in between. Returns
+    /// the location of the last record.
+    #[cold]
+    fn settle_in_slices(
+        &self,
+        guard: &mut TimedGuard<'_, State>,
+        settles: &[SettleRange],
+        now_ms: u64,
+    ) -> Option<leveret_storage::Location> {
+        // The machine slices a large requeue itself, so that the messages keep their order.
+        let is_requeue = |range: &SettleRange| range.how == leveret_queue::Settle::Requeue;
+        let mut last = None;
+        for slice in settle_slices::split(settles, is_requeue) {
+            TimedGuard::yield_lock(guard);
+            for range in &slice {
+                Self::settle(guard, &self.store, range, now_ms);
+            }
+            last = Self::log_settles(guard).or(last);
+        }
+        last
+    }
+
     /// Commits a transaction across groups. `parts` must be in ascending order of group id.
     ///
     /// # Errors
@@ -262,7 +309,7 @@ impl QueueGroup {
         let mut records = Vec::new();
         let mut ready = Vec::with_capacity(parts.len());
         for (group, part) in parts {
-            let mut guard = group.state.lock();
+            let mut guard = group.state.lock_for("transaction");
             let state = &mut *guard;
             for range in &part.settles {
                 Self::settle(state, &group.store, range, now_ms);
@@ -317,7 +364,8 @@ impl QueueGroup {
 
     /// Removes a queue and returns how many ready messages it held.
     pub fn remove(&self, id: QueueId) -> (u64, FollowUp) {
-        let (removed, mut follow_up) = self.with(|machine, store, _| machine.remove(id, store));
+        let (removed, mut follow_up) =
+            self.slice("delete", id, |machine, store, _| machine.remove(id, store));
         let Some(removed) = removed else {
             return (0, follow_up);
         };
@@ -333,8 +381,10 @@ impl QueueGroup {
 
     /// Delivers a queue's ready messages to its consumers.
     pub fn run(&self, id: QueueId, now_ms: u64) -> FollowUp {
-        self.with(|machine, store, effects| machine.run(id, now_ms, store, effects))
-            .1
+        self.slice("deliver", id, |machine, store, effects| {
+            machine.run(id, now_ms, store, effects)
+        })
+        .1
     }
 
     /// Cancels a consumer (`basic.cancel`).
@@ -351,19 +401,21 @@ impl QueueGroup {
 
     /// Removes a consumer whose channel has closed, and requeues its unacknowledged messages.
     pub fn release(&self, id: QueueId, slot: ConsumerSlot, now_ms: u64) -> FollowUp {
-        self.with(|machine, store, effects| machine.release(id, slot, now_ms, store, effects))
-            .1
+        self.slice("requeue", id, |machine, store, effects| {
+            machine.release(id, slot, now_ms, store, effects)
+        })
+        .1
     }
 
     /// Fetches one message (`basic.get`). `Break` carries the result. `Continue` means that the
-    /// call used up its budget on expired messages and must be repeated.
+    /// call must be repeated, because it waits for the disk or has used up its slice.
     pub fn get(
         &self,
         id: QueueId,
         holder: Option<ConsumerSlot>,
         now_ms: u64,
     ) -> (ControlFlow<Option<GetResult>>, FollowUp) {
-        self.with(|machine, store, effects| {
+        self.slice("get", id, |machine, store, effects| {
             let got = machine.get(id, holder, now_ms, store, effects);
             match std::mem::take(&mut effects.is_unfinished) {
                 true => ControlFlow::Continue(()),
@@ -374,7 +426,9 @@ impl QueueGroup {
 
     /// Removes a queue's ready messages and returns their number.
     pub fn purge(&self, id: QueueId, now_ms: u64) -> (u64, FollowUp) {
-        self.with(|machine, store, effects| machine.purge(id, now_ms, store, effects))
+        self.slice("purge", id, |machine, store, effects| {
+            machine.purge(id, now_ms, store, effects)
+        })
     }
 
     /// Restarts a queue's `x-expires` timer after a declare.
@@ -384,8 +438,10 @@ impl QueueGroup {
 
     /// Resumes deliveries to a consumer that was waiting.
     pub fn resume(&self, waiter: Waiter, now_ms: u64) -> FollowUp {
-        self.with(|machine, store, effects| machine.resume(waiter, now_ms, store, effects))
-            .1
+        self.slice("deliver", waiter.queue, |machine, store, effects| {
+            machine.resume(waiter, now_ms, store, effects)
+        })
+        .1
     }
 
     /// Settles a dead letter that has reached its target queues.
@@ -410,8 +466,11 @@ impl QueueGroup {
     pub fn tick(&self, now_ms: u64) -> FollowUp {
         /// The maximum number of queues handled per lock acquisition.
         const TIMERS_MAX: usize = 256;
-        self.with(|machine, store, effects| machine.tick(now_ms, TIMERS_MAX, store, effects))
-            .1
+        let guard = self.state.lock_for("timers");
+        self.with_guard(guard, |machine, store, effects| {
+            machine.tick(now_ms, TIMERS_MAX, store, effects)
+        })
+        .1
     }
 
     /// The stats snapshot of one queue.
@@ -426,7 +485,11 @@ impl QueueGroup {
         skip: u64,
         count: usize,
     ) -> Option<Result<Vec<GetResult>, StoreError>> {
-        let state = self.state.lock();
+        let state = self.state.lock_queue("peek", id);
+        let runs = state.machine.queue(id)?.runs_to_peek(skip, count);
+        drop(state);
+        self.store.load_for_peek(id, &runs);
+        let state = self.state.lock_queue("peek", id);
         let queue = state.machine.queue(id)?;
         Some(queue.peek(skip, count, PEEK_BYTES_MAX, &*self.store))
     }
@@ -603,9 +666,10 @@ impl Node {
         };
         match get(now_ms) {
             ControlFlow::Break(got) => got,
-            // Dropping millions of expired messages can take seconds.
+            // The disk, or dropping millions of expired messages, can take seconds.
             ControlFlow::Continue(()) => run_blocking(LONG_BYTES, || {
                 loop {
+                    group.store.wait_for_read(id);
                     if let ControlFlow::Break(got) = get(self.now_ms()) {
                         break got;
                     }

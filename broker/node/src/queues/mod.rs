@@ -11,6 +11,7 @@ pub(crate) mod follow_up;
 pub(crate) mod local;
 mod replicated;
 mod requests;
+mod settle_slices;
 mod stats;
 mod stats_codec;
 pub(crate) mod transaction;

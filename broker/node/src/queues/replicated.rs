@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use leveret_cluster::{GroupId, Notify};
 use leveret_queue::ConsumerSpec;
+use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_replication::leader::ReplicatedGroup;
 use leveret_replication::session::{Refused, Session};
 use leveret_topology::{Outcome, QueueId, Refusal};
 
+use super::settle_slices;
 use crate::cluster::{ClusterNode, Mirrored};
 use crate::outbox::Outbox;
 use crate::pending_reply::PendingReply;
@@ -57,6 +59,19 @@ impl<'a> GroupMember<'a> {
         let refused = Refused::default();
         let waker: Arc<dyn Notify> = outbox.clone();
         let session = self.session();
+        let last_slice;
+        let mut settles = settles;
+        if settle_slices::are_many(settles) {
+            // Each slice is a batch of its own. The last one goes with the publishes.
+            let mut slices = settle_slices::split(settles, |_| false);
+            last_slice = slices.pop().unwrap_or_default();
+            settles = &last_slice;
+            run_blocking(LONG_BYTES, || {
+                for slice in &slices {
+                    session.submit(None, slice, None, None);
+                }
+            });
+        }
         let number =
             session.submit_for_client(entry, settles, Some(waker), Some(&refused), is_awaited);
         let commit = match number {

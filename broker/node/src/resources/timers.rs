@@ -13,12 +13,21 @@ impl Node {
 
     /// Runs the queue groups' timers until the node stops.
     pub async fn run_timers(self: Arc<Self>) {
+        // A queue retries a deferred read by its timer.
+        if let Err(error) = self.bodies().start_readers() {
+            self.stop()
+                .request(&format!("cannot start the reader threads: {error}"));
+        }
         loop {
-            let now_ms = self.now_ms();
             let mut next = u64::MAX;
-            for group in self.group_handles() {
+            let mut now_ms = self.now_ms();
+            let groups: Vec<_> = self.group_handles().collect();
+            for group in groups {
                 if group.next_timer_ms() <= now_ms {
                     group.tick(now_ms);
+                    // Connections get the thread between the slices of different groups.
+                    tokio::task::yield_now().await;
+                    now_ms = self.now_ms();
                 }
                 next = next.min(group.next_timer_ms());
             }

@@ -43,7 +43,7 @@ use bytes::Bytes;
 use leveret_cluster::GroupId;
 use leveret_queue::entry::MemoryGauge;
 use leveret_queue::{DeadLetter, Location, QueueId, Replica, Settings};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use self::actions::{Action, SharedActions};
 use self::pending_delete::PendingDelete;
@@ -54,6 +54,7 @@ use super::session::Leader;
 use super::staging::Staging;
 use crate::BodyStore;
 use crate::digests::RecentDigests;
+use crate::slices::{TimedGuard, TimedMutex};
 
 /// Limit on proposals in flight. Batches that arrive meanwhile are merged into the next proposal.
 const PROPOSALS_MAX: usize = 4;
@@ -143,7 +144,7 @@ struct State {
 pub struct ReplicatedGroup {
     id: GroupId,
     node: u64,
-    state: Mutex<State>,
+    state: TimedMutex<State>,
     /// Lock order: `state` first.
     refusals: Mutex<Refusals>,
     actions: SharedActions,
@@ -190,12 +191,15 @@ impl ReplicatedGroup {
             id,
             node,
             refusals: Mutex::new(Refusals::from_checkpoint(&replica)),
-            state: Mutex::new(State {
-                replica,
-                digests: RecentDigests::default(),
-                leading: None,
-                pinned: Vec::new(),
-            }),
+            state: TimedMutex::new(
+                id,
+                State {
+                    replica,
+                    digests: RecentDigests::default(),
+                    leading: None,
+                    pinned: Vec::new(),
+                },
+            ),
             actions: SharedActions::default(),
             pumping: Mutex::new(()),
             gauge: Arc::clone(store.gauge()),
@@ -256,7 +260,7 @@ impl ReplicatedGroup {
 
     /// Ends a critical section: collects the queue machine's effects, proposes the entry if it is
     /// due, sets the timer, unlocks, and performs the queued actions.
-    fn unlock_and_flush(&self, mut guard: MutexGuard<'_, State>, now_ms: u64) {
+    fn unlock_and_flush(&self, mut guard: TimedGuard<'_, State>, now_ms: u64) {
         if let Some(leading) = guard.leading.as_mut() {
             self.collect_effects(leading, now_ms);
             let may_propose = leading.proposals < PROPOSALS_MAX;
@@ -266,6 +270,8 @@ impl ReplicatedGroup {
             }
             let mut next = match leading.machine.is_armed() {
                 true => leading.until_ms,
+                // Applying an entry sets the timer again.
+                false if leading.is_backlogged() => u64::MAX,
                 false => leading.machine.next_timer_ms().unwrap_or(u64::MAX),
             };
             if !leading.deferred.is_empty() {

@@ -26,7 +26,7 @@ impl ReplicatedGroup {
 
     /// Applies a queue's changed settings.
     pub fn update(&self, id: QueueId, settings: Settings, now_ms: u64) {
-        let mut guard = self.state.lock();
+        let mut guard = self.state.lock_queue("policy", id);
         if let Some(leading) = guard.leading.as_mut() {
             leading.machine.update(id, settings, now_ms);
         }
@@ -35,7 +35,7 @@ impl ReplicatedGroup {
 
     /// Removes a queue that was deleted from the metadata.
     pub fn remove(&self, id: QueueId) {
-        let mut guard = self.state.lock();
+        let mut guard = self.state.lock_queue("delete", id);
         let state = &mut *guard;
         if let Some(leading) = state.leading.as_mut() {
             let removed = leading.machine.remove(id, &*self.store);
@@ -65,15 +65,15 @@ impl ReplicatedGroup {
     pub fn tick(&self, now_ms: u64) {
         /// Limit on queues handled per call, so that other threads get the lock.
         const TIMERS_MAX: usize = 256;
-        let mut guard = self.state.lock();
+        let mut guard = self.state.lock_for("timers");
         let state = &mut *guard;
         if let Some(leading) = state.leading.as_mut() {
             self.run_deferred(leading, now_ms);
             self.resume_delivery_if_ready(leading, &state.replica, now_ms);
-            let effects = &mut leading.effects;
-            leading
-                .machine
-                .tick(now_ms, TIMERS_MAX, &*self.store, effects);
+            if !leading.is_backlogged() {
+                let (machine, effects) = (&mut leading.machine, &mut leading.effects);
+                machine.tick(now_ms, TIMERS_MAX, &*self.store, effects);
+            }
         }
         self.unlock_and_flush(guard, now_ms);
     }
@@ -99,7 +99,7 @@ impl ReplicatedGroup {
     /// Handles a node's restart: requeues what its earlier sessions held, and forgets their batch
     /// numbers.
     pub fn node_up(&self, boot: SessionId, now_ms: u64) {
-        let mut guard = self.state.lock();
+        let mut guard = self.state.lock_for("requeue");
         let state = &mut *guard;
         if let Some(leading) = state.leading.as_mut() {
             self.drop_sessions(leading, now_ms, |session| {
@@ -129,7 +129,7 @@ impl ReplicatedGroup {
 
     /// Stops waiting for an unreachable node to reattach.
     pub fn stop_awaiting(&self, node: u64, now_ms: u64) {
-        let mut guard = self.state.lock();
+        let mut guard = self.state.lock_for("reattach");
         let state = &mut *guard;
         if let Some(leading) = state.leading.as_mut() {
             self.stop_awaiting_node(leading, &state.replica, node, now_ms);
@@ -143,7 +143,7 @@ impl ReplicatedGroup {
     /// Its auto-delete and expiring queues stay until the node is marked down
     /// ([`ReplicatedGroup::nodes_up`]) or has reattached.
     pub fn node_down(&self, node: u64, now_ms: u64) {
-        let mut guard = self.state.lock();
+        let mut guard = self.state.lock_for("requeue");
         if let Some(leading) = guard.leading.as_mut() {
             let released = self.drop_sessions(leading, now_ms, |session| session.node == node);
             for session in released {

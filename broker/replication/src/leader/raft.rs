@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use leveret_queue::entry::{BatchBuilder, Part};
-use leveret_queue::{Effects, EntryError, Location, Machine, QueueId};
+use leveret_queue::{Effects, EntryError, Location, Machine, QueueId, Store};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::actions::Action;
@@ -34,16 +34,19 @@ impl ReplicatedGroup {
         now_ms: u64,
     ) -> Result<(), EntryError> {
         self.host.applied(self.id, index, payload, now_ms);
-        let mut guard = self.state.lock();
+        let mut guard = self.state.lock_for("apply");
         let state = &mut *guard;
         let applied = state.replica.apply(payload, location, barrier)?;
         let refused = self.refusals.lock().note(&applied);
         for (part, _) in &applied.parts {
             if let Part::Check { session, number } = part {
                 let id = CheckId::of(*session, *number);
-                state
-                    .digests
-                    .note(id, || ReplicaDigest::queues(index, &state.replica));
+                if let Some(digest) = state.digests.reserve(id) {
+                    let replica = state.replica.clone();
+                    self.store.reader.spawn(Box::new(move || {
+                        digest.get_or_init(|| ReplicaDigest::queues(index, &replica));
+                    }));
+                }
             }
         }
         if state.leading.as_ref().is_some_and(|l| l.epoch.term < term) {
@@ -124,7 +127,7 @@ impl ReplicatedGroup {
             end,
             now_ms,
         } = init;
-        let mut guard = self.state.lock();
+        let mut guard = self.state.lock_for("become_leader");
         let state = &mut *guard;
         self.metadata.fetch_max(metadata, Ordering::AcqRel);
         let known: FxHashSet<QueueId> = queues.iter().map(|(id, _)| *id).collect();
@@ -189,7 +192,7 @@ impl ReplicatedGroup {
         self.next_timer_ms.store(u64::MAX, Ordering::Relaxed);
         self.unreadable.store(false, Ordering::Release);
         if let Some(leading) = state.leading.take() {
-            leading.machine.step_down();
+            self.store.dispose(leading);
         }
         self.actions.lock().clear();
     }

@@ -12,6 +12,20 @@ use crate::blocking::{LONG_BYTES, run_blocking};
 use crate::message::{FromLeader, SessionId, ToLeader};
 use crate::session::Leader;
 
+/// The size of a copy that takes about as long as a message's settles or claims.
+fn settled_bytes(msg: &ToLeader) -> usize {
+    const BYTES_PER_MESSAGE: usize = 128;
+    let messages: usize = match msg {
+        ToLeader::Batch { settles, .. } => {
+            let items = settles.iter().flat_map(|settle| &settle.items);
+            items.map(|(_, _, count)| *count as usize).sum()
+        }
+        ToLeader::Claim { claims, .. } => claims.iter().map(|claim| claim.held.len()).sum(),
+        _ => 0,
+    };
+    messages.saturating_mul(BYTES_PER_MESSAGE)
+}
+
 impl ReplicatedGroup {
     /// Handles a message that a local or remote session addressed to `leader`.
     pub fn receive(&self, session: SessionId, leader: Leader, msg: ToLeader, now_ms: u64) {
@@ -19,7 +33,7 @@ impl ReplicatedGroup {
             ToLeader::Batch { entry, .. } => entry.len(),
             _ => 0,
         };
-        run_blocking(bytes, || {
+        run_blocking(bytes.max(settled_bytes(&msg)), || {
             let mut msg = msg;
             if let ToLeader::Batch { entry, .. } = &mut msg
                 && bytes >= LONG_BYTES
@@ -32,7 +46,14 @@ impl ReplicatedGroup {
     }
 
     fn receive_inline(&self, session: SessionId, leader: Leader, msg: ToLeader, now_ms: u64) {
-        let mut guard = self.state.lock();
+        let mut guard = match msg {
+            ToLeader::Batch { .. } => self.state.lock_for("publish_and_settle"),
+            ToLeader::Claim { .. } => self.state.lock_for("reattach"),
+            ToLeader::Release { .. } => self.state.lock_for("requeue"),
+            ToLeader::Get { queue, .. } => self.state.lock_queue("get", queue),
+            ToLeader::Purge { queue, .. } => self.state.lock_queue("purge", queue),
+            _ => self.state.lock_for("deliver"),
+        };
         let state = &mut *guard;
         let epoch = LeaderEpoch {
             term: leader.term,

@@ -16,7 +16,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use super::actions::{Action, SharedActions};
 use super::link::{Attached, ConsumerLink, session_limiter};
 use super::pending_delete::PendingDelete;
-use super::{LeaderEpoch, SETTLES_HELD_BYTES, SETTLES_HELD_MS};
+use super::{BATCH_BYTES_MAX, LeaderEpoch, SETTLES_HELD_BYTES, SETTLES_HELD_MS};
 use crate::BodyStore;
 use crate::message::{Attach, Claim, ConsumerKey, FromLeader, SessionId, SettleSeqs, ToLeader};
 
@@ -148,6 +148,18 @@ impl LeaderState {
     pub(super) fn is_due(&self, now_ms: u64) -> bool {
         let full = self.batch.len() >= SETTLES_HELD_BYTES;
         !self.batch.is_empty() && (full || self.due_ms <= now_ms)
+    }
+
+    /// Whether so many settles wait to be proposed that timers must not add more. This bounds the
+    /// size of an entry while a backlog expires or overflows faster than the group commits.
+    pub(super) fn is_backlogged(&self) -> bool {
+        let has_publishes = self.due_ms == 0;
+        self.batch.len()
+            >= if has_publishes {
+                BATCH_BYTES_MAX
+            } else {
+                2 * SETTLES_HELD_BYTES
+            }
     }
 
     /// Makes `batch` due at once, because a client waits for it.

@@ -7,7 +7,7 @@ use super::ReplicatedGroup;
 impl ReplicatedGroup {
     /// Returns stats for all queues of the group, or nothing if this node does not lead.
     pub fn views(&self) -> Vec<QueueView> {
-        let state = self.state.lock();
+        let state = self.state.lock_for("listing");
         let machine = state.leading.as_ref().map(|leading| &leading.machine);
         let queues = machine.into_iter().flat_map(|machine| machine.queues());
         queues.map(|queue| queue.view()).collect()
@@ -28,7 +28,12 @@ impl ReplicatedGroup {
         skip: u64,
         count: usize,
     ) -> Option<Result<Vec<GetResult>, StoreError>> {
-        let state = self.state.lock();
+        let state = self.state.lock_queue("peek", queue);
+        let machine = &state.leading.as_ref()?.machine;
+        let runs = machine.queue(queue)?.runs_to_peek(skip, count);
+        drop(state);
+        self.store.load_for_peek(queue, &runs);
+        let state = self.state.lock_queue("peek", queue);
         let machine = &state.leading.as_ref()?.machine;
         let queue = machine.queue(queue)?;
         Some(queue.peek(skip, count, PEEK_BYTES_MAX, &*self.store))

@@ -1,0 +1,234 @@
+//! Reads message bodies from the journal and the pager.
+//!
+//! A queue reads under its group's lock, on a thread that serves connections, so
+//! [`Reader::try_read`] uses the page cache only. A read that needs the disk, a long walk or a large
+//! record becomes a *request* to the reader threads. The queue retries and finds the *answer*.
+//! Those threads also read ahead of consumers.
+//!
+//! Until [`Reader::start`] is called, every read is done by its caller. The simulation runs so.
+
+mod cache;
+mod piece;
+mod store;
+#[cfg(test)]
+mod tests;
+mod threads;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+
+use leveret_cluster::GroupId;
+use leveret_queue::{Location, QueueId, Run, Seq, StoreError, Stored};
+use leveret_storage::Journal;
+use parking_lot::{Condvar, Mutex};
+
+use self::cache::Cache;
+use self::piece::{Mode, Piece, Wanted};
+use self::threads::Work;
+use crate::blocking::{LONG_BYTES, run_blocking};
+
+/// A read for a queue returns early once it has this many bytes of messages.
+const RESULT_BYTES: usize = 1 << 20;
+/// The same while memory is tight.
+const TIGHT_RESULT_BYTES: usize = 64 << 10;
+/// A read from the page cache examines about this many bytes at most.
+const CACHED_WALK_BYTES: usize = 2 << 20;
+
+/// Reads bodies, and owns the reader threads.
+pub(crate) struct Reader {
+    shared: Arc<Shared>,
+    threads: Mutex<Vec<JoinHandle<()>>>,
+}
+
+struct Shared {
+    journal: Arc<Journal>,
+    pager: Arc<Journal>,
+    is_started: AtomicBool,
+    is_tight: AtomicBool,
+    /// Lock order: `work` first.
+    cache: Mutex<Cache>,
+    work: Mutex<Work>,
+    /// Wakes the reader threads.
+    work_added: Condvar,
+    /// Signals that a request has been answered.
+    answered: Condvar,
+}
+
+impl Wanted {
+    fn of(group: GroupId, queue: QueueId, run: Run) -> Wanted {
+        Wanted {
+            group: Some(group),
+            queue,
+            seqs: run.first..run.end(),
+            from: run.location,
+        }
+    }
+}
+
+impl Reader {
+    pub fn new(journal: Arc<Journal>, pager: Arc<Journal>) -> Reader {
+        Reader {
+            shared: Arc::new(Shared {
+                journal,
+                pager,
+                is_started: AtomicBool::new(false),
+                is_tight: AtomicBool::new(false),
+                cache: Mutex::default(),
+                work: Mutex::default(),
+                work_added: Condvar::new(),
+                answered: Condvar::new(),
+            }),
+            threads: Mutex::default(),
+        }
+    }
+
+    fn is_started(&self) -> bool {
+        self.shared.is_started.load(Ordering::Acquire)
+    }
+
+    /// Implements [`leveret_queue::Store::read`]. Before it waits for the disk, it hands the
+    /// thread's other tasks to another thread.
+    pub fn read(
+        &self,
+        queue: QueueId,
+        seqs: std::ops::Range<Seq>,
+        from: Location,
+        max: usize,
+        out: &mut Vec<Stored>,
+    ) -> Result<(), StoreError> {
+        let wanted = Wanted {
+            group: None,
+            queue,
+            seqs,
+            from,
+        };
+        let (shared, before) = (&*self.shared, out.len());
+        if self.is_started() {
+            let read = shared.walk(&wanted, Mode::Cached, (max, usize::MAX), out);
+            if read.is_ok() {
+                return Ok(());
+            }
+            out.truncate(before);
+        }
+        let read = || shared.walk(&wanted, Mode::Blocking, (max, usize::MAX), out);
+        run_blocking(LONG_BYTES, read).map(drop)
+    }
+
+    /// Implements [`leveret_queue::Store::try_read`].
+    pub fn try_read(
+        &self,
+        group: GroupId,
+        queue: QueueId,
+        run: Run,
+        out: &mut Vec<Stored>,
+    ) -> Result<u64, StoreError> {
+        let (wanted, max) = (Wanted::of(group, queue, run), run.count as usize);
+        let shared = &*self.shared;
+        let read = if !self.is_started() {
+            // The simulation's clock stands still within a step, so it has no budget either.
+            let read = shared.walk(&wanted, Mode::Blocking, (max, shared.result_bytes()), out);
+            read.map(|_| 0)
+        } else if let Some(answer) = shared.take_answer(&wanted) {
+            out.extend(answer?.into_iter().take(max));
+            Ok(piece::bytes_of(out))
+        } else {
+            match shared.walk(&wanted, Mode::Cached, (max, shared.result_bytes()), out) {
+                Err(_) if !out.is_empty() => Ok(CACHED_WALK_BYTES),
+                Err(error) if error.is_deferred() => {
+                    shared.request(wanted);
+                    Err(error)
+                }
+                read => read,
+            }
+        };
+        // The messages before a damaged one are still delivered.
+        let numbered = out.iter().zip(run.first..);
+        let intact = numbered.take_while(|(m, seq)| m.seq == *seq).count();
+        out.truncate(intact);
+        read.map(|bytes| bytes as u64)
+    }
+
+    /// Makes results and the cache smaller while memory is tight.
+    #[inline]
+    pub fn set_tight(&self, is_tight: bool) {
+        if self.shared.is_tight.load(Ordering::Relaxed) != is_tight {
+            let mut cache = self.shared.cache.lock();
+            cache.is_tight = is_tight;
+            self.shared.is_tight.store(is_tight, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Shared {
+    fn result_bytes(&self) -> usize {
+        match self.is_tight.load(Ordering::Relaxed) {
+            true => TIGHT_RESULT_BYTES,
+            false => RESULT_BYTES,
+        }
+    }
+
+    fn journal_of(&self, location: Location) -> &Journal {
+        match location.is_journaled() {
+            true => &self.journal,
+            false => &self.pager,
+        }
+    }
+
+    /// Returns the piece at `position` and the bytes examined for it, or `None` at the end of the
+    /// segment.
+    fn piece(
+        &self,
+        wanted: &Wanted,
+        position: Location,
+        mode: Mode,
+    ) -> Result<Option<(Arc<Piece>, usize)>, StoreError> {
+        if position.segment() != wanted.from.segment() {
+            return Ok(None);
+        }
+        let is_ahead = mode == Mode::Ahead;
+        if let Some(piece) = self.cache.lock().get(wanted.queue, position, !is_ahead) {
+            return Ok(Some((piece, 0)));
+        }
+        let piece = Piece::read(self.journal_of(position), wanted, position, mode)?;
+        if piece.next <= position {
+            return Ok(None);
+        }
+        let (examined, piece) = (piece.examined, Arc::new(piece));
+        let mut cache = self.cache.lock();
+        let was_empty = cache.is_empty();
+        cache.insert(wanted.queue, Arc::clone(&piece), is_ahead);
+        drop(cache);
+        if was_empty {
+            // The reader threads sleep without a timeout while there is nothing to sweep.
+            let _work = self.work.lock();
+            self.work_added.notify_one();
+        }
+        Ok(Some((piece, examined)))
+    }
+
+    /// Appends wanted messages to `out` until it has `max` of them or `bytes_max` bytes, and returns
+    /// the bytes examined. After an error, `out` has the messages found before it.
+    fn walk(
+        &self,
+        wanted: &Wanted,
+        mode: Mode,
+        (max, bytes_max): (usize, usize),
+        out: &mut Vec<Stored>,
+    ) -> Result<usize, StoreError> {
+        let (mut position, mut examined, mut bytes) = (wanted.from, 0, 0);
+        while let Some((piece, cost)) = self.piece(wanted, position, mode)? {
+            bytes += piece.take(wanted, position, max, out);
+            examined += cost;
+            position = piece.next;
+            let has_last = out.last().is_some_and(|m| m.seq + 1 >= wanted.seqs.end);
+            if has_last || out.len() >= max || bytes >= bytes_max {
+                break;
+            }
+            if mode == Mode::Cached && examined >= CACHED_WALK_BYTES {
+                return Err(StoreError::deferred());
+            }
+        }
+        Ok(examined.max(bytes))
+    }
+}

@@ -1,0 +1,174 @@
+//! Measures *slices*: stretches of work that hold a group's lock or a thread that serves
+//! connections. A slice longer than [`LONG_SLICE`] is counted and logged.
+
+use std::collections::BTreeMap;
+use std::ops::{Deref, DerefMut};
+use std::time::{Duration, Instant};
+
+use leveret_cluster::GroupId;
+use parking_lot::{Mutex, MutexGuard};
+
+/// The duration from which a slice is reported.
+pub const LONG_SLICE: Duration = Duration::from_millis(100);
+/// The shortest interval between log lines about one operation.
+const LOG_INTERVAL: Duration = Duration::from_secs(1);
+/// The operation of slices that do not name one.
+const OTHER: &str = "other";
+
+/// For each operation, the number of long slices and when one was last logged.
+static LONG: Mutex<BTreeMap<&'static str, (u64, Instant)>> = Mutex::new(BTreeMap::new());
+
+/// The number of long slices of this process by operation. `other` is always included.
+pub fn long_slices() -> Vec<(&'static str, u64)> {
+    let mut counts = BTreeMap::from([(OTHER, 0)]);
+    counts.extend(LONG.lock().iter().map(|(name, (count, _))| (*name, *count)));
+    counts.into_iter().collect()
+}
+
+/// A slice in progress. It ends when it is dropped.
+#[derive(Debug)]
+pub struct Slice {
+    operation: &'static str,
+    group: GroupId,
+    queue: Option<u64>,
+    started: Instant,
+}
+
+impl Slice {
+    /// Starts a slice. `operation` becomes the metric's label.
+    #[inline]
+    pub fn start(operation: &'static str, group: GroupId) -> Slice {
+        Slice {
+            operation,
+            group,
+            queue: None,
+            started: Instant::now(),
+        }
+    }
+
+    #[cold]
+    fn report(&self, took: Duration) {
+        let now = Instant::now();
+        let mut long = LONG.lock();
+        let (count, logged) = long.entry(self.operation).or_insert((0, now));
+        *count += 1;
+        if *count > 1 && now.duration_since(*logged) < LOG_INTERVAL {
+            return;
+        }
+        *logged = now;
+        drop(long);
+        tracing::warn!(
+            operation = self.operation,
+            group = self.group,
+            queue_id = self.queue,
+            ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
+            "one step of an operation took over 100 ms; clients of its group waited for it. Check \
+             the node's CPU and disk load"
+        );
+    }
+}
+
+impl Drop for Slice {
+    #[inline]
+    fn drop(&mut self) {
+        let took = self.started.elapsed();
+        if took > LONG_SLICE {
+            self.report(took);
+        }
+    }
+}
+
+/// A group's lock. Each hold is a [`Slice`].
+#[derive(Debug)]
+pub struct TimedMutex<T> {
+    group: GroupId,
+    mutex: Mutex<T>,
+}
+
+/// Holds a [`TimedMutex`].
+#[derive(Debug)]
+pub struct TimedGuard<'a, T> {
+    // Declared first, so that the lock is released before the slice is logged.
+    guard: MutexGuard<'a, T>,
+    slice: Slice,
+}
+
+impl<T> TimedMutex<T> {
+    /// Creates the lock of `group`.
+    pub fn new(group: GroupId, value: T) -> TimedMutex<T> {
+        TimedMutex {
+            group,
+            mutex: Mutex::new(value),
+        }
+    }
+
+    /// Locks for an operation without a name.
+    #[inline]
+    pub fn lock(&self) -> TimedGuard<'_, T> {
+        self.lock_for(OTHER)
+    }
+
+    /// Locks for the named operation.
+    #[inline]
+    pub fn lock_for(&self, operation: &'static str) -> TimedGuard<'_, T> {
+        let guard = self.mutex.lock();
+        let slice = Slice::start(operation, self.group);
+        TimedGuard { guard, slice }
+    }
+
+    /// Locks for the named operation on one queue.
+    #[inline]
+    pub fn lock_queue(&self, operation: &'static str, queue: u64) -> TimedGuard<'_, T> {
+        let mut guard = self.lock_for(operation);
+        guard.slice.queue = Some(queue);
+        guard
+    }
+
+    /// Locks without measuring, for a caller that maps the guard.
+    pub fn lock_untimed(&self) -> MutexGuard<'_, T> {
+        self.mutex.lock()
+    }
+}
+
+impl<T> TimedGuard<'_, T> {
+    /// Lets a waiting thread take the lock, then starts a new slice.
+    pub fn yield_lock(guard: &mut Self) {
+        let took = guard.slice.started.elapsed();
+        if took > LONG_SLICE {
+            guard.slice.report(took);
+        }
+        MutexGuard::bump(&mut guard.guard);
+        guard.slice.started = Instant::now();
+    }
+}
+
+impl<T> Deref for TimedGuard<'_, T> {
+    type Target = T;
+
+    #[inline]
+    fn deref(&self) -> &T {
+        &self.guard
+    }
+}
+
+impl<T> DerefMut for TimedGuard<'_, T> {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut T {
+        &mut self.guard
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_hold_is_counted_under_its_operation() {
+        let mutex = TimedMutex::new(1, ());
+        for _ in 0..2 {
+            let mut guard = mutex.lock_queue("test", 7);
+            guard.slice.started -= 2 * LONG_SLICE;
+        }
+        assert!(long_slices().contains(&("test", 2)));
+    }
+}

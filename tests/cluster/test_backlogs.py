@@ -1,0 +1,172 @@
+"""Operations on a backlog, on one node and on three: they cost about what they handle, and connection threads do not read the disk."""
+
+import os
+import random
+import struct
+from pathlib import Path
+
+import methods
+import pytest
+from harness.cluster import ctl
+from test_nodes import until
+from wire import BODY, HEADER, METHOD, Broker, Wire, frame
+
+pytestmark = pytest.mark.leveret_only
+
+SLOW_S = 120
+
+
+@pytest.fixture
+def start(launch, cluster_of):
+    """Starts one node or three, and returns them."""
+    alone = []
+
+    def nodes(count):
+        if count > 1:
+            return cluster_of({}).nodes
+        alone.append(launch("backlog").start())
+        return alone
+
+    yield nodes
+    for node in alone:
+        node.close()
+
+
+def channel_to(node):
+    return Wire.opened(Broker.parse(node.url())).channel()
+
+
+def message(queue, body, priority=0):
+    """The frames of a persistent message on channel 1."""
+    publish = methods.encode("basic.publish", {"exchange": "", "routing_key": queue})
+    header = struct.pack(">HHQ", 60, 0, len(body)) + methods.encode_properties({"delivery_mode": 2, "priority": priority})
+    return frame(METHOD, 1, publish) + frame(HEADER, 1, header) + frame(BODY, 1, body)
+
+
+def fill(node, batches):
+    """Publishes lists of messages, and waits for the confirms of each list."""
+    channel, sent = channel_to(node), 0
+    channel.confirm()
+    for batch in batches:
+        channel.wire.send_raw(b"".join(batch))
+        sent += len(batch)
+        while channel.expect("basic.ack", timeout=SLOW_S).delivery_tag < sent:
+            pass
+    channel.wire.close()
+
+
+def count(channel, queue):
+    return channel.declare(queue, passive=True).message_count
+
+
+def cpu_seconds(nodes):
+    fields = (Path(f"/proc/{node.pid()}/stat").read_text().rpartition(")")[2].split() for node in nodes)
+    return sum(int(field[11]) + int(field[12]) for field in fields) / os.sysconf("SC_CLK_TCK")
+
+
+def disk_reads(nodes, thread=None):
+    """The bytes that the nodes, or their threads of one name, have read from the disk."""
+    total = 0
+    for node in nodes:
+        process = Path(f"/proc/{node.pid()}")
+        for task in (process / "task").iterdir() if thread else [process]:
+            try:
+                if thread is None or (task / "comm").read_text().strip() == thread:
+                    total += int((task / "io").read_text().split("read_bytes:")[1].split()[0])
+            except (FileNotFoundError, ProcessLookupError):
+                continue  # A spare thread has ended.
+    return total
+
+
+def evict_journals(nodes):
+    """Removes the journals from the page cache."""
+    for node in nodes:
+        for path in node.data_dir.rglob("*.journal"):
+            with open(path, "rb") as file:
+                os.fsync(file.fileno())
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def check_cold_backlog(nodes, each):
+    queues, size = [f"q{number}" for number in range(200)], 1000
+    channel = channel_to(nodes[0])
+    for queue in queues:
+        channel.declare(queue, durable=True, arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"})
+    channel.declare("dead", durable=True)
+    channel.wire.close()
+    bodies = [b"%d" % at + bytes(size) for at in range(each)]
+    fill(nodes[0], ([message(queue, body) for queue in queues] for body in bodies))
+    for node in nodes:
+        node.terminate()
+    for node in nodes:
+        node.wait()
+    for node in nodes:
+        node.start(wait=False)
+    for node in nodes:
+        node.wait_serving()
+    channel = channel_to(nodes[0])
+    until(lambda: count(channel, "q7") == each, "the backlog is not back")
+
+    evict_journals(nodes)
+    before, by_readers = disk_reads(nodes), disk_reads(nodes, "reader")
+    channel.consume("q7", no_ack=True)
+    assert [delivery.body for delivery in channel.deliveries(each, SLOW_S)] == bodies
+    read, by_readers = disk_reads(nodes) - before, disk_reads(nodes, "reader") - by_readers
+    stored = len(queues) * each * size
+    print(f"{stored} bytes stored, {each * size} delivered, {read} read, {by_readers} of them by the reader threads")
+    # A record has the messages of one group, and a node has at least four groups.
+    assert read < stored / 2
+    assert by_readers >= read / 2
+
+    evict_journals(nodes)
+    assert channel.bodies("q8") == bodies
+    evict_journals(nodes)
+    ctl(nodes[0], "set_policy", "short", "^q9$", '{"max-length": 1}')
+    until(lambda: count(channel, "dead") == each - 1, "the overflow is not dead-lettered")
+    assert channel.bodies("dead") == bodies[:-1]
+
+
+def test_cold_queue_reads_only_its_own_records(start):
+    check_cold_backlog(start(1), 60)
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_large_cold_backlog(start, size):
+    check_cold_backlog(start(size), 500)
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_length_limit_on_a_priority_backlog_costs_about_as_much_as_on_a_plain_one(start, size):
+    nodes, dice, cost = start(size), random.Random(1), {}
+    channel = channel_to(nodes[0])
+    for queue, arguments in (("plain", {}), ("priority", {"x-max-priority": 10})):
+        channel.declare(queue, durable=True, arguments=arguments)
+        fill(nodes[0], [[message(queue, b"m" * 100, dice.randrange(10)) for _ in range(5000)]] * 60)
+        before = cpu_seconds(nodes)
+        ctl(nodes[0], "set_policy", queue, f"^{queue}$", '{"max-length": 1000}')
+        until(lambda queue=queue: count(channel, queue) == 1000, "the queue is not cut", SLOW_S)
+        cost[queue] = cpu_seconds(nodes) - before
+    print(f"CPU seconds: {cost}")
+    assert cost["priority"] < 10 * cost["plain"] + 1
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_large_unacked_set_is_requeued_in_order_and_acknowledged_at_once(start, size):
+    node, total = start(size)[0], 70_000
+    channel = channel_to(node)
+    channel.declare("q", durable=True)
+    bodies = [b"%d" % at for at in range(total)]
+    fill(node, ([message("q", body) for body in bodies[at : at + 5000]] for at in range(0, total, 5000)))
+    first = channel_to(node)
+    first.consume("q")
+    first.deliveries(total, SLOW_S)
+    first.close()
+    until(lambda: count(channel, "q") == total, "the messages are not requeued")
+    second = channel_to(node)
+    second.consume("q")
+    deliveries = second.deliveries(total, SLOW_S)
+    assert [delivery.body for delivery in deliveries] == bodies
+    second.ack(deliveries[-2].delivery_tag, multiple=True)
+    second.close()
+    until(lambda: count(channel, "q") == 1, "the last message is not requeued")
+    assert channel.bodies("q") == bodies[-1:]
