@@ -8,7 +8,7 @@
 //!   disk space.
 //! - [`raft`] replicates a group with openraft, using the journal as the Raft log.
 //! - [`wire`] and [`peers`] connect the nodes of a cluster; [`silence`] derives the timeouts of
-//!   failure detection.
+//!   failure detection, and [`pace`] lengthens them for slow disks, slow links and busy nodes.
 //! - [`identity`], [`boot`] and [`address_book`] persist a node's identity, its boot number and its
 //!   peers' addresses; [`founding`] bootstraps a cluster.
 //! - [`version`] decides which builds can work together, and which can open a data directory.
@@ -28,6 +28,7 @@ pub mod grid;
 pub mod identity;
 pub mod log;
 pub mod name;
+pub mod pace;
 pub mod peers;
 pub mod power;
 pub mod raft;

@@ -8,7 +8,7 @@ use std::time::Duration;
 /// A leader that a majority has answered counts on leading for so long from when it asked (Ongaro's dissertation, section 6.4.1).
 pub const SURE: Duration = Duration::from_millis(500);
 /// openraft takes an answer for one to all that it has given by then and that ends with the same entry, as news of what is committed does. So a
-/// leader that stood still would take old answers for new ones. It is off by this at most: nothing new is taken from it while an answer is owed for longer.
+/// leader that stood still would take old answers for new ones. It is off by this at most: it is not given an older answer.
 pub(crate) const OWED_MAX: Duration = Duration::from_millis(300);
 /// A node that a majority has answered routes by its metadata for so long from when it asked.
 pub const FENCE: Duration = Duration::from_millis(800);

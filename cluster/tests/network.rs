@@ -384,10 +384,10 @@ async fn the_snapshots_that_a_node_sends_share_a_rate() {
     }
 }
 
-/// openraft takes an answer for one to all that it has given by then. So a leader that stood still must not ask it for more before it has read
-/// what was answered long ago.
+/// openraft credits an answer to every request that ends with the same entry. A leader that was
+/// paused must therefore not get an old answer once it has made a new request.
 #[tokio::test]
-async fn who_owes_an_answer_for_long_is_sent_nothing_new() {
+async fn old_answer_does_not_renew_the_lease_of_a_paused_leader() {
     const BRIEF: Duration = Duration::from_millis(50);
     let (tell, mut asked) = mpsc::unbounded_channel();
     let serve = move |mut inbound: Inbound| {
@@ -424,14 +424,17 @@ async fn who_owes_an_answer_for_long_is_sent_nothing_new() {
     // The runtime has no other thread.
     std::thread::sleep(Duration::from_millis(600));
     give.try_send(request()).expect("it was taken");
+    let (_, second) = tokio::select! {
+        _ = answers.next() => panic!("nobody has answered"),
+        asked = soon(asked.recv()) => asked.expect("a request"),
+    };
+    let answer = || rpc::encode_appended::<NodeRuntime>(&Ok(None));
+    to.answer(Lane::Bulk, &header, answer()).expect("sent");
     assert!(timeout(BRIEF, answers.next()).await.is_err());
-    assert_eq!(give.capacity(), 0, "taken before the answer was read");
-    let answer = rpc::encode_appended::<NodeRuntime>(&Ok(None));
-    to.answer(Lane::Bulk, &header, answer).expect("sent");
+    to.answer(Lane::Bulk, &second, answer()).expect("sent");
     let answer = soon(answers.next()).await.expect("an answer");
     assert!(matches!(answer, Ok(Ok(None))), "{answer:?}");
     assert!(timeout(BRIEF, answers.next()).await.is_err());
-    assert_eq!(give.capacity(), 1);
     // With metadata another stream begins soon: all nodes wait for who lacks some.
     let mut metadata = network.group(METADATA_GROUP, leader);
     let mut client = metadata.new_client(follower, &()).await;

@@ -453,3 +453,34 @@ async fn a_node_is_not_reached_under_the_number_of_an_earlier_one() {
     one.stop().await;
     three.stop().await;
 }
+
+#[tokio::test]
+async fn node_whose_only_worker_is_blocked_is_heard_as_busy() {
+    let workers = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .expect("a runtime");
+    let blocked = workers.spawn(nodes::node(nodes::config(1), Handlers::default()));
+    let pair = [
+        blocked.await.expect("a node"),
+        nodes::node(nodes::config(2), Handlers::default()).await,
+    ];
+    for (peers, _) in &pair {
+        peers.set_data_version(leveret_cluster::version::V3);
+        let started = peers.start_heartbeat_thread(std::sync::Weak::new());
+        started.expect("a thread");
+    }
+    nodes::introduce(&pair);
+    let seen = || pair[1].0.timings().nodes.get(&1).copied();
+    let is_idle = || seen().is_some_and(|node| !node.is_busy && !node.round_trip.is_zero());
+    nodes::until("node 1 is measured", is_idle).await;
+    let (resume, resumed) = std::sync::mpsc::channel::<()>();
+    workers.spawn(async move { resumed.recv() });
+    nodes::until("node 1 is busy", || seen().is_some_and(|node| node.is_busy)).await;
+    drop(resume);
+    for (peers, _) in &pair {
+        peers.stop().await;
+    }
+    workers.shutdown_background();
+}

@@ -23,6 +23,8 @@ use crate::wire::sender::Lane;
 const ROUND: Duration = Duration::from_millis(200);
 /// For one answer; an `admit` may take [`JOIN`].
 const ASK: Duration = Duration::from_secs(2);
+/// Timeout for a plan, which the receiver syncs to its disk.
+const PLAN: Duration = Duration::from_secs(12);
 /// For a place in a cluster that exists.
 const JOIN: Duration = Duration::from_secs(30);
 
@@ -258,7 +260,7 @@ impl Founding {
                     let to = addresses
                         .iter()
                         .filter(|address| to.contains(&address.name));
-                    let sent = to.map(|address| peers.ask(address, kind::PLAN, body.clone(), ASK));
+                    let sent = to.map(|address| peers.ask(address, kind::PLAN, body.clone(), PLAN));
                     for refused in join_all(sent).await.into_iter().filter_map(Result::err) {
                         // The next round shows what came of it.
                         tracing::warn!(error = %refused, "an initial member did not accept the bootstrap plan; retrying. If this repeats, read that node's log");

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 
 use super::link::{Link, PeerId, RequestError};
 use super::open::open;
-use super::{Entry, Heard, Inner, Peer, PeerState, heartbeat, kind, relay, slot};
+use super::{Entry, Heard, Inner, Peer, PeerState, heartbeat, kind, pulse, relay, slot};
 use crate::name::NodeAddress;
 use crate::wire::frame::{FrameReader, flags};
 use crate::wire::handshake::{self, HandshakeError};
@@ -222,6 +222,9 @@ fn fits(inner: &Inner, peer: &Peer, purpose: Purpose, hello: &Hello) -> Result<(
 async fn straight(inner: &Inner, entry: &Entry, purpose: Purpose) -> Connected {
     loop {
         tokio::time::sleep(inner.timing.straight).await;
+        if inner.own.is_stuck(inner.clock()) {
+            continue;
+        }
         let dialled = connect_to(inner, entry, purpose, &mut None).await;
         if let Ok(connected) = dialled {
             return connected;
@@ -248,6 +251,11 @@ pub(super) async fn keep(
     let mut next = None;
     let mut has_broken = false;
     while !inner.stopping.load(Ordering::Relaxed) {
+        if purpose == Purpose::Stream && inner.own.is_stuck(inner.clock()) {
+            // The peer would take a new connection from the heartbeat thread for a recovery.
+            tokio::time::sleep(pulse::INTERVAL).await;
+            continue;
+        }
         let is_first_since = std::mem::take(&mut has_broken);
         let dialled = match (next.take(), third) {
             (Some(connected), _) => Ok(connected),
@@ -378,7 +386,7 @@ async fn run(inner: &Arc<Inner>, entry: &Arc<Entry>, purpose: Purpose, connected
         inner,
         entry,
         link: link.clone(),
-        writer: inner.runtime.spawn(writer),
+        writer: tokio::spawn(writer),
     };
     let handler = inner.handlers.of(purpose);
     handler.connected(&link);

@@ -5,7 +5,7 @@ use std::io;
 use tokio::time::Instant;
 
 use super::link::PeerId;
-use super::{Heard, kind};
+use super::{Heard, kind, pulse};
 use crate::version::VersionRange;
 use crate::wire::ReadHalf;
 use crate::wire::frame::{Body, Frame, FrameReader, Header, OutFrame, flags};
@@ -64,6 +64,12 @@ impl Inbound {
             while let Some(frame) = self.reader.buffered()? {
                 if frame.header.kind < kind::OF_CONNECTIONS {
                     return Ok(Some(frame));
+                }
+                if frame.header.kind == kind::PULSE
+                    && let Some(echo) = pulse::echo(&frame.body)
+                {
+                    // The next pulse makes up for a lost echo.
+                    let _ = self.answers.0.try_send(Lane::Urgent, echo);
                 }
                 self.heard.frame(frame);
             }

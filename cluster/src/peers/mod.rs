@@ -7,7 +7,8 @@
 //!
 //! Over its `raft` connections a node sends a heartbeat each 100 ms, and at once when its status changes: a few bytes that the owner
 //! sets and the others are given. From them, and from how connections end, comes what is known of a peer:
-//! [`PeerState`]. `docs/internals/failover.md` is about what follows from that.
+//! [`PeerState`]. `docs/internals/failover.md` is about what follows from that. A thread of its own keeps a busy node audible, and measures
+//! round trips: [`Peers::start_heartbeat_thread`].
 //!
 //! Before a node is a member it has peers of purpose [`Purpose::Founding`] only: [`Peers::ask`], and the handler's part.
 
@@ -28,6 +29,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::grid::{next_line, on_second_line};
 use crate::name::{NodeAddress, NodeName};
+use crate::pace::ROUND_TRIP_MAX;
 use crate::silence::{CONNECTION_ENDS_AFTER, Silence};
 use crate::version::VersionRange;
 use crate::wire::frame::{Frame, Header, OutFrame};
@@ -43,6 +45,7 @@ mod link;
 mod listen;
 mod open;
 mod places;
+mod pulse;
 mod relay;
 mod versions;
 
@@ -78,6 +81,10 @@ pub(crate) mod kind {
     pub const LISTENS: u8 = 242;
     /// The sender's version range and build, on `raft` connections. Release 0.1.0 ignores it.
     pub const RELEASE: u8 = 243;
+    /// The sender's measurements, on `stream` connections, from data version 3.
+    pub const PULSE: u8 = 248;
+    /// The reply to a pulse.
+    pub const ECHO: u8 = 249;
 }
 
 /// What this node says of itself.
@@ -312,6 +319,7 @@ struct Entry {
     through: AtomicU64,
     /// Its build and version range, once it has connected.
     release: Mutex<Option<Release>>,
+    measured: Mutex<pulse::Measured>,
 }
 
 impl Entry {
@@ -370,7 +378,9 @@ impl Entry {
             let before = place.take();
             let reached = before.as_ref().and(inner.board.state(self.peer.node).1);
             let keep = dial::keep(Arc::clone(inner), Arc::clone(self), purpose, third, reached);
-            let task = inner.runtime.spawn(async move {
+            let heartbeats = inner.own.runtime.get();
+            let runtime = heartbeats.filter(|_| purpose == Purpose::Stream);
+            let task = runtime.unwrap_or(&inner.runtime).spawn(async move {
                 if let Some(before) = before {
                     before.abort();
                     // Its connection's end is told before the next one's beginning.
@@ -422,6 +432,7 @@ struct Inner {
     status: RwLock<Bytes>,
     status_changed: Notify,
     versions: Versions,
+    own: pulse::Own,
     /// Places for connections of others that go through this node.
     relays: Arc<Semaphore>,
     start: Instant,
@@ -525,6 +536,14 @@ impl Heard {
 
     /// A frame about the connection.
     fn frame(&self, frame: Frame) {
+        if let (Purpose::Stream, Some(entry)) = (self.purpose, &self.entry) {
+            let mut measured = entry.measured.lock();
+            match frame.header.kind {
+                kind::PULSE => measured.record_pulse(&frame.body),
+                kind::ECHO => measured.record_echo(&frame.body, self.inner.start.elapsed()),
+                _ => {}
+            }
+        }
         if self.purpose != Purpose::Raft {
             return;
         }
@@ -577,6 +596,7 @@ impl Peers {
             status: RwLock::default(),
             status_changed: Notify::new(),
             versions: Versions::default(),
+            own: pulse::Own::default(),
             relays: Arc::new(Semaphore::new(relay::RELAYS_MAX)),
             start: Instant::now(),
             stopping: AtomicBool::new(false),
@@ -649,6 +669,7 @@ impl Peers {
                 served: Mutex::default(),
                 through: AtomicU64::new(0),
                 release: Mutex::default(),
+                measured: Mutex::default(),
             });
             entries.insert(node, Arc::clone(&entry));
             entry.dial(&self.0, None);
@@ -851,6 +872,7 @@ async fn watch(inner: Arc<Inner>) {
         let now = inner.clock();
         let gap = now.saturating_sub(last);
         last = now;
+        inner.own.workers_ran(now);
         let entries: Vec<_> = inner.entries.read().values().cloned().collect();
         for entry in entries {
             if entry.is_outdated(&inner) {
@@ -862,7 +884,10 @@ async fn watch(inner: Arc<Inner>) {
                     .heard_ms
                     .fetch_max(now.saturating_sub(silent / 2), Ordering::Relaxed);
             }
-            let quiet = now.saturating_sub(entry.heard_ms.load(Ordering::Relaxed)) > silent;
+            // A lost packet holds up a connection for about two round trips.
+            let round_trip = entry.measured.lock().round_trip().min(ROUND_TRIP_MAX);
+            let timeout = silent + 2 * round_trip.as_millis() as u64;
+            let quiet = now.saturating_sub(entry.heard_ms.load(Ordering::Relaxed)) > timeout;
             match (state, peer) {
                 (PeerState::Up, Some(peer)) if quiet => {
                     inner.board.set(PeerState::Silent, &peer);

@@ -81,6 +81,11 @@ impl FlushQueue {
         queue.waiting.push_back((at, flushed));
     }
 
+    /// Whether a group waits for a sync.
+    pub(crate) fn awaits_sync(&self) -> bool {
+        !self.0.lock().durable.waiting.is_empty()
+    }
+
     /// The journal's event: everything below these places is written, and durable.
     pub fn advance(&self, written: Location, durable: Location) {
         let mut due = Vec::new();

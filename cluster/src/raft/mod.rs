@@ -12,12 +12,13 @@
 //! - `alone`: a group whose other members are lost for good.
 //! - [`figures`]: what a group tells an operator.
 //! - [`snapshot`]: what a member far behind is given.
-//! - [`runtime`]: tokio as openraft gets it.
+//! - [`runtime`]: tokio as openraft gets it; [`deadline`]: requests with a timeout of their own.
 //! - [`rpc`]: the bytes of what members ask each other; [`network`]: how it gets there.
 
 mod alone;
 pub mod checkpoint;
 pub mod codec;
+pub mod deadline;
 pub mod figures;
 pub mod flush;
 pub mod group;

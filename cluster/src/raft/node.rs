@@ -63,6 +63,7 @@ pub async fn start_group(
 ) -> Result<Arc<NodeGroup>, StartError> {
     let (group, members) = (config.group, network.clone());
     let raft = RaftGroup::start(config, store, recovered, AnyMachine(machine), network).await?;
+    raft.follow_timings(members.timing_source());
     // What the metadata say has to be known everywhere before it is answered.
     if group != METADATA_GROUP {
         members.follow_members(&raft);

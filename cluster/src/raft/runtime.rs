@@ -4,8 +4,9 @@
 //! node a thousand times a second with them, each for itself. On a grid of time that all share they are one wake-up, and the heartbeats
 //! that they send leave in one write to each node and are answered in one.
 
+use std::convert::Infallible;
 use std::fmt;
-use std::future::Future;
+use std::future::{Future, Pending, pending};
 use std::io;
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use openraft_rt_tokio::{
 use tokio::time::Instant;
 
 use crate::grid::{first_line, on_second_line};
+use crate::raft::deadline::Timeout;
 
 /// For so long openraft waits whether more of what a disk has done is told. A timer of tokio would make a millisecond of it, for which commits wait.
 const AT_ONCE: Duration = Duration::from_micros(1);
@@ -38,7 +40,7 @@ impl AsyncRuntime for NodeRuntime {
     type Instant = TokioInstant;
     type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + OptionalSend> =
-        <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
+        Timeout<T, <TokioRuntime as AsyncRuntime>::Timeout<Infallible, Pending<Infallible>>>;
     type ThreadLocalRng = <TokioRuntime as AsyncRuntime>::ThreadLocalRng;
     type Mpsc = TokioMpsc;
     type Watch = TokioWatch;
@@ -70,14 +72,14 @@ impl AsyncRuntime for NodeRuntime {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration, future)
+        Timeout::new(future, TokioRuntime::timeout(duration, pending()))
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
         deadline: Self::Instant,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout_at(deadline, future)
+        Timeout::new(future, TokioRuntime::timeout_at(deadline, pending()))
     }
 
     fn is_panic(error: &Self::JoinError) -> bool {

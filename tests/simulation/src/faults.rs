@@ -338,7 +338,7 @@ impl World {
     }
 
     /// The others are told that a node is gone.
-    fn report(&mut self, gone: u64) {
+    pub(crate) fn report(&mut self, gone: u64) {
         self.judge
             .note(format_args!("node {gone} is said to be gone"));
         let alive: BTreeSet<u64> = self

@@ -118,6 +118,7 @@ struct Inner {
 pub struct Judge {
     start: Instant,
     inner: Mutex<Inner>,
+    pub(crate) waits: Mutex<crate::slow::ConfirmWaits>,
 }
 
 /// A hash of bytes, eight at a time.
@@ -155,6 +156,7 @@ impl Judge {
     pub fn new(loud: bool) -> Judge {
         Judge {
             start: Instant::now(),
+            waits: Mutex::default(),
             inner: Mutex::new(Inner {
                 hash: 0,
                 events: 0,
@@ -500,12 +502,14 @@ impl Judge {
         let id = inner.next_id;
         inner.next_id += 1;
         inner.sent.insert(id, session);
+        self.waits.lock().sent(id, self.now_ms());
         id
     }
 
     /// A session was told that these are safe.
     pub fn confirmed(&self, group: GroupId, session: SessionId, ids: &[u64]) {
         self.note(format_args!("{session:?} group {group} confirmed {ids:?}"));
+        self.waits.lock().confirmed(ids, self.now_ms());
         self.with(group, |history| {
             for id in ids {
                 if history.model.enqueued.contains_key(id) {

@@ -10,7 +10,7 @@
 //! - [`broker`]: level two, the broker's own leaders and sessions, with clients; [`deliveries`], [`streams`]: what must hold of what these get.
 //! - [`metadata`]: level three, group 0 with the broker's own machine, and clients that declare, bind and delete.
 //! - [`hosted`]: what a run does with each.
-//! - [`judge`]: what must hold, after every step; [`faults`]: what is done to the nodes.
+//! - [`judge`]: what must hold, after every step; [`faults`]: what is done to the nodes; [`slow`]: runs with slow disks, slow links or a busy leader.
 
 #![forbid(unsafe_code)]
 
@@ -29,6 +29,7 @@ pub mod random;
 pub mod run;
 pub mod runtime;
 pub mod session;
+pub mod slow;
 pub mod snapshot;
 mod start;
 pub mod store;

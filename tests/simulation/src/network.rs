@@ -14,6 +14,8 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream, Stream};
 use leveret_cluster::GroupId;
+use leveret_cluster::pace::{NodeTiming, Timings};
+use leveret_cluster::raft::deadline::{HEARTBEAT_TIMEOUT, VOTE_TIMEOUT, with_own_timeout};
 use leveret_cluster::raft::group::{BoxFuture, Inbound};
 use leveret_cluster::raft::rpc;
 use leveret_cluster::raft::snapshot::{SnapshotHandle, SnapshotSink};
@@ -104,6 +106,8 @@ struct State {
     weather: BTreeMap<(u64, u64), Weather>,
     endpoints: BTreeMap<u64, Endpoint>,
     snapshots: u64,
+    /// What every node measures, in runs where something is slow.
+    timing: Option<NodeTiming>,
 }
 
 impl State {
@@ -135,6 +139,7 @@ impl Net {
                 weather: BTreeMap::new(),
                 endpoints: BTreeMap::new(),
                 snapshots: 0,
+                timing: None,
             })),
             judge,
         }
@@ -153,6 +158,21 @@ impl Net {
         let mut weather = known.copied().unwrap_or(Weather::FINE);
         weather.cut |= state.are_incompatible(from, to);
         weather
+    }
+
+    /// Sets what every running node measures; `None`: the nodes measure nothing.
+    pub(crate) fn set_timing(&self, timing: Option<NodeTiming>) {
+        self.state.lock().timing = timing;
+    }
+
+    /// The measurements of the running nodes, in a cluster of three.
+    pub(crate) fn timings(&self) -> Timings {
+        let state = self.state.lock();
+        let mut timings = Timings::default();
+        timings.members = 3;
+        let measured = |node: &u64| Some((*node, state.timing?));
+        timings.nodes = state.endpoints.keys().filter_map(measured).collect();
+        timings
     }
 
     /// Sets the version range of a process.
@@ -480,6 +500,15 @@ impl Client {
 
     /// A request by itself; once, if it must not come twice.
     async fn ask(&self, once: bool, handler: Handler) -> Result<Bytes, RpcError> {
+        self.ask_within(SHORT, once, handler).await
+    }
+
+    async fn ask_within(
+        &self,
+        timeout: Duration,
+        once: bool,
+        handler: Handler,
+    ) -> Result<Bytes, RpcError> {
         let (from, to) = self.ways();
         let weather = self.net.weather(from, to);
         let copies = 1 + u64::from(!once && self.net.draw(weather.twice));
@@ -508,7 +537,7 @@ impl Client {
             });
         }
         drop(tell);
-        match NodeRuntime::timeout(SHORT, told).await {
+        match NodeRuntime::timeout(timeout, told).await {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(_)) => Err(Unreachable::new(&AnyError::error("refused")).into()),
             Err(_) => Err(broken("timed out")),
@@ -519,7 +548,7 @@ impl Client {
         self.net.judge.append_sent(self.group, &request.vote);
         let body = joined(rpc::encode_append(self.to, 0, &request));
         let handler: Handler = Arc::new(move |group| Box::pin(append_once(group, body.clone())));
-        let answer = self.ask(false, handler).await?;
+        let answer = with_own_timeout(self.ask_within(HEARTBEAT_TIMEOUT, false, handler)).await?;
         rpc::decode_appended(&answer).map_err(|_| broken("malformed"))
     }
 
@@ -690,7 +719,7 @@ impl<S: Stream<Item = AppendEntriesRequest<C>> + OptionalSend + Unpin> Pipeline<
             };
             let waits = match self.unanswered {
                 0 => Duration::from_secs(3600),
-                _ => APPEND,
+                _ => APPEND + self.client.net.timings().allowance(),
             };
             let either = NodeRuntime::select2(self.answers.recv(), request);
             match NodeRuntime::timeout(waits, either).await {
@@ -783,7 +812,7 @@ impl RaftNetworkV2<C> for Client {
                 Some(rpc::encode_voted::<NodeRuntime>(&answer).into())
             })
         });
-        let answer = self.ask(false, handler).await?;
+        let answer = with_own_timeout(self.ask_within(VOTE_TIMEOUT, false, handler)).await?;
         rpc::decode_voted(&answer).map_err(|_| broken("malformed"))
     }
 

@@ -26,6 +26,7 @@ use crate::network::Net;
 use crate::node::{Common, Level, Node};
 use crate::random::Random;
 use crate::runtime::NodeRuntime;
+use crate::slow::Slowness;
 use crate::snapshot;
 
 /// After the last fault has ended everything is well within so long, in milliseconds of simulated time.
@@ -185,7 +186,7 @@ impl World {
     }
 
     /// Lets time pass.
-    async fn pass(&mut self, ms: u64) {
+    pub(crate) async fn pass(&mut self, ms: u64) {
         let until = self.judge.now_ms() + ms;
         while self.judge.now_ms() < until && self.judge.failure().is_none() {
             NodeRuntime::sleep(STEP).await;
@@ -523,7 +524,17 @@ impl Plan {
 pub fn run(level: Level, seed: u64, loud: bool) -> Result<Report, Box<Violation>> {
     name_seed_in_panics(seed);
     let mut runtime = NodeRuntime::with_seed(seed);
-    runtime.block_on(simulate(level, seed, loud))
+    runtime.block_on(simulate(level, seed, loud, None))
+}
+
+/// Runs a seed of the broker's level in which nothing fails, but something is slow.
+///
+/// # Errors
+/// An invariant does not hold.
+pub fn run_slow(slowness: Slowness, seed: u64, loud: bool) -> Result<Report, Box<Violation>> {
+    name_seed_in_panics(seed);
+    let mut runtime = NodeRuntime::with_seed(seed);
+    runtime.block_on(simulate(Level::Broker, seed, loud, Some(slowness)))
 }
 
 thread_local! {
@@ -548,9 +559,18 @@ fn name_seed_in_panics(seed: u64) {
     });
 }
 
-async fn simulate(level: Level, seed: u64, loud: bool) -> Result<Report, Box<Violation>> {
+async fn simulate(
+    level: Level,
+    seed: u64,
+    loud: bool,
+    slowness: Option<Slowness>,
+) -> Result<Report, Box<Violation>> {
     let mut random = Random::new(seed);
-    let plan = Plan::new(level, &mut random);
+    let mut plan = Plan::new(level, &mut random);
+    if slowness.is_some() {
+        (plan.nodes, plan.groups) = (3, vec![MIRRORED_DURABLE]);
+        (plan.led_first, plan.lasts_ms) = (false, 0);
+    }
     let judge = Arc::new(Judge::new(loud));
     let net = Net::new(random.fork(), Arc::clone(&judge));
     let directory = Directory::founded(1..=plan.nodes);
@@ -587,6 +607,9 @@ async fn simulate(level: Level, seed: u64, loud: bool) -> Result<Report, Box<Vio
     ));
     for node in 1..=plan.nodes {
         world.start(node);
+    }
+    if let Some(slowness) = slowness {
+        world.play(slowness).await;
     }
     let mut faults: BTreeMap<Kind, u64> = BTreeMap::new();
     // Faults from the start on, in some runs.

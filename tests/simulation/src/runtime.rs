@@ -5,7 +5,8 @@
 //! polled, while its timers run out, so its clock leaps when it goes on.
 
 use std::cell::RefCell;
-use std::future::Future;
+use std::convert::Infallible;
+use std::future::{Future, Pending, pending};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use leveret_cluster::raft::deadline::Timeout;
 use openraft::rt::AsyncRuntime;
 use openraft_rt_sim::{SimJoinError, SimJoinHandle, SimRuntime};
 use parking_lot::Mutex;
@@ -191,7 +193,7 @@ impl AsyncRuntime for NodeRuntime {
     type Instant = <SimRuntime as AsyncRuntime>::Instant;
     type TimeoutError = <SimRuntime as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + openraft::OptionalSend> =
-        <SimRuntime as AsyncRuntime>::Timeout<R, T>;
+        Timeout<T, <SimRuntime as AsyncRuntime>::Timeout<Infallible, Pending<Infallible>>>;
     type ThreadLocalRng = <SimRuntime as AsyncRuntime>::ThreadLocalRng;
     type Mpsc = <SimRuntime as AsyncRuntime>::Mpsc;
     type Watch = <SimRuntime as AsyncRuntime>::Watch;
@@ -222,14 +224,14 @@ impl AsyncRuntime for NodeRuntime {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        SimRuntime::timeout(duration, future)
+        Timeout::new(future, SimRuntime::timeout(duration, pending()))
     }
 
     fn timeout_at<R, F: Future<Output = R> + openraft::OptionalSend>(
         deadline: Self::Instant,
         future: F,
     ) -> Self::Timeout<R, F> {
-        SimRuntime::timeout_at(deadline, future)
+        Timeout::new(future, SimRuntime::timeout_at(deadline, pending()))
     }
 
     fn is_panic(error: &SimJoinError) -> bool {

@@ -521,6 +521,8 @@ impl Start {
                 return false;
             }
         };
+        let net = self.net.clone();
+        raft.follow_timings(Arc::new(move || net.timings()));
         state.slot().set(Some(Arc::clone(&raft)));
         self.net
             .add_group(Arc::clone(&raft) as Arc<dyn Inbound<NodeRuntime>>);

@@ -60,7 +60,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use leveret_simulation::node::Level;
-use leveret_simulation::run::{Report, Violation, run};
+use leveret_simulation::run::{Report, Violation, run, run_slow};
+use leveret_simulation::slow::Slowness;
 
 /// Seeds of the default test at most.
 fn seeds_max(level: Level) -> u64 {
@@ -185,6 +186,40 @@ fn seeds_of_the_broker() {
 #[test]
 fn seeds_of_the_metadata() {
     seeds(Level::Metadata);
+}
+
+fn only_slows(slowness: Slowness, seeds: u64) {
+    let one = number("LEVERET_SIM_SEED");
+    for seed in one.map_or(1..=seeds, |seed| seed..=seed) {
+        if let Err(violation) = run_slow(slowness, seed, one.is_some()) {
+            let recent = violation.recent.join("\n");
+            panic!("{recent}\n{slowness:?}, seed {seed}: {}", violation.what);
+        }
+    }
+}
+
+/// Seeds of each slow scenario.
+const SLOW_SEEDS: u64 = if cfg!(debug_assertions) { 1 } else { 20 };
+
+#[test]
+fn slow_disks_only_slow() {
+    only_slows(Slowness::Disks(1000), SLOW_SEEDS);
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "simulates minutes; runs in release")]
+fn slow_disks_of_five_seconds_only_slow() {
+    only_slows(Slowness::Disks(5000), SLOW_SEEDS);
+}
+
+#[test]
+fn slow_links_only_slow() {
+    only_slows(Slowness::Links(200), SLOW_SEEDS);
+}
+
+#[test]
+fn slow_leader_keeps_its_term_until_it_is_stuck() {
+    only_slows(Slowness::Busy(3000), SLOW_SEEDS);
 }
 
 /// Also on another thread, beside others.

@@ -13,10 +13,16 @@ use crate::cluster::ClusterNode;
 const RELAY_DELAY: Duration = Duration::from_millis(700);
 /// Timeout for connecting through one relay before the next is tried.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Round trips until a connection is usable: TCP, TLS, the hellos and the proofs.
+const HANDSHAKE_ROUND_TRIPS: u32 = 5;
 
 /// Relay selection state for each unreachable node.
 #[derive(Default)]
-pub(crate) struct RelaySelector(BTreeMap<u64, Unreachable>);
+pub(crate) struct RelaySelector {
+    nodes: BTreeMap<u64, Unreachable>,
+    /// What a handshake takes on the measured links. It adds to the delay and to the timeout.
+    handshake: Duration,
+}
 
 struct Unreachable {
     /// Earliest time of the next attempt.
@@ -35,23 +41,24 @@ impl RelaySelector {
         now: Instant,
     ) -> Option<u64> {
         if is_up {
-            self.0.remove(&node);
+            self.nodes.remove(&node);
             return None;
         }
-        let state = self.0.entry(node).or_insert(Unreachable {
-            next: now + RELAY_DELAY,
+        let delay = RELAY_DELAY + self.handshake;
+        let state = self.nodes.entry(node).or_insert(Unreachable {
+            next: now + delay,
             tries: 0,
         });
         let candidates = candidates();
         if candidates.is_empty() {
-            state.next = state.next.max(now + RELAY_DELAY);
+            state.next = state.next.max(now + delay);
         }
         if now < state.next {
             return None;
         }
         let relay = *candidates.get(state.tries % candidates.len().max(1))?;
         state.tries += 1;
-        state.next = now + ATTEMPT_TIMEOUT;
+        state.next = now + ATTEMPT_TIMEOUT + self.handshake * 2;
         Some(relay)
     }
 }
@@ -63,6 +70,9 @@ impl ClusterNode {
             return;
         };
         let up = self.up_nodes();
+        if up.len() <= peers.nodes().len() {
+            relays.handshake = peers.timings().bounded_round_trip() * HANDSHAKE_ROUND_TRIPS;
+        }
         for node in peers.nodes() {
             let leads_there = |relay: &&u64| {
                 let is_near = **relay != self.id && peers.through(**relay).is_none();

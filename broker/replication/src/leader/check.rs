@@ -2,8 +2,8 @@
 
 use leveret_queue::entry::BatchBuilder;
 
+use super::ReplicatedGroup;
 use super::actions::Action;
-use super::{PROPOSALS_MAX, ReplicatedGroup};
 use crate::digests::{CheckId, ReplicaDigest};
 use crate::session::Leader;
 
@@ -15,7 +15,7 @@ impl ReplicatedGroup {
     pub fn propose_check(&self, id: CheckId, now_ms: u64) -> Option<Leader> {
         let mut guard = self.state.lock();
         let leading = guard.leading.as_mut()?;
-        if leading.proposals >= PROPOSALS_MAX {
+        if leading.window.opens_ms(leading.proposals, now_ms) > now_ms {
             return None;
         }
         let mut batch = BatchBuilder::default();

@@ -34,6 +34,7 @@ mod requests;
 mod state;
 mod storage;
 mod views;
+mod window;
 
 use std::collections::hash_map::Entry;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -56,8 +57,6 @@ use crate::BodyStore;
 use crate::digests::RecentDigests;
 use crate::slices::{TimedGuard, TimedMutex};
 
-/// Limit on proposals in flight. Batches that arrive meanwhile are merged into the next proposal.
-const PROPOSALS_MAX: usize = 4;
 /// How long settles wait for a publish to share a Raft entry with, in milliseconds. No client waits
 /// for an ack to commit, and each entry costs every replica an fsync.
 pub const SETTLES_HELD_MS: u64 = 5;
@@ -263,7 +262,7 @@ impl ReplicatedGroup {
     fn unlock_and_flush(&self, mut guard: TimedGuard<'_, State>, now_ms: u64) {
         if let Some(leading) = guard.leading.as_mut() {
             self.collect_effects(leading, now_ms);
-            let may_propose = leading.proposals < PROPOSALS_MAX;
+            let may_propose = leading.window.opens_ms(leading.proposals, now_ms) <= now_ms;
             if may_propose && leading.is_due(now_ms) {
                 let action = leading.take_batch(&self.gauge);
                 self.actions.lock().push_back(action);
@@ -277,9 +276,11 @@ impl ReplicatedGroup {
             if !leading.deferred.is_empty() {
                 next = next.min(leading.until_ms);
             }
-            if may_propose && !leading.batch.is_empty() {
-                next = next.min(leading.due_ms);
-            }
+            let due_ms = match leading.batch.is_empty() {
+                true => u64::MAX,
+                false => leading.due_ms,
+            };
+            next = next.min(leading.window.timer_ms(leading.proposals, due_ms, now_ms));
             if self.next_timer_ms.swap(next, Ordering::Relaxed) > next {
                 self.host.timer(self.id, next);
             }

@@ -169,6 +169,7 @@ impl ReplicatedGroup {
             batch: BatchBuilder::default(),
             due_ms: u64::MAX,
             proposals: 1,
+            window: Default::default(),
             after_batch: Vec::new(),
             after_proposed: Vec::new(),
             leadership_proven: false,

@@ -75,6 +75,8 @@ pub(super) struct LeaderState {
     pub(super) due_ms: u64,
     /// Entries of this era that are proposed and not applied yet.
     pub(super) proposals: usize,
+    /// Decides when the next entry may be proposed.
+    pub(super) window: super::window::Window,
     /// Actions to take when `batch` is committed.
     pub(super) after_batch: Vec<(SessionId, AfterCommit)>,
     /// Actions that wait for proposed entries, each with the number of entries still to be applied.

@@ -86,7 +86,8 @@ impl GroupConfig {
             election_timeout_min: self.timing.election_min_ms,
             election_timeout_max: self.timing.election_max_ms,
             enable_pre_vote: Some(true),
-            quorum_loss_probe_interval: Some(2 * self.timing.election_max_ms),
+            // `elections` silences a leader without a majority, and knows when it is only slow.
+            quorum_loss_probe_interval: None,
             enable_leader_restore: Some(false),
             max_payload_entries: 256,
             max_append_entries: Some(4096),

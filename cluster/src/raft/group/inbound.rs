@@ -16,7 +16,7 @@ use crate::raft::snapshot::{Received, SnapshotHandle, SnapshotSink};
 use crate::raft::state_machine::Machine;
 use crate::raft::types::{MemberId, SnapshotMeta, Types, Vote};
 
-use super::{BoxFuture, RaftGroup, guards};
+use super::{BoxFuture, RaftGroup, elections, guards};
 
 /// The answer to come to another member.
 pub type Asked<T, E> = BoxFuture<'static, Result<T, E>>;
@@ -103,6 +103,7 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
         &self,
         request: VoteRequest<Types<R>>,
     ) -> Asked<VoteResponse<Types<R>>, RaftError<Types<R>>> {
+        self.elections.note_candidate(request.vote.leader_id);
         let raft = self.raft.clone();
         Box::pin(async move { raft.vote(request).await })
     }
@@ -114,6 +115,7 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
         let (raft, ahead) = (self.raft.clone(), Arc::clone(&self.ahead));
         let mut gone = self.gone.lock().subscribe();
         let patience = self.config.timing.candidate_tick();
+        let (known, candidate) = (Arc::clone(&self.elections), request.vote.leader_id);
         Box::pin(async move {
             let theirs = request.last_log_id;
             let mut answer = raft.pre_vote(request.clone()).await?;
@@ -131,6 +133,9 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
                     true
                 });
             }
+            if answer.vote_granted {
+                answer.vote_granted = elections::admits(&known, &raft, candidate).await?;
+            }
             Ok(answer)
         })
     }
@@ -139,6 +144,7 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
         &self,
         request: TransferLeaderRequest<Types<R>>,
     ) -> Asked<TransferLeaderResponse<Types<R>>, Fatal<Types<R>>> {
+        self.elections.leadership_ended(*request.from_leader());
         let raft = self.raft.clone();
         Box::pin(async move { raft.handle_transfer_leader(request).await })
     }

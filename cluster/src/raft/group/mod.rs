@@ -11,12 +11,14 @@
 //! - `config`: settings and timers.
 //! - `propose`: entries of the leader's, and those that wait for openraft.
 //! - `role`: who leads, elections after a leader's death, and leaders that hand themselves over.
+//! - `elections`: timeouts that follow slow disks, slow links and busy nodes.
 //! - `members`: changes of the members.
 //! - `inbound`: what other members ask.
 //! - `pause`: members to which the leader sends no entries.
 //! - `guards`: guards against defects of the pinned openraft.
 
 mod config;
+mod elections;
 mod guards;
 mod inbound;
 mod members;
@@ -116,6 +118,7 @@ pub struct RaftGroup<R: AsyncRuntime, M: Machine> {
     ahead: Arc<Mutex<<R::Watch as Watch>::Sender<u64>>>,
     /// The vote of the last leader whose lease was ended here, as its process is gone.
     gone: Mutex<<R::Watch as Watch>::Sender<Option<Vote>>>,
+    elections: Arc<elections::Elections<R::Instant>>,
     /// One change of members at a time.
     changing: R::Mutex<()>,
 }
@@ -232,7 +235,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         )));
         let backlog = Arc::new(Mutex::new(Backlog::default()));
         drop(R::spawn(send_backlog(Arc::clone(&backlog))));
-        Ok(Arc::new(RaftGroup {
+        let group = Arc::new(RaftGroup {
             config,
             raft,
             store,
@@ -244,8 +247,12 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
             role,
             ahead: Arc::new(Mutex::new(R::Watch::channel(0).0)),
             gone: Mutex::new(R::Watch::channel(None).0),
+            elections: Arc::new(elections::Elections::new()),
             changing: openraft::rt::Mutex::new(()),
-        }))
+        });
+        let paced = elections::pace_heartbeats(Arc::downgrade(&group), group.watch_role());
+        drop(R::spawn(paced));
+        Ok(group)
     }
 
     /// The group's number.

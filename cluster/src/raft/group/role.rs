@@ -103,9 +103,11 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         alive: &BTreeSet<u64>,
         lease: Lease,
     ) -> Result<(), GroupError> {
-        let step = Duration::from_millis(self.config.timing.candidate_step_ms);
+        // A candidate needs one round trip for the pre-vote and one for the vote.
+        let travel = self.elections.timings().bounded_round_trip() * 2;
+        let step = Duration::from_millis(self.config.timing.candidate_step_ms) + travel;
         let tick = self.config.timing.candidate_tick();
-        let limit = Duration::from_millis(self.config.timing.election_max_ms);
+        let limit = Duration::from_millis(self.config.timing.election_max_ms) + travel * 2;
         // Who has more of the log than one that stands before it need not wait for its turn.
         let mut ahead = self.ahead.lock().subscribe();
         let mut waited = Duration::ZERO;
@@ -127,6 +129,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
                 let request = TransferLeaderRequest::new(vote, leader.voted_for, None);
                 let handed = self.raft.handle_transfer_leader(request).await;
                 let _ended = handed.map_err(stopped)?;
+                self.elections.leadership_ended(vote);
                 self.gone.lock().send_if_different(Some(vote));
             }
             if led && turn.as_ref().is_none_or(|turn| turn.term < term) {
@@ -181,6 +184,10 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     /// # Errors
     /// The group has stopped.
     pub async fn transfer_leader(&self, to: MemberId) -> Result<(), GroupError> {
+        let vote = self.raft.server_metrics().borrow_watched().vote;
+        if vote.leader_id.voted_for == self.config.member {
+            self.elections.leadership_ended(vote);
+        }
         let trigger = self.raft.trigger();
         trigger.transfer_leader(to).await.map_err(stopped)
     }

@@ -23,6 +23,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::peers::{Answer, Link, RequestError};
 use crate::raft::codec::{Malformed, Reader, take_vote};
+use crate::raft::deadline::{HEARTBEAT_TIMEOUT, VOTE_TIMEOUT, with_own_timeout};
 use crate::raft::rpc::{self, kind};
 use crate::raft::snapshot::{SnapshotChunks, SnapshotHandle};
 use crate::raft::types::{CommittedLeaderId, MemberId, Vote, node_of};
@@ -87,8 +88,16 @@ impl Client {
     ) -> Result<T, RpcError> {
         let asked = async {
             let link = self.link(Purpose::Raft)?;
-            let (group, timeout) = (self.network.group, self.network.shared.config.short);
-            link.request(Lane::Urgent, kind, group, body, timeout).await
+            let own = match kind {
+                kind::VOTE => Some(VOTE_TIMEOUT),
+                _ => self.heartbeat.then_some(HEARTBEAT_TIMEOUT),
+            };
+            let timeout = own.unwrap_or(self.network.shared.config.short);
+            let request = link.request(Lane::Urgent, kind, self.network.group, body, timeout);
+            match own {
+                Some(_) => with_own_timeout(request).await,
+                None => request.await,
+            }
         };
         let frame = asked.await.map_err(|error| self.error(action, error))?;
         decode(&frame.body).map_err(|error| NetworkError::new(&error).into())
@@ -337,6 +346,7 @@ impl RaftNetworkV2<C> for Client {
 mod tests {
     use std::future::{pending, ready};
 
+    use openraft::entry::RaftEntry;
     use openraft::errors::{Fatal, RaftError};
     use tokio::net::TcpListener;
     use tokio::sync::Semaphore;
@@ -349,11 +359,12 @@ mod tests {
     use crate::raft::group::{Appended, Asked, Inbound};
     use crate::raft::runtime::NodeRuntime;
     use crate::raft::snapshot::{MemorySink, Outgoing, Sending, SnapshotSink, memory_source};
-    use crate::raft::types::{SnapshotMeta, StoredMembership, member_id};
+    use crate::raft::types::{Body, Entry, SnapshotMeta, StoredMembership, log_id, member_id};
+    use crate::silence::OWED_MAX;
     use crate::wire::hello::Cookie;
     use crate::{GroupId, METADATA_GROUP};
 
-    /// A member that is asked where a snapshot is to be put, and answers when it may.
+    /// A member that counts appends and offers of snapshots, and answers when it may.
     struct Slow {
         group: GroupId,
         asked: Arc<Semaphore>,
@@ -369,8 +380,21 @@ mod tests {
             member_id(2, 0)
         }
 
-        fn append(&self, _: BoxStream<'static, AppendEntriesRequest<C>>) -> Appended<NodeRuntime> {
-            futures_util::stream::empty().boxed()
+        fn append(
+            &self,
+            requests: BoxStream<'static, AppendEntriesRequest<C>>,
+        ) -> Appended<NodeRuntime> {
+            let (asked, may_answer) = (Arc::clone(&self.asked), Arc::clone(&self.may_answer));
+            let answers = requests.map(move |request| {
+                asked.add_permits(1);
+                let may_answer = Arc::clone(&may_answer);
+                async move {
+                    let _may = may_answer.acquire().await;
+                    let last = request.entries.last().map(|entry| entry.log_id);
+                    Ok(Ok(last.or(request.prev_log_id)))
+                }
+            });
+            answers.buffered(64).boxed()
         }
 
         fn vote(&self, _: VoteRequest<C>) -> Asked<VoteResponse<C>, RaftError<C>> {
@@ -497,6 +521,57 @@ mod tests {
         };
         let sent = timeout(Duration::from_secs(10), sent).await;
         assert!(sent.is_ok(), "the places are taken");
+        for peers in nodes {
+            peers.stop().await;
+        }
+    }
+
+    /// openraft would credit the answer to the entry to the later request, and so extend its lease.
+    #[tokio::test]
+    async fn old_answer_is_withheld_once_a_later_request_ends_with_the_same_entry() {
+        let (asked, may_answer) = (Arc::new(Semaphore::new(0)), Arc::new(Semaphore::new(0)));
+        let service = Arc::new(RaftService::new());
+        service.add(Arc::new(Slow {
+            group: 256,
+            asked: Arc::clone(&asked),
+            may_answer: Arc::clone(&may_answer),
+        }));
+        let nodes = two(service).await;
+        while nodes[0].link(2, Purpose::Raft).is_none() {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+        let network = Network::new(nodes[0].clone(), NetworkConfig::default());
+        let mut client = network
+            .group(256, member_id(1, 0))
+            .client(member_id(2, 0), false);
+        let append = |prev: u64, last: u64| AppendEntriesRequest::<C> {
+            vote: Vote::new_committed(1, member_id(1, 0)),
+            prev_log_id: Some(log_id(1, prev)),
+            entries: (prev + 1..=last)
+                .map(|index| Entry::new(log_id(1, index), Body::Blank))
+                .collect(),
+            leader_commit: None,
+        };
+        let (requests, mut input) = tokio::sync::mpsc::unbounded_channel();
+        let input = futures_util::stream::poll_fn(move |context| input.poll_recv(context));
+        let answers = client.stream_append(input, RPCOption::new(Duration::ZERO));
+        let answers = answers.await.expect("a stream").collect::<Vec<_>>();
+        let leader = async move {
+            requests.send(append(0, 1)).expect("open");
+            requests.send(append(1, 2)).expect("open");
+            asked.acquire_many(2).await.expect("open").forget();
+            tokio::time::sleep(OWED_MAX).await;
+            requests.send(append(2, 2)).expect("open");
+            requests.send(append(2, 3)).expect("open");
+            asked.acquire_many(2).await.expect("open").forget();
+            may_answer.add_permits(1);
+        };
+        let (answers, ()) = tokio::join!(answers, leader);
+        let acked = answers
+            .into_iter()
+            .map(|a| a.expect("an answer").expect("accepted"));
+        let acked: Vec<u64> = acked.flatten().map(|id| id.index).collect();
+        assert_eq!(acked, [1, 2, 3], "four requests have three answers");
         for peers in nodes {
             peers.stop().await;
         }

@@ -30,6 +30,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use crate::GroupId;
+use crate::pace::TimingSource;
 use crate::peers::Peers;
 use crate::raft::group::RaftGroup;
 use crate::raft::runtime::NodeRuntime;
@@ -52,9 +53,9 @@ const WINDOW_CHUNKS: usize = 8;
 /// Time limits and rates.
 #[derive(Clone, Copy, Debug)]
 pub struct NetworkConfig {
-    /// A stream of appends that has no answer for this long has failed. Longer than a disk may hang.
+    /// A stream of appends that has no answer for this long has failed. Slow disks and links lengthen it.
     pub append: Duration,
-    /// Of votes, heartbeats and transfers.
+    /// Of pre-votes and transfers.
     pub short: Duration,
     /// Of a snapshot's beginning and of each of its chunks.
     pub chunk: Duration,
@@ -143,6 +144,12 @@ impl GroupNetwork {
                 }
             }
         });
+    }
+
+    /// The measurements of the nodes that this network connects.
+    pub(crate) fn timing_source(&self) -> TimingSource {
+        let peers = self.shared.peers.clone();
+        Arc::new(move || peers.timings())
     }
 
     fn client(&self, target: MemberId, heartbeat: bool) -> Client {

@@ -1,9 +1,7 @@
 //! Appends on their way to one member, up to 64 and 16 MiB of them unanswered.
 
 use std::collections::VecDeque;
-use std::future::poll_fn;
 use std::sync::atomic::Ordering;
-use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +15,7 @@ use tokio::time::Instant;
 use crate::METADATA_GROUP;
 use crate::peers::{Answer, Link, RequestError};
 use crate::raft::rpc::{self, kind};
+use crate::raft::runtime::NodeRuntime;
 use crate::raft::types::{LogId, Term};
 use crate::wire::frame::Frame;
 use crate::wire::sender::Lane;
@@ -44,6 +43,10 @@ struct Owed {
     answer: Answer,
     bytes: usize,
     sent: Instant,
+    /// The entry with which it ends.
+    last: Option<LogId>,
+    /// openraft is not told that it succeeded; see [`Pipeline::take`].
+    is_superseded: bool,
 }
 
 /// Appends on their way to one member, and the answers in the same order.
@@ -65,6 +68,8 @@ pub(super) struct Pipeline<'c, S> {
     progress: Instant,
     /// After how long an answer is late; nothing: one is.
     late_after: Option<Duration>,
+    /// What slow disks and links add to the timeout; read when the timeout expires.
+    allowance: Duration,
     /// The leader's, once something was sent.
     term: Term,
     /// Until when entries gather, if the member is spare.
@@ -98,6 +103,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
             window_bytes: 0,
             progress: Instant::now(),
             late_after: Some(GATHER),
+            allowance: Duration::ZERO,
             term: 0,
             gathers: Instant::now(),
             has: None,
@@ -151,21 +157,20 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
                 quorum.is_spare(group, self.term, client.target)
             };
             let takes = open && !gathers;
-            let patience = self.late_after.unwrap_or(idle);
-            let oldest = self.window.front().map(|owed| owed.sent);
+            let patience = self.late_after.unwrap_or(idle + self.allowance);
             tokio::select! {
                 biased;
                 answered = front(&mut self.window), if waits => {
-                    if let Some(owed) = self.window.pop_front() {
-                        self.window_bytes -= owed.bytes;
-                    }
+                    let owed = self.window.pop_front();
+                    self.window_bytes -= owed.as_ref().map_or(0, |owed| owed.bytes);
                     let now = Instant::now();
                     if now - self.progress < METADATA_PATIENCE {
                         client.given_up.store(0, Ordering::Relaxed);
                     }
                     self.late_after = Some(quorum.answered(client.target, now - self.progress));
                     self.progress = now;
-                    return match answered.map(|frame| rpc::decode_appended(&frame.body)) {
+                    return match answered.map(|frame| rpc::decode_appended::<NodeRuntime>(&frame.body)) {
+                        Ok(Ok(Ok(_))) if owed.is_some_and(|owed| owed.is_superseded) => continue,
                         Ok(Ok(result)) => {
                             self.has = result.as_ref().ok().copied().flatten();
                             Some(Ok(result))
@@ -174,7 +179,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
                         Err(error) => failed(error),
                     };
                 }
-                request = next_of(&mut self.input, oldest), if takes => match request {
+                request = next_of(&mut self.input), if takes => match request {
                     Some(request) => self.take(request),
                     None => self.input = None,
                 },
@@ -186,6 +191,10 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
                 () = tokio::time::sleep_until(self.gathers), if gathers => {}
                 () = tokio::time::sleep_until(self.progress + patience), if waits => {
                     if self.late_after.take().is_none() {
+                        self.allowance = client.network.shared.peers.timings().allowance();
+                        if self.progress.elapsed() < idle + self.allowance {
+                            continue;
+                        }
                         client.given_up.fetch_add(1, Ordering::Relaxed);
                         return failed(RequestError::TimedOut);
                     }
@@ -196,11 +205,23 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
     }
 
     /// What is committed goes along with the next entries, if some come soon: a follower needs it for nothing but its own state. Of
-    /// the metadata all nodes have to know it at once. openraft counts an answer for everything that was asked before.
+    /// the metadata all nodes have to know it at once.
+    ///
+    /// openraft credits an answer to all requests that end with the same entry, and renews the
+    /// leader lease from the time of the last. If this request is [`OWED_MAX`] younger than such an
+    /// earlier one, only its own answer may count. It is then sent at once.
     fn take(&mut self, request: AppendEntriesRequest<C>) {
         let group = self.client.network.group;
+        let mut supersedes = false;
+        if request.entries.is_empty() {
+            let window = self.window.iter_mut().rev();
+            for owed in window.take_while(|owed| owed.last >= request.prev_log_id) {
+                owed.is_superseded |= owed.sent.elapsed() >= OWED_MAX;
+                supersedes |= owed.is_superseded;
+            }
+        }
         let news = request.entries.is_empty() && self.sent == Some(request.prev_log_id);
-        if news && u32::from(group) != METADATA_GROUP {
+        if news && !supersedes && u32::from(group) != METADATA_GROUP {
             let by = self.held.take().map(|(_, by)| by);
             self.held = Some((request, by.unwrap_or_else(|| Instant::now() + COMMIT_HOLD)));
         } else {
@@ -225,14 +246,17 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
             let quorum = &self.client.network.quorum;
             quorum.late(self.client.target);
         }
+        let last = request.entries.last().map(|entry| entry.log_id);
+        let last = last.or(request.prev_log_id);
         self.window.push_back(Owed {
             answer,
             bytes,
             sent: now,
+            last,
+            is_superseded: false,
         });
         self.window_bytes += bytes;
-        let last = request.entries.last().map(|entry| entry.log_id);
-        self.sent = Some(last.or(request.prev_log_id));
+        self.sent = Some(last);
         Ok(())
     }
 }
@@ -251,16 +275,6 @@ async fn until<T>(held: Option<&(T, Instant)>) {
     }
 }
 
-/// The next request, unless an answer is owed since `oldest`, for too long. That is looked at each time, as the process may have stood still since the
-/// last.
-async fn next_of<S: Stream + Unpin>(
-    input: &mut Option<S>,
-    oldest: Option<Instant>,
-) -> Option<S::Item> {
-    let input = input.as_mut()?;
-    let next = poll_fn(|context| match oldest {
-        Some(sent) if sent.elapsed() >= OWED_MAX => Poll::Pending,
-        _ => input.poll_next_unpin(context),
-    });
-    next.await
+async fn next_of<S: Stream + Unpin>(input: &mut Option<S>) -> Option<S::Item> {
+    input.as_mut()?.next().await
 }

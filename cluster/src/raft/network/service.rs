@@ -20,6 +20,7 @@ use tokio::time::timeout;
 use crate::METADATA_GROUP;
 use crate::peers::{Answers, Handler, Inbound};
 use crate::raft::codec::put_vote;
+use crate::raft::deadline::VOTE_TIMEOUT;
 use crate::raft::group;
 use crate::raft::rpc::{self, kind};
 use crate::raft::runtime::NodeRuntime;
@@ -184,7 +185,11 @@ impl RaftService {
         let (answers, header) = (answers.clone(), frame.header);
         tokio::spawn(async move {
             let _permit = permit;
-            let Ok(answered) = timeout(PATIENCE, answer).await else {
+            let patience = match header.kind {
+                kind::VOTE => VOTE_TIMEOUT,
+                _ => PATIENCE,
+            };
+            let Ok(answered) = timeout(patience, answer).await else {
                 return;
             };
             // Who does not take answers asks again.

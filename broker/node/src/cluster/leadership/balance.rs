@@ -105,6 +105,10 @@ impl ClusterNode {
     /// the transient groups, then the total. `by_operator` marks an operator's request, which
     /// ignores the backoff.
     pub(crate) async fn balance_step(&self, by_operator: bool) -> BalanceStep {
+        // A transfer takes several syncs, for which the group's clients would wait.
+        if !by_operator && self.peers().is_some_and(|p| p.timings().has_slow_disks()) {
+            return BalanceStep::Later;
+        }
         let (up, voters) = (self.up_nodes(), self.voters());
         let now = Instant::now();
         // The groups that each eligible node leads, per durability class. A node is not eligible if

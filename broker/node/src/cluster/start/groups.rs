@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use leveret_cluster::peers::Peers;
 use leveret_cluster::raft::network::{Network, NetworkConfig, RaftService};
 use leveret_cluster::raft::node::start_group;
@@ -80,12 +81,9 @@ pub async fn start_groups(
     if members.new {
         // A group that already has a log refuses, which only means that this is not its first
         // start.
-        let _ = metadata.initialize(first.clone()).await;
-        for mirrored in cluster.groups() {
-            if let Some(raft) = mirrored.raft.get() {
-                let _ = raft.initialize(first.clone()).await;
-            }
-        }
+        let rafts: Vec<_> = cluster.rafts().collect();
+        // The groups share their syncs.
+        join_all(rafts.iter().map(|raft| raft.initialize(first.clone()))).await;
     }
     Ok(())
 }

@@ -131,6 +131,9 @@ impl Member {
         let peers = bootstrap
             .listen(node.config(), &identity, cookie, own.port)
             .await?;
+        peers
+            .start_heartbeat_thread(Arc::downgrade(node.store()))
+            .map_err(|e| format!("cannot start the heartbeat thread: {e}"))?;
         peers.set_data_version(node.store().data_version());
         let identity = bootstrap.find_cluster(&node, &peers, &own, &seeds).await?;
         let known = files.known_members(&bootstrap.names, &seeds)?;

@@ -1,0 +1,363 @@
+//! The `heartbeat` thread: shows the peers that this node lives while its workers are busy, and
+//! measures round trips and sync times.
+//!
+//! The thread owns the `stream` connections that this node dials, and sends a *pulse* on each:
+//!
+//! ```text
+//! sent_us u64 | sync_us u32 | majority_round_trip_us u32 | is_busy u8        little-endian
+//! ```
+//!
+//! The receiver echoes `sent_us`. Below data version 3 the pulse is an empty heartbeat. The thread
+//! sends nothing once the workers have been stuck for [`STUCK_TIMEOUT`].
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{OnceLock, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, MissedTickBehavior};
+
+use super::{Inner, PeerState, Peers, kind};
+use crate::LogStore;
+use crate::grid::on_second_line;
+use crate::pace::{NodeTiming, STUCK_TIMEOUT, Timings};
+use crate::version::V3;
+use crate::wire::frame::{Header, OutFrame};
+use crate::wire::hello::Purpose;
+use crate::wire::sender::Lane;
+
+/// Interval between two pulses.
+pub(super) const INTERVAL: Duration = Duration::from_millis(200);
+/// The workers are busy if the watch over the peers, which is due every 50 ms, pauses for longer.
+const BUSY_GAP_MS: u64 = 150;
+/// How long a node counts as busy after that. Its groups need this time to renew their leases.
+const BUSY_FOR_MS: u64 = 2000;
+/// The round trip is the minimum of this many samples, which filters out queueing.
+const SAMPLES: usize = 8;
+/// How long the duration of the last sync counts on an idle disk.
+const SYNC_EXPIRY_MS: u64 = 30_000;
+/// Sync time and round trip from which the log reports them. It reports again only after they have
+/// fallen below half of this.
+const NOTABLE_SYNC: Duration = Duration::from_secs(1);
+const NOTABLE_ROUND_TRIP: Duration = Duration::from_millis(100);
+
+/// This node's own measurements. Times are those of [`Inner::clock`].
+#[derive(Default)]
+pub(super) struct Own {
+    /// The runtime of the `heartbeat` thread.
+    pub(super) runtime: OnceLock<Handle>,
+    workers_ran_ms: AtomicU64,
+    busy_until_ms: AtomicU64,
+    sync_us: AtomicU64,
+}
+
+impl Own {
+    /// Records that a worker has run the watch over the peers.
+    pub(super) fn workers_ran(&self, now_ms: u64) {
+        if self.lag_ms(now_ms) > BUSY_GAP_MS {
+            self.mark_busy(now_ms);
+        }
+        self.workers_ran_ms.store(now_ms, Relaxed);
+    }
+
+    /// Whether the workers have made no progress for so long that the peers should give up.
+    pub(super) fn is_stuck(&self, now_ms: u64) -> bool {
+        Duration::from_millis(self.lag_ms(now_ms)) >= STUCK_TIMEOUT
+    }
+
+    fn lag_ms(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.workers_ran_ms.load(Relaxed))
+    }
+
+    fn mark_busy(&self, now_ms: u64) {
+        self.busy_until_ms.fetch_max(now_ms + BUSY_FOR_MS, Relaxed);
+    }
+
+    fn is_busy(&self, now_ms: u64) -> bool {
+        self.lag_ms(now_ms) > BUSY_GAP_MS || now_ms < self.busy_until_ms.load(Relaxed)
+    }
+}
+
+/// A peer's last pulse, and its last echoes.
+#[derive(Default)]
+pub(super) struct Measured {
+    reported: NodeTiming,
+    round_trips: VecDeque<Duration>,
+}
+
+impl Measured {
+    pub(super) fn round_trip(&self) -> Duration {
+        self.round_trips.iter().min().copied().unwrap_or_default()
+    }
+
+    pub(super) fn record_pulse(&mut self, body: &[u8]) {
+        let micros = |at: usize| {
+            let bytes = body.get(at..)?.first_chunk()?;
+            Some(Duration::from_micros(u32::from_le_bytes(*bytes).into()))
+        };
+        if let (Some(sync), Some(round_trip), Some(busy)) = (micros(8), micros(12), body.get(16)) {
+            self.reported.sync = sync;
+            self.reported.majority_round_trip = round_trip;
+            self.reported.is_busy = *busy == 1;
+        }
+    }
+
+    /// `now` is the time since [`Inner::start`].
+    pub(super) fn record_echo(&mut self, body: &[u8], now: Duration) {
+        let Some(sent) = body.first_chunk() else {
+            return;
+        };
+        let sample = now.saturating_sub(Duration::from_micros(u64::from_le_bytes(*sent)));
+        // A busy peer echoes late, which says nothing about the link.
+        if self.reported.is_busy && !self.round_trips.is_empty() && sample > self.round_trip() {
+            return;
+        }
+        if self.round_trips.len() >= SAMPLES {
+            self.round_trips.pop_front();
+        }
+        self.round_trips.push_back(sample);
+    }
+}
+
+/// The echo of a pulse.
+pub(super) fn echo(pulse: &Bytes) -> Option<OutFrame> {
+    let header = Header {
+        kind: kind::ECHO,
+        ..Header::default()
+    };
+    OutFrame::new(header, pulse.get(..8)?.to_vec()).ok()
+}
+
+fn encode_pulse(now: Duration, own: &NodeTiming) -> Vec<u8> {
+    let mut body = (now.as_micros() as u64).to_le_bytes().to_vec();
+    for time in [own.sync, own.majority_round_trip] {
+        let micros = u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
+        body.extend(micros.to_le_bytes());
+    }
+    body.push(u8::from(own.is_busy));
+    body
+}
+
+/// Derives the current sync time from the journal's counters.
+#[derive(Default)]
+struct SyncMeter {
+    /// The number of syncs and their total microseconds at the last sample.
+    counted: (u64, u64),
+    /// When syncs last completed, and their mean microseconds.
+    latest: (u64, u64),
+    /// Since when a Raft group has waited without any sync completing.
+    waiting_ms: Option<u64>,
+}
+
+impl SyncMeter {
+    /// Takes a sample, and returns the sync time in microseconds.
+    fn sample(&mut self, counted: (u64, u64), is_awaited: bool, now_ms: u64) -> u64 {
+        let (syncs, total_us) = std::mem::replace(&mut self.counted, counted);
+        let added_us = counted.1.saturating_sub(total_us);
+        if let Some(mean_us) = added_us.checked_div(counted.0.saturating_sub(syncs)) {
+            self.latest = (now_ms, mean_us);
+            self.waiting_ms = None;
+        }
+        self.waiting_ms = is_awaited.then(|| self.waiting_ms.unwrap_or(now_ms));
+        let in_progress_ms = now_ms.saturating_sub(self.waiting_ms.unwrap_or(now_ms));
+        let is_recent = now_ms < self.latest.0 + SYNC_EXPIRY_MS;
+        (in_progress_ms * 1000).max(if is_recent { self.latest.1 } else { 0 })
+    }
+}
+
+/// Whether one worker has been inside the same task since the last call. The other workers may run
+/// the watch meanwhile, but not the tasks that this one has woken.
+fn has_blocked_worker(workers: &Handle, before: &mut Vec<(u64, Duration)>) -> bool {
+    let metrics = workers.metrics();
+    let progress = |worker| {
+        let parks = metrics.worker_park_unpark_count(worker);
+        (parks, metrics.worker_total_busy_duration(worker))
+    };
+    let now: Vec<_> = (0..metrics.num_workers()).map(progress).collect();
+    // The count is even while a worker is not parked.
+    let mut pairs = now.iter().zip(before.iter());
+    let is_blocked = pairs.any(|(now, before)| now == before && now.0.is_multiple_of(2));
+    *before = now;
+    is_blocked
+}
+
+/// Returns whether `value` has just risen to `limit`.
+fn has_risen(is_high: &mut bool, value: Duration, limit: Duration) -> bool {
+    let was_high = *is_high;
+    *is_high = value >= if was_high { limit / 2 } else { limit };
+    *is_high && !was_high
+}
+
+async fn send_pulses(peers: Peers, store: Weak<LogStore>) {
+    let inner = &*peers.0;
+    let mut ticks = tokio::time::interval_at(on_second_line(Instant::now()), INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut meter, mut workers) = (SyncMeter::default(), Vec::new());
+    let (mut slow_disk, mut slow_link, mut stuck_ticks) = (false, false, 0u32);
+    loop {
+        ticks.tick().await;
+        let now_ms = inner.clock();
+        if inner.own.is_stuck(now_ms) {
+            // A process that was paused looks stuck for one tick.
+            stuck_ticks = stuck_ticks.saturating_add(1);
+            if stuck_ticks == 2 {
+                tracing::warn!(
+                    "worker threads have made no progress for 10 s; this node stops its \
+                     heartbeats, and the other nodes take over its queues. Restart it if it does \
+                     not recover"
+                );
+            }
+            continue;
+        }
+        stuck_ticks = 0;
+        if has_blocked_worker(&inner.runtime, &mut workers) {
+            inner.own.mark_busy(now_ms);
+        }
+        if let Some(store) = store.upgrade() {
+            let stats = store.journal().stats();
+            let counted = (stats.syncs, stats.sync_us.sum);
+            let sync_us = meter.sample(counted, store.flushes().awaits_sync(), now_ms);
+            inner.own.sync_us.store(sync_us, Relaxed);
+        }
+        let own = inner.timings().1;
+        let (kind, body) = match inner.versions.own().min >= V3 {
+            true => (kind::PULSE, encode_pulse(inner.start.elapsed(), &own)),
+            false => (kind::HEARTBEAT, Vec::new()),
+        };
+        let nodes = peers.nodes().into_iter();
+        for link in nodes.filter_map(|node| peers.link(node, Purpose::Stream)) {
+            // A full lane carries other data, which counts as a sign of life too.
+            let _ = link.push(Lane::Urgent, kind, 0, body.clone());
+        }
+        if has_risen(&mut slow_disk, own.sync, NOTABLE_SYNC) {
+            let sync_ms = own.sync.as_millis() as u64;
+            tracing::info!(sync_ms, "journal syncs are slow; timeouts follow them");
+        }
+        if has_risen(&mut slow_link, own.majority_round_trip, NOTABLE_ROUND_TRIP) {
+            tracing::info!(
+                round_trip_ms = own.majority_round_trip.as_millis() as u64,
+                "round trips to the other nodes are long; timeouts follow them"
+            );
+        }
+    }
+}
+
+impl Inner {
+    /// The measurements of all reachable nodes, and this node's own.
+    fn timings(&self) -> (Timings, NodeTiming) {
+        let id = self.me.read().node;
+        let mut own = NodeTiming {
+            sync: Duration::from_micros(self.own.sync_us.load(Relaxed)),
+            is_busy: self.own.is_busy(self.clock()),
+            ..NodeTiming::default()
+        };
+        let mut timings = Timings::default();
+        let entries = self.entries.read();
+        timings.members = entries.len() + 1;
+        for (node, entry) in entries.iter() {
+            if self.board.state(*node).0 == PeerState::Up {
+                let measured = entry.measured.lock();
+                let timing = NodeTiming {
+                    round_trip: measured.round_trip(),
+                    ..measured.reported
+                };
+                timings.nodes.insert(*node, timing);
+            }
+        }
+        timings.nodes.insert(id, own);
+        own.majority_round_trip = timings.of_majority(|node| node.round_trip);
+        timings.nodes.insert(id, own);
+        (timings, own)
+    }
+}
+
+impl Peers {
+    /// Starts the `heartbeat` thread, which runs until [`Peers::stop`] and reports the sync time of
+    /// `store`. Call once, before [`Peers::set_peers`].
+    ///
+    /// # Errors
+    /// The system refuses a thread.
+    pub fn start_heartbeat_thread(&self, store: Weak<LogStore>) -> io::Result<()> {
+        let (running, stopped) = oneshot::channel::<()>();
+        let (started, handle) = std::sync::mpsc::channel();
+        let pulses = send_pulses(self.clone(), store);
+        let run = move || match Builder::new_current_thread().enable_all().build() {
+            Ok(runtime) => {
+                let _ = started.send(Ok(runtime.handle().clone()));
+                runtime.spawn(pulses);
+                let _ = runtime.block_on(stopped);
+                runtime.shutdown_background();
+            }
+            Err(error) => drop(started.send(Err(error))),
+        };
+        let thread = std::thread::Builder::new().name("heartbeat".to_owned());
+        thread.spawn(run)?;
+        let handle = handle.recv().map_err(io::Error::other)??;
+        let _ = self.0.own.runtime.set(handle);
+        // The thread ends when this task is aborted or its runtime is dropped.
+        self.spawn(async move {
+            let _running = running;
+            std::future::pending::<()>().await;
+        });
+        Ok(())
+    }
+
+    /// The measurements of this node and of its reachable peers.
+    pub fn timings(&self) -> Timings {
+        self.0.timings().0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sync_time_is_the_latest_sync_or_the_one_in_progress() {
+        let mut meter = SyncMeter::default();
+        assert_eq!(meter.sample((10, 5000), true, 200), 500);
+        assert_eq!(meter.sample((10, 5000), true, 3200), 3_000_000);
+        assert_eq!(meter.sample((11, 4_005_000), true, 4200), 4_000_000);
+        assert_eq!(meter.sample((11, 4_005_000), false, 9000), 4_000_000);
+        assert_eq!(meter.sample((11, 4_005_000), false, 34_200), 0);
+        assert_eq!(meter.sample((13, 4_006_000), false, 34_400), 500);
+    }
+
+    #[test]
+    fn round_trip_ignores_queueing_and_busy_peers() {
+        let mut measured = Measured::default();
+        let echo = |measured: &mut Measured, ms| {
+            measured.record_echo(&[0; 8], Duration::from_millis(ms));
+            measured.round_trip().as_millis()
+        };
+        assert_eq!(echo(&mut measured, 2), 2);
+        assert!((1..SAMPLES).all(|_| echo(&mut measured, 200) == 2));
+        assert_eq!(echo(&mut measured, 210), 200);
+        let busy = NodeTiming {
+            sync: Duration::from_secs(5),
+            majority_round_trip: Duration::from_millis(200),
+            is_busy: true,
+            ..NodeTiming::default()
+        };
+        let pulse = encode_pulse(Duration::ZERO, &busy);
+        measured.record_pulse(&pulse[..16]);
+        assert_eq!(measured.reported, NodeTiming::default());
+        measured.record_pulse(&pulse);
+        assert_eq!(measured.reported, busy);
+        assert!((0..2 * SAMPLES).all(|_| echo(&mut measured, 3000) == 200));
+    }
+
+    #[test]
+    fn late_workers_are_busy_and_then_stuck() {
+        let own = Own::default();
+        own.workers_ran(100);
+        assert!(!own.is_busy(250) && own.is_busy(251));
+        assert!(!own.is_stuck(10_099) && own.is_stuck(10_100));
+        (5000..7000).step_by(50).for_each(|ms| own.workers_ran(ms));
+        assert!(own.is_busy(6999) && !own.is_busy(7000));
+    }
+}
