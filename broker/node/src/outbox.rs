@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::Sender;
 
 use atomic_waker::AtomicWaker;
-use leveret_queue::{DELIVERIES_KEPT, Delivery, Link, Waiter};
+use leveret_queue::{DELIVERIES_KEPT, Delivery, Link, Store, Waiter};
+use leveret_replication::BodyStore;
 use leveret_topology::OwnerId;
 use parking_lot::Mutex;
 
@@ -21,6 +22,9 @@ use leveret_topology::QueueInfo;
 /// The limit on queued delivery bytes per connection. Queues skip the connection's consumers until
 /// it has drained.
 pub const OUTBOX_BYTES_MAX: usize = 1 << 20;
+
+/// The same limit while the node's memory budget is exceeded.
+const OUTBOX_BYTES_TIGHT: usize = 64 << 10;
 
 /// With this many events queued, the broker stops reading from the connection, because each further
 /// method could cause another event.
@@ -70,9 +74,39 @@ pub struct Outbox {
     congested: AtomicBool,
     pending: AtomicBool,
     waker: AtomicWaker,
+    /// Says whether the memory budget is exceeded.
+    budget: Option<Arc<BodyStore>>,
 }
 
 impl Outbox {
+    /// Creates an outbox that takes fewer deliveries while the memory budget of `store` is exceeded.
+    pub fn within_budget(store: Arc<BodyStore>) -> Outbox {
+        Outbox {
+            budget: Some(store),
+            ..Outbox::default()
+        }
+    }
+
+    /// The current limit on queued delivery bytes.
+    #[inline]
+    fn bytes_max(&self) -> usize {
+        match &self.budget {
+            Some(store) if store.memory_tight() => OUTBOX_BYTES_TIGHT,
+            _ => OUTBOX_BYTES_MAX,
+        }
+    }
+
+    /// Frees the capacity that an earlier burst left behind.
+    pub fn free_buffers(&self) {
+        let mut inner = self.inner.lock();
+        if inner.deliveries.is_empty() {
+            inner.deliveries = Vec::new();
+        }
+        if inner.waiters.is_empty() {
+            inner.waiters = VecDeque::new();
+        }
+    }
+
     /// Registers the task's waker. The task calls this before its last check for work.
     pub fn register(&self, waker: &std::task::Waker) {
         self.waker.register(waker);
@@ -146,7 +180,7 @@ impl Outbox {
     /// first few of thousands can fill the outbox again.
     pub fn next_waiter(&self) -> Option<Waiter> {
         let mut inner = self.inner.lock();
-        let is_full = self.queued_bytes.load(Ordering::Acquire) >= OUTBOX_BYTES_MAX;
+        let is_full = self.queued_bytes.load(Ordering::Acquire) >= self.bytes_max();
         (!is_full).then(|| inner.waiters.pop_front())?
     }
 
@@ -176,7 +210,8 @@ impl Outbox {
 impl Link for Outbox {
     #[inline]
     fn room(&self) -> usize {
-        OUTBOX_BYTES_MAX.saturating_sub(self.queued_bytes.load(Ordering::Acquire))
+        self.bytes_max()
+            .saturating_sub(self.queued_bytes.load(Ordering::Acquire))
     }
 
     fn deliver(&self, deliveries: &mut Vec<Delivery>) {
@@ -201,7 +236,7 @@ impl Link for Outbox {
         if inner.closed {
             return true;
         }
-        if self.queued_bytes.load(Ordering::Acquire) < OUTBOX_BYTES_MAX {
+        if self.queued_bytes.load(Ordering::Acquire) < self.bytes_max() {
             return false;
         }
         inner.waiters.push_back(waiter);

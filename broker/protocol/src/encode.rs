@@ -226,6 +226,29 @@ pub fn put_content(
     }
 }
 
+/// Appends the frames of [`put_content`] without the bytes of the body, which the caller sends from
+/// where they are. Returns the offset in `out` at which the first part of the body belongs. Each
+/// further part belongs [`FRAME_OVERHEAD`] bytes later; parts have [`body_part_max`] bytes.
+pub fn put_content_frames(
+    out: &mut Vec<u8>,
+    channel: u16,
+    method: &impl ContentMethod,
+    properties: &[u8],
+    body_len: usize,
+    frame_max: u32,
+) -> usize {
+    let part_max = body_part_max(frame_max);
+    method.put_frame(channel, out);
+    put_header_frame(channel, properties, body_len as u64, out);
+    let first = out.len() + FRAME_HEAD;
+    for start in (0..body_len).step_by(part_max) {
+        let size = part_max.min(body_len - start);
+        out.extend_from_slice(&frame_head(BODY, channel, size as u32));
+        out.push(FRAME_END);
+    }
+    first
+}
+
 /// Appends basic.ack: a publisher confirm.
 #[inline]
 pub fn put_ack(out: &mut Vec<u8>, channel: u16, delivery_tag: u64, multiple: bool) {

@@ -6,6 +6,7 @@
 
 use std::cell::RefCell;
 use std::future::poll_fn;
+use std::io::IoSlice;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -24,8 +25,8 @@ const READ_BYTES: usize = 128 << 10;
 /// A larger frame is assembled in place. Only clients that negotiated a larger `frame_max` send
 /// one.
 const LARGE_FRAME_BYTES: usize = 2 * READ_BYTES;
-/// An output buffer with more capacity than this is freed when it is empty.
-const OUTPUT_KEEP_BYTES: usize = 256 << 10;
+/// Maximum slices in one vectored write. A large body takes two for each frame.
+const SLICES_MAX: usize = 32;
 /// Maximum iterations in one poll before the task yields.
 const ITERATIONS_MAX: usize = 16;
 /// Time budget of one poll of all connections; each yields after its share. Inter-node heartbeats
@@ -70,7 +71,6 @@ struct Task<S> {
     has_unprocessed: bool,
     /// The peer has closed its side. Its earlier input is still processed.
     peer_closed: bool,
-    written: usize,
     /// The stream may still buffer written bytes.
     unflushed: bool,
     stage: Stage,
@@ -118,7 +118,6 @@ where
         partial: Vec::new(),
         has_unprocessed: false,
         peer_closed: false,
-        written: 0,
         unflushed: false,
         stage: Stage::Open,
         timer: Box::pin(sleep(Duration::from_secs(1))),
@@ -161,6 +160,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
             }
             if !progress && !self.connection.outbox().is_pending() {
                 self.connection.set_traffic(self.received, self.sent);
+                self.connection.account(self.partial.capacity());
                 return Poll::Pending;
             }
             let elapsed = started.elapsed();
@@ -352,7 +352,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
 
     fn hung_up(&mut self, why: &str) {
         self.connection.abort(why);
-        self.connection.output().clear();
+        self.connection.discard_output();
         self.stage = Stage::Draining;
         self.closing_since_ms = Some(0);
     }
@@ -360,21 +360,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
     /// Writes pending output. Returns whether there was progress.
     fn write(&mut self, cx: &mut Context<'_>) -> bool {
         let mut progress = false;
-        loop {
-            let out = self.connection.output();
-            let rest = out.get(self.written..).unwrap_or_default();
-            if rest.is_empty() {
-                out.clear();
-                self.written = 0;
-                if out.capacity() > OUTPUT_KEEP_BYTES {
-                    *out = Vec::new();
-                }
-                break;
-            }
-            match Pin::new(&mut self.stream).poll_write(cx, rest) {
+        while self.connection.has_output() {
+            let mut slices = [IoSlice::new(&[]); SLICES_MAX];
+            let filled = self.connection.output_slices(&mut slices);
+            let stream = Pin::new(&mut self.stream);
+            let written = match slices.get(..filled).unwrap_or_default() {
+                [only] => stream.poll_write(cx, only),
+                several => stream.poll_write_vectored(cx, several),
+            };
+            match written {
                 Poll::Pending => break,
                 Poll::Ready(Ok(n)) if n > 0 => {
-                    self.written += n;
+                    self.connection.advance_output(n);
                     self.sent = (self.sent.0 + n as u64, self.sent.1 + 1);
                     self.last_write_ms = self.node.now_ms();
                     progress = true;
@@ -384,14 +381,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
                     return true;
                 }
             }
-        }
-        // Drop the written prefix, so that a slowly drained buffer does not grow. This moves the
-        // remainder, so wait until half is written: otherwise most of a large message would move
-        // hundreds of times.
-        let out = self.connection.output();
-        if self.written > OUTPUT_KEEP_BYTES.max(out.len() / 2) {
-            out.drain(..self.written);
-            self.written = 0;
         }
         // TLS buffers bytes until a flush, which may have to wait for the socket. On plain TCP a
         // flush does nothing.
@@ -483,6 +472,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
             return true;
         }
         self.connection.tick();
+        self.connection.free_buffers();
         let heartbeat_ms = u64::from(self.connection.heartbeat_s()) * 1000;
         if heartbeat_ms == 0 || self.stage == Stage::Draining {
             return false;
@@ -502,13 +492,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
             return true;
         }
         if now_ms.saturating_sub(self.last_write_ms) >= heartbeat_ms / 2
-            && self.connection.output().is_empty()
+            && !self.connection.has_output()
         {
             put_heartbeat(self.connection.output());
             return true;
-        }
-        if self.connection.output().is_empty() {
-            *self.connection.output() = Vec::new();
         }
         false
     }
@@ -516,7 +503,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
     /// Once all output is written, shuts down the write side and waits for the peer to close.
     /// Returns whether the task is finished.
     fn poll_finished(&mut self, cx: &mut Context<'_>) -> bool {
-        if self.connection.reading() != Reading::Over || !self.connection.output().is_empty() {
+        if self.connection.reading() != Reading::Over || self.connection.has_output() {
             return false;
         }
         if self.closing_since_ms == Some(0) {

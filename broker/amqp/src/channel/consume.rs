@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use leveret_node::Subscription;
 use leveret_node::pending_reply::{Answer, Question};
-use leveret_protocol::encode::{self, GetOk};
+use leveret_protocol::encode::GetOk;
 use leveret_protocol::method::{
     BasicCancel, BasicCancelOk, BasicConsume, BasicConsumeOk, BasicGet, BasicGetEmpty,
 };
@@ -311,7 +311,7 @@ impl Channel {
         let counted = got
             .delivery_count
             .map(|n| with_header(properties, DELIVERY_COUNT, n.into()));
-        encode::put_content(
+        core.output.put_content(
             &mut core.out,
             self.number,
             &GetOk {
@@ -321,8 +321,7 @@ impl Channel {
                 routing_key,
                 message_count: u32::try_from(got.remaining).unwrap_or(u32::MAX),
             },
-            counted.as_deref().unwrap_or(properties),
-            body,
+            (&got.message, counted.as_deref().unwrap_or(properties), body),
             core.frame_max,
         );
         if core.tap.is_some() {

@@ -2,7 +2,7 @@
 
 use leveret_node::Subscription;
 use leveret_node::outbox::Outbox;
-use leveret_protocol::encode::{self, Deliver};
+use leveret_protocol::encode::Deliver;
 use leveret_queue::Delivery;
 
 use super::consume::{DELIVERY_COUNT, with_header};
@@ -37,7 +37,7 @@ impl Channel {
             false => delivery.delivery_count.map(|n| (DELIVERY_COUNT, n.into())),
         };
         let counted = counted.map(|(name, number)| with_header(properties, name, number));
-        encode::put_content(
+        core.output.put_content(
             &mut core.out,
             self.number,
             &Deliver {
@@ -47,8 +47,11 @@ impl Channel {
                 exchange,
                 routing_key,
             },
-            counted.as_deref().unwrap_or(properties),
-            body,
+            (
+                &delivery.message,
+                counted.as_deref().unwrap_or(properties),
+                body,
+            ),
             core.frame_max,
         );
         core.counts.delivered(consumer.no_ack, delivery.redelivered);

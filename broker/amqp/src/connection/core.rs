@@ -15,6 +15,7 @@ use leveret_topology::OwnerId;
 use leveret_trace::Tap;
 
 use super::RouteCache;
+use super::output::Output;
 
 /// Replies that must not be sent until a journal record is durable. The connection processes no
 /// input in the meantime.
@@ -40,6 +41,8 @@ pub struct Core {
     pub session: Principal,
     /// Encoded frames waiting to be written to the socket.
     pub out: Vec<u8>,
+    /// How much of `out` is written, and the large bodies that belong between its frames.
+    pub(crate) output: Output,
     /// Publishes and settlements that were parsed but not yet submitted.
     pub batch: Batch,
     /// Submitted publishes that are not yet durable or committed.
@@ -105,6 +108,7 @@ impl Core {
             id,
             session,
             out: Vec::new(),
+            output: Output::default(),
             batch: Batch::default(),
             confirms,
             routes: RouteCache::default(),

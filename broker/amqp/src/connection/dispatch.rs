@@ -60,7 +60,7 @@ impl Connection {
                 break;
             }
             if self.is_held()
-                || self.core.out.len() >= OUTPUT_BYTES_MAX
+                || self.core.output_bytes() >= OUTPUT_BYTES_MAX
                 || self.core.places >= FAN_OUT_MAX
             {
                 self.input_deferred = true;

@@ -2,7 +2,7 @@
 //!
 //! [`Connection`] has no socket. The server's task passes the bytes that it reads to
 //! [`Connection::input`], polls for deliveries, events and confirms, and writes
-//! [`Connection::output`] to the socket. Time comes from the node's clock, and the task calls
+//! [`Connection::output_slices`] to the socket. Time comes from the node's clock, and the task calls
 //! [`Connection::tick`] to enforce consumer timeouts.
 
 mod ask;
@@ -10,6 +10,8 @@ mod core;
 mod dispatch;
 mod fault;
 mod handshake;
+mod memory;
+mod output;
 mod publish;
 mod replies;
 mod routes;
@@ -19,12 +21,12 @@ use std::sync::atomic::Ordering;
 
 use leveret_node::outbox::{Event, Outbox};
 use leveret_node::pending_reply::Question;
-use leveret_node::run_blocking;
 use leveret_node::{ConnectionInfo, Node};
 use leveret_protocol::method::{
     ConnectionBlocked, ConnectionClose, ConnectionCloseOk, ConnectionUnblocked,
 };
 use leveret_protocol::{ReplyCode, ShortStr};
+use leveret_queue::memory::{Area, Charge};
 use leveret_queue::{DELIVERIES_KEPT, Delivery};
 use leveret_stats::Flow;
 use leveret_topology::{Name, QueueId};
@@ -104,13 +106,15 @@ pub struct Connection {
     discards_input: bool,
     /// Input was left unprocessed because the connection had to wait.
     input_deferred: bool,
+    /// Counts the connection's buffers in the memory breakdown.
+    charge: Charge,
 }
 
 impl Connection {
     /// Creates the state machine for an accepted socket.
     pub fn new(node: Arc<Node>, peer: Peer) -> Connection {
         let id = node.new_owner();
-        let outbox = Arc::new(Outbox::default());
+        let outbox = Arc::new(Outbox::within_budget(Arc::clone(node.bodies())));
         let session = handshake::anonymous();
         let frame_max = node.config().limits.initial_frame_max.max(4096);
         Connection {
@@ -128,6 +132,7 @@ impl Connection {
             checked_s: 0,
             discards_input: false,
             input_deferred: false,
+            charge: Charge::new(Area::Connections, 0),
         }
     }
 
@@ -137,7 +142,10 @@ impl Connection {
     }
 
     /// The bytes to write to the socket. The caller removes those that it has written.
+    ///
+    /// This copies large bodies into the buffer; [`Connection::output_slices`] does not.
     pub fn output(&mut self) -> &mut Vec<u8> {
+        self.core.output.flatten(&mut self.core.out);
         &mut self.core.out
     }
 
@@ -196,7 +204,8 @@ impl Connection {
 
     /// The flow-control state that the management API reports.
     fn flow(&self) -> Flow {
-        let held_back = self.core.confirms.is_full() || self.core.out.len() >= OUTPUT_BYTES_MAX;
+        let held_back =
+            self.core.confirms.is_full() || self.core.output_bytes() >= OUTPUT_BYTES_MAX;
         match self.blocked {
             Some(_) if self.core.published => Flow::Blocked,
             Some(_) => Flow::Blocking,
@@ -234,7 +243,7 @@ impl Connection {
         if self.phase == Phase::Closed {
             Reading::Over
         } else if self.is_held()
-            || self.core.out.len() >= OUTPUT_BYTES_MAX
+            || self.core.output_bytes() >= OUTPUT_BYTES_MAX
             || self.core.confirms.is_full()
             // A method that has its answer must finish, because deliveries wait for it.
             || (self.is_blocked() || self.core.outbox.is_congested()) && self.core.asked.is_empty()
@@ -275,7 +284,7 @@ impl Connection {
         // Deliveries wait for a suspended method, which can change their target: a consumer exists
         // only once its consume-ok is sent.
         if self.phase == Phase::Running
-            && self.core.out.len() < DELIVER_BYTES_MAX
+            && self.core.output_bytes() < DELIVER_BYTES_MAX
             && self.core.asked.is_empty()
         {
             self.deliver();
@@ -314,7 +323,7 @@ impl Connection {
         let mut deliveries = std::mem::take(&mut self.core.deliveries);
         let mut count = 0;
         for delivery in &deliveries {
-            if self.core.out.len() >= DELIVER_BYTES_MAX {
+            if self.core.output_bytes() >= DELIVER_BYTES_MAX {
                 break;
             }
             bytes += Outbox::weight(delivery);
@@ -339,10 +348,7 @@ impl Connection {
         if channel.generation() as u16 != generation || channel.is_closing() {
             return;
         }
-        // Encoding copies the body, which can take long for a large one.
-        run_blocking(delivery.message.body_len() as usize, || {
-            channel.deliver_any(&mut self.core, index, delivery);
-        });
+        channel.deliver_any(&mut self.core, index, delivery);
     }
 
     fn take_events(&mut self) {
