@@ -17,6 +17,10 @@ use crate::traces::Traces;
 /// a minute or more for a leader, a majority or a disk, and health checks and metrics must still be
 /// served during that time.
 const CHANGES_MAX: usize = 6;
+/// Limit on concurrent listings and exports. Each holds a snapshot until its client has read it.
+const LISTINGS_MAX: usize = 8;
+/// The same for scrapes of per-object metrics, which need no login and must not delay listings.
+const SCRAPES_MAX: usize = 4;
 /// The shortest time between two samplings.
 const GAP_MIN_MS: u64 = 1_000;
 
@@ -26,6 +30,8 @@ pub struct Api {
     samples: Mutex<Samples>,
     traces: Arc<Traces>,
     changes: Arc<Semaphore>,
+    scrapes: Arc<Semaphore>,
+    listings: Arc<Semaphore>,
 }
 
 impl std::fmt::Debug for Api {
@@ -42,6 +48,8 @@ impl Api {
             samples: Mutex::default(),
             traces: Arc::default(),
             changes: Arc::new(Semaphore::new(CHANGES_MAX)),
+            scrapes: Arc::new(Semaphore::new(SCRAPES_MAX)),
+            listings: Arc::new(Semaphore::new(LISTINGS_MAX)),
         })
     }
 
@@ -53,6 +61,16 @@ impl Api {
     /// Waits until fewer than [`CHANGES_MAX`] mutating requests are in flight.
     pub(crate) async fn change_permit(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.changes).acquire_owned().await.ok()
+    }
+
+    /// Waits until fewer than [`LISTINGS_MAX`] listings are in flight.
+    pub(crate) async fn listing_permit(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.listings).acquire_owned().await.ok()
+    }
+
+    /// Waits until fewer than [`SCRAPES_MAX`] scrapes of per-object metrics are in flight.
+    pub(crate) async fn scrape_permit(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.scrapes).acquire_owned().await.ok()
     }
 
     /// Locks the samples that rates are computed from, after discarding them if statistics were

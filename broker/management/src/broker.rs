@@ -101,6 +101,10 @@ pub trait Broker: Send + Sync + 'static {
     fn samples_forgotten(&self) -> u64;
     /// The node that answers. Asks nobody else.
     fn node(&self) -> NodeReport;
+    /// The memory of the node that answers by use, in bytes.
+    fn memory_breakdown(&self) -> Vec<(&'static str, u64)> {
+        Vec::new()
+    }
     /// The nodes of the cluster; those that do not answer have nothing but their names.
     fn nodes(&self) -> Vec<NodeReport>;
     /// Numbers of queues by their ids: of those that a node leads. Those whose leader does not answer are missing.

@@ -143,7 +143,22 @@ impl Call {
     /// # Errors
     /// 400 for pages that make no sense.
     pub fn list(&self, items: Vec<Value>, order: &[&str]) -> Result {
-        Ok(Reply::Json(self.view()?.list(items, order)?))
+        let selection = self.view()?.select(items, order, Value::clone)?;
+        Ok(selection.reply(|item| item))
+    }
+
+    /// A list that may be long. `item` renders a row, once for sorting and once for sending.
+    ///
+    /// # Errors
+    /// As [`Call::list`].
+    pub fn list_rows<T: Send + 'static>(
+        &self,
+        rows: Vec<T>,
+        order: &[&str],
+        item: impl Fn(&T) -> Value + Send + 'static,
+    ) -> Result {
+        let selection = self.view()?.select(rows, order, &item)?;
+        Ok(selection.reply(move |row| item(&row)))
     }
 
     /// One thing, with the columns that are asked for.

@@ -33,6 +33,7 @@ mod reply;
 mod restrictions;
 mod routes;
 pub mod server;
+mod stream;
 mod text;
 mod totals;
 mod trace_request;

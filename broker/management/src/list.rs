@@ -1,11 +1,13 @@
 //! Lists as they are asked for: sorted, filtered by name, in pages, with some columns.
+//!
+//! A list is sorted and filtered by compact keys, and its items are rendered one at a time while
+//! they are sent. Only one item exists as a JSON tree at any moment.
 
-use std::cmp::Ordering;
-
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use crate::pattern::Pattern;
-use crate::reply::{Failure, Result};
+use crate::reply::{Failure, Reply, Result};
+use crate::stream::Pieces;
 
 /// Items of a page if its size is not said.
 const PAGE_SIZE_DEFAULT: usize = 100;
@@ -34,22 +36,12 @@ const FILTERED: [&str; 3] = [
 ];
 
 impl Filter {
-    fn retain(&self, items: &mut Vec<Value>) -> Result<()> {
-        let mut names: Vec<(usize, &str)> = Vec::with_capacity(items.len());
-        for (at, item) in items.iter().enumerate() {
-            let fields = FILTERED.iter().filter_map(|f| dotted(item, f)?.as_str());
-            names.extend(fields.map(|name| (at, name)));
-        }
+    /// Keeps the names that match.
+    fn retain(&self, names: &mut Vec<(usize, String)>) -> Result<()> {
         match self {
             Filter::Part(part) => names.retain(|(_, name)| name.to_lowercase().contains(part)),
-            Filter::Pattern(pattern) => pattern.retain(&mut names, |(_, name)| name)?,
+            Filter::Pattern(pattern) => pattern.retain(names, |(_, name)| name)?,
         }
-        let mut matches = vec![false; items.len()];
-        for (at, _) in names {
-            matches[at] = true;
-        }
-        let mut matches = matches.into_iter();
-        items.retain(|_| matches.next() == Some(true));
         Ok(())
     }
 }
@@ -84,99 +76,109 @@ impl View {
         })
     }
 
-    /// A list of what is there already, in the order of these columns unless the query says another.
-    ///
-    /// # Errors
-    /// 400 for a page that is out of range.
-    pub fn list(&self, items: Vec<Value>, order: &[&str]) -> Result<Value> {
-        self.lazy(items, order, &[], |items| items)
+    /// Whether the sort column is one of `known`, or there is none.
+    pub fn sorts_within(&self, known: &[&str]) -> bool {
+        let first = self.sort.as_deref().and_then(|sort| sort.split('.').next());
+        first.is_none_or(|column| known.contains(&column))
     }
 
-    /// The same for a list whose items are made in two steps: `basic` names the columns that they have already, and `more` adds the
-    /// others, to one page only if neither order nor filter need them for all.
+    /// Whether the query asks only for columns of `known`.
+    pub fn shows_within(&self, known: &[&str]) -> bool {
+        let columns = self.columns.as_ref();
+        columns.is_some_and(|columns| columns.all(|column| known.contains(&column)))
+    }
+
+    /// Sorts and filters `rows`, and keeps those of the requested page. `order` is the default
+    /// order. `item` renders a row with at least the columns that sort and filter it.
     ///
     /// # Errors
     /// 400 for a page that is out of range.
-    pub fn lazy(
-        &self,
-        mut items: Vec<Value>,
+    pub fn select<T>(
+        self,
+        rows: Vec<T>,
         order: &[&str],
-        basic: &[&str],
-        more: impl FnOnce(Vec<Value>) -> Vec<Value>,
-    ) -> Result<Value> {
-        let has = |column: &str| basic.contains(&column.split('.').next().unwrap_or(column));
-        let is_basic = self.columns.as_ref().is_some_and(|c| c.all(has));
-        let early = self.sort.as_deref().is_none_or(has);
-        let mut more = Some(more).filter(|_| !is_basic || !early);
-        if !early && let Some(more) = more.take() {
-            items = more(items);
-        }
-        self.last(items, order, more)
-    }
-
-    /// A list to which `more` adds what nobody sorts or filters by: to one page only, if there are pages.
-    ///
-    /// # Errors
-    /// 400 for a page that is out of range.
-    pub fn last(
-        &self,
-        mut items: Vec<Value>,
-        order: &[&str],
-        more: Option<impl FnOnce(Vec<Value>) -> Vec<Value>>,
-    ) -> Result<Value> {
-        self.sort(&mut items, order);
-        let whole = items.len();
-        let Some(page) = &self.page else {
-            if let Some(more) = more {
-                items = more(items);
-            }
-            return Ok(Value::Array(self.pick(items)));
-        };
-        if let Some(filter) = &page.name {
-            filter.retain(&mut items)?;
-        }
-        let filtered = items.len();
-        let start = page.size.saturating_mul(page.number - 1);
-        if start > 0 && start >= filtered {
-            let reason = format!(
-                "Page out of range, page: {} page size: {}, len: {filtered}",
-                page.number, page.size
-            );
-            return Err(Failure::new(400, "page_out_of_range", reason));
-        }
-        let mut items: Vec<Value> = items.into_iter().skip(start).take(page.size).collect();
-        if let Some(more) = more {
-            items = more(items);
-        }
-        Ok(json!({
-            "filtered_count": filtered,
-            "item_count": items.len(),
-            "items": self.pick(items),
-            "page": page.number,
-            "page_count": filtered.div_ceil(page.size),
-            "page_size": page.size,
-            "total_count": whole,
-        }))
-    }
-
-    fn sort(&self, items: &mut [Value], order: &[&str]) {
+        mut item: impl FnMut(&T) -> Value,
+    ) -> Result<Selection<T>> {
         let mut columns: Vec<&str> = self.sort.as_deref().into_iter().collect();
         columns.extend(order.iter().filter(|c| self.sort.as_deref() != Some(**c)));
-        items.sort_by(|a, b| {
-            let of = |column: &&str| compare(dotted(a, column), dotted(b, column));
-            let unequal = columns.iter().map(of).find(|order| order.is_ne());
-            unequal.unwrap_or(Ordering::Equal)
-        });
+        let filter = self.page.as_ref().and_then(|page| page.name.as_ref());
+        let (total, width) = (rows.len(), columns.len());
+        let (mut keys, mut names) = (Vec::with_capacity(total * width), Vec::new());
+        for (at, row) in rows.iter().enumerate() {
+            let item = item(row);
+            keys.extend(columns.iter().map(|column| Key::of(dotted(&item, column))));
+            if filter.is_some() {
+                let fields = FILTERED.iter().filter_map(|f| dotted(&item, f)?.as_str());
+                names.extend(fields.map(|name| (at, name.to_owned())));
+            }
+        }
+        let mut sorted: Vec<usize> = match filter {
+            Some(filter) => {
+                filter.retain(&mut names)?;
+                names.into_iter().map(|(at, _)| at).collect()
+            }
+            None => (0..total).collect(),
+        };
+        sorted.dedup();
+        sorted.sort_by_key(|at| keys.get(at * width..(at + 1) * width));
+        drop(keys);
         if self.reverse {
-            items.reverse();
+            sorted.reverse();
         }
+        let (mut open, mut close) = ("[".to_owned(), "]".to_owned());
+        if let Some(Page { number, size, .. }) = self.page {
+            let (filtered, start) = (sorted.len(), size.saturating_mul(number - 1));
+            if start > 0 && start >= filtered {
+                let reason =
+                    format!("Page out of range, page: {number} page size: {size}, len: {filtered}");
+                return Err(Failure::new(400, "page_out_of_range", reason));
+            }
+            sorted = sorted.into_iter().skip(start).take(size).collect();
+            let (count, pages) = (sorted.len(), filtered.div_ceil(size));
+            open = format!(r#"{{"filtered_count":{filtered},"item_count":{count},"items":["#);
+            close = format!(
+                r#"],"page":{number},"page_count":{pages},"page_size":{size},"total_count":{total}}}"#
+            );
+        }
+        let mut rows: Vec<Option<T>> = rows.into_iter().map(Some).collect();
+        let rows = sorted.into_iter().filter_map(|at| rows.get_mut(at)?.take());
+        Ok(Selection {
+            rows: rows.collect(),
+            open,
+            close,
+            columns: self.columns,
+        })
     }
+}
 
-    fn pick(&self, mut items: Vec<Value>) -> Vec<Value> {
-        if let Some(columns) = &self.columns {
-            items.iter_mut().for_each(|item| columns.pick(item));
-        }
-        items
+/// The rows of a response in their order, and the JSON around them.
+#[derive(Debug)]
+pub struct Selection<T> {
+    /// The selected rows.
+    pub rows: Vec<T>,
+    open: String,
+    close: String,
+    columns: Option<Columns>,
+}
+
+impl<T: Send + 'static> Selection<T> {
+    /// The response. `item` renders each row when the client is ready for it.
+    pub fn reply(self, mut item: impl FnMut(T) -> Value + Send + 'static) -> Reply {
+        let columns = self.columns;
+        let items = self.rows.into_iter().enumerate().map(move |(at, row)| {
+            let mut item = item(row);
+            if let Some(columns) = &columns {
+                columns.pick(&mut item);
+            }
+            // Values of JSON always have a text.
+            let mut text = serde_json::to_string(&item).unwrap_or_default();
+            if at > 0 {
+                text.insert(0, ',');
+            }
+            text
+        });
+        let all = std::iter::once(self.open).chain(items).chain([self.close]);
+        Reply::Stream(Pieces::new(all))
     }
 }
 
@@ -184,28 +186,35 @@ fn dotted<'a>(item: &'a Value, column: &str) -> Option<&'a Value> {
     column.split('.').try_fold(item, |at, name| at.get(name))
 }
 
-/// Erlang's order of what JSON is there: numbers, then words by their letters, lists, texts. What is missing counts as 0.
-fn compare(a: Option<&Value>, b: Option<&Value>) -> Ordering {
-    fn rank(value: &Value) -> u8 {
+/// A column's value in Erlang's term order. Objects are equal to each other, and so are arrays.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Key {
+    /// The bits of a float, rearranged so that they sort as the numbers do.
+    Number(i64),
+    False,
+    Null,
+    True,
+    Object,
+    Array,
+    Text(Box<str>),
+}
+
+impl Key {
+    /// A missing value counts as 0.
+    fn of(value: Option<&Value>) -> Key {
         match value {
-            Value::Number(_) => 0,
-            Value::Bool(false) => 1,
-            Value::Null => 2,
-            Value::Bool(true) => 3,
-            Value::Object(_) => 4,
-            Value::Array(_) => 5,
-            Value::String(_) => 6,
+            None => Key::Number(0),
+            Some(Value::Number(number)) => {
+                let bits = number.as_f64().unwrap_or(0.0).to_bits() as i64;
+                Key::Number(if bits < 0 { bits ^ i64::MAX } else { bits })
+            }
+            Some(Value::Bool(false)) => Key::False,
+            Some(Value::Null) => Key::Null,
+            Some(Value::Bool(true)) => Key::True,
+            Some(Value::Object(_)) => Key::Object,
+            Some(Value::Array(_)) => Key::Array,
+            Some(Value::String(text)) => Key::Text(text.as_str().into()),
         }
-    }
-    let zero = Value::from(0);
-    let (a, b) = (a.unwrap_or(&zero), b.unwrap_or(&zero));
-    match (a, b) {
-        (Value::Number(a), Value::Number(b)) => {
-            let (a, b) = (a.as_f64().unwrap_or(0.0), b.as_f64().unwrap_or(0.0));
-            a.total_cmp(&b)
-        }
-        (Value::String(a), Value::String(b)) => a.cmp(b),
-        _ => rank(a).cmp(&rank(b)),
     }
 }
 
@@ -288,7 +297,23 @@ fn pick(item: &mut Value, paths: &[&[String]]) {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    fn parse(reply: Reply) -> Value {
+        let Reply::Stream(pieces) = reply else {
+            panic!("not streamed");
+        };
+        serde_json::from_str(&pieces.collect::<String>()).unwrap()
+    }
+
+    impl View {
+        fn list(self, items: Vec<Value>, order: &[&str]) -> Result<Value> {
+            let selection = self.select(items, order, Value::clone)?;
+            Ok(parse(selection.reply(|item| item)))
+        }
+    }
 
     fn view(query: &str) -> Result<View> {
         View::of(&crate::text::query(query))
@@ -387,14 +412,17 @@ mod tests {
     }
 
     #[test]
-    fn only_a_page_is_made_whole() {
-        let mut made = 0;
-        let more = |items: Vec<Value>| {
-            made += items.len();
-            items
-        };
-        let view = view("page=1&page_size=2").unwrap();
-        view.lazy(items(), &["name"], &["name"], more).unwrap();
-        assert_eq!(made, 2);
+    fn numbers_sort_by_value() {
+        let items = [("d", 2.5), ("a", -7.0), ("c", 0.0), ("b", -0.5), ("e", 1e9)];
+        let items = items.map(|(name, value)| json!({"name": name, "v": value}));
+        let list = view("sort=v").unwrap().list(items.to_vec(), &["name"]);
+        assert_eq!(names(&list.unwrap()), ["a", "b", "c", "d", "e"]);
+    }
+
+    #[test]
+    fn only_the_rows_of_the_page_are_kept() {
+        let view = view("page=2&page_size=2").unwrap();
+        let selection = view.select(items(), &["name"], Value::clone).unwrap();
+        assert_eq!(selection.rows, [json!({"name": "x", "n": 1})]);
     }
 }

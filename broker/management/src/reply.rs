@@ -5,14 +5,19 @@ use axum::http::{HeaderValue, Response, StatusCode, header};
 use leveret_protocol::ReplyCode;
 use leveret_topology::Refusal;
 use serde_json::{Value, json};
+use tokio::sync::OwnedSemaphorePermit;
+
+use crate::stream::Pieces;
 
 /// An answer.
 #[derive(Debug)]
 pub enum Reply {
     /// 200 with this.
     Json(Value),
-    /// 200 with this, which the client is to save under a name.
-    Download(Value, String),
+    /// 200 with JSON that may be long.
+    Stream(Pieces),
+    /// The same, which the client is to save under a name.
+    Download(Pieces, String),
     /// Another status with this.
     Status(u16, Value),
     /// 200 with a text.
@@ -96,8 +101,8 @@ pub fn json_response(status: u16, body: &Value) -> Response<Body> {
 }
 
 /// An answer with a body.
-pub fn typed(status: u16, kind: &'static str, body: Vec<u8>) -> Response<Body> {
-    let mut response = Response::new(Body::from(body));
+pub fn typed(status: u16, kind: &'static str, body: impl Into<Body>) -> Response<Body> {
+    let mut response = Response::new(body.into());
     *response.status_mut() = status_code(status);
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
@@ -123,7 +128,13 @@ fn status_code(status: u16) -> StatusCode {
 impl Reply {
     /// As it goes out.
     pub fn into_response(self) -> Response<Body> {
+        self.into_response_with(None)
+    }
+
+    /// The same. A streamed response holds `permit` until its end.
+    pub fn into_response_with(self, permit: Option<OwnedSemaphorePermit>) -> Response<Body> {
         match self {
+            Reply::Stream(json) => typed(200, "application/json", json.into_body(permit)),
             Reply::Json(value) => json_response(200, &value),
             Reply::Status(status, value) => json_response(status, &value),
             Reply::Text(text) => typed(200, "text/plain; charset=utf-8", text),
@@ -137,8 +148,8 @@ impl Reply {
                 }
                 response
             }
-            Reply::Download(value, name) => {
-                let mut response = json_response(200, &value);
+            Reply::Download(json, name) => {
+                let mut response = Reply::Stream(json).into_response_with(permit);
                 // Line ends and quotes would end the header.
                 let name: String = name
                     .chars()

@@ -230,6 +230,22 @@ fn is_read_only(route: &Route, method: &str) -> bool {
     method == "GET" && !route.path.starts_with("/aliveness-test/")
 }
 
+/// Whether a route lists objects of which there may be very many.
+fn is_long_listing(route: &Route) -> bool {
+    let path = route.path.trim_start_matches("/vhosts/{vhost}");
+    let path = path.trim_end_matches("/{vhost}");
+    matches!(
+        path.trim_end_matches("/detailed"),
+        "/queues"
+            | "/exchanges"
+            | "/bindings"
+            | "/connections"
+            | "/channels"
+            | "/consumers"
+            | "/definitions"
+    )
+}
+
 async fn answer(
     api: Arc<Api>,
     route: &'static Route,
@@ -309,6 +325,7 @@ async fn answer(
         Err(failure) => return failure.into_response(),
     };
     let permit = match is_read_only(route, method) {
+        true if is_long_listing(route) => api.listing_permit().await,
         true => None,
         false => api.change_permit().await,
     };
@@ -325,9 +342,8 @@ async fn answer(
     };
     // Writing a long list is work as well.
     let work = move || {
-        // Also if the client has gone meanwhile.
-        let _permit = permit;
-        Ok((op.handler)(&call)?.into_response())
+        // The permit is held until here even if the client has gone meanwhile.
+        Ok((op.handler)(&call)?.into_response_with(permit))
     };
     match blocking(work).await {
         Ok(response) => response,
@@ -391,14 +407,19 @@ async fn reference(
 async fn scrape(api: Arc<Api>, scope: Scope, request: Request) -> Response<Body> {
     let (request, _) = request.into_parts();
     let query = text::query(request.uri.query().unwrap_or_default());
-    let work = move || {
-        if api.broker().restrictions().metrics_need_login {
-            admit(&api, &request, Access::Monitor)?;
+    if api.broker().restrictions().metrics_need_login {
+        let api = Arc::clone(&api);
+        if let Err(failure) = blocking(move || admit(&api, &request, Access::Monitor)).await {
+            return failure.into_response();
         }
-        Ok(metrics::write(&api, scope, &query))
+    }
+    let permit = match scope {
+        Scope::PerObject | Scope::Detailed => api.scrape_permit().await,
+        Scope::Aggregated | Scope::Memory => None,
     };
+    let work = move || Ok(metrics::pieces(&api, scope, &query).into_body(permit));
     match blocking(work).await {
-        Ok(text) => typed(200, "text/plain; version=0.0.4", text.into_bytes()),
+        Ok(text) => typed(200, "text/plain; version=0.0.4", text),
         Err(failure) => failure.into_response(),
     }
 }

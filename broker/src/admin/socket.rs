@@ -17,7 +17,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::handlers::{self, Handled};
+use super::handlers::{self, Handled, Stream};
 use crate::admin::forward::forward_if_remote;
 use leveret_ctl::protocol::SOCKET_NAME;
 
@@ -158,11 +158,18 @@ async fn accept(listener: UnixListener, node: Arc<Node>, stop: Arc<Notify>) {
 
 async fn serve(mut stream: UnixStream, node: Arc<Node>, stop: &Notify) {
     let own = node.name().to_owned();
-    let handled = match read(&mut stream).await {
-        Ok(Some(request)) => answer(node, request).await,
+    let mut handled = match read(&mut stream).await {
+        Ok(Some(request)) => answer(Arc::clone(&node), request).await,
         Ok(None) => return,
         Err(failure) => Err(failure),
     };
+    if let Some(output) = handled.as_mut().ok().and_then(|(_, h)| h.stream.take()) {
+        let write = move || read_only(|| write_streamed(stream, &node, output));
+        if !matches!(tokio::task::spawn_blocking(write).await, Ok(Ok(()))) {
+            tracing::debug!("a client of the control socket did not take its reply");
+        }
+        return;
+    }
     let stopping = handled.as_ref().is_ok_and(|(_, handled)| handled.stop);
     let (name, result) = match handled {
         Ok((other, handled)) => (other.unwrap_or(own), Answer::Ok(handled.output)),
@@ -185,6 +192,20 @@ async fn serve(mut stream: UnixStream, node: Arc<Node>, stop: &Notify) {
     if !matches!(written, Ok(Ok(()))) {
         tracing::debug!("a client of the control socket did not take its reply");
     }
+}
+
+/// Writes the line of a successful [`Reply`] around a streamed output. Blocks.
+fn write_streamed(stream: UnixStream, node: &Node, output: Stream) -> std::io::Result<()> {
+    use std::io::Write;
+    let stream = stream.into_std()?;
+    stream.set_nonblocking(false)?;
+    stream.set_write_timeout(Some(CLIENT_TIMEOUT))?;
+    let mut out = std::io::BufWriter::with_capacity(64 << 10, stream);
+    let name = serde_json::Value::from(node.name());
+    write!(out, r#"{{"v":{VERSION},"node":{name},"ok":"#)?;
+    output(node, &mut out)?;
+    out.write_all(b"}\n")?;
+    out.flush()
 }
 
 /// Reads the request. Returns `None` if the client disconnects without sending anything.
@@ -242,6 +263,12 @@ pub(crate) fn log_command(request: &Request, transport: &str) {
 /// # Errors
 /// As [`handlers::handle`].
 pub(crate) fn handle(node: &Node, request: &Request) -> Result<Handled, Failure> {
+    let handled = handle_streamed(node, request)?;
+    read_only(|| handled.collected(node))
+}
+
+/// Like [`handle`], but leaves a long output in [`Handled::stream`].
+fn handle_streamed(node: &Node, request: &Request) -> Result<Handled, Failure> {
     match is_read_only(&request.verb) {
         true => read_only(|| handlers::handle(node, request)),
         false => handlers::handle(node, request),
@@ -257,7 +284,7 @@ async fn answer(node: Arc<Node>, request: Request) -> Result<(Option<String>, Ha
     let handled = tokio::task::spawn_blocking(move || -> Result<_, Failure> {
         Ok(match forward_if_remote(&worker, &request)? {
             Some((name, handled)) => (Some(name), handled),
-            None => (None, handle(&worker, &request)?),
+            None => (None, handle_streamed(&worker, &request)?),
         })
     });
     let (other, handled) = handled.await.map_err(|error| {

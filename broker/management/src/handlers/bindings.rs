@@ -72,39 +72,25 @@ fn implicit(queue: &Name) -> BindingId {
     }
 }
 
-/// What a virtual host has, to be written when the metadata are not held any more.
-struct Bindings {
-    vhost: Name,
-    queues: Vec<Arc<QueueInfo>>,
-    explicit: Vec<Arc<Binding>>,
-}
-
-impl Bindings {
-    fn of(vhost: &VHost) -> Bindings {
-        Bindings {
-            vhost: vhost.name().clone(),
-            queues: vhost.queues(),
-            explicit: vhost.bindings(),
-        }
-    }
-
-    fn values(&self) -> impl Iterator<Item = Value> {
-        let implicit = self.queues.iter().map(|queue| implicit(&queue.name));
-        let implicit = implicit.map(move |id| value(&self.vhost, &id));
-        let explicit = self.explicit.iter();
-        let explicit = explicit.map(move |b| value(&self.vhost, &b.id));
-        implicit.chain(explicit)
-    }
+/// A row of the list of all bindings.
+enum Row {
+    Implicit(Arc<QueueInfo>),
+    Explicit(Name, Arc<Binding>),
 }
 
 pub fn list(call: &Call) -> Result {
-    let bindings: Vec<Bindings> = {
-        let topology = call.topology();
-        let vhosts = call.visible(&topology)?;
-        vhosts.into_iter().map(Bindings::of).collect()
-    };
-    let items = bindings.iter().flat_map(Bindings::values).collect();
-    call.list(items, ORDER)
+    let mut rows = Vec::new();
+    let topology = call.topology();
+    for vhost in call.visible(&topology)? {
+        rows.extend(vhost.queues().into_iter().map(Row::Implicit));
+        let explicit = vhost.bindings().into_iter();
+        rows.extend(explicit.map(|binding| Row::Explicit(vhost.name().clone(), binding)));
+    }
+    drop(topology);
+    call.list_rows(rows, ORDER, |row| match row {
+        Row::Implicit(queue) => value(&queue.vhost, &implicit(&queue.name)),
+        Row::Explicit(vhost, binding) => value(vhost, &binding.id),
+    })
 }
 
 /// Those of a virtual host that `of` finds.
@@ -113,8 +99,8 @@ fn some(call: &Call, of: impl FnOnce(&VHost) -> Vec<BindingId>) -> Result {
     let vhost = topology.vhost(call.vhost()).ok_or_else(Failure::missing)?;
     let found = of(vhost);
     drop(topology);
-    let items = found.iter().map(|id| value(call.vhost(), id)).collect();
-    call.list(items, ORDER)
+    let vhost = call.vhost().to_owned();
+    call.list_rows(found, ORDER, move |id| value(&vhost, id))
 }
 
 fn ids(bindings: &[Arc<Binding>]) -> Vec<BindingId> {

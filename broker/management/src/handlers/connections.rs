@@ -1,10 +1,12 @@
 //! Connections, channels and consumers.
 
+use std::sync::Arc;
+
 use leveret_stats::{ChannelReport, Channels, ConnectionReport, ConsumerReport, Samples, Window};
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
 
-use crate::broker::Reach;
+use crate::broker::{Broker, Reach};
 use crate::call::Call;
 use crate::rates;
 use crate::reply::{Failure, Reply, Result};
@@ -42,51 +44,25 @@ fn expect_vhost(call: &Call) -> Result<()> {
     }
 }
 
-/// Adds to the items of a list what is known of them by their names.
-fn add<T>(
-    mut items: Vec<Value>,
-    by_name: FxHashMap<String, T>,
-    put: impl Fn(&mut Map<String, Value>, &T),
-) -> Vec<Value> {
-    for fields in items.iter_mut().filter_map(Value::as_object_mut) {
-        let name = fields.get("name").and_then(Value::as_str);
-        if let Some(found) = name.and_then(|name| by_name.get(name)) {
-            put(fields, found);
-        }
-    }
-    items
-}
-
 pub fn list(call: &Call) -> Result {
     expect_vhost(call)?;
     let window = call.data_window()?;
-    let all = call.broker().connections(Reach::Everywhere, None);
-    let visible = all.iter().filter(|c| is_visible(call, &c.user, &c.vhost));
-    let items = visible.map(|c| connection_value(c, None)).collect();
-    let with_samples = |window: Window| {
-        move |items: Vec<Value>| {
-            let Some(window) = window.for_each(items.len()) else {
-                return items;
-            };
-            let names = items.iter().filter_map(|item| item.get("name")?.as_str());
-            let of = names.map(str::to_owned).collect();
-            let samples = Samples { window, of };
-            let all = call.broker().connections(Reach::Everywhere, Some(samples));
-            let by_name = all.into_iter().map(|c| (c.name.clone(), c)).collect();
-            add(items, by_name, |item, c| {
-                let (received, sent) = (&c.received_bytes, &c.sent_bytes);
-                item.insert(
-                    "recv_oct_details".to_owned(),
-                    received.details(Some(window)),
-                );
-                item.insert("send_oct_details".to_owned(), sent.details(Some(window)));
-            })
-        }
-    };
-    let listed = call
-        .view()?
-        .last(items, &["vhost", "name"], window.map(with_samples))?;
-    Ok(Reply::Json(listed))
+    let mut all = call.broker().connections(Reach::Everywhere, None);
+    all.retain(|c| is_visible(call, &c.user, &c.vhost));
+    let view = call.view()?;
+    let selection = view.select(all, &["vhost", "name"], |c| connection_value(c, None))?;
+    let window = window.and_then(|window| window.for_each(selection.rows.len()));
+    let mut sampled = FxHashMap::default();
+    if let Some(window) = window {
+        let of = selection.rows.iter().map(|c| c.name.clone()).collect();
+        let samples = Some(Samples { window, of });
+        let all = call.broker().connections(Reach::Everywhere, samples);
+        sampled.extend(all.into_iter().map(|c| (c.id, c)));
+    }
+    Ok(selection.reply(move |c| match sampled.get(&c.id) {
+        Some(sampled) => connection_value(sampled, window),
+        None => connection_value(&c, None),
+    }))
 }
 
 /// The connection in the path, if the user may have to do with it.
@@ -235,36 +211,32 @@ pub(super) fn channel_details(c: &ChannelReport) -> Value {
 pub fn channels(call: &Call) -> Result {
     expect_vhost(call)?;
     let window = call.window()?;
-    let all = call
-        .broker()
-        .channels(Reach::Everywhere, Channels::All, None);
-    let visible = all.iter().filter(|c| is_visible(call, &c.user, &c.vhost));
+    let all = visible_channels(call);
     let names = ClientNames::of(call, &all);
-    let items = visible.map(|c| Value::Object(channel_value(c, &names, None)));
-    let items = items.collect();
-    drop(all);
-    let with_samples = |window: Window| {
-        move |items: Vec<Value>| {
-            let Some(window) = window.for_each(items.len()) else {
-                return items;
-            };
-            let connection = |item: &Value| {
-                item["connection_details"]["name"]
-                    .as_str()
-                    .map(str::to_owned)
-            };
-            let which = Channels::OfConnections(items.iter().filter_map(connection).collect());
-            let all = call
-                .broker()
-                .channels(Reach::Everywhere, which, Some(window));
-            let by_name = all.into_iter().map(|c| (channel_name(&c), c)).collect();
-            add(items, by_name, |item, c| put_stats(item, c, Some(window)))
-        }
-    };
-    let listed = call
-        .view()?
-        .last(items, &["vhost", "name"], window.map(with_samples))?;
-    Ok(Reply::Json(listed))
+    let item = move |c: &ChannelReport, window| Value::Object(channel_value(c, &names, window));
+    let view = call.view()?;
+    let selection = view.select(all, &["vhost", "name"], |c| item(c, None))?;
+    let window = window.and_then(|window| window.for_each(selection.rows.len()));
+    let key = |c: &ChannelReport| (c.node.clone(), channel_name(c));
+    let mut sampled = FxHashMap::default();
+    if window.is_some() {
+        let connections = selection.rows.iter().map(|c| c.connection.clone());
+        let which = Channels::OfConnections(connections.collect());
+        let all = call.broker().channels(Reach::Everywhere, which, window);
+        sampled.extend(all.into_iter().map(|c| (key(&c), c)));
+    }
+    Ok(selection.reply(move |c| match sampled.get(&key(&c)) {
+        Some(sampled) => item(sampled, window),
+        None => item(&c, None),
+    }))
+}
+
+/// The channels of all nodes that the caller may see.
+fn visible_channels(call: &Call) -> Vec<ChannelReport> {
+    let broker = call.broker();
+    let mut all = broker.channels(Reach::Everywhere, Channels::All, None);
+    all.retain(|c| is_visible(call, &c.user, &c.vhost));
+    all
 }
 
 pub fn channels_of(call: &Call) -> Result {
@@ -298,7 +270,7 @@ pub fn channel(call: &Call) -> Result {
     let consumers = found
         .consumers
         .iter()
-        .map(|c| consumer_value(call, &names, &found, c));
+        .map(|c| consumer_value(call.broker(), &names, &found, c));
     item.insert("consumer_details".to_owned(), consumers.collect());
     let parts = found.publishes.len() + found.deliveries.len();
     let window = window.and_then(|window| window.for_each(parts));
@@ -316,7 +288,7 @@ pub fn channel(call: &Call) -> Result {
 }
 
 fn consumer_value(
-    call: &Call,
+    broker: &dyn Broker,
     names: &ClientNames,
     channel: &ChannelReport,
     c: &ConsumerReport,
@@ -331,7 +303,7 @@ fn consumer_value(
         "consumer_tag": c.tag, "ack_required": c.ack_required, "prefetch_count": c.prefetch_count,
         "exclusive": c.exclusive, "active": c.active,
         "activity_status": if c.active { "up" } else { "waiting" },
-        "arguments": arguments, "consumer_timeout": call.broker().consumer_timeout_ms(),
+        "arguments": arguments, "consumer_timeout": broker.consumer_timeout_ms(),
         "queue": {"name": c.queue, "vhost": channel.vhost},
         "channel_details": details,
     })
@@ -339,19 +311,19 @@ fn consumer_value(
 
 pub fn consumers(call: &Call) -> Result {
     expect_vhost(call)?;
-    let all = call
-        .broker()
-        .channels(Reach::Everywhere, Channels::All, None);
-    let visible = all.iter().filter(|c| is_visible(call, &c.user, &c.vhost));
-    let names = &ClientNames::of(call, &all);
-    let items = visible.flat_map(|channel| {
-        let consumers = channel.consumers.iter();
-        consumers.map(move |consumer| consumer_value(call, names, channel, consumer))
-    });
-    call.list(
-        items.collect(),
-        &["queue.vhost", "queue.name", "consumer_tag"],
-    )
+    let all = visible_channels(call);
+    let names = ClientNames::of(call, &all);
+    let mut rows = Vec::new();
+    for mut channel in all {
+        let consumers = std::mem::take(&mut channel.consumers);
+        let channel = Arc::new(channel);
+        rows.extend(consumers.into_iter().map(|c| (Arc::clone(&channel), c)));
+    }
+    let api = Arc::clone(&call.api);
+    let order = ["queue.vhost", "queue.name", "consumer_tag"];
+    call.list_rows(rows, &order, move |(channel, consumer)| {
+        consumer_value(api.broker(), &names, channel, consumer)
+    })
 }
 
 /// The consumers of a queue, and what its channels had out of it.
@@ -365,7 +337,8 @@ pub(super) fn of_queue(call: &Call, queue: u64, window: Option<Window>) -> (Valu
     let (mut consumers, mut deliveries) = (Vec::new(), Vec::new());
     for channel in &all {
         let own = channel.consumers.iter().filter(|c| c.queue_id == queue);
-        consumers.extend(own.map(|consumer| consumer_value(call, &names, channel, consumer)));
+        consumers
+            .extend(own.map(|consumer| consumer_value(call.broker(), &names, channel, consumer)));
         let mut of_queues = channel.deliveries.iter();
         if let Some((_, _, numbers)) = of_queues.find(|(id, ..)| *id == queue) {
             let stats = rates::flow(numbers, window);

@@ -1,9 +1,10 @@
 //! Definitions, whole and of a virtual host.
 
-use leveret_topology::{Topology, definitions_text, hide_exported};
+use leveret_topology::{Topology, definitions_text};
 
 use crate::call::Call;
 use crate::reply::{Failure, Reply, Result};
+use crate::stream::Pieces;
 
 /// Passwords in the URIs of parameters are in it only if the query says `secrets=true`.
 pub fn export(call: &Call) -> Result {
@@ -14,13 +15,11 @@ pub fn export(call: &Call) -> Result {
         Some(name) => Topology::export_vhost_definitions(&topology, name, version),
     };
     drop(topology);
-    let mut found = found.ok_or_else(Failure::missing)?.into_json();
-    if !call.is_set("secrets") {
-        hide_exported(&mut found);
-    }
+    let found = found.ok_or_else(Failure::missing)?;
+    let found = Pieces::new(found.into_pieces(call.is_set("secrets")));
     match call.query("download") {
         Some(name) => Ok(Reply::Download(found, name.to_owned())),
-        None => Ok(Reply::Json(found)),
+        None => Ok(Reply::Stream(found)),
     }
 }
 

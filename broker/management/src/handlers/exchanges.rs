@@ -1,7 +1,6 @@
 //! Exchanges.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use leveret_protocol::method::{ExchangeDeclare, ExchangeDelete};
 use leveret_stats::{Channels, Counted, ExchangeReport, Exchanges, Window};
@@ -37,13 +36,12 @@ fn value(exchange: &ExchangeInfo) -> Map<String, Value> {
     out
 }
 
-/// What went through exchanges on all nodes, by virtual host and name.
-fn flows(
-    call: &Call,
-    which: Exchanges,
-    window: Option<Window>,
-) -> FxHashMap<(String, String), ExchangeReport> {
-    let mut all: FxHashMap<(String, String), ExchangeReport> = FxHashMap::default();
+/// The traffic of exchanges, by virtual host and name.
+type Flows = FxHashMap<(String, String), ExchangeReport>;
+
+/// What went through exchanges on all nodes.
+fn flows(call: &Call, which: Exchanges, window: Option<Window>) -> Flows {
+    let mut all = Flows::default();
     for report in call.broker().exchanges(which, window) {
         let sum = all.entry((report.vhost, report.name)).or_default();
         sum.incoming += report.incoming;
@@ -95,39 +93,23 @@ pub fn list(call: &Call) -> Result {
     let vhosts = call.visible(&topology)?;
     let exchanges: Vec<_> = vhosts.into_iter().flat_map(|v| v.exchanges()).collect();
     drop(topology);
-    let one = |exchange: &Arc<ExchangeInfo>| {
+    let item = |exchange: &ExchangeInfo, known: &Flows, window: Option<Window>| {
         let mut item = value(exchange);
         let key = (exchange.vhost.to_string(), exchange.name.to_string());
         if let Some(flow) = known.get(&key) {
-            put_stats(&mut item, flow, None);
+            put_stats(&mut item, flow, window);
         }
         Value::Object(item)
     };
-    let items = exchanges.iter().map(one).collect();
-    let with_samples = |window: Window| {
-        move |mut items: Vec<Value>| {
-            let Some(window) = window.for_each(items.len()) else {
-                return items;
-            };
-            let known = flows(call, Exchanges::All, Some(window));
-            for item in items.iter_mut().filter_map(Value::as_object_mut) {
-                let text = |name: &str| item.get(name)?.as_str().map(str::to_owned);
-                let key = (
-                    text("vhost").unwrap_or_default(),
-                    text("name").unwrap_or_default(),
-                );
-                if let Some(flow) = known.get(&key) {
-                    put_stats(item, flow, Some(window));
-                }
-            }
-            items
-        }
-    };
+    let view = call.view()?;
+    let selection = view.select(exchanges, &["vhost", "name"], |e| item(e, &known, None))?;
     let window = window.filter(|_| with_stats);
-    let listed = call
-        .view()?
-        .last(items, &["vhost", "name"], window.map(with_samples))?;
-    Ok(Reply::Json(listed))
+    let window = window.and_then(|window| window.for_each(selection.rows.len()));
+    let known = match window {
+        Some(_) => flows(call, Exchanges::All, window),
+        None => known,
+    };
+    Ok(selection.reply(move |exchange| item(&exchange, &known, window)))
 }
 
 fn exists(topology: &Topology, call: &Call) -> bool {

@@ -10,6 +10,7 @@ use serde_json::{Map, Value, json};
 
 use super::amqp::{expect_node, refused, short};
 use super::{connections, exchanges};
+use crate::api::Api;
 use crate::broker::{Broker, Reach};
 use crate::call::Call;
 use crate::json;
@@ -165,48 +166,44 @@ pub fn list(call: &Call) -> Result {
             })
             .collect()
     };
-    let mut places = Places::default();
-    let mut items = Vec::with_capacity(queues.len());
-    for (at, queue) in queues.iter().enumerate() {
-        let mut item = basic(queue, places.of(call.broker(), queue));
-        // Finds the queue again after sorting.
-        set(&mut item, "", at);
-        items.push(Value::Object(item));
-    }
-    let only_basic = call.is_set("disable_stats") && !call.is_set("enable_queue_totals");
-    let more = |mut items: Vec<Value>| {
-        let reports = match only_basic {
-            true => FxHashMap::default(),
-            false => call.broker().queues(Reach::Everywhere),
-        };
-        let ranges = ranges.for_each(items.len());
-        let mut shown = Vec::with_capacity(items.len());
-        for item in &mut items {
-            let at = item.as_object_mut().and_then(|fields| fields.remove(""));
-            let at = at.and_then(|at| at.as_u64());
-            shown.push(at.and_then(|at| queues.get(at as usize)));
-        }
-        if only_basic {
-            return items;
-        }
-        let definitions: Vec<_> = {
-            let topology = call.topology();
-            let of = |queue: &Option<&Arc<QueueInfo>>| queue.map(|q| definition(&topology, q));
-            shown.iter().map(of).collect()
-        };
-        let samples = call.api.samples();
-        for ((item, queue), definition) in items.iter_mut().zip(shown).zip(definitions) {
-            if let (Some(fields), Some(queue)) = (item.as_object_mut(), queue) {
-                set(fields, "effective_policy_definition", definition);
-                let report = reports.get(&queue.id.0);
-                let place = places.of(call.broker(), queue);
-                put_more(fields, queue, place, report, &samples, ranges);
-            }
-        }
-        items
+    let has_stats = !call.is_set("disable_stats") || call.is_set("enable_queue_totals");
+    let sorts_by_stats = has_stats && !view.sorts_within(BASIC);
+    let shows_stats = has_stats && !view.shows_within(BASIC);
+    let mut items = Items {
+        api: Arc::clone(&call.api),
+        places: Places::default(),
+        reports: match sorts_by_stats || shows_stats {
+            true => call.broker().queues(Reach::Everywhere),
+            false => FxHashMap::default(),
+        },
     };
-    let listed = view.lazy(items, &["vhost", "name"], BASIC, more)?;
-    Ok(Reply::Json(listed))
+    let for_sorting = sorts_by_stats.then(|| ranges.for_each(queues.len()));
+    let selection = view.select(queues, &["vhost", "name"], |q| items.of(q, for_sorting))?;
+    let ranges = shows_stats.then(|| ranges.for_each(selection.rows.len()));
+    Ok(selection.reply(move |queue| items.of(&queue, ranges)))
+}
+
+/// Renders the items of a list.
+struct Items {
+    api: Arc<Api>,
+    places: Places,
+    reports: FxHashMap<u64, QueueReport>,
+}
+
+impl Items {
+    /// The item of a queue; with its statistics if there are `ranges`.
+    fn of(&mut self, queue: &QueueInfo, ranges: Option<Ranges>) -> Value {
+        let broker = self.api.broker();
+        let place = self.places.of(broker, queue);
+        let mut item = basic(queue, place);
+        if let Some(ranges) = ranges {
+            let definition = definition(&broker.topology(), queue);
+            set(&mut item, "effective_policy_definition", definition);
+            let report = self.reports.get(&queue.id.0);
+            put_more(&mut item, queue, place, report, &self.api.samples(), ranges);
+        }
+        Value::Object(item)
+    }
 }
 
 fn find(call: &Call) -> Option<Arc<QueueInfo>> {

@@ -17,6 +17,7 @@ use leveret_topology::{RABBITMQ_VERSION, VHost};
 use serde_json::Value;
 
 use crate::api::Api;
+use crate::stream::Pieces;
 use objects::{
     BYTES, COARSE, CONSUMERS, FINE, Named, PACKETS, aggregated, channels, connections, deliveries,
     each, own_channels, own_connections, own_queues, publishes,
@@ -46,17 +47,20 @@ pub const SCOPES: &[(&str, Scope)] = &[
 
 /// Everything that a scope has.
 pub fn write(api: &Api, scope: Scope, query: &[(String, String)]) -> String {
+    pieces(api, scope, query).collect()
+}
+
+/// The same in pieces. The series of single objects are rendered as they are taken.
+pub(crate) fn pieces(api: &Api, scope: Scope, query: &[(String, String)]) -> Pieces {
     let broker = api.broker();
     let node = broker.node();
-    let mut text = Text {
-        out: String::with_capacity(32 << 10),
-        prefix: "rabbitmq_",
-    };
+    let mut text = Text::new("rabbitmq_");
     match scope {
         Scope::Memory => {
             identity(&mut text, api, "memory-breakdown");
             let (name, help) = ("memory_total_bytes", "Memory of the process");
             text.gauge(name, help, node.mem_used);
+            memory(&mut text, api);
         }
         Scope::Aggregated => {
             identity(&mut text, api, "aggregated");
@@ -91,7 +95,7 @@ pub fn write(api: &Api, scope: Scope, query: &[(String, String)]) -> String {
             detailed(&mut text, api, query);
         }
     }
-    text.out
+    text.into_pieces()
 }
 
 /// What is told of the node whether its objects are told of together or each by itself.
@@ -100,8 +104,17 @@ fn of_node(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Named]) {
     node::global(text, node, queues);
     logs::raft(text, node);
     logs::journal(text, node);
+    memory(text, api);
     versions::write(text, api.broker());
     slices::write(text, api.broker());
+}
+
+fn memory(text: &mut Text, api: &Api) {
+    let name = "leveret_memory_bytes";
+    text.head(name, "gauge", "Resident memory of the process by use");
+    for (part, bytes) in api.broker().memory_breakdown() {
+        text.line(name, &labels(&[("use", part)]), bytes);
+    }
 }
 
 fn identity(text: &mut Text, api: &Api, endpoint: &str) {

@@ -131,14 +131,18 @@ pub(super) fn aggregated(text: &mut Text, families: &[Family<QueueReport>], queu
 }
 
 pub(super) fn each(text: &mut Text, families: &[Family<QueueReport>], queues: &[Named]) {
-    let of_queue = |queue: &Named| labels(&[("vhost", &queue.vhost), ("queue", &queue.name)]);
-    let names: Vec<String> = queues.iter().map(of_queue).collect();
-    for (name, kind, help, of) in families {
-        text.head(name, kind, help);
-        for (queue, labels) in queues.iter().zip(&names) {
-            text.line(name, labels, of(&queue.report));
-        }
-    }
+    let row = |queue: &Named| {
+        let labels = labels(&[("vhost", &queue.vhost), ("queue", &queue.name)]);
+        let values = families.iter().map(|(.., of)| of(&queue.report));
+        (labels, values.collect())
+    };
+    text.table(heads(families), queues.iter().map(row));
+}
+
+fn heads<T>(
+    families: &[Family<T>],
+) -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
+    families.iter().map(|family| (family.0, family.1, family.2))
 }
 
 /// Queues that this node leads: each is told of once in a cluster.
@@ -177,12 +181,11 @@ fn told<'a, T: 'a>(
     for (labels, one) in all {
         series.entry(labels).or_default().push(one);
     }
-    for (name, kind, help, of) in families {
-        text.head(name, kind, help);
-        for (labels, ones) in &series {
-            text.line(name, labels, ones.iter().map(|one| of(one)).sum::<u64>());
-        }
-    }
+    let rows = series.into_iter().map(|(labels, ones)| {
+        let sum = |family: &Family<T>| ones.iter().map(|one| family.3(one)).sum::<u64>();
+        (labels, families.iter().map(sum).collect())
+    });
+    text.table(heads(families), rows);
 }
 
 /// RabbitMQ's family `connection_coarse_metrics`.
@@ -323,15 +326,18 @@ fn counted<'a>(
         let pairs = [("channel", &*id), ("vhost", &channel.vhost), (kind, name)];
         series.entry(labels(&pairs)).or_default().push(numbers);
     }
-    for (name, help, number) in families {
-        text.head(name, "counter", help);
-        for (labels, numbers) in &series {
+    let rows = series.into_iter().map(|(labels, numbers)| {
+        let sum = |(.., number): &OfChannel| {
             let own = numbers.iter().flat_map(|numbers| numbers.iter());
             let own = own.filter(|(name, _)| name == number);
-            let sum: u64 = own.map(|(_, counted)| counted.count).sum();
-            text.line(name, labels, sum);
-        }
-    }
+            own.map(|(_, counted)| counted.count).sum::<u64>()
+        };
+        (labels, families.iter().map(sum).collect())
+    });
+    let heads = families
+        .iter()
+        .map(|family| (family.0, "counter", family.1));
+    text.table(heads, rows);
 }
 
 /// The channels of this node.

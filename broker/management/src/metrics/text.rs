@@ -1,15 +1,23 @@
 //! The text format: types, labels, values.
 
 use std::fmt::{Display, Write};
+use std::sync::Arc;
 
 use leveret_stats::Histogram;
+
+use crate::stream::Pieces;
 
 /// Series of the same name follow each other, after their type.
 pub(super) struct Text {
     pub out: String,
     /// What names begin with.
     pub prefix: &'static str,
+    /// The text before `out`. Tables are rendered only when it is sent.
+    earlier: Vec<Pieces>,
 }
+
+/// The labels of an object, and its value in each family of a table.
+pub(super) type Row = (String, Vec<u64>);
 
 /// `name="value",...` with what would end a value escaped.
 pub(super) fn labels(pairs: &[(&str, &str)]) -> String {
@@ -47,6 +55,37 @@ fn bound_label(bound: f64) -> String {
 }
 
 impl Text {
+    pub fn new(prefix: &'static str) -> Text {
+        Text {
+            out: String::new(),
+            prefix,
+            earlier: Vec::new(),
+        }
+    }
+
+    /// Adds families, given as (name, kind, help), that each have a series for every row.
+    pub fn table<'a>(
+        &mut self,
+        families: impl Iterator<Item = (&'a str, &'a str, &'a str)>,
+        rows: impl Iterator<Item = Row>,
+    ) {
+        let rows: Arc<Vec<Row>> = Arc::new(rows.collect());
+        for (column, (name, kind, help)) in families.enumerate() {
+            self.head(name, kind, help);
+            let (name, rows) = (format!("{}{name}", self.prefix(name)), Arc::clone(&rows));
+            let lines = (0..rows.len()).filter_map(move |at| {
+                let (labels, values) = rows.get(at)?;
+                Some(format!("{name}{{{labels}}} {}\n", values.get(column)?))
+            });
+            let before = std::iter::once(std::mem::take(&mut self.out));
+            self.earlier.push(Pieces::new(before.chain(lines)));
+        }
+    }
+
+    pub fn into_pieces(self) -> Pieces {
+        Pieces::new(self.earlier.into_iter().flatten().chain([self.out]))
+    }
+
     /// Leveret's own are not RabbitMQ's.
     fn prefix(&self, name: &str) -> &'static str {
         match name.starts_with("leveret_") {
@@ -126,10 +165,7 @@ mod tests {
 
     #[test]
     fn histograms_accumulate() {
-        let mut text = Text {
-            out: String::new(),
-            prefix: "p_",
-        };
+        let mut text = Text::new("p_");
         let histogram = Histogram {
             buckets: vec![(0.5, 2), (1.0, 0), (f64::INFINITY, 3)],
             sum: 7.5,

@@ -1,8 +1,8 @@
 //! `export_definitions` and `import_definitions`.
 
+use leveret_ctl::long_output::write_json_report;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
-use leveret_topology::hide_exported;
 
 use super::{Handled, Result};
 
@@ -11,12 +11,10 @@ pub fn export(node: &Node, request: &Request) -> Result {
     let exported = node
         .topology()
         .export_definitions(env!("CARGO_PKG_VERSION"));
-    let mut value = exported.into_json();
-    if !request.flag("secrets") {
-        hide_exported(&mut value);
-    }
-    let text = format!("{value}\n");
-    Ok(Output::Report { text, value }.into())
+    let with_secrets = request.flag("secrets");
+    Ok(Handled::streamed(move |_, out| {
+        write_json_report(out, || exported.clone().into_pieces(with_secrets))
+    }))
 }
 
 /// Imports definitions. The import is not atomic: items before a rejected one stay.

@@ -3,14 +3,16 @@
 use std::collections::HashMap;
 
 use leveret_ctl::columns::selected_columns;
+use leveret_ctl::long_output::write_rows;
 use leveret_ctl::protocol::{Failure, Output, Request, cell, exit};
+pub(super) use leveret_ctl::table_cell::arguments;
 use leveret_node::Node;
-use leveret_protocol::{FieldTable, FieldValue};
+use leveret_protocol::FieldTable;
 use leveret_queue::{QueueId, QueueView};
 use leveret_topology::{Destination, OwnerId, QueueInfo, VHost};
 use serde_json::{Value, json};
 
-use super::Result;
+use super::{Handled, Result};
 
 /// Builds a table of `items` with the requested columns. `value` computes one cell.
 pub(super) fn pick<T>(
@@ -18,14 +20,30 @@ pub(super) fn pick<T>(
     items: impl IntoIterator<Item = T>,
     value: impl Fn(&T, &str) -> Value,
 ) -> Result {
-    let columns = selected_columns(request).map_err(|unknown| {
-        let names = unknown.join(",");
-        let text = format!("Info key(s) {names} are not supported");
-        Failure::plain(exit::USAGE, text)
-    })?;
+    let columns = columns(request)?;
     let row = |item: T| columns.iter().map(|column| value(&item, column)).collect();
     let rows = items.into_iter().map(row).collect();
     Ok(Output::Rows { columns, rows }.into())
+}
+
+/// Like [`pick`], but each row is rendered when the client is ready for it.
+fn stream<T>(
+    request: &Request,
+    items: impl IntoIterator<Item = T> + Send + 'static,
+    value: impl Fn(&Node, &T, &str) -> Value + Send + 'static,
+) -> Result {
+    let columns = columns(request)?;
+    Ok(Handled::streamed(move |node, out| {
+        let row = |item: T| columns.iter().map(|c| value(node, &item, c)).collect();
+        write_rows(out, &columns, items.into_iter().map(row))
+    }))
+}
+
+fn columns(request: &Request) -> Result<Vec<String>> {
+    selected_columns(request).map_err(|unknown| {
+        let text = format!("Info key(s) {} are not supported", unknown.join(","));
+        Failure::plain(exit::USAGE, text)
+    })
 }
 
 /// The identifier shown in place of an Erlang pid. Channel 0 stands for the connection itself.
@@ -49,92 +67,10 @@ pub(super) fn connection_of(pid: &str) -> Option<OwnerId> {
     Some(OwnerId(u128::from(high) << 64 | u128::from(low)))
 }
 
-/// A cell for an AMQP table: untyped Erlang terms in text output, typed fields in JSON.
-pub(super) fn arguments(table: &FieldTable) -> Value {
-    cell(term_of_table(table), typed_table(table))
-}
-
-fn term_of_table(table: &FieldTable) -> String {
-    let fields: Vec<String> = table
-        .iter()
-        .map(|(name, value)| format!("{{\"{}\",{}}}", name.to_string_lossy(), term(value)))
-        .collect();
-    format!("[{}]", fields.join(","))
-}
-
-fn term(value: &FieldValue) -> String {
-    match value {
-        FieldValue::LongStr(octets) | FieldValue::Binary(octets) => {
-            format!("\"{}\"", String::from_utf8_lossy(octets))
-        }
-        FieldValue::Table(table) => term_of_table(table),
-        FieldValue::Array(values) => {
-            let items: Vec<String> = values.iter().map(term).collect();
-            format!("[{}]", items.join(","))
-        }
-        FieldValue::Void => "undefined".to_owned(),
-        FieldValue::Bool(value) => value.to_string(),
-        FieldValue::Float(value) => value.to_string(),
-        FieldValue::Double(value) => value.to_string(),
-        FieldValue::Timestamp(value) => value.to_string(),
-        FieldValue::Decimal { scale, value } => format!("{{{scale},{value}}}"),
-        integer => integer
-            .as_integer()
-            .map_or_else(String::new, |n| n.to_string()),
-    }
-}
-
-fn typed_table(table: &FieldTable) -> Value {
-    let field = |(name, value): (&leveret_protocol::ShortStr, &FieldValue)| {
-        let (kind, value) = typed(value);
-        json!([name.to_string_lossy(), kind, value])
-    };
-    table
-        .iter()
-        .map(|(name, value)| field((name, value)))
-        .collect()
-}
-
-fn typed(value: &FieldValue) -> (&'static str, Value) {
-    let integer = || value.as_integer().map_or(Value::Null, Value::from);
-    match value {
-        FieldValue::Bool(value) => ("bool", json!(value)),
-        FieldValue::Byte(_) => ("byte", integer()),
-        FieldValue::UnsignedByte(_) => ("unsignedbyte", integer()),
-        FieldValue::Short(_) => ("short", integer()),
-        FieldValue::UnsignedShort(_) => ("unsignedshort", integer()),
-        FieldValue::Int(_) => ("signedint", integer()),
-        FieldValue::UnsignedInt(_) => ("unsignedint", integer()),
-        FieldValue::Long(_) => ("long", integer()),
-        FieldValue::Float(value) => ("float", json!(value)),
-        FieldValue::Double(value) => ("double", json!(value)),
-        FieldValue::Decimal { scale, value } => ("decimal", json!([scale, value])),
-        FieldValue::LongStr(octets) => ("longstr", json!(String::from_utf8_lossy(octets))),
-        FieldValue::Binary(octets) => ("binary", json!(String::from_utf8_lossy(octets))),
-        FieldValue::Timestamp(value) => ("timestamp", json!(value)),
-        FieldValue::Void => ("void", Value::Null),
-        FieldValue::Table(table) => ("table", typed_table(table)),
-        FieldValue::Array(values) => {
-            let items = values.iter().map(|value| {
-                let (kind, value) = typed(value);
-                json!([kind, value])
-            });
-            ("array", items.collect())
-        }
-    }
-}
-
 pub fn queues(node: &Node, request: &Request) -> Result {
     let topology = node.topology();
     let vhost = topology.vhost(request.vhost());
     let mut queues = vhost.map(VHost::queues).unwrap_or_default();
-    let definitions: HashMap<QueueId, Value> = match vhost {
-        Some(vhost) if request.args.iter().any(|a| a.contains("effective_policy")) => queues
-            .iter()
-            .map(|q| (q.id.0, Value::Object(vhost.queue_policy_definition(q))))
-            .collect(),
-        _ => HashMap::new(),
-    };
     drop(topology);
     let [local, online, offline] = ["local", "online", "offline"].map(|name| request.flag(name));
     if local || online != offline {
@@ -150,10 +86,8 @@ pub fn queues(node: &Node, request: &Request) -> Result {
         .into_iter()
         .map(|view| (view.id, view))
         .collect();
-    pick(request, &queues, |queue, column| {
-        let view = views.get(&queue.id.0);
-        let definition = definitions.get(&queue.id.0);
-        queue_cell(node, queue, view, definition, column)
+    stream(request, queues, move |node, queue, column| {
+        queue_cell(node, queue, views.get(&queue.id.0), column)
     })
 }
 
@@ -173,13 +107,7 @@ const LEADER_COLUMNS: &[&str] = &[
     "consumers",
 ];
 
-fn queue_cell(
-    node: &Node,
-    queue: &QueueInfo,
-    view: Option<&QueueView>,
-    definition: Option<&Value>,
-    column: &str,
-) -> Value {
+fn queue_cell(node: &Node, queue: &QueueInfo, view: Option<&QueueView>, column: &str) -> Value {
     if view.is_none() && LEADER_COLUMNS.contains(&column) {
         // No leader answered. RabbitMQ also prints an empty cell for a queue that is down.
         return json!("");
@@ -202,7 +130,9 @@ fn queue_cell(
         "policy" => name(&queue.policy),
         "operator_policy" => name(&queue.operator_policy),
         "effective_policy_definition" => {
-            let definition = definition.cloned().unwrap_or_else(|| json!({}));
+            let of = |vhost: &VHost| vhost.queue_policy_definition(queue);
+            let definition = node.topology().vhost(&queue.vhost).map(of);
+            let definition = Value::Object(definition.unwrap_or_default());
             cell(definition.to_string(), definition)
         }
         "pid" => {
@@ -246,8 +176,8 @@ pub fn unresponsive(node: &Node, request: &Request) -> Result {
         .map(VHost::queues)
         .unwrap_or_default();
     queues.retain(|queue| node.leader_of(queue).is_none());
-    pick(request, &queues, |queue, column| {
-        queue_cell(node, queue, None, None, column)
+    stream(request, queues, |node, queue, column| {
+        queue_cell(node, queue, None, column)
     })
 }
 
@@ -256,7 +186,7 @@ pub fn exchanges(node: &Node, request: &Request) -> Result {
     let vhost = topology.vhost(request.vhost());
     let exchanges = vhost.map(VHost::exchanges).unwrap_or_default();
     drop(topology);
-    pick(request, &exchanges, |exchange, column| match column {
+    stream(request, exchanges, |_, exchange, column| match column {
         "name" => json!(exchange.name),
         "type" => json!(exchange.kind.as_str()),
         "durable" => json!(exchange.durable),
@@ -283,14 +213,14 @@ pub fn bindings(node: &Node, request: &Request) -> Result {
     let queues = vhost.map(VHost::queues).unwrap_or_default();
     let bindings = vhost.map(VHost::bindings).unwrap_or_default();
     drop(topology);
-    let implicit = queues.iter().map(|queue| Row {
+    let implicit = queues.into_iter().map(|queue| Row {
         source: String::new(),
         kind: "queue",
         destination: queue.name.to_string(),
         routing_key: queue.name.to_string(),
         arguments: arguments(&FieldTable::new()),
     });
-    let explicit = bindings.iter().map(|binding| Row {
+    let explicit = bindings.into_iter().map(|binding| Row {
         source: binding.id.source.to_string(),
         kind: match binding.id.destination {
             Destination::Queue(_) => "queue",
@@ -300,10 +230,10 @@ pub fn bindings(node: &Node, request: &Request) -> Result {
         routing_key: binding.id.routing_key.to_string_lossy().into_owned(),
         arguments: arguments(&binding.id.arguments),
     });
-    pick(
+    stream(
         request,
         implicit.chain(explicit),
-        |row, column| match column {
+        |_, row, column| match column {
             "source_name" => json!(row.source),
             "source_kind" => json!("exchange"),
             "destination_name" => json!(row.destination),
@@ -334,33 +264,5 @@ mod tests {
         ] {
             assert_eq!(connection_of(bad), None, "{bad}");
         }
-    }
-
-    #[test]
-    fn arguments_are_formatted_as_in_rabbitmq() {
-        let table: FieldTable = [
-            ("x-max-length", FieldValue::Int(100)),
-            ("a", FieldValue::from("b")),
-            ("t", FieldValue::Table(FieldTable::new())),
-            ("l", FieldValue::Array(vec![FieldValue::Bool(true)])),
-        ]
-        .into_iter()
-        .map(|(name, value)| {
-            (
-                leveret_protocol::ShortStr::truncated(name.as_bytes()),
-                value,
-            )
-        })
-        .collect();
-        let expected = cell(
-            "[{\"x-max-length\",100},{\"a\",\"b\"},{\"t\",[]},{\"l\",[true]}]",
-            json!([
-                ["x-max-length", "signedint", 100],
-                ["a", "longstr", "b"],
-                ["t", "table", []],
-                ["l", "array", [["bool", true]]]
-            ]),
-        );
-        assert_eq!(arguments(&table), expected);
     }
 }

@@ -32,6 +32,7 @@ mod upgrade;
 mod users;
 mod vhosts;
 
+use std::io::{self, Write};
 use std::time::Duration;
 
 use leveret_ctl::offline::arg;
@@ -44,7 +45,6 @@ use leveret_topology::{Command, Refusal, Topology};
 use serde_json::{Map, Value};
 
 /// The result of a successful command.
-#[derive(Debug, Clone, PartialEq)]
 pub struct Handled {
     /// The output for the client.
     pub output: Output,
@@ -52,6 +52,32 @@ pub struct Handled {
     pub durable: Option<Location>,
     /// Whether the node stops after the reply.
     pub stop: bool,
+    /// Writes the JSON of a long output, which then replaces `output`.
+    pub stream: Option<Stream>,
+}
+
+/// A function that writes the JSON of an [`Output`]. It blocks.
+pub type Stream = Box<dyn FnOnce(&Node, &mut dyn Write) -> io::Result<()> + Send>;
+
+impl Handled {
+    fn streamed(
+        write: impl FnOnce(&Node, &mut dyn Write) -> io::Result<()> + Send + 'static,
+    ) -> Handled {
+        Handled {
+            stream: Some(Box::new(write)),
+            ..Output::Done.into()
+        }
+    }
+
+    /// Builds a streamed output in memory, for a transport that sends replies whole.
+    pub fn collected(mut self, node: &Node) -> Result {
+        if let Some(write) = self.stream.take() {
+            let mut json = Vec::new();
+            let output = write(node, &mut json).and_then(|()| Ok(serde_json::from_slice(&json)?));
+            self.output = output.map_err(|e| Failure::new(exit::SOFTWARE, e.to_string()))?;
+        }
+        Ok(self)
+    }
 }
 
 impl From<Output> for Handled {
@@ -60,6 +86,7 @@ impl From<Output> for Handled {
             output,
             durable: None,
             stop: false,
+            stream: None,
         }
     }
 }

@@ -4,6 +4,8 @@
 //! exchanges whose names begin with `amq.`. Unlike RabbitMQ, internal exchanges
 //! are in it, because its own import takes them.
 
+use std::collections::BTreeMap;
+use std::iter::once;
 use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
@@ -19,7 +21,7 @@ use crate::state::{Topology, VHost};
 pub const RABBITMQ_VERSION: &str = "3.13.7";
 
 /// Definitions as they were at one moment. Very many queues take a while to write: nobody is to wait for the metadata meanwhile.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Exported {
     /// Without the objects.
     rest: Value,
@@ -29,7 +31,7 @@ pub struct Exported {
 }
 
 /// What there may be very many of in a vhost.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Objects {
     vhost: Name,
     queues: Vec<Arc<QueueInfo>>,
@@ -40,19 +42,70 @@ struct Objects {
 impl Exported {
     /// As RabbitMQ writes them.
     pub fn into_json(self) -> Value {
-        let each = |of: fn(&Objects) -> Vec<Value>| -> Value {
-            let all = self.objects.iter().flat_map(of);
-            match self.names_vhost {
-                true => all.collect(),
-                false => all.map(without_vhost).collect(),
-            }
-        };
-        let mut definitions = self.rest;
-        definitions["queues"] = each(queues);
-        definitions["exchanges"] = each(exchanges);
-        definitions["bindings"] = each(bindings);
+        let (mut definitions, lists) = self.into_lists();
+        for (name, items) in lists {
+            definitions[name] = items.collect();
+        }
         definitions
     }
+
+    /// The text of [`Exported::into_json`] in short pieces, each rendered when it is taken. URIs
+    /// keep their passwords only `with_secrets`.
+    pub fn into_pieces(self, with_secrets: bool) -> impl Iterator<Item = String> + Send {
+        type Text = Box<dyn Iterator<Item = String> + Send>;
+        let (mut rest, lists) = self.into_lists();
+        if !with_secrets {
+            super::hide_exported(&mut rest);
+        }
+        let mut sections: BTreeMap<String, Text> = BTreeMap::new();
+        for (name, value) in rest.as_object().into_iter().flatten() {
+            sections.insert(name.clone(), Box::new(once(value.to_string())));
+        }
+        let comma = |at: usize| if at == 0 { "" } else { "," };
+        for (name, items) in lists {
+            let items = items.enumerate();
+            let items = items.map(move |(at, item)| format!("{}{item}", comma(at)));
+            let list = once("[".to_owned()).chain(items).chain(["]".to_owned()]);
+            sections.insert(name.to_owned(), Box::new(list));
+        }
+        let sections = sections.into_iter().enumerate();
+        let sections = sections.flat_map(move |(at, (name, text))| {
+            once(format!("{}\"{name}\":", comma(at))).chain(text)
+        });
+        once("{".to_owned()).chain(sections).chain(["}".to_owned()])
+    }
+
+    /// Splits the definitions into the short sections and the long lists.
+    fn into_lists(self) -> (Value, [(&'static str, Items); 3]) {
+        let (mut queues, mut exchanges, mut bindings) = (Vec::new(), Vec::new(), Vec::new());
+        for of in self.objects {
+            queues.push((of.vhost.clone(), of.queues));
+            exchanges.push((of.vhost.clone(), of.exchanges));
+            bindings.push((of.vhost, of.bindings));
+        }
+        let lists = [
+            ("queues", items(queues, queue, self.names_vhost)),
+            ("exchanges", items(exchanges, exchange, self.names_vhost)),
+            ("bindings", items(bindings, binding, self.names_vhost)),
+        ];
+        (self.rest, lists)
+    }
+}
+
+/// The items of a list, each rendered when it is taken.
+type Items = Box<dyn Iterator<Item = Value> + Send>;
+
+fn items<T: Send + Sync + 'static>(
+    by_vhost: Vec<(Name, Vec<Arc<T>>)>,
+    render: fn(&Name, &T) -> Value,
+    names_vhost: bool,
+) -> Items {
+    Box::new(by_vhost.into_iter().flat_map(move |(vhost, objects)| {
+        objects.into_iter().map(move |object| match names_vhost {
+            true => render(&vhost, &object),
+            false => without_vhost(render(&vhost, &object)),
+        })
+    }))
 }
 
 impl Topology {
@@ -245,49 +298,40 @@ fn objects(vhost: &VHost) -> Objects {
     }
 }
 
-fn queues(of: &Objects) -> Vec<Value> {
-    let queue = |queue: &Arc<QueueInfo>| {
-        json!({
-            "vhost": of.vhost,
-            "name": queue.name,
-            "type": queue.kind.as_str(),
-            "durable": queue.durable,
-            "auto_delete": queue.auto_delete,
-            "arguments": object(&queue.arguments),
-        })
-    };
-    of.queues.iter().map(queue).collect()
+fn queue(vhost: &Name, queue: &QueueInfo) -> Value {
+    json!({
+        "vhost": vhost,
+        "name": queue.name,
+        "type": queue.kind.as_str(),
+        "durable": queue.durable,
+        "auto_delete": queue.auto_delete,
+        "arguments": object(&queue.arguments),
+    })
 }
 
-fn exchanges(of: &Objects) -> Vec<Value> {
-    let exchange = |exchange: &Arc<ExchangeInfo>| {
-        json!({
-            "vhost": of.vhost,
-            "name": exchange.name,
-            "type": exchange.kind.as_str(),
-            "durable": exchange.durable,
-            "auto_delete": exchange.auto_delete,
-            "internal": exchange.internal,
-            "arguments": object(&exchange.arguments),
-        })
-    };
-    of.exchanges.iter().map(exchange).collect()
+fn exchange(vhost: &Name, exchange: &ExchangeInfo) -> Value {
+    json!({
+        "vhost": vhost,
+        "name": exchange.name,
+        "type": exchange.kind.as_str(),
+        "durable": exchange.durable,
+        "auto_delete": exchange.auto_delete,
+        "internal": exchange.internal,
+        "arguments": object(&exchange.arguments),
+    })
 }
 
-fn bindings(of: &Objects) -> Vec<Value> {
-    let binding = |binding: &Arc<Binding>| {
-        let kind = match &binding.id.destination {
-            Destination::Queue(_) => "queue",
-            Destination::Exchange(_) => "exchange",
-        };
-        json!({
-            "vhost": of.vhost,
-            "source": binding.id.source,
-            "destination": binding.id.destination.name(),
-            "destination_type": kind,
-            "routing_key": binding.id.routing_key.to_string_lossy(),
-            "arguments": object(&binding.id.arguments),
-        })
+fn binding(vhost: &Name, binding: &Binding) -> Value {
+    let kind = match &binding.id.destination {
+        Destination::Queue(_) => "queue",
+        Destination::Exchange(_) => "exchange",
     };
-    of.bindings.iter().map(binding).collect()
+    json!({
+        "vhost": vhost,
+        "source": binding.id.source,
+        "destination": binding.id.destination.name(),
+        "destination_type": kind,
+        "routing_key": binding.id.routing_key.to_string_lossy(),
+        "arguments": object(&binding.id.arguments),
+    })
 }
