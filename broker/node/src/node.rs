@@ -59,6 +59,7 @@ pub struct Node {
     pub(crate) reply_routes: ReplyRoutes,
     pub(crate) connections: Connections,
     pub(crate) in_flight_budget: InFlightBudget,
+    pub(crate) incoming: Arc<crate::resources::incoming::IncomingBodies>,
     pub(crate) alarms: Alarms,
     /// The cluster runtime. Unset on a standalone node.
     pub(crate) cluster: OnceLock<Arc<ClusterNode>>,

@@ -300,6 +300,17 @@ impl Consumer {
         }
     }
 
+    /// Frees the capacity that earlier deliveries left behind.
+    pub fn shrink(&mut self) {
+        crate::ready::shrink(&mut self.unacked);
+    }
+
+    /// The memory of the consumer and its unacknowledged messages, without bodies.
+    pub fn memory_bytes(&self) -> usize {
+        let slots = self.unacked.capacity() + self.stragglers.len();
+        size_of::<Consumer>() + slots * size_of::<Hot>()
+    }
+
     /// What it holds.
     pub fn held(&self) -> impl Iterator<Item = &Hot> {
         self.stragglers

@@ -41,7 +41,7 @@ pub use link::{
 };
 pub use machine::{
     DeadLetter, Effects, FrozenQueues, GetResult, Gone, Machine, Outcome, QueueRef, Removed,
-    SeqRange, Settle,
+    SeqRange, Settle, Shed,
 };
 pub use queue::{Counters, Depth, QueueView, Share, UnderWay};
 pub use replica::{Applied, PartOutcome, Replica};

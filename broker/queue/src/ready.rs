@@ -9,6 +9,7 @@
 mod pack;
 mod peek;
 mod seek;
+mod shed;
 mod slice;
 mod upcoming;
 
@@ -17,6 +18,7 @@ use std::collections::{BTreeMap, VecDeque};
 use smallvec::SmallVec;
 
 pub(crate) use self::seek::Seek;
+pub(crate) use self::shed::shrink;
 pub(crate) use self::slice::{ByTime, read_run};
 use crate::{Location, Message, QueueId, Run, RunSet, Seq, Store, StoreError, Stored};
 

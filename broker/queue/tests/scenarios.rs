@@ -11,7 +11,7 @@ use std::time::Instant;
 use common::{FakeLink, Node, body_of, durable, holder, id_of, limited, message, spec};
 use leveret_queue::{
     ConsumerSpec, DeadLetter, DeadReason, Effects, EntryBuilder, Limiter, Location, NewMessage,
-    NoStore, Overflow, RunSet, Settings, UnackedRange,
+    NoStore, Overflow, RunSet, Settings, Settle, Shed, UnackedRange,
 };
 
 const Q: u64 = 1;
@@ -704,6 +704,71 @@ fn a_rehomed_message_still_counts_for_the_memory_budget() {
     assert!((1000..5000).contains(&bytes), "{bytes} bytes");
     assert_eq!(node.drain(Q), [39]);
     assert_eq!(node.gauge.bytes(), 0);
+}
+
+/// A queue with ten unacknowledged and 290 ready messages, all evicted. Every third is persistent.
+fn evicted() -> (Node, Arc<FakeLink>, leveret_queue::ConsumerSlot) {
+    let mut node = node(durable());
+    let link = FakeLink::new(1 << 20);
+    let mut consumer = spec(&link, 1);
+    consumer.prefetch = 10;
+    let slot = attach(&mut node, consumer);
+    for id in 0..300 {
+        node.publish_ids(Q, id..id + 1, id % 3 == 0);
+    }
+    assert_eq!(ids(&link).len(), 10);
+    let before = node.machine.memory_bytes();
+    shed(&mut node);
+    assert_eq!(node.store.paged(), 200);
+    assert_eq!(node.machine.queue(Q).unwrap().view().hot_messages, 1);
+    assert!(node.machine.memory_bytes() < before / 4);
+    (node, link, slot)
+}
+
+fn shed(node: &mut Node) {
+    let mut queues = node.machine.begin_shed();
+    while !queues.is_empty() {
+        node.machine.shed(&mut queues, Shed::Messages, &*node.store);
+    }
+    assert_eq!(node.machine.check(), Ok(()));
+}
+
+#[test]
+fn evicted_messages_return_in_order_and_release_their_pages() {
+    let (mut node, _link, slot) = evicted();
+    let acked = [range(slot, 1, 4)];
+    node.call(|m, _, s, e| m.cancel(Q, slot, 0, s, e));
+    node.call(|m, now, s, e| m.settle(Q, &acked, Settle::Ack, now, s, e));
+    let requeued = [range(slot, 5, 6)];
+    node.call(|m, now, s, e| m.settle(Q, &requeued, Settle::Requeue, now, s, e));
+    for id in 4..300 {
+        if id % 7 == 0 {
+            shed(&mut node);
+        }
+        let (got, effects) = node.call(|m, now, s, e| m.get(Q, None, now, s, e));
+        assert_eq!(effects.failure, None);
+        let got = got.unwrap();
+        assert_eq!((id_of(&got.message), got.redelivered), (id, id < 10));
+    }
+    assert_eq!(node.store.paged(), 0);
+}
+
+#[test]
+fn deleted_queue_releases_the_pages_of_evicted_messages() {
+    let (mut node, _link, slot) = evicted();
+    node.call(|m, _, s, e| m.cancel(Q, slot, 0, s, e));
+    let requeued = [range(slot, 1, 5)];
+    node.call(|m, now, s, e| m.settle(Q, &requeued, Settle::Requeue, now, s, e));
+    node.machine.remove(Q, &*node.store);
+    assert_eq!(node.store.paged(), 0);
+}
+
+#[test]
+fn purge_releases_the_pages_of_evicted_messages() {
+    let (mut node, _link, slot) = evicted();
+    node.call(|m, now, s, e| m.release(Q, slot, now, s, e));
+    node.call(|m, now, s, e| m.purge(Q, now, s, e));
+    assert_eq!(node.store.paged(), 0);
 }
 
 #[test]

@@ -36,6 +36,8 @@ pub struct BodyStore {
     pager: Arc<Journal>,
     gauge: Arc<MemoryGauge>,
     budget_bytes: AtomicU64,
+    /// The memory of the process that `gauge` does not count, as last measured.
+    other_bytes: AtomicU64,
     failed: AtomicBool,
     fatal: Fatal,
     /// Message counts of each pager segment.
@@ -84,7 +86,8 @@ impl std::fmt::Debug for BodyStore {
 }
 
 impl BodyStore {
-    /// Creates a store. Ready messages are evicted from memory while bodies exceed `budget_bytes`.
+    /// Creates a store. Ready messages are evicted from memory while the process exceeds
+    /// `budget_bytes`.
     pub fn new(
         journal: Arc<Journal>,
         pager: Arc<Journal>,
@@ -98,6 +101,7 @@ impl BodyStore {
             pager,
             gauge,
             budget_bytes: AtomicU64::new(budget_bytes),
+            other_bytes: AtomicU64::new(0),
             failed: AtomicBool::new(false),
             fatal,
             paged: Mutex::default(),
@@ -171,6 +175,19 @@ impl BodyStore {
     /// The node's journal.
     pub fn journal(&self) -> &Arc<Journal> {
         &self.journal
+    }
+
+    /// Records a measurement of the whole process's memory. Until the next one, the budget follows
+    /// the gauge of bodies and takes the rest as constant.
+    pub fn set_process_bytes(&self, bytes: u64) {
+        let bodies = u64::try_from(self.gauge.bytes()).unwrap_or(0);
+        let other = bytes.saturating_sub(bodies);
+        self.other_bytes.store(other, Ordering::Relaxed);
+    }
+
+    /// The memory budget in bytes.
+    pub fn budget(&self) -> u64 {
+        self.budget_bytes.load(Ordering::Relaxed)
     }
 
     /// Changes the memory budget.
@@ -319,7 +336,8 @@ impl Store for BodyStore {
     }
 
     fn memory_tight(&self) -> bool {
-        self.gauge.bytes() > self.budget_bytes.load(Ordering::Relaxed) as i64
+        let bodies = u64::try_from(self.gauge.bytes()).unwrap_or(0);
+        bodies + self.other_bytes.load(Ordering::Relaxed) > self.budget()
     }
 }
 

@@ -133,6 +133,10 @@ impl Broker for NodeBroker {
         serde_json::to_value(crate::admin::answer_remote(&self.node, &request, "HTTP")).ok()
     }
 
+    fn memory_breakdown(&self) -> Vec<(&'static str, u64)> {
+        self.node.memory_breakdown()
+    }
+
     fn salt(&self) -> [u8; 4] {
         salt()
     }

@@ -1,5 +1,6 @@
 //! Assembles a message that arrives in several reads or several body frames.
 
+use leveret_node::Reservation;
 use leveret_protocol::content::{ContentHeaderError, ContentHeaderRef};
 use leveret_protocol::frame::unknown_frame_text;
 use leveret_protocol::{BasicPublishRef, FrameKind, FrameRef, ReplyCode};
@@ -18,6 +19,8 @@ pub struct Incoming {
     body: Vec<u8>,
     /// The body size, once the content header has arrived.
     size: Option<usize>,
+    /// The memory for a large body.
+    reservation: Option<Reservation>,
 }
 
 /// The error text for a content frame without a preceding basic.publish.
@@ -38,12 +41,25 @@ impl Channel {
             properties: Vec::new(),
             body: Vec::new(),
             size: None,
+            reservation: None,
         }));
     }
 
     /// Whether a content frame is expected next.
     pub fn expects_content(&self) -> bool {
         self.incoming.is_some()
+    }
+
+    /// The reservation of the large body that is arriving.
+    pub(crate) fn reservation(&self) -> Option<&Reservation> {
+        self.incoming.as_ref()?.reservation.as_ref()
+    }
+
+    /// Keeps a reservation until the message that is arriving is published or dropped.
+    pub(crate) fn keep_reservation(&mut self, reservation: Reservation) {
+        if let Some(incoming) = &mut self.incoming {
+            incoming.reservation = Some(reservation);
+        }
     }
 
     /// The error text for a frame other than the expected one.

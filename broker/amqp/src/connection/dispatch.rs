@@ -77,10 +77,15 @@ impl Connection {
                 && self.phase == Phase::Running
                 && self.core.asked.is_empty()
                 && is_publish(rest)
+                && !self.completes_reserved_body(rest)
             {
                 // During an alarm, input stops at the first frame of a publish. A publish that is
                 // already waiting for an answer must finish, because deliveries wait for it.
                 self.core.published = true;
+                self.input_deferred = true;
+                break;
+            }
+            if rest.first() == Some(&HEADER) && !self.admit_header(rest) {
                 self.input_deferred = true;
                 break;
             }

@@ -108,6 +108,8 @@ pub struct Connection {
     input_deferred: bool,
     /// Counts the connection's buffers in the memory breakdown.
     charge: Charge,
+    /// The channel and size of a large body for which the connection awaits a reservation.
+    awaited_body: Option<(u16, u64)>,
 }
 
 impl Connection {
@@ -132,6 +134,7 @@ impl Connection {
             checked_s: 0,
             discards_input: false,
             input_deferred: false,
+            awaited_body: None,
             charge: Charge::new(Area::Connections, 0),
         }
     }
@@ -245,6 +248,7 @@ impl Connection {
         } else if self.is_held()
             || self.core.output_bytes() >= OUTPUT_BYTES_MAX
             || self.core.confirms.is_full()
+            || self.awaited_body.is_some()
             // A method that has its answer must finish, because deliveries wait for it.
             || (self.is_blocked() || self.core.outbox.is_congested()) && self.core.asked.is_empty()
         {
@@ -281,6 +285,7 @@ impl Connection {
     pub fn poll(&mut self) {
         self.core.begin_poll();
         self.send_committed();
+        self.retry_awaited_body();
         // Deliveries wait for a suspended method, which can change their target: a consumer exists
         // only once its consume-ok is sent.
         if self.phase == Phase::Running

@@ -51,7 +51,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::Bytes(0, u64::MAX, |c, n| {
             c.resources.memory_budget_bytes = Some(n)
         }),
-        "Memory for message bodies; `vm_memory_high_watermark` times its paging ratio when not given.",
+        "Memory of the process above which messages are moved to disk; `vm_memory_high_watermark` times its paging ratio when not given.",
     ),
     KeySpec::used(
         "leveret.tls_reload_interval",

@@ -89,7 +89,10 @@ export function cluster() {
 
 const MEMORY = {
   binary: "Message bodies",
-  other_system: "Queue indexes, connections, metadata and statistics",
+  queue_procs: "Queues, consumers and their lists of messages",
+  msg_index: "Index of the messages on disk",
+  connection_other: "Connections and their buffers",
+  other_system: "Metadata, Raft logs, statistics and free memory that is not returned yet",
   mapped_files: "Mapped files: the journal and the program (the kernel reclaims these, so they do not count towards the limit)",
 };
 const PROTOCOLS = {

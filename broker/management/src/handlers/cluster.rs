@@ -310,8 +310,6 @@ const PARTS_OF_MEMORY: &[&str] = &[
     "connection_readers",
     "connection_writers",
     "connection_channels",
-    "connection_other",
-    "queue_procs",
     "quorum_queue_procs",
     "quorum_queue_dlx_procs",
     "stream_queue_procs",
@@ -326,7 +324,6 @@ const PARTS_OF_MEMORY: &[&str] = &[
     "quorum_ets",
     "metadata_store_ets",
     "other_ets",
-    "msg_index",
     "code",
     "atom",
     "allocated_unused",
@@ -336,6 +333,9 @@ const PARTS_OF_MEMORY: &[&str] = &[
 /// A node's resident memory in bytes, split as `memory_breakdown` splits it.
 struct Memory {
     bodies: u64,
+    queues: u64,
+    index: u64,
+    connections: u64,
     other: u64,
     mapped: u64,
 }
@@ -351,7 +351,10 @@ impl Memory {
         Ok(parts.map(|parts| {
             let bytes = |part: &str| parts[part]["bytes"].as_u64().unwrap_or(0);
             Memory {
-                bodies: bytes("message_bodies"),
+                bodies: bytes("message_bodies") + bytes("read_ahead") + bytes("remote_deliveries"),
+                queues: bytes("queues"),
+                index: bytes("queue_index"),
+                connections: bytes("connections"),
                 other: bytes("other"),
                 mapped: bytes("mapped_files"),
             }
@@ -359,7 +362,7 @@ impl Memory {
     }
 
     fn total(&self) -> u64 {
-        self.bodies + self.other + self.mapped
+        self.bodies + self.queues + self.index + self.connections + self.other + self.mapped
     }
 
     /// All of RabbitMQ's categories and `mapped_files`, converted by `scale`. RabbitMQ counts
@@ -367,6 +370,9 @@ impl Memory {
     fn parts(&self, scale: impl Fn(u64) -> u64) -> Map<String, Value> {
         let known = [
             ("binary", self.bodies),
+            ("queue_procs", self.queues),
+            ("msg_index", self.index),
+            ("connection_other", self.connections),
             ("other_system", self.other),
             ("mapped_files", self.mapped),
         ];
@@ -382,7 +388,7 @@ pub fn memory(call: &Call) -> Result {
     };
     let mut memory = used.parts(|bytes| bytes);
     memory.insert("strategy".to_owned(), json!("anonymous"));
-    let total = json!({"rss": used.total(), "allocated": used.bodies + used.other, "erlang": 0});
+    let total = json!({"rss": used.total(), "allocated": used.total() - used.mapped, "erlang": 0});
     memory.insert("total".to_owned(), total);
     call.one(json!({"memory": memory}))
 }

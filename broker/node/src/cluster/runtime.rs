@@ -68,6 +68,8 @@ pub struct ClusterNode {
     /// Number of queue groups per durability class.
     pub(super) groups_per_class: u32,
     pub(super) groups: Vec<Mirrored>,
+    /// Large messages that leaders on other nodes have delivered to this one.
+    pub(super) received_bodies: leveret_replication::message::ReceivedBodies,
     pub(super) metadata: OnceLock<Arc<NodeGroup>>,
     pub(crate) proposals: Arc<Proposals>,
     pub(crate) peers: OnceLock<Peers>,
@@ -169,6 +171,7 @@ impl ClusterNode {
             session,
             groups_per_class,
             groups,
+            received_bodies: Default::default(),
             metadata: OnceLock::new(),
             proposals: Arc::new(Proposals::new(
                 session,

@@ -544,6 +544,11 @@ impl QueueGroup {
         state.machine.page_anew(&leaves, BYTES, &*self.store);
     }
 
+    /// Runs `work` on the queue machine under the group's lock.
+    pub(crate) fn with_machine<R>(&self, work: impl FnOnce(&mut Machine) -> R) -> R {
+        work(&mut self.state.lock().machine)
+    }
+
     /// Releases entry buffers that only a few messages keep in memory.
     pub fn unpin(&self) {
         let mut queues: Vec<QueueId> = {

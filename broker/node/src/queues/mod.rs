@@ -283,11 +283,14 @@ impl GroupHandle<'_> {
         }
     }
 
-    /// Releases entry buffers that only a few messages keep in memory.
-    pub(crate) fn unpin(self) {
+    /// Runs `work` on the queue machine under the group's lock, if this node serves the queues.
+    pub(crate) fn with_machine<R>(
+        self,
+        work: impl FnOnce(&mut leveret_queue::Machine) -> R,
+    ) -> Option<R> {
         match self {
-            Self::Local(_, group) => group.unpin(),
-            Self::Replicated(group) => group.replica().unpin(),
+            Self::Local(_, group) => Some(group.with_machine(work)),
+            Self::Replicated(group) => group.replica().with_machine(work),
         }
     }
 

@@ -25,6 +25,11 @@ pub fn process_memory() -> ProcessMemory {
     }
 }
 
+/// The resident memory that no file backs.
+pub(super) fn anonymous_bytes() -> u64 {
+    process_memory().anonymous_bytes
+}
+
 /// The host's memory, or the lowest cgroup limit on this process if that is less.
 pub fn machine_memory_bytes() -> u64 {
     let read = |path: &Path| std::fs::read_to_string(path).ok();

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
+use super::budget::{Evictor, Sampler};
 use super::reclaim::Reclaimer;
 use crate::Node;
-use crate::queues::GroupHandle;
 
-/// The background threads: one for checkpoints and reclaim, one each for the memory and disk
-/// alarms.
+/// The background threads: one for checkpoints and reclaim, one that evicts messages from memory,
+/// and one each for the memory and disk alarms.
 pub struct Maintenance {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
@@ -66,7 +66,18 @@ impl Maintenance {
         };
         let (first, second) = (Arc::clone(&node), Arc::clone(&node));
         started.spawn("memory", move |shared| {
-            monitor(&first, Node::check_memory, shared)
+            let mut sampler = Sampler::new(alarm_interval(&first));
+            while !shared.stop.load(Ordering::Acquire) {
+                shared.sleep(sampler.run(&first));
+            }
+        })?;
+        let evicting = Arc::clone(&node);
+        started.spawn("evict", move |shared| {
+            let mut evictor = Evictor::new();
+            let is_stopped = || shared.stop.load(Ordering::Acquire);
+            while !is_stopped() {
+                shared.sleep(evictor.run(&evicting, &is_stopped));
+            }
         })?;
         started.spawn("disk", move |shared| {
             monitor(&second, Node::check_disk, shared)
@@ -106,20 +117,20 @@ impl Drop for Maintenance {
 /// Runs one alarm check periodically. Memory and disk each have their own thread: a stalled disk
 /// blocks checkpoints and the disk check, and memory fills meanwhile.
 fn monitor(node: &Node, check: fn(&Node), shared: &Shared) {
-    let interval = Duration::from_millis(node.config().resources.monitor_interval_ms);
     while !shared.stop.load(Ordering::Acquire) {
         check(node);
-        shared.sleep(interval.min(ALARM_INTERVAL_MAX));
+        shared.sleep(alarm_interval(node));
     }
 }
 
-/// Runs the maintenance thread: releases memory, compacts the pager and writes checkpoints.
+fn alarm_interval(node: &Node) -> Duration {
+    Duration::from_millis(node.config().resources.monitor_interval_ms).min(ALARM_INTERVAL_MAX)
+}
+
+/// Runs the maintenance thread: compacts the pager and writes checkpoints.
 fn maintain(node: &Arc<Node>, shared: &Shared) {
     let mut reclaimer = Reclaimer::new(Arc::clone(node));
     while !shared.stop.load(Ordering::Acquire) {
-        if leveret_queue::Store::memory_tight(&**node.bodies()) {
-            node.group_handles().for_each(GroupHandle::unpin);
-        }
         node.trim_pager();
         node.tracing().tick(node.now_ms());
         reclaimer.run_if_due();

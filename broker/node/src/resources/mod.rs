@@ -1,7 +1,11 @@
 //! Background work that bounds memory and disk use: alarms, checkpoints, reclaim and timers.
 
 pub(crate) mod alarms;
+pub(crate) mod allocator;
+mod breakdown;
+mod budget;
 pub(crate) mod cgroup;
+pub(crate) mod incoming;
 pub(crate) mod maintenance;
 mod monitor;
 mod reclaim;

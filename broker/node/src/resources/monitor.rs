@@ -3,7 +3,8 @@
 use leveret_config::Limit;
 
 use super::alarms::Quorum;
-use super::cgroup::process_memory;
+use super::allocator;
+use super::cgroup::anonymous_bytes;
 use crate::outbox::Event;
 use crate::{Limits, Node};
 
@@ -34,7 +35,12 @@ impl Node {
 
     /// Raises or clears the memory alarm according to current use.
     pub(super) fn check_memory(&self) {
-        let used = process_memory().anonymous_bytes;
+        let mut used = anonymous_bytes();
+        if used > self.limits().memory_bytes() {
+            // Memory that is free already must not raise the alarm, or keep it raised.
+            allocator::release_all();
+            used = anonymous_bytes();
+        }
         self.set_alarms(|limits| (used > limits.memory_bytes(), self.alarms.disk()));
     }
 

@@ -226,6 +226,7 @@ impl Node {
             reply_routes: ReplyRoutes::default(),
             connections: Connections::default(),
             in_flight_budget: Default::default(),
+            incoming: Arc::default(),
             alarms: Alarms::new(&config.resources, memory_bytes),
             cluster: OnceLock::new(),
             cluster_started: AtomicBool::new(false),

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
 
@@ -370,6 +370,30 @@ impl Message {
         let users = Arc::strong_count(&self.entry);
         self.entry.memory_bytes() > 4096
             && users.saturating_mul(self.encoded_len() * 4) < self.entry.memory_bytes()
+    }
+}
+
+impl Message {
+    /// Whether so many queues hold the message that a copy on disk for each would take over eight
+    /// times the memory that it frees.
+    pub(crate) fn is_widely_shared(&self) -> bool {
+        Arc::strong_count(&self.entry).saturating_mul(self.encoded_len()) > 8 * self.entry.len()
+    }
+
+    /// A reference that does not keep the message's bytes in memory.
+    pub fn downgrade(&self) -> WeakMessage {
+        WeakMessage(Arc::downgrade(&self.entry), self.at)
+    }
+}
+
+/// A [`Message`] that may have been freed.
+#[derive(Clone, Debug)]
+pub struct WeakMessage(Weak<EntryBuf>, u32);
+
+impl WeakMessage {
+    /// The message, if its entry is still in memory.
+    pub fn upgrade(&self) -> Option<Message> {
+        Some(Message::new(self.0.upgrade()?, self.1))
     }
 }
 

@@ -57,7 +57,7 @@ mod reader;
 
 pub use batch::{BatchBuilder, Part, SessionId};
 pub use builder::{EntryBuilder, NewMessage};
-pub use message::{EntryBuf, MemoryGauge, Message};
+pub use message::{EntryBuf, MemoryGauge, Message, WeakMessage};
 pub use reader::{EntryReader, Op, OpRef, SeqReturn, SettledRange};
 
 /// The version that this code writes.

@@ -9,9 +9,11 @@ mod export;
 mod lead;
 mod leader;
 mod recovery;
+mod shed;
 
 pub use leader::{SeqRange, Settle};
 pub use recovery::FrozenQueues;
+pub use shed::Shed;
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

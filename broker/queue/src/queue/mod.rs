@@ -398,6 +398,8 @@ impl Queue {
             if !self.returns.is_empty() {
                 self.returns.remove(&hot.seq);
             }
+        } else if hot.location.is_some() {
+            ctx.store.release(hot.location, 1);
         }
     }
 

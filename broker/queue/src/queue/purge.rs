@@ -49,6 +49,13 @@ fn release_paged(tail: &RunSet, store: &dyn Store) -> u64 {
     journaled
 }
 
+/// Releases the evicted messages among `hot` that are in the pager.
+fn release_evicted<'a>(hot: impl Iterator<Item = &'a Hot>, store: &dyn Store) {
+    for hot in hot.filter(|hot| hot.location.is_some() && !hot.location.is_journaled()) {
+        store.release(hot.location, 1);
+    }
+}
+
 impl Queue {
     /// Drops all ready messages and returns their number.
     ///
@@ -59,6 +66,7 @@ impl Queue {
         let count = self.ready.messages();
         let (hot, tails) = self.ready.drain();
         self.note_purged(&hot, &tails, ctx);
+        release_evicted(hot.iter(), ctx.store);
         let journaled = hot.iter().filter(|hot| hot.location.is_journaled());
         let mut purged = Purged {
             hot: journaled.map(|hot| hot.seq).collect(),
@@ -125,10 +133,16 @@ impl Queue {
         }
     }
 
-    /// Releases the ready messages that are in the pager. The queue is about to be dropped.
+    /// Releases the messages that are in the pager. The queue is about to be dropped.
     pub fn release_paged(&self, store: &dyn Store) {
-        for (_, _, tail) in self.ready.parts() {
+        for (_, hot, tail) in self.ready.parts() {
+            release_evicted(hot, store);
             release_paged(tail, store);
+        }
+        // A stream's consumers hold copies of messages that stay in its runs.
+        if self.stream.is_none() {
+            release_evicted(self.consumers.iter().flat_map(|(_, c)| c.held()), store);
+            release_evicted(self.dead.iter().flat_map(|dead| dead.hot()), store);
         }
     }
 }

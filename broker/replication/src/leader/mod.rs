@@ -23,6 +23,7 @@ mod actions;
 mod capture;
 mod check;
 mod link;
+mod memory;
 mod node_events;
 mod pending_delete;
 mod publish;

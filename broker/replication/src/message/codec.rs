@@ -72,12 +72,16 @@ impl Writer<'_> {
     }
 
     pub(super) fn item(&mut self, item: &Item) {
+        self.item_head(item);
+        self.0.extend_from_slice(item.message.op_bytes());
+    }
+
+    /// Writes an item up to the bytes of its message.
+    pub(super) fn item_head(&mut self, item: &Item) {
         let flags = u8::from(item.redelivered) | u8::from(item.delivery_count.is_some()) << 1;
         self.u64(item.number).u64(item.seq).u8(flags);
         self.u32(item.delivery_count.unwrap_or(0));
-        let op = item.message.op_bytes();
-        self.count(op.len());
-        self.0.extend_from_slice(op);
+        self.count(item.message.op_bytes().len());
     }
 }
 

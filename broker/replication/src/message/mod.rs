@@ -10,6 +10,7 @@
 //! reattach.
 
 mod codec;
+mod sharing;
 #[cfg(test)]
 mod tests;
 mod wire;
@@ -19,6 +20,8 @@ pub use leveret_queue::SessionId;
 use leveret_queue::{DeadReason, Message, QueueId, Seq, Standing, Start};
 
 use leveret_queue::Settle;
+
+pub use self::sharing::ReceivedBodies;
 
 /// Identifies a consumer within its session.
 pub type ConsumerKey = u64;

@@ -5,7 +5,7 @@ use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
-use leveret_node::{Node, process_memory};
+use leveret_node::Node;
 use leveret_topology::RABBITMQ_VERSION;
 use serde_json::{Map, Value, json};
 
@@ -16,23 +16,6 @@ pub fn version() -> Result {
     let text = format!("{RABBITMQ_VERSION}\n");
     let value = json!({"result": "ok", "value": RABBITMQ_VERSION});
     Ok(Output::Report { text, value }.into())
-}
-
-/// The node's memory by category in bytes, largest first. The sum is the resident size.
-fn parts(node: &Node) -> Vec<(&'static str, u64)> {
-    let memory = process_memory();
-    let bodies = u64::try_from(node.bodies().gauge().bytes()).unwrap_or(0);
-    let bodies = bodies.min(memory.anonymous_bytes);
-    let mut parts = vec![
-        ("message_bodies", bodies),
-        ("other", memory.anonymous_bytes - bodies),
-        (
-            "mapped_files",
-            memory.resident_bytes.saturating_sub(memory.anonymous_bytes),
-        ),
-    ];
-    parts.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
-    parts
 }
 
 /// `memory_breakdown [--unit UNIT]`.
@@ -49,7 +32,8 @@ pub fn memory(node: &Node, request: &Request) -> Result {
             return Err(Failure::new(exit::DATA_ERROR, text));
         }
     };
-    let parts = parts(node);
+    let mut parts = node.memory_breakdown();
+    parts.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
     let total = parts.iter().map(|(_, bytes)| *bytes).sum::<u64>().max(1);
     let share = |bytes: u64| (bytes as f64 * 1e4 / total as f64).round() / 1e2;
     let mut text = String::new();

@@ -11,7 +11,7 @@ use leveret_cluster::wire::hello::Purpose;
 use leveret_cluster::wire::sender::Lane;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_queue::SessionId;
-use leveret_replication::message::{FromLeader, ToLeader};
+use leveret_replication::message::ToLeader;
 use leveret_replication::session::Leader;
 
 use super::transport::encode_epoch;
@@ -84,6 +84,13 @@ impl ClusterNode {
     ) {
         if let Some(link) = self.peers.get().and_then(|p| p.link(to, Purpose::Session)) {
             self.push_on(&link, kind, group, head, tail);
+        }
+    }
+
+    /// Sends a frame whose body is the concatenation of `parts`.
+    pub(crate) fn push_parts(&self, to: u64, kind: u8, group: GroupId, parts: Vec<Bytes>) {
+        if let Some(link) = self.peers.get().and_then(|p| p.link(to, Purpose::Session)) {
+            abort_on_error(&link, link.push(Lane::Bulk, kind, group as u16, parts));
         }
     }
 
@@ -199,8 +206,8 @@ impl ClusterNode {
                     // Addressed to an earlier process of this node.
                     return Ok(());
                 }
-                let down =
-                    FromLeader::decode(&frame.body.slice(24..)).map_err(|_| "malformed down")?;
+                let down = self.received_bodies.decode(frame.body.slice(24..));
+                let down = down.map_err(|_| "malformed down")?;
                 let mirrored = self.mirrored(group).ok_or("unknown group")?;
                 let leader = Leader {
                     node: from,

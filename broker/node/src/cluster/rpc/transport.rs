@@ -135,8 +135,7 @@ impl GroupHost for ClusterTransport {
         }
         let mut head = encode_epoch(from);
         head.extend_from_slice(&to.incarnation.to_le_bytes());
-        down.encode(&mut head);
-        cluster.push(to.node, kind::FROM_LEADER, group, head, None);
+        cluster.push_parts(to.node, kind::FROM_LEADER, group, down.encode_parts(head));
     }
 
     fn applied(&self, group: GroupId, index: u64, payload: &Bytes, now_ms: u64) {

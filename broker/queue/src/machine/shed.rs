@@ -1,0 +1,132 @@
+//! Frees the memory of a group's queues, a slice at a time, and reports how much they use.
+//!
+//! An evicted message keeps its place in the head or with its consumer, and is read back from its
+//! location. A transient message gets a location in the pager for this. It keeps that location
+//! until it is settled or becomes part of a run.
+
+use super::Machine;
+use crate::queue::Queue;
+use crate::ready::Hot;
+use crate::{QueueId, Store};
+
+/// Messages that one slice looks at: a few milliseconds. A queue counts as [`QUEUE_COST`] messages.
+const SLICE_MESSAGES: usize = 16 * 1024;
+const QUEUE_COST: usize = 8;
+/// Bytes that one slice pages out.
+const SLICE_BYTES: usize = 2 << 20;
+/// A transient message of this size that many queues share is never paged out.
+const LARGE_BYTES: usize = 16 << 10;
+/// The size of a pager record without its message, roughly.
+const RECORD_BYTES: usize = 128;
+
+/// How much [`Machine::shed`] frees.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Shed {
+    /// Unused capacity.
+    Capacity,
+    /// Also the bodies of ready and unacknowledged messages. Transient ones are paged out.
+    Messages,
+    /// Also small transient messages that many queues share, although each queue pages out its own
+    /// copy.
+    SharedMessages,
+}
+
+/// The work that one call of [`Machine::shed`] has done.
+#[derive(Default)]
+struct Slice {
+    seen: usize,
+    paged_bytes: usize,
+    evicted: usize,
+    pages_shared: bool,
+}
+
+impl Slice {
+    /// Drops a body from memory, after paging it out if it has no copy on disk.
+    fn evict(&mut self, queue: QueueId, hot: &mut Hot, store: &dyn Store) {
+        self.seen += 1;
+        let Some(message) = &hot.message else { return };
+        if !hot.location.is_some() {
+            let may_copy = self.pages_shared && message.encoded_len() < LARGE_BYTES;
+            if self.paged_bytes >= SLICE_BYTES || !may_copy && message.is_widely_shared() {
+                return;
+            }
+            let Ok(location) = store.page_out(queue, hot.seq, message) else {
+                // The disk is full. A copy at least frees the rest of the message's entry.
+                self.evicted += usize::from(hot.unpin());
+                return;
+            };
+            self.paged_bytes += RECORD_BYTES + message.encoded_len();
+            hot.location = location;
+        }
+        hot.message = None;
+        self.evicted += 1;
+    }
+
+    fn evict_all(&mut self, queue: &mut Queue, store: &dyn Store) {
+        if let Some(stream) = &mut queue.stream {
+            // The messages of a stream are runs already, apart from its cache.
+            self.evicted += stream.forget();
+            return;
+        }
+        let held = queue.consumers.iter_mut().flat_map(|c| c.held_mut());
+        for hot in held.chain(queue.ready.hot_mut()) {
+            self.evict(queue.id, hot, store);
+        }
+        let packed = queue.ready.pack_heads(queue.redelivered_below);
+        self.seen += packed;
+        self.evicted += packed;
+    }
+}
+
+impl Machine {
+    /// Frees memory in some of `queues`, and removes those from the list. The caller releases the
+    /// group's lock between calls. Returns how many messages were evicted.
+    pub fn shed(&mut self, queues: &mut Vec<QueueId>, how: Shed, store: &dyn Store) -> usize {
+        let mut slice = Slice {
+            pages_shared: how == Shed::SharedMessages,
+            ..Slice::default()
+        };
+        while slice.seen < SLICE_MESSAGES
+            && let Some(id) = queues.pop()
+        {
+            slice.seen += QUEUE_COST;
+            let Some(queue) = self.queues.get_mut(&id) else {
+                continue;
+            };
+            if how != Shed::Capacity {
+                slice.evict_all(queue, store);
+            }
+            queue.ready.shrink();
+            queue.consumers.iter_mut().for_each(|c| c.shrink());
+            if queue.returns.is_empty() {
+                queue.returns.shrink_to_fit();
+            }
+            if slice.paged_bytes >= SLICE_BYTES {
+                queues.push(id);
+                break;
+            }
+        }
+        slice.evicted
+    }
+
+    /// Frees the capacity that deleted queues left behind, and lists the queues for
+    /// [`Machine::shed`].
+    pub fn begin_shed(&mut self) -> Vec<QueueId> {
+        if self.queues.capacity() > 4 * self.queues.len().max(16) {
+            self.queues.shrink_to(2 * self.queues.len());
+            self.timers.shrink_to_fit();
+        }
+        self.queues.keys().copied().collect()
+    }
+
+    /// The memory of the queues, their consumers and their lists of single messages. Bodies and the
+    /// index of messages on disk are not included.
+    pub fn memory_bytes(&self) -> usize {
+        let of_queue = |queue: &Queue| {
+            let consumers = queue.consumers.iter().map(|(_, c)| c.memory_bytes());
+            size_of::<Queue>() + queue.ready.list_bytes() + consumers.sum::<usize>()
+        };
+        self.queues.values().map(|queue| of_queue(queue)).sum()
+    }
+}

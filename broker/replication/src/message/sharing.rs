@@ -1,0 +1,189 @@
+//! Keeps a large message in memory once while a leader sends it to many consumers on another node.
+//!
+//! The sender's frames refer to the message instead of copying it. The receiver gets it once for
+//! each consumer, and replaces each copy by an identical one that it still holds.
+
+use std::hash::BuildHasher;
+
+use bytes::Bytes;
+use leveret_queue::Message;
+use leveret_queue::entry::WeakMessage;
+use leveret_queue::memory::{Area, Charge};
+use parking_lot::Mutex;
+use rustc_hash::{FxBuildHasher, FxHashMap};
+
+use super::codec::Writer;
+use super::{FromLeader, Item, Malformed};
+
+/// Messages of this size and larger are shared.
+const SHARED_BYTES_MIN: usize = 32 << 10;
+/// Bytes at each end of a message that select the candidate for a full comparison.
+const SAMPLE_BYTES: usize = 512;
+
+fn is_large(item: &Item) -> bool {
+    item.message.encoded_len() >= SHARED_BYTES_MIN
+}
+
+/// A message as the owner of its encoded bytes.
+struct Op(Message);
+
+impl AsRef<[u8]> for Op {
+    fn as_ref(&self) -> &[u8] {
+        self.0.op_bytes()
+    }
+}
+
+/// A received frame that counts in the memory breakdown while deliveries refer to it.
+struct Counted {
+    frame: Bytes,
+    _charge: Charge,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.frame
+    }
+}
+
+impl FromLeader {
+    /// Returns `head` followed by the bytes of [`FromLeader::encode`], in parts. Large delivered
+    /// messages are parts of their own, and are not copied.
+    pub fn encode_parts(&self, mut head: Vec<u8>) -> Vec<Bytes> {
+        let items = match self {
+            FromLeader::Deliver { items } if items.iter().any(|(_, item)| is_large(item)) => items,
+            _ => {
+                self.encode(&mut head);
+                return vec![head.into()];
+            }
+        };
+        let mut parts = Vec::new();
+        Writer(&mut head).u8(4).count(items.len());
+        for (key, item) in items {
+            if is_large(item) {
+                Writer(&mut head).u64(*key).item_head(item);
+                parts.push(std::mem::take(&mut head).into());
+                parts.push(Bytes::from_owner(Op(item.message.clone())));
+            } else {
+                Writer(&mut head).u64(*key).item(item);
+            }
+        }
+        parts.extend((!head.is_empty()).then(|| head.into()));
+        parts
+    }
+}
+
+/// The large messages that a node has received from leaders and still holds.
+#[derive(Debug, Default)]
+pub struct ReceivedBodies(Mutex<Known>);
+
+#[derive(Debug, Default)]
+struct Known {
+    by_sample: FxHashMap<u64, WeakMessage>,
+    /// The size of `by_sample` at which freed messages are removed from it.
+    prune_at: usize,
+}
+
+impl ReceivedBodies {
+    /// Decodes like [`FromLeader::decode`], and shares large messages with earlier deliveries.
+    ///
+    /// # Errors
+    /// As [`FromLeader::decode`].
+    pub fn decode(&self, frame: Bytes) -> Result<FromLeader, Malformed> {
+        if frame.len() < SHARED_BYTES_MIN {
+            return FromLeader::decode(&frame);
+        }
+        let _charge = Charge::new(Area::RemoteDeliveries, frame.len());
+        let mut decoded = FromLeader::decode(&Bytes::from_owner(Counted { frame, _charge }))?;
+        if let FromLeader::Deliver { items } = &mut decoded {
+            for (_, item) in items.iter_mut().filter(|(_, item)| is_large(item)) {
+                self.share(&mut item.message);
+            }
+        }
+        Ok(decoded)
+    }
+
+    fn share(&self, message: &mut Message) {
+        let op = message.op_bytes();
+        let ends = (op.get(..SAMPLE_BYTES), op.rchunks(SAMPLE_BYTES).next());
+        let sample = FxBuildHasher.hash_one(ends);
+        let earlier = self.0.lock().by_sample.get(&sample).cloned();
+        match earlier.and_then(|earlier| earlier.upgrade()) {
+            Some(earlier) if earlier.op_bytes() == op => *message = earlier,
+            _ => {
+                let mut known = self.0.lock();
+                if known.by_sample.len() >= known.prune_at {
+                    known.by_sample.retain(|_, held| held.upgrade().is_some());
+                    known.prune_at = 2 * known.by_sample.len() + 64;
+                }
+                known.by_sample.insert(sample, message.downgrade());
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leveret_queue::{EntryBuilder, NewMessage};
+
+    use super::*;
+
+    fn deliver(bodies: &[&[u8]]) -> FromLeader {
+        let item = |(key, body): (u64, &&[u8])| {
+            let message = NewMessage {
+                exchange: b"e",
+                routing_key: b"k",
+                properties: &[0, 0],
+                body: &[body],
+                persistent: true,
+                expiration_ms: None,
+                priority: 0,
+                time_ms: 0,
+            };
+            let item = Item {
+                number: key,
+                seq: key,
+                redelivered: false,
+                delivery_count: None,
+                message: EntryBuilder::single(&message).unwrap(),
+            };
+            (key, item)
+        };
+        let items = (1..).zip(bodies).map(item).collect();
+        FromLeader::Deliver { items }
+    }
+
+    fn address(reply: &FromLeader, at: usize) -> *const u8 {
+        let FromLeader::Deliver { items } = reply else {
+            panic!("not a delivery");
+        };
+        items[at].1.message.op_bytes().as_ptr()
+    }
+
+    #[test]
+    fn parts_have_the_bytes_of_the_plain_encoding_without_a_copy() {
+        let large = vec![7; SHARED_BYTES_MIN];
+        let reply = deliver(&[b"a", &large, &large, b"b"]);
+        let mut plain = b"head".to_vec();
+        reply.encode(&mut plain);
+        let parts = reply.encode_parts(b"head".to_vec());
+        assert!(parts.concat() == plain);
+        assert_eq!(parts[1].as_ptr(), address(&reply, 1));
+    }
+
+    #[test]
+    fn only_identical_messages_are_shared() {
+        let received = ReceivedBodies::default();
+        let receive = |body: &[u8]| {
+            let sent = deliver(&[body]);
+            let frame = sent.encode_parts(Vec::new()).concat();
+            let decoded = received.decode(frame.into()).unwrap();
+            assert!(decoded == sent);
+            decoded
+        };
+        let mut body = vec![7; SHARED_BYTES_MIN];
+        let (first, second) = (receive(&body), receive(&body));
+        assert_eq!(address(&first, 0), address(&second, 0));
+        body[SHARED_BYTES_MIN / 2] = 8;
+        assert_ne!(address(&first, 0), address(&receive(&body), 0));
+    }
+}
