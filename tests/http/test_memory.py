@@ -124,6 +124,22 @@ def test_large_message_for_slow_consumers_is_in_memory_once(launch, name):
         receive(consumers, body)
 
 
+def test_large_message_from_disk_is_in_memory_once(launch, name):
+    with launch(name).start() as server:
+        publisher, body = channel_of(server), b"x" * 10 * MIB
+        queues = fanout(publisher, name, 24)
+        publisher.confirm()
+        publish(publisher, name, "", body, delivery_mode=2)
+        server.restart()
+        consumers = [channel_of(server) for _ in queues]
+        with Growth(server) as growth:
+            for consumer, queue in zip(consumers, queues, strict=True):
+                consumer.consume(queue)
+                wait(lambda sock=consumer.wire.sock: is_readable(sock), "a delivery starts")
+        assert growth.peak < 120 * MIB
+        receive(consumers[:2], body)
+
+
 def test_large_message_is_shared_over_tls(launch, name, tmp_path):
     authority, port = Authority(tmp_path, "authority"), free_port()
     certificate, key = authority.sign("/CN=localhost", "subjectAltName=DNS:localhost")

@@ -22,6 +22,7 @@ use leveret_queue::{DeadReason, Message, QueueId, Seq, Standing, Start};
 use leveret_queue::Settle;
 
 pub use self::sharing::ReceivedBodies;
+pub(crate) use self::sharing::share_read;
 
 /// Identifies a consumer within its session.
 pub type ConsumerKey = u64;

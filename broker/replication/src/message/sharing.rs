@@ -1,9 +1,11 @@
 //! Keeps a large message in memory once while a leader sends it to many consumers on another node.
 //!
 //! The sender's frames refer to the message instead of copying it. The receiver gets it once for
-//! each consumer, and replaces each copy by an identical one that it still holds.
+//! each consumer, and replaces each copy by an identical one that it still holds. Reads from disk
+//! are shared in the same way.
 
 use std::hash::BuildHasher;
+use std::sync::LazyLock;
 
 use bytes::Bytes;
 use leveret_queue::Message;
@@ -118,6 +120,16 @@ impl ReceivedBodies {
                 known.by_sample.insert(sample, message.downgrade());
             }
         }
+    }
+}
+
+/// Replaces a large message that was read from disk by an identical one that is still in memory.
+/// Each queue of a fanout reads the message by itself.
+#[inline]
+pub(crate) fn share_read(message: &mut Message) {
+    static READ: LazyLock<ReceivedBodies> = LazyLock::new(ReceivedBodies::default);
+    if message.encoded_len() >= SHARED_BYTES_MIN {
+        READ.share(message);
     }
 }
 

@@ -149,6 +149,9 @@ impl Piece {
             true => compact(&mut piece.messages),
             false => piece.buffer_bytes = read_bytes,
         }
+        for stored in &mut piece.messages {
+            crate::message::share_read(&mut stored.message);
+        }
         Ok(piece)
     }
 
