@@ -68,6 +68,7 @@ fn ungrouped_command() -> Command {
         .subcommand(ctl_command("status", "Shows the node's status; short for `leveret ctl status`"))
         .subcommand(ctl_command("trace", "Follows messages through the cluster; short for `leveret ctl trace`"))
         .subcommands(leveret_backup::commands())
+        .subcommand(leveret_backup::check::command())
         .subcommand(
             ctl_command("ctl", "Controls a running node with rabbitmqctl's commands, flags and exit codes")
                 .after_long_help(leveret_ctl::completion::command_list()),
@@ -161,6 +162,7 @@ pub fn main() -> ExitCode {
         Some((name @ ("version" | "completions" | "man"), matches)) => manual::run(name, matches),
         Some(("config", matches)) => crate::config_check::main(matches),
         Some((name @ ("backup" | "restore"), matches)) => Ok(leveret_backup::run(name, matches)),
+        Some(("check", matches)) => Ok(leveret_backup::check::run(matches)),
         Some(("migrate", matches)) => migrate(matches),
         Some((name @ ("ctl" | "status" | "trace"), matches)) => {
             let words = matches.get_many::<String>("words").unwrap_or_default();

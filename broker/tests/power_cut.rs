@@ -1,6 +1,8 @@
 //! A whole node on a simulated disk whose power is cut at every operation: transactions over several groups are there in all
 //! their queues or in none, those that were answered are there, and so is what was confirmed.
 
+#[path = "power_cut/damage.rs"]
+mod damage;
 mod wire;
 
 use std::collections::BTreeSet;

@@ -169,7 +169,7 @@ fn messages_that_moved_in_another_order_are_read_in_theirs() {
 }
 
 #[test]
-fn a_damaged_record_keeps_its_segment_and_no_other() {
+fn a_damaged_record_that_is_dead_keeps_no_segment() {
     let dir = tempfile::tempdir().unwrap();
     let node = start(dir.path());
     let mut client = Client::new(&node);
@@ -191,33 +191,25 @@ fn a_damaged_record_keeps_its_segment_and_no_other() {
     node.checkpoint().expect("a round");
     let segments = node.store().journal().segments();
     let there = |id| segments.iter().any(|segment| segment.id == id);
-    assert!(there(first) && !there(first + 1), "{segments:?}");
+    assert!(!there(first) && !there(first + 1), "{segments:?}");
     assert_eq!(client.numbers()[..2], kept);
 }
 
-/// The system keeps the room of a removed file for as long as it is mapped.
+/// The system keeps the space of a removed file for as long as it is mapped.
 #[test]
-fn a_segment_is_not_mapped_any_more_when_its_messages_have_moved() {
+fn reading_a_message_does_not_map_its_segment() {
     let dir = tempfile::tempdir().unwrap();
     let node = start(dir.path());
     let mut client = Client::new(&node);
     let path = format!("journal/{:010}.journal", active(&node));
     let path = dir.path().join(path);
-    let is_mapped = || {
-        let maps = std::fs::read_to_string("/proc/self/maps").unwrap();
-        maps.contains(path.to_str().unwrap())
-    };
-    let kept = [client.fill_segment(&node)[3]];
+    let kept = client.fill_segment(&node);
+    node.checkpoint().expect("a round");
     drop(client);
     let node = restart(node, dir.path());
-    // Reads it from there, and gives it back.
     Client::new(&node).keep(&node, &kept);
-    assert!(is_mapped());
-    for _ in 0..2 {
-        node.checkpoint().expect("a round");
-    }
-    assert!(!is_mapped());
-    assert_eq!(Client::new(&node).numbers(), kept);
+    let maps = std::fs::read_to_string("/proc/self/maps").unwrap();
+    assert!(!maps.contains(path.to_str().unwrap()));
 }
 
 /// As those of clients with large headers: at first sight they fill less than half of their segments.

@@ -93,14 +93,8 @@ def test_damage_under_a_checkpoint_is_never_delivered(launch):
     server.stop()
     path, offset = find(server, body(COUNT // 2))
     flip(path, offset + 100)
-    try:
-        server.start()
-    except StartFailed as failed:
-        assert path.name in failed.log, failed
-        return
-    try:
-        found = content(server, "q")
-    except Exception:
-        found = []
+    server.start()
+    found = content(server, "q")
+    assert found[-1] == body(COUNT - 1)
     assert set(found) <= {body(number) for number in range(COUNT)}
     assert path.name in server.log(), "nothing in the log about damage"

@@ -13,6 +13,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod check;
 mod definitions;
 mod format;
 mod protocol;

@@ -24,6 +24,7 @@ mod page;
 pub mod reader;
 mod report;
 mod restrictions;
+mod scrub;
 mod sources;
 mod tls_limits;
 mod values;
@@ -35,5 +36,6 @@ pub use restrictions::{
     ApiRestrictions, CountLimits, DefaultLimits, DefaultPolicy, DefaultUser, HttpLimits,
     PasswordRules, Restrictions,
 };
+pub use scrub::ScrubSettings;
 pub use sources::{Loaded, Variables, setting_variables};
 pub use tls_limits::TlsLimits;

@@ -86,6 +86,7 @@ fn defaults(config: &Config) -> Vec<String> {
     let actual = Draft {
         config: config.clone(),
         restrictions: config.restrictions(),
+        scrub: config.scrub(),
         name: String::new(),
     };
     let given = config.given.iter();

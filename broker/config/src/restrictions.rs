@@ -147,15 +147,7 @@ pub struct DefaultUser {
 impl Config {
     /// Derives the restrictions from the given settings. Call it once and keep the result.
     pub fn restrictions(&self) -> Restrictions {
-        let mut draft = Draft::default();
-        for (key, value) in &self.given {
-            let key = Key::from_shown(key);
-            if let Some((_, spec)) = find(&key) {
-                // Loading has refused invalid values.
-                let _ = spec.kind.set(&mut draft, spec.free_word(&key), value);
-            }
-        }
-        let mut all = draft.restrictions;
+        let mut all = Draft::of_given(self).restrictions;
         for version in &self.tls.versions {
             all.amqp_tls
                 .allow_version("ssl_options.versions", Some(*version));
@@ -179,11 +171,25 @@ fn has_certificate(http: &HttpConfig) -> bool {
 pub(crate) struct Draft {
     pub(crate) config: Config,
     pub(crate) restrictions: Restrictions,
+    pub(crate) scrub: crate::ScrubSettings,
     /// The free word of the key that is being set.
     pub(crate) name: String,
 }
 
 impl Draft {
+    /// Applies the given settings of `config` to the defaults.
+    pub(crate) fn of_given(config: &Config) -> Draft {
+        let mut draft = Draft::default();
+        for (key, value) in &config.given {
+            let key = Key::from_shown(key);
+            if let Some((_, spec)) = find(&key) {
+                // Loading has refused invalid values.
+                let _ = spec.kind.set(&mut draft, spec.free_word(&key), value);
+            }
+        }
+        draft
+    }
+
     pub(crate) fn default_limits(&mut self) -> &mut DefaultLimits {
         let all = &mut self.restrictions.default_limits;
         all.entry(self.name.clone()).or_default()

@@ -27,6 +27,9 @@ const STATUS_COMMANDS: &[&str] = &[
 /// Default `--timeout` of status commands and checks. RabbitMQ's `ping` has the same.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Default `--timeout` of `scrub`, which reads all data at a limited rate.
+const SCRUB_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+
 /// Default `--timeout` of `await_startup`.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -43,6 +46,7 @@ const POLL_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 fn default_timeout(verb: &Verb) -> Duration {
     match verb.name {
         "await_startup" => STARTUP_TIMEOUT,
+        "scrub" => SCRUB_TIMEOUT,
         "await_online_quorum_plus_one" | "await_online_synchronized_mirror" => {
             QUORUM_PLUS_ONE_TIMEOUT
         }

@@ -130,6 +130,7 @@ const DIAGNOSTICS: &[&str] = &[
     "check_protocol_listener",
     "check_virtual_hosts",
     "check_mirrors",
+    "check_damage",
     "doctor",
     "check_if_node_is_quorum_critical",
     "check_if_node_is_mirror_sync_critical",

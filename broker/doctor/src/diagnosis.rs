@@ -33,6 +33,10 @@ pub enum Kind {
     NoMajority,
     /// A node is down or unreachable.
     NodeDown,
+    /// Damaged data had no good copy, and no operator has acknowledged the loss.
+    DataLost,
+    /// A node has found damaged data.
+    DataDamaged,
     /// Queues have no leader.
     QueuesUnavailable,
     /// A memory or disk alarm blocks publishers.

@@ -54,6 +54,25 @@ pub struct Facts {
     pub unroutable: Vec<Unroutable>,
     /// Whether some channels with unacknowledged messages were not examined.
     pub channels_skipped: bool,
+    /// The damage that each node that answered has found.
+    pub damage: Vec<Damage>,
+}
+
+/// The damaged data of one node.
+#[derive(Debug, Clone, Default)]
+pub struct Damage {
+    /// The node's name.
+    pub node: String,
+    /// Damaged places found since the node started.
+    pub found: u64,
+    /// Messages repaired since the node started.
+    pub repaired_messages: u64,
+    /// Messages that cannot be read now.
+    pub waiting_messages: u64,
+    /// The latest findings and repairs, oldest first.
+    pub recent: Vec<String>,
+    /// The unacknowledged losses: the virtual host, which may be empty, and a description.
+    pub losses: Vec<(String, String)>,
 }
 
 impl Facts {

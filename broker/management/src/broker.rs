@@ -163,6 +163,10 @@ pub trait Broker: Send + Sync + 'static {
     fn long_slices(&self) -> Vec<(&'static str, u64)> {
         Vec::new()
     }
+    /// The damage that nodes have found, repaired and set aside.
+    fn damage(&self, _reach: Reach) -> Vec<leveret_stats::DamageReport> {
+        Vec::new()
+    }
     /// Raises the cluster version to the newest that all nodes support.
     ///
     /// # Errors

@@ -332,6 +332,7 @@ routes! {
     "/healthchecks/node/{node}" => [get(Any, health::node, "The old health check")],
     "/health/checks/alarms" => [get(Any, health::alarms, "503 while an alarm is on in the cluster")],
     "/health/checks/local-alarms" => [get(Any, health::local_alarms, "503 while an alarm is on at this node")],
+    "/health/checks/damage" => [get(Any, health::damage, "503 while damaged data awaits repair, or is lost and not acknowledged, on any node")],
     "/health/checks/certificate-expiration/{within}/{unit}" => [get(Any, health::certificates, "503 if a certificate expires within so many days, weeks, months or years")],
     "/health/checks/port-listener/{port}" => [get(Any, health::port, "503 if nothing listens on a port")],
     "/health/checks/protocol-listener/{protocol}" => [get(Any, health::protocol, "503 if nothing listens for a protocol")],

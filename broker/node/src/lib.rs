@@ -17,6 +17,7 @@ mod cluster_id;
 mod compat;
 mod config_check;
 mod connections;
+pub mod damage;
 mod extensions;
 mod in_flight;
 mod in_use;

@@ -61,6 +61,7 @@ pub struct Node {
     pub(crate) in_flight_budget: InFlightBudget,
     pub(crate) incoming: Arc<crate::resources::incoming::IncomingBodies>,
     pub(crate) alarms: Alarms,
+    pub(crate) damage: crate::damage::Damage,
     /// The cluster runtime. Unset on a standalone node.
     pub(crate) cluster: OnceLock<Arc<ClusterNode>>,
     /// Cluster startup is complete. From then on a blocking metadata change fails at once without a

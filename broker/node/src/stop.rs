@@ -62,6 +62,11 @@ impl Stop {
         }
     }
 
+    /// Whether a stop was requested.
+    pub(crate) fn is_requested(&self) -> bool {
+        self.reason.lock().is_some() || self.is_exiting()
+    }
+
     /// Whether an exit was requested.
     pub fn is_exiting(&self) -> bool {
         self.next.lock().exit

@@ -218,8 +218,8 @@ impl Cursor {
     }
 }
 
-/// The publish time and the address of a message. Queues that share a message have equal keys.
-type Key = (u64, usize);
+/// The publish time and a message's offset in its entry. Queues that share a message have equal keys.
+type Key = (u64, u32);
 
 /// Reads the captures of several queues as a k-way merge by publish time.
 ///
@@ -278,18 +278,23 @@ impl CaptureReader {
             let cursor = &mut self.cursors[at];
             cursor.fill(self.queues[cursor.queue].id, max, store)?;
             if let Some((_, message, _)) = cursor.buffer.front() {
-                let key = (message.time_ms(), message.op_bytes().as_ptr().addr());
+                let key = (message.time_ms(), message.offset());
                 self.heads.push(Reverse((key, at)));
             }
             self.advanced.pop();
         }
         positions.clear();
         let first = self.heads.peek().map(|Reverse((key, _))| *key);
-        let mut found = None;
+        let mut found: Option<Message> = None;
         while let Some(&Reverse((_, at))) = self.heads.peek().filter(|h| Some(h.0.0) == first) {
             self.heads.pop();
             self.advanced.push(at);
             let cursor = &mut self.cursors[at];
+            let both = found.as_ref().zip(cursor.buffer.front());
+            if both.is_some_and(|(first, (_, other, _))| first.op_bytes() != other.op_bytes()) {
+                // A message of another entry has the same key. The next call returns it.
+                break;
+            }
             if let Some((seq, message, redelivered)) = cursor.buffer.pop_front() {
                 positions.push(self.queues[cursor.queue].position(seq, &message, redelivered));
                 found = Some(message);

@@ -6,6 +6,7 @@
 //!
 //! A stream is all in the tail, but for the oldest messages once it is to be seen whether they are to go.
 
+mod lost;
 mod pack;
 mod peek;
 mod seek;

@@ -18,10 +18,11 @@ use leveret_queue::{
     EntryBuf, EntryBuilder, Location, Message, QueueId, QueueState, Seq, Store, StoreError, Stored,
     UnderWay,
 };
-use leveret_storage::{Journal, ReadError, Record, RecordKind};
+use leveret_storage::{Journal, Record, RecordKind};
 use parking_lot::Mutex;
 
 use crate::Pins;
+use crate::damage::ReadFailures;
 use crate::reader::Reader;
 
 /// The group id of all records in the pager.
@@ -40,6 +41,7 @@ pub struct BodyStore {
     other_bytes: AtomicU64,
     failed: AtomicBool,
     fatal: Fatal,
+    read_failures: ReadFailures,
     /// Message counts of each pager segment.
     paged: Mutex<HashMap<u32, PagerSegment>>,
     /// Estimated bytes per message in a segment besides the body: op header, names and properties.
@@ -104,6 +106,7 @@ impl BodyStore {
             other_bytes: AtomicU64::new(0),
             failed: AtomicBool::new(false),
             fatal,
+            read_failures: ReadFailures::default(),
             paged: Mutex::default(),
             overhead_bytes: AtomicU64::new(OVERHEAD_BYTES),
             moved: Mutex::default(),
@@ -195,7 +198,12 @@ impl BodyStore {
         self.budget_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Stops the node because a body is unreadable or an entry is corrupt.
+    /// The groups that wait because a body is unreadable.
+    pub fn read_failures(&self) -> &ReadFailures {
+        &self.read_failures
+    }
+
+    /// Stops the node because an entry is corrupt.
     pub fn failed(&self, error: &StoreError) {
         if !self.failed.swap(true, Ordering::AcqRel) {
             (self.fatal)(&error.0);
@@ -363,7 +371,6 @@ impl Relocate<'_> {
     ///
     /// `write` gets each entry with the (queue, sequence number) of its messages, appends it and
     /// returns its location. The job stops after the segment in which it reaches `bytes_max`.
-    /// Messages after a damaged record stay in their segment.
     ///
     /// # Errors
     /// Returns an error if a segment cannot be read or `write` fails.
@@ -399,21 +406,8 @@ impl Relocate<'_> {
                 break;
             }
             let start = leveret_storage::Location::new(segment, 0);
-            for record in self.store.journal.walk_segment(start) {
-                let record = match record {
-                    Err(ReadError::Damaged(damage)) => {
-                        // The record may be dead or belong to another group. Continue with the next
-                        // segment.
-                        tracing::error!(
-                            %damage,
-                            "cannot reclaim a journal segment that has a damaged record; the \
-                             node stops if it has to deliver that record. Check the disk, and in \
-                             a cluster replace this node"
-                        );
-                        break;
-                    }
-                    record => record?,
-                };
+            for record in self.store.journal.walk_segment(start).skipping_damage() {
+                let record = record?;
                 if !self.may_own(record.header.group) {
                     continue;
                 }

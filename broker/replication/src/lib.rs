@@ -67,6 +67,7 @@
 pub mod blocking;
 mod body_store;
 mod compat;
+pub mod damage;
 pub mod digests;
 pub mod leader;
 pub mod message;

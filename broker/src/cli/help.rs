@@ -8,7 +8,7 @@ use clap::error::{ContextKind, ContextValue, Error};
 const GROUPS: &[(&str, &[&str])] = &[
     ("Run a broker", &["server", "local-cluster"]),
     ("Try a queue", &["declare", "publish", "consume"]),
-    ("Operate", &["status", "ctl", "trace", "config"]),
+    ("Operate", &["status", "ctl", "trace", "config", "check"]),
     ("Move data", &["backup", "restore", "migrate"]),
 ];
 

@@ -33,6 +33,7 @@ pub(crate) fn diagnose(node: &Node, scope: &Scope, window_s: u64) -> Diagnosis {
         finalize_due: node.version_report().finalize_due,
         guest: guest(node),
         nodes: nodes(node, &start, window_s),
+        damage: node.damage_reports().into_iter().map(damage).collect(),
         ..Facts::default()
     };
     // A node that is still starting may have outdated metadata.
@@ -43,6 +44,18 @@ pub(crate) fn diagnose(node: &Node, scope: &Scope, window_s: u64) -> Diagnosis {
     facts.past_age_ms = start.at_ms.map(|ms| facts.now_ms.saturating_sub(ms));
     clients::gather(node, scope, &mut facts);
     leveret_doctor::diagnose(facts, scope)
+}
+
+fn damage(report: leveret_stats::DamageReport) -> facts::Damage {
+    let losses = report.losses.iter();
+    facts::Damage {
+        losses: losses.map(|l| (l.vhost.clone(), l.to_string())).collect(),
+        node: report.node,
+        found: report.found,
+        repaired_messages: report.repaired_messages,
+        waiting_messages: report.waiting_messages,
+        recent: report.recent,
+    }
 }
 
 fn guest(node: &Node) -> Option<Guest> {

@@ -322,6 +322,13 @@ impl Broker for NodeBroker {
         leveret_replication::slices::long_slices()
     }
 
+    fn damage(&self, reach: Reach) -> Vec<leveret_stats::DamageReport> {
+        match reach {
+            Reach::Here => vec![self.node.damage_report()],
+            Reach::Everywhere => self.node.damage_reports(),
+        }
+    }
+
     fn finalize_upgrade(&self) -> Result<(), String> {
         self.node.finalize_upgrade().map(drop)
     }

@@ -7,6 +7,7 @@
 
 mod condition;
 mod counters;
+mod damage;
 mod login_throttle;
 mod logins;
 mod reports;
@@ -15,6 +16,7 @@ mod versions;
 
 pub use condition::NodeCondition;
 pub use counters::{Churn, MessageStats};
+pub use damage::{DamageReport, Loss, ScrubReport};
 pub use login_throttle::Guesses;
 pub use logins::{Attempts, LoginReport, Logins};
 pub use reports::{

@@ -3,8 +3,10 @@
 use leveret_storage::JournalError;
 use leveret_storage::checkpoint::CheckpointError;
 
-const RESTORE: &str = ". Restore the data directory from a backup. In a cluster, replace this \
-                       node instead: the other nodes have its messages";
+const RESTORE: &str = ". Run `leveret check DIR` on the data directory to see what is affected. \
+                       Restore the data directory from a backup, or give up the damaged part with \
+                       `leveret check --repair DIR`. In a cluster, replace this node instead: the \
+                       other nodes have its messages";
 const RUN_NEWER: &str = ". Run the version that wrote this data directory";
 const CHECK_DISK: &str = ". Check the disk, its free space and the directory's permissions";
 

@@ -335,6 +335,17 @@ impl LogStore {
         Ok(())
     }
 
+    /// Writes the file that holds the data version again, and makes the next round rewrite its
+    /// marker, after one of them was damaged. Blocks.
+    ///
+    /// # Errors
+    /// An I/O error.
+    pub fn rewrite_markers(&self) -> Result<(), CheckpointError> {
+        self.round_finished.store(false, Ordering::Relaxed);
+        let _raising = self.raising_version.lock();
+        version::write(&*self.disk, &self.data_dir, self.data_version())
+    }
+
     /// Runs one cycle of the journal's and the pager's writer, in a store with [`Mode::manual`].
     /// Writes and syncs the records that have a waiter, or all records if `force` is set. Returns
     /// whether there was any work.

@@ -14,7 +14,7 @@ use rustc_hash::FxHashMap;
 use super::{refused, temporary};
 use crate::definitions::{Definitions, retain_vhost};
 use crate::format::{Kind, MessageRecord, Place, QueueRecord, Start, Writer};
-use crate::protocol::Done;
+use crate::protocol::{Done, UNREADABLE};
 
 /// Approximate size of a chunk.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -134,7 +134,9 @@ impl Source {
         while self.writer.out.len() < CHUNK_BYTES && !self.is_complete {
             let written = self.write_next(node, &mut positions, &mut head);
             written.map_err(|StoreError(reason)| {
-                refused(format!("cannot read a message from the disk: {reason}"))
+                // The next backup then finds the damaged messages repaired or set aside.
+                node.resolve_damage();
+                refused(format!("{UNREADABLE}: {reason}"))
             })?;
         }
         let activity = activity(node);

@@ -9,10 +9,12 @@ use leveret_ctl::protocol::{Failure, exit};
 
 use super::{Client, Options, Progress, with_note};
 use crate::format::{FormatError, Reader, Record};
-use crate::protocol::Step;
+use crate::protocol::{Step, UNREADABLE};
 
 /// While clients publish, the backup pauses this many times as long as it has worked.
 const PAUSE_FACTOR: u32 = 5;
+/// How often a backup into a file starts again. Each time the node has handled one damaged segment.
+const DAMAGE_RESTARTS_MAX: u32 = 16;
 /// Limit on one pause, so that a stall of the node is not multiplied.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
@@ -20,7 +22,23 @@ pub(super) fn run(options: &Options<'_>, progress: &mut Progress) -> Result<(), 
     let mut client = Client::new(options)?;
     let mut pull = |out: &mut dyn Write| pull(&mut client, options, out, progress);
     let summary = match options.file {
-        Some(path) => write_file(path, pull)?,
+        Some(path) => {
+            let is_file = path.metadata().ok().is_none_or(|file| file.is_file());
+            let mut restarts = 0..if is_file { DAMAGE_RESTARTS_MAX } else { 0 };
+            loop {
+                match write_file(path, &mut pull) {
+                    Err(failure)
+                        if failure.text.contains(UNREADABLE) && restarts.next().is_some() =>
+                    {
+                        eprintln!(
+                            "The node has found damaged data, so the backup starts again. Run \
+                             `leveret ctl check_damage` afterwards."
+                        );
+                    }
+                    written => break written?,
+                }
+            }
+        }
         None if io::stdout().is_terminal() => {
             let text = "a backup is binary. Name a file, or redirect standard output";
             return Err(Failure::new(exit::USAGE, text));

@@ -92,4 +92,18 @@ pub(super) const KEYS: &[KeySpec] = &[
         }),
         "How often what changed is checkpointed; what is newer is replayed at the next start.",
     ),
+    KeySpec::used(
+        "journal.scrub_interval_ms",
+        "86400000",
+        Kind::Int(0, 366 * 86_400_000, "milliseconds", |c, ms| {
+            c.scrub.interval_ms = ms
+        }),
+        "Time from the end of one scrub, which verifies all stored data, to the start of the next. 0 turns periodic scrubs off.",
+    ),
+    KeySpec::used(
+        "journal.scrub_bytes_per_second",
+        "32MiB",
+        Kind::Bytes(1 << 10, 1 << 40, |c, n| c.scrub.bytes_per_second = n),
+        "Limit on the rate at which a scrub reads.",
+    ),
 ];

@@ -55,6 +55,27 @@ pub const VERBS: &[Verb] = &[
         "Fails if the node has alarms",
     ),
     verb(
+        "check_damage",
+        "[--timeout <timeout>]",
+        (0, 0),
+        "Fails if damaged data awaits repair, or is lost and not acknowledged, on any node",
+    ),
+    verb(
+        "acknowledge_damage",
+        "[--timeout <timeout>]",
+        (0, 0),
+        "Acknowledges the losses that check_damage lists, so that it passes again",
+    ),
+    with(
+        verb(
+            "scrub",
+            "[--full-speed] [--timeout <timeout>]",
+            (0, 0),
+            "Verifies all data of the node now, and repairs or sets aside what is damaged",
+        ),
+        &[switch("full-speed", None, Takes::Nothing)],
+    ),
+    verb(
         "check_alarms",
         "[--timeout <timeout>]",
         (0, 0),

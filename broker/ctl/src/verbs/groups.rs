@@ -64,13 +64,14 @@ const GROUPS: &[(&str, &str)] = &[
     (
         "Maintenance and upgrade",
         "drain revive await_online_quorum_plus_one await_online_synchronized_mirror \
-         finalize_upgrade post_upgrade list_feature_flags enable_feature_flag",
+         finalize_upgrade post_upgrade list_feature_flags enable_feature_flag scrub \
+         acknowledge_damage",
     ),
     (
         "Health checks",
         "ping is_running is_booting check_running node_health_check check_alarms \
          check_local_alarms check_port_connectivity check_port_listener check_protocol_listener \
-         check_virtual_hosts check_mirrors check_certificate_expiration \
+         check_virtual_hosts check_mirrors check_damage check_certificate_expiration \
          check_if_node_is_quorum_critical check_if_node_is_mirror_sync_critical \
          check_if_cluster_has_classic_queue_mirroring_policy",
     ),

@@ -1,6 +1,7 @@
 //! The rules that turn facts into findings.
 
 mod clients;
+mod damage;
 mod nodes;
 mod queues;
 
@@ -14,6 +15,7 @@ pub(crate) fn run(facts: &Facts, scope: &Scope) -> Vec<Finding> {
     if scope.nodes {
         nodes::check(facts, &mut findings);
     }
+    damage::check(facts, scope, &mut findings);
     queues::check(facts, scope, &mut findings);
     clients::check(facts, scope, &mut findings);
     findings

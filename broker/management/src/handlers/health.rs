@@ -59,6 +59,25 @@ pub fn local_alarms(call: &Call) -> Result {
     }
 }
 
+/// Names no queue, because every user may ask.
+pub fn damage(call: &Call) -> Result {
+    let mut reports = call.broker().damage(crate::broker::Reach::Everywhere);
+    reports.retain(|report| !report.is_healthy());
+    let nodes = reports.iter().map(|report| {
+        json!({
+            "node": report.node, "losses": report.losses.len(),
+            "lost_messages": report.lost_messages(), "waiting_messages": report.waiting_messages,
+        })
+    });
+    match reports.is_empty() {
+        true => ok(),
+        false => failed(
+            "Damaged data is lost or awaits repair. Run `leveret ctl check_damage`",
+            json!({"nodes": nodes.collect::<Vec<_>>()}),
+        ),
+    }
+}
+
 pub fn port(call: &Call) -> Result {
     let invalid = |_| Failure::bad_request("Invalid port");
     let port: i64 = call.param("port").parse().map_err(invalid)?;

@@ -3,6 +3,7 @@
 //! A node tells of itself; Prometheus scrapes every node. `rabbitmq_identity_info` is what RabbitMQ's dashboards join everything
 //! with. The metrics of the Erlang runtime are absent but for those that the Overview dashboard asks for.
 
+mod damage;
 mod logs;
 mod node;
 mod objects;
@@ -106,6 +107,7 @@ fn of_node(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Named]) {
     logs::journal(text, node);
     memory(text, api);
     versions::write(text, api.broker());
+    damage::write(text, api.broker());
     slices::write(text, api.broker());
 }
 

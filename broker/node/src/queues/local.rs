@@ -130,7 +130,7 @@ impl QueueGroup {
         let state = &mut *guard;
         Self::log_settles(state);
         if let Some(failure) = state.effects.failure.take() {
-            self.store.failed(&failure);
+            self.store.read_failures().report(self.id, failure);
         }
         let next = state.machine.next_timer_ms().unwrap_or(u64::MAX);
         let before = self.next_timer_ms.swap(next, Ordering::Relaxed);
@@ -161,7 +161,7 @@ impl QueueGroup {
         }
     }
 
-    fn with<R>(
+    pub(crate) fn with<R>(
         &self,
         f: impl FnOnce(&mut Machine, &BodyStore, &mut Effects) -> R,
     ) -> (R, FollowUp) {
@@ -191,6 +191,18 @@ impl QueueGroup {
     /// Locks the group, so that its queues do not change until the guard is dropped.
     pub(crate) fn lock_machine(&self) -> MappedMutexGuard<'_, Machine> {
         MutexGuard::map(self.state.lock_untimed(), |state| &mut state.machine)
+    }
+
+    /// Journals an entry with new copies of `messages`, and points the group to it.
+    pub(crate) fn store_copies(
+        &self,
+        entry: bytes::Bytes,
+        messages: &[(QueueId, Seq)],
+    ) -> Result<(), AppendError> {
+        let mut state = self.state.lock();
+        let at = state.log.append(entry, true)?;
+        state.machine.relocated(messages, Location(at.to_u64()));
+        Ok(())
     }
 
     /// Whether any part of `entry` would be journaled.
@@ -665,9 +677,15 @@ impl Node {
         now_ms: u64,
     ) -> Option<GetResult> {
         let get = |now_ms| {
+            let failures = self.bodies.read_failures().count();
             let (got, follow_up) = group.get(id, holder, now_ms);
             self.run_follow_up(follow_up, now_ms);
-            got
+            match got {
+                ControlFlow::Break(None) if self.resolves_failed_read(failures) => {
+                    ControlFlow::Continue(())
+                }
+                got => got,
+            }
         };
         match get(now_ms) {
             ControlFlow::Break(got) => got,

@@ -82,6 +82,13 @@ impl Maintenance {
         started.spawn("disk", move |shared| {
             monitor(&second, Node::check_disk, shared)
         })?;
+        let scrubbed = Arc::clone(&node);
+        started.spawn("scrub", move |shared| {
+            crate::damage::run(&scrubbed, &|time| {
+                shared.sleep(time);
+                !shared.stop.load(Ordering::Acquire)
+            })
+        })?;
         started.spawn("maintenance", move |shared| maintain(&node, shared))?;
         Ok(started)
     }

@@ -67,7 +67,8 @@ impl Reclaimer {
         // that pinned segments may have ended.
         let is_pinned = !self.node.bodies().pins().is_empty();
         let is_unpinned = self.last_pinned && !is_pinned;
-        if !is_new && !is_disk_low && !self.last_failed && !is_unpinned {
+        let is_requested = self.node.damage().take_checkpoint_request();
+        if !is_requested && !is_new && !is_disk_low && !self.last_failed && !is_unpinned {
             return;
         }
         let bytes = journal.stats().append_bytes;
@@ -82,7 +83,7 @@ impl Reclaimer {
             false => ROUND_BYTES,
         };
         let written = bytes - self.last_bytes;
-        if written < due && elapsed < interval {
+        if !is_requested && written < due && elapsed < interval {
             return;
         }
         self.last_end = end;

@@ -4,7 +4,7 @@
 mod default_content;
 pub(crate) mod definition_files;
 pub(crate) mod definitions;
-mod recovery;
+pub(crate) mod recovery;
 mod unused;
 
 use std::path::PathBuf;
@@ -154,14 +154,20 @@ impl Node {
         let (store, recovered) = LogStore::open_as(
             &store_config,
             mode,
-            disk,
+            Arc::clone(&disk),
             &mut recovery,
             Box::new(move |failure| on_failure.request(&failure.to_string())),
         )?;
         let Recovery {
             metadata,
             mut machines,
+            missing,
         } = recovery;
+        if let Some(&group) = missing.first() {
+            let source =
+                "the file is missing. Run `leveret check DIR` on the data directory".into();
+            return Err(OpenError::Restore { group, source }.into());
+        }
         let Replayed {
             mut topology,
             next_index,
@@ -228,6 +234,7 @@ impl Node {
             in_flight_budget: Default::default(),
             incoming: Arc::default(),
             alarms: Alarms::new(&config.resources, memory_bytes),
+            damage: crate::damage::Damage::open(disk, &config.node.data_dir),
             cluster: OnceLock::new(),
             cluster_started: AtomicBool::new(false),
             not_ready_reason: Mutex::default(),

@@ -1,6 +1,6 @@
 //! Rebuilds the metadata and the local queue machines from checkpoints and the journal.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use leveret_cluster::{GroupId, METADATA_GROUP, Replica};
 use leveret_queue::{Machine, Settings, checkpoint};
@@ -16,9 +16,12 @@ const GROUPS_MAX: u32 = 1024;
 
 /// The state machines during recovery.
 #[derive(Default)]
-pub(super) struct Recovery {
-    pub(super) metadata: Replayed,
-    pub(super) machines: BTreeMap<GroupId, Machine>,
+pub(crate) struct Recovery {
+    pub(crate) metadata: Replayed,
+    pub(crate) machines: BTreeMap<GroupId, Machine>,
+    /// The groups that have queues in the metadata's checkpoint, and no checkpoint of their own. A
+    /// round writes the metadata's last, so their files were lost.
+    pub(crate) missing: BTreeSet<GroupId>,
 }
 
 impl Recovery {
@@ -65,10 +68,12 @@ impl Replica for Recovery {
                 .map(|q| (q.group, q.id.0, settings(q)))
                 .collect();
             for (group, id, settings) in queues {
+                self.missing.insert(group);
                 self.create(group, id, settings)?;
             }
             return Ok(());
         }
+        self.missing.remove(&group);
         let queues = checkpoint::decode(state)?;
         let machine = self.machine(group)?;
         for (id, state) in queues {

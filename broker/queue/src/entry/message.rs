@@ -311,6 +311,11 @@ impl Message {
         self.op().get(19).copied().unwrap_or(0)
     }
 
+    /// The offset of its op in its entry, which is the same in every copy of the entry.
+    pub(crate) fn offset(&self) -> u32 {
+        self.at
+    }
+
     /// The op that holds it: what [`Message::in_buffer`] makes the message of again, elsewhere.
     pub fn op_bytes(&self) -> &[u8] {
         self.op().get(..self.encoded_len()).unwrap_or_default()

@@ -4,6 +4,7 @@
 //! leading a mirrored group; `backup`: capturing and restoring messages.
 
 mod backup;
+mod damage;
 mod entries;
 mod export;
 mod lead;
@@ -76,7 +77,7 @@ pub struct Effects {
     pub unused: Vec<QueueId>,
     /// Consumers of any group that may go on: call [`Machine::resume`], outside of the group's lock.
     pub wakes: Vec<Waiter>,
-    /// A body could not be read: the node must stop.
+    /// A body could not be read. Its queue waits until [`Machine::resume_all`].
     pub failure: Option<StoreError>,
     /// Messages came to a queue faster than its consumers take them, for long enough: who published them should rest for a moment.
     pub crowded: bool,

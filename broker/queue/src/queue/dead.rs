@@ -117,6 +117,22 @@ impl Dead {
         self.letters.values().map(|letter| &letter.hot)
     }
 
+    /// The letters that have to be read before they can be sent.
+    pub fn unread(&self) -> impl Iterator<Item = &Hot> {
+        let unsent = self.letters.values().filter(|letter| !letter.sent);
+        let unsent = unsent.map(|letter| &letter.hot);
+        unsent.filter(|hot| hot.message.is_none())
+    }
+
+    /// Removes a letter of [`Dead::unread`] for good.
+    pub fn take_unread(&mut self, seq: Seq) -> Option<Hot> {
+        let letter = self.remove(seq)?;
+        self.forget(&letter);
+        self.refused.remove(&letter.place);
+        self.waiting.retain(|other| *other != seq);
+        Some(letter.hot)
+    }
+
     /// Points to where a message is now.
     pub fn relocate(&mut self, seq: Seq, to: crate::Location) -> bool {
         let found = self.letters.get_mut(&seq);

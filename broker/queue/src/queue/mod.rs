@@ -370,6 +370,11 @@ impl Queue {
             span: 0,
         };
         match ctx.store.try_read(ctx.group, self.id, run, &mut out) {
+            Ok(_) if out.is_empty() => {
+                let text = format!("message {} of queue {} cannot be read", hot.seq, self.id);
+                ctx.effects.failure.get_or_insert(StoreError(text));
+                None
+            }
             Ok(_) => out.pop().map(|s| s.message),
             Err(error) if error.is_deferred() => None,
             Err(error) => {

@@ -22,6 +22,7 @@
 mod actions;
 mod capture;
 mod check;
+mod damage;
 mod link;
 mod memory;
 mod node_events;
@@ -320,7 +321,7 @@ impl ReplicatedGroup {
         }
         drop(actions);
         if let Some(failure) = effects.failure.take() {
-            self.store.failed(&failure);
+            self.store.read_failures().report(self.id, failure);
         }
     }
 }

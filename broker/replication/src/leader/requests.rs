@@ -236,6 +236,17 @@ impl ReplicatedGroup {
                     };
                     return leading.defer(session, msg, now_ms);
                 }
+                let is_unreadable = got.is_none() && leading.effects.failure.is_some();
+                if is_unreadable && let Some(retry_ms) = store.read_failures().retry_get(now_ms) {
+                    let msg = ToLeader::Get {
+                        request,
+                        queue,
+                        holder,
+                    };
+                    leading.defer(session, msg, now_ms);
+                    leading.until_ms = retry_ms;
+                    return;
+                }
                 let machine = leading.machine.queue(queue);
                 let is_known = got.as_ref().is_none_or(|got| {
                     machine.is_none_or(|queue| queue.may_have_delivered(got.seq))

@@ -9,6 +9,7 @@ mod checks;
 mod cluster;
 pub(crate) mod cluster_wide;
 mod connections;
+mod damage;
 mod definitions;
 mod diagnostics;
 mod dist_port;
@@ -283,6 +284,9 @@ pub fn handle_local(node: &Node, request: &Request) -> Result {
         "check_port_listener" => checks::port(node, request),
         "check_protocol_listener" => checks::protocol(node, request),
         "doctor" => doctor::run(node, request),
+        "scrub" => damage::scrub(node, request),
+        "check_damage" => damage::check(node),
+        "acknowledge_damage" => damage::acknowledge(node),
         "check_mirrors" => check_mirrors::check(node, request),
         "check_virtual_hosts" => checks::virtual_hosts(node),
         "check_certificate_expiration" => checks::certificates(node, request),

@@ -1,0 +1,171 @@
+"""Damage on a standalone node, as an operator sees it: scrub, health checks, doctor, metrics, backup and `leveret check`.
+
+Every kind of damage is tested on the simulated disk, in broker/tests/power_cut/damage.rs.
+"""
+
+import json
+import os
+import subprocess
+
+import pika
+import pytest
+from harness.cluster import ctl
+from harness.management import DEADLINE_S, start
+from harness.servers import StartFailed
+
+pytestmark = pytest.mark.leveret_only
+
+SETTINGS = {"journal.checkpoint_interval_ms": 86_400_000, "journal.segment_size_bytes": 1024 * 1024}
+COUNT = 60
+HEALTH = "/health/checks/damage"
+
+
+def body(number):
+    return b"<%06d>" % number * 8000
+
+
+def fill(node):
+    """Publishes messages 1 to COUNT, each in a record of its own. They fill four segments."""
+    with node.connect() as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.queue_declare("q", durable=True)
+        for number in range(1, COUNT + 1):
+            channel.basic_publish("", "q", body(number), pika.BasicProperties(delivery_mode=2))
+
+
+def consume(node):
+    """The numbers of all messages, up to the last one. Each body must be intact."""
+    numbers = []
+    with node.connect() as connection:
+        channel = connection.channel()
+        for method, _, got in channel.consume("q", inactivity_timeout=DEADLINE_S):
+            assert method, f"the queue stalled after {numbers}"
+            numbers.append(int(got[1:7]))
+            assert got == body(numbers[-1])
+            if numbers[-1] == COUNT:
+                break
+    return numbers
+
+
+def find(node, number):
+    for path in sorted((node.server.data_dir / "journal").glob("*.journal")):
+        if (offset := path.read_bytes().find(body(number))) >= 0:
+            return path, offset
+    raise LookupError(number)
+
+
+def flip(node, number):
+    path, offset = find(node, number)
+    with open(path, "r+b") as file:
+        file.seek(offset + 100)
+        file.write(b"!")
+
+
+def leveret(node, *words, code):
+    done = subprocess.run([node.server.binary, *map(str, words)], stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
+    assert done.returncode == code, done
+    return done.stdout + done.stderr
+
+
+def restart(node):
+    node.server.restart()
+    node.api.eventually("/whoami", lambda _: True)
+
+
+def all_but(*lost):
+    return [number for number in range(1, COUNT + 1) if number not in lost]
+
+
+def test_loss_fails_the_health_checks_until_it_is_acknowledged(launch):
+    node = start(launch, **SETTINGS)
+    fill(node)
+    restart(node)
+    assert "found no damage" in ctl(node.server, "scrub")
+    assert node.api.get(HEALTH).status == 200
+    flip(node, 30)
+    assert "set aside: 1" in ctl(node.server, "scrub", "--full-speed")
+    metrics = node.metrics.get("/metrics").body.decode()
+    for name in ("found_total", "set_aside_messages_total", "unacknowledged_losses"):
+        assert f"\nleveret_damage_{name} 1\n" in metrics
+    assert "set aside damaged messages" in node.server.log()
+    restart(node)
+    assert "queue 'q' in vhost '/' lost 1 message, number 30:" in ctl(node.server, "check_damage", code=69)
+    health = node.api.get(HEALTH)
+    assert (health.status, health.json["nodes"][0]["lost_messages"]) == (503, 1)
+    findings = json.loads(ctl(node.server, "doctor", "--formatter", "json", code=69))["findings"]
+    assert findings[0]["kind"] == "data_lost" and "number 30" in findings[0]["evidence"][0]
+    assert body(30)[200:] in next((node.server.data_dir / "damage").glob("*.damaged")).read_bytes()
+    assert consume(node) == all_but(30)
+    assert "number 30" in ctl(node.server, "acknowledge_damage")
+    ctl(node.server, "check_damage")
+    assert node.api.get(HEALTH).status == 200
+
+
+def test_truncated_and_removed_segments_do_not_stop_a_running_node(launch):
+    node = start(launch, **SETTINGS)
+    fill(node)
+    restart(node)
+    # The queue has read its first messages, as a mapping would have them.
+    with node.connect() as connection:
+        channel = connection.channel()
+        assert [channel.basic_get("q")[2] for _ in range(3)] == [body(1), body(2), body(3)]
+    os.truncate(find(node, 1)[0], 8192)
+    find(node, 40)[0].unlink()
+    numbers = consume(node)
+    assert numbers[:3] == [1, 2, 3] and 20 in numbers and 40 not in numbers
+    assert node.api.get(HEALTH).json["nodes"][0]["lost_messages"] == COUNT - len(numbers)
+
+
+def test_periodic_scrub_finds_damage_that_nobody_reads(launch):
+    node = start(launch, **SETTINGS, **{"journal.scrub_interval_ms": 100})
+    fill(node)
+    restart(node)
+    flip(node, 45)
+    node.api.eventually("/doctor", lambda found: any(finding["kind"] == "data_lost" for finding in found["findings"]))
+    assert consume(node) == all_but(45)
+
+
+def test_backup_starts_again_when_it_meets_damage(launch, tmp_path):
+    node = start(launch, **SETTINGS)
+    fill(node)
+    restart(node)
+    flip(node, 20)
+    flip(node, 40)
+    said = leveret(node, "backup", "--data-dir", node.server.data_dir, tmp_path / "backup", code=0)
+    assert "found damaged data" in said and f"Backed up {COUNT - 2} messages" in said
+
+
+def test_scrub_rewrites_damaged_checkpoints(launch):
+    node = start(launch, **SETTINGS)
+    fill(node)
+    restart(node)
+    paths = list((node.server.data_dir / "checkpoints").glob("*.checkpoint"))
+    for path in paths:
+        path.write_bytes(b"damaged")
+    assert ctl(node.server, "scrub").count(".checkpoint") == len(paths)
+    node.api.eventually("/whoami", lambda _: all(path.read_bytes() != b"damaged" for path in paths))
+    node.server.kill()
+    node.server.start()
+    assert consume(node) == all_but()
+
+
+def test_check_says_what_a_repair_gives_up_and_repairs_only_when_told(launch):
+    node = start(launch, **SETTINGS)
+    folder = node.server.data_dir
+    fill(node)
+    assert "in use by a running node" in leveret(node, "check", "--repair", "--yes", folder, code=69)
+    node.server.kill()
+    assert "No damage" in leveret(node, "check", folder, code=0)
+    flip(node, 30)
+    for flags in ([], ["--repair"]):
+        said = leveret(node, "check", *flags, folder, code=65)
+        assert "queue 'q' in vhost '/' may have lost messages, numbers 30:" in said and "Nothing was changed" in said
+    with pytest.raises(StartFailed) as refused:
+        node.server.start()
+    assert "`leveret check DIR`" in refused.value.log
+    assert "Repaired" in leveret(node, "check", "--repair", "--yes", folder, code=0)
+    node.server.start()
+    assert consume(node) == all_but(30)
+    assert "numbers 30:" in ctl(node.server, "check_damage", code=69)
+    assert "is not a data directory" in leveret(node, "check", folder / "journal", code=69)
