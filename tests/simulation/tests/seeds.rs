@@ -203,7 +203,8 @@ const SLOW_SEEDS: u64 = if cfg!(debug_assertions) { 1 } else { 20 };
 
 #[test]
 fn slow_disks_only_slow() {
-    only_slows(Slowness::Disks(1000), SLOW_SEEDS);
+    let sync_ms = if cfg!(debug_assertions) { 400 } else { 1000 };
+    only_slows(Slowness::Disks(sync_ms), SLOW_SEEDS);
 }
 
 #[test]

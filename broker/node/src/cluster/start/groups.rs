@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use leveret_cluster::peers::Peers;
 use leveret_cluster::raft::network::{Network, NetworkConfig, RaftService};
 use leveret_cluster::raft::node::start_group;
@@ -67,6 +67,7 @@ pub async fn start_groups(
     cluster
         .generations
         .connect(network.clone(), Arc::clone(&services.raft));
+    let mut starts = Vec::new();
     for mirrored in cluster.groups() {
         let id = mirrored.group.id();
         let found = recovered.take_raft(id);
@@ -74,10 +75,10 @@ pub async fn start_groups(
         let begun = found.index.member().map_or(0, generation_of);
         let known = generations::generation(&node.topology(), id);
         let me = cluster.own_member(id, begun.max(known));
-        cluster
-            .run_group(node, mirrored, me, found, &network, &services.raft)
-            .await?;
+        starts.push(cluster.run_group(node, mirrored, me, found, &network, &services.raft));
     }
+    // A new group waits for two syncs, and a slow disk would add them up over all groups.
+    try_join_all(starts).await?;
     if members.new {
         // A group that already has a log refuses, which only means that this is not its first
         // start.
