@@ -11,6 +11,7 @@
 //!   failure detection, and [`pace`] lengthens them for slow disks, slow links and busy nodes.
 //! - [`identity`], [`boot`] and [`address_book`] persist a node's identity, its boot number and its
 //!   peers' addresses; [`founding`] bootstraps a cluster.
+//! - [`repair`] restores damaged logs from peers, and keeps a node that lost data from voting.
 //! - [`version`] decides which builds can work together, and which can open a data directory.
 //!
 //! On a standalone node a group has no Raft: an entry is committed once the journal has it
@@ -32,6 +33,7 @@ pub mod pace;
 pub mod peers;
 pub mod power;
 pub mod raft;
+pub mod repair;
 pub mod silence;
 pub mod version;
 pub mod wire;

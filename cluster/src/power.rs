@@ -111,6 +111,21 @@ impl Power {
         small::replace(disk, &dir.join(FILE), &encode(&kept))
     }
 
+    /// Makes the next start use the epoch after `known`. The cluster knows this node under `known`,
+    /// but its data directory is an older copy with an earlier epoch.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn skip_past(&self, known: u16) -> io::Result<()> {
+        let kept = Kept {
+            epoch: known,
+            clean: false,
+            boot_id: Vec::new(),
+        };
+        small::replace(&*self.disk, &self.path, &encode(&kept))?;
+        small::prepare(&*self.disk, &self.path, &encode(&kept))
+    }
+
     /// The epoch of this node's logs that do not wait for the disk.
     pub fn epoch(&self) -> u16 {
         self.epoch

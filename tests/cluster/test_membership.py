@@ -296,7 +296,7 @@ def test_all_nodes_are_replaced_one_after_another_and_have_everything(cluster, l
 
 
 def test_a_node_with_an_older_copy_of_its_data_gets_what_it_lacks(cluster, load, tmp_path):
-    """As when the snapshot of a virtual machine is put back, which nobody should do."""
+    """As when the snapshot of a virtual machine is put back."""
     one, two, three = cluster.nodes
     assert three.stop() == 0
     copy = tmp_path / "copy"

@@ -41,8 +41,12 @@ pub async fn run(
     if let Some(node) = listed::open(&config, memory_bytes)? {
         return convert(Arc::new(node), presence, signals).await;
     }
-    let (member, report) =
-        Member::open(config, memory_bytes, join_targets, presence, check_import)?;
+    let opened = Member::open_or_repair(config, memory_bytes, join_targets, presence, check_import);
+    let (member, report) = tokio::select! {
+        biased;
+        opened = opened => opened?,
+        signal = &mut signals => return signal.map(|_| Begun::Ended),
+    };
     let node = Arc::clone(member.node());
     crate::admin::register(&node);
     // Start the control socket early, so that operators can ask why the node waits, and stop it.
@@ -50,7 +54,8 @@ pub async fn run(
         CtlServer::start(&node).map_err(|e| format!("cannot listen for control commands: {e}"))?;
     tokio::select! {
         serves = member.take_part() => if let Err(error) = serves {
-            return close(&node).await.and(Err(error));
+            close(&node).await?;
+            return node.stop().restart_state().map(Begun::Anew).ok_or(error);
         },
         () = ctl.stop_requested() => {
             close(&node).await?;

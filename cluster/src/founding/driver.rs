@@ -66,6 +66,11 @@ pub trait Host: Send + Sync + 'static {
         Box::pin(async { Err("this node takes no commands".to_owned()) })
     }
 
+    /// Answers a member's request for data that it cannot read: [`kind::FETCH`].
+    fn fetch(&self, _request: Bytes) -> BoxFuture<'static, Result<Vec<u8>, String>> {
+        Box::pin(async { Err("this node has no replicas".to_owned()) })
+    }
+
     /// Whether that member of this cluster, with that disk, is known to have been removed for good.
     fn forgotten(&self, _node: NodeId, _incarnation: u64) -> bool {
         false
@@ -210,6 +215,9 @@ impl Founding {
                 )])
             }
             kind::COMMAND => self.host.command(frame.body.clone()).await,
+            kind::FETCH if asker.cluster == self.identity().cluster => {
+                self.host.fetch(frame.body.clone()).await
+            }
             kind::ADMITS => self.host.admits().map(|()| Vec::new()),
             unknown => Err(format!("unknown request {unknown}")),
         }
@@ -372,7 +380,7 @@ impl Handler for Founding {
 }
 
 /// Answers what a node asks, one after another, until it hangs up.
-pub(super) async fn answer_all(
+pub(crate) async fn answer_all(
     mut inbound: Inbound,
     reply: impl AsyncFn(PeerId, Frame) -> Result<Vec<u8>, String>,
 ) {

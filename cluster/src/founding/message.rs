@@ -41,6 +41,8 @@ pub mod kind {
     pub const ADMITS: u8 = 7;
     /// Asks a standalone node to become the first member of a cluster.
     pub const CONVERT: u8 = 8;
+    /// A [`crate::repair::message::Fetch`], from version 3 on.
+    pub const FETCH: u8 = 9;
 }
 
 /// A node that wants to be let in.

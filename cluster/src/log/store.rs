@@ -275,6 +275,9 @@ impl LogStore {
         if let Some(other) = restored.iter().find(|c| c.journal != journal.uuid()) {
             return Err(OpenError::OtherJournal(other.group));
         }
+        if data_version >= version::V3 {
+            check_tail(&raft, &config.dir, report.end)?;
+        }
         // Recovered records are already on disk, but the first progress event only follows the
         // first write.
         flushes.advance(journal.written(), journal.durable());
@@ -463,6 +466,25 @@ impl LogStore {
         self.journal.close();
         self.pager.close();
     }
+}
+
+/// Refuses a journal that lacks records which were durable when a Raft group wrote its checkpoint.
+fn check_tail(
+    raft: &HashMap<GroupId, RecoveredGroup>,
+    data_dir: &Path,
+    end: Location,
+) -> Result<(), JournalError> {
+    let is_cut = |group: &&RecoveredGroup| {
+        let applied = group.checkpoint.as_ref().and_then(|(head, _)| head.applied);
+        group.replay_from > end || applied > group.index.last()
+    };
+    raft.values().find(is_cut).map_or(Ok(()), |group| {
+        Err(JournalError::ReplayBeyondEnd {
+            dir: data_dir.join("journal"),
+            from: group.replay_from.max(end),
+            end,
+        })
+    })
 }
 
 /// Name of the marker checkpoint that [`LogStore::finish_round`] writes.

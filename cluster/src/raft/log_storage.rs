@@ -32,6 +32,7 @@ use openraft::storage::{
 use parking_lot::Mutex;
 
 use super::codec;
+use super::fetched::{self, Fetched};
 use super::flush::FlushQueue;
 use super::log_index::{LogIndex, TRUNCATE_ALL, encode_vote};
 use super::types::{Body, Entry, LeaderId, LogId, MemberId, Types, Vote, epoch_of, node_of};
@@ -43,6 +44,9 @@ pub const READ_BYTES_MAX: u64 = 1 << 20;
 pub const RECENT_BYTES_MAX: usize = 4 << 20;
 /// Bodies of that.
 const RECENT_ENTRIES_MAX: usize = 4096;
+/// How often replication retries an entry that is being fetched before it returns to openraft,
+/// which may have to end it.
+const FETCH_RETRIES: u32 = 10;
 /// Entries between two hints of what is committed.
 pub const COMMIT_HINT_ENTRIES: u64 = 1024;
 
@@ -123,6 +127,7 @@ pub struct RaftLog {
     journal: Arc<Journal>,
     flushes: Arc<FlushQueue>,
     keeper: OnceLock<Arc<dyn Keeper>>,
+    fetched: Fetched,
     inner: Mutex<Inner>,
 }
 
@@ -172,6 +177,7 @@ impl RaftLog {
             journal,
             flushes,
             keeper: OnceLock::new(),
+            fetched: Fetched::default(),
             inner: Mutex::new(Inner {
                 index,
                 recent,
@@ -189,6 +195,11 @@ impl RaftLog {
     /// From now on Raft hears through `keeper` what the disk has done. Only the first one counts.
     pub fn keep_with(&self, keeper: Arc<dyn Keeper>) {
         let _ = self.keeper.set(keeper);
+    }
+
+    /// The peers' copies of the entries that this node cannot read.
+    pub(crate) fn fetched(&self) -> &Fetched {
+        &self.fetched
     }
 
     /// The node's journal.
@@ -362,21 +373,27 @@ impl RaftLog {
         found
     }
 
+    fn read_payload(&self, log_id: LogId, location: Location) -> io::Result<bytes::Bytes> {
+        let record = self.journal.read(location).map_err(io::Error::other)?;
+        let header = &record.header;
+        if (header.kind, header.group, header.index)
+            != (RecordKind::Entry, self.group, log_id.index)
+        {
+            return Err(io::Error::other(format!(
+                "entry {log_id} of group {} is not at {location}",
+                self.group
+            )));
+        }
+        Ok(record.payload)
+    }
+
     fn load(&self, (log_id, location, body): Found) -> io::Result<Entry> {
         let body = match body {
             Some(body) => body,
             None => {
-                let record = self.journal.read(location).map_err(io::Error::other)?;
-                let header = &record.header;
-                if (header.kind, header.group, header.index)
-                    != (RecordKind::Entry, self.group, log_id.index)
-                {
-                    return Err(io::Error::other(format!(
-                        "entry {log_id} of group {} is not at {location}",
-                        self.group
-                    )));
-                }
-                codec::decode_body(record.payload).map_err(io::Error::other)?
+                let payload = self.read_payload(log_id, location);
+                let payload = payload.or_else(|error| self.fetched.get(log_id, error))?;
+                codec::decode_body(payload).map_err(io::Error::other)?
             }
         };
         Ok(Entry {
@@ -394,8 +411,12 @@ impl RaftLog {
         loop {
             let found = self.find(start, end, bytes_max);
             let first = found.first().map(|(id, ..)| id.index);
-            let loaded: io::Result<Vec<Entry>> =
-                found.into_iter().map(|found| self.load(found)).collect();
+            let mut loads = found.into_iter().map(|found| self.load(found));
+            let loaded: io::Result<Vec<Entry>> = loads.by_ref().collect();
+            if loaded.as_ref().is_err_and(fetched::is_pending) {
+                // Request the other unreadable entries in the same round trip.
+                loads.for_each(drop);
+            }
             // Purged while it was read, and its segment removed: not an error.
             let now = self.with_index(LogIndex::first_index);
             if loaded.is_err() && first.is_some_and(|first| first < now) {
@@ -544,8 +565,15 @@ impl<R: AsyncRuntime> RaftLogReader<Types<R>> for LogStorage<R> {
     where
         RB: RangeBounds<u64> + Clone + fmt::Debug + OptionalSend,
     {
-        let mut pieces = Pieces::new(&self.log, &range);
-        stream::iter(std::iter::from_fn(move || pieces.next().transpose()))
+        stream::unfold(Pieces::new(&self.log, &range), |mut pieces| async move {
+            loop {
+                match pieces.next() {
+                    Err(error) if fetched::is_pending(&error) => {}
+                    next => return next.transpose().map(|next| (next, pieces)),
+                }
+                R::sleep(fetched::RETRY_INTERVAL).await;
+            }
+        })
     }
 
     async fn try_get_log_entries<RB>(&mut self, range: RB) -> Result<Vec<Entry>, io::Error>
@@ -565,7 +593,15 @@ impl<R: AsyncRuntime> RaftLogReader<Types<R>> for LogStorage<R> {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        self.log.entries(start, end, READ_BYTES_MAX)
+        for _ in 0..FETCH_RETRIES {
+            match self.log.entries(start, end, READ_BYTES_MAX) {
+                Err(error) if fetched::is_pending(&error) => {}
+                entries => return entries,
+            }
+            R::sleep(fetched::RETRY_INTERVAL).await;
+        }
+        // openraft sends a heartbeat instead, and asks again.
+        Ok(Vec::new())
     }
 
     async fn get_key_log_ids(
@@ -687,6 +723,7 @@ impl<R: AsyncRuntime> RaftLogStorage<Types<R>> for LogStorage<R> {
         self.log
             .append_record(RecordKind::Purge, term, index, payload, Wait::Nobody)?;
         inner.index.purge(log_id);
+        self.log.fetched.purge(log_id);
         let left = inner.index.next_index() - inner.index.first_index();
         inner.recent.keep(left);
         Ok(())

@@ -19,6 +19,7 @@ mod alone;
 pub mod checkpoint;
 pub mod codec;
 pub mod deadline;
+pub(crate) mod fetched;
 pub mod figures;
 pub mod flush;
 pub mod group;

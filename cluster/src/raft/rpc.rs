@@ -46,6 +46,8 @@ pub mod kind {
     pub const PRE_VOTE: u8 = 4;
     /// Lead.
     pub const TRANSFER: u8 = 5;
+    /// The status of [`crate::repair::Standing`], from version 3 on.
+    pub const STATUS: u8 = 6;
     /// On `stream` connections: a snapshot is to come.
     pub const SNAPSHOT: u8 = 16;
     /// A part of it.

@@ -15,6 +15,10 @@ use crate::disk::{Disk, DiskFile};
 use crate::record::{self, FLAG_CONTINUES, HEADER_BYTES, RawHeader};
 use crate::{DamagedRange, JournalError, Location, ReadError, Record, RecordKind, Verify};
 
+mod resume;
+
+pub use resume::Records;
+
 /// The free space that a patched segment has after its last record, at least.
 const SPARE_BYTES: u64 = 1 << 20;
 
@@ -57,6 +61,27 @@ pub fn survey<'a>(
     dir: &Path,
     covered: Covered,
 ) -> Result<Survey<'a>, JournalError> {
+    survey_from(disk, dir, covered, 0)
+}
+
+/// Like [`survey`], but reads only the segments that replay needs.
+///
+/// # Errors
+/// As for [`survey`].
+pub fn survey_replay<'a>(
+    disk: &'a dyn Disk,
+    dir: &Path,
+    covered: Covered,
+) -> Result<Survey<'a>, JournalError> {
+    survey_from(disk, dir, covered, covered.from.segment())
+}
+
+fn survey_from<'a>(
+    disk: &'a dyn Disk,
+    dir: &Path,
+    covered: Covered,
+    first: u32,
+) -> Result<Survey<'a>, JournalError> {
     let names = disk.list(dir).map_err(JournalError::io("list", dir))?;
     let segments: BTreeSet<u32> = names.iter().filter_map(|n| parse_segment_name(n)).collect();
     let (mut uuid, mut unsupported) = (None, None);
@@ -87,7 +112,7 @@ pub fn survey<'a>(
         last_used: 0,
     };
     let (mut proven, mut bytes, mut ranges) = (covered.end, 0, Vec::new());
-    for id in ids {
+    for &id in ids.range(first..) {
         ranges.extend(survey.read(id, &mut |record| {
             proven = proven.max(record.header.durable);
             bytes += record::stored_bytes(record.payload.len()) as u64;

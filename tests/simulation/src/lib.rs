@@ -9,6 +9,7 @@
 //! - [`leader`], [`store`], [`snapshot`], [`session`]: level one, a model of what runs on the groups, by docs/internals/sessions.md, without consumers.
 //! - [`broker`]: level two, the broker's own leaders and sessions, with clients; [`deliveries`], [`streams`]: what must hold of what these get.
 //! - [`metadata`]: level three, group 0 with the broker's own machine, and clients that declare, bind and delete.
+//! - [`repair`]: runs with damaged disks and older copies.
 //! - [`hosted`]: what a run does with each.
 //! - [`judge`]: what must hold, after every step; [`faults`]: what is done to the nodes; [`slow`]: runs with slow disks, slow links or a busy leader.
 
@@ -26,6 +27,7 @@ pub mod metadata;
 pub mod network;
 pub mod node;
 pub mod random;
+pub mod repair;
 pub mod run;
 pub mod runtime;
 pub mod session;

@@ -307,7 +307,7 @@ impl Net {
     }
 
     /// A packet's way; `false` if it does not arrive.
-    async fn carry(&self, from: u64, to: u64) -> bool {
+    pub(crate) async fn carry(&self, from: u64, to: u64) -> bool {
         let weather = self.weather(from, to);
         if weather.cut || self.draw(weather.lost) {
             return false;

@@ -49,6 +49,8 @@ pub struct Common {
     pub log_keep_bytes: u64,
     /// What clients were told of the metadata.
     pub truth: Arc<Truth>,
+    /// Present in a run in which nodes repair each other.
+    pub repairs: Option<Arc<crate::repair::Repairs>>,
 }
 
 /// How a node's disk is at the moment.
@@ -164,6 +166,7 @@ impl Node {
             host: Arc::clone(&life.host),
             failed: Arc::clone(&life.failed),
             journal: Arc::clone(&life.journal),
+            repairer: None,
         };
         let random = random.fork();
         drop(life.process.spawn(start.run(random)));

@@ -25,6 +25,7 @@ use crate::metadata::truth::Truth;
 use crate::network::Net;
 use crate::node::{Common, Level, Node};
 use crate::random::Random;
+use crate::repair::{self, Repairs, Sickness};
 use crate::runtime::NodeRuntime;
 use crate::slow::Slowness;
 use crate::snapshot;
@@ -412,7 +413,8 @@ impl World {
                 return Some(format!("node {} waits: {waits:?}", node.id));
             }
         }
-        self.stuck()
+        let repairs = self.common.repairs.as_ref();
+        repairs.and_then(|r| r.ails()).or_else(|| self.stuck())
     }
 
     /// Every node can read what lives, and nothing else is there.
@@ -524,7 +526,7 @@ impl Plan {
 pub fn run(level: Level, seed: u64, loud: bool) -> Result<Report, Box<Violation>> {
     name_seed_in_panics(seed);
     let mut runtime = NodeRuntime::with_seed(seed);
-    runtime.block_on(simulate(level, seed, loud, None))
+    runtime.block_on(simulate(level, seed, loud, None, None))
 }
 
 /// Runs a seed of the broker's level in which nothing fails, but something is slow.
@@ -534,7 +536,17 @@ pub fn run(level: Level, seed: u64, loud: bool) -> Result<Report, Box<Violation>
 pub fn run_slow(slowness: Slowness, seed: u64, loud: bool) -> Result<Report, Box<Violation>> {
     name_seed_in_panics(seed);
     let mut runtime = NodeRuntime::with_seed(seed);
-    runtime.block_on(simulate(Level::Broker, seed, loud, Some(slowness)))
+    runtime.block_on(simulate(Level::Broker, seed, loud, Some(slowness), None))
+}
+
+/// Runs a seed of the broker's level in which `sickness` happens to the disks.
+///
+/// # Errors
+/// As for [`run`].
+pub fn run_repair(sickness: Sickness, seed: u64, loud: bool) -> Result<Report, Box<Violation>> {
+    name_seed_in_panics(seed);
+    let mut runtime = NodeRuntime::with_seed(seed);
+    runtime.block_on(simulate(Level::Broker, seed, loud, None, Some(sickness)))
 }
 
 thread_local! {
@@ -564,12 +576,23 @@ async fn simulate(
     seed: u64,
     loud: bool,
     slowness: Option<Slowness>,
+    sickness: Option<Sickness>,
 ) -> Result<Report, Box<Violation>> {
     let mut random = Random::new(seed);
     let mut plan = Plan::new(level, &mut random);
     if slowness.is_some() {
         (plan.nodes, plan.groups) = (3, vec![MIRRORED_DURABLE]);
         (plan.led_first, plan.lasts_ms) = (false, 0);
+    }
+    if let Some(sickness) = sickness {
+        plan.groups.retain(|group| is_durable(*group));
+        (plan.kinds, plan.led_first, plan.changes) = (repair::KINDS.to_vec(), true, 0);
+        plan.load.0 = plan.load.0.clamp(50, 150);
+        plan.lasts_ms = plan.lasts_ms.min(1000);
+        if sickness == Sickness::BitOnEachNode {
+            // A node that must give up its log for a snapshot also gives up its good copies.
+            plan.log_keep_bytes = 1 << 30;
+        }
     }
     let judge = Arc::new(Judge::new(loud));
     let net = Net::new(random.fork(), Arc::clone(&judge));
@@ -597,6 +620,7 @@ async fn simulate(
             load: plan.load,
             log_keep_bytes: plan.log_keep_bytes,
             truth: Arc::new(Truth::new(&judge)),
+            repairs: sickness.map(|sickness| Arc::new(Repairs::new(sickness))),
         }),
         phase: Arc::new(Mutex::new(Phase::Busy)),
     };
@@ -616,6 +640,9 @@ async fn simulate(
     while plan.led_first && judge.failure().is_none() && judge.now_ms() < HEAL_MS && !world.is_led()
     {
         world.pass(100).await;
+    }
+    if let Some(repairs) = world.common.repairs.clone() {
+        world.sicken(&repairs).await;
     }
     let until = judge.now_ms() + plan.lasts_ms;
     while judge.now_ms() < until && judge.failure().is_none() {

@@ -34,6 +34,7 @@ use crate::metadata;
 use crate::network::{Net, Take};
 use crate::node::{Common, DiskWeather, Level};
 use crate::random::Random;
+use crate::repair::Repairer;
 use crate::runtime::{NodeRuntime, Process};
 use crate::session::{Frame, Session};
 
@@ -89,15 +90,31 @@ pub(crate) struct Start {
     pub(crate) host: Arc<Mutex<Option<Arc<Host>>>>,
     pub(crate) failed: Arc<AtomicBool>,
     pub(crate) journal: Arc<Mutex<Weak<Journal>>>,
+    pub(crate) repairer: Option<Arc<Repairer>>,
 }
 
 impl Start {
-    fn open(&self) -> Result<(Arc<LogStore>, Recovered), leveret_cluster::OpenError> {
-        let config = LogStoreConfig {
+    fn store_config() -> LogStoreConfig {
+        LogStoreConfig {
             dir: PathBuf::from("data"),
             segment_size_bytes: SEGMENT_BYTES,
             sync_interval_ms: SYNC_MS,
-        };
+        }
+    }
+
+    async fn open_or_repair(&self) -> Result<(Arc<LogStore>, Recovered), String> {
+        match (self.open(), &self.repairer) {
+            (Err(error), Some(repairer)) if leveret_cluster::repair::is_damage(&error) => {
+                let repaired = repairer.repair_store(&Start::store_config()).await;
+                repaired.map_err(|cause| format!("{error}: {cause}"))?;
+                self.open().map_err(|error| error.to_string())
+            }
+            (opened, _) => opened.map_err(|error| error.to_string()),
+        }
+    }
+
+    fn open(&self) -> Result<(Arc<LogStore>, Recovered), leveret_cluster::OpenError> {
+        let config = Start::store_config();
         let mode = Mode {
             clustered: true,
             manual: true,
@@ -132,14 +149,18 @@ impl Start {
         Ok(Power::open(disk, Path::new("data/cluster"), &boot_id, found)?.epoch())
     }
 
-    pub(crate) async fn run(self, mut random: Random) {
+    pub(crate) async fn run(mut self, mut random: Random) {
+        self.repairer = Repairer::new(&self);
         let (id, judge) = (self.id, &self.judge);
-        let (store, recovered) = match self.open() {
+        let (store, recovered) = match self.open_or_repair().await {
             Ok(opened) => opened,
-            Err(error) if is_the_disks(&error.to_string()) => return self.fails(),
+            Err(error) if is_the_disks(&error) => return self.fails(),
             Err(error) => return judge.fail(format_args!("node {id} does not open: {error}")),
         };
         *self.journal.lock() = Arc::downgrade(store.journal());
+        if let Some(repairer) = &self.repairer {
+            repairer.begin(&store, &recovered);
+        }
         let epoch = match self.epoch(&recovered) {
             Ok(epoch) => epoch,
             Err(error) if is_the_disks(&error.to_string()) => return self.fails(),
@@ -523,6 +544,9 @@ impl Start {
         };
         let net = self.net.clone();
         raft.follow_timings(Arc::new(move || net.timings()));
+        if let Some(repairer) = &self.repairer {
+            repairer.guard(&raft);
+        }
         state.slot().set(Some(Arc::clone(&raft)));
         self.net
             .add_group(Arc::clone(&raft) as Arc<dyn Inbound<NodeRuntime>>);

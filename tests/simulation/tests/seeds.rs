@@ -60,7 +60,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use leveret_simulation::node::Level;
-use leveret_simulation::run::{Report, Violation, run, run_slow};
+use leveret_simulation::repair::Sickness;
+use leveret_simulation::run::{Report, Violation, run, run_repair, run_slow};
 use leveret_simulation::slow::Slowness;
 
 /// Seeds of the default test at most.
@@ -186,6 +187,29 @@ fn seeds_of_the_broker() {
 #[test]
 fn seeds_of_the_metadata() {
     seeds(Level::Metadata);
+}
+
+/// Seed `n` has sickness `n` modulo their number. Without optimisation, one seed with an older copy runs.
+#[test]
+fn seeds_of_repairs() {
+    let _one = ONE.lock();
+    let first = number("LEVERET_SIM_FIRST").unwrap_or(1);
+    let seeds: Vec<u64> = match (number("LEVERET_SIM_SEED"), number("LEVERET_SIM_REPAIRS")) {
+        (Some(seed), _) => vec![seed],
+        (None, None) if cfg!(debug_assertions) => vec![6],
+        (None, count) => (first..first + count.unwrap_or(140)).collect(),
+    };
+    for &seed in &seeds {
+        let sickness = Sickness::ALL[seed as usize % Sickness::ALL.len()];
+        match run_repair(sickness, seed, seeds.len() == 1) {
+            Ok(report) => assert!(report.messages.1 > 0),
+            Err(violation) => {
+                let text = violation.to_string();
+                let text = text.replace("seeds_of_the_broker", "seeds_of_repairs");
+                panic!("{text} ({sickness:?})");
+            }
+        }
+    }
 }
 
 fn only_slows(slowness: Slowness, seeds: u64) {

@@ -5,8 +5,8 @@
 //! |---|---|
 //! | Startup | [`start`], [`config`], `listener` |
 //! | Traffic between nodes | [`rpc`], `relay`, `clocks` |
-//! | Failures | `failure_detector`, `quorum`, `reachability`, `lease_renewal`, `disk_watchdog` |
 //! | Full and slow nodes | [`health`] |
+//! | Failures | `failure_detector`, `quorum`, `reachability`, `lease_renewal`, `disk_watchdog`, `repair` |
 //! | Leaders | `leadership`, `lag`, `failover_log` |
 //! | Upkeep | `tick`, `checkpoint`, [`compare`], `stats` |
 //!
@@ -31,6 +31,7 @@ pub(crate) mod listener;
 mod quorum;
 mod reachability;
 mod relay;
+mod repair;
 pub mod rpc;
 mod runtime;
 pub mod start;

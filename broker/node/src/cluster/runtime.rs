@@ -77,6 +77,8 @@ pub struct ClusterNode {
     pub(crate) membership: Membership,
     /// Log epochs and group generations of the transient groups.
     pub generations: Generations,
+    /// State for repairs from peers. A runtime without it restricts nothing.
+    pub(super) repair: OnceLock<crate::cluster::repair::Repair>,
     /// The term in which this node leads the metadata group and accepts commands; 0 otherwise.
     pub(crate) leads_metadata: AtomicU64,
     pub(crate) applied: AtomicU64,
@@ -180,6 +182,7 @@ impl ClusterNode {
             peers: OnceLock::new(),
             membership: Membership::default(),
             generations: Generations::default(),
+            repair: OnceLock::new(),
             leads_metadata: AtomicU64::new(0),
             applied: AtomicU64::new(0),
             minority_since: Mutex::new(Some(Instant::now())),
@@ -241,6 +244,8 @@ impl ClusterNode {
         tokio::spawn(Arc::clone(self).watch_health());
         tokio::spawn(Arc::clone(self).drive_membership());
         tokio::spawn(Arc::clone(self).notify_replaced_nodes());
+        tokio::spawn(Arc::clone(self).exchange_statuses());
+        tokio::spawn(Arc::clone(self).fetch_entries());
     }
 
     /// Records that the local metadata has caught up with the cluster. Only then may this node lead

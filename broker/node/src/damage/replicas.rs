@@ -18,17 +18,44 @@ pub(crate) struct Outcome {
     pub lost: Vec<Unreadable>,
 }
 
+/// Whether `next` is in the queue of `range` and starts soon after it.
+fn is_near(range: &Unreadable, next: &Unreadable) -> bool {
+    /// Limit on the intact messages between the two, which are read in vain.
+    const GAP_MAX: u64 = 256;
+    let gap = next.seqs.start.checked_sub(range.seqs.end);
+    range.queue == next.queue && gap.is_some_and(|gap| gap <= GAP_MAX)
+}
+
 /// Tries to get good copies of messages. The caller repeats this for those that remain.
 pub(crate) fn repair(
     _node: &Node,
-    _cluster: &Arc<ClusterNode>,
-    _group: GroupId,
-    _unreadable: &[Unreadable],
+    cluster: &Arc<ClusterNode>,
+    group: GroupId,
+    unreadable: &[Unreadable],
 ) -> Outcome {
-    Outcome::default()
+    let mut outcome = Outcome::default();
+    // Acknowledgements and priorities split a queue's messages into many ranges. Fetch near ones
+    // together.
+    for ranges in unreadable.chunk_by(is_near) {
+        let (first, last) = (&ranges[0], &ranges[ranges.len() - 1]);
+        let span = first.seqs.start..last.seqs.end;
+        let restored = cluster.restore_messages((group, first.queue), span);
+        outcome.repaired += restored.messages;
+        for lost in restored.lost {
+            let parts = ranges.iter().map(|range| Unreadable {
+                seqs: range.seqs.start.max(lost.start)..range.seqs.end.min(lost.end),
+                ..range.clone()
+            });
+            outcome
+                .lost
+                .extend(parts.filter(|part| !part.seqs.is_empty()));
+        }
+    }
+    outcome
 }
 
-/// Handles damage that may have hit entries of a Raft log.
+/// Handles damage that may have hit entries of a Raft log. A checkpoint lets the log be purged
+/// past them; until then, a reader that needs one fetches it.
 pub(crate) fn repair_log(node: &Node, _cluster: &Arc<ClusterNode>, _range: &DamagedRange) {
     node.damage().request_checkpoint();
 }

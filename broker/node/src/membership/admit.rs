@@ -175,6 +175,15 @@ impl Host for ClusterHost {
         Box::pin(handle_external(self.node.clone(), command))
     }
 
+    fn fetch(&self, request: Bytes) -> BoxFuture<'static, Result<Vec<u8>, String>> {
+        let cluster = self.mirror.get().cloned();
+        Box::pin(async move {
+            let cluster = cluster.ok_or("the member is still starting")?;
+            let answer = tokio::task::spawn_blocking(move || cluster.answer_fetch(&request));
+            answer.await.map_err(|error| error.to_string())?
+        })
+    }
+
     fn forgotten(&self, node: u64, incarnation: u64) -> bool {
         let Some(node_here) = self.mirror.get().and_then(|m| m.node()) else {
             return false;

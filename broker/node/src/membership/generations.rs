@@ -201,6 +201,13 @@ impl Generations {
         self.power.get().map_or(0, Power::epoch)
     }
 
+    /// Makes the next start use a log epoch above `known`, if this one's is below it. Returns
+    /// whether it is: the leaders then replicate to a member that this process does not run.
+    pub(crate) fn skip_stale_epoch(&self, known: u16) -> std::io::Result<bool> {
+        let stale = self.power.get().filter(|power| power.epoch() < known);
+        stale.map_or(Ok(false), |power| power.skip_past(known).map(|()| true))
+    }
+
     /// Records a clean shutdown. Call after the last write of this process is synced.
     pub fn mark_clean_shutdown(&self) {
         if let Some(power) = self.power.get()
@@ -463,6 +470,7 @@ impl ClusterNode {
             .await
             .map_err(|e| e.to_string())?;
         }
+        self.guard(&raft);
         service.add(raft.clone());
         mirrored.raft.set(raft);
         Ok(())

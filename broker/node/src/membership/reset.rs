@@ -53,7 +53,7 @@ const CLUSTER: &[Part] = &[Part {
     is_own: |name| {
         let name = name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(name);
         [
-            "identity", "boot", "members", "power", "join", "alone", "replaced",
+            "identity", "boot", "members", "power", "join", "alone", "replaced", "progress",
         ]
         .contains(&name)
     },

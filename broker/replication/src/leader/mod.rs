@@ -32,11 +32,14 @@ mod raft;
 mod reattach;
 mod receive;
 mod refusals;
+mod repair;
 mod requests;
 mod state;
 mod storage;
 mod views;
 mod window;
+
+pub use repair::Copies;
 
 use std::collections::hash_map::Entry;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -16,6 +16,7 @@ use crate::raft::snapshot::{Received, SnapshotHandle, SnapshotSink};
 use crate::raft::state_machine::Machine;
 use crate::raft::types::{MemberId, SnapshotMeta, Types, Vote};
 
+use super::gate::refused;
 use super::{BoxFuture, RaftGroup, elections, guards};
 
 /// The answer to come to another member.
@@ -87,14 +88,18 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
     }
 
     fn append(&self, requests: BoxStream<'static, AppendEntriesRequest<Types<R>>>) -> Appended<R> {
+        let (requests, refusal) = self.gate().filter(requests);
         let requests = requests.map(guards::without_later_commit::<R>);
-        self.raft.stream_append(requests).boxed()
+        self.raft.stream_append(requests).chain(refusal).boxed()
     }
 
     fn heartbeat(
         &self,
         request: AppendEntriesRequest<Types<R>>,
     ) -> Asked<StreamAppendResult<Types<R>>, Fatal<Types<R>>> {
+        if !self.gate().follows(&request.vote) {
+            return refused::<R, _, _>();
+        }
         let raft = self.raft.clone();
         Box::pin(async move { guards::heartbeat(&raft, request).await })
     }
@@ -103,6 +108,9 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
         &self,
         request: VoteRequest<Types<R>>,
     ) -> Asked<VoteResponse<Types<R>>, RaftError<Types<R>>> {
+        if !self.gate().considers(&request.vote, request.last_log_id) {
+            return refused::<R, _, _>();
+        }
         self.elections.note_candidate(request.vote.leader_id);
         let raft = self.raft.clone();
         Box::pin(async move { raft.vote(request).await })
@@ -112,6 +120,9 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
         &self,
         request: VoteRequest<Types<R>>,
     ) -> Asked<VoteResponse<Types<R>>, RaftError<Types<R>>> {
+        if !self.gate().considers(&request.vote, request.last_log_id) {
+            return refused::<R, _, _>();
+        }
         let (raft, ahead) = (self.raft.clone(), Arc::clone(&self.ahead));
         let mut gone = self.gone.lock().subscribe();
         let patience = self.config.timing.candidate_tick();
@@ -144,6 +155,10 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
         &self,
         request: TransferLeaderRequest<Types<R>>,
     ) -> Asked<TransferLeaderResponse<Types<R>>, Fatal<Types<R>>> {
+        let is_target = *request.to_node_id() == self.config.member;
+        if !self.gate().follows(request.from_leader()) || is_target && !self.may_campaign() {
+            return refused::<R, _, _>();
+        }
         self.elections.leadership_ended(*request.from_leader());
         let raft = self.raft.clone();
         Box::pin(async move { raft.handle_transfer_leader(request).await })
@@ -166,6 +181,9 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
         meta: SnapshotMeta,
         received: Box<dyn std::any::Any + Send>,
     ) -> Asked<SnapshotResponse<Types<R>>, Fatal<Types<R>>> {
+        if !self.gate().follows(&vote) {
+            return refused::<R, _, _>();
+        }
         let raft = self.raft.clone();
         let snapshot = SnapshotHandle::Received(Received::new(received));
         let snapshot = Snapshot { meta, snapshot };

@@ -15,10 +15,12 @@
 //! - `members`: changes of the members.
 //! - `inbound`: what other members ask.
 //! - `pause`: members to which the leader sends no entries.
+//! - `gate`: the restrictions of a node that may have lost data.
 //! - `guards`: guards against defects of the pinned openraft.
 
 mod config;
 mod elections;
+mod gate;
 mod guards;
 mod inbound;
 mod members;
@@ -121,6 +123,8 @@ pub struct RaftGroup<R: AsyncRuntime, M: Machine> {
     elections: Arc<elections::Elections<R::Instant>>,
     /// One change of members at a time.
     changing: R::Mutex<()>,
+    /// Set by [`RaftGroup::guard`].
+    standing: std::sync::OnceLock<Arc<crate::repair::Standing>>,
 }
 
 /// Where the last so many bytes of the journal begin.
@@ -249,6 +253,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
             gone: Mutex::new(R::Watch::channel(None).0),
             elections: Arc::new(elections::Elections::new()),
             changing: openraft::rt::Mutex::new(()),
+            standing: std::sync::OnceLock::new(),
         });
         let paced = elections::pace_heartbeats(Arc::downgrade(&group), group.watch_role());
         drop(R::spawn(paced));
@@ -385,6 +390,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
 
     /// Stops the group. Proposals that are not applied are answered with [`ProposeError::Stopped`].
     pub async fn shutdown(&self) {
+        self.log.fetched().close();
         self.close_backlog();
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(
@@ -404,6 +410,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
 
 impl<R: AsyncRuntime, M: Machine> Drop for RaftGroup<R, M> {
     fn drop(&mut self) {
+        self.log.fetched().close();
         self.close_backlog();
     }
 }

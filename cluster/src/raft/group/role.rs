@@ -150,7 +150,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
                     // An election is under way, here or elsewhere: it is not to be disturbed.
                     turn.seen = vote;
                     turn.at = turn.at.map(|_| waited + step * (turn.place + 1));
-                } else if turn.at.is_some_and(|at| at <= waited) {
+                } else if turn.at.is_some_and(|at| at <= waited) && self.may_campaign() {
                     // A pre-vote changes no term: it is refused by who has not noticed yet, or has more of the log, and asked again.
                     self.raft.trigger().elect(true).await.map_err(stopped)?;
                     turn.at = Some(waited + tick * (turn.place + 1));

@@ -39,7 +39,7 @@ use crate::raft::types::{MemberId, TokioTypes};
 
 pub use client::Client;
 use quorum::Quorum;
-pub use service::RaftService;
+pub use service::{RaftService, StatusHandler};
 
 type C = TokioTypes;
 type RpcError = RPCError<C>;

@@ -2,8 +2,8 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -57,7 +57,11 @@ pub struct RaftService {
     metadata: Arc<Semaphore>,
     next_transfer: AtomicU64,
     answering: Arc<Semaphore>,
+    status: OnceLock<StatusHandler>,
 }
+
+/// Answers a [`kind::STATUS`] request from the node with the given id. Must not block.
+pub type StatusHandler = Box<dyn Fn(u64, &[u8]) -> Result<Vec<u8>, String> + Send + Sync>;
 
 impl Default for RaftService {
     fn default() -> Self {
@@ -67,6 +71,7 @@ impl Default for RaftService {
             metadata: Arc::new(Semaphore::new(TRANSFERS_MAX)),
             next_transfer: AtomicU64::new(1),
             answering: Arc::new(Semaphore::new(ANSWERING_MAX)),
+            status: OnceLock::new(),
         }
     }
 }
@@ -83,6 +88,19 @@ impl RaftService {
         if let Ok(number) = u16::try_from(group.group()) {
             self.groups.write().insert(number, group);
         }
+    }
+
+    /// Sets the handler of status requests. Only the first call counts.
+    pub fn on_status(&self, handler: StatusHandler) {
+        let _ = self.status.set(handler);
+    }
+
+    fn answer_status(&self, peer: u64, answers: &Answers, frame: &Frame) -> Result<(), String> {
+        let handler = self.status.get().ok_or("this node is still starting")?;
+        let answer = handler(peer, &frame.body)?;
+        // The peer asks again if the answer is dropped.
+        let _ = answers.answer(Lane::Urgent, &frame.header, answer);
+        Ok(())
     }
 
     /// The group is not to be asked any more.
@@ -120,6 +138,7 @@ impl RaftService {
             let header = frame.header;
             let taken = match header.kind {
                 kind::APPEND => self.stream(&mut streams, &answers, &frame),
+                kind::STATUS => self.answer_status(inbound.peer().node, &answers, &frame),
                 _ => self.single(&answers, &frame),
             };
             if let Err(reason) = taken {

@@ -89,6 +89,22 @@ pub async fn announce_and_catch_up(
     Ok(())
 }
 
+/// Fails, and asks for a restart, if the cluster knows a later log epoch of this node. Its data
+/// directory is then a copy from before a power cut.
+pub(super) fn restart_if_epoch_is_stale(node: &Node, cluster: &ClusterNode) -> Result<(), String> {
+    let known = node.topology().node(cluster.id()).map_or(0, |n| n.epoch);
+    match cluster.generations.skip_stale_epoch(known) {
+        Ok(false) => Ok(()),
+        Ok(true) => {
+            let reason = "the data directory is an older copy; restarting to discard the logs of non-durable queues";
+            tracing::info!("{reason}");
+            node.stop().request_restart(node.serving_state().presence());
+            Err(reason.to_owned())
+        }
+        Err(error) => Err(format!("cannot write the file `power`: {error}")),
+    }
+}
+
 /// Waits up to 5 s for all groups to have a leader, so that the first clients need not wait for an
 /// election.
 pub(super) async fn wait_for_leaders(cluster: &ClusterNode) {

@@ -10,10 +10,12 @@ use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_cluster::peers::Peer;
 use leveret_cluster::power::Power;
 use leveret_cluster::raft::types::epoch_of;
+use leveret_cluster::repair::Standing;
 use leveret_cluster::{GROUPS_END, METADATA_GROUP, MIRRORED_TRANSIENT, Recovered, address_book};
 use leveret_storage::disk::{Disk, RealDisk};
 
 use crate::Node;
+use crate::cluster::ClusterNode;
 use crate::cluster::start::standalone_data_error;
 use crate::membership::force_standalone;
 
@@ -95,6 +97,22 @@ impl ClusterFiles {
         });
         let known = address_book::read(&*self.disk, &self.dir).map_err(|e| self.error(e))?;
         Ok(known.unwrap_or_else(|| numbered.collect()))
+    }
+
+    /// Opens the record of how far this node's journal and its peers' have come.
+    pub(super) fn open_standing(
+        &self,
+        cluster: &ClusterNode,
+        identity: &Identity,
+        recovered: &Recovered,
+    ) -> Arc<Standing> {
+        let queues = cluster.groups().iter().map(|mirrored| mirrored.group.id());
+        let mut groups = queues.chain([METADATA_GROUP]);
+        let has_all_groups = groups.all(|group| recovered.has_raft(group));
+        let boot = cluster.session_id().incarnation;
+        let process = (identity.node, identity.incarnation, boot);
+        let (disk, end) = (Arc::clone(&self.disk), recovered.report.end);
+        Standing::open(disk, &self.dir, process, end, has_all_groups)
     }
 
     /// Opens the power-loss record, which starts a new log epoch if the machine rebooted without a

@@ -61,6 +61,7 @@ pub async fn start_groups(
     )
     .await
     .map_err(|e| e.to_string())?;
+    cluster.guard(&metadata);
     services.raft.add(metadata.clone());
     cluster.set_metadata(Arc::clone(&metadata));
     let first = ClusterNode::members(&members.nodes);
@@ -79,6 +80,11 @@ pub async fn start_groups(
     }
     // A new group waits for two syncs, and a slow disk would add them up over all groups.
     try_join_all(starts).await?;
+    let answering = Arc::downgrade(&cluster);
+    services.raft.on_status(Box::new(move |peer, request| {
+        let cluster = answering.upgrade().ok_or("this node has stopped")?;
+        cluster.answer_status(peer, request)
+    }));
     if members.new {
         // A group that already has a log refuses, which only means that this is not its first
         // start.

@@ -17,10 +17,11 @@ use leveret_storage::JournalError;
 use leveret_storage::disk::RealDisk;
 
 use crate::cluster::config::{PORT_DEFAULT, founders};
+use crate::cluster::repair::{Repaired, repair_store};
 use crate::membership::{AddressSources, force_standalone};
 use crate::{Node, Presence, StartError, StartReport, upgrade};
 use bootstrap::Bootstrap;
-use catch_up::{ensure_defaults, wait_for_leaders};
+use catch_up::{ensure_defaults, restart_if_epoch_is_stale, wait_for_leaders};
 use files::ClusterFiles;
 
 pub(crate) use bootstrap::report_waiting;
@@ -55,6 +56,12 @@ fn explain_open_error(data_dir: &Path, error: &StartError) -> String {
     }
 }
 
+/// Checks the cluster settings, so that invalid ones are refused before any data are created.
+fn check_settings(config: &Config) -> Result<(), String> {
+    founders(config)?;
+    crate::membership::load_cookie(config).map(drop)
+}
+
 /// The inputs for bootstrapping or joining a cluster.
 pub struct Member {
     node: Arc<Node>,
@@ -63,6 +70,7 @@ pub struct Member {
     configured: Vec<NodeAddress>,
     join_targets: Vec<NodeAddress>,
     cookie: Cookie,
+    repaired: Option<Repaired>,
 }
 
 impl Member {
@@ -78,11 +86,47 @@ impl Member {
         presence: Presence,
         validator: crate::admin::ParameterValidator,
     ) -> Result<(Member, StartReport), String> {
-        let configured = founders(&config)?;
-        let cookie = crate::membership::load_cookie(&config)?;
-        let data_dir = config.node.data_dir.clone();
-        let (mut node, report, recovered) = Node::start_member(config, memory_bytes)
-            .map_err(|e| explain_open_error(&data_dir, &e))?;
+        check_settings(&config)?;
+        let opened = Node::start_member(config.clone(), memory_bytes);
+        Member::new(&config, opened, join_targets, presence, validator)
+    }
+
+    /// Like [`Member::open`], but first repairs a damaged store from the other members. It waits
+    /// for as long as they cannot help. Cancel safe.
+    ///
+    /// # Errors
+    /// As for [`Member::open`].
+    pub async fn open_or_repair(
+        config: Config,
+        memory_bytes: u64,
+        join_targets: Vec<NodeAddress>,
+        presence: Presence,
+        validator: crate::admin::ParameterValidator,
+    ) -> Result<(Member, StartReport), String> {
+        check_settings(&config)?;
+        let mut opened = Node::start_member(config.clone(), memory_bytes);
+        let mut repaired = None;
+        if let Err(error) = &opened {
+            repaired = repair_store(&config, error).await?;
+        }
+        if repaired.is_some() {
+            opened = Node::start_member(config.clone(), memory_bytes);
+        }
+        let (member, report) = Member::new(&config, opened, join_targets, presence, validator)?;
+        Ok((Member { repaired, ..member }, report))
+    }
+
+    fn new(
+        config: &Config,
+        opened: Result<(Node, StartReport, Recovered), StartError>,
+        join_targets: Vec<NodeAddress>,
+        presence: Presence,
+        validator: crate::admin::ParameterValidator,
+    ) -> Result<(Member, StartReport), String> {
+        let configured = founders(config)?;
+        let cookie = crate::membership::load_cookie(config)?;
+        let (mut node, report, recovered) =
+            opened.map_err(|e| explain_open_error(&config.node.data_dir, &e))?;
         node.set_parameter_validator(validator);
         let node = Arc::new(node);
         node.serving_state().set(presence);
@@ -96,6 +140,7 @@ impl Member {
             configured,
             join_targets,
             cookie,
+            repaired: None,
         };
         Ok((member, report))
     }
@@ -117,6 +162,7 @@ impl Member {
             configured,
             join_targets,
             cookie,
+            repaired,
         } = self;
         let seeds = match configured.is_empty() {
             true => join_targets,
@@ -158,6 +204,8 @@ impl Member {
         };
         cluster.membership.begin(sources, identity.clone());
         cluster.generations.begin(power);
+        let standing = files.open_standing(&cluster, &identity, &recovered);
+        cluster.begin_repairs(standing, repaired);
         start_groups(
             &node,
             peers.clone(),
@@ -174,6 +222,7 @@ impl Member {
         );
 
         announce_and_catch_up(&node, &identity, &own, &known).await?;
+        restart_if_epoch_is_stale(&node, &cluster)?;
         if is_forced {
             force_standalone::forget_others(&cluster, &*files.disk, &files.dir).await?;
         }

@@ -1,0 +1,146 @@
+//! Repairs a member's store that damage keeps from opening, with the help of its peers.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use leveret_cluster::identity::Identity;
+use leveret_cluster::name::{NodeAddress, NodeName};
+use leveret_cluster::peers::{Handlers, Me, Peers, PeersConfig};
+use leveret_cluster::repair::{Salvage, is_damage};
+use leveret_cluster::version::{self, V3};
+use leveret_cluster::{LogStoreConfig, address_book};
+use leveret_config::Config;
+use leveret_storage::disk::RealDisk;
+
+use super::Repaired;
+use super::fetch::ask_all;
+use crate::cluster::config::founders;
+use crate::cluster::listener::{inter_node_tls, listen_for_nodes};
+use crate::cluster::start::own_address;
+use crate::{StartError, default_name};
+
+/// Pause before the peers are asked again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// Interval between two log lines while the repair does not advance.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// This member's identity and its peers' addresses, if it has peers that can answer its requests.
+fn find_peers(config: &Config, listed: &[NodeAddress]) -> Option<(Identity, Vec<NodeAddress>)> {
+    let data_dir = &config.node.data_dir;
+    let dir = data_dir.join("cluster");
+    let name = config.node.name.clone().unwrap_or_else(default_name);
+    let identity = Identity::read(&RealDisk, &dir).ok()??;
+    let known = address_book::read(&RealDisk, &dir).ok()??;
+    let others = known.into_iter().filter(|peer| peer.node != identity.node);
+    let others = others.map(|peer| {
+        let configured = listed.iter().find(|a| a.name == peer.address.name);
+        configured.cloned().unwrap_or(peer.address)
+    });
+    let others: Vec<NodeAddress> = others.collect();
+    let is_own = NodeName::parse(&name).is_ok_and(|name| name == identity.name);
+    let may_ask = version::read(&RealDisk, data_dir).is_ok_and(|version| version >= V3);
+    (is_own && may_ask && !others.is_empty()).then_some((identity, others))
+}
+
+/// Repairs the store that failed to open with `error`, and waits for as long as the peers cannot
+/// help. Returns `None` if the error is not damage, or if this node has no peers to ask.
+///
+/// # Errors
+/// Returns an error if the store cannot be read or written, or the node cannot listen for peers.
+pub(crate) async fn repair_store(
+    config: &Config,
+    error: &StartError,
+) -> Result<Option<Repaired>, String> {
+    if !matches!(error, StartError::Open(error) if is_damage(error)) {
+        return Ok(None);
+    }
+    let listed = founders(config)?;
+    let Some((identity, others)) = find_peers(config, &listed) else {
+        return Ok(None);
+    };
+    // The error's own advice is for a node without peers.
+    let damage = std::error::Error::source(error).map_or(error.to_string(), ToString::to_string);
+    tracing::warn!(
+        damage,
+        "the store is damaged; repairing it from the other nodes before this node starts. Check the disk"
+    );
+    let failed = |cause: &dyn std::fmt::Display| format!("{damage}; the repair failed: {cause}");
+    let store = LogStoreConfig {
+        dir: config.node.data_dir.clone(),
+        segment_size_bytes: u32::try_from(config.journal.segment_size_bytes).unwrap_or(u32::MAX),
+        sync_interval_ms: config.journal.sync_interval_ms,
+    };
+    let member = identity.clone();
+    let opened = blocking(move || Salvage::open(&store, Arc::new(RealDisk), &member));
+    let salvage = Arc::new(opened.await.map_err(|e| failed(&e))?);
+    if !salvage.requests().is_empty() {
+        let peers = listen(config, &identity, &listed, &salvage).await?;
+        fetch_missing(&salvage, &peers, &others).await;
+        // Free the address for the node's own listener.
+        peers.stop().await;
+    }
+    let finishing = Arc::clone(&salvage);
+    let salvaged = blocking(move || finishing.finish()).await;
+    Ok(Some((salvage, salvaged.map_err(|e| failed(&e))?)))
+}
+
+async fn blocking<T: Send + 'static, E: ToString + Send + 'static>(
+    work: impl FnOnce() -> Result<T, E> + Send + 'static,
+) -> Result<T, String> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|e| e.to_string())?.map_err(|e| e.to_string())
+}
+
+/// Starts to answer peers, which may be waiting for their own repairs.
+async fn listen(
+    config: &Config,
+    identity: &Identity,
+    listed: &[NodeAddress],
+    salvage: &Arc<Salvage>,
+) -> Result<Peers, String> {
+    let me = Me {
+        cluster: identity.cluster,
+        node: identity.node,
+        incarnation: identity.incarnation,
+        ..Me::without_cluster(identity.name.clone()).map_err(|e| e.to_string())?
+    };
+    let mut peers = PeersConfig::new(me, crate::membership::load_cookie(config)?);
+    peers.tls = inter_node_tls(config)?;
+    let handlers = Handlers {
+        founding: salvage.clone(),
+        ..Handlers::default()
+    };
+    let peers = Peers::new(peers, handlers);
+    let port = own_address(config, &identity.name, listed).port;
+    listen_for_nodes(config, &peers, port).await?;
+    Ok(peers)
+}
+
+async fn fetch_missing(salvage: &Salvage, peers: &Peers, others: &[NodeAddress]) {
+    let mut reported = Instant::now();
+    loop {
+        let requests = salvage.requests();
+        if requests.is_empty() {
+            return;
+        }
+        let groups: Vec<_> = requests.iter().map(|(group, _)| *group).collect();
+        let asked = requests.into_iter().map(|(group, request)| async move {
+            let answers = ask_all(peers, others, &request).await;
+            let answers: Vec<_> = answers.into_iter().flatten().collect();
+            salvage.take(group, &answers, others.len())
+        });
+        if join_all(asked).await.contains(&true) {
+            reported = Instant::now();
+            continue;
+        }
+        if reported.elapsed() >= REPORT_INTERVAL {
+            reported = Instant::now();
+            tracing::warn!(
+                ?groups,
+                "no reachable node has the damaged log entries or checkpoints; this node waits and has changed nothing. Start all other nodes"
+            );
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}

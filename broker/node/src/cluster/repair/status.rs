@@ -1,0 +1,152 @@
+//! Exchanges statuses with the peers, saves what they say, and reviews the groups' restrictions.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use leveret_cluster::peers::Link;
+use leveret_cluster::raft::rpc::kind;
+use leveret_cluster::repair::message::Report;
+use leveret_cluster::version::V3;
+use leveret_cluster::wire::hello::Purpose;
+use leveret_cluster::wire::sender::Lane;
+use tokio::task::JoinHandle;
+
+use super::Repair;
+use crate::Node;
+use crate::cluster::ClusterNode;
+
+/// Interval at which a node sends its status and saves its peers', while they change.
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between two status requests while the node is recovering.
+const RECOVERY_INTERVAL: Duration = Duration::from_millis(200);
+/// Poll interval for the first connection to a peer, whose requests are refused until it answers.
+const CONNECT_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Time after the start during which that interval applies. A peer that starts later asks first.
+const CONNECT_PERIOD: Duration = Duration::from_secs(5);
+/// Timeout for a status request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A task that runs at most once at a time.
+#[derive(Default)]
+struct Paced(Option<(Instant, JoinHandle<()>)>);
+
+impl Paced {
+    /// Whether the last run has ended, and began about `interval` ago or earlier.
+    fn is_due(&self, interval: Duration) -> bool {
+        let is_over = |(at, task): &(Instant, JoinHandle<()>)| {
+            task.is_finished() && at.elapsed() >= interval / 2
+        };
+        self.0.as_ref().is_none_or(is_over)
+    }
+
+    fn run(&mut self, task: JoinHandle<()>) {
+        self.0 = Some((Instant::now(), task));
+    }
+}
+
+impl ClusterNode {
+    /// Answers a peer's status request.
+    pub(crate) fn answer_status(&self, peer: u64, request: &[u8]) -> Result<Vec<u8>, String> {
+        let (Some(repair), Some(node)) = (self.repair.get(), self.node()) else {
+            return Err("this node is not running".to_owned());
+        };
+        let (standing, journal) = (&repair.standing, node.store().journal());
+        let before = (standing.has_heard(peer), standing.is_recovering());
+        let reports = || self.rafts().map(|raft| Report::of(&raft)).collect();
+        let answer = standing.answer(peer, request, journal, reports);
+        if before != (true, standing.is_recovering()) {
+            repair.heard.notify_one();
+        }
+        answer.map_err(|error| error.to_string())
+    }
+
+    async fn ask_status(self: Arc<Self>, link: Link, request: Vec<u8>) {
+        let asked = link.request(Lane::Urgent, kind::STATUS, 0, request, REQUEST_TIMEOUT);
+        let (Ok(answer), Some(repair), Some(node)) = (asked.await, self.repair.get(), self.node())
+        else {
+            return;
+        };
+        let (standing, peer) = (&repair.standing, link.peer().node);
+        let is_new = !standing.has_heard(peer);
+        let taken = standing.answered(peer, &answer.body, node.store().journal());
+        if taken.is_ok() && (is_new || standing.is_recovering()) {
+            repair.heard.notify_one();
+        }
+    }
+
+    /// The task that keeps this node's standing up to date.
+    pub(crate) async fn exchange_statuses(self: Arc<Self>) {
+        let (Some(repair), Some(peers)) = (self.repair.get(), self.peers.get()) else {
+            return;
+        };
+        let standing = &repair.standing;
+        let mut asking: BTreeMap<u64, Paced> = BTreeMap::new();
+        let (mut saving, mut was_recovering) = (Paced::default(), false);
+        let started = Instant::now();
+        while !self.stopping.load(Ordering::Acquire) {
+            let Some(node) = self.node() else { return };
+            let mut others = peers.nodes();
+            others.retain(|peer| *peer != self.id());
+            self.review_groups(repair, &node, &others, &mut was_recovering)
+                .await;
+            let interval_for = |peer: u64| match standing.has_heard(peer) {
+                false if started.elapsed() < CONNECT_PERIOD => CONNECT_POLL_INTERVAL,
+                _ if standing.is_recovering() => RECOVERY_INTERVAL,
+                _ => STATUS_INTERVAL,
+            };
+            let mut interval = STATUS_INTERVAL;
+            // From this data version on, every peer knows the request.
+            if node.store().data_version() >= V3 {
+                asking.retain(|peer, _| others.contains(peer));
+                for &peer in &others {
+                    interval = interval.min(interval_for(peer));
+                    let asked = asking.entry(peer).or_default();
+                    if asked.is_due(interval_for(peer))
+                        && let Some(link) = peers.link(peer, Purpose::Raft)
+                        && let Some(request) = standing.request(peer, node.store().journal())
+                    {
+                        asked.run(tokio::spawn(Arc::clone(&self).ask_status(link, request)));
+                    }
+                }
+                if saving.is_due(STATUS_INTERVAL)
+                    && let Some(unsaved) = standing.unsaved()
+                {
+                    saving.run(tokio::task::spawn_blocking(move || {
+                        if let Err(error) = unsaved.save() {
+                            tracing::debug!(%error, "cannot save the peers' progress; retrying");
+                        }
+                    }));
+                }
+            }
+            drop(node);
+            let _ = tokio::time::timeout(interval, repair.heard.notified()).await;
+        }
+    }
+
+    async fn review_groups(
+        &self,
+        repair: &Repair,
+        node: &Node,
+        others: &[u64],
+        was_recovering: &mut bool,
+    ) {
+        let standing = &repair.standing;
+        if standing.is_recovering() && !std::mem::replace(was_recovering, true) {
+            tracing::warn!(
+                "this node may lack data that it acknowledged, because its data directory is damaged or is an older copy; it does not vote until it has caught up. Keep all other nodes running"
+            );
+        }
+        let rafts: Vec<_> = self.rafts().collect();
+        join_all(rafts.iter().map(|raft| standing.review(raft, others))).await;
+        let members: Vec<_> = rafts.iter().map(|r| (r.group(), r.member())).collect();
+        // A group that is being recreated has no member for a moment.
+        let has_all = members.len() > self.groups().len();
+        if has_all && standing.finish_recovery(&members, node.store().journal()) {
+            *was_recovering = false;
+            tracing::info!("this node has caught up in all groups, and votes again");
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Applies the node's [`Standing`] to one group: which requests it takes, and whether it starts
+//! elections.
+
+use std::future::ready;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures_util::stream::{self, BoxStream, StreamExt};
+use openraft::errors::Fatal;
+use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use openraft::rt::AsyncRuntime;
+
+use super::{Appended, Asked, RaftGroup, guards};
+use crate::GroupId;
+use crate::raft::state_machine::Machine;
+use crate::raft::types::{LeaderId, LogId, MemberId, Types, Vote};
+use crate::repair::Standing;
+
+/// The restrictions of one member. A group without a [`Standing`] has none.
+#[derive(Clone)]
+pub(super) struct Gate {
+    key: (GroupId, MemberId),
+    standing: Option<Arc<Standing>>,
+}
+
+/// The reply to a request that the gate does not admit. The sender retries as after a timeout.
+pub(super) fn refused<R: AsyncRuntime, T: 'static, E: From<Fatal<Types<R>>> + 'static>()
+-> Asked<T, E> {
+    Box::pin(async { Err(Fatal::Stopped.into()) })
+}
+
+type Requests<R> = BoxStream<'static, AppendEntriesRequest<Types<R>>>;
+
+impl Gate {
+    /// Ends a stream of appends before the first that is not admitted. The second stream has the
+    /// reply to that one, and must be polled after the replies to the others.
+    pub(super) fn filter<R: AsyncRuntime>(
+        self,
+        requests: Requests<R>,
+    ) -> (Requests<R>, Appended<R>) {
+        let is_refused = Arc::new(AtomicBool::new(false));
+        let was_refused = Arc::clone(&is_refused);
+        let admitted = requests.take_while(move |request| {
+            let follows = self.follows(&request.vote);
+            is_refused.store(!follows, Ordering::Release);
+            ready(follows)
+        });
+        let refusal = stream::once(ready(())).filter_map(move |()| {
+            ready(
+                was_refused
+                    .load(Ordering::Acquire)
+                    .then_some(Err(Fatal::Stopped)),
+            )
+        });
+        (admitted.boxed(), refusal.boxed())
+    }
+
+    /// Whether the member follows the leader with this vote.
+    pub(super) fn follows(&self, vote: &Vote) -> bool {
+        self.admits(vote, None)
+    }
+
+    /// Whether the member considers a candidate whose log ends at `last`.
+    pub(super) fn considers(&self, vote: &Vote, last: Option<LogId>) -> bool {
+        self.admits(vote, Some(last))
+    }
+
+    fn admits(&self, vote: &Vote, last: Option<Option<LogId>>) -> bool {
+        let (standing, sender) = (self.standing.as_ref(), vote.leader_id.voted_for);
+        standing.is_none_or(|standing| standing.admits(self.key, sender, last))
+    }
+}
+
+impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
+    /// Subjects this member to the node's standing. From now on, readers of an unreadable log entry
+    /// call `wake` and wait for [`crate::repair::Unread`]. Call before the group gets any request.
+    pub fn guard(&self, standing: &Arc<Standing>, wake: impl Fn() + Send + Sync + 'static) {
+        let _ = self.standing.set(Arc::clone(standing));
+        self.log.fetched().enable(Box::new(wake));
+        self.allow_elections(self.may_campaign());
+    }
+
+    pub(super) fn gate(&self) -> Gate {
+        Gate {
+            key: (self.config.group, self.config.member),
+            standing: self.standing.get().cloned(),
+        }
+    }
+
+    /// Whether this member may lack entries or a vote that it acknowledged.
+    pub fn is_recovering(&self) -> bool {
+        let key = (self.config.group, self.config.member);
+        self.standing.get().is_some_and(|s| s.is_restricted(key))
+    }
+
+    /// Whether this member may start an election.
+    pub(crate) fn may_campaign(&self) -> bool {
+        let Some(standing) = self.standing.get() else {
+            return true;
+        };
+        let membership = self.membership();
+        let mut configs = membership.get_joint_config().iter();
+        configs.all(|voters| standing.has_heard_majority(voters)) && !self.is_recovering()
+    }
+
+    pub(crate) fn allow_elections(&self, allowed: bool) {
+        self.raft.runtime_config().elect(allowed);
+    }
+
+    /// Durably raises this member's term to that of a peer's vote, so that it neither votes again
+    /// in that term nor follows an earlier leader. Returns whether that is done.
+    pub(crate) async fn adopt_vote(&self, vote: Vote) -> bool {
+        let term = vote.leader_id.term;
+        let own_term = || {
+            let own = self.log.with_index(|log| log.vote());
+            own.map_or(0, |own| own.leader_id.term)
+        };
+        if vote.committed && vote.leader_id.voted_for != self.config.member {
+            // This also renews the lease that the member may have granted to that leader.
+            return guards::await_flush(&self.raft, vote).await.is_ok() && own_term() >= term;
+        }
+        if own_term() < term {
+            // No member has the id 0, so this vote is for nobody.
+            let nobody = Vote {
+                leader_id: LeaderId { term, voted_for: 0 },
+                committed: false,
+            };
+            let request = VoteRequest::new(nobody, self.log.with_index(|log| log.last()));
+            let reply = self.raft.vote(request).await;
+            return reply.is_ok_and(|reply| reply.vote_granted);
+        }
+        true
+    }
+}

@@ -1,0 +1,235 @@
+//! One group's log as it is pieced together from a damaged journal and from the peers' copies.
+//!
+//! The pieces are entries with links to their predecessors. The log is the chain of links from the
+//! highest log id down to the checkpoint. By Raft's log matching property, that chain is a prefix of
+//! some leader's log, even if the damage hides a truncation.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use bytes::Bytes;
+use leveret_storage::{Location, RecordHeader, RecordKind};
+
+use super::entries::previous_in_term;
+use super::message::Offered;
+use super::standing::vote_rank;
+use crate::raft::checkpoint::Head;
+use crate::raft::codec::{self, Reader};
+use crate::raft::types::{LogId, generation_of, log_id};
+
+/// Where the payload of an entry is.
+#[derive(Clone, Debug, Default)]
+pub(super) enum Payload {
+    #[default]
+    Missing,
+    Stored(Location),
+    Fetched(Bytes),
+}
+
+#[derive(Debug, Default)]
+struct Piece {
+    payload: Payload,
+    previous: Option<LogId>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct PiecedLog {
+    /// The head of the checkpoint, with the latest vote that was found.
+    pub(super) head: Head,
+    /// The state machine's part of the checkpoint.
+    pub(super) state: Bytes,
+    /// The checkpoint stands for the records below this location.
+    pub(super) from: Location,
+    /// The checkpoint is damaged or missing, and has not been given up.
+    pub(super) lacks_checkpoint: bool,
+    /// A checkpoint or entries were given up.
+    pub(super) was_cut: bool,
+    pieces: BTreeMap<LogId, Piece>,
+    /// The last entry of the log during replay, unless damage came after it.
+    tail: Option<LogId>,
+    /// The entries from this id on were given up.
+    limit: Option<LogId>,
+}
+
+impl PiecedLog {
+    pub(super) fn new(head: Head, state: Bytes, from: Location, lacks_checkpoint: bool) -> Self {
+        PiecedLog {
+            head,
+            state,
+            from,
+            lacks_checkpoint,
+            ..PiecedLog::default()
+        }
+    }
+
+    pub(super) fn generation(&self) -> u32 {
+        generation_of(self.head.member)
+    }
+
+    /// The index of the first entry that the checkpoint does not cover.
+    pub(super) fn first(&self) -> u64 {
+        self.head.applied.map_or(0, |id| id.index + 1)
+    }
+
+    /// Replays a record; `payload` is `None` if it is damaged. Returns `false` if the record's
+    /// meaning is lost.
+    pub(super) fn replay(
+        &mut self,
+        header: &RecordHeader,
+        location: Location,
+        payload: Option<&[u8]>,
+    ) -> bool {
+        let id = log_id(header.term, header.index);
+        match (header.kind, payload) {
+            _ if location < self.from => {}
+            (RecordKind::Entry, _) => {
+                let follows = |tail: &LogId| tail.index + 1 == id.index && *tail < id;
+                let previous = self.tail.replace(id).filter(follows);
+                let piece = self.pieces.entry(id).or_default();
+                piece.previous = piece.previous.or(previous);
+                if payload.is_some() {
+                    piece.payload = Payload::Stored(location);
+                }
+            }
+            (RecordKind::Truncate, Some(payload)) => {
+                self.tail = payload.is_empty().then_some(id);
+                let kept = self.tail.map(|id| id.index);
+                self.pieces.retain(|id, _| Some(id.index) <= kept);
+            }
+            (RecordKind::Vote, Some(payload)) => {
+                let Ok(vote) = codec::take_vote(&mut Reader::new(payload)) else {
+                    return false;
+                };
+                let votes = self.head.vote.into_iter().chain([vote]);
+                self.head.vote = votes.max_by_key(vote_rank);
+            }
+            (RecordKind::GroupCreated, Some(payload)) => {
+                let member = Reader::new(payload).u64("member");
+                self.head.member = member.unwrap_or(self.head.member);
+            }
+            (RecordKind::GroupDropped, _) => {
+                let head = Head {
+                    member: self.head.member,
+                    ..Head::default()
+                };
+                *self = PiecedLog::new(head, Bytes::new(), location, self.lacks_checkpoint);
+            }
+            (RecordKind::Truncate | RecordKind::Vote | RecordKind::GroupCreated, None) => {
+                self.interrupt();
+                return false;
+            }
+            _ => {}
+        }
+        true
+    }
+
+    /// Records that unknown records are lost at this point of the replay.
+    pub(super) fn interrupt(&mut self) {
+        self.tail = None;
+    }
+
+    /// Whether the journal lacks the last entry that the checkpoint has applied.
+    pub(super) fn ends_before_checkpoint(&self) -> bool {
+        let last = self.pieces.keys().next_back().copied();
+        last.max(self.head.purged) < self.head.applied
+    }
+
+    pub(super) fn previous(&self, id: LogId) -> Option<LogId> {
+        let linked = self.pieces.get(&id).and_then(|piece| piece.previous);
+        let earlier = self.pieces.range(..id).next_back().map(|(id, _)| *id);
+        let mut earlier = earlier.into_iter().chain(self.head.applied);
+        linked.or_else(|| earlier.find_map(|earlier| previous_in_term(id, earlier)))
+    }
+
+    pub(super) fn payload(&self, id: LogId) -> &Payload {
+        static MISSING: Payload = Payload::Missing;
+        self.pieces
+            .get(&id)
+            .map_or(&MISSING, |piece| &piece.payload)
+    }
+
+    /// The highest log id that is known and was not given up.
+    pub(super) fn last(&self) -> Option<LogId> {
+        let end = self.limit.map_or(Bound::Unbounded, Bound::Excluded);
+        let mut ids = self
+            .pieces
+            .range((Bound::Unbounded, end))
+            .map(|(id, _)| *id);
+        let last = ids.rfind(|id| id.index >= self.first());
+        last.max(self.head.applied)
+    }
+
+    /// The entries after the checkpoint in ascending order, or the highest entry whose payload or
+    /// predecessor is missing.
+    pub(super) fn chain(&self) -> Result<Vec<LogId>, LogId> {
+        let mut chain = Vec::new();
+        let mut next = self.last();
+        while let Some(id) = next.filter(|id| id.index >= self.first()) {
+            next = self.previous(id);
+            let is_linked = next.is_some() || id.index == self.first();
+            if !is_linked || matches!(self.payload(id), Payload::Missing) {
+                return Err(id);
+            }
+            chain.push(id);
+        }
+        if next.is_some() && next != self.head.applied {
+            // A leader whose log conflicts with a committed entry wrote them.
+            chain.clear();
+        }
+        chain.reverse();
+        Ok(chain)
+    }
+
+    /// The entry to ask the peers for, unless the log is complete.
+    pub(super) fn wanted(&self) -> Option<LogId> {
+        match self.lacks_checkpoint {
+            true => Some(log_id(0, 0)),
+            false => self.chain().err(),
+        }
+    }
+
+    /// Adds the entries of a peer's answer. Returns how many payloads were missing.
+    pub(super) fn add(&mut self, offered: &Offered) -> u64 {
+        if self.lacks_checkpoint || offered.generation != self.generation() {
+            return 0;
+        }
+        let mut added = 0;
+        for (at, (id, payload)) in offered.entries.iter().enumerate() {
+            let previous = offered.entries.get(at + 1).map(|(id, _)| *id);
+            let piece = self.pieces.entry(*id).or_default();
+            piece.previous = piece.previous.or(previous);
+            if let (Payload::Missing, Some(payload)) = (&piece.payload, payload) {
+                piece.payload = Payload::Fetched(Bytes::copy_from_slice(payload));
+                added += 1;
+            }
+        }
+        added
+    }
+
+    /// Whether the peers have every committed entry that giving up would discard here.
+    /// `is_everyone` says that all of them have answered.
+    ///
+    /// Short of a working leader, this waits for all peers: one that is absent may be the only one
+    /// with a good copy of some entry, and may need this node's copy of another.
+    pub(super) fn may_give_up(&self, answers: &[Offered], is_everyone: bool) -> bool {
+        let own = (self.generation(), self.last());
+        let has_all = |peer: &Offered| peer.is_whole && (peer.generation, peer.last) >= own;
+        if !is_everyone {
+            return answers.iter().any(|peer| peer.leads && has_all(peer));
+        }
+        // A committed entry is on a majority, so on at least one peer.
+        let are_whole = !answers.is_empty() && answers.iter().all(|peer| peer.is_whole);
+        are_whole || answers.iter().any(has_all)
+    }
+
+    /// Cuts the log before its first gap, or empties it if it has no checkpoint.
+    pub(super) fn give_up(&mut self) {
+        self.was_cut = true;
+        if std::mem::take(&mut self.lacks_checkpoint) {
+            self.limit = Some(log_id(0, 0));
+        }
+        while let Err(gap) = self.chain() {
+            self.limit = Some(gap);
+        }
+    }
+}

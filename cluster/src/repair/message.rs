@@ -1,0 +1,253 @@
+//! The requests with which members repair each other, from cluster version 3 on.
+//!
+//! ```text
+//! mark       0 u8, or 1 u8 | disk id u64 | boot number u64 | durable location u64
+//! report     group u64 | generation u64 | vote | optional log id | membership
+//! status     mark of the receiver | own mark | wants reports u8 | count u16 | reports
+//! entries    1 u8 | group u64 | generation u64 | log id of the anchor | lowest index u64
+//!   answer   whole u8 | leads u8 | generation u64 | first index u64 | optional last log id |
+//!            count u16 | of each, descending: log id, length u64, payload (length 0: none)
+//! messages   2 u8 | group u64 | queue u64 | first number u64 | end u64
+//! ```
+//!
+//! A status is answered with a status. `leveret-replication` defines the answer with messages.
+
+use std::ops::Range;
+
+use bytes::{BufMut, Bytes};
+use leveret_storage::Location;
+
+use crate::GroupId;
+use crate::raft::codec::{self, Malformed, Reader};
+use crate::raft::types::{LogId, Membership, Vote};
+
+const WHAT: &str = "repair message";
+const ENTRIES: u8 = 1;
+const MESSAGES: u8 = 2;
+
+fn take_u32(reader: &mut Reader<'_>) -> Result<u32, Malformed> {
+    u32::try_from(reader.u64(WHAT)?).map_err(|_| Malformed(WHAT))
+}
+
+/// A statement that a node's journal was durable up to a location during one of its boots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Mark {
+    pub(super) disk: u64,
+    pub(super) boot: u64,
+    pub(super) durable: Location,
+}
+
+pub(super) fn put_mark(out: &mut Vec<u8>, mark: Option<&Mark>) {
+    out.push(u8::from(mark.is_some()));
+    if let Some(mark) = mark {
+        out.put_u64_le(mark.disk);
+        out.put_u64_le(mark.boot);
+        out.put_u64_le(mark.durable.to_u64());
+    }
+}
+
+pub(super) fn take_mark(reader: &mut Reader<'_>) -> Result<Option<Mark>, Malformed> {
+    if reader.u8(WHAT)? == 0 {
+        return Ok(None);
+    }
+    Ok(Some(Mark {
+        disk: reader.u64(WHAT)?,
+        boot: reader.u64(WHAT)?,
+        durable: Location::from_u64(reader.u64(WHAT)?),
+    }))
+}
+
+/// A member's vote and log in one group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Report {
+    pub(super) group: GroupId,
+    pub(super) generation: u32,
+    pub(super) vote: Vote,
+    pub(super) last: Option<LogId>,
+    pub(super) membership: Membership,
+}
+
+/// What two members tell each other when they connect, and then about once a second.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Status {
+    /// The last mark that the sender has of the receiver.
+    pub(super) witnessed: Option<Mark>,
+    /// The sender's current mark.
+    pub(super) own: Option<Mark>,
+    pub(super) wants_reports: bool,
+    pub(super) reports: Vec<Report>,
+}
+
+impl Status {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        put_mark(&mut out, self.witnessed.as_ref());
+        put_mark(&mut out, self.own.as_ref());
+        out.push(u8::from(self.wants_reports));
+        out.put_u16_le(self.reports.len() as u16);
+        for report in &self.reports {
+            out.put_u64_le(report.group.into());
+            out.put_u64_le(report.generation.into());
+            codec::put_vote(&mut out, &report.vote);
+            codec::put_optional_log_id(&mut out, report.last.as_ref());
+            codec::put_membership(&mut out, &report.membership);
+        }
+        out
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<Status, Malformed> {
+        let reader = &mut Reader::new(bytes);
+        let mut status = Status {
+            witnessed: take_mark(reader)?,
+            own: take_mark(reader)?,
+            wants_reports: reader.u8(WHAT)? != 0,
+            reports: Vec::new(),
+        };
+        for _ in 0..reader.u16(WHAT)? {
+            status.reports.push(Report {
+                group: take_u32(reader)?,
+                generation: take_u32(reader)?,
+                vote: codec::take_vote(reader)?,
+                last: codec::take_optional_log_id(reader)?,
+                membership: codec::take_membership(reader)?,
+            });
+        }
+        Ok(status)
+    }
+}
+
+/// A request for the log entry `anchor` and its predecessors.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WantedEntries {
+    /// The group.
+    pub group: GroupId,
+    /// The generation of the group that the entries belong to.
+    pub generation: u32,
+    /// The last entry that is wanted.
+    pub anchor: LogId,
+    /// The lowest index that is wanted.
+    pub first: u64,
+}
+
+/// A request for data that the sender cannot read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Fetch {
+    /// Entries of a Raft log.
+    Entries(WantedEntries),
+    /// Live messages.
+    Messages {
+        /// The group.
+        group: GroupId,
+        /// The id of the queue.
+        queue: u64,
+        /// The sequence numbers of the messages.
+        seqs: Range<u64>,
+    },
+}
+
+impl Fetch {
+    /// The bytes of the request.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        match self {
+            Fetch::Entries(wanted) => {
+                out.push(ENTRIES);
+                out.put_u64_le(wanted.group.into());
+                out.put_u64_le(wanted.generation.into());
+                codec::put_log_id(&mut out, &wanted.anchor);
+                out.put_u64_le(wanted.first);
+            }
+            Fetch::Messages { group, queue, seqs } => {
+                out.push(MESSAGES);
+                for number in [u64::from(*group), *queue, seqs.start, seqs.end] {
+                    out.put_u64_le(number);
+                }
+            }
+        }
+        out
+    }
+
+    /// Decodes a request.
+    ///
+    /// # Errors
+    /// The bytes are not a request.
+    pub fn decode(bytes: &[u8]) -> Result<Fetch, Malformed> {
+        let reader = &mut Reader::new(bytes);
+        match reader.u8(WHAT)? {
+            ENTRIES => Ok(Fetch::Entries(WantedEntries {
+                group: take_u32(reader)?,
+                generation: take_u32(reader)?,
+                anchor: codec::take_log_id(reader)?,
+                first: reader.u64(WHAT)?,
+            })),
+            MESSAGES => Ok(Fetch::Messages {
+                group: take_u32(reader)?,
+                queue: reader.u64(WHAT)?,
+                seqs: reader.u64(WHAT)?..reader.u64(WHAT)?,
+            }),
+            _ => Err(Malformed(WHAT)),
+        }
+    }
+}
+
+/// The answer to [`WantedEntries`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Offered {
+    /// The sender has its checkpoint, and its log has no gap.
+    pub(super) is_whole: bool,
+    /// The sender leads the group, and a majority follows it.
+    pub(super) leads: bool,
+    pub(super) generation: u32,
+    /// The sender has purged the entries below this index.
+    pub(super) first: u64,
+    pub(super) last: Option<LogId>,
+    /// The anchor and its predecessors in descending order, each with its payload if the sender
+    /// can read it.
+    pub(super) entries: Vec<(LogId, Option<Bytes>)>,
+}
+
+impl Offered {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut out = vec![u8::from(self.is_whole), u8::from(self.leads)];
+        out.put_u64_le(self.generation.into());
+        out.put_u64_le(self.first);
+        codec::put_optional_log_id(&mut out, self.last.as_ref());
+        out.put_u16_le(self.entries.len() as u16);
+        for (id, payload) in &self.entries {
+            let payload = payload.as_deref().unwrap_or_default();
+            codec::put_log_id(&mut out, id);
+            out.put_u64_le(payload.len() as u64);
+            out.extend_from_slice(payload);
+        }
+        out
+    }
+
+    pub(super) fn decode(bytes: &Bytes) -> Result<Offered, Malformed> {
+        let reader = &mut Reader::new(bytes);
+        let mut offered = Offered {
+            is_whole: reader.u8(WHAT)? != 0,
+            leads: reader.u8(WHAT)? != 0,
+            generation: take_u32(reader)?,
+            first: reader.u64(WHAT)?,
+            last: codec::take_optional_log_id(reader)?,
+            entries: Vec::new(),
+        };
+        for _ in 0..reader.u16(WHAT)? {
+            let id = codec::take_log_id(reader)?;
+            let follows = |(later, _): &(LogId, _)| {
+                id < *later && id.index.checked_add(1) == Some(later.index)
+            };
+            if !offered.entries.last().is_none_or(follows) {
+                return Err(Malformed(WHAT));
+            }
+            let len = take_u32(reader)? as usize;
+            let payload = Some(reader.bytes(len, WHAT)?).filter(|payload| !payload.is_empty());
+            let payload = payload.map(|payload| bytes.slice_ref(payload));
+            if let Some(payload) = &payload {
+                codec::decode_body(payload.clone())?;
+            }
+            offered.entries.push((id, payload));
+        }
+        Ok(offered)
+    }
+}

@@ -1,0 +1,22 @@
+//! Repairs a member's Raft logs and checkpoints from its peers, and keeps a member that may have
+//! lost acknowledged data from voting. `docs/internals/repair.md` has the design.
+//!
+//! - [`Salvage`] makes a store open that damage keeps from opening.
+//! - [`Unread`] fetches log entries that become unreadable while the node runs.
+//! - [`Standing`] detects lost data with the help of the peers, and restricts voting.
+//! - [`message`] has the requests between nodes.
+//!
+//! These types do no network I/O: the node and the simulation carry their requests.
+
+mod entries;
+mod log;
+pub mod message;
+mod progress;
+mod salvage;
+mod standing;
+#[cfg(test)]
+mod tests;
+
+pub use entries::{Supplied, Unread, answer_entries};
+pub use salvage::{Salvage, SalvageError, Salvaged, is_damage};
+pub use standing::{Standing, Unsaved};

@@ -1,0 +1,138 @@
+//! The file `cluster/progress`: how far this node's journal and its peers' journals have come.
+//!
+//! ```text
+//! version u8 = 1 | recovering u8 | disk id u64 | count u16 | of each: boot number u64, end u64 |
+//! count u16 | of each: node id u64, mark | CRC-32C of all before u32          little-endian
+//! ```
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+
+use bytes::BufMut;
+use leveret_storage::Location;
+use leveret_storage::disk::{Disk, small};
+
+use super::message::{Mark, put_mark, take_mark};
+use crate::raft::codec::{Malformed, Reader};
+use crate::wire::hello::NodeId;
+
+const FILE: &str = "progress";
+const VERSION: u8 = 1;
+const FILE_BYTES_MAX: usize = 1 << 16;
+/// The number of boots that are remembered. A mark of an earlier boot is not checked.
+const BOOTS_MAX: usize = 256;
+/// The number of peers whose marks are remembered. The lowest node ids go first.
+const MARKS_MAX: usize = 256;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Progress {
+    /// This node may have lost entries or votes that it acknowledged.
+    pub(super) is_recovering: bool,
+    pub(super) disk: u64,
+    /// Each boot of this node, and the end of its journal as the next start found it.
+    /// [`Location::NONE`] stands for a boot that is not over.
+    pub(super) boots: Vec<(u64, Location)>,
+    /// The last mark of each peer.
+    pub(super) marks: BTreeMap<NodeId, Mark>,
+}
+
+impl Progress {
+    /// Reads the file of the disk with this id. A damaged file may have said that the node is
+    /// recovering, so it counts as one that does.
+    pub(super) fn read(disk: &dyn Disk, dir: &Path, disk_id: u64) -> Progress {
+        let empty = |is_recovering| Progress {
+            is_recovering,
+            disk: disk_id,
+            ..Progress::default()
+        };
+        match small::read(disk, &dir.join(FILE), FILE_BYTES_MAX) {
+            Ok(None) => empty(false),
+            Ok(Some(bytes)) => match Progress::decode(&bytes) {
+                Ok(found) if found.disk == disk_id => found,
+                found => empty(found.is_err()),
+            },
+            Err(_) => empty(true),
+        }
+    }
+
+    pub(super) fn write(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+        small::replace(disk, &dir.join(FILE), &self.encode())
+    }
+
+    /// Records where the journal ended after the last boot, unless that is known.
+    pub(super) fn end_boot(&mut self, end: Location) {
+        if let Some((_, known @ Location::NONE)) = self.boots.last_mut() {
+            *known = end;
+        }
+    }
+
+    pub(super) fn begin_boot(&mut self, boot: u64) {
+        self.boots.push((boot, Location::NONE));
+        self.keep_boots(BOOTS_MAX);
+    }
+
+    pub(super) fn keep_boots(&mut self, count: usize) {
+        self.boots.drain(..self.boots.len().saturating_sub(count));
+    }
+
+    pub(super) fn witness(&mut self, peer: NodeId, mark: Mark) {
+        self.marks.insert(peer, mark);
+        if self.marks.len() > MARKS_MAX {
+            self.marks.pop_first();
+        }
+    }
+
+    /// Whether this node once made durable what its disk does not have. `mark` is what a peer
+    /// remembers of it, and `durable` is the journal's durable location now.
+    pub(super) fn contradicts(&self, mark: &Mark, durable: Location) -> bool {
+        let is_remembered = self.boots.first().is_some_and(|(b, _)| *b <= mark.boot);
+        if mark.disk != self.disk || !is_remembered {
+            return false;
+        }
+        match self.boots.iter().find(|(boot, _)| *boot == mark.boot) {
+            Some((_, Location::NONE)) => mark.durable > durable,
+            Some((_, end)) => mark.durable > *end,
+            None => true,
+        }
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut out = vec![VERSION, u8::from(self.is_recovering)];
+        out.put_u64_le(self.disk);
+        out.put_u16_le(self.boots.len() as u16);
+        for (boot, end) in &self.boots {
+            out.put_u64_le(*boot);
+            out.put_u64_le(end.to_u64());
+        }
+        out.put_u16_le(self.marks.len() as u16);
+        for (node, mark) in &self.marks {
+            out.put_u64_le(*node);
+            put_mark(&mut out, Some(mark));
+        }
+        out.put_u32_le(crc32c::crc32c(&out));
+        out
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Progress, Malformed> {
+        let (content, crc) = bytes.split_last_chunk::<4>().ok_or(Malformed(FILE))?;
+        let reader = &mut Reader::new(content);
+        if *crc != crc32c::crc32c(content).to_le_bytes() || reader.u8(FILE)? != VERSION {
+            return Err(Malformed(FILE));
+        }
+        let mut progress = Progress {
+            is_recovering: reader.u8(FILE)? != 0,
+            disk: reader.u64(FILE)?,
+            ..Progress::default()
+        };
+        for _ in 0..reader.u16(FILE)? {
+            let (boot, end) = (reader.u64(FILE)?, reader.u64(FILE)?);
+            progress.boots.push((boot, Location::from_u64(end)));
+        }
+        for _ in 0..reader.u16(FILE)? {
+            let (node, mark) = (reader.u64(FILE)?, take_mark(reader)?);
+            progress.marks.extend(mark.map(|mark| (node, mark)));
+        }
+        Ok(progress)
+    }
+}

@@ -1,0 +1,413 @@
+//! Repairs the store of a member that does not open, before the node starts.
+//!
+//! 1. [`Salvage::open`] reads the checkpoints and every intact record after them.
+//! 2. The caller sends [`Salvage::requests`] to the peers, and passes their answers to
+//!    [`Salvage::take`], until no request is left. Meanwhile it answers the peers' requests.
+//! 3. [`Salvage::finish`] copies each group's entries after its checkpoint to a new segment, and
+//!    makes the checkpoints start replay there.
+//!
+//! Nothing is written before the last step, and that step overwrites no record. After a crash in
+//! it, the next start repeats all three.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use leveret_storage::checkpoint::{self, CheckpointError, Covers};
+use leveret_storage::disk::{DirLock, Disk};
+use leveret_storage::offline::{self, Covered, Records, Survey};
+use leveret_storage::{
+    AppendError, DamagedRange, Journal, JournalConfig, JournalError, Location, RecordHeader,
+    RecordKind,
+};
+use parking_lot::{MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard};
+
+use super::entries::{Source, collect};
+use super::log::{Payload, PiecedLog};
+use super::message::{Fetch, Offered, WantedEntries};
+use super::progress::Progress;
+use crate::founding::message::kind;
+use crate::identity::Identity;
+use crate::peers::{Handler, Inbound};
+use crate::raft::checkpoint::Head;
+use crate::raft::types::{LogId, log_id, member_id};
+use crate::{GroupId, LogStoreConfig, OpenError, is_raft};
+
+/// Limit on the bytes of copied entries that wait in memory for the disk.
+const UNWRITTEN_BYTES_MAX: u64 = 8 << 20;
+
+/// Why a store cannot be repaired.
+#[derive(Debug, thiserror::Error)]
+pub enum SalvageError {
+    /// The journal cannot be read or continued.
+    #[error(transparent)]
+    Journal(#[from] JournalError),
+    /// An entry cannot be written.
+    #[error(transparent)]
+    Append(#[from] AppendError),
+    /// A checkpoint cannot be read or written.
+    #[error(transparent)]
+    Checkpoint(#[from] CheckpointError),
+    /// Another file operation failed.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// Whether the peers' copies can help a member whose store failed to open with this error. The
+/// caller must check that it knows the store's data version: an unknown format is then damage too.
+pub fn is_damage(error: &OpenError) -> bool {
+    match error {
+        OpenError::Journal(error) => matches!(
+            error,
+            JournalError::Damaged(_)
+                | JournalError::Unreadable { .. }
+                | JournalError::MissingSegment { .. }
+                | JournalError::ReplayBeyondEnd { .. }
+                | JournalError::NotARecordBoundary { .. }
+                | JournalError::Replay { .. }
+                | JournalError::UnsupportedVersion { .. }
+        ),
+        OpenError::Checkpoint(error) => is_damaged_checkpoint(error),
+        _ => false,
+    }
+}
+
+fn is_damaged_checkpoint(error: &CheckpointError) -> bool {
+    matches!(
+        error,
+        CheckpointError::Damaged(_)
+            | CheckpointError::UnsupportedVersion { .. }
+            | CheckpointError::Io { action: "read", .. }
+    )
+}
+
+/// What a repair did.
+#[derive(Clone, Debug, Default)]
+pub struct Salvaged {
+    /// The number of entries that were fetched from peers.
+    pub entries: u64,
+    /// The groups whose checkpoint or last entries were given up. Their leaders send them again.
+    pub cut: Vec<GroupId>,
+    /// The damaged parts of the journal. Live messages in them are still to be fetched.
+    pub damage: Vec<DamagedRange>,
+}
+
+/// The repair of one store.
+pub struct Salvage {
+    disk: Arc<dyn Disk>,
+    config: LogStoreConfig,
+    identity: Identity,
+    covered: Covered,
+    logs: RwLock<BTreeMap<GroupId, PiecedLog>>,
+    /// Records are lost that may have been votes or the last entries of a group.
+    has_unknown_loss: bool,
+    outcome: Mutex<Salvaged>,
+    lock: Mutex<Option<Box<dyn DirLock>>>,
+}
+
+/// One group's entries in a [`Salvage`].
+pub(super) struct SalvagedLog<'a> {
+    log: MappedRwLockReadGuard<'a, PiecedLog>,
+    records: Records,
+}
+
+impl Source for SalvagedLog<'_> {
+    fn previous(&mut self, id: LogId) -> Option<LogId> {
+        self.log.previous(id)
+    }
+
+    fn payload(&mut self, id: LogId) -> Option<Bytes> {
+        read_payload(&self.log, &mut self.records, id)
+    }
+}
+
+fn read_payload(log: &PiecedLog, records: &mut Records, id: LogId) -> Option<Bytes> {
+    match log.payload(id) {
+        Payload::Missing => None,
+        Payload::Stored(location) => records.read(*location).map(|record| record.payload),
+        Payload::Fetched(payload) => Some(payload.clone()),
+    }
+}
+
+/// The logs during the replay of a damaged journal.
+struct Replay {
+    node: u64,
+    logs: BTreeMap<GroupId, PiecedLog>,
+    has_unknown_loss: bool,
+}
+
+impl Replay {
+    fn without_checkpoint(node: u64) -> PiecedLog {
+        let head = Head {
+            member: member_id(node, 0),
+            ..Head::default()
+        };
+        PiecedLog::new(head, Bytes::new(), Location::ZERO, true)
+    }
+
+    fn read_checkpoints(
+        &mut self,
+        disk: &dyn Disk,
+        dir: &Path,
+        uuid: [u8; 16],
+    ) -> Result<Covered, CheckpointError> {
+        let mut locations = Vec::new();
+        for name in checkpoint::list(disk, dir)? {
+            let group = name.strip_prefix("group-").and_then(|n| n.parse().ok());
+            let Some(group) = group.filter(|group| is_raft(*group)) else {
+                continue;
+            };
+            let found = match checkpoint::read(disk, dir, &name) {
+                Err(error) if is_damaged_checkpoint(&error) => None,
+                found => found?.filter(|found| found.covers.journal == uuid),
+            };
+            let log = found.and_then(|found| {
+                let (head, state) = Head::decode(&found.data).ok()?;
+                locations.push(found.covers.location);
+                Some(PiecedLog::new(head, state, found.covers.location, false))
+            });
+            let log = log.unwrap_or_else(|| Replay::without_checkpoint(self.node));
+            self.logs.insert(group, log);
+        }
+        Ok(Covered {
+            uuid: Some(uuid),
+            from: locations.iter().copied().min().unwrap_or_default(),
+            end: locations.iter().copied().max().unwrap_or_default(),
+        })
+    }
+
+    fn record(&mut self, header: &RecordHeader, location: Location, payload: Option<&[u8]>) {
+        if is_raft(header.group) {
+            let log = self.logs.entry(header.group);
+            let log = log.or_insert_with(|| Replay::without_checkpoint(self.node));
+            self.has_unknown_loss |= !log.replay(header, location, payload);
+        }
+    }
+
+    fn damage(&mut self, survey: &Survey<'_>, range: &DamagedRange) {
+        let is_segment_header = range.start.offset() == 0 && range.end != DamagedRange::TO_END;
+        match survey.header_of(range) {
+            Some(header) => self.record(&header, range.start, None),
+            None if is_segment_header || !survey.blocks_replay(range) => {}
+            None => {
+                self.has_unknown_loss = true;
+                self.logs.values_mut().for_each(PiecedLog::interrupt);
+            }
+        }
+    }
+
+    fn read_journal(&mut self, survey: &Survey<'_>, from: Location) -> Result<(), JournalError> {
+        let mut ranges = survey.damage.iter().peekable();
+        for &segment in survey.segments.range(from.segment()..) {
+            survey.records(segment, &mut |record| {
+                while let Some(range) = ranges.next_if(|range| range.start < record.location) {
+                    self.damage(survey, range);
+                }
+                self.record(&record.header, record.location, Some(&record.payload));
+            })?;
+        }
+        ranges.for_each(|range| self.damage(survey, range));
+        Ok(())
+    }
+}
+
+impl Salvage {
+    /// Locks the store of the member `identity` and reads what is intact. Changes nothing. Blocks.
+    ///
+    /// # Errors
+    /// The store is in use, has a newer format, or cannot be read for a reason other than damage.
+    pub fn open(
+        config: &LogStoreConfig,
+        disk: Arc<dyn Disk>,
+        identity: &Identity,
+    ) -> Result<Salvage, SalvageError> {
+        let checkpoints = config.dir.join("checkpoints");
+        let lock = disk.lock(&checkpoints)?;
+        let mut replay = Replay {
+            node: identity.node,
+            logs: BTreeMap::new(),
+            has_unknown_loss: false,
+        };
+        let covered = replay.read_checkpoints(&*disk, &checkpoints, identity.journal)?;
+        let survey = offline::survey_replay(&*disk, &config.dir.join("journal"), covered)?;
+        replay.read_journal(&survey, covered.from)?;
+        let is_short = replay.logs.values().any(PiecedLog::ends_before_checkpoint);
+        let outcome = Salvaged {
+            damage: survey.damage,
+            ..Salvaged::default()
+        };
+        Ok(Salvage {
+            config: config.clone(),
+            identity: identity.clone(),
+            covered,
+            logs: RwLock::new(replay.logs),
+            has_unknown_loss: replay.has_unknown_loss || is_short,
+            outcome: Mutex::new(outcome),
+            lock: Mutex::new(Some(lock)),
+            disk,
+        })
+    }
+
+    fn journal_dir(&self) -> PathBuf {
+        self.config.dir.join("journal")
+    }
+
+    fn records(&self) -> Records {
+        let (disk, uuid) = (Arc::clone(&self.disk), self.identity.journal);
+        Records::new(disk, &self.journal_dir(), uuid)
+    }
+
+    /// The request to send to all peers for each group that is incomplete.
+    pub fn requests(&self) -> Vec<(GroupId, Vec<u8>)> {
+        let logs = self.logs.read();
+        let requests = logs.iter().filter_map(|(group, log)| {
+            let wanted = WantedEntries {
+                group: *group,
+                generation: log.generation(),
+                anchor: log.wanted()?,
+                first: log.first(),
+            };
+            Some((*group, Fetch::Entries(wanted).encode()))
+        });
+        requests.collect()
+    }
+
+    /// Takes the answers to a group's request, which was sent to `peers` nodes. Returns whether the
+    /// repair has advanced.
+    pub fn take(&self, group: GroupId, answers: &[Bytes], peers: usize) -> bool {
+        let mut logs = self.logs.write();
+        let Some(log) = logs.get_mut(&group) else {
+            return false;
+        };
+        let answers = answers.iter().filter_map(|a| Offered::decode(a).ok());
+        let answers: Vec<Offered> = answers.collect();
+        let wanted = log.wanted();
+        let fetched: u64 = answers.iter().map(|offered| log.add(offered)).sum();
+        self.outcome.lock().entries += fetched;
+        if fetched > 0 || log.wanted() != wanted {
+            return true;
+        }
+        let gives_up = wanted.is_some() && log.may_give_up(&answers, answers.len() >= peers);
+        if gives_up {
+            log.give_up();
+            self.outcome.lock().cut.push(group);
+        }
+        gives_up
+    }
+
+    pub(super) fn source(&self, wanted: &WantedEntries) -> Option<SalvagedLog<'_>> {
+        let log = RwLockReadGuard::try_map(self.logs.read(), |logs| logs.get(&wanted.group));
+        let log = log.ok().filter(|l| l.generation() == wanted.generation)?;
+        let records = self.records();
+        Some(SalvagedLog { log, records })
+    }
+
+    /// Answers a peer's request for entries while this node's groups do not run. Blocks.
+    pub fn answer(&self, wanted: &WantedEntries) -> Vec<u8> {
+        let mut offered = match self.logs.read().get(&wanted.group) {
+            Some(log) => Offered {
+                is_whole: log.wanted().is_none(),
+                generation: log.generation(),
+                last: log.last(),
+                ..Offered::default()
+            },
+            None => Offered::default(),
+        };
+        if let Some(mut source) = self.source(wanted) {
+            offered.entries = collect(wanted, &mut [&mut source]);
+        }
+        offered.encode()
+    }
+
+    /// Writes the repaired logs and checkpoints, and unlocks the store. Call once no request is
+    /// left. Blocks.
+    ///
+    /// # Errors
+    /// A file cannot be written, or a record has become unreadable since [`Salvage::open`].
+    pub fn finish(&self) -> Result<Salvaged, SalvageError> {
+        let _lock = self.lock.lock().take();
+        let (disk, logs) = (&*self.disk, self.logs.read());
+        let survey = offline::survey_replay(disk, &self.journal_dir(), self.covered)?;
+        let cluster_dir = self.config.dir.join("cluster");
+        let mut progress = Progress::read(disk, &cluster_dir, self.identity.incarnation);
+        progress.end_boot(survey.records_end());
+        progress.is_recovering |= self.has_unknown_loss || logs.values().any(|log| log.was_cut);
+        progress.write(disk, &cluster_dir)?;
+
+        let from = survey.resume(self.config.segment_size_bytes)?;
+        self.copy_entries(&logs, from)?;
+        let checkpoints = self.config.dir.join("checkpoints");
+        let covers = |group, location, id: LogId| Covers {
+            journal: self.identity.journal,
+            location,
+            group,
+            index: id.index,
+            term: id.leader_id.term,
+        };
+        for (group, log) in logs.iter() {
+            let head = Head {
+                purged: log.head.applied,
+                ..log.head.clone()
+            };
+            let covers = covers(*group, from, head.applied.unwrap_or(log_id(0, 0)));
+            let (name, data) = (format!("group-{group}"), head.encode(&log.state));
+            checkpoint::write(disk, &checkpoints, &name, &covers, &data)?;
+        }
+        // Without this marker, replay starts at the beginning of the journal.
+        let marker = covers(0, Location::ZERO, log_id(0, 0));
+        checkpoint::write(disk, &checkpoints, "round", &marker, &[])?;
+        drop(logs);
+        for log in self.logs.write().values_mut() {
+            log.state = Bytes::new();
+        }
+        Ok(self.outcome.lock().clone())
+    }
+
+    fn copy_entries(
+        &self,
+        logs: &BTreeMap<GroupId, PiecedLog>,
+        from: Location,
+    ) -> Result<(), SalvageError> {
+        let config = JournalConfig {
+            segment_size_bytes: self.config.segment_size_bytes,
+            ..JournalConfig::new(self.journal_dir())
+        };
+        let (disk, events) = (Arc::clone(&self.disk), Box::new(|_| {}));
+        let (journal, _) = Journal::open_manual(config, disk, events, from, &mut |_| Ok(()))?;
+        let mut records = self.records();
+        for (group, log) in logs {
+            let unreadable = |id| io::Error::other(format!("entry {id} of group {group} is lost"));
+            for id in log.chain().map_err(unreadable)? {
+                let payload = read_payload(log, &mut records, id).ok_or_else(|| unreadable(id))?;
+                let term = id.leader_id.term;
+                journal.append(RecordKind::Entry, 0, *group, id.index, term, payload, false)?;
+                if journal.pending_bytes() > UNWRITTEN_BYTES_MAX {
+                    journal.wait_durable(journal.end())?;
+                }
+            }
+        }
+        journal.wait_durable(journal.end())?;
+        journal.close();
+        Ok(())
+    }
+}
+
+/// Serves the `founding` connections of a node that waits for its repair.
+impl Handler for Salvage {
+    fn serve(self: Arc<Self>, inbound: Inbound) -> BoxFuture<'static, ()> {
+        let answered = crate::founding::driver::answer_all(inbound, async move |asker, frame| {
+            let is_peer =
+                frame.header.kind == kind::FETCH && asker.cluster == self.identity.cluster;
+            let (true, Ok(Fetch::Entries(wanted))) = (is_peer, Fetch::decode(&frame.body)) else {
+                return Err("it is repairing its damaged store from its peers".to_owned());
+            };
+            let salvage = Arc::clone(&self);
+            let answer = tokio::task::spawn_blocking(move || salvage.answer(&wanted));
+            answer.await.map_err(|error| error.to_string())
+        });
+        Box::pin(answered)
+    }
+}

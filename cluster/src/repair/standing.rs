@@ -1,0 +1,368 @@
+//! Decides in which groups this node may follow, vote and start elections.
+//!
+//! Every node tells its peers how far its journal is durable, and they remember it. A node whose
+//! disk lacks what a peer remembers is *recovering*; so is one that [`Salvage`](super::Salvage)
+//! could not make whole. In each group, a recovering node goes through three states:
+//!
+//! 1. It refuses all Raft requests until enough peers have reported their votes and logs.
+//! 2. It adopts the highest vote, and follows. It acts as if its log ended at the *floor*, the
+//!    highest log id reported: it starts no election, and refuses candidates below the floor.
+//! 3. Its log has reached the floor, and nothing is restricted.
+//!
+//! After any start, a node refuses the Raft requests of a peer until that peer has said what it
+//! remembers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use leveret_storage::disk::Disk;
+use leveret_storage::{Journal, Location};
+use openraft::rt::AsyncRuntime;
+use parking_lot::RwLock;
+
+use super::message::{Mark, Report, Status};
+use super::progress::Progress;
+use crate::GroupId;
+use crate::raft::codec::Malformed;
+use crate::raft::group::RaftGroup;
+use crate::raft::state_machine::Machine;
+use crate::raft::types::{LeaderId, LogId, MemberId, Vote, generation_of, node_of};
+use crate::wire::hello::NodeId;
+
+/// A member of a group. A recreated group has new members, which recover separately.
+type Key = (GroupId, MemberId);
+
+/// The state of a recovering member that has adopted its peers' vote.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Floor {
+    At(Option<LogId>),
+    Reached,
+}
+
+#[derive(Default)]
+struct State {
+    progress: Progress,
+    /// The content of the file, once this process has written it.
+    saved: Option<Progress>,
+    /// The peers that have said what they remember of this node.
+    heard: BTreeSet<NodeId>,
+    /// The last mark that each peer has received.
+    told: BTreeMap<NodeId, Mark>,
+    reports: BTreeMap<NodeId, Vec<Report>>,
+    floors: BTreeMap<Key, Floor>,
+    /// The end of the journal when all groups had reached their floors.
+    caught_up_at: Option<Location>,
+}
+
+/// This node's knowledge of whether its disk has all that it acknowledged.
+pub struct Standing {
+    node: NodeId,
+    boot: u64,
+    /// The node has run before, so its peers may remember more than its disk has.
+    awaits_peers: bool,
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    state: RwLock<State>,
+}
+
+/// Changes of a [`Standing`] that are not on disk yet.
+pub struct Unsaved(Arc<Standing>, Progress);
+
+impl Unsaved {
+    /// Writes the changes durably. Blocks. Call it for one value at a time.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn save(self) -> io::Result<()> {
+        let Unsaved(standing, progress) = self;
+        progress.write(&*standing.disk, &standing.dir)?;
+        standing.state.write().saved = Some(progress);
+        Ok(())
+    }
+}
+
+impl Report {
+    /// The current report of a member.
+    pub fn of<R: AsyncRuntime, M: Machine>(raft: &RaftGroup<R, M>) -> Report {
+        let (vote, last) = raft.log().with_index(|log| (log.vote(), log.last()));
+        let leader_id = LeaderId {
+            term: 0,
+            voted_for: 0,
+        };
+        Report {
+            group: raft.group(),
+            generation: generation_of(raft.member()),
+            vote: vote.unwrap_or(Vote {
+                leader_id,
+                committed: false,
+            }),
+            last,
+            membership: raft.membership(),
+        }
+    }
+}
+
+/// Orders votes by term, and a leader's before a candidate's.
+pub(super) fn vote_rank(vote: &Vote) -> (u64, bool) {
+    (vote.leader_id.term, vote.committed)
+}
+
+/// The vote and the floor that a recovering member must adopt, once enough peers have reported.
+///
+/// Enough are all other voters. Enough are also the latest leader and so many other voters that
+/// every majority with this node includes one of them. `peers` stands in for the voters while no
+/// report names any.
+pub(super) fn demand(
+    node: NodeId,
+    own: &Report,
+    reports: &BTreeMap<NodeId, Vec<Report>>,
+    peers: &[NodeId],
+) -> Option<(Vote, Option<LogId>)> {
+    let mut answered = BTreeSet::new();
+    let mut current = vec![own];
+    for (peer, reports) in reports {
+        let Some(report) = reports.iter().find(|report| report.group == own.group) else {
+            continue;
+        };
+        if report.generation > own.generation {
+            return None;
+        }
+        answered.insert(*peer);
+        current.extend((report.generation == own.generation).then_some(report));
+    }
+    let vote = current.iter().map(|r| r.vote).max_by_key(vote_rank)?;
+    let latest = current.iter().max_by_key(|report| report.last)?;
+    let has_leader = vote.committed && answered.contains(&node_of(vote.leader_id.voted_for));
+    let is_enough = |voters: &BTreeSet<MemberId>| {
+        let others = voters.iter().map(|id| node_of(*id));
+        let missing = others.filter(|other| *other != node && !answered.contains(other));
+        // A majority with this node has `len / 2` other voters.
+        match missing.count() {
+            0 => true,
+            missing => has_leader && missing < voters.len() / 2,
+        }
+    };
+    let is_enough = match latest.membership.get_joint_config().as_slice() {
+        [] => peers.iter().all(|peer| answered.contains(peer)),
+        configs => configs.iter().all(is_enough),
+    };
+    is_enough.then_some((vote, latest.last))
+}
+
+impl Standing {
+    /// Reads the file `progress` in the cluster folder `dir`. `journal_end` is where this start
+    /// found the journal to end, and `has_all_groups` says that it found every group.
+    pub fn open(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        (node, disk_id, boot): (NodeId, u64, u64),
+        journal_end: Location,
+        has_all_groups: bool,
+    ) -> Arc<Standing> {
+        let mut progress = Progress::read(&*disk, dir, disk_id);
+        // A boot is recorded only after all groups have a checkpoint.
+        let awaits_peers = !progress.boots.is_empty();
+        progress.is_recovering |= awaits_peers && !has_all_groups;
+        progress.end_boot(journal_end);
+        progress.begin_boot(boot);
+        Arc::new(Standing {
+            node,
+            boot,
+            awaits_peers,
+            disk,
+            dir: dir.to_path_buf(),
+            state: RwLock::new(State {
+                progress,
+                ..State::default()
+            }),
+        })
+    }
+
+    /// Whether this node may lack entries or votes that it acknowledged.
+    pub fn is_recovering(&self) -> bool {
+        self.state.read().progress.is_recovering
+    }
+
+    /// Whether `peer` has said what it remembers of this node.
+    pub fn has_heard(&self, peer: NodeId) -> bool {
+        self.state.read().heard.contains(&peer)
+    }
+
+    /// The changes that must be written. Call only after all groups have started.
+    pub fn unsaved(self: &Arc<Self>) -> Option<Unsaved> {
+        let state = self.state.read();
+        let is_saved = state.saved.as_ref() == Some(&state.progress);
+        (!is_saved).then(|| Unsaved(Arc::clone(self), state.progress.clone()))
+    }
+
+    /// The mark to send to `peer`. It replaces what the peer remembers, so there is none until the
+    /// peer has been heard and the consequences are on disk.
+    fn mark_for(&self, state: &State, peer: NodeId, durable: Location) -> Option<Mark> {
+        let saved = state.saved.as_ref()?;
+        let is_recorded = saved.is_recovering || !state.progress.is_recovering;
+        (is_recorded && state.heard.contains(&peer)).then_some(Mark {
+            disk: state.progress.disk,
+            boot: self.boot,
+            durable,
+        })
+    }
+
+    fn status_for(&self, state: &State, peer: NodeId, journal: &Journal) -> Status {
+        Status {
+            witnessed: state.progress.marks.get(&peer).copied(),
+            own: self.mark_for(state, peer, journal.durable()),
+            wants_reports: state.progress.is_recovering,
+            reports: Vec::new(),
+        }
+    }
+
+    fn hear(state: &mut State, peer: NodeId, status: &Status, journal: &Journal) {
+        let progress = &mut state.progress;
+        let is_lost = |mark: &Mark| progress.contradicts(mark, journal.durable());
+        progress.is_recovering |= status.witnessed.as_ref().is_some_and(is_lost);
+        if let Some(mark) = status.own {
+            progress.witness(peer, mark);
+        }
+        state.heard.insert(peer);
+        match status.witnessed {
+            Some(mark) => state.told.insert(peer, mark),
+            None => state.told.remove(&peer),
+        };
+    }
+
+    /// The request to send to `peer`, unless there is nothing to tell or to learn.
+    pub fn request(&self, peer: NodeId, journal: &Journal) -> Option<Vec<u8>> {
+        let state = self.state.read();
+        let status = self.status_for(&state, peer, journal);
+        let is_news = status.own.is_some() && status.own.as_ref() != state.told.get(&peer);
+        (is_news || status.wants_reports || !state.heard.contains(&peer)).then(|| status.encode())
+    }
+
+    /// Answers a peer's request. `reports` returns one for each group that runs.
+    ///
+    /// # Errors
+    /// The request is malformed.
+    pub fn answer(
+        &self,
+        peer: NodeId,
+        request: &[u8],
+        journal: &Journal,
+        reports: impl FnOnce() -> Vec<Report>,
+    ) -> Result<Vec<u8>, Malformed> {
+        let request = Status::decode(request)?;
+        let reports = request.wants_reports.then(reports).unwrap_or_default();
+        let mut state = self.state.write();
+        Standing::hear(&mut state, peer, &request, journal);
+        let status = self.status_for(&state, peer, journal);
+        Ok(Status { reports, ..status }.encode())
+    }
+
+    /// Takes a peer's answer to [`Standing::request`].
+    ///
+    /// # Errors
+    /// The answer is malformed.
+    pub fn answered(
+        &self,
+        peer: NodeId,
+        answer: &[u8],
+        journal: &Journal,
+    ) -> Result<(), Malformed> {
+        let answer = Status::decode(answer)?;
+        let mut state = self.state.write();
+        Standing::hear(&mut state, peer, &answer, journal);
+        if state.progress.is_recovering && !answer.reports.is_empty() {
+            state.reports.insert(peer, answer.reports);
+        }
+        Ok(())
+    }
+
+    /// Moves a group's member towards voting, and allows or forbids its elections. Call after each
+    /// exchange with a peer. `peers` lists the other members of the cluster.
+    pub async fn review<R: AsyncRuntime, M: Machine>(
+        &self,
+        raft: &RaftGroup<R, M>,
+        peers: &[NodeId],
+    ) {
+        let key = (raft.group(), raft.member());
+        if self.is_restricted(key) {
+            raft.allow_elections(false);
+            let own = Report::of(raft);
+            let (demanded, mut floor) = {
+                let state = self.state.read();
+                let demanded = demand(self.node, &own, &state.reports, peers);
+                (demanded, state.floors.get(&key).copied())
+            };
+            match (demanded, floor) {
+                // Each floor is safe. The lower one is reached even while the log grows.
+                (Some((_, new)), Some(Floor::At(old))) => floor = Some(Floor::At(old.min(new))),
+                (Some((vote, new)), None) => {
+                    floor = raft.adopt_vote(vote).await.then_some(Floor::At(new));
+                }
+                _ => {}
+            }
+            if matches!(floor, Some(Floor::At(floor)) if own.last >= floor) {
+                floor = Some(Floor::Reached);
+            }
+            let floor = floor.map(|floor| (key, floor));
+            self.state.write().floors.extend(floor);
+        }
+        raft.allow_elections(raft.may_campaign());
+    }
+
+    /// Ends the recovery once all of `members`, one for each group, have durably reached their
+    /// floors. Returns `true` when it does so.
+    pub fn finish_recovery(&self, members: &[(GroupId, MemberId)], journal: &Journal) -> bool {
+        if !self.is_recovering() || members.iter().any(|key| self.is_restricted(*key)) {
+            return false;
+        }
+        let mut state = self.state.write();
+        let end = *state.caught_up_at.get_or_insert_with(|| journal.end());
+        if journal.durable() < end {
+            journal.request_sync();
+            return false;
+        }
+        state.progress.is_recovering = false;
+        // This recovery covers all that earlier boots lost, whichever peer remembers it.
+        state.progress.keep_boots(1);
+        state.caught_up_at = None;
+        state.floors.clear();
+        state.reports.clear();
+        true
+    }
+
+    /// Whether a member has yet to reach its floor.
+    pub(crate) fn is_restricted(&self, key: Key) -> bool {
+        let state = self.state.read();
+        state.progress.is_recovering && state.floors.get(&key) != Some(&Floor::Reached)
+    }
+
+    /// Whether a member may process a request from `sender`. For a request for a vote,
+    /// `candidate_last` is the candidate's last log id.
+    pub(crate) fn admits(
+        &self,
+        key: Key,
+        sender: MemberId,
+        candidate_last: Option<Option<LogId>>,
+    ) -> bool {
+        let state = self.state.read();
+        if self.awaits_peers && !state.heard.contains(&node_of(sender)) {
+            return false;
+        }
+        !state.progress.is_recovering
+            || match state.floors.get(&key) {
+                None => false,
+                Some(Floor::At(floor)) => candidate_last.is_none_or(|last| last >= *floor),
+                Some(Floor::Reached) => true,
+            }
+    }
+
+    /// Whether this node has heard a majority of `voters`, counting itself.
+    pub(crate) fn has_heard_majority(&self, voters: &BTreeSet<MemberId>) -> bool {
+        let state = self.state.read();
+        let nodes = voters.iter().map(|id| node_of(*id));
+        let heard = nodes.filter(|node| *node == self.node || state.heard.contains(node));
+        !self.awaits_peers || heard.count() * 2 > voters.len()
+    }
+}

@@ -1,0 +1,196 @@
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use bytes::Bytes;
+use leveret_storage::disk::Disk;
+use leveret_storage::disk::sim::SimDisk;
+use leveret_storage::{Location, RecordHeader, RecordKind};
+
+use super::log::PiecedLog;
+use super::message::{Fetch, Mark, Offered, Report, Status};
+use super::progress::Progress;
+use super::standing::demand;
+use crate::raft::checkpoint::Head;
+use crate::raft::types::{LeaderId, LogId, Membership, Vote, log_id, member_id};
+
+const PAYLOAD: &[u8] = &[1, 42];
+
+/// A log whose checkpoint has applied entry 1 of term 1.
+fn log() -> PiecedLog {
+    let head = Head {
+        applied: Some(log_id(1, 1)),
+        ..Head::default()
+    };
+    PiecedLog::new(head, Bytes::new(), Location::ZERO, false)
+}
+
+fn replay(log: &mut PiecedLog, term: u64, index: u64, payload: Option<&[u8]>) {
+    let header = RecordHeader {
+        kind: RecordKind::Entry,
+        flags: 0,
+        group: 256,
+        index,
+        term,
+        len: 2,
+        durable: Location::ZERO,
+    };
+    assert!(log.replay(&header, Location::new(1, 4096), payload));
+}
+
+fn offer(entries: &[(u64, u64)]) -> Offered {
+    let entry = |(term, index): &(u64, u64)| (log_id(*term, *index), Some(PAYLOAD.into()));
+    let offered = Offered {
+        entries: entries.iter().map(entry).collect(),
+        ..Offered::default()
+    };
+    Offered::decode(&offered.encode().into()).expect("an answer")
+}
+
+fn whole(last: LogId) -> Offered {
+    Offered {
+        is_whole: true,
+        last: Some(last),
+        ..Offered::default()
+    }
+}
+
+#[test]
+fn damaged_payload_is_fetched_by_its_id() {
+    let mut log = log();
+    replay(&mut log, 1, 2, None);
+    replay(&mut log, 2, 3, Some(PAYLOAD));
+    assert_eq!(log.wanted(), Some(log_id(1, 2)));
+    assert_eq!(log.add(&offer(&[(1, 2)])), 1);
+    assert_eq!(log.chain(), Ok(vec![log_id(1, 2), log_id(2, 3)]));
+}
+
+#[test]
+fn damage_that_hides_a_truncation_does_not_splice_two_logs() {
+    let mut log = log();
+    replay(&mut log, 1, 2, Some(PAYLOAD));
+    replay(&mut log, 1, 3, Some(PAYLOAD));
+    // Lost here: a truncation after entry 2, and entry 3 of term 2.
+    log.interrupt();
+    replay(&mut log, 2, 4, Some(PAYLOAD));
+    assert_eq!(log.wanted(), Some(log_id(2, 4)));
+    assert_eq!(log.add(&offer(&[(2, 4), (2, 3), (1, 2)])), 1);
+    let chain = vec![log_id(1, 2), log_id(2, 3), log_id(2, 4)];
+    assert_eq!(log.chain(), Ok(chain));
+}
+
+#[test]
+fn entries_are_given_up_only_if_the_peers_have_all_that_may_be_committed() {
+    let mut log = log();
+    replay(&mut log, 1, 2, Some(PAYLOAD));
+    replay(&mut log, 1, 3, None);
+    replay(&mut log, 1, 4, Some(PAYLOAD));
+    let (behind, ahead) = (whole(log_id(1, 2)), whole(log_id(1, 9)));
+    let damaged = Offered {
+        is_whole: false,
+        ..ahead.clone()
+    };
+    let leader = Offered {
+        leads: true,
+        ..ahead.clone()
+    };
+    assert!(!log.may_give_up(&[], true));
+    assert!(!log.may_give_up(&[behind.clone(), damaged.clone()], true));
+    assert!(!log.may_give_up(std::slice::from_ref(&ahead), false));
+    assert!(log.may_give_up(&[leader], false));
+    assert!(log.may_give_up(&[ahead, damaged], true));
+    assert!(log.may_give_up(&[behind.clone(), behind], true));
+    log.give_up();
+    assert_eq!(log.chain(), Ok(vec![log_id(1, 2)]));
+}
+
+#[test]
+fn mark_contradicts_only_a_disk_that_went_back() {
+    let at = |offset| Location::new(1, offset);
+    let mut progress = Progress::default();
+    progress.begin_boot(10);
+    progress.end_boot(at(500));
+    progress.end_boot(at(900));
+    progress.begin_boot(30);
+    let contradicts = |disk, boot, offset| {
+        let durable = at(offset);
+        progress.contradicts(
+            &Mark {
+                disk,
+                boot,
+                durable,
+            },
+            at(700),
+        )
+    };
+    assert!(!contradicts(0, 10, 500) && !contradicts(0, 30, 700));
+    assert!(contradicts(0, 10, 508) && contradicts(0, 30, 708));
+    assert!(
+        contradicts(0, 20, 100),
+        "a boot that this disk has not seen"
+    );
+    assert!(!contradicts(0, 5, 900), "a boot before the record begins");
+    assert!(!contradicts(1, 20, 900), "another disk");
+}
+
+#[test]
+fn damaged_progress_file_starts_a_recovery() {
+    let (disk, dir) = (SimDisk::new(), Path::new("cluster"));
+    disk.create_dir_all(dir).expect("a folder");
+    let mut progress = Progress::read(&disk, dir, 7);
+    progress.begin_boot(1);
+    progress.write(&disk, dir).expect("written");
+    assert_eq!(Progress::read(&disk, dir, 7), progress);
+    assert!(!progress.is_recovering);
+    assert!(disk.flip_bit(&dir.join("progress"), 100));
+    assert!(Progress::read(&disk, dir, 7).is_recovering);
+}
+
+fn report(nodes: u64, (term, leader): (u64, u64), last: u64) -> Report {
+    let voters: BTreeSet<u64> = (1..=nodes).map(|node| member_id(node, 0)).collect();
+    let members: BTreeMap<u64, ()> = voters.iter().map(|id| (*id, ())).collect();
+    let voted_for = member_id(leader, 0);
+    Report {
+        group: 256,
+        generation: 0,
+        vote: Vote {
+            leader_id: LeaderId { term, voted_for },
+            committed: true,
+        },
+        last: Some(log_id(term, last)),
+        membership: Membership::new(vec![voters], members).expect("a membership"),
+    }
+}
+
+#[test]
+fn recovery_needs_all_other_voters_or_a_majority_with_the_leader() {
+    let floor = |nodes, leader, answered: &[u64]| {
+        let reports = answered.iter();
+        let reports = reports.map(|peer| (*peer, vec![report(nodes, (2, leader), 10 + peer)]));
+        let demanded = demand(1, &report(nodes, (1, 1), 5), &reports.collect(), &[]);
+        demanded.map(|(vote, floor)| (vote.leader_id.term, floor))
+    };
+    assert_eq!(floor(3, 2, &[2]), None);
+    assert_eq!(floor(3, 2, &[2, 3]), Some((2, Some(log_id(2, 13)))));
+    assert_eq!(floor(5, 2, &[2, 3]), None);
+    assert_eq!(floor(5, 5, &[2, 3, 4]), None);
+    assert_eq!(floor(5, 2, &[2, 3, 4]), Some((2, Some(log_id(2, 14)))));
+}
+
+#[test]
+fn truncated_messages_are_refused() {
+    let status = Status {
+        reports: vec![report(3, (2, 1), 7)],
+        ..Status::default()
+    };
+    let fetch = Fetch::Messages {
+        group: 256,
+        queue: 3,
+        seqs: 4..9,
+    };
+    assert_eq!(Status::decode(&status.encode()), Ok(status.clone()));
+    assert_eq!(Fetch::decode(&fetch.encode()), Ok(fetch.clone()));
+    let cuts = |bytes: Vec<u8>| (0..bytes.len()).map(move |end| Bytes::from(bytes[..end].to_vec()));
+    assert!(cuts(status.encode()).all(|cut| Status::decode(&cut).is_err()));
+    assert!(cuts(fetch.encode()).all(|cut| Fetch::decode(&cut).is_err()));
+    assert!(cuts(offer(&[(1, 3), (1, 2)]).encode()).all(|cut| Offered::decode(&cut).is_err()));
+}

@@ -1,0 +1,219 @@
+"""Damaged records, segments and checkpoints are repaired from the other nodes, and an older copy of a node does not vote."""
+
+import shutil
+import struct
+
+import pika
+import pytest
+from harness.cluster import Cluster, equal_mirrors, wipe
+from harness.options import kind
+from test_nodes import PERSISTENT, connect, until
+
+QUEUE = "orders"
+RECOVERING = "it does not vote until it has caught up"
+RECOVERED = "has caught up in all groups"
+REPAIRING = "repairing it from the other nodes"
+
+
+@pytest.fixture
+def start(pytestconfig, tmp_path):
+    """Starts three nodes with one queue group of each class and the given settings."""
+    if kind(pytestconfig) != "leveret" or pytestconfig.getoption("--broker"):
+        pytest.skip("a cluster is made of the leveret binary")
+    made = []
+
+    def start(**settings):
+        settings = {"cluster.queue_groups": "1", "journal.checkpoint_interval_ms": "3600000", **settings}
+        made.append(Cluster(pytestconfig.getoption("--binary"), tmp_path / "cluster", **settings))
+        return made[0].start()
+
+    yield start
+    for cluster in made:
+        cluster.close()
+
+
+def body(number):
+    return (b"<message %08d>" % number).ljust(200, b".")
+
+
+def publish(node, numbers):
+    """Publishes in transactions, so that all messages are committed on return."""
+    with connect(node) as connection:
+        channel = connection.channel()
+        channel.queue_declare(QUEUE, durable=True)
+        channel.tx_select()
+        for number in numbers:
+            channel.basic_publish("", QUEUE, body(number), PERSISTENT)
+            if number % 50 == 49:
+                channel.tx_commit()
+        channel.tx_commit()
+
+
+def assert_consumes(node, count):
+    """The queue delivers exactly the messages 0 to `count`, in order."""
+    with connect(node) as connection:
+        channel = connection.channel()
+        channel.basic_qos(prefetch_count=1000)
+        deliveries = channel.consume(QUEUE, inactivity_timeout=60)
+        for number in range(count):
+            method, _, got = next(deliveries)
+            assert got == body(number)
+            if number % 100 == 99 or number == count - 1:
+                channel.basic_ack(method.delivery_tag, multiple=True)
+        assert channel.queue_declare(QUEUE, passive=True).method.message_count == 0
+
+
+def find(node, number):
+    """The segment and the offset of a message's body."""
+    for path in sorted((node.data_dir / "journal").glob("*.journal")):
+        offset = path.read_bytes().find(body(number))
+        if offset >= 0:
+            return path, offset
+    raise AssertionError(f"message {number} is not in the journal")
+
+
+def overwrite(path, offset, data):
+    with path.open("r+b") as file:
+        file.seek(offset)
+        file.write(data)
+
+
+def flip_byte(node, number):
+    path, offset = find(node, number)
+    overwrite(path, offset + 100, b"!")
+
+
+def zero_block(node, number):
+    path, offset = find(node, number)
+    overwrite(path, max(4096, offset - 16384) // 4096 * 4096, bytes(16384))
+
+
+def remove_segment(node, number):
+    find(node, number)[0].unlink()
+
+
+def wait_for_log(node, text):
+    until(lambda: text in node.log(), text)
+
+
+def witnessed(node, peer):
+    """The boot number and durable location that `node` has saved of the node with id `peer`."""
+    data = (node.data_dir / "cluster" / "progress").read_bytes()
+    marks = 14 + 16 * struct.unpack_from("<H", data, 10)[0]
+    for offset in range(marks, len(data) - 4, 33):
+        node_id, _, _, boot, durable = struct.unpack_from("<QBQQQ", data, offset)
+        if node_id == peer:
+            return boot, durable
+    return 0, 0
+
+
+def check_damage_on_each_node(cluster, count, when, damage):
+    publish(cluster.nodes[0], range(count))
+    equal_mirrors(cluster.nodes)
+    if when == "killed":
+        cluster.kill()
+    elif when != "running":
+        assert [node.stop() for node in cluster.nodes] == [0, 0, 0]
+    if when == "restarted":
+        # No node has a message in memory any more.
+        cluster.start()
+    for at, node in enumerate(cluster.nodes):
+        damage(node, count * (at + 1) // 4)
+    cluster.start()
+    assert_consumes(cluster.nodes[1], count)
+    equal_mirrors(cluster.nodes)
+    assert cluster.look() is None
+
+
+def test_byte_flipped_on_each_killed_node_loses_nothing(start):
+    cluster = start()
+    check_damage_on_each_node(cluster, 600, "killed", flip_byte)
+    for node in cluster.nodes:
+        assert REPAIRING in node.log() and RECOVERING not in node.log()
+
+
+@pytest.mark.parametrize("when", ["running", "restarted", "stopped", "killed"])
+@pytest.mark.parametrize("log_keep_bytes", ["0", "128MiB"])
+def test_30000_messages_survive_a_flipped_byte_on_each_node(start, when, log_keep_bytes):
+    check_damage_on_each_node(start(**{"cluster.log_keep_bytes": log_keep_bytes}), 30_000, when, flip_byte)
+
+
+@pytest.mark.parametrize("when", ["restarted", "stopped", "killed"])
+@pytest.mark.parametrize("damage", [zero_block, remove_segment])
+def test_each_node_loses_a_different_part_of_its_journal(start, when, damage):
+    check_damage_on_each_node(start(**{"journal.segment_size_bytes": "1MiB"}), 30_000, when, damage)
+
+
+def test_each_node_loses_a_different_checkpoint(start):
+    cluster = start()
+    publish(cluster.nodes[0], range(600))
+    assert [node.stop() for node in cluster.nodes] == [0, 0, 0]
+    for node, group in zip(cluster.nodes, [0, 256, 512], strict=True):
+        overwrite(node.data_dir / "checkpoints" / f"group-{group}.checkpoint", 85, b"\xff")
+    cluster.start()
+    for node in cluster.nodes:
+        wait_for_log(node, RECOVERED)
+    equal_mirrors(cluster.nodes)
+    cluster.nodes[0].kill()
+    assert_consumes(cluster.nodes[1], 600)
+
+
+def test_leader_fetches_a_damaged_entry_that_a_follower_needs(start):
+    cluster = start()
+    one, two, three = cluster.nodes
+    publish(one, range(100))
+    assert three.stop() == 0
+    publish(one, range(100, 600))
+    equal_mirrors(cluster.nodes)
+    flip_byte(one, 200)
+    flip_byte(two, 400)
+    three.start()
+    equal_mirrors(cluster.nodes)
+    assert find(three, 200) and find(three, 400)
+    assert_consumes(three, 600)
+
+
+def test_node_waits_for_the_only_good_copy(start):
+    cluster = start()
+    one, two, three = cluster.nodes
+    publish(one, range(100))
+    assert three.stop() == 0
+    publish(one, range(100, 600))
+    cluster.kill()
+    flip_byte(one, 300)
+    three.start(wait=False)
+    one.start(wait=False)
+    wait_for_log(one, "no reachable node has the damaged log entries")
+    two.start()
+    three.wait_serving()
+    assert_consumes(three, 600)
+
+
+def test_older_copy_does_not_count_for_a_majority(start, tmp_path):
+    cluster = start()
+    one, two, three = cluster.nodes
+    publish(one, range(100))
+    assert one.stop() == 0
+    shutil.copytree(one.data_dir, tmp_path / "copy", ignore=shutil.ignore_patterns("*.sock"))
+    one.start()
+    boot = struct.unpack_from("<Q", (one.data_dir / "cluster" / "boot").read_bytes())[0]
+    until(lambda: witnessed(three, 1)[0] == boot, "node 3 remembers the second boot")
+    three.kill()
+    publish(one, range(100, 200))
+    cluster.kill()
+    wipe(one)
+    shutil.copytree(tmp_path / "copy", one.data_dir, dirs_exist_ok=True)
+
+    # Only node 2 has the last hundred messages.
+    one.start(wait=False)
+    three.start(wait=False)
+    wait_for_log(one, RECOVERING)
+    wait_for_log(three, "waiting for a majority of the cluster")
+    with pytest.raises(pika.exceptions.AMQPConnectionError):
+        pika.BlockingConnection(pika.URLParameters(three.url()))
+    two.start()
+    wait_for_log(one, RECOVERED)
+    one.wait_serving()
+    two.kill()
+    assert_consumes(one, 200)
+    assert RECOVERING not in two.log() + three.log()
