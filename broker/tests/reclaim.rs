@@ -9,9 +9,10 @@ use std::sync::Arc;
 
 use leveret_config::Config;
 use leveret_node::Node;
-use leveret_protocol::method::{BasicAck, QueueDeclare};
+use leveret_protocol::encode::put_method;
+use leveret_protocol::method::{BasicAck, BasicPublish, QueueBind, QueueDeclare, QueuePurge};
 
-use wire::{Wire, declare, get};
+use wire::{Wire, declare, get, put_frame, short};
 
 const SEGMENT_BYTES: u64 = 64 << 10;
 /// So that about fifteen messages fill a segment.
@@ -212,9 +213,9 @@ fn reading_a_message_does_not_map_its_segment() {
     assert!(!maps.contains(path.to_str().unwrap()));
 }
 
-/// As those of clients with large headers: at first sight they fill less than half of their segments.
+/// The bodies alone fill less than half of their segments, as with large headers.
 #[test]
-fn what_is_larger_than_its_body_is_not_moved_for_ever() {
+fn message_that_is_larger_than_its_body_is_not_moved() {
     let dir = tempfile::tempdir().unwrap();
     let node = start(dir.path());
     let mut wire = Wire::open(&node);
@@ -233,13 +234,12 @@ fn what_is_larger_than_its_body_is_not_moved_for_ever() {
         wire.expect("basic.ack");
     }
     let rounds = [(); 4].map(|()| node.checkpoint().expect("a round").relocated_bytes);
-    assert!(rounds[0] > 0, "{rounds:?}");
-    assert_eq!(rounds[3], 0, "{rounds:?}");
+    assert_eq!(rounds, [0; 4]);
 }
 
-/// By the average of its queue it leaves its segment mostly dead.
+/// By the average size in its queue, its segment would be mostly dead.
 #[test]
-fn what_is_larger_than_the_others_of_its_queue_is_not_moved_for_ever() {
+fn message_that_is_larger_than_the_others_of_its_queue_is_not_moved() {
     let dir = tempfile::tempdir().unwrap();
     let node = start(dir.path());
     let mut client = Client::new(&node);
@@ -251,6 +251,206 @@ fn what_is_larger_than_the_others_of_its_queue_is_not_moved_for_ever() {
         client.wire.expect("basic.ack");
     }
     let rounds = [(); 4].map(|()| node.checkpoint().expect("a round").relocated_bytes);
-    assert!(rounds[0] > 0, "{rounds:?}");
-    assert_eq!(rounds[3], 0, "{rounds:?}");
+    assert_eq!(rounds, [0; 4]);
+}
+
+/// Queues that are bound to `amq.fanout` and that nobody reads, beside the queue `busy`.
+struct Fanout {
+    wire: Wire,
+    names: Vec<String>,
+    next: u32,
+}
+
+impl Fanout {
+    /// All of its queues are in one group, so they can share a message.
+    fn new(node: &Arc<Node>, queues: usize, durable: bool) -> Fanout {
+        let mut wire = Wire::open(node);
+        wire.open_channel(1);
+        let names = (0..).map(|number| format!("gone{number}"));
+        let names = names.filter(|name| node.choose_group("/", name, durable, false) == 1);
+        let names: Vec<String> = names.take(queues).collect();
+        for name in names.iter().map(String::as_str).chain(["busy"]) {
+            let declare = declare(name);
+            wire.send(1, QueueDeclare { durable, ..declare });
+            wire.expect("queue.declare-ok");
+        }
+        for name in &names {
+            let bind = QueueBind {
+                queue: short(name),
+                exchange: short("amq.fanout"),
+                ..Default::default()
+            };
+            wire.send(1, bind);
+            wire.expect("queue.bind-ok");
+        }
+        Fanout {
+            wire,
+            names,
+            next: 0,
+        }
+    }
+
+    /// Publishes the next numbered message to all its queues, and `busy` messages to `busy`.
+    fn publish(&mut self, busy: usize) {
+        let method = BasicPublish {
+            exchange: short("amq.fanout"),
+            ..Default::default()
+        };
+        let mut bytes = Vec::new();
+        put_method(&mut bytes, 1, &method.into());
+        let size = (BODY_BYTES as u64).to_be_bytes();
+        let header = [&[0, 60, 0, 0][..], &size, &[0x10, 0, 2]].concat();
+        put_frame(&mut bytes, 2, 1, &header);
+        put_frame(&mut bytes, 3, 1, &body(self.next));
+        self.wire.send_raw(&bytes);
+        self.next += 1;
+        (0..busy).for_each(|_| self.wire.publish(1, "busy", &body(0)));
+    }
+
+    fn purge(&mut self, name: &str) {
+        let purge = QueuePurge {
+            queue: short(name),
+            ..Default::default()
+        };
+        self.wire.send(1, purge);
+        self.wire.expect("queue.purge-ok");
+    }
+
+    /// Drains the last of its queues, which must have the first `count` messages.
+    fn drain_one(&mut self, count: u32) {
+        let name = self.names.pop().expect("a queue");
+        let all = self.wire.drain(1, &name);
+        assert!(all.into_iter().map(|m| m.0).eq((0..count).map(body)));
+    }
+}
+
+/// Runs rounds until one frees and moves nothing.
+fn settle(node: &Node) {
+    for _ in 0..20 {
+        let round = node.checkpoint().expect("a round");
+        if round.removed == 0 && round.relocated_bytes == 0 {
+            return;
+        }
+    }
+    panic!("compaction does not end");
+}
+
+/// With 16 queues, a count for each queue would make the segments look exactly full.
+#[test]
+fn shared_messages_count_and_move_once() {
+    const MESSAGES: u32 = 64;
+    for queues in [1, 16, 60] {
+        let dir = tempfile::tempdir().unwrap();
+        let node = start(dir.path());
+        let mut fanout = Fanout::new(&node, queues, true);
+        (0..MESSAGES).for_each(|_| fanout.publish(15));
+        fanout.purge("busy");
+        // The bytes of a message are its content, its header and a reference for each queue.
+        let live = u64::from(MESSAGES) * (BODY_BYTES + 128 + 26 * queues) as u64;
+        let check = |node: &Node, written: u64| {
+            settle(node);
+            let space = node.journal_space();
+            let is_bounded = space.disk_bytes <= 2 * space.live_bytes + SEGMENT_BYTES;
+            assert!(
+                is_bounded && space.live_bytes <= live,
+                "{queues}: {space:?}"
+            );
+            assert!(space.relocated_bytes <= written, "{queues}: {space:?}");
+        };
+        check(&node, live + SEGMENT_BYTES);
+        drop(fanout);
+        let node = restart(node, dir.path());
+        let mut fanout = Fanout::new(&node, queues, true);
+        // Only the segment that was the last one may still be sparse.
+        check(&node, SEGMENT_BYTES);
+        fanout.drain_one(MESSAGES);
+        while fanout.names.len() > 1 {
+            let name = fanout.names.remove(0);
+            fanout.purge(&name);
+        }
+        check(&node, live + SEGMENT_BYTES);
+        if queues > 1 {
+            fanout.drain_one(MESSAGES);
+        }
+        settle(&node);
+        assert_eq!(node.journal_space().disk_bytes, SEGMENT_BYTES);
+    }
+}
+
+/// The worst case for write amplification: again and again, just over half of the messages go.
+#[test]
+fn relocation_writes_less_than_the_clients_did() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(dir.path());
+    let mut client = Client::new(&node);
+    let mut kept: Vec<u32> = (0..300).map(|_| client.publish()).collect();
+    while !kept.is_empty() {
+        let spared = kept.iter().enumerate().filter(|(at, _)| at % 15 % 2 == 1);
+        kept = spared.map(|(_, number)| *number).collect();
+        client.keep(&node, &kept);
+        settle(&node);
+        let disk_bytes = node.journal_space().disk_bytes;
+        let live = (kept.len() * (BODY_BYTES + 128)) as u64;
+        assert!(
+            disk_bytes <= 2 * live + SEGMENT_BYTES,
+            "{disk_bytes} {live}"
+        );
+    }
+    let relocated = node.journal_space().relocated_bytes;
+    let written = node.store().journal().stats().append_bytes - relocated;
+    assert!((written / 2..written).contains(&relocated), "{relocated}");
+}
+
+#[test]
+fn plain_backlog_is_not_read_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = Config::default();
+    config.node.data_dir = dir.path().to_path_buf();
+    config.journal.segment_size_bytes = 1 << 20;
+    let node = Arc::new(Node::start(config, 1 << 30).unwrap().0);
+    let mut client = Client::new(&node);
+    (0..1100).for_each(|n| client.wire.publish(1, "q", &body(n)));
+    active(&node);
+    settle(&node);
+    let space = node.journal_space();
+    assert!(
+        (3_900_000..4_200_000).contains(&space.live_bytes),
+        "{space:?}"
+    );
+    assert!(space.surveyed_bytes < space.live_bytes / 8, "{space:?}");
+    settle(&node);
+    assert_eq!(node.journal_space(), space);
+}
+
+#[test]
+fn shared_messages_are_paged_out_and_compacted_once() {
+    const QUEUES: usize = 20;
+    const MESSAGES: u32 = 200;
+    /// Messages after these go to the pager.
+    const IN_MEMORY: u32 = 128;
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(dir.path());
+    node.bodies().set_budget(0);
+    let mut fanout = Fanout::new(&node, QUEUES, false);
+    (0..IN_MEMORY).for_each(|_| fanout.publish(1));
+    (IN_MEMORY..MESSAGES).for_each(|_| fanout.publish(15));
+    fanout.purge("busy");
+    let pager = node.store().pager();
+    let written = pager.stats().append_bytes;
+    assert!(written < 5_500_000, "{written}");
+    pager.wait_durable(pager.end()).unwrap();
+    assert!(pager.segments().len() > 60);
+    fanout.wire.until("the pager shrinks", |_| {
+        node.trim_pager();
+        pager.segments().len() <= 14
+    });
+    let moved = pager.stats().append_bytes - written;
+    assert!(moved < 400_000, "{moved}");
+    (0..2).for_each(|_| fanout.drain_one(MESSAGES));
+    for name in fanout.names.clone() {
+        fanout.purge(&name);
+    }
+    pager.wait_durable(pager.end()).unwrap();
+    node.trim_pager();
+    assert_eq!(pager.segments().len(), 1);
 }

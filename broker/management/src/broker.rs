@@ -155,6 +155,10 @@ pub trait Broker: Send + Sync + 'static {
     fn restart_shovel(&self, vhost: &str, name: &str) -> bool;
     /// RabbitMQ's feature flags, all of them on: names and what they stand for.
     fn feature_flags(&self) -> &'static [(&'static str, &'static str)];
+    /// The disk space of this node's journal.
+    fn journal_space(&self) -> leveret_stats::JournalSpace {
+        leveret_stats::JournalSpace::default()
+    }
     /// The cluster version and each node's build. Asks no other node.
     fn versions(&self) -> VersionReport {
         VersionReport::default()

@@ -174,6 +174,12 @@ pub trait Store: Send + Sync {
     fn page_out(&self, queue: QueueId, seq: Seq, message: &Message)
     -> Result<Location, StoreError>;
 
+    /// Writes one transient message out for several queues. Each of them releases the location by
+    /// itself. `None`: nothing was written, and each queue may try [`Store::page_out`].
+    fn page_out_shared(&self, _queues: &[(QueueId, Seq)], _message: &Message) -> Option<Location> {
+        None
+    }
+
     /// `count` messages from a run at `location` of the pager are in memory again, or gone.
     fn release(&self, _location: Location, _count: u32) {}
 

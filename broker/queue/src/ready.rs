@@ -562,6 +562,13 @@ impl Ready {
         level.push_behind(queue, hot, store, barrier);
     }
 
+    /// Whether the next transient message of this level goes straight to the pager.
+    #[inline]
+    pub fn pages_next(&self, level: u8, store: &dyn Store) -> bool {
+        let level = self.levels.get(usize::from(level));
+        level.is_some_and(|level| !level.takes(false, store) && level.late.is_empty())
+    }
+
     pub fn put_back(&mut self, hot: Hot) {
         self.messages += 1;
         self.bytes += u64::from(hot.size);

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use leveret_cluster::reclaim::Live;
-use leveret_queue::{Location, QueueId, Replica, Run, Seq};
+use leveret_queue::{Location, QueueId, Replica, Run, RunSet, Seq};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
@@ -29,7 +29,7 @@ use rustc_hash::FxHashMap;
 const RETENTION: Duration = Duration::from_secs(600);
 /// Size limit of an inventory, in bytes. Messages that do not fit into it are sent again.
 const INVENTORY_BYTES_MAX: usize = 16 << 20;
-/// Estimated size of a staged message in its segment. Used to pick segments for compaction.
+/// Estimated size of a staged message in its segment.
 const MESSAGE_BYTES: u64 = 64;
 
 /// Marks the list of staged records at the start of a checkpoint. No log index is this high.
@@ -57,6 +57,18 @@ fn merged(mut ranges: Ranges) -> Ranges {
     out
 }
 
+/// The sequence numbers of runs. Runs that follow each other without a gap become one range.
+fn joined(runs: impl Iterator<Item = Run>) -> Ranges {
+    let mut ranges = Ranges::new();
+    for run in runs {
+        match ranges.last_mut() {
+            Some(last) if last.end == run.first => last.end = run.end(),
+            _ => ranges.push(run.first..run.end()),
+        }
+    }
+    ranges
+}
+
 /// Returns the parts of `range` that are not in `known`, which must be sorted.
 pub(crate) fn subtract(range: Range<Seq>, known: &[Range<Seq>]) -> Ranges {
     let mut out = Ranges::new();
@@ -80,7 +92,7 @@ pub(crate) fn subtract(range: Range<Seq>, known: &[Range<Seq>]) -> Ranges {
 /// Iterates over a queue's live messages as runs: consecutive messages in one journal record.
 pub(crate) fn runs(replica: &Replica, queue: QueueId) -> impl Iterator<Item = Run> + '_ {
     let levels = replica.queue(queue).map(|state| state.levels.iter());
-    levels.into_iter().flatten().flat_map(|level| level.iter())
+    levels.into_iter().flatten().flat_map(RunSet::iter)
 }
 
 /// Returns the part of a run that lies within `range`.
@@ -96,8 +108,8 @@ fn part(run: &Run, range: &Range<Seq>) -> Option<Run> {
 /// The staged messages of one group.
 #[derive(Default)]
 struct Staged {
-    /// Each queue's runs, by first sequence number. A run lies within one record.
-    runs: FxHashMap<QueueId, BTreeMap<Seq, Run>>,
+    /// Each queue's runs. A run lies within one record.
+    runs: FxHashMap<QueueId, RunSet>,
     /// The journal records that hold the runs.
     records: BTreeSet<leveret_storage::Location>,
     touched: Option<Instant>,
@@ -121,20 +133,7 @@ impl Staging {
         for (queue, seq) in messages {
             staged.records.insert(at);
             let runs = staged.runs.entry(queue).or_default();
-            let before = runs.range_mut(..=seq).next_back();
-            if let Some((_, run)) = before
-                // The message is already staged, or extends the previous run.
-                && (run.end() > seq || run.location == place && run.extend(seq, place))
-            {
-                continue;
-            }
-            let run = Run {
-                first: seq,
-                location: place,
-                count: 1,
-                span: 0,
-            };
-            runs.insert(seq, run);
+            runs.insert_behind(seq, place, place);
         }
         staged.touched = Some(Instant::now());
     }
@@ -167,10 +166,8 @@ impl Staging {
         let Some(runs) = staged.runs.get(&queue) else {
             return Vec::new();
         };
-        let before = runs.range(..range.start).next_back();
-        let from = runs.range(range.start..range.end);
-        let of = before.into_iter().chain(from);
-        of.filter_map(|(_, run)| part(run, &range)).collect()
+        let from = runs.iter_from(range.start);
+        from.map_while(|run| part(&run, &range)).collect()
     }
 
     /// Forgets all staged messages, as after a snapshot is installed.
@@ -193,10 +190,10 @@ impl Staging {
         if staged.touched.is_some_and(|at| at.elapsed() >= RETENTION) {
             *staged = Staged::default();
         }
-        for run in staged.runs.values().flat_map(|runs| runs.values()) {
-            let live = out.entry(run.location.segment()).or_default();
-            live.messages += u64::from(run.count);
-            live.bytes += u64::from(run.count) * MESSAGE_BYTES;
+        for (segment, messages) in staged.runs.values().flat_map(RunSet::segments) {
+            let live = out.entry(segment).or_default();
+            live.messages += messages;
+            live.bytes += messages * MESSAGE_BYTES;
         }
     }
 
@@ -206,12 +203,11 @@ impl Staging {
         let mut queues: BTreeMap<QueueId, Ranges> = BTreeMap::new();
         if !staged.needs_full_snapshot {
             for (queue, _) in own.queues() {
-                let ranges: Ranges = runs(own, queue).map(|run| run.first..run.end()).collect();
-                queues.insert(queue, ranges);
+                queues.insert(queue, joined(runs(own, queue)));
             }
             for (queue, runs) in &staged.runs {
                 let ranges = queues.entry(*queue).or_default();
-                ranges.extend(runs.values().map(|run| run.first..run.end()));
+                ranges.extend(joined(runs.iter()));
             }
         }
         encode(queues)

@@ -4,7 +4,9 @@
 //! encoded replica. Chunks of kind `2` each carry an entry of relocated messages. The receiver
 //! appends these to its journal as they arrive, and finally replaces the sender's journal locations
 //! in the replica with its own. Messages that the receiver already has are not sent (see
-//! `staging`).
+//! `staging`). A message that several queues hold is sent once, and stays shared at the receiver.
+
+mod messages;
 
 use std::any::Any;
 use std::io;
@@ -16,16 +18,15 @@ use leveret_cluster::raft::snapshot::{
 };
 use leveret_cluster::{RecoveredGroup, STAGED};
 use leveret_queue::entry::{EntryReader, Op};
-use leveret_queue::{EntryBuf, EntryBuilder, QueueId, Replica, Run, Seq, Store, Stored};
+use leveret_queue::{EntryBuf, QueueId, Replica, Seq};
 use leveret_storage::RecordKind;
 
+use self::messages::Outgoing;
 use super::staging;
 use crate::leader::ReplicatedGroup;
 
 const REPLICA: u8 = 1;
 const MESSAGES: u8 = 2;
-/// Limit on messages per read. Fewer are read if they are large.
-const READ_MAX: usize = 256;
 
 struct Source {
     group: Arc<ReplicatedGroup>,
@@ -43,49 +44,21 @@ pub fn source(group: &Arc<ReplicatedGroup>) -> Arc<dyn SnapshotSource> {
 impl SnapshotSource for Source {
     fn open(&self, have: &[u8]) -> io::Result<Box<dyn SnapshotChunks>> {
         let have = staging::decode(have)?;
-        let mut runs: Vec<(QueueId, Run)> = Vec::new();
-        for (id, _) in self.replica.queues() {
-            let known = have.get(&id).map(Vec::as_slice).unwrap_or_default();
-            for run in staging::runs(&self.replica, id) {
-                let missing = staging::subtract(run.first..run.end(), known);
-                // A run is a range of consecutive messages in one journal record. Each missing part
-                // keeps the whole run's journal location, because a read scans forward from there.
-                runs.extend(missing.into_iter().map(|range| {
-                    let part = Run {
-                        first: range.start,
-                        count: (range.end - range.start) as u32,
-                        ..run
-                    };
-                    (id, part)
-                }));
-            }
-        }
-        // Descending, so that popping from the end reads the journal in file order.
-        runs.sort_unstable_by_key(|(_, run)| std::cmp::Reverse(run.location));
         Ok(Box::new(Chunks {
             group: Arc::clone(&self.group),
             state: Bytes::from(self.replica.encode()),
-            runs,
-            pinned: Arc::clone(&self.replica),
+            messages: Outgoing::new(self.group.id(), &self.replica, &have),
+            _pinned: Arc::clone(&self.replica),
         }))
     }
-}
-
-/// How many messages of a queue to read at a time to fill about one chunk.
-fn read_max(replica: &Replica, queue: QueueId) -> usize {
-    let (messages, bytes) = replica
-        .queue(queue)
-        .map_or((0, 0), |state| (state.messages(), state.bytes));
-    let each = usize::try_from(bytes / messages.max(1)).unwrap_or(usize::MAX);
-    (CHUNK_BYTES_MAX / each.max(1)).clamp(1, READ_MAX)
 }
 
 struct Chunks {
     group: Arc<ReplicatedGroup>,
     state: Bytes,
-    runs: Vec<(QueueId, Run)>,
-    /// Keeps the segments that `runs` point into from being removed.
-    pinned: Arc<Replica>,
+    messages: Outgoing,
+    /// Keeps the segments of the messages from being removed.
+    _pinned: Arc<Replica>,
 }
 
 impl SnapshotChunks for Chunks {
@@ -109,41 +82,7 @@ impl Chunks {
             chunk.extend_from_slice(&piece);
             return Ok(Some(chunk.freeze()));
         }
-        let mut entry = EntryBuilder::default();
-        while entry.len() < CHUNK_BYTES_MAX
-            && let Some((queue, run)) = self.runs.pop()
-        {
-            let mut read: Vec<Stored> = Vec::new();
-            let store = self.group.store();
-            let max = read_max(&self.pinned, queue);
-            store
-                .read(queue, run.first, run.count, run.location, max, &mut read)
-                .map_err(|e| io::Error::other(e.0))?;
-            let mut last = None;
-            for stored in &read {
-                if entry.len() >= CHUNK_BYTES_MAX {
-                    break;
-                }
-                entry.relocated(&[(queue, stored.seq)], &stored.message);
-                last = Some(stored);
-            }
-            let Some(last) = last else {
-                return Err(io::Error::other(format!(
-                    "message {} of queue {queue} is not at its recorded journal location",
-                    run.first
-                )));
-            };
-            let end = run.first + u64::from(run.count);
-            if last.seq + 1 < end {
-                let rest = Run {
-                    first: last.seq + 1,
-                    count: (end - last.seq - 1) as u32,
-                    location: last.location,
-                    span: run.span,
-                };
-                self.runs.push((queue, rest));
-            }
-        }
+        let entry = self.messages.next_entry(self.group.store().journal())?;
         if entry.is_empty() {
             return Ok(None);
         }
@@ -375,7 +314,7 @@ mod tests {
 
     use leveret_cluster::GroupId;
     use leveret_queue::entry::BatchBuilder;
-    use leveret_queue::{DeadLetter, Location, NewMessage, SessionId};
+    use leveret_queue::{DeadLetter, EntryBuilder, Location, NewMessage, SessionId, Store};
     use leveret_storage::disk::sim::SimDisk;
     use leveret_storage::{Journal, JournalConfig};
 
@@ -432,8 +371,15 @@ mod tests {
 
     /// Applies entry `index` with `MANY` messages, whose bodies are their sequence numbers.
     fn apply(group: &ReplicatedGroup, index: u64) {
+        apply_to(group, index, &[QUEUE]);
+    }
+
+    /// Like [`apply`], with each message in all of `queues`.
+    fn apply_to(group: &ReplicatedGroup, index: u64, queues: &[QueueId]) {
         let mut batch = BatchBuilder::default();
-        batch.create(QUEUE, 0);
+        for queue in queues {
+            batch.create(*queue, 0);
+        }
         let mut entry = EntryBuilder::default();
         for number in (index - 1) * MANY + 1..=index * MANY {
             let new = NewMessage {
@@ -446,12 +392,12 @@ mod tests {
                 priority: 0,
                 time_ms: 1,
             };
-            entry.enqueue(&[QUEUE], &new, true);
+            entry.enqueue(queues, &new, true);
         }
         let mut machine = leveret_queue::Machine::lead(
             GROUP,
             &group.pin_replica(),
-            [(QUEUE, leveret_queue::Settings::default())],
+            queues.iter().map(|id| (*id, Default::default())),
             Location::START,
             1,
         );
@@ -530,6 +476,24 @@ mod tests {
         let before = runs(&late);
         (41..=60).for_each(|index| apply(&late, index));
         assert_eq!(runs(&late), before + 1);
+    }
+
+    #[test]
+    fn shared_message_is_sent_once_and_stays_shared() {
+        let queues: Vec<QueueId> = (QUEUE..QUEUE + 10).collect();
+        let (leader, late, later) = (member(8), member(8), member(8));
+        (1..=3).for_each(|index| apply_to(&leader, index, &queues));
+        apply_to(&late, 1, &queues);
+        for (from, to, missing) in [(&leader, &late, 2 * MANY), (&late, &later, 3 * MANY)] {
+            let written = || to.store().journal().stats().append_bytes;
+            let before = written();
+            send(from, to);
+            // One copy has 152 bytes with its references. A copy for each queue would have 640.
+            let each = (written() - before) / missing;
+            assert_eq!(each, 152);
+            assert_eq!(leader.pin_replica().digest(), to.pin_replica().digest());
+            assert_eq!(read_all(to), 3 * MANY);
+        }
     }
 
     #[test]

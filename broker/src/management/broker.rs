@@ -314,6 +314,10 @@ impl Broker for NodeBroker {
         FEATURE_FLAGS
     }
 
+    fn journal_space(&self) -> leveret_stats::JournalSpace {
+        self.node.journal_space()
+    }
+
     fn versions(&self) -> leveret_stats::VersionReport {
         self.node.version_report()
     }

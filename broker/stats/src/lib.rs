@@ -12,6 +12,7 @@ mod login_throttle;
 mod logins;
 mod reports;
 mod series;
+mod space;
 mod versions;
 
 pub use condition::NodeCondition;
@@ -28,4 +29,5 @@ pub use series::{
     Counted, DAY_SAMPLES_MAX, INTERVAL_MS, InvalidRange, Look, RETENTION_S, Range, Ranges,
     SAMPLES_MAX, Series, Window,
 };
+pub use space::JournalSpace;
 pub use versions::{NodeVersion, VersionReport};

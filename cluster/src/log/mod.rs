@@ -4,8 +4,10 @@
 //! - [`GroupLog`] appends the entries of a group that is not replicated.
 //! - [`DurableWatch`] notifies callers that wait for a journal location to become durable.
 //! - [`reclaim`] writes checkpoints, removes dead segments and compacts sparse ones.
+//! - [`compactor`] measures segments and moves the messages out of sparse ones.
 
 mod advice;
+pub mod compactor;
 mod group;
 pub mod reclaim;
 mod store;

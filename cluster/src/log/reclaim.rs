@@ -16,14 +16,15 @@ use std::collections::BTreeMap;
 use leveret_storage::checkpoint::CheckpointError;
 use leveret_storage::{AppendError, Journal, JournalError, Location, ReadError};
 
+use super::compactor::{Compactable, Compactor};
 use crate::{GroupId, LogStore};
 
 /// The live messages in one segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Live {
-    /// Number of messages.
+    /// Number of messages, counted once for each queue that holds them.
     pub messages: u64,
-    /// Approximate bytes that they occupy in the segment.
+    /// A rough estimate of their bytes, which ignores sharing. A [`Compactor`] measures them.
     pub bytes: u64,
 }
 
@@ -71,6 +72,12 @@ pub trait Reclaim: Send + Sync {
     /// # Errors
     /// A segment cannot be read, or the journal is poisoned.
     fn relocate(&self, segments: &[u32], bytes_max: u64) -> Result<u64, ReclaimError>;
+
+    /// The group as a [`Compactor`] uses it. Without this, a round trusts [`Live::bytes`] and calls
+    /// [`Reclaim::relocate`].
+    fn compactable(&self) -> Option<&dyn Compactable> {
+        None
+    }
 }
 
 /// Checkpoints the group's current state. The checkpoint is durable when this returns.
@@ -98,7 +105,7 @@ pub struct Round {
     pub relocated_bytes: u64,
 }
 
-/// A segment is compacted when less than 1/`LIVE_SHARE` of its used bytes are live.
+/// A segment is compacted when less than 1/`LIVE_SHARE` of its file is live.
 pub const LIVE_SHARE: u64 = 2;
 /// Approximate limit on the message bytes that one round relocates.
 pub const RELOCATE_BYTES_MAX: u64 = 64 << 20;
@@ -128,6 +135,19 @@ pub fn round(
     groups: &[&dyn Reclaim],
     relocate_bytes_max: u64,
 ) -> Result<Round, ReclaimError> {
+    round_with(store, groups, &Compactor::default(), relocate_bytes_max)
+}
+
+/// Like [`round`], with a compactor that remembers its surveys from one round to the next.
+///
+/// # Errors
+/// As [`round`].
+pub fn round_with(
+    store: &LogStore,
+    groups: &[&dyn Reclaim],
+    compactor: &Compactor,
+    relocate_bytes_max: u64,
+) -> Result<Round, ReclaimError> {
     let mut round = Round::default();
     let mut covered = Location::NONE;
     let mut live: BTreeMap<u32, Live> = BTreeMap::new();
@@ -148,37 +168,35 @@ pub fn round(
         by_group.push((at, written.live));
     }
     store.finish_round()?;
-    let mut sparse = Vec::new();
-    for segment in store.journal().segments() {
+    let journal = store.journal();
+    let (mut kept, mut sparse) = (Vec::new(), Vec::new());
+    for segment in journal.segments() {
         if !segment.sealed || segment.id >= covered.segment() {
             continue;
         }
-        match live.get(&segment.id) {
-            None => {
-                store.journal().remove_segment(segment.id)?;
-                round.removed += 1;
-            }
-            Some(live) if live.bytes * LIVE_SHARE < segment.bytes_used => {
-                sparse.push((segment.id, live.bytes));
-            }
-            Some(_) => {}
-        }
-    }
-    let sparse = to_empty(store.journal(), &sparse);
-    for (at, group_live) in by_group {
-        let Some(group) = groups.get(at) else {
+        let Some(live) = live.get(&segment.id) else {
+            journal.remove_segment(segment.id)?;
+            round.removed += 1;
             continue;
         };
-        let segments: Vec<u32> = sparse
-            .iter()
-            .copied()
-            .filter(|s| group_live.contains_key(s))
-            .collect();
-        if segments.is_empty() || round.relocated_bytes >= relocate_bytes_max {
-            continue;
+        if live.bytes * LIVE_SHARE < segment.bytes_used {
+            sparse.push((segment.id, live.bytes));
         }
-        round.relocated_bytes +=
-            group.relocate(&segments, relocate_bytes_max - round.relocated_bytes)?;
+        kept.push((segment, live.messages));
+    }
+    let measured: Vec<_> = groups.iter().filter_map(|g| g.compactable()).collect();
+    round.relocated_bytes = compactor.run(journal, &kept, &measured, relocate_bytes_max)?;
+    for (at, group_live) in by_group {
+        let group = groups.get(at).filter(|group| group.compactable().is_none());
+        let Some(group) = group.filter(|_| !group_live.is_empty()) else {
+            continue;
+        };
+        let mut segments = to_empty(journal, &sparse);
+        segments.retain(|segment| group_live.contains_key(segment));
+        if !segments.is_empty() && round.relocated_bytes < relocate_bytes_max {
+            round.relocated_bytes +=
+                group.relocate(&segments, relocate_bytes_max - round.relocated_bytes)?;
+        }
     }
     Ok(round)
 }

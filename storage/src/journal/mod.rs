@@ -40,6 +40,7 @@ mod reader;
 pub(crate) mod recovery;
 mod scan;
 pub(crate) mod segment;
+mod shrink;
 pub(crate) mod stats;
 mod supply;
 mod tail;

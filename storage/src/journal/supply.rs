@@ -12,7 +12,8 @@
 //! disk: [`Supply::is_starved`], and the hook that is called whenever room was taken or there was none.
 //!
 //! A new journal begins small: its first segment is short, and the second is *deferred*, that is,
-//! not created until an eighth of the first is used or free space runs low.
+//! not created until an eighth of the first is used or free space runs low. A journal
+//! that is [shrunk](super::Journal::shrink) continues in the same way.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -68,6 +69,8 @@ struct State {
     wanted: Option<u32>,
     /// The segment that becomes `wanted` when the deferral ends.
     deferred: Option<u32>,
+    /// The segment whose file is cut when it is taken, and to how many bytes.
+    short: Option<(u32, u64)>,
     retired: Vec<Retired>,
     spares: Vec<PathBuf>,
     failed: Option<io::Error>,
@@ -129,8 +132,28 @@ impl Supply {
     /// Asks for segment `id` to be made ready in the background.
     pub(crate) fn want(&self, id: u32) {
         let mut state = self.state.lock();
+        if let Some((_, bytes)) = state.short.take_if(|(short, _)| *short < id) {
+            state.deferred = Some(id);
+            let until = self.written_bytes.load(Ordering::Relaxed) + bytes / DEFER_SHARE;
+            self.defer_until_bytes.store(until, Ordering::Relaxed);
+            self.unreserved.store(true, Ordering::Release);
+            return;
+        }
         state.wanted = Some(id);
         self.changed.notify_all();
+    }
+
+    /// The size of a short segment, unless one would save nothing or give up a needed reserve.
+    pub(crate) fn short_bytes(&self) -> Option<u32> {
+        let bytes = self.size_of(1);
+        let saves = bytes < self.segment_size_bytes && !self.is_unreserved();
+        let may = saves && !self.is_starved() && !self.is_space_low();
+        u32::try_from(bytes).ok().filter(|_| may)
+    }
+
+    /// Makes segment `id` short, and defers its successor.
+    pub(crate) fn shorten(&self, id: u32, bytes: u32) {
+        self.state.lock().short = Some((id, bytes.into()));
     }
 
     /// The writer has written so much more.
@@ -145,7 +168,8 @@ impl Supply {
     /// `file_bytes` is the size of the segment that contains `end`. Call it before the first write.
     pub(crate) fn defer_if_small(&self, end: Location, file_bytes: u64) {
         let left_bytes = (file_bytes / DEFER_SHARE).saturating_sub(end.offset().into());
-        let is_small = end.segment() == 1 && file_bytes < self.segment_size_bytes && left_bytes > 0;
+        let is_first = end.segment() == 1 || file_bytes == FIRST_BYTES;
+        let is_small = is_first && file_bytes < self.segment_size_bytes && left_bytes > 0;
         let mut state = self.state.lock();
         if is_small && state.wanted.is_some() {
             state.deferred = state.wanted.take();
@@ -214,12 +238,18 @@ impl Supply {
         self.hurry.store(false, Ordering::Relaxed);
         state.wanted = None;
         state.failed = None;
+        let short = state.short.filter(|(short, _)| *short == id);
         drop(state);
         let mut ready = match ready {
             Some(ready) => ready,
             // The last try: its error is final.
             None => self.prepare(id)?,
         };
+        if let Some((_, short_bytes)) = short {
+            // The first sync of its records makes the new size durable.
+            ready.file.set_len(short_bytes)?;
+            ready.file_bytes = short_bytes;
+        }
         if ready.file_bytes < bytes {
             // For one oversize record, which will fill it and is synced with the file's new size.
             if let Err(error) = ready.file.allocate(bytes) {
@@ -418,6 +448,7 @@ impl Supply {
         recycled: bool,
     ) -> io::Result<Arc<dyn DiskFile>> {
         let file = if recycled {
+            self.unreserved.store(false, Ordering::Release);
             self.disk.open(path)?
         } else {
             let file = self.disk.create(path)?;

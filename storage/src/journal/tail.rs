@@ -213,6 +213,18 @@ impl Tail {
         Ok((location, wake))
     }
 
+    /// Takes a record as the first of a new segment of `capacity` bytes. The writer must be woken.
+    pub(crate) fn append_in_new_segment(
+        &mut self,
+        record: Pending,
+        capacity: u32,
+    ) -> Result<Location, AppendError> {
+        let before = std::mem::take(&mut self.capacity);
+        let appended = self.append(record, Wait::Durable);
+        self.capacity = if appended.is_ok() { capacity } else { before };
+        appended.map(|(location, _)| location)
+    }
+
     /// Somebody waits for everything below `location`; says whether the writer must be woken.
     pub(crate) fn want_sync(&mut self, location: Location) -> bool {
         self.sync_wanted = self.sync_wanted.max(location.min(self.end));

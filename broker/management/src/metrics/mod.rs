@@ -8,6 +8,7 @@ mod logs;
 mod node;
 mod objects;
 mod slices;
+mod space;
 mod text;
 mod versions;
 
@@ -106,6 +107,7 @@ fn of_node(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Named]) {
     logs::raft(text, node);
     logs::journal(text, node);
     memory(text, api);
+    space::write(text, api.broker());
     versions::write(text, api.broker());
     damage::write(text, api.broker());
     slices::write(text, api.broker());

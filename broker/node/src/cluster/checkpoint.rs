@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
-use leveret_cluster::reclaim::{LIVE_SHARE, Live, ReclaimError, to_empty};
+use leveret_cluster::log::compactor::Compactable;
 
 use crate::cluster::ClusterNode;
 
@@ -20,6 +20,16 @@ impl ClusterNode {
     /// # Errors
     /// Returns an error if a checkpoint fails or a segment cannot be removed.
     pub fn reclaim(&self, relocate_bytes_max: u64) -> Result<usize, String> {
+        self.reclaim_keeping(relocate_bytes_max, u64::MAX)
+    }
+
+    /// Like [`ClusterNode::reclaim`], but keeps the logs in at most the last `log_keep_bytes` of
+    /// the journal.
+    pub(crate) fn reclaim_keeping(
+        &self,
+        relocate_bytes_max: u64,
+        log_keep_bytes: u64,
+    ) -> Result<usize, String> {
         let (Some(runtime), Some(node), Some(metadata)) =
             (self.runtime.get(), self.node(), self.metadata.get())
         else {
@@ -40,7 +50,7 @@ impl ClusterNode {
         let covered = stream::iter(&rafts).map(|raft| async move {
             // Purge first, because the checkpoint fixes where replay begins. Entries purged later
             // keep their segments until the next round.
-            raft.purge().await?;
+            raft.purge_keeping(log_keep_bytes).await?;
             raft.checkpoint().await
         });
         let covered: Vec<_> = runtime.block_on(covered.buffered(CONCURRENT_CHECKPOINTS).collect());
@@ -64,45 +74,35 @@ impl ClusterNode {
         }
         let journal = node.store().journal();
         let mut removed = 0;
-        let mut sparse = Vec::new();
+        let mut kept = Vec::new();
         for segment in journal.segments() {
             if !segment.sealed || segment.id >= needed.segment() {
                 continue;
             }
-            let bytes = live.get(&segment.id).map(|live: &Live| live.bytes);
-            if bytes.is_none() && !before.contains_key(&segment.id) {
+            if let Some(live) = live.get(&segment.id) {
+                kept.push((segment, live.messages));
+            } else if !before.contains_key(&segment.id) {
                 journal
                     .remove_segment(segment.id)
                     .map_err(|e| e.to_string())?;
                 removed += 1;
-            } else if let Some(bytes) = bytes
-                && bytes * LIVE_SHARE < segment.bytes_used
-            {
-                sparse.push((segment.id, bytes));
             }
         }
-        self.relocate(&to_empty(journal, &sparse), relocate_bytes_max)
-            .map_err(|e| e.to_string())?;
+        let groups = self.groups.iter().map(|m| &*m.group as &dyn Compactable);
+        let groups: Vec<_> = groups.collect();
+        let compactor = node.bodies().compactor();
+        let written = compactor.run(journal, &kept, &groups, relocate_bytes_max);
+        if written.map_err(|e| e.to_string())? > 0 {
+            // The copies must be durable before a checkpoint refers to their locations.
+            journal
+                .wait_durable(journal.end())
+                .map_err(|e| e.to_string())?;
+        }
         Ok(removed)
     }
 
-    /// Copies the live messages of mostly dead segments to the end of the journal. The next round
-    /// removes the segments.
-    pub(crate) fn relocate(&self, segments: &[u32], bytes_max: u64) -> Result<(), ReclaimError> {
-        let mut left = bytes_max;
-        let mut last = None;
-        for mirrored in &self.groups {
-            if segments.is_empty() || left == 0 {
-                break;
-            }
-            let (written, at) = mirrored.group.relocate(segments, left)?;
-            left = left.saturating_sub(written);
-            last = last.max(at);
-        }
-        if let (Some(last), Some(node)) = (last, self.node()) {
-            // The copies must be durable before a checkpoint refers to their locations.
-            node.store().journal().wait_durable(last)?;
-        }
-        Ok(())
+    /// Whether every voter is connected, so that none is likely to need old log entries.
+    pub(crate) fn are_all_connected(&self) -> bool {
+        self.voters().is_subset(&self.up_nodes())
     }
 }

@@ -4,11 +4,14 @@
 //! logs the settlements that the apply caused. Follow-up work (dead letters, consumers of other
 //! groups, unused queues) is returned to the caller, which runs it after the lock is released.
 
+mod compaction;
+
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use leveret_cluster::log::compactor::Compactable;
 use leveret_cluster::reclaim::{Reclaim, ReclaimError, Snapshot};
 use leveret_cluster::{GroupId, GroupLog};
 use leveret_queue::capture::QueueCapture;
@@ -19,12 +22,13 @@ use leveret_queue::{
 };
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_replication::slices::{TimedGuard, TimedMutex};
-use leveret_replication::{BodyStore, Relocate};
+use leveret_replication::{BodyStore, relocate_segments};
 use leveret_storage::{AppendError, Journal, Record};
 use leveret_topology::{QueueInfo, Refusal};
 use leveret_trace::Tracing;
 use parking_lot::{MappedMutexGuard, MutexGuard};
 
+pub(crate) use self::compaction::Pages;
 use super::follow_up::FollowUp;
 use super::settle_slices;
 use super::transaction::{Committed, Part};
@@ -546,16 +550,6 @@ impl QueueGroup {
             .collect()
     }
 
-    /// Rewrites some of the bodies in the given pager segments, so that the segments can be
-    /// removed. `segments` is sorted in ascending order.
-    pub fn compact_pages(&self, segments: &[u32]) {
-        /// Keeps the group locked for a few milliseconds at most.
-        const BYTES: usize = 1 << 20;
-        let leaves = |location| self.store.is_paged_in(segments, location);
-        let mut state = self.state.lock();
-        state.machine.page_anew(&leaves, BYTES, &*self.store);
-    }
-
     /// Runs `work` on the queue machine under the group's lock.
     pub(crate) fn with_machine<R>(&self, work: impl FnOnce(&mut Machine) -> R) -> R {
         work(&mut self.state.lock().machine)
@@ -598,18 +592,16 @@ impl Reclaim for QueueGroup {
     }
 
     fn relocate(&self, segments: &[u32], bytes_max: u64) -> Result<u64, ReclaimError> {
-        let queues = self.state.lock().machine.snapshot();
-        let what = Relocate {
-            store: &self.store,
-            group: self.id,
-            queues: &queues,
-        };
-        what.run(segments, bytes_max, |entry, moved| {
-            let mut state = self.state.lock();
-            let at = state.log.append(entry, false)?;
-            state.machine.relocated(&moved, Location(at.to_u64()));
-            Ok(at)
-        })
+        relocate_segments(
+            self.store.journal(),
+            &mut *self.messages(),
+            segments,
+            bytes_max,
+        )
+    }
+
+    fn compactable(&self) -> Option<&dyn Compactable> {
+        Some(self)
     }
 }
 

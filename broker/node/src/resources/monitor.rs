@@ -51,15 +51,7 @@ impl Node {
         let limit_bytes = self.limits().disk_bytes();
         let disk = self.is_disk_low(limit_bytes) && {
             // Spare segments that are kept for reuse can be freed first.
-            for journal in [self.store.journal(), self.store.pager()] {
-                if let Err(error) = journal.remove_spares() {
-                    tracing::warn!(
-                        %error,
-                        "cannot remove spare journal segments; their disk space stays in use. \
-                         Check the file system"
-                    );
-                }
-            }
+            self.remove_spares();
             self.is_disk_low(limit_bytes)
         };
         self.set_alarms(|_| (self.alarms.memory(), disk));

@@ -3,10 +3,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use leveret_cluster::log::compactor::Compactable;
 use leveret_cluster::reclaim::{self, RELOCATE_BYTES_MAX, Reclaim};
 use leveret_storage::Location;
 
+use super::idle::IdleWatch;
 use crate::Node;
+use crate::queues::local::Pages;
 
 /// Journal bytes after which a checkpoint round runs, regardless of the interval.
 const ROUND_BYTES: u64 = 256 << 20;
@@ -15,9 +18,8 @@ const ROUND_BYTES: u64 = 256 << 20;
 const CHEAP_ROUND_BYTES: u64 = 64 << 20;
 /// Rounds count as cheap once the time since the last one is this many times its duration.
 const CHEAP_ROUND_FACTOR: u32 = 8;
-/// A round that runs before its interval relocates at most one byte for this many bytes written
-/// since the last round. Its purpose is only to free segments for the writer.
-const RELOCATE_DIVISOR: u64 = 2;
+/// A round that is owed runs after this fraction of the checkpoint interval.
+const OWED_DIVISOR: u32 = 30;
 /// The interval between rounds while disk space is low.
 const LOW_DISK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -31,6 +33,9 @@ pub(super) struct Reclaimer {
     last_failed: bool,
     /// A backup pinned segments during the last round.
     last_pinned: bool,
+    /// Rounds that are to run soon, even if nothing is written.
+    owed: u32,
+    idle: IdleWatch,
 }
 
 impl Reclaimer {
@@ -45,6 +50,8 @@ impl Reclaimer {
             }
         });
         Reclaimer {
+            owed: 0,
+            idle: IdleWatch::new(&node),
             node,
             last_round: Instant::now(),
             last_duration: Duration::ZERO,
@@ -55,9 +62,17 @@ impl Reclaimer {
         }
     }
 
-    /// Runs a checkpoint round if enough bytes were written, or if the interval has passed since a
-    /// write.
+    /// Runs a checkpoint round if enough bytes were written, if the interval has passed since a
+    /// write, or if a round can free space.
     pub(super) fn run_if_due(&mut self) {
+        if self.idle.poll(&self.node) {
+            // A cluster node checkpoints, then purges its logs, and then checkpoints the purge.
+            self.owed = if self.node.cluster().is_some() { 3 } else { 1 };
+        }
+        let mut interval = Duration::from_millis(self.node.config().journal.checkpoint_interval_ms);
+        let elapsed = self.last_round.elapsed();
+        let is_owed = self.node.damage().take_checkpoint_request()
+            || self.owed > 0 && elapsed >= self.last_duration.max(interval / OWED_DIVISOR);
         let journal = self.node.store().journal();
         let end = journal.end();
         let is_new = end != self.last_end;
@@ -67,35 +82,35 @@ impl Reclaimer {
         // that pinned segments may have ended.
         let is_pinned = !self.node.bodies().pins().is_empty();
         let is_unpinned = self.last_pinned && !is_pinned;
-        let is_requested = self.node.damage().take_checkpoint_request();
-        if !is_requested && !is_new && !is_disk_low && !self.last_failed && !is_unpinned {
+        if !is_new && !is_disk_low && !self.last_failed && !is_unpinned && !is_owed {
             return;
         }
         let bytes = journal.stats().append_bytes;
-        let mut interval = Duration::from_millis(self.node.config().journal.checkpoint_interval_ms);
         if is_disk_low && is_new {
             // Publishers are waiting for the space that a round may free.
             interval = interval.min(LOW_DISK_INTERVAL);
         }
-        let elapsed = self.last_round.elapsed();
         let due = match elapsed >= self.last_duration * CHEAP_ROUND_FACTOR {
             true => CHEAP_ROUND_BYTES,
             false => ROUND_BYTES,
         };
         let written = bytes - self.last_bytes;
-        if !is_requested && written < due && elapsed < interval {
+        let is_early = elapsed < interval && !is_owed;
+        if written < due && is_early {
             return;
         }
         self.last_end = end;
         self.last_pinned = is_pinned;
         let started = Instant::now();
-        let relocate_bytes_max = match elapsed < interval {
-            true => RELOCATE_BYTES_MAX.min(written / RELOCATE_DIVISOR),
-            false => RELOCATE_BYTES_MAX,
+        // A budget of one byte for each byte written keeps up with any traffic, because compaction
+        // frees more than twice what it writes.
+        let relocate_bytes_max = match is_early {
+            true => written,
+            false => written.max(RELOCATE_BYTES_MAX),
         };
         let done = match self.node.cluster() {
             Some(cluster) => cluster
-                .reclaim(relocate_bytes_max)
+                .reclaim_keeping(relocate_bytes_max, self.idle.log_keep_bytes(&self.node))
                 .map(|removed| tracing::debug!(removed, "checkpoint")),
             None => self
                 .node
@@ -104,6 +119,8 @@ impl Reclaimer {
                 .map_err(|error| error.to_string()),
         };
         self.last_failed = done.is_err();
+        let is_unfinished = done.is_ok() && self.node.bodies().compactor().is_unfinished();
+        self.owed = self.owed.saturating_sub(1).max(is_unfinished.into());
         if let Err(error) = done {
             tracing::error!(
                 %error,
@@ -123,11 +140,11 @@ impl Node {
     /// can keep one message in every segment.
     pub fn trim_pager(&self) {
         self.bodies.trim_pager();
-        let sparse = self.bodies.sparse_pages();
-        if !sparse.is_empty() {
-            self.groups
-                .iter()
-                .for_each(|group| group.compact_pages(&sparse));
+        let pages: Vec<Pages<'_>> = self.groups.iter().map(|group| Pages(group)).collect();
+        let groups: Vec<_> = pages.iter().map(|p| p as &dyn Compactable).collect();
+        if let Err(error) = self.bodies.compact_pager(&groups) {
+            // A queue that needs an unreadable page reports it.
+            tracing::debug!(%error, "the pager was not compacted");
         }
     }
 
@@ -145,6 +162,7 @@ impl Node {
     fn reclaim(&self, relocate_bytes_max: u64) -> Result<reclaim::Round, reclaim::ReclaimError> {
         let mut groups: Vec<&dyn Reclaim> = vec![self];
         groups.extend(self.groups.iter().map(|g| &**g as &dyn Reclaim));
-        reclaim::round(&self.store, &groups, relocate_bytes_max)
+        let compactor = self.bodies.compactor();
+        reclaim::round_with(&self.store, &groups, compactor, relocate_bytes_max)
     }
 }

@@ -289,6 +289,8 @@ impl Machine {
         store: &dyn Store,
     ) -> Result<(), EntryError> {
         let mirrored = self.lead != Lead::Local;
+        let may_share = table.len() > 1;
+        let mut paged = Vec::new();
         for op in reader.ops() {
             let op = op?;
             if op.op != Op::Enqueue {
@@ -318,6 +320,10 @@ impl Machine {
                     0
                 };
                 let journaled = mirrored || persistent && queue.settings.durable;
+                if may_share && !journaled && queue.ready.pages_next(level, store) {
+                    paged.push((*id, number));
+                    continue;
+                }
                 queue.enqueue(
                     Hot {
                         seq: number,
@@ -331,6 +337,10 @@ impl Machine {
                     },
                     store,
                 );
+            }
+            if !paged.is_empty() {
+                self.enqueue_paged(&paged, &reader.message(&op), store);
+                paged.clear();
             }
         }
         Ok(())

@@ -3,15 +3,18 @@
 //! A replica refers to the journal for every message. Messages that are already journaled stay
 //! where they are, and the others are copied there from memory and from the pager.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use super::Machine;
 use super::recovery::snapshot_queue;
+use crate::capture::{CaptureReader, QueueCapture};
 use crate::queue::Queue;
 use crate::ready::Hot;
 use crate::{
     EntryBuilder, Location, Message, QueueId, QueueState, Run, RunSet, Seq, Store, StoreError,
-    Stored,
+    Stored, TtlHistory,
 };
 
 /// Size at which an entry of copied messages is written.
@@ -37,31 +40,51 @@ impl Machine {
         store: &dyn Store,
         append: Append<'_>,
     ) -> Result<QueueState, StoreError> {
-        let missing = || StoreError(format!("queue {id} is not in its group"));
-        let queue = self.queues.get(&id).ok_or_else(missing)?;
-        let mut state = snapshot_queue(queue);
-        let sources = unjournaled(queue);
-        for level in sources.chunk_by(|a, b| a.0 == b.0) {
-            let mut copier = Copier::new(id, &mut *append);
-            for (_, source) in level {
-                match source {
-                    Source::Memory(hot, message) => {
-                        copier.add(hot.seq, message)?;
-                        if hot.returns > 0 {
-                            state.returns.insert(hot.seq, hot.returns);
-                        }
-                    }
-                    Source::Pager(run) => read_run(id, *run, store, &mut |stored| {
-                        copier.add(stored.seq, &stored.message).map(|()| true)
-                    })?,
-                }
-            }
-            copier.flush()?;
-            state.bytes += copier.body_bytes;
-            let runs = state.levels.get_mut(level[0].0).ok_or_else(missing)?;
-            runs.merge(copier.runs);
+        let mut states = self.export_together(&[id], store, append)?;
+        Ok(states.remove(&id).unwrap_or_default())
+    }
+
+    /// Like [`Machine::export`], for queues that go to one replicated group. A message that several
+    /// of them hold is copied once.
+    ///
+    /// # Errors
+    /// As [`Machine::export`].
+    pub fn export_together(
+        &self,
+        ids: &[QueueId],
+        store: &dyn Store,
+        append: Append<'_>,
+    ) -> Result<BTreeMap<QueueId, QueueState>, StoreError> {
+        let mut copier = Copier {
+            append,
+            entry: EntryBuilder::default(),
+            pending: Vec::new(),
+            queues: BTreeMap::new(),
+        };
+        let mut captures = Vec::new();
+        for id in ids {
+            let missing = || StoreError(format!("queue {id} is not in its group"));
+            let queue = self.queues.get(id).ok_or_else(missing)?;
+            let mut state = snapshot_queue(queue);
+            captures.push(capture_unjournaled(queue, &mut state));
+            let levels = usize::from(queue.settings.max_priority) + 1;
+            state.levels.resize_with(levels, RunSet::default);
+            let copied = vec![RunSet::default(); levels];
+            copier.queues.insert(*id, (state, copied));
         }
-        Ok(state)
+        let (mut reader, mut positions) = (CaptureReader::new(captures), Vec::new());
+        while let Some(message) = reader.next(store, &mut positions)? {
+            let references: Vec<_> = positions.iter().map(|p| (p.queue, p.seq)).collect();
+            copier.add(&references, &message)?;
+        }
+        copier.finish()
+    }
+
+    /// An estimate of the bytes of the journaled messages, counted once for each queue.
+    pub fn journaled_bytes(&self) -> u64 {
+        let queues = self.queues.values();
+        let bytes = queues.map(|q| q.journaled_bytes + q.journaled_messages * OVERHEAD_BYTES);
+        bytes.sum()
     }
 
     /// An estimate of the bytes that [`Machine::export`] appends for all queues.
@@ -103,12 +126,6 @@ impl Machine {
     }
 }
 
-/// Where messages that are not in the journal are copied from.
-enum Source<'a> {
-    Memory(&'a Hot, &'a Message),
-    Pager(Run),
-}
-
 /// The live messages that are tracked one by one instead of in runs.
 fn in_memory(queue: &Queue) -> impl Iterator<Item = &Hot> {
     let held = queue.consumers.iter().flat_map(|(_, c)| c.held());
@@ -118,32 +135,26 @@ fn in_memory(queue: &Queue) -> impl Iterator<Item = &Hot> {
     held.chain(dead).chain(waiting).filter(|hot| hot.seq > 0)
 }
 
-/// The live messages that are not in the journal, ordered by priority level and number.
-fn unjournaled(queue: &Queue) -> Vec<(usize, Source<'_>)> {
-    let mut sources = Vec::new();
-    for hot in in_memory(queue).filter(|hot| !hot.location.is_journaled()) {
-        let source = match &hot.message {
-            Some(message) => Source::Memory(hot, message),
-            None if hot.location.is_some() => Source::Pager(Run {
-                first: hot.seq,
-                location: hot.location,
-                count: 1,
-                span: 0,
-            }),
-            // A stream's consumer holds only the number of a journaled message.
-            None => continue,
-        };
-        sources.push((usize::from(hot.level), source));
+/// Captures the live messages that are not in the journal, and adds their delivery counts to
+/// `state`.
+fn capture_unjournaled(queue: &Queue, state: &mut QueueState) -> QueueCapture {
+    let mut capture = QueueCapture::new(queue.id, queue.next_seq, false, TtlHistory::default(), 0);
+    // A stream's consumer holds only the number of a journaled message.
+    let has_body = |hot: &&Hot| hot.message.is_some() || hot.location.is_some();
+    let unjournaled = in_memory(queue).filter(|hot| !hot.location.is_journaled());
+    for hot in unjournaled.filter(has_body) {
+        capture.add_hot(hot, false);
+        if hot.returns > 0 {
+            state.returns.insert(hot.seq, hot.returns);
+        }
     }
     for (level, _, tail) in queue.ready.parts() {
-        let paged = tail.iter_in(|id| !Location(u64::from(id) << 32).is_journaled());
-        sources.extend(paged.map(|run| (level, Source::Pager(run))));
+        let mut paged = RunSet::default();
+        let runs = tail.iter_in(|id| !Location(u64::from(id) << 32).is_journaled());
+        runs.for_each(|run| paged.push_run(run));
+        capture.add_runs(level, &paged);
     }
-    sources.sort_unstable_by_key(|(level, source)| match source {
-        Source::Memory(hot, _) => (*level, hot.seq),
-        Source::Pager(run) => (*level, run.first),
-    });
-    sources
+    capture
 }
 
 /// Passes the messages of a run to `visit` until it returns `false`.
@@ -173,33 +184,28 @@ fn read_run(
     Ok(())
 }
 
-/// Copies the messages of one priority level, in ascending order, into journal entries.
+/// Copies messages into journal entries. Each priority level of a queue comes in ascending order.
 struct Copier<'a> {
-    queue: QueueId,
     append: Append<'a>,
     entry: EntryBuilder,
-    /// The numbers of the messages in `entry`.
-    pending: Vec<Seq>,
-    runs: RunSet,
-    body_bytes: u64,
+    /// The messages in `entry`, with their priorities.
+    pending: Vec<(QueueId, Seq, u8)>,
+    /// Each queue's state, and its copied messages by priority level.
+    queues: BTreeMap<QueueId, (QueueState, Vec<RunSet>)>,
 }
 
-impl<'a> Copier<'a> {
-    fn new(queue: QueueId, append: Append<'a>) -> Self {
-        Copier {
-            queue,
-            append,
-            entry: EntryBuilder::default(),
-            pending: Vec::new(),
-            runs: RunSet::default(),
-            body_bytes: 0,
+impl Copier<'_> {
+    fn add(&mut self, references: &[(QueueId, Seq)], message: &Message) -> Result<(), StoreError> {
+        if !self.entry.has_slots(references.len()) {
+            self.flush()?;
         }
-    }
-
-    fn add(&mut self, seq: Seq, message: &Message) -> Result<(), StoreError> {
-        self.entry.relocated(&[(self.queue, seq)], message);
-        self.pending.push(seq);
-        self.body_bytes += u64::from(message.body_len());
+        self.entry.relocated(references, message);
+        for (id, seq) in references {
+            self.pending.push((*id, *seq, message.priority()));
+            if let Some((state, _)) = self.queues.get_mut(id) {
+                state.bytes += u64::from(message.body_len());
+            }
+        }
         match self.entry.len() >= ENTRY_BYTES {
             true => self.flush(),
             false => Ok(()),
@@ -211,9 +217,25 @@ impl<'a> Copier<'a> {
             return Ok(());
         }
         let at = (self.append)(std::mem::take(&mut self.entry).finish(None).to_bytes())?;
-        for seq in self.pending.drain(..) {
-            self.runs.insert_behind(seq, at, at);
+        for (id, seq, priority) in self.pending.drain(..) {
+            let copied = self.queues.get_mut(&id).map(|(_, copied)| copied);
+            let level =
+                copied.and_then(|c| c.iter_mut().take(usize::from(priority) + 1).next_back());
+            if let Some(level) = level {
+                level.insert_behind(seq, at, at);
+            }
         }
         Ok(())
+    }
+
+    fn finish(mut self) -> Result<BTreeMap<QueueId, QueueState>, StoreError> {
+        self.flush()?;
+        let states = self.queues.into_iter().map(|(id, (mut state, copied))| {
+            for (level, copied) in state.levels.iter_mut().zip(copied) {
+                level.merge(copied);
+            }
+            (id, state)
+        });
+        Ok(states.collect())
     }
 }

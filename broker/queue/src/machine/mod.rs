@@ -9,6 +9,7 @@ mod entries;
 mod export;
 mod lead;
 mod leader;
+mod paging;
 mod recovery;
 mod shed;
 

@@ -1,33 +1,114 @@
 //! The group's stored state on this node: journal compaction, checkpoints and generations.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
+use bytes::Bytes;
+use leveret_cluster::log::compactor::{Compactable, Messages};
 use leveret_cluster::reclaim::{Live, ReclaimError};
-use leveret_queue::{Location, QueueId, QueueState, Replica};
+use leveret_queue::{Location, QueueId, QueueState, Replica, Seq};
 
 use super::ReplicatedGroup;
 use super::refusals::Refusals;
 use crate::staging::{Staging, decode_records};
-use crate::{BodyStore, Relocate};
+use crate::{BodyStore, RELOCATE_SLICE, Relocate};
+
+/// Estimated journal bytes of a message besides its body.
+const OVERHEAD_BYTES: u64 = 128;
+
+/// Copies the locations of all messages in a replica, for work outside the group's lock.
+fn filled_queues(replica: &Replica) -> Vec<(QueueId, QueueState)> {
+    let queues = replica.queues().filter(|(_, queue)| queue.messages() > 0);
+    let copy = |queue: &QueueState| QueueState {
+        bytes: queue.bytes,
+        levels: queue.levels.clone(),
+        ..QueueState::default()
+    };
+    queues.map(|(id, queue)| (id, copy(queue))).collect()
+}
+
+impl Compactable for ReplicatedGroup {
+    fn messages(&self) -> Box<dyn Messages + '_> {
+        let write = |entry, moved: Vec<_>| self.write_relocated(entry, &moved);
+        self.store
+            .journaled_messages(self.id, self.filled_queues(), write)
+    }
+
+    fn pinned(&self) -> BTreeSet<u32> {
+        let mut pinned = BTreeMap::new();
+        self.add_pinned(&mut pinned);
+        pinned.into_keys().collect()
+    }
+}
 
 impl ReplicatedGroup {
     /// Adds the group's live messages and their estimated bytes to `out`, by journal segment.
     /// Includes snapshots that are being sent, staged messages and pinned segments.
     pub fn live(&self, out: &mut BTreeMap<u32, Live>) {
-        let mut state = self.state.lock();
-        state.pinned.retain(|pinned| pinned.strong_count() > 0);
+        let state = self.state.lock();
+        let queues = filled_queues(&state.replica);
         let pinned: Vec<Arc<Replica>> = state.pinned.iter().filter_map(Weak::upgrade).collect();
-        let pinned = pinned.iter().map(|replica| &**replica);
-        for replica in std::iter::once(&state.replica).chain(pinned) {
-            for (id, queue) in replica.queues() {
-                self.store.add_live(id, queue, out);
-            }
-        }
+        // Under the lock, because installing a snapshot moves staged messages into the replica.
         self.staging.live(out);
         drop(state);
+        let own = queues.iter().map(|(id, queue)| (*id, queue));
+        for (id, queue) in own.chain(pinned.iter().flat_map(|replica| replica.queues())) {
+            self.store.add_live(id, queue, out);
+        }
         self.store.add_pinned(out);
+    }
+
+    /// The part of [`ReplicatedGroup::live`] that relocation cannot move.
+    fn add_pinned(&self, out: &mut BTreeMap<u32, Live>) {
+        let state = self.state.lock();
+        let pinned: Vec<Arc<Replica>> = state.pinned.iter().filter_map(Weak::upgrade).collect();
+        drop(state);
+        for (id, queue) in pinned.iter().flat_map(|replica| replica.queues()) {
+            self.store.add_live(id, queue, out);
+        }
+        self.staging.live(out);
+        self.store.add_pinned(out);
+    }
+
+    /// An estimate of the bytes of the group's messages, counted once for each queue.
+    pub fn journaled_bytes(&self) -> u64 {
+        let state = self.state.lock();
+        let queues = state.replica.queues();
+        queues
+            .map(|(_, queue)| queue.bytes + queue.messages() * OVERHEAD_BYTES)
+            .sum()
+    }
+
+    /// The queues that have messages, sorted by id.
+    fn filled_queues(&self) -> Vec<(QueueId, QueueState)> {
+        let mut queues = filled_queues(&self.state.lock().replica);
+        queues.sort_unstable_by_key(|(id, _)| *id);
+        queues
+    }
+
+    /// Appends an entry of relocated messages, and points the messages to it in slices.
+    fn write_relocated(
+        &self,
+        entry: Bytes,
+        moved: &[(QueueId, Seq)],
+    ) -> Result<leveret_storage::Location, ReclaimError> {
+        let (journal, kind) = (self.store.journal(), leveret_storage::RecordKind::Relocated);
+        let at = journal.append(kind, 0, self.id, 0, 0, entry, false)?;
+        let location = Location(at.to_u64());
+        for slice in moved.chunks(RELOCATE_SLICE) {
+            let mut guard = self.state.lock_for("relocate");
+            let state = &mut *guard;
+            for (queue, seq) in slice {
+                // Each record is its own barrier, because nothing is known about the records before
+                // it.
+                state.replica.relocated(*queue, *seq, location, location);
+            }
+            if let Some(leading) = state.leading.as_mut() {
+                leading.machine.relocated(slice, location);
+            }
+        }
+        Ok(at)
     }
 
     /// Messages received from snapshots that are not installed.
@@ -47,38 +128,15 @@ impl ReplicatedGroup {
         segments: &[u32],
         bytes_max: u64,
     ) -> Result<(u64, Option<leveret_storage::Location>), ReclaimError> {
-        let mut queues: Vec<(QueueId, QueueState)> = {
-            let state = self.state.lock();
-            let there = |queue: &QueueState| {
-                let mut used = queue.levels.iter().flat_map(|level| level.segments());
-                used.any(|(segment, _)| segments.contains(&segment))
-            };
-            let queues = state.replica.queues().filter(|(_, queue)| there(queue));
-            queues.map(|(id, queue)| (id, queue.clone())).collect()
-        };
-        queues.sort_unstable_by_key(|(id, _)| *id);
-        let journal = self.store.journal();
         let what = Relocate {
             store: &self.store,
             group: self.id,
-            queues: &queues,
+            queues: &self.filled_queues(),
         };
         let mut last = None;
         let written = what.run(segments, bytes_max, |entry, moved| {
-            let kind = leveret_storage::RecordKind::Relocated;
-            let at = journal.append(kind, 0, self.id, 0, 0, entry, false)?;
+            let at = self.write_relocated(entry, &moved)?;
             last = Some(at);
-            let location = Location(at.to_u64());
-            let mut guard = self.state.lock();
-            let state = &mut *guard;
-            for (queue, seq) in &moved {
-                // Each record is its own barrier, because nothing is known about the records before
-                // it.
-                state.replica.relocated(*queue, *seq, location, location);
-            }
-            if let Some(leading) = state.leading.as_mut() {
-                leading.machine.relocated(&moved, location);
-            }
             Ok(at)
         })?;
         Ok((written, last))
@@ -189,6 +247,7 @@ impl ReplicatedGroup {
     pub fn pin_replica(&self) -> Arc<Replica> {
         let mut state = self.state.lock();
         let pinned = Arc::new(state.replica.clone());
+        state.pinned.retain(|pinned| pinned.strong_count() > 0);
         state.pinned.push(Arc::downgrade(&pinned));
         pinned
     }

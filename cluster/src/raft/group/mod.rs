@@ -346,14 +346,19 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     /// # Errors
     /// The group has stopped.
     pub async fn purge(&self) -> Result<Option<LogId>, GroupError> {
-        self.purge_keeping(self.config.log_keep_bytes).await
+        self.purge_keeping(u64::MAX).await
     }
 
-    async fn purge_keeping(&self, keep_bytes: u64) -> Result<Option<LogId>, GroupError> {
+    /// Like [`RaftGroup::purge`], but keeps at most the last `keep_bytes` of the journal.
+    ///
+    /// # Errors
+    /// The group has stopped.
+    pub async fn purge_keeping(&self, keep_bytes: u64) -> Result<Option<LogId>, GroupError> {
         let Some(applied) = self.covered().applied else {
             return Ok(None);
         };
         let lowest = self.checkpoints.sending.lowest();
+        let keep_bytes = keep_bytes.min(self.config.log_keep_bytes);
         let keep = last_bytes(self.store.journal(), keep_bytes);
         let point = self.log.with_index(|index| {
             let limit = lowest.map_or(applied.index, |lowest| lowest.min(applied.index));

@@ -90,26 +90,33 @@ fn queue_states(
     // This runtime is never started. It defines the groups and their checkpoint format.
     let groups_per_class = node.config().cluster.queue_groups.into();
     let cluster = ClusterNode::new(files::NODE, 0, groups_per_class, node.bodies());
-    let (mut placed, mut moves) = ([0; 2], Vec::new());
+    let mut placed = [0; 2];
+    // The queues that move from one group to another, with their highest priority levels.
+    let mut moves: BTreeMap<(GroupId, GroupId), BTreeMap<u64, u8>> = BTreeMap::new();
     topology.regroup(|queue| {
         let count = &mut placed[usize::from(queue.durable)];
         let group = cluster.choose_group(*count, queue.durable, false);
         *count += 1;
-        moves.push((queue.clone(), group));
+        let moved = moves.entry((queue.group, group)).or_default();
+        moved.insert(queue.id.0, settings(queue).max_priority);
         group
     });
     let mut replicas: BTreeMap<GroupId, Replica> = BTreeMap::new();
     let mut unsynced = 0;
-    for (queue, group) in moves {
-        let failed = |cause: &str| format!("{}: {cause}", queue.resource());
-        let at = (queue.group as usize).checked_sub(1);
-        let machine = at.and_then(|at| machines.get(at));
-        let machine = machine.ok_or_else(|| failed("its group does not exist"))?;
+    for ((from, group), queues) in moves {
+        let failed = |cause: &str| format!("the queues of group {from}: {cause}");
+        let machine = (from as usize)
+            .checked_sub(1)
+            .and_then(|at| machines.get(at));
+        let machine = machine.ok_or_else(|| failed("the group does not exist"))?;
         let mut append = |entry| append(node.store().journal(), group, entry, &mut unsynced);
-        let state = machine.export(queue.id.0, &**node.bodies(), &mut append);
-        let state = state.map_err(|error| failed(&error.0))?;
+        let ids: Vec<u64> = queues.keys().copied().collect();
+        let states = machine.export_together(&ids, &**node.bodies(), &mut append);
+        let states = states.map_err(|error| failed(&error.0))?;
         let replica = replicas.entry(group).or_default();
-        replica.adopt(queue.id.0, settings(&queue).max_priority, state);
+        for ((id, state), max_priority) in states.into_iter().zip(queues.into_values()) {
+            replica.adopt(id, max_priority, state);
+        }
     }
     let states = cluster.groups().iter().map(|mirrored| {
         let group = &mirrored.group;

@@ -191,6 +191,50 @@ fn paged_messages_are_copied_and_journaled_ones_are_not() {
 }
 
 #[test]
+fn shared_transient_message_is_copied_once() {
+    const COUNT: u32 = 300;
+    let disk = SimDisk::new();
+    let node = filled(&disk, 0, 0);
+    let transient = node.topology().queue("/", "transient").cloned();
+    let transient = transient.expect("declared");
+    let names = (0..).map(|number| format!("q{number}"));
+    let mut names =
+        names.filter(|name| node.choose_group("/", name, false, false) == transient.group);
+    let name = names.next().expect("a name");
+    let definitions = DEFINITIONS.replace(r#""transient""#, &format!("{name:?}"));
+    node.import(definitions.as_bytes(), None, None)
+        .expect("valid");
+    let other = node.topology().queue("/", &name).expect("declared").id.0;
+    for number in 0..COUNT {
+        let message = NewMessage {
+            exchange: b"",
+            routing_key: b"",
+            properties: &[0, 0],
+            body: &[&number.to_le_bytes(), &[0; 996]],
+            persistent: false,
+            expiration_ms: None,
+            priority: 0,
+            time_ms: node.now_ms(),
+        };
+        let mut entry = EntryBuilder::default();
+        entry.enqueue(&[transient.id.0, other], &message, false);
+        let group = node.group(transient.group).expect("a local group");
+        let submitted = group.submit(Some(entry), &[], false, node.now_ms());
+        drop(submitted.expect("no fault"));
+    }
+    let pager = node.store().pager();
+    pager.wait_durable(pager.end()).expect("no fault");
+    let before = node.store().journal().stats().append_bytes;
+    convert::run(&node, &disk).expect("no fault");
+    let written = node.store().journal().stats().append_bytes - before;
+    assert!((300_000..350_000).contains(&written), "{written}");
+    drop(node);
+    let content = recover(&disk).1;
+    assert_eq!(content[&name], Vec::from_iter(0..COUNT));
+    assert_eq!(content[&name], content["transient"]);
+}
+
+#[test]
 fn full_disk_refuses_the_conversion_and_keeps_the_node_serving() {
     let disk = SimDisk::new();
     let node = filled(&disk, MESSAGES, 4000);
