@@ -423,6 +423,26 @@ fn plain_backlog_is_not_read_again() {
 }
 
 #[test]
+fn shared_messages_are_evicted_from_memory_once() {
+    const MESSAGES: u32 = 100;
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(dir.path());
+    let mut fanout = Fanout::new(&node, 20, false);
+    (0..MESSAGES).for_each(|_| fanout.publish(0));
+    let pager = node.store().pager();
+    assert_eq!(pager.stats().append_bytes, 0);
+    node.bodies().set_budget(0);
+    let _maintenance = leveret_node::Maintenance::start(Arc::clone(&node)).unwrap();
+    fanout.wire.until("all bodies are evicted", |_| {
+        let views = node.groups()[0].views();
+        views.iter().all(|view| view.hot_messages <= 1)
+    });
+    (0..2).for_each(|_| fanout.drain_one(MESSAGES));
+    let written = pager.stats().append_bytes;
+    assert!((400_000..1_400_000).contains(&written), "{written}");
+}
+
+#[test]
 fn shared_messages_are_paged_out_and_compacted_once() {
     const QUEUES: usize = 20;
     const MESSAGES: u32 = 200;

@@ -343,6 +343,20 @@ impl Message {
         self.flags() & super::FLAG_AGAIN != 0
     }
 
+    /// The number of queues that its op names.
+    pub(crate) fn slots(&self) -> usize {
+        u16_at(self.op(), 2).map_or(0, usize::from)
+    }
+
+    /// The queues that its op names.
+    pub(crate) fn queues(&self) -> impl Iterator<Item = crate::QueueId> {
+        let reader = super::EntryReader::new(&self.entry).ok();
+        (0..self.slots()).filter_map(move |at| {
+            let slot = u16_at(self.op(), MESSAGE_HEADER + 2 * at)?;
+            reader.as_ref()?.queue(slot)
+        })
+    }
+
     /// Bytes of the op that holds it.
     pub fn encoded_len(&self) -> usize {
         u32_at(self.op(), 4).unwrap_or(0) as usize

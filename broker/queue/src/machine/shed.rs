@@ -91,6 +91,12 @@ impl Machine {
             && let Some(id) = queues.pop()
         {
             slice.seen += QUEUE_COST;
+            if how != Shed::Capacity
+                && let shared @ 1.. = self.evict_shared(id, store)
+            {
+                queues.push(id);
+                return slice.evicted + shared;
+            }
             let Some(queue) = self.queues.get_mut(&id) else {
                 continue;
             };
