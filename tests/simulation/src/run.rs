@@ -1,5 +1,7 @@
 //! One run: nodes start, faults are done to them, faults end, and then everything must be well within a bound.
 
+pub mod sick;
+
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -60,6 +62,7 @@ pub struct World {
     /// What all nodes have in common.
     pub common: Arc<Common>,
     looked_ms: u64,
+    sick: sick::Sickness,
     phase: Arc<Mutex<Phase>>,
 }
 
@@ -197,6 +200,7 @@ impl World {
                 self.undo(undo).await;
             }
             self.look();
+            self.watch_health();
             self.ends().await;
         }
     }
@@ -577,9 +581,13 @@ async fn simulate(
     loud: bool,
     slowness: Option<Slowness>,
     sickness: Option<Sickness>,
+    episode: Option<sick::Episode>,
 ) -> Result<Report, Box<Violation>> {
     let mut random = Random::new(seed);
     let mut plan = Plan::new(level, &mut random);
+    if episode.is_some() {
+        plan.clear_for_episode();
+    }
     if slowness.is_some() {
         (plan.nodes, plan.groups) = (3, vec![MIRRORED_DURABLE]);
         (plan.led_first, plan.lasts_ms) = (false, 0);
@@ -612,6 +620,7 @@ async fn simulate(
         armed: BTreeSet::new(),
         changes: plan.changes,
         looked_ms: 0,
+        sick: sick::Sickness::new(seed),
         common: Arc::new(Common {
             level: plan.level,
             groups: plan.groups,
@@ -644,10 +653,14 @@ async fn simulate(
     if let Some(repairs) = world.common.repairs.clone() {
         world.sicken(&repairs).await;
     }
+    if let Some(episode) = episode {
+        world.play(episode).await;
+    }
     let until = judge.now_ms() + plan.lasts_ms;
     while judge.now_ms() < until && judge.failure().is_none() {
         let pause = world.random.skewed(plan.pause_ms / 4, plan.pause_ms * 4);
         world.pass(pause).await;
+        world.maybe_raise_alarm();
         if let Some(kind) = world.random.pick(&plan.kinds).copied() {
             *faults.entry(kind).or_default() += 1;
             world.inflict(kind).await;

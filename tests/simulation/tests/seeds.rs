@@ -61,6 +61,7 @@ use std::time::{Duration, Instant};
 
 use leveret_simulation::node::Level;
 use leveret_simulation::repair::Sickness;
+use leveret_simulation::run::sick::{Episode, run_episode};
 use leveret_simulation::run::{Report, Violation, run, run_repair, run_slow};
 use leveret_simulation::slow::Slowness;
 
@@ -245,6 +246,28 @@ fn slow_links_only_slow() {
 #[test]
 fn slow_leader_keeps_its_term_until_it_is_stuck() {
     only_slows(Slowness::Busy(3000), SLOW_SEEDS);
+}
+
+fn episodes(episodes: &[Episode]) {
+    for seed in 1..=number("LEVERET_SIM_EPISODES").unwrap_or(SLOW_SEEDS) {
+        for episode in episodes {
+            if let Err(violation) = run_episode(*episode, seed) {
+                let recent = violation.recent.join("\n");
+                panic!("{recent}\n{episode:?}, seed {seed}: {}", violation.what);
+            }
+        }
+    }
+}
+
+#[test]
+fn node_with_an_alarm_holds_up_no_other() {
+    episodes(&[Episode::Alarm]);
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "simulates half a minute; runs in release")]
+fn only_a_node_that_is_slower_than_its_peers_loses_its_leaderships() {
+    episodes(&[Episode::SlowDisk, Episode::SlowLink, Episode::AllSlow]);
 }
 
 /// Also on another thread, beside others.
