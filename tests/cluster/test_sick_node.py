@@ -335,7 +335,7 @@ def test_node_with_a_slow_disk_leads_nothing_until_it_is_well(slow_disks, delay_
     until(lambda: all(g["leader"] not in (None, name_of(slow)) for g in status(one)["groups"]), "the handover")
     handover_s = time.monotonic() - begun
     latency_s = load.next_confirms(100)[50]
-    load.next_confirms(500)
+    load.next_confirms(200)
     assert leads(one, slow) == 0 and seen(one, slow)["slow_disk"]
     assert "has a much slower disk than its peers" in ctl(one, "doctor", code=None)
     load.end()

@@ -252,7 +252,12 @@ fn histogram(from: &leveret_storage::Histogram, unit: f64) -> Histogram {
 
 fn group(mirror: &ClusterNode, up: &BTreeSet<u64>, number: u32, figures: &Figures) -> GroupReport {
     let voters = figures.voters.len();
-    let live = figures.voters.iter().filter(|m| up.contains(&node_of(**m)));
+    let raft = mirror.mirrored(number).and_then(|group| group.raft.get());
+    let paused = raft.map(|raft| raft.paused()).unwrap_or_default();
+    let live = figures
+        .voters
+        .iter()
+        .filter(|m| up.contains(&node_of(**m)) && !paused.contains(*m));
     let leader = figures
         .leader
         .map(node_of)

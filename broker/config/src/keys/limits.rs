@@ -117,7 +117,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::Bytes(0, u64::MAX, |c, n| {
             c.resources.disk_free_limit = Limit::Absolute(n)
         }),
-        "Free space of the data directory's disk under which publishers are blocked.",
+        "Free space of the data directory's disk under which publishers are blocked; in a cluster, see `cluster.alarm_scope`.",
     ),
     KeySpec::used(
         "disk_free_limit.relative",

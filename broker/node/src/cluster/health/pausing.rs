@@ -31,6 +31,8 @@ const UPKEEP_INTERVAL: Duration = Duration::from_secs(2);
 const UPKEEP_REST_FACTOR: u32 = 4;
 /// How long a group that needs a paused member waits for its log to be compacted.
 const COMPACTION_TIMEOUT: Duration = Duration::from_secs(3);
+/// The least that a message takes in the journal, even with an empty body.
+const MESSAGE_BYTES_MIN: u64 = 32;
 
 /// What a node with an alarm holds of one group: the body of a `REPLICA` frame.
 #[derive(Clone, Copy, Debug)]
@@ -192,10 +194,10 @@ async fn content(mirrored: &Mirrored) -> Option<Content> {
     let sum = move || {
         let mut segments = BTreeMap::new();
         group.live(&mut segments);
-        Content {
-            messages: segments.values().map(|live| live.messages).sum(),
-            bytes: segments.values().map(|live| live.bytes).sum(),
-        }
+        let messages: u64 = segments.values().map(|live| live.messages).sum();
+        let bytes: u64 = segments.values().map(|live| live.bytes).sum();
+        let bytes = bytes.max(messages * MESSAGE_BYTES_MIN);
+        Content { messages, bytes }
     };
     tokio::task::spawn_blocking(sum).await.ok()
 }
