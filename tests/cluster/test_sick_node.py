@@ -305,7 +305,7 @@ def test_confirms_pause_briefly_for_an_alarm(make):
         load.end()
     longest_s = max(took for load in loads for _, took in load.waits)
     print(f"measured: the longest confirm took {longest_s:.3f} s")
-    assert longest_s < 2 or not os.environ.get("LEVERET_TEST_TIMING")
+    assert longest_s < 2 or "LEVERET_TEST_TIMING" not in os.environ
 
 
 @pytest.fixture
@@ -343,7 +343,7 @@ def test_node_with_a_slow_disk_leads_nothing_until_it_is_well(slow_disks, delay_
     delay(slow, 0)
     await_leadership(one, slow)
     print(f"measured: handover {handover_s:.1f} s; median confirm {usual_s:.4f} s before, {latency_s:.4f} s after")
-    if os.environ.get("LEVERET_TEST_TIMING"):
+    if "LEVERET_TEST_TIMING" in os.environ:
         assert handover_s < 5 and latency_s < 2 * usual_s
 
 

@@ -1,6 +1,7 @@
 """A node whose link is slow leads nothing until the link is well."""
 
 import os
+import time
 
 import pytest
 from harness.cluster import name_of, status
@@ -21,7 +22,11 @@ def test_node_with_a_slow_link_leads_nothing_until_it_is_well(trial, peer):
 
         with run.fault(f"50 ms each way to node {slow + 1}", slow):
             relay.set(50, 0, 0)
+            begun = time.monotonic()
             run.until(lambda: not leaders() & {None, name_of(run.nodes[slow])}, "the slow node still leads")
+            handover_s = time.monotonic() - begun
+            print(f"measured: handover {handover_s:.1f} s")
+            assert handover_s < 5 or "LEVERET_TEST_TIMING" not in os.environ
             assert "this node is much slower than its peers" in run.nodes[slow].log()
             run.load(3)
             assert name_of(run.nodes[slow]) not in leaders()

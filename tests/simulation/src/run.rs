@@ -654,7 +654,7 @@ async fn simulate(
         world.sicken(&repairs).await;
     }
     if let Some(episode) = episode {
-        world.play(episode).await;
+        world.play_episode(episode).await;
     }
     let until = judge.now_ms() + plan.lasts_ms;
     while judge.now_ms() < until && judge.failure().is_none() {

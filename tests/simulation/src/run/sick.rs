@@ -12,7 +12,7 @@ use leveret_cluster::raft::types::{MemberId, node_of};
 use leveret_cluster::{METADATA_GROUP, MIRRORED_DURABLE};
 use leveret_node::cluster::health::policy::{Candidate, Cause, members_to_pause, successor};
 use leveret_node::cluster::health::slow::{
-    DISK_MARGIN_US, LINK_MARGIN_US, Probation, SAMPLE_INTERVAL, compare, majority_round_trip,
+    DISK_MARGIN_US, LINK_MARGIN_US, Probation, SAMPLE_INTERVAL, compare,
 };
 use leveret_node::membership::generations::member;
 use openraft::rt::AsyncRuntime;
@@ -224,7 +224,8 @@ impl World {
             let peers = nodes.iter().copied().filter(|peer| *peer != node);
             let way = |from, to| self.net.weather(from, to).delay_us;
             let trips = peers.map(|peer| draw(way(node, peer)) + draw(way(peer, node)));
-            let trip_us = majority_round_trip(trips.collect(), nodes.len());
+            // Of three nodes, the nearest peer completes a majority.
+            let trip_us = trips.min();
             figures.insert(node, [sync_us, trip_us.unwrap_or(0)]);
         }
         for (node, probations) in &mut self.sick.probations {
@@ -271,7 +272,7 @@ impl World {
     }
 
     /// Inflicts an episode's fault and checks its invariants. The caller heals the fault.
-    pub(super) async fn play(&mut self, episode: Episode) {
+    pub(super) async fn play_episode(&mut self, episode: Episode) {
         self.sick.raises_alarms = false;
         let nodes = BTreeSet::from([1, 2, 3]);
         let leaders = nodes.iter().copied();
@@ -281,7 +282,8 @@ impl World {
         if episode == Episode::Alarm {
             return self.play_alarm(sick, &others).await;
         }
-        self.sick.probations = nodes.iter().map(|id| (*id, Default::default())).collect();
+        let fresh = [Probation::default(), Probation::for_link()];
+        self.sick.probations = nodes.iter().map(|id| (*id, fresh)).collect();
         for node in nodes.iter().copied() {
             if episode == Episode::AllSlow || (node, episode) == (sick, Episode::SlowDisk) {
                 *self.node(node).weather.delay_us.lock() = (40_000, 80_000);

@@ -1,32 +1,26 @@
-//! Measures this node's disk and link, exchanges the figures with the peers, and applies the rules
-//! of [`super::slow`].
+//! Compares this node's disk and link with those of its peers, by the rules of [`super::slow`].
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use leveret_cluster::METADATA_GROUP;
+use leveret_cluster::peers::Peers;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
-use super::slow::{
-    DISK_MARGIN_US, LINK_MARGIN_US, Probation, SyncMeter, compare, majority_round_trip,
-};
+use super::slow::{DISK_MARGIN_US, LINK_MARGIN_US, Probation, SyncMeter, compare};
 use super::{decode_words, encode_words};
 use crate::Node;
 use crate::cluster::ClusterNode;
-use crate::cluster::rpc::RequestKind;
 use crate::cluster::rpc::frames::kind;
 
 /// How long a peer's report stays valid.
 const REPORT_TTL: Duration = Duration::from_secs(3);
-/// A round trip is the minimum of this many, which leaves out time spent in queues.
-const ROUND_TRIPS_KEPT: usize = 3;
 
 /// What is slow on a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,7 +33,6 @@ pub(super) struct Slowness {
 #[derive(Clone, Copy, Debug, Default)]
 struct Report {
     sync_us: u64,
-    round_trip_us: u64,
     slowness: Slowness,
 }
 
@@ -47,22 +40,17 @@ struct Report {
 #[derive(Default)]
 pub(crate) struct Latencies {
     reports: Mutex<BTreeMap<u64, (Instant, Report)>>,
-    round_trips_us: Mutex<BTreeMap<u64, VecDeque<u64>>>,
 }
 
 impl Latencies {
     /// Records a `LATENCY` frame. Returns `None` if it is truncated.
     pub(crate) fn receive(&self, from: u64, body: &[u8]) -> Option<()> {
-        let [sync_us, round_trip_us, flags] = decode_words(body)?;
+        let [sync_us, flags] = decode_words(body)?;
         let slowness = Slowness {
             disk: flags & 1 != 0,
             link: flags & 2 != 0,
         };
-        let report = Report {
-            sync_us,
-            round_trip_us,
-            slowness,
-        };
+        let report = Report { sync_us, slowness };
         let mut reports = self.reports.lock();
         reports.retain(|_, (at, _)| at.elapsed() < REPORT_TTL);
         reports.insert(from, (Instant::now(), report));
@@ -83,11 +71,6 @@ fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-fn keep(recent: &mut VecDeque<u64>, value: u64) {
-    recent.push_front(value);
-    recent.truncate(ROUND_TRIPS_KEPT);
-}
-
 /// Times one sync of an unlinked file in `dir`. The first sync, which allocates, is not timed.
 fn probe_disk(dir: &Path) -> io::Result<u64> {
     let path = dir.join("sync-probe.tmp");
@@ -104,14 +87,22 @@ fn probe_disk(dir: &Path) -> io::Result<u64> {
 }
 
 /// The state of the measurements between samples.
-#[derive(Default)]
 pub(super) struct LatencyWatch {
     meter: SyncMeter,
     probe: Option<JoinHandle<io::Result<u64>>>,
-    /// By how much the last samples were late because the runtime was busy.
-    delays_us: VecDeque<u64>,
     disk: Probation,
     link: Probation,
+}
+
+impl Default for LatencyWatch {
+    fn default() -> Self {
+        LatencyWatch {
+            meter: SyncMeter::default(),
+            probe: None,
+            disk: Probation::default(),
+            link: Probation::for_link(),
+        }
+    }
 }
 
 impl LatencyWatch {
@@ -122,39 +113,36 @@ impl LatencyWatch {
         }
     }
 
-    /// Takes one sample. `delay` is how late the runtime woke the caller.
-    pub(super) fn sample(&mut self, cluster: &Arc<ClusterNode>, node: &Node, delay: Duration) {
+    /// Takes one sample.
+    pub(super) fn sample(&mut self, cluster: &ClusterNode, node: &Node) {
         let voters = cluster.voters();
         let mut peers = &voters & &cluster.up_nodes();
         peers.remove(&cluster.id());
-        let sync_us = self.measure_disk(node);
-        let round_trip_us = self.measure_link(cluster, &peers, voters.len(), delay);
         // A peer with an alarm writes almost nothing, and cannot take over.
         for (id, ..) in node.alarms().others() {
             peers.remove(&id);
         }
-        let latencies = &cluster.health.latencies;
-        let reports = Vec::from_iter(peers.iter().filter_map(|id| latencies.report(*id)));
-        let judge = |own, of: fn(&Report) -> u64, margin_us| {
-            let theirs = reports.iter().map(of).collect();
-            compare(own, theirs, voters.len(), margin_us)
-        };
         let before = self.slowness();
-        let disk = judge(sync_us, |report| report.sync_us, DISK_MARGIN_US);
+
+        let (latencies, sync_us) = (&cluster.health.latencies, self.measure_disk(node));
+        let reports = peers.iter().filter_map(|id| latencies.report(*id));
+        let theirs = reports.map(|report| report.sync_us).collect();
+        let disk = compare(sync_us, theirs, voters.len(), DISK_MARGIN_US);
         self.disk.observe(disk);
-        // A busy runtime delays both the request and the response, which is not the link's fault.
-        let busy_us = self.delays_us.iter().max().map_or(0, |us| us * 2);
-        let link_us = round_trip_us.map(|us| us.saturating_sub(busy_us));
-        let link = judge(link_us, |report| report.round_trip_us, LINK_MARGIN_US);
+
+        // The heartbeat thread measures the round trips, so busy workers do not raise them.
+        let timings = cluster.peers().map(Peers::timings).unwrap_or_default();
+        let round_trip = |id: &u64| Some(micros(timings.nodes.get(id)?.majority_round_trip));
+        let round_trip_us = round_trip(&cluster.id());
+        let theirs = peers.iter().filter_map(round_trip).collect();
+        let link = compare(round_trip_us, theirs, voters.len(), LINK_MARGIN_US);
         self.link.observe(link);
+
         let now = self.slowness();
         log_change("disk", before.disk, now.disk, sync_us);
         log_change("link", before.link, now.link, round_trip_us);
-        let body = encode_words(&[
-            self.meter.reported_us(),
-            round_trip_us.unwrap_or(u64::MAX),
-            u64::from(now.disk) | u64::from(now.link) << 1,
-        ]);
+        let flags = u64::from(now.disk) | (u64::from(now.link) << 1);
+        let body = encode_words(&[self.meter.reported_us(), flags]);
         latencies.receive(cluster.id(), &body);
         cluster.broadcast(kind::LATENCY, METADATA_GROUP, &body);
     }
@@ -180,31 +168,6 @@ impl LatencyWatch {
         let probed_us = finished?.now_or_never()?.ok()?.ok()?;
         self.meter.record(probed_us);
         Some(probed_us)
-    }
-
-    /// Pings the peers, and returns the round trip to a majority as of the earlier pings.
-    fn measure_link(
-        &mut self,
-        cluster: &Arc<ClusterNode>,
-        peers: &BTreeSet<u64>,
-        voters: usize,
-        delay: Duration,
-    ) -> Option<u64> {
-        keep(&mut self.delays_us, micros(delay));
-        for peer in peers.iter().copied() {
-            let (shared, sent) = (Arc::clone(cluster), Instant::now());
-            let on_response = move |response: Option<_>| {
-                if response.is_some() {
-                    let mut all = shared.health.latencies.round_trips_us.lock();
-                    keep(all.entry(peer).or_default(), micros(sent.elapsed()));
-                }
-            };
-            cluster.request(peer, RequestKind::Clock, &[], Box::new(on_response));
-        }
-        let mut all = cluster.health.latencies.round_trips_us.lock();
-        all.retain(|peer, _| peers.contains(peer));
-        let least = all.values().filter_map(|recent| recent.iter().min());
-        majority_round_trip(least.copied().collect(), voters)
     }
 }
 

@@ -85,7 +85,6 @@ impl ClusterNode {
         loop {
             let line = next_line();
             tokio::time::sleep_until(line).await;
-            let delay = line.elapsed();
             let Some(node) = self.node() else { return };
             let is_sample_due = line >= sampled_at + SAMPLE_INTERVAL;
             if is_sample_due {
@@ -97,7 +96,7 @@ impl ClusterNode {
             // Peers learn that this node declines leaderships one sample before it sheds any.
             let was_slow = watch.latency.slowness() != Slowness::default();
             if is_sample_due {
-                watch.latency.sample(&self, &node, delay);
+                watch.latency.sample(&self, &node);
                 watch.alarm.observe(Sample::Well);
             }
             if !is_cluster_wide {

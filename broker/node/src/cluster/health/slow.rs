@@ -15,6 +15,8 @@ const SAMPLE_US: u64 = SAMPLE_INTERVAL.as_micros() as u64;
 const SLOW_FACTOR: u64 = 4;
 /// The excess of slow samples over others at which the node is slow: 2 s.
 const TRIP_SAMPLES: u32 = 8;
+/// A link needs this many fewer, because each round trip is already the minimum of 1.6 s.
+const LINK_HEAD_START: u32 = 3;
 /// The well samples that end a probation: 10 s. The number doubles with each relapse, to 160 s.
 const PROBATION_MIN: u32 = 40;
 const PROBATION_MAX: u32 = 640;
@@ -42,12 +44,6 @@ fn nth_smallest(mut values: Vec<u64>, rank: usize) -> Option<u64> {
     values.get(rank.checked_sub(1)?).copied()
 }
 
-/// The round trip in which a node reaches a majority of `voters`, given its round trips to peers.
-/// One slow link between two nodes does not raise it.
-pub fn majority_round_trip(round_trips: Vec<u64>, voters: usize) -> Option<u64> {
-    nth_smallest(round_trips, voters / 2)
-}
-
 /// Compares this node's latency with the latency that a majority of `voters` achieves without it.
 pub fn compare(own: Option<u64>, peers: Vec<u64>, voters: usize, margin_us: u64) -> Sample {
     let Some((own, reference)) = own.zip(nth_smallest(peers, voters / 2 + 1)) else {
@@ -70,6 +66,8 @@ pub fn compare(own: Option<u64>, peers: Vec<u64>, voters: usize, margin_us: u64)
 pub struct Probation {
     /// The excess of slow samples over others, outside a probation.
     score: u32,
+    /// By how many samples the threshold for `score` is lowered.
+    head_start: u32,
     /// The well samples that are still needed; 0 outside a probation.
     remaining: u32,
     /// The length of the current or the last probation.
@@ -79,6 +77,14 @@ pub struct Probation {
 }
 
 impl Probation {
+    /// A probation for round trips, which starts sooner.
+    pub fn for_link() -> Probation {
+        Probation {
+            head_start: LINK_HEAD_START,
+            ..Probation::default()
+        }
+    }
+
     /// Whether the probation is running.
     pub fn is_active(&self) -> bool {
         self.remaining > 0
@@ -112,7 +118,7 @@ impl Probation {
         }
         self.relapse = self.relapse.saturating_sub(1);
         match sample {
-            Sample::Slow if self.score + 1 >= TRIP_SAMPLES => self.start(),
+            Sample::Slow if self.head_start + self.score + 1 >= TRIP_SAMPLES => self.start(),
             Sample::Slow => self.score += 1,
             Sample::Well | Sample::Marginal => self.score = self.score.saturating_sub(1),
             Sample::Unknown => {}
@@ -213,11 +219,9 @@ mod tests {
     }
 
     #[test]
-    fn one_slow_link_does_not_make_its_ends_slow() {
-        assert_eq!(majority_round_trip(vec![200, 1], 3), Some(1));
-        assert_eq!(majority_round_trip(vec![200, 210], 3), Some(200));
-        assert_eq!(majority_round_trip(vec![9, 1, 200, 200], 5), Some(9));
-        assert_eq!(majority_round_trip(Vec::new(), 1), None);
+    fn probation_of_a_link_starts_sooner() {
+        let mut link = Probation::for_link();
+        assert_eq!(until_change(&mut link, Sample::Slow), Some(5));
     }
 
     #[test]

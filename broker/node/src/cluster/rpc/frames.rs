@@ -40,8 +40,8 @@ pub(crate) mod kind {
     pub const LEADS_MAJORITY: u8 = 9;
     /// A member of a group that the sender leads lags far behind: `member u64`.
     pub const IS_LAGGING: u8 = 10;
-    /// The sender's latencies, from cluster version 3 on: `sync_us u64, round_trip_us u64, slow
-    /// u64`. Bit 0 of `slow` is the disk, and bit 1 the link.
+    /// The sender's disk latency and what is slow on it, from cluster version 3 on: `sync_us u64,
+    /// slow u64`. Bit 0 of `slow` is the disk, and bit 1 the link.
     pub const LATENCY: u8 = 24;
     /// The replica of a sender that has an alarm, from cluster version 3 on: `applied_index u64,
     /// messages u64, bytes u64, free_bytes u64`.
