@@ -62,7 +62,7 @@ pub struct World {
     /// What all nodes have in common.
     pub common: Arc<Common>,
     looked_ms: u64,
-    sick: sick::Sickness,
+    sick: sick::SickNodes,
     phase: Arc<Mutex<Phase>>,
 }
 
@@ -530,7 +530,7 @@ impl Plan {
 pub fn run(level: Level, seed: u64, loud: bool) -> Result<Report, Box<Violation>> {
     name_seed_in_panics(seed);
     let mut runtime = NodeRuntime::with_seed(seed);
-    runtime.block_on(simulate(level, seed, loud, None, None))
+    runtime.block_on(simulate(level, seed, loud, None, None, None))
 }
 
 /// Runs a seed of the broker's level in which nothing fails, but something is slow.
@@ -540,7 +540,14 @@ pub fn run(level: Level, seed: u64, loud: bool) -> Result<Report, Box<Violation>
 pub fn run_slow(slowness: Slowness, seed: u64, loud: bool) -> Result<Report, Box<Violation>> {
     name_seed_in_panics(seed);
     let mut runtime = NodeRuntime::with_seed(seed);
-    runtime.block_on(simulate(Level::Broker, seed, loud, Some(slowness), None))
+    runtime.block_on(simulate(
+        Level::Broker,
+        seed,
+        loud,
+        Some(slowness),
+        None,
+        None,
+    ))
 }
 
 /// Runs a seed of the broker's level in which `sickness` happens to the disks.
@@ -550,7 +557,14 @@ pub fn run_slow(slowness: Slowness, seed: u64, loud: bool) -> Result<Report, Box
 pub fn run_repair(sickness: Sickness, seed: u64, loud: bool) -> Result<Report, Box<Violation>> {
     name_seed_in_panics(seed);
     let mut runtime = NodeRuntime::with_seed(seed);
-    runtime.block_on(simulate(Level::Broker, seed, loud, None, Some(sickness)))
+    runtime.block_on(simulate(
+        Level::Broker,
+        seed,
+        loud,
+        None,
+        Some(sickness),
+        None,
+    ))
 }
 
 thread_local! {
@@ -620,7 +634,7 @@ async fn simulate(
         armed: BTreeSet::new(),
         changes: plan.changes,
         looked_ms: 0,
-        sick: sick::Sickness::new(seed),
+        sick: sick::SickNodes::new(seed),
         common: Arc::new(Common {
             level: plan.level,
             groups: plan.groups,

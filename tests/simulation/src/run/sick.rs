@@ -51,7 +51,14 @@ pub enum Episode {
 pub fn run_episode(episode: Episode, seed: u64) -> Result<Report, Box<Violation>> {
     name_seed_in_panics(seed);
     let mut runtime = NodeRuntime::with_seed(seed);
-    runtime.block_on(simulate(Level::Broker, seed, false, None, Some(episode)))
+    runtime.block_on(simulate(
+        Level::Broker,
+        seed,
+        false,
+        None,
+        None,
+        Some(episode),
+    ))
 }
 
 impl Plan {
@@ -64,7 +71,7 @@ impl Plan {
 }
 
 /// The sick nodes of a run.
-pub(super) struct Sickness {
+pub(super) struct SickNodes {
     random: Random,
     raises_alarms: bool,
     /// The nodes that have an alarm, and until when.
@@ -77,10 +84,10 @@ pub(super) struct Sickness {
     transferred_ms: BTreeMap<(u64, u32), u64>,
 }
 
-impl Sickness {
-    pub(super) fn new(seed: u64) -> Sickness {
+impl SickNodes {
+    pub(super) fn new(seed: u64) -> SickNodes {
         let mut random = Random::new(!seed);
-        Sickness {
+        SickNodes {
             raises_alarms: random.one_in(3),
             random,
             alarms: BTreeMap::new(),
