@@ -22,7 +22,7 @@ use crate::error::Damage;
 /// The format written, and the only one read.
 const FORMAT_VERSION: u32 = 1;
 const MAGIC: [u8; 8] = *b"LEVCHKP\n";
-const HEADER_BYTES: usize = 80;
+pub(crate) const HEADER_BYTES: usize = 80;
 const SUFFIX: &str = ".checkpoint";
 const TEMPORARY_SUFFIX: &str = ".checkpoint-new";
 /// Bytes of a checkpoint's name.
@@ -88,7 +88,10 @@ pub enum CheckpointError {
     TooLarge(usize),
 }
 
-fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> CheckpointError {
+pub(crate) fn failed(
+    action: &'static str,
+    path: &Path,
+) -> impl FnOnce(io::Error) -> CheckpointError {
     let path = path.to_path_buf();
     move |source| CheckpointError::Io {
         action,

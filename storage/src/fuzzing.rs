@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use crate::disk::Disk;
 use crate::disk::sim::SimDisk;
+use crate::index_file::IndexFile;
 use crate::journal::segment::{Identity, SEGMENT_HEADER_BYTES, encode_header, segment_path};
 use crate::record::{self, ALIGN_BYTES, HEADER_BYTES};
 use crate::{Journal, JournalConfig, JournalError, Location, Record, RecordKind, checkpoint};
@@ -93,6 +94,7 @@ pub fn recovery(data: &[u8]) {
 
 /// Bytes as a checkpoint: never a panic, and one that is accepted is the one that was written.
 pub fn checkpoint(data: &[u8]) {
+    index_file(data);
     let (path, dir) = (Path::new("a.checkpoint"), Path::new(""));
     let Ok(found) = checkpoint::decode(Bytes::copy_from_slice(data), path) else {
         return;
@@ -103,6 +105,27 @@ pub fn checkpoint(data: &[u8]) {
     let bytes = disk.content(path).unwrap_or_default();
     // Bytes 12 to 16 and 44 to 48 are zero in format 1; the checksum covers them.
     assert_eq!(bytes, data);
+}
+
+/// Bytes as an index file, and as the blocks of one: never a panic, and an open file is readable.
+fn index_file(data: &[u8]) {
+    let (disk, dir) = (SimDisk::new(), Path::new(""));
+    let blocks: Vec<&[u8]> = data.chunks(50).collect();
+    let Ok(file) = IndexFile::write(&disk, dir, [0; 16], (1, 1), &blocks) else {
+        return;
+    };
+    for (slot, block) in (0..).zip(&blocks) {
+        assert!(file.read(slot).is_ok_and(|read| read == *block));
+    }
+    disk.set_content(&file.id().path(dir), data);
+    let mut count = 0;
+    let mut accept = |_: &[u8]| {
+        count += 1;
+        true
+    };
+    if let Ok(file) = IndexFile::open(&disk, dir, file.id(), &mut accept) {
+        assert!((0..count).all(|slot| file.read(slot).is_ok()));
+    }
 }
 
 fn open(disk: &SimDisk, dir: &Path) -> Result<(Arc<Journal>, Vec<Record>), JournalError> {

@@ -14,6 +14,7 @@ pub mod checkpoint;
 pub mod disk;
 mod error;
 pub mod fuzzing;
+pub mod index_file;
 mod journal;
 mod location;
 pub mod record;

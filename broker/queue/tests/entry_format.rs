@@ -341,6 +341,25 @@ fn a_damaged_checkpoint_is_an_error_or_another_checkpoint() {
     damage(&good);
 }
 
+#[test]
+fn a_compact_checkpoint_has_these_bytes_and_survives_damage() {
+    let state = restored();
+    let good = checkpoint::encode_as(&state, checkpoint::Format::SELF_CONTAINED);
+    assert_eq!(
+        hex(&good),
+        hex(&unhex(
+            "03000000 02000000
+            0500000000000000 09 04 f403 02
+            02 0c 0b c801 01 03 c801 b309 03 02 64 00
+            00
+            02 0201 0604 00
+            0600000000000000 00 00 00 00 00 00"
+        ))
+    );
+    assert_eq!(checkpoint::decode(&good), Ok(state));
+    damage(&good);
+}
+
 /// What the TTLs of a queue's messages were is behind all else of it. No message has come, so the log does not say yet which one holds.
 #[test]
 fn a_checkpoint_has_the_ttls_of_messages() {
@@ -425,6 +444,8 @@ fn write_the_corpus() {
     write("entry/range_past_the_end", &far);
     let good = checkpoint::encode(&restored());
     write("checkpoint/two_queues", &good);
+    let compact = checkpoint::encode_as(&restored(), checkpoint::Format::SELF_CONTAINED);
+    write("checkpoint/compact", &compact);
     write("checkpoint/empty", &checkpoint::encode(&[]));
     let mut far = good.clone();
     far[56..64].fill(0xff);

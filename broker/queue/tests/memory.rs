@@ -8,8 +8,8 @@ use std::cell::Cell;
 
 use common::{FakeLink, Node, durable, id_of, message, spec};
 use leveret_queue::{
-    ConsumerSlot, ConsumerSpec, Effects, EntryBuilder, Location, Machine, NoStore, Settings, Store,
-    StoreError, Stored, UnackedRange,
+    BatchBuilder, ConsumerSlot, ConsumerSpec, Effects, EntryBuilder, Location, Machine, NoStore,
+    Replica, SessionId, Settings, Store, StoreError, Stored, UnackedRange,
 };
 
 thread_local! {
@@ -137,6 +137,49 @@ fn a_deep_backlog_costs_runs() {
     assert_eq!(machine.queue(Q).expect("there").depth().ready, 1_000_000);
     let bytes = heap() - before;
     assert!(bytes < 100_000, "{bytes} bytes for a million messages");
+}
+
+/// Publishes in turn to `queues` queues, so far apart that each message is a run of its own.
+fn interleave(machine: &mut Machine, replica: &mut Replica, queues: u64, turns: u64) {
+    for turn in 0..turns {
+        let mut builder = EntryBuilder::default();
+        for id in 0..queues {
+            builder.enqueue(&[id], &message(&[b"m"]), true);
+        }
+        let mut effects = Effects::default();
+        machine.admit(&mut builder, 0, &Elsewhere, &mut effects);
+        let mut batch = BatchBuilder::default();
+        let session = SessionId {
+            node: 1,
+            incarnation: 1,
+        };
+        batch.entry(session, turn + 1, &builder.finish(None));
+        let at = Location(((turn / 256) << 32) | ((turn % 256) << 18));
+        let applied = replica.apply(&batch.finish(None), at, Location::START);
+        let applied = applied.expect("a good batch");
+        let led = machine.apply_batch(&applied, at, 0, &Elsewhere, &mut effects);
+        assert_eq!((led, effects.failure), (Ok(()), None));
+    }
+}
+
+#[test]
+fn interleaved_backlogs_cost_a_leader_and_its_replica_under_8_bytes_a_message() {
+    const QUEUES: u64 = 10;
+    const TURNS: u64 = 3000;
+    let mut replica = Replica::new();
+    (0..QUEUES).for_each(|id| replica.create(id, 0));
+    let settings = (0..QUEUES).map(|id| (id, durable()));
+    let mut machine = Machine::lead(0, &replica, settings, Location::START, 0);
+    let before = heap();
+    interleave(&mut machine, &mut replica, QUEUES, TURNS);
+    machine.unpin(&mut (0..QUEUES).collect());
+    machine.share_index(&replica, &mut (0..QUEUES).collect());
+    let tenths = (heap() - before) * 10 / (QUEUES * TURNS) as i64;
+    assert!(tenths < 55, "{tenths} tenths of a byte for each message");
+    assert_eq!(machine.check(), Ok(()));
+    for (id, state) in machine.snapshot() {
+        assert_eq!(state.levels, replica.queue(id).expect("created").levels);
+    }
 }
 
 /// One message that stays unacknowledged costs no memory for those that come and go after it.

@@ -122,6 +122,22 @@ fn messages_over_the_delivery_limit_are_dead_lettered_in_order() {
     );
 }
 
+#[test]
+fn messages_requeued_in_any_order_wait_in_their_old_order() {
+    const COUNT: u64 = 3000;
+    let mut node = node(durable());
+    let link = FakeLink::new(usize::MAX >> 8);
+    let slot = attach(&mut node, spec(&link, 1));
+    publish_at_once(&mut node, COUNT, true);
+    node.call(|m, now, s, e| m.cancel(Q, slot, now, s, e));
+    node.publish_ids(Q, COUNT..COUNT + 10, true);
+    for number in (0..COUNT).map(|n| n * 1237 % COUNT + 1) {
+        node.call(|m, now, s, e| m.reject(Q, &[range(slot, number, 1)], true, now, s, e));
+    }
+    node.machine.check().expect("invariants");
+    assert_eq!(node.drain(Q), (0..COUNT + 10).collect::<Vec<_>>());
+}
+
 /// Small messages in one entry.
 fn publish_at_once(node: &mut Node, count: u64, journal: bool) {
     let mut builder = EntryBuilder::with_capacity(1 << 20);

@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 
 use crate::Pins;
 use crate::damage::ReadFailures;
+use crate::index::IndexStore;
 use crate::reader::Reader;
 
 /// The group id of all records in the pager.
@@ -49,6 +50,7 @@ pub struct BodyStore {
     under_way: Arc<UnderWay>,
     pins: Pins,
     pub(crate) reader: Reader,
+    index: IndexStore,
 }
 
 /// What was written to one pager segment. A message counts once for each queue that holds it.
@@ -111,6 +113,7 @@ impl BodyStore {
             pager_pause: Mutex::new(Instant::now()),
             under_way: Arc::default(),
             pins: Pins::default(),
+            index: IndexStore::default(),
         }
     }
 
@@ -122,6 +125,11 @@ impl BodyStore {
             segment.messages += messages;
             segment.bytes += messages * each;
         }
+    }
+
+    /// The files of the queues' index.
+    pub fn index(&self) -> &IndexStore {
+        &self.index
     }
 
     /// The pins that keep segments for backups.

@@ -47,6 +47,7 @@
 //! | [`digests`] | state digests for `leveret ctl check_mirrors` |
 //! | [`BodyStore`] | message bodies on disk, on standalone nodes too |
 //! | [`slices`] | the group lock, which reports holds of over 100 ms |
+//! | [`index`] | the queues' index in files, on standalone nodes too |
 //! | [`blocking`] | large copies that must not stall the async runtime |
 //!
 //! [`Session`]: session::Session
@@ -69,6 +70,7 @@ mod body_store;
 mod compat;
 pub mod damage;
 pub mod digests;
+pub mod index;
 pub mod leader;
 mod live;
 pub mod message;

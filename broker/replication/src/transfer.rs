@@ -44,9 +44,10 @@ pub fn source(group: &Arc<ReplicatedGroup>) -> Arc<dyn SnapshotSource> {
 impl SnapshotSource for Source {
     fn open(&self, have: &[u8]) -> io::Result<Box<dyn SnapshotChunks>> {
         let have = staging::decode(have)?;
+        let format = self.group.store().index().transfer_format();
         Ok(Box::new(Chunks {
             group: Arc::clone(&self.group),
-            state: Bytes::from(self.replica.encode()),
+            state: Bytes::from(self.replica.encode_as(format)),
             messages: Outgoing::new(self.group.id(), &self.replica, &have),
             _pinned: Arc::clone(&self.replica),
         }))

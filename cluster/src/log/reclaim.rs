@@ -66,6 +66,9 @@ pub trait Reclaim: Send + Sync {
     /// Takes a snapshot of the group's current state.
     fn snapshot(&self) -> Snapshot;
 
+    /// Called when the state of the last snapshot is the group's durable checkpoint.
+    fn checkpointed(&self, _state: &[u8]) {}
+
     /// Appends the group's live messages in `segments` to the journal again, up to about
     /// `bytes_max` bytes. Returns the bytes written.
     ///
@@ -82,6 +85,7 @@ pub trait Reclaim: Send + Sync {
 
 /// Checkpoints the group's current state. The checkpoint is durable when this returns.
 fn checkpoint(store: &LogStore, group: &dyn Reclaim) -> Result<Snapshot, ReclaimError> {
+    let _one_at_a_time = store.checkpointing.lock();
     let snapshot = group.snapshot();
     // A checkpoint must not include entries that a power cut could still lose.
     store.journal().wait_durable(snapshot.covers)?;
@@ -91,6 +95,7 @@ fn checkpoint(store: &LogStore, group: &dyn Reclaim) -> Result<Snapshot, Reclaim
         snapshot.next_index,
         &snapshot.state,
     )?;
+    group.checkpointed(&snapshot.state);
     Ok(snapshot)
 }
 

@@ -153,6 +153,8 @@ pub struct LogStore {
     data_version: AtomicU16,
     /// Held while the data version is written.
     raising_version: parking_lot::Mutex<()>,
+    /// Held from the snapshot of a local group until its checkpoint is complete.
+    pub(super) checkpointing: parking_lot::Mutex<()>,
 }
 
 impl std::fmt::Debug for LogStore {
@@ -306,6 +308,7 @@ impl LogStore {
             data_dir: config.dir.clone(),
             data_version: AtomicU16::new(data_version),
             raising_version: parking_lot::Mutex::new(()),
+            checkpointing: parking_lot::Mutex::new(()),
         };
         let recovered = Recovered {
             report,
@@ -365,6 +368,11 @@ impl LogStore {
     pub fn group_log(&self, group: GroupId, recovered: &Recovered) -> GroupLog {
         let next = recovered.next_index.get(&group).copied().unwrap_or(1);
         GroupLog::new(group, next, Arc::clone(&self.journal))
+    }
+
+    /// The disk and the directory of the checkpoints.
+    pub fn checkpoint_dir(&self) -> (&dyn Disk, &Path) {
+        (&*self.disk, &self.checkpoints)
     }
 
     /// The journal.

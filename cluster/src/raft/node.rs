@@ -11,7 +11,7 @@ use super::group::{GroupConfig, RaftGroup, StartError};
 use super::network::GroupNetwork;
 use super::runtime::NodeRuntime;
 use super::snapshot::{SnapshotSink, SnapshotSource};
-use super::state_machine::{Committed, Machine, Unapplied};
+use super::state_machine::{Committed, Machine, PendingCheckpoint, Unapplied};
 use crate::{LogStore, METADATA_GROUP, RecoveredGroup};
 
 /// A group of a node, whatever its state machine is.
@@ -31,6 +31,10 @@ impl Machine for AnyMachine {
 
     fn checkpoint(&mut self) -> Vec<u8> {
         self.0.checkpoint()
+    }
+
+    fn begin_checkpoint(&mut self) -> Box<dyn PendingCheckpoint> {
+        self.0.begin_checkpoint()
     }
 
     fn restore(&mut self, state: Bytes) -> io::Result<()> {

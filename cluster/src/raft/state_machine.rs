@@ -73,6 +73,22 @@ pub struct Unapplied {
 const UNAPPLIED_ADVICE: &str = "If other nodes run a newer release, upgrade this node. Otherwise run \
     `leveret ctl forget_cluster_node` for it on another node, and start it with an empty data directory";
 
+/// A machine's state at one moment, to be encoded on a thread that may block.
+pub trait PendingCheckpoint: Send + Sync {
+    /// Returns what [`Machine::checkpoint`] would have returned. Called at most once, and never
+    /// while another checkpoint of the group is being written.
+    fn encode(&mut self) -> Vec<u8>;
+
+    /// Called when `state`, the result of [`PendingCheckpoint::encode`], is the durable checkpoint.
+    fn written(&mut self, _state: &[u8]) {}
+}
+
+impl PendingCheckpoint for Vec<u8> {
+    fn encode(&mut self) -> Vec<u8> {
+        std::mem::take(self)
+    }
+}
+
 /// What a group replicates. Deterministic: the same entries give the same state on every member, but for locations.
 pub trait Machine: Send + 'static {
     /// Applies entries in order. It stops at an entry that it cannot apply, and reports that entry through [`Machine::failure`].
@@ -86,6 +102,12 @@ pub trait Machine: Send + 'static {
 
     /// All of its state, with this node's locations; at most 1 GiB.
     fn checkpoint(&mut self) -> Vec<u8>;
+
+    /// Takes the state for a checkpoint. No entry is applied meanwhile, so a machine with a large
+    /// state should leave the encoding to the result.
+    fn begin_checkpoint(&mut self) -> Box<dyn PendingCheckpoint> {
+        Box::new(self.checkpoint())
+    }
 
     /// Begins as [`Machine::checkpoint`] left it. Called at most once, before anything else.
     ///
@@ -191,7 +213,7 @@ impl<R: AsyncRuntime> Writer<R> {
         &self,
         number: u64,
         head: Head,
-        state: Vec<u8>,
+        mut pending: Box<dyn PendingCheckpoint>,
         position: Position,
     ) -> io::Result<()> {
         let (told, waits) = R::Oneshot::channel();
@@ -213,14 +235,16 @@ impl<R: AsyncRuntime> Writer<R> {
         let (store, group) = (Arc::clone(&self.store), self.log.group());
         let manual = store.mode().manual;
         let known = Arc::clone(&self.state);
-        let write = move || {
-            let data = head.encode(&state);
+        let mut write = move || {
             let _one = known.writing.lock();
             if known.covered().applied > covered.applied {
                 // A snapshot was installed meanwhile, and what this one needs of the log may be gone.
                 return Ok(());
             }
+            let state = pending.encode();
+            let data = head.encode(&state);
             store.write_raft_checkpoint(group, covered.replay_from, covered.applied, &data)?;
+            pending.written(&state);
             *known.inner.lock() = covered;
             Ok(())
         };
@@ -308,7 +332,9 @@ impl<R: AsyncRuntime, M: Machine> StateMachine<R, M> {
                     ..Head::default()
                 };
                 let number = state.begin();
-                writer.write(number, head, Vec::new(), position).await?;
+                writer
+                    .write(number, head, Box::new(Vec::new()), position)
+                    .await?;
                 (None, StoredMembership::default())
             }
         };
@@ -377,7 +403,7 @@ impl<R: AsyncRuntime, M: Machine> StateMachine<R, M> {
             false => SnapshotHandle::Local,
         };
         let number = self.writer.state.begin();
-        let state = self.machine.get_mut().checkpoint();
+        let state = self.machine.get_mut().begin_checkpoint();
         // Again: messages may have been moved since, and the state has their new places.
         position.end = self.writer.store.journal().end();
         Builder {
@@ -531,7 +557,7 @@ impl<R: AsyncRuntime, M: Machine> RaftStateMachine<Types<R>> for StateMachine<R,
         loop {
             // Before the state: who asks for a checkpoint from now on gets a later one.
             let number = self.writer.state.begin();
-            let state = self.machine.get_mut().checkpoint();
+            let state = self.machine.get_mut().begin_checkpoint();
             // Again: messages may have been moved since, and the state has their new places.
             position.end = self.writer.store.journal().end();
             let head = head.clone();
@@ -597,7 +623,7 @@ pub struct Builder<R> {
     number: u64,
     head: Head,
     meta: SnapshotMeta,
-    state: Vec<u8>,
+    state: Box<dyn PendingCheckpoint>,
     position: Position,
     handle: SnapshotHandle,
     writer: Writer<R>,
@@ -615,7 +641,7 @@ impl<R: AsyncRuntime> RaftSnapshotBuilder<Types<R>> for Builder<R> {
     async fn build_snapshot(
         &mut self,
     ) -> Result<Snapshot<CommittedLeaderId, MemberId, (), SnapshotHandle>, io::Error> {
-        let state = std::mem::take(&mut self.state);
+        let state = std::mem::replace(&mut self.state, Box::new(Vec::new()));
         let head = self.head.clone();
         let number = self.number;
         match self.writer.write(number, head, state, self.position).await {

@@ -209,6 +209,7 @@ impl Node {
             // The next scrub tries again if this fails.
             let _ = self.store.rewrite_markers();
         }
+        self.bodies.index().rewrite(name);
         self.damage.request_checkpoint();
     }
 }

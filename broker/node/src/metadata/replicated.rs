@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use leveret_cluster::raft::snapshot::{MemorySink, SnapshotSink, SnapshotSource, memory_source};
-use leveret_cluster::raft::state_machine::{Committed, Machine, Unapplied};
+use leveret_cluster::raft::state_machine::{Committed, Machine, PendingCheckpoint, Unapplied};
 use leveret_cluster::raft::types::lasting_term;
 use leveret_cluster::version::{NEWEST, Version};
 use leveret_queue::{Location, SessionId};
@@ -355,6 +355,10 @@ impl Machine for QueueMachine {
 
     fn checkpoint(&mut self) -> Vec<u8> {
         self.group.checkpoint()
+    }
+
+    fn begin_checkpoint(&mut self) -> Box<dyn PendingCheckpoint> {
+        self.group.begin_checkpoint()
     }
 
     fn restore(&mut self, state: Bytes) -> io::Result<()> {

@@ -574,21 +574,30 @@ impl Reclaim for QueueGroup {
 
     fn snapshot(&self) -> Snapshot {
         let state = self.state.lock();
-        let queues = state.machine.snapshot();
+        let frozen = state.machine.freeze();
         let covers = state.log.journal().end();
         let next_index = state.log.next_index();
         drop(state);
+        let queues = frozen.into_states();
         let mut live = BTreeMap::new();
         for (id, queue) in &queues {
             self.store.add_live(*id, queue, &mut live);
         }
         self.store.add_pinned(&mut live);
+        let states = queues.iter().map(|(_, queue)| queue);
+        let state = self.store.index().encode(self.id, states, |format| {
+            leveret_queue::checkpoint::encode_as(&queues, format)
+        });
         Snapshot {
             live,
-            state: leveret_queue::checkpoint::encode(&queues),
+            state,
             covers,
             next_index,
         }
+    }
+
+    fn checkpointed(&self, state: &[u8]) {
+        self.store.index().written(self.id, state);
     }
 
     fn relocate(&self, segments: &[u32], bytes_max: u64) -> Result<u64, ReclaimError> {

@@ -140,7 +140,7 @@ impl Node {
         let clock = Clock::default();
         let stop = Arc::new(Stop::default());
         let on_failure = Arc::clone(&stop);
-        let mut recovery = Recovery::default();
+        let mut recovery = Recovery::new(Arc::clone(&disk), &config.node.data_dir);
         let store_config = LogStoreConfig {
             dir: config.node.data_dir.clone(),
             segment_size_bytes: u32::try_from(config.journal.segment_size_bytes)
@@ -162,6 +162,7 @@ impl Node {
             metadata,
             mut machines,
             missing,
+            ..
         } = recovery;
         if let Some(&group) = missing.first() {
             let source =
@@ -256,6 +257,7 @@ impl Node {
             store: Arc::new(store),
             config,
         };
+        node.bodies.index().attach(&node.store);
         node.tracing.sync_firehose(&node.topology.read());
         let report = StartReport {
             recovery: recovered.report.clone(),

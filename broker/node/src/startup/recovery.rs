@@ -1,9 +1,13 @@
 //! Rebuilds the metadata and the local queue machines from checkpoints and the journal.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use leveret_cluster::{GroupId, METADATA_GROUP, Replica};
 use leveret_queue::{Machine, Settings, checkpoint};
+use leveret_replication::index;
+use leveret_storage::disk::Disk;
 use leveret_storage::{Record, ReplayError};
 use leveret_topology::Outcome;
 
@@ -22,9 +26,19 @@ pub(crate) struct Recovery {
     /// The groups that have queues in the metadata's checkpoint, and no checkpoint of their own. A
     /// round writes the metadata's last, so their files were lost.
     pub(crate) missing: BTreeSet<GroupId>,
+    /// Where the index files are. Without it, a checkpoint that names one is refused.
+    index_dir: Option<(Arc<dyn Disk>, PathBuf)>,
 }
 
 impl Recovery {
+    /// Starts the recovery of the node in `data_dir`.
+    pub(crate) fn new(disk: Arc<dyn Disk>, data_dir: &Path) -> Recovery {
+        Recovery {
+            index_dir: Some((disk, data_dir.join("checkpoints"))),
+            ..Recovery::default()
+        }
+    }
+
     fn machine(&mut self, group: GroupId) -> Result<&mut Machine, ReplayError> {
         if group == METADATA_GROUP || group > GROUPS_MAX {
             return Err(format!("group {group} cannot hold queues").into());
@@ -74,7 +88,12 @@ impl Replica for Recovery {
             return Ok(());
         }
         self.missing.remove(&group);
-        let queues = checkpoint::decode(state)?;
+        let queues = match &self.index_dir {
+            Some((disk, dir)) => index::decode(&**disk, dir, group, |load| {
+                checkpoint::decode_with(state, load)
+            })?,
+            None => checkpoint::decode(state)?,
+        };
         let machine = self.machine(group)?;
         for (id, state) in queues {
             machine.restore(id, state);

@@ -23,6 +23,7 @@ mod actions;
 mod capture;
 mod check;
 mod damage;
+mod checkpoint;
 mod link;
 mod memory;
 mod node_events;
@@ -52,6 +53,7 @@ use leveret_queue::{DeadLetter, Location, QueueId, Replica, Settings};
 use parking_lot::Mutex;
 
 use self::actions::{Action, SharedActions};
+pub(crate) use self::checkpoint::replica_bytes;
 use self::pending_delete::PendingDelete;
 use self::refusals::Refusals;
 use self::state::LeaderState;

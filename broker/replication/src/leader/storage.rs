@@ -1,4 +1,4 @@
-//! The group's stored state on this node: journal compaction, checkpoints and generations.
+//! The group's stored state on this node: journal compaction and generations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -11,7 +11,7 @@ use leveret_queue::{Location, QueueId, QueueState, Replica, Seq};
 
 use super::ReplicatedGroup;
 use super::refusals::Refusals;
-use crate::staging::{Staging, decode_records};
+use crate::staging::Staging;
 use crate::{BodyStore, RELOCATE_SLICE, Relocate};
 
 /// Estimated journal bytes of a message besides its body.
@@ -179,32 +179,6 @@ impl ReplicatedGroup {
     /// The store that holds the group's message bodies.
     pub fn store(&self) -> &Arc<BodyStore> {
         &self.store
-    }
-
-    /// Encodes a checkpoint: the locations of staged records (`Staging::encode_records`, empty if
-    /// there are none), `reserved u64`, then the replica.
-    pub fn checkpoint(&self) -> Vec<u8> {
-        let state = self.state.lock();
-        let mut out = self.staging.encode_records();
-        out.extend_from_slice(&[0; 8]);
-        out.extend_from_slice(&state.replica.encode());
-        out
-    }
-
-    /// Restores the replica from the output of [`ReplicatedGroup::checkpoint`].
-    ///
-    /// # Errors
-    /// Returns an error if the bytes are not a valid checkpoint.
-    pub fn restore(&self, bytes: &[u8]) -> std::io::Result<()> {
-        let (_, bytes) = decode_records(bytes)?;
-        let rest = bytes
-            .get(8..)
-            .ok_or_else(|| std::io::Error::other("a checkpoint is too short"))?;
-        let replica = Replica::decode(rest).map_err(std::io::Error::other)?;
-        let mut state = self.state.lock();
-        *self.refusals.lock() = Refusals::from_checkpoint(&replica);
-        state.replica = replica;
-        Ok(())
     }
 
     /// Steps down and replaces the replica with one received in a snapshot.

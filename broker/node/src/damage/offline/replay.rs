@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 use std::path::Path;
+use std::sync::Arc;
 
 use leveret_cluster::{GroupId, METADATA_GROUP, Replica};
 use leveret_queue::{QueueId, QueueState, Seq};
 use leveret_replication::damage::{Unseen, visit_messages};
 use leveret_stats::Loss;
+use leveret_storage::disk::RealDisk;
 use leveret_storage::offline::Survey;
 use leveret_storage::{Damage, DamagedRange, Location, Record, RecordKind, record};
 
@@ -180,7 +182,10 @@ pub(super) fn run(
     survey: &mut Survey<'_>,
     from: Location,
 ) -> Result<Effects, Error> {
-    let mut replay = Replay::default();
+    let mut replay = Replay {
+        recovery: Recovery::new(Arc::new(RealDisk), data_dir),
+        ..Replay::default()
+    };
     for found in &checkpoints.intact {
         replay.recovery.restore(found.covers.group, &found.data)?;
         replay

@@ -8,8 +8,10 @@ use leveret_cluster::name::NodeName;
 use leveret_cluster::{METADATA_GROUP, is_durable};
 use leveret_config::Config;
 use leveret_queue::{EntryBuilder, NewMessage, QueueState, Store};
+use leveret_storage::checkpoint;
 use leveret_storage::disk::Disk;
 use leveret_storage::disk::sim::{Fault, SimDisk};
+use leveret_storage::index_file::IndexId;
 use leveret_topology::{ApplyTo, Command, HOLD_POLICY, SetPolicy};
 
 use super::listed::{Obstacle, obstacle};
@@ -269,6 +271,50 @@ fn unfinished_restore_or_pending_restart_refuses_the_conversion() {
     let refusal = super::accept(&node, &joiner).expect_err("restarting");
     assert!(refusal.contains("is restarting"), "{refusal}");
     assert!(!node.stop().is_converting());
+}
+
+#[test]
+fn index_files_survive_a_restart_and_move_to_the_replicated_group() {
+    const COUNT: u32 = 34_000;
+    let disk = SimDisk::new();
+    let node = filled(&disk, 0, 4);
+    let queue = node.topology().queues().find(|q| q.durable).cloned();
+    let queue = queue.expect("declared");
+    for first in (0..COUNT).step_by(10) {
+        let mut entry = EntryBuilder::default();
+        for number in first..first + 10 {
+            let message = NewMessage {
+                exchange: b"",
+                routing_key: b"",
+                properties: &[0, 0],
+                body: &[&number.to_le_bytes()],
+                persistent: true,
+                expiration_ms: None,
+                // Alternating priorities make a run of each message.
+                priority: (number % 2) as u8,
+                time_ms: 1,
+            };
+            entry.enqueue(&[queue.id.0], &message, true);
+        }
+        let group = node.group(queue.group).expect("a local group");
+        drop(group.submit(Some(entry), &[], false, 1).expect("no fault"));
+    }
+    let index_groups = || {
+        let names = checkpoint::list(&disk, Path::new("data/checkpoints")).expect("no fault");
+        let ids = names.iter().filter_map(|name| IndexId::parse(name));
+        ids.map(|id| id.group).collect::<Vec<_>>()
+    };
+    let round = node.checkpoint().expect("no fault");
+    assert!(round.checkpoint_bytes < 4000, "{round:?}");
+    assert_eq!(index_groups(), [queue.group]);
+    drop(node);
+    let (node, report) = Node::start_on(config(), 1 << 30, shared(&disk)).expect("no fault");
+    assert_eq!(report.messages, u64::from(COUNT));
+    convert::run(&node, &disk).expect("no fault");
+    drop(node);
+    let (is_member, content) = recover(&disk);
+    assert!(is_member && content["durable"].iter().copied().eq(0..COUNT));
+    assert_eq!(index_groups(), [leveret_cluster::MIRRORED_DURABLE]);
 }
 
 #[test]

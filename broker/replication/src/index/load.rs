@@ -1,0 +1,101 @@
+//! Reads a checkpoint's state together with the index files that it names.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::path::Path;
+use std::sync::Arc;
+
+use leveret_cluster::raft::checkpoint::Head;
+use leveret_cluster::{GroupId, METADATA_GROUP, MIRRORED_DURABLE};
+use leveret_queue::checkpoint::{self, BlockAddress, Load};
+use leveret_queue::{Block, EntryError, Replica};
+use leveret_storage::checkpoint::{Checkpoint, CheckpointError};
+use leveret_storage::disk::Disk;
+use leveret_storage::index_file::{IndexFile, IndexId};
+
+use super::Paged;
+use crate::leader::replica_bytes;
+
+/// Why the state of a queue group cannot be restored.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum LoadError {
+    /// An index file is missing, damaged or unreadable.
+    #[error("{0}. Run `leveret check`")]
+    File(#[from] CheckpointError),
+    /// The state is malformed or has a newer format.
+    #[error(transparent)]
+    State(#[from] EntryError),
+}
+
+/// Runs `read` with a function that loads the blocks in the index files of `group`. `dir` is the
+/// checkpoint directory. Each file is read and verified once, and its blocks stay paged out.
+///
+/// # Errors
+/// See [`LoadError`].
+pub fn decode<T>(
+    disk: &dyn Disk,
+    dir: &Path,
+    group: GroupId,
+    read: impl FnOnce(Load<'_>) -> Result<T, EntryError>,
+) -> Result<T, LoadError> {
+    let (mut files, mut failure) = (HashMap::new(), None);
+    let state = read(&mut |BlockAddress { file: number, slot }| {
+        let blocks = match files.entry(number) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => match open(disk, dir, IndexId { group, number }) {
+                Ok(blocks) => new.insert(blocks),
+                Err(error) => {
+                    failure = Some(error);
+                    return None;
+                }
+            },
+        };
+        blocks.get(slot as usize).cloned()
+    });
+    match failure {
+        Some(error) => Err(error.into()),
+        None => Ok(state?),
+    }
+}
+
+fn open(disk: &dyn Disk, dir: &Path, id: IndexId) -> Result<Vec<Arc<Block>>, CheckpointError> {
+    let mut blocks = Vec::new();
+    let mut accept = |bytes: &[u8]| {
+        Block::parse(bytes)
+            .map(|b| blocks.push(Arc::new(b)))
+            .is_some()
+    };
+    let file = Arc::new(Paged(IndexFile::open(disk, dir, id, &mut accept)?));
+    for (slot, block) in (0..).zip(&blocks) {
+        block.page_out(file.clone(), slot);
+    }
+    Ok(blocks)
+}
+
+/// Checks that a start can restore `checkpoint`, a group's checkpoint in `dir`, with its index
+/// files. The node must not be running, because each of its checkpoints may remove files.
+///
+/// # Errors
+/// See [`LoadError`].
+pub fn verify_checkpoint(
+    disk: &dyn Disk,
+    dir: &Path,
+    checkpoint: &Checkpoint,
+) -> Result<(), LoadError> {
+    let group = checkpoint.covers.group;
+    if group == METADATA_GROUP {
+        return Ok(());
+    }
+    decode(disk, dir, group, |load| {
+        if group < MIRRORED_DURABLE {
+            return checkpoint::decode_with(&checkpoint.data, load).map(drop);
+        }
+        let (head, state) = Head::decode(&checkpoint.data).map_err(|_| EntryError::Malformed(0))?;
+        if head.applied.is_none() {
+            return Ok(());
+        }
+        let replica = replica_bytes(&state).map_err(|_| EntryError::Malformed(0))?;
+        Replica::decode_with(replica, load).map(drop)
+    })
+}

@@ -1,0 +1,133 @@
+"""A backlog that is interleaved over many queues: its index is small, is written once, and survives kills.
+
+`LEVERET_TEST_BACKLOG` sets the number of messages of the standalone test. Each takes about 150 bytes of disk.
+"""
+
+import os
+import struct
+import time
+from pathlib import Path
+
+import methods
+import pytest
+from harness.switches import timing_is_checked
+from test_nodes import until
+from wire import BODY, HEADER, METHOD, Broker, Wire, frame
+
+SETTINGS = {
+    "total_memory_available_override_value": "512MiB",
+    "leveret.memory_budget": "16MiB",
+    "journal.checkpoint_interval_ms": 500,
+}
+SLOW_S = 120
+
+
+def connect(node):
+    return Wire.opened(Broker.parse(node.url())).channel()
+
+
+def encode(channel, queue, body):
+    header = struct.pack(">HHQ", 60, 0, len(body)) + methods.encode_properties({"delivery_mode": 2})
+    publish = methods.encode("basic.publish", {"exchange": "", "routing_key": queue})
+    return b"".join(frame(kind, channel.number, part) for kind, part in [(METHOD, publish), (HEADER, header), (BODY, body)])
+
+
+def fill(node, queues, turns, size):
+    """Publishes to all queues in turn. Each body starts with the number of its turn."""
+    channel = connect(node)
+    for queue in [*queues, "trickle"]:
+        channel.declare(queue, durable=True)
+    channel.confirm()
+    turn = b"".join(encode(channel, queue, b"########".ljust(size, b".")) for queue in queues)
+    confirmed = 0
+    for number in range(turns + 1):
+        if number < turns:
+            channel.wire.sock.settimeout(SLOW_S)
+            channel.wire.send_raw(turn.replace(b"########", b"%08d" % number))
+        while confirmed < (turns if number == turns else number - 20) * len(queues):
+            confirmed = channel.expect("basic.ack", timeout=SLOW_S).delivery_tag
+    return channel
+
+
+def files(node, pattern):
+    found = {}
+    for entry in (node.data_dir / "checkpoints").glob(pattern):
+        try:
+            found[entry.name] = entry.stat()
+        except FileNotFoundError:
+            continue
+    return found
+
+
+def size(node, pattern):
+    return sum(stat.st_size for stat in files(node, pattern).values())
+
+
+def trickle(channel, node, rounds):
+    """Publishes small messages until the node has completed so many checkpoint rounds."""
+    seen = set()
+
+    def has_rounds():
+        channel.publish("", "trickle", b"x", delivery_mode=2)
+        channel.expect("basic.ack", timeout=SLOW_S)
+        seen.add(files(node, "group-0.checkpoint")["group-0.checkpoint"].st_mtime_ns)
+        return len(seen) > rounds
+
+    until(lambda: files(node, "group-0.checkpoint"), "a checkpoint", SLOW_S)
+    until(has_rounds, "checkpoint rounds", SLOW_S)
+
+
+def status_kib(node, key):
+    lines = Path(f"/proc/{node.pid()}/status").read_text().splitlines()
+    return next(int(line.split()[1]) for line in lines if line.startswith(key))
+
+
+def check_backlog(node, queues, turns):
+    """All queues have their length, and the first one has its messages in order."""
+    channel = connect(node)
+    assert {channel.declare(queue, passive=True).message_count for queue in queues} == {turns}
+    channel.consume(queues[0], no_ack=True)
+    assert [int(message.body[:8]) for message in channel.deliveries(turns, SLOW_S)] == list(range(turns))
+
+
+@pytest.mark.timeout(3600)
+def test_interleaved_backlog_is_checkpointed_once_and_survives_a_kill(launch):
+    queues = [f"q{number}" for number in range(1000)]
+    turns = int(os.environ.get("LEVERET_TEST_BACKLOG", "300000")) // len(queues)
+    messages = turns * len(queues)
+    with launch("index", **SETTINGS) as node:
+        channel = fill(node, queues, turns, 100)
+        trickle(channel, node, 3)
+        before = set(files(node, "index-*"))
+        trickle(channel, node, 3)
+        assert before and set(files(node, "index-*")) <= before
+        stored, rewritten = size(node, "*.checkpoint"), size(node, "group-[1-9]*.checkpoint")
+        anonymous, peak = status_kib(node, "RssAnon:"), status_kib(node, "VmHWM:")
+        node.kill()
+        started = time.monotonic()
+        node.start()
+        restart_s = time.monotonic() - started
+        print(
+            f"{messages} messages: checkpoints {stored / messages:.1f} B each, {rewritten >> 10} KiB for each round; "
+            f"anonymous memory {anonymous >> 10} MiB, peak resident {peak >> 10} MiB; restart {restart_s:.1f} s"
+        )
+        assert stored < 8 * messages and rewritten < 1 << 20 and peak < 512 << 10
+        assert restart_s < 10 or not timing_is_checked()
+        check_backlog(node, queues, turns)
+
+
+@pytest.mark.timeout(600)
+def test_index_files_of_a_cluster_serve_a_restart_and_a_snapshot(cluster_of):
+    cluster = cluster_of({**SETTINGS, "cluster.queue_groups": 1, "cluster.log_keep_bytes": 0, "journal.segment_size_bytes": 4 << 20})
+    first, second, late = cluster.nodes
+    queues, turns = [f"q{number}" for number in range(100)], 500
+    late.kill()
+    channel = fill(first, queues, turns, 1000)
+    trickle(channel, first, 3)
+    late.start()
+    for node in cluster.nodes:
+        until(lambda node=node: files(node, "index-*"), "index files", SLOW_S)
+    assert "snapshot received" in late.log()
+    cluster.kill()
+    cluster.start()
+    check_backlog(second, queues, turns)
