@@ -117,7 +117,7 @@ def test_interleaved_backlog_is_checkpointed_once_and_survives_a_kill(launch):
 
 
 @pytest.mark.timeout(600)
-def test_index_files_of_a_cluster_serve_a_restart_and_a_snapshot(cluster_of):
+def test_index_files_of_a_cluster_serve_a_restart_and_are_replaced_by_a_snapshot(cluster_of):
     cluster = cluster_of({**SETTINGS, "cluster.queue_groups": 1, "cluster.log_keep_bytes": 0, "journal.segment_size_bytes": 4 << 20})
     first, second, late = cluster.nodes
     queues, turns = [f"q{number}" for number in range(100)], 500
@@ -129,5 +129,8 @@ def test_index_files_of_a_cluster_serve_a_restart_and_a_snapshot(cluster_of):
         until(lambda node=node: files(node, "index-*"), "index files", SLOW_S)
     assert "snapshot received" in late.log()
     cluster.kill()
+    for name in files(first, "index-*"):
+        (first.data_dir / "checkpoints" / name).unlink()
     cluster.start()
+    until(lambda: "snapshot received" in first.log(), "a snapshot for the node without index files", SLOW_S)
     check_backlog(second, queues, turns)

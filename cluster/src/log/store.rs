@@ -40,6 +40,14 @@ pub trait Replica {
     /// The state cannot be decoded.
     fn restore(&mut self, group: GroupId, state: &[u8]) -> Result<(), ReplayError>;
 
+    /// Checks the files that a Raft group's checkpoint refers to. The group restores it later.
+    ///
+    /// # Errors
+    /// A file is missing or damaged.
+    fn verify(&mut self, _checkpoint: &checkpoint::Checkpoint) -> Result<(), CheckpointError> {
+        Ok(())
+    }
+
     /// Applies an entry that no checkpoint covers. Entries arrive in journal order.
     ///
     /// # Errors
@@ -547,6 +555,7 @@ fn restore(
         let Some(checkpoint) = read else { continue };
         let refused = |source| OpenError::Restore { group, source };
         if raft_group(group) {
+            replica.verify(&checkpoint)?;
             let (head, state) = Head::decode(&checkpoint.data).map_err(|e| refused(Box::new(e)))?;
             let found = RecoveredGroup {
                 index: LogIndex::restored(Some(head.member), head.vote, head.purged),

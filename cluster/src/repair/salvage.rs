@@ -84,6 +84,10 @@ fn is_damaged_checkpoint(error: &CheckpointError) -> bool {
     )
 }
 
+/// Checks the files that a checkpoint in the given directory refers to.
+pub type Verify<'a> =
+    &'a dyn Fn(&dyn Disk, &Path, &checkpoint::Checkpoint) -> Result<(), CheckpointError>;
+
 /// What a repair did.
 #[derive(Clone, Debug, Default)]
 pub struct Salvaged {
@@ -153,6 +157,7 @@ impl Replay {
         disk: &dyn Disk,
         dir: &Path,
         uuid: [u8; 16],
+        verify: Verify<'_>,
     ) -> Result<Covered, CheckpointError> {
         let mut locations = Vec::new();
         for name in checkpoint::list(disk, dir)? {
@@ -160,7 +165,11 @@ impl Replay {
             let Some(group) = group.filter(|group| is_raft(*group)) else {
                 continue;
             };
-            let found = match checkpoint::read(disk, dir, &name) {
+            let read = checkpoint::read(disk, dir, &name).and_then(|found| {
+                let verified = found.iter().try_for_each(|found| verify(disk, dir, found));
+                verified.map(|()| found)
+            });
+            let found = match read {
                 Err(error) if is_damaged_checkpoint(&error) => None,
                 found => found?.filter(|found| found.covers.journal == uuid),
             };
@@ -224,6 +233,19 @@ impl Salvage {
         disk: Arc<dyn Disk>,
         identity: &Identity,
     ) -> Result<Salvage, SalvageError> {
+        Salvage::open_verifying(config, disk, identity, &|_, _, _| Ok(()))
+    }
+
+    /// Like [`Salvage::open`], and gives up each checkpoint in whose files `verify` finds damage.
+    ///
+    /// # Errors
+    /// As for [`Salvage::open`].
+    pub fn open_verifying(
+        config: &LogStoreConfig,
+        disk: Arc<dyn Disk>,
+        identity: &Identity,
+        verify: Verify<'_>,
+    ) -> Result<Salvage, SalvageError> {
         let checkpoints = config.dir.join("checkpoints");
         let lock = disk.lock(&checkpoints)?;
         let mut replay = Replay {
@@ -231,7 +253,7 @@ impl Salvage {
             logs: BTreeMap::new(),
             has_unknown_loss: false,
         };
-        let covered = replay.read_checkpoints(&*disk, &checkpoints, identity.journal)?;
+        let covered = replay.read_checkpoints(&*disk, &checkpoints, identity.journal, verify)?;
         let survey = offline::survey_replay(&*disk, &config.dir.join("journal"), covered)?;
         replay.read_journal(&survey, covered.from)?;
         let is_short = replay.logs.values().any(PiecedLog::ends_before_checkpoint);

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use leveret_cluster::{GroupId, METADATA_GROUP, Replica};
-use leveret_replication::index::{LoadError, verify_checkpoint};
+use leveret_replication::index::verify_checkpoint;
 use leveret_stats::Loss;
 use leveret_storage::Location;
 use leveret_storage::checkpoint::{self, Checkpoint, CheckpointError, Covers};
@@ -52,16 +52,14 @@ impl Checkpoints {
             let Some(group) = group.filter(|_| name != VERSION_CHECKPOINT) else {
                 continue;
             };
-            match checkpoint::read(disk, dir, &name) {
-                Ok(None) => {}
-                Ok(Some(found)) => match verify_checkpoint(disk, dir, &found) {
-                    Err(LoadError::File(error)) if !is_unopened(&error) => {
-                        all.damaged.push((group, error.to_string()));
-                    }
-                    Err(LoadError::File(error)) => return Err(error.into()),
-                    // The replay reports a state that this build cannot decode.
-                    _ => all.intact.push(found),
-                },
+            let read = checkpoint::read(disk, dir, &name).and_then(|found| {
+                let verified = found
+                    .iter()
+                    .try_for_each(|c| verify_checkpoint(disk, dir, c));
+                verified.map(|()| found)
+            });
+            match read {
+                Ok(found) => all.intact.extend(found),
                 Err(error @ CheckpointError::Io { action: "open", .. }) => return Err(error.into()),
                 Err(error) => all.damaged.push((group, error.to_string())),
             }
@@ -104,12 +102,6 @@ impl Checkpoints {
             end: locations.max().unwrap_or_default(),
         }
     }
-}
-
-/// Whether a file exists and cannot be opened, which says nothing about its content.
-fn is_unopened(error: &CheckpointError) -> bool {
-    matches!(error, CheckpointError::Io { action: "open", source, .. }
-        if source.kind() != io::ErrorKind::NotFound)
 }
 
 fn lock(disk: &dyn Disk, data_dir: &Path, name: &str) -> Result<Box<dyn DirLock>, Error> {

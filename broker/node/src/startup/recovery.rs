@@ -7,6 +7,7 @@ use std::sync::Arc;
 use leveret_cluster::{GroupId, METADATA_GROUP, Replica};
 use leveret_queue::{Machine, Settings, checkpoint};
 use leveret_replication::index;
+use leveret_storage::checkpoint::{Checkpoint, CheckpointError};
 use leveret_storage::disk::Disk;
 use leveret_storage::{Record, ReplayError};
 use leveret_topology::Outcome;
@@ -99,6 +100,13 @@ impl Replica for Recovery {
             machine.restore(id, state);
         }
         Ok(())
+    }
+
+    fn verify(&mut self, found: &Checkpoint) -> Result<(), CheckpointError> {
+        let files = self.index_dir.as_ref();
+        files.map_or(Ok(()), |(disk, dir)| {
+            index::verify_checkpoint(&**disk, dir, found)
+        })
     }
 
     fn replay(&mut self, group: GroupId, record: Record) -> Result<(), ReplayError> {

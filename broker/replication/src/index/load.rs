@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -9,6 +10,7 @@ use leveret_cluster::raft::checkpoint::Head;
 use leveret_cluster::{GroupId, METADATA_GROUP, MIRRORED_DURABLE};
 use leveret_queue::checkpoint::{self, BlockAddress, Load};
 use leveret_queue::{Block, EntryError, Replica};
+use leveret_storage::Damage;
 use leveret_storage::checkpoint::{Checkpoint, CheckpointError};
 use leveret_storage::disk::Disk;
 use leveret_storage::index_file::{IndexFile, IndexId};
@@ -73,29 +75,39 @@ fn open(disk: &dyn Disk, dir: &Path, id: IndexId) -> Result<Vec<Arc<Block>>, Che
     Ok(blocks)
 }
 
-/// Checks that a start can restore `checkpoint`, a group's checkpoint in `dir`, with its index
-/// files. The node must not be running, because each of its checkpoints may remove files.
+/// Checks the index files that `checkpoint`, a group's checkpoint in `dir`, names. The node must
+/// not be running, because each of its checkpoints may remove files. A state that cannot be decoded
+/// passes: restoring it reports the cause.
 ///
 /// # Errors
-/// See [`LoadError`].
+/// A file cannot be read. One that is missing counts as damaged.
 pub fn verify_checkpoint(
     disk: &dyn Disk,
     dir: &Path,
     checkpoint: &Checkpoint,
-) -> Result<(), LoadError> {
+) -> Result<(), CheckpointError> {
     let group = checkpoint.covers.group;
-    if group == METADATA_GROUP {
-        return Ok(());
+    let decoded = decode(disk, dir, group, |load| match group {
+        METADATA_GROUP => Ok(()),
+        ..MIRRORED_DURABLE => checkpoint::decode_with(&checkpoint.data, load).map(drop),
+        _ => {
+            let (_, state) =
+                Head::decode(&checkpoint.data).map_err(|_| EntryError::Malformed(0))?;
+            let replica = replica_bytes(&state).map_err(|_| EntryError::Malformed(0))?;
+            Replica::decode_with(replica, load).map(drop)
+        }
+    });
+    match decoded {
+        Err(LoadError::File(CheckpointError::Io { path, source, .. }))
+            if source.kind() == ErrorKind::NotFound =>
+        {
+            Err(CheckpointError::Damaged(Damage {
+                path,
+                offset: 0,
+                reason: "the index file is missing".to_owned(),
+            }))
+        }
+        Err(LoadError::File(error)) => Err(error),
+        Ok(()) | Err(LoadError::State(_)) => Ok(()),
     }
-    decode(disk, dir, group, |load| {
-        if group < MIRRORED_DURABLE {
-            return checkpoint::decode_with(&checkpoint.data, load).map(drop);
-        }
-        let (head, state) = Head::decode(&checkpoint.data).map_err(|_| EntryError::Malformed(0))?;
-        if head.applied.is_none() {
-            return Ok(());
-        }
-        let replica = replica_bytes(&state).map_err(|_| EntryError::Malformed(0))?;
-        Replica::decode_with(replica, load).map(drop)
-    })
 }

@@ -11,6 +11,7 @@ use leveret_cluster::repair::{Salvage, is_damage};
 use leveret_cluster::version::{self, V3};
 use leveret_cluster::{LogStoreConfig, address_book};
 use leveret_config::Config;
+use leveret_replication::index::verify_checkpoint;
 use leveret_storage::disk::RealDisk;
 
 use super::Repaired;
@@ -72,7 +73,9 @@ pub(crate) async fn repair_store(
         sync_interval_ms: config.journal.sync_interval_ms,
     };
     let member = identity.clone();
-    let opened = blocking(move || Salvage::open(&store, Arc::new(RealDisk), &member));
+    let opened = blocking(move || {
+        Salvage::open_verifying(&store, Arc::new(RealDisk), &member, &verify_checkpoint)
+    });
     let salvage = Arc::new(opened.await.map_err(|e| failed(&e))?);
     if !salvage.requests().is_empty() {
         let peers = listen(config, &identity, &listed, &salvage).await?;
