@@ -73,6 +73,8 @@ pub struct Outbox {
     /// [`EVENTS_MAX`] events are queued.
     congested: AtomicBool,
     pending: AtomicBool,
+    /// [`Link::mark_redelivered`] was called, and the connection has not yet marked what it took.
+    marked: AtomicBool,
     waker: AtomicWaker,
     /// Says whether the memory budget is exceeded.
     budget: Option<Arc<BodyStore>>,
@@ -130,6 +132,12 @@ impl Outbox {
     /// Whether something was added since the last [`Outbox::take_pending`].
     pub fn is_pending(&self) -> bool {
         self.pending.load(Ordering::Acquire)
+    }
+
+    /// Whether the deliveries that the connection has taken must be marked as redelivered.
+    #[inline]
+    pub fn take_marked(&self) -> bool {
+        self.marked.load(Ordering::Acquire) && self.marked.swap(false, Ordering::AcqRel)
     }
 
     /// Queues an event and wakes the task.
@@ -241,6 +249,16 @@ impl Link for Outbox {
         }
         inner.waiters.push_back(waiter);
         true
+    }
+
+    fn mark_redelivered(&self) {
+        let mut inner = self.inner.lock();
+        for delivery in &mut inner.deliveries {
+            delivery.redelivered = true;
+        }
+        self.marked.store(true, Ordering::Release);
+        drop(inner);
+        self.wake();
     }
 
     fn cancelled(&self, handle: u64) {

@@ -360,7 +360,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
     /// Writes pending output. Returns whether there was progress.
     fn write(&mut self, cx: &mut Context<'_>) -> bool {
         let mut progress = false;
-        while self.connection.has_output() {
+        loop {
+            self.connection.mark_lost_deliveries();
+            if !self.connection.has_output() {
+                break;
+            }
             let mut slices = [IoSlice::new(&[]); SLICES_MAX];
             let filled = self.connection.output_slices(&mut slices);
             let stream = Pin::new(&mut self.stream);

@@ -311,6 +311,10 @@ impl Channel {
         let counted = got
             .delivery_count
             .map(|n| with_header(properties, DELIVERY_COUNT, n.into()));
+        if !got.redelivered {
+            core.output
+                .note_first_delivery(&core.out, crate::connection::redelivery::GET_OK_FLAG);
+        }
         core.output.put_content(
             &mut core.out,
             self.number,

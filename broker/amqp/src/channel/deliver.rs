@@ -10,6 +10,7 @@ use super::settle::Unacked;
 use super::tap::{self, SentMessage};
 use super::{Channel, stream};
 use crate::connection::Core;
+use crate::connection::redelivery::deliver_flag;
 
 impl Channel {
     /// Encodes one delivery for the consumer at `index`. Drops it if the consumer is gone: the
@@ -37,13 +38,22 @@ impl Channel {
             false => delivery.delivery_count.map(|n| (DELIVERY_COUNT, n.into())),
         };
         let counted = counted.map(|(name, number)| with_header(properties, name, number));
+        // Every consumer of a stream gets its own copy, whatever happens to this node.
+        let redelivered = match consumer.is_stream {
+            true => delivery.message.may_be_again(),
+            false => delivery.redelivered,
+        };
+        if !redelivered && !consumer.is_stream {
+            core.output
+                .note_first_delivery(&core.out, deliver_flag(&consumer.tag));
+        }
         core.output.put_content(
             &mut core.out,
             self.number,
             &Deliver {
                 consumer_tag: &consumer.tag,
                 delivery_tag,
-                redelivered: delivery.redelivered,
+                redelivered,
                 exchange,
                 routing_key,
             },
@@ -54,9 +64,8 @@ impl Channel {
             ),
             core.frame_max,
         );
-        core.counts.delivered(consumer.no_ack, delivery.redelivered);
-        let (no_ack, redelivered) = (consumer.no_ack, delivery.redelivered);
-        if self.flow.delivered(queue, no_ack, redelivered) {
+        core.counts.delivered(consumer.no_ack, redelivered);
+        if self.flow.delivered(queue, consumer.no_ack, redelivered) {
             core.counted.push(self.number);
         }
         if core.tap.is_some() {
@@ -65,7 +74,7 @@ impl Channel {
                 tag: Some(&consumer.tag),
                 held: (!consumer.no_ack).then_some((*slot, delivery.number)),
                 seq: delivery.seq,
-                redelivered: delivery.redelivered,
+                redelivered,
                 message: &delivery.message,
                 properties: counted.as_deref().unwrap_or(properties),
             };

@@ -13,6 +13,7 @@ mod handshake;
 mod memory;
 mod output;
 mod publish;
+pub(crate) mod redelivery;
 mod replies;
 mod routes;
 

@@ -43,6 +43,8 @@ pub(crate) struct Output {
     bodies: VecDeque<SharedBody>,
     /// The unwritten bytes of `bodies`.
     shared_bytes: usize,
+    /// The positions of the redelivered flags that are not set, in ascending order.
+    first_deliveries: Vec<u64>,
 }
 
 impl Output {
@@ -68,6 +70,27 @@ impl Output {
             written: 0,
             part_max: encode::body_part_max(frame_max),
         });
+    }
+
+    /// Notes that the next frame is a first delivery, with its redelivered flag at `flag_offset`.
+    #[inline]
+    pub(crate) fn note_first_delivery(&mut self, frames: &[u8], flag_offset: usize) {
+        self.first_deliveries
+            .push(self.start + (frames.len() + flag_offset) as u64);
+    }
+
+    #[inline]
+    pub(super) fn has_first_deliveries(&self) -> bool {
+        !self.first_deliveries.is_empty()
+    }
+
+    /// Sets the redelivered flag of all first deliveries in `frames`.
+    pub(super) fn mark_redelivered(&mut self, frames: &mut [u8]) {
+        for position in self.first_deliveries.drain(..) {
+            if let Some(flag) = frames.get_mut((position - self.start) as usize) {
+                *flag |= 1;
+            }
+        }
     }
 
     /// The unwritten bytes, in order.
@@ -116,9 +139,12 @@ impl Output {
         if self.written == frames.len() || self.written > KEEP_BYTES.max(frames.len() / 2) {
             frames.drain(..self.written);
             self.start += std::mem::take(&mut self.written) as u64;
+            let dropped = self.first_deliveries.partition_point(|at| *at < self.start);
+            self.first_deliveries.drain(..dropped);
         }
         if frames.is_empty() && frames.capacity() > KEEP_BYTES {
             *frames = Vec::new();
+            self.first_deliveries = Vec::new();
         }
     }
 
@@ -132,6 +158,8 @@ impl Output {
 
     /// Copies the shared bodies into `frames` and drops the written prefix.
     pub(super) fn flatten(&mut self, frames: &mut Vec<u8>) {
+        // The caller may remove bytes, which voids all positions.
+        self.first_deliveries.clear();
         if self.written == 0 && self.bodies.is_empty() {
             return;
         }
@@ -213,6 +241,45 @@ mod tests {
             time_ms: 0,
         };
         EntryBuilder::single(&message).unwrap()
+    }
+
+    #[test]
+    fn marking_gives_the_frames_of_redeliveries() {
+        use crate::connection::redelivery::{GET_OK_FLAG, deliver_flag};
+
+        let message = message(100);
+        let (_, _, properties, body) = message.content();
+        let encode = |output: &mut Output, frames: &mut Vec<u8>, redelivered| {
+            let content = (&message, properties, body);
+            let deliver = encode::Deliver {
+                consumer_tag: b"tag",
+                delivery_tag: 1,
+                redelivered,
+                exchange: b"e",
+                routing_key: b"k",
+            };
+            output.note_first_delivery(frames, deliver_flag(b"tag"));
+            output.put_content(frames, 1, &deliver, content, 0);
+            output.note_first_delivery(frames, GET_OK_FLAG);
+            output.put_content(
+                frames,
+                1,
+                &GetOk {
+                    redelivered,
+                    ..METHOD
+                },
+                content,
+                0,
+            );
+        };
+        let (mut output, mut frames, mut expected) = (Output::default(), Vec::new(), Vec::new());
+        encode(&mut Output::default(), &mut expected, true);
+        encode(&mut output, &mut frames, false);
+        output.advance(&mut frames, expected.len());
+        assert!(!output.has_first_deliveries());
+        encode(&mut output, &mut frames, false);
+        output.mark_redelivered(&mut frames);
+        assert_eq!(frames, expected);
     }
 
     #[test]
