@@ -89,6 +89,27 @@ impl PendingCheckpoint for Vec<u8> {
     }
 }
 
+/// A named type, because a future that holds a bare trait object cannot be shown to be `Send`.
+struct Pending(Box<dyn PendingCheckpoint>);
+
+impl Pending {
+    fn empty() -> Pending {
+        Pending(Box::new(Vec::new()))
+    }
+
+    fn of(machine: &mut impl Machine) -> Pending {
+        Pending(machine.begin_checkpoint())
+    }
+
+    fn encode(&mut self) -> Vec<u8> {
+        self.0.encode()
+    }
+
+    fn written(&mut self, state: &[u8]) {
+        self.0.written(state);
+    }
+}
+
 /// What a group replicates. Deterministic: the same entries give the same state on every member, but for locations.
 pub trait Machine: Send + 'static {
     /// Applies entries in order. It stops at an entry that it cannot apply, and reports that entry through [`Machine::failure`].
@@ -213,7 +234,7 @@ impl<R: AsyncRuntime> Writer<R> {
         &self,
         number: u64,
         head: Head,
-        mut pending: Box<dyn PendingCheckpoint>,
+        mut pending: Pending,
         position: Position,
     ) -> io::Result<()> {
         let (told, waits) = R::Oneshot::channel();
@@ -333,7 +354,7 @@ impl<R: AsyncRuntime, M: Machine> StateMachine<R, M> {
                 };
                 let number = state.begin();
                 writer
-                    .write(number, head, Box::new(Vec::new()), position)
+                    .write(number, head, Pending::empty(), position)
                     .await?;
                 (None, StoredMembership::default())
             }
@@ -403,7 +424,7 @@ impl<R: AsyncRuntime, M: Machine> StateMachine<R, M> {
             false => SnapshotHandle::Local,
         };
         let number = self.writer.state.begin();
-        let state = self.machine.get_mut().begin_checkpoint();
+        let state = Pending::of(self.machine.get_mut());
         // Again: messages may have been moved since, and the state has their new places.
         position.end = self.writer.store.journal().end();
         Builder {
@@ -557,7 +578,7 @@ impl<R: AsyncRuntime, M: Machine> RaftStateMachine<Types<R>> for StateMachine<R,
         loop {
             // Before the state: who asks for a checkpoint from now on gets a later one.
             let number = self.writer.state.begin();
-            let state = self.machine.get_mut().begin_checkpoint();
+            let state = Pending::of(self.machine.get_mut());
             // Again: messages may have been moved since, and the state has their new places.
             position.end = self.writer.store.journal().end();
             let head = head.clone();
@@ -623,7 +644,7 @@ pub struct Builder<R> {
     number: u64,
     head: Head,
     meta: SnapshotMeta,
-    state: Box<dyn PendingCheckpoint>,
+    state: Pending,
     position: Position,
     handle: SnapshotHandle,
     writer: Writer<R>,
@@ -641,7 +662,7 @@ impl<R: AsyncRuntime> RaftSnapshotBuilder<Types<R>> for Builder<R> {
     async fn build_snapshot(
         &mut self,
     ) -> Result<Snapshot<CommittedLeaderId, MemberId, (), SnapshotHandle>, io::Error> {
-        let state = std::mem::replace(&mut self.state, Box::new(Vec::new()));
+        let state = std::mem::replace(&mut self.state, Pending::empty());
         let head = self.head.clone();
         let number = self.number;
         match self.writer.write(number, head, state, self.position).await {
