@@ -85,7 +85,7 @@ def test_loss_fails_the_health_checks_until_it_is_acknowledged(launch):
     assert node.api.get(HEALTH).status == 200
     flip(node, 30)
     assert "set aside: 1" in ctl(node.server, "scrub", "--full-speed")
-    metrics = node.metrics.get("/metrics").body.decode()
+    metrics = node.metrics.send("GET", "/metrics").body.decode()
     for name in ("found_total", "set_aside_messages_total", "unacknowledged_losses"):
         assert f"\nleveret_damage_{name} 1\n" in metrics
     assert "set aside damaged messages" in node.server.log()
