@@ -94,7 +94,12 @@ impl Channel {
                 Self::check_header(core, &header)?;
                 let size = usize::try_from(header.body_size).unwrap_or(usize::MAX);
                 incoming.properties = header.properties.to_vec();
-                incoming.body = Vec::with_capacity(size.min(BODY_RESERVE_MAX));
+                // A body whose memory is reserved gets it at once, because growing copies it.
+                let reserved = incoming.reservation.as_ref();
+                incoming.body = match reserved.is_some_and(Reservation::is_within_limit) {
+                    true => Vec::with_capacity(size),
+                    false => Vec::with_capacity(size.min(BODY_RESERVE_MAX)),
+                };
                 incoming.size = Some(size);
             }
             (FrameKind::Body, Some(size)) => {

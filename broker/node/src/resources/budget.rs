@@ -97,11 +97,7 @@ impl Evictor {
     /// Makes one pass over the queues if one is needed. Returns the time until the next call.
     pub(super) fn run(&mut self, node: &Node, is_stopped: &dyn Fn() -> bool) -> Duration {
         if node.bodies().memory_tight() {
-            let how = match node.alarms().memory() {
-                true => Shed::SharedMessages,
-                false => Shed::Messages,
-            };
-            return match shed(node, how, is_stopped) {
+            return match shed(node, Shed::Messages, is_stopped) {
                 0 => FRUITLESS_INTERVAL,
                 _ => EVICT_INTERVAL,
             };

@@ -393,12 +393,6 @@ impl Message {
 }
 
 impl Message {
-    /// Whether so many queues hold the message that a copy on disk for each would take over eight
-    /// times the memory that it frees.
-    pub(crate) fn is_widely_shared(&self) -> bool {
-        Arc::strong_count(&self.entry).saturating_mul(self.encoded_len()) > 8 * self.entry.len()
-    }
-
     /// A reference that does not keep the message's bytes in memory.
     pub fn downgrade(&self) -> WeakMessage {
         WeakMessage(Arc::downgrade(&self.entry), self.at)

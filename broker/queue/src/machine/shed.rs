@@ -14,8 +14,6 @@ const SLICE_MESSAGES: usize = 16 * 1024;
 const QUEUE_COST: usize = 8;
 /// Bytes that one slice pages out.
 const SLICE_BYTES: usize = 2 << 20;
-/// A transient message of this size that many queues share is never paged out.
-const LARGE_BYTES: usize = 16 << 10;
 /// The size of a pager record without its message, roughly.
 const RECORD_BYTES: usize = 128;
 
@@ -27,9 +25,6 @@ pub enum Shed {
     Capacity,
     /// Also the bodies of ready and unacknowledged messages. Transient ones are paged out.
     Messages,
-    /// Also small transient messages that many queues share, although each queue pages out its own
-    /// copy.
-    SharedMessages,
 }
 
 /// The work that one call of [`Machine::shed`] has done.
@@ -38,7 +33,6 @@ struct Slice {
     seen: usize,
     paged_bytes: usize,
     evicted: usize,
-    pages_shared: bool,
 }
 
 impl Slice {
@@ -47,8 +41,7 @@ impl Slice {
         self.seen += 1;
         let Some(message) = &hot.message else { return };
         if !hot.location.is_some() {
-            let may_copy = self.pages_shared && message.encoded_len() < LARGE_BYTES;
-            if self.paged_bytes >= SLICE_BYTES || !may_copy && message.is_widely_shared() {
+            if self.paged_bytes >= SLICE_BYTES {
                 return;
             }
             let Ok(location) = store.page_out(queue, hot.seq, message) else {
@@ -83,10 +76,7 @@ impl Machine {
     /// Frees memory in some of `queues`, and removes those from the list. The caller releases the
     /// group's lock between calls. Returns how many messages were evicted.
     pub fn shed(&mut self, queues: &mut Vec<QueueId>, how: Shed, store: &dyn Store) -> usize {
-        let mut slice = Slice {
-            pages_shared: how == Shed::SharedMessages,
-            ..Slice::default()
-        };
+        let mut slice = Slice::default();
         while slice.seen < SLICE_MESSAGES
             && let Some(id) = queues.pop()
         {
