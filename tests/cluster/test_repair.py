@@ -33,7 +33,7 @@ def start(pytestconfig, tmp_path):
 
 
 def body(number):
-    return (b"<message %08d>" % number).ljust(200, b".")
+    return (b"<message %08d>" % number).ljust(1000, b".")
 
 
 def publish(node, numbers):
@@ -85,7 +85,7 @@ def flip_byte(node, number):
 
 def zero_block(node, number):
     path, offset = find(node, number)
-    overwrite(path, max(4096, offset - 16384) // 4096 * 4096, bytes(16384))
+    overwrite(path, max(4096, offset - 65536) // 4096 * 4096, bytes(65536))
 
 
 def remove_segment(node, number):
@@ -141,7 +141,7 @@ def test_30000_messages_survive_a_flipped_byte_on_each_node(start, when, log_kee
 @pytest.mark.parametrize("when", ["restarted", "stopped", "killed"])
 @pytest.mark.parametrize("damage", [zero_block, remove_segment])
 def test_each_node_loses_a_different_part_of_its_journal(start, when, damage):
-    check_damage_on_each_node(start(**{"journal.segment_size_bytes": "1MiB"}), 30_000, when, damage)
+    check_damage_on_each_node(start(**{"journal.segment_size_bytes": "1MiB"}), 6000, when, damage)
 
 
 def test_each_node_loses_a_different_checkpoint(start):
