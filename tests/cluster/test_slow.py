@@ -38,6 +38,13 @@ def start(pytestconfig, tmp_path):
     cluster.close()
 
 
+def until(condition, what):
+    deadline = time.monotonic() + 60
+    while not condition():
+        assert time.monotonic() < deadline, f"waited in vain: {what}"
+        time.sleep(0.1)
+
+
 def urls(nodes):
     return [node.url() for node in nodes]
 
@@ -92,8 +99,9 @@ def test_busy_node_keeps_its_leaderships_and_a_stuck_one_is_given_up(start, tmp_
 
     (tmp_path / "busy-0").touch()
     confirm_waits(urls(nodes[1:]), queues, 16, 1)
-    assert "node is silent" in nodes[1].log() + nodes[2].log()
-    assert "worker threads have made no progress" in nodes[0].log()
+    # The elections may end before the failure-detection timeout does.
+    until(lambda: "node is silent" in nodes[1].log(), "the stuck node is given up")
+    until(lambda: "worker threads have made no progress" in nodes[0].log(), "the stuck node says so")
     assert terms(nodes[1]) != before
     (tmp_path / "busy-0").unlink()
     equal_mirrors(nodes)
