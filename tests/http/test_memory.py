@@ -259,7 +259,7 @@ def check_listings(launch, name, count):
             assert len(ctl(server, "list_queues", "name", "arguments", "-s").splitlines()) == count
             metrics = managed.metrics.send("GET", "/metrics/per-object").body
             assert metrics.count(b"\nrabbitmq_queue_messages_ready{") == count
-        assert growth.peak < 16 * MIB + count * 1024
+        assert growth.peak < 12 * MIB + count * 2048
 
 
 def test_listings_are_streamed(launch, name):
