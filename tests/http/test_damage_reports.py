@@ -93,7 +93,7 @@ def test_loss_fails_the_health_checks_until_it_is_acknowledged(launch):
     assert "queue 'q' in vhost '/' lost 1 message, number 30:" in ctl(node.server, "check_damage", code=69)
     health = node.api.get(HEALTH)
     assert (health.status, health.json["nodes"][0]["lost_messages"]) == (503, 1)
-    findings = json.loads(ctl(node.server, "doctor", "--formatter", "json", code=69))["findings"]
+    findings = json.loads(ctl(node.server, "doctor", "--formatter", "json", code=69).splitlines()[0])["findings"]
     assert findings[0]["kind"] == "data_lost" and "number 30" in findings[0]["evidence"][0]
     assert body(30)[200:] in next((node.server.data_dir / "damage").glob("*.damaged")).read_bytes()
     assert consume(node) == all_but(30)

@@ -105,7 +105,8 @@ fn flip_in(disk: &SimDisk, bytes: &[u8]) {
 fn injure(disk: &SimDisk, seed: u64) {
     let path = segment(1 + seed / 4 % 3);
     let mut content = disk.content(&path).unwrap();
-    let at = 9000 + (seed as usize * 7919) % 50_000;
+    // A node keeps the first message of each queue in memory, so the damage lies after those.
+    let at = 20_000 + (seed as usize * 7919) % 38_000;
     match seed % 4 {
         0 => content[at] ^= 1,
         1 => content[at..at + 4096].fill(0xa5),

@@ -121,6 +121,8 @@ impl Node {
         if !self.store.journal().has_room(entry.len() as u64) {
             return false;
         }
+        // Without the pin, a checkpoint round could remove the new record before it is live.
+        let _pin = self.bodies.pins().pin_all();
         let replica = self.replicas().find(|group| group.id() == id);
         match (self.group(id), replica) {
             (Some(group), _) => group.store_copies(entry, places).is_ok(),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use leveret_cluster::GroupId;
+use leveret_cluster::version::V3;
 use leveret_replication::damage::Unreadable;
 use leveret_storage::DamagedRange;
 
@@ -28,7 +29,7 @@ fn is_near(range: &Unreadable, next: &Unreadable) -> bool {
 
 /// Tries to get good copies of messages. The caller repeats this for those that remain.
 pub(crate) fn repair(
-    _node: &Node,
+    node: &Node,
     cluster: &Arc<ClusterNode>,
     group: GroupId,
     unreadable: &[Unreadable],
@@ -50,6 +51,15 @@ pub(crate) fn repair(
                 .lost
                 .extend(parts.filter(|part| !part.seqs.is_empty()));
         }
+    }
+    // Before an upgrade is finalized no peer supplies copies, but one can serve the queue itself.
+    if node.store().data_version() < V3
+        && outcome.lost.is_empty()
+        && let Some(member) = cluster.mirrored(group)
+        && member.group.leader_term() > 0
+    {
+        let why = "a message is damaged, and its repair needs `leveret ctl finalize_upgrade`";
+        member.group.mark_unreadable(why);
     }
     outcome
 }

@@ -73,13 +73,13 @@ impl ClusterNode {
     /// Sends a request to the other members that are reachable. Returns the answers with their
     /// senders, and whether every other member has answered.
     async fn ask_members(&self, node: &Node, request: &[u8]) -> (Vec<(u64, Bytes)>, bool) {
-        let may_ask = node.store().data_version() >= V3;
-        let Some(peers) = self.peers.get().filter(|_| may_ask) else {
-            return (Vec::new(), false);
-        };
         let mut others = self.membership.peers(&node.topology());
         others.retain(|peer| peer.node != self.id());
         let members = others.len();
+        let may_ask = node.store().data_version() >= V3;
+        let Some(peers) = self.peers.get().filter(|_| may_ask) else {
+            return (Vec::new(), members == 0);
+        };
         others.retain(|peer| peers.state(peer.node).0 == PeerState::Up);
         let addresses: Vec<_> = others.iter().map(|peer| peer.address.clone()).collect();
         let answers = others.iter().zip(ask_all(peers, &addresses, request).await);
