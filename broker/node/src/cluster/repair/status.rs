@@ -20,11 +20,11 @@ use crate::cluster::ClusterNode;
 
 /// Interval at which a node sends its status and saves its peers', while they change.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval between two status requests while the node is recovering.
-const RECOVERY_INTERVAL: Duration = Duration::from_millis(200);
+/// That interval while the node is recovering, has just started, or has something to save.
+const SHORT_INTERVAL: Duration = Duration::from_millis(200);
 /// Poll interval for the first connection to a peer, whose requests are refused until it answers.
 const CONNECT_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Time after the start during which that interval applies. A peer that starts later asks first.
+/// Time after the start during which the shorter intervals apply. A peer that starts later asks first.
 const CONNECT_PERIOD: Duration = Duration::from_secs(5);
 /// Timeout for a status request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -54,12 +54,10 @@ impl ClusterNode {
             return Err("this node is not running".to_owned());
         };
         let (standing, journal) = (&repair.standing, node.store().journal());
-        let before = (standing.has_heard(peer), standing.is_recovering());
         let reports = || self.rafts().map(|raft| Report::of(&raft)).collect();
         let answer = standing.answer(peer, request, journal, reports);
-        if before != (true, standing.is_recovering()) {
-            repair.heard.notify_one();
-        }
+        // A peer asks only if it has news, which must be saved before this node may be killed.
+        repair.heard.notify_one();
         answer.map_err(|error| error.to_string())
     }
 
@@ -94,7 +92,9 @@ impl ClusterNode {
                 .await;
             let interval_for = |peer: u64| match standing.has_heard(peer) {
                 false if started.elapsed() < CONNECT_PERIOD => CONNECT_POLL_INTERVAL,
-                _ if standing.is_recovering() => RECOVERY_INTERVAL,
+                _ if standing.is_recovering() || started.elapsed() < CONNECT_PERIOD => {
+                    SHORT_INTERVAL
+                }
                 _ => STATUS_INTERVAL,
             };
             let mut interval = STATUS_INTERVAL;
@@ -111,9 +111,11 @@ impl ClusterNode {
                         asked.run(tokio::spawn(Arc::clone(&self).ask_status(link, request)));
                     }
                 }
-                if saving.is_due(STATUS_INTERVAL)
-                    && let Some(unsaved) = standing.unsaved()
-                {
+                let unsaved = standing.unsaved();
+                if unsaved.is_some() {
+                    interval = interval.min(SHORT_INTERVAL);
+                }
+                if let Some(unsaved) = unsaved.filter(|_| saving.is_due(STATUS_INTERVAL)) {
                     saving.run(tokio::task::spawn_blocking(move || {
                         if let Err(error) = unsaved.save() {
                             tracing::debug!(%error, "cannot save the peers' progress; retrying");
