@@ -89,7 +89,7 @@ pub fn verify_checkpoint(
     let group = checkpoint.covers.group;
     let decoded = decode(disk, dir, group, |load| match group {
         METADATA_GROUP => Ok(()),
-        ..MIRRORED_DURABLE => checkpoint::decode_with(&checkpoint.data, load).map(drop),
+        _ if group < MIRRORED_DURABLE => checkpoint::decode_with(&checkpoint.data, load).map(drop),
         _ => {
             let (_, state) =
                 Head::decode(&checkpoint.data).map_err(|_| EntryError::Malformed(0))?;
