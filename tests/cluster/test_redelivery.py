@@ -17,9 +17,10 @@ def fill(node, queue, bodies, arguments=None):
     with connect(node) as connection:
         channel = connection.channel()
         channel.queue_declare(queue, durable=True, arguments=arguments)
-        channel.confirm_delivery()
+        channel.tx_select()
         for body in bodies:
             channel.basic_publish("", queue, body, PERSISTENT)
+        channel.tx_commit()
 
 
 def take(channel, queue, count, **options):
