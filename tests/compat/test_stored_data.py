@@ -16,7 +16,7 @@ from wire import Refused
 
 pytestmark = pytest.mark.leveret_only
 
-VERSIONS = ["v1", "v2"]
+VERSIONS = ["v1", "v2", "v3"]
 # A fixture, and whether the machine has rebooted since it was written. Only a cluster reads the boot id.
 CASES = [
     ("standalone-stopped", True),
@@ -117,8 +117,21 @@ def described(message):
     }
 
 
+def check_and_purge_backlog(channel, name, count):
+    """The backlog has the numbers below `count`, and the odd ones have the higher priority."""
+    reader = channel.wire.channel()
+    assert reader.declare(name, passive=True).message_count == count
+    reader.qos(600)
+    reader.consume(name)
+    assert [int(message.body) for message in reader.deliveries(600)] == list(range(1, 1200, 2))
+    reader.close()
+    assert channel.call("queue.purge", queue=name).message_count == count
+
+
 def check_messages(channel, expected):
     for name, queue in expected["queues"].items():
+        if "numbered_messages" in queue:
+            check_and_purge_backlog(channel, name, queue["numbered_messages"])
         found = [described(message) for message in take_all(channel, name, queue)]
         assert restricted(found, queue["messages"]) == queue["messages"], name
 

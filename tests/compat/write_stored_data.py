@@ -31,6 +31,8 @@ PEER_PORTS = (31001, 31002, 31003)
 TEN_YEARS_MS = 10 * 365 * 24 * 3600 * 1000
 DEADLINE_S = 20
 LENGTH_LIMIT = 6
+# With alternating priorities, so many messages need an index file.
+INDEXED_MESSAGES = 36_000
 STREAM_BODY_BYTES, STREAM_MESSAGES_KEPT = 100, 7
 
 DEAD_LETTERS = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead-letters"}
@@ -56,6 +58,7 @@ OTHER_QUEUES: dict[str, Json] = {
     "returned": {"x-queue-type": "quorum", "x-delivery-limit": 20},
     "large": {},
     "purged": {},
+    "indexed": {"x-max-priority": 1},
     "routed-a": {},
     "routed-b": {},
     "stream": {"x-queue-type": "stream"},
@@ -284,6 +287,27 @@ class Writer:
         self.publish_and_consume(1)
         return not any((node.data_dir / "journal" / "0000000001.journal").exists() for node in self.nodes.nodes)
 
+    def shared_message(self) -> None:
+        """Publishes one message to two queues."""
+        body, properties = self.message("routed-a", 40)
+        self.model["routed-b"].append(self.model["routed-a"][-1])
+        self.channel.publish("fanout", "", body, **properties)
+        self.channel.settled()
+
+    def indexed_backlog(self) -> None:
+        """Fills a queue with numbered messages, which the model does not list."""
+        channel = self.channel.wire.channel()
+        channel.call("tx.select")
+        for number in range(INDEXED_MESSAGES):
+            channel.publish("", "indexed", b"%d" % number, delivery_mode=2, priority=number % 2)
+            if number % 1000 == 999:
+                channel.call("tx.commit")
+        wait_until(self.has_index_files, "all nodes have index files")
+
+    def has_index_files(self) -> bool:
+        self.publish_and_consume(1)
+        return all(any((node.data_dir / "checkpoints").glob("index-*.checkpoint")) for node in self.nodes.nodes)
+
     def first_run(self) -> None:
         self.connect(0)
         self.first_definitions()
@@ -292,10 +316,12 @@ class Writer:
         for _ in range(2):
             self.channel.nack(self.get("returned", entry))
         entry.update(redelivered=True, headers={"x-delivery-count": 2})
+        self.shared_message()
         # This leaves the first segments almost dead, so their live messages are relocated.
         for _ in range(25):
             self.publish_and_consume(100_000)
         wait_until(self.first_segment_is_reclaimed, "the first segment is reclaimed")
+        self.indexed_backlog()
         self.publish("large", 200_000)
         if not self.clustered:
             self.model["non-durable"].clear()
@@ -322,6 +348,7 @@ class Writer:
             messages = [{key: value for key, value in entry.items() if key != "priority"} for entry in entries]
             queues[name] = {"stream": name.startswith("stream"), "durable": name != "non-durable", "messages": messages}
         queues["ttl"]["expires_s"] = self.started_s + TEN_YEARS_MS // 1000
+        queues["indexed"]["numbered_messages"] = INDEXED_MESSAGES
         queues["expiring"]["dead_letters_to"] = "dead-letters"
         return {
             "nodes": len(self.nodes.nodes),
