@@ -424,7 +424,9 @@ impl Queue {
                 }
             }
             Settle::Drop => {
-                for hot in taken {
+                for mut hot in taken {
+                    // The log has counted this delivery, so a checkpoint of the dead letter does too.
+                    hot.returns = self.returns_if_lost(&hot);
                     self.unacked = self.unacked.saturating_sub(1);
                     self.unacked_bytes = self.unacked_bytes.saturating_sub(u64::from(hot.size));
                     self.discard(hot, DeadReason::Rejected, ctx);
@@ -472,6 +474,7 @@ impl Queue {
         if self.is_over_delivery_limit(&hot) {
             self.discard(hot, DeadReason::DeliveryLimit, ctx);
             ctx.effects.is_unfinished = true;
+            self.run(ctx);
             return Ok(None);
         }
         hot.claimable = false;

@@ -73,6 +73,11 @@ pub struct Model {
     pub journaled_seq: Seq,
     /// Expected effects of the step.
     pub dead: Vec<(Seq, DeadReason)>,
+    /// Messages over the delivery limit that the machine gave up in this step. It does so when it
+    /// is about to deliver one, and the model does not know whether a consumer had room.
+    pub given_up: Vec<Seq>,
+    /// The last restart may have left messages over the delivery limit.
+    checks_restored: bool,
     had_consumer: bool,
     pub unused: bool,
     /// Who gets everything, with single active consumer.
@@ -84,6 +89,34 @@ impl Model {
         Model {
             settings,
             ..Model::default()
+        }
+    }
+
+    /// A message's delivery count after a restart. With a limit, a delivery counts at once.
+    pub fn stored_returns(&self, m: &Msg) -> u32 {
+        let is_held = matches!(m.place, Place::Held(..));
+        m.returns + u32::from(is_held && self.settings.delivery_limit.is_some())
+    }
+
+    /// Whether a waiting message used up its deliveries before the last restart.
+    pub fn is_over_limit(&self, seq: Seq) -> bool {
+        let (limit, message) = (self.settings.delivery_limit, self.msgs.get(&seq));
+        let is_over = |(limit, m): (u32, &Msg)| m.place == Place::Ready && m.returns > limit;
+        self.checks_restored && limit.zip(message).is_some_and(is_over)
+    }
+
+    /// Discards those of `given_up` that are next to be delivered.
+    fn give_up(&mut self, now: u64, fresh: Seq) {
+        while self.given_up.iter().any(|seq| self.is_over_limit(*seq)) {
+            self.expire(now, true, fresh);
+            match self
+                .order()
+                .first()
+                .filter(|seq| self.given_up.contains(seq))
+            {
+                Some(seq) => self.discard(*seq, DeadReason::DeliveryLimit),
+                None => return,
+            }
         }
     }
 
@@ -173,7 +206,9 @@ impl Model {
     pub fn discard(&mut self, seq: Seq, reason: DeadReason) {
         if self.settings.dead_letter {
             self.dead.push((seq, reason));
-            self.msgs.get_mut(&seq).expect("there").place = Place::Limbo;
+            let returns = self.stored_returns(&self.msgs[&seq]);
+            let message = self.msgs.get_mut(&seq).expect("there");
+            (message.place, message.returns) = (Place::Limbo, returns);
         } else {
             self.msgs.remove(&seq);
         }
@@ -258,6 +293,7 @@ impl Model {
         let mut left: BTreeMap<Seq, &Seen> = seen.iter().map(|s| (s.seq, s)).collect();
         let mut given: Vec<Seq> = Vec::new();
         while !left.is_empty() {
+            self.give_up(now, fresh);
             self.expire(now, true, fresh);
             let first = self.order().first().copied();
             let Some(s) = first.and_then(|first| left.remove(&first)) else {
@@ -267,6 +303,8 @@ impl Model {
             self.hand_over(s)?;
             given.push(s.seq);
         }
+        self.give_up(now, fresh);
+        self.given_up.clear();
         // Over one connection they come in the order of the queue, whichever consumers they are for.
         let rank = |seq: &Seq| given.iter().position(|s| s == seq);
         let mut ranks: BTreeMap<usize, Option<usize>> = BTreeMap::new();
@@ -290,6 +328,9 @@ impl Model {
     }
 
     fn hand_over(&mut self, s: &Seen) -> Result<(), String> {
+        if self.is_over_limit(s.seq) {
+            return Err(format!("{s:?} is over the delivery limit"));
+        }
         let m = self.msgs.get_mut(&s.seq).expect("in order");
         let counts = self.settings.count_deliveries && m.returns > 0;
         let expected = (m.id, m.redelivered, counts.then_some(m.returns));
@@ -321,7 +362,10 @@ impl Model {
     pub fn restart(&mut self, clean: bool) {
         self.takers.clear();
         self.msgs.retain(|_, m| m.journaled);
+        self.checks_restored = !clean || self.settings.sure_dead_letters;
+        let is_limited = self.settings.delivery_limit.is_some();
         for (seq, m) in &mut self.msgs {
+            m.returns += u32::from(is_limited && matches!(m.place, Place::Held(..)));
             m.place = Place::Ready;
             m.redelivered = !clean || *seq < self.delivered_end;
         }

@@ -14,7 +14,7 @@ use leveret_queue::{
 
 use crate::commands::{CONNECTIONS, Command, Publish, QUEUES, policy};
 use crate::common::model::{Key, Model, Msg, Place, Seen, Taker};
-use crate::common::{FakeLink, Node, body_of, id_of};
+use crate::common::{FakeLink, Node, body_of, id_of, naive_live};
 
 struct Connection {
     link: Arc<FakeLink>,
@@ -161,7 +161,9 @@ impl World {
                 let now = self.node.now;
                 let seen = seen.remove(id).unwrap_or_default();
                 self.note_first(*id, &seen)?;
+                let given_up = self.given_up(*id, dead.get(id));
                 let model = self.model(*id);
+                model.given_up = given_up;
                 model.run(now, *fresh, &seen)?;
                 let mut expected = std::mem::take(&mut model.dead);
                 let mut got = dead.remove(id).unwrap_or_default();
@@ -341,6 +343,18 @@ impl World {
         self.call(id, |m, now, s, e| m.run(id, now, s, e))
     }
 
+    /// The waiting messages over a queue's delivery limit that have left it for that reason, as far
+    /// as its dead letters tell.
+    fn given_up(&self, id: QueueId, letters: Option<&Vec<(Seq, DeadReason)>>) -> Vec<Seq> {
+        let model = &self.models[&id];
+        let has_left = |seq: &Seq| match model.settings.dead_letter {
+            true => letters.is_some_and(|all| all.contains(&(*seq, DeadReason::DeliveryLimit))),
+            false => !naive_live(&self.node.log)[&id].contains_key(seq),
+        };
+        let over = model.msgs.keys().filter(|seq| model.is_over_limit(**seq));
+        over.copied().filter(has_left).collect()
+    }
+
     fn get(&mut self, id: QueueId, conn: usize, ack: bool) -> Result<(), String> {
         if ack && !self.holders.contains_key(&(id, conn)) {
             let taker = Taker {
@@ -356,7 +370,11 @@ impl World {
         let now = self.node.now;
         let model = self.model(id);
         model.expire(now, false, Seq::MAX);
-        let first = model.order().first().copied();
+        let mut first = model.order().first().copied();
+        if let Some(seq) = first.take_if(|seq| model.is_over_limit(*seq)) {
+            // The caller would repeat the get.
+            model.discard(seq, DeadReason::DeliveryLimit);
+        }
         if got.as_ref().map(|g| g.seq) != first {
             return Err(format!("got {got:?}, expected number {first:?}"));
         }

@@ -100,7 +100,7 @@ impl World {
             }
             let journaled = model.msgs.iter().filter(|(_, m)| m.journaled);
             let wanted: BTreeMap<Seq, (u32, u32)> = journaled
-                .map(|(seq, m)| (*seq, (m.size, m.returns)))
+                .map(|(seq, m)| (*seq, (m.size, model.stored_returns(m))))
                 .collect();
             if !model.settings.durable {
                 continue;
