@@ -13,6 +13,8 @@ use crate::cluster::ClusterNode;
 const RELAY_DELAY: Duration = Duration::from_millis(700);
 /// Timeout for connecting through one relay before the next is tried.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same while a node is busy. Each attempt restarts the handshakes, which run on its workers.
+const BUSY_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(6);
 /// Round trips until a connection is usable: TCP, TLS, the hellos and the proofs.
 const HANDSHAKE_ROUND_TRIPS: u32 = 5;
 
@@ -22,6 +24,8 @@ pub(crate) struct RelaySelector {
     nodes: BTreeMap<u64, Unreachable>,
     /// What a handshake takes on the measured links. It adds to the delay and to the timeout.
     handshake: Duration,
+    /// The workers of some reachable node run late.
+    is_busy: bool,
 }
 
 struct Unreachable {
@@ -58,7 +62,11 @@ impl RelaySelector {
         }
         let relay = *candidates.get(state.tries % candidates.len().max(1))?;
         state.tries += 1;
-        state.next = now + ATTEMPT_TIMEOUT + self.handshake * 2;
+        let timeout = match self.is_busy {
+            true => BUSY_ATTEMPT_TIMEOUT,
+            false => ATTEMPT_TIMEOUT,
+        };
+        state.next = now + timeout + self.handshake * 2;
         Some(relay)
     }
 }
@@ -71,7 +79,9 @@ impl ClusterNode {
         };
         let up = self.up_nodes();
         if up.len() <= peers.nodes().len() {
-            relays.handshake = peers.timings().bounded_round_trip() * HANDSHAKE_ROUND_TRIPS;
+            let timings = peers.timings();
+            relays.handshake = timings.bounded_round_trip() * HANDSHAKE_ROUND_TRIPS;
+            relays.is_busy = timings.nodes.values().any(|node| node.is_busy);
         }
         for node in peers.nodes() {
             let leads_there = |relay: &&u64| {
@@ -91,6 +101,18 @@ impl ClusterNode {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn busy_nodes_get_longer_for_each_attempt() {
+        let mut relays = RelaySelector {
+            is_busy: true,
+            ..RelaySelector::default()
+        };
+        let begin = Instant::now();
+        let at = |ms| relays.next_relay(5, false, || vec![2], begin + Duration::from_millis(ms));
+        let chosen = [0, 700, 2700, 6700].map(at);
+        assert_eq!(chosen, [None, Some(2), None, Some(2)]);
+    }
 
     #[test]
     fn relays_are_tried_in_turn_until_node_is_reachable() {
