@@ -7,7 +7,8 @@ use crate::reader::Key;
 
 /// Keys that change nothing by themselves. Their users read them from `Config::given`, or they
 /// modify another key.
-const PASSIVE: [&str; 6] = [
+const PASSIVE: [&str; 7] = [
+    "cluster.alarm_scope",
     "cluster_formation.k8s.ordinal_start",
     "cluster_formation.target_cluster_size_hint",
     "management.listener.ssl",
