@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::Sender;
 
 use atomic_waker::AtomicWaker;
-use leveret_queue::{DELIVERIES_KEPT, Delivery, Link, Store, Waiter};
-use leveret_replication::BodyStore;
+use leveret_queue::{DELIVERIES_KEPT, Delivery, Link, Waiter};
+use leveret_replication::MemoryBudget;
 use leveret_topology::OwnerId;
 use parking_lot::Mutex;
 
@@ -77,14 +77,14 @@ pub struct Outbox {
     marked: AtomicBool,
     waker: AtomicWaker,
     /// Says whether the memory budget is exceeded.
-    budget: Option<Arc<BodyStore>>,
+    budget: Option<Arc<MemoryBudget>>,
 }
 
 impl Outbox {
-    /// Creates an outbox that takes fewer deliveries while the memory budget of `store` is exceeded.
-    pub fn within_budget(store: Arc<BodyStore>) -> Outbox {
+    /// Creates an outbox that takes fewer deliveries while `budget` is exceeded.
+    pub fn within_budget(budget: Arc<MemoryBudget>) -> Outbox {
         Outbox {
-            budget: Some(store),
+            budget: Some(budget),
             ..Outbox::default()
         }
     }
@@ -93,7 +93,7 @@ impl Outbox {
     #[inline]
     fn bytes_max(&self) -> usize {
         match &self.budget {
-            Some(store) if store.memory_tight() => OUTBOX_BYTES_TIGHT,
+            Some(budget) if budget.is_exceeded() => OUTBOX_BYTES_TIGHT,
             _ => OUTBOX_BYTES_MAX,
         }
     }

@@ -20,6 +20,7 @@ use leveret_storage::{AppendError, Journal, RecordKind, SegmentInfo};
 use parking_lot::Mutex;
 
 use crate::Pins;
+use crate::budget::MemoryBudget;
 use crate::damage::ReadFailures;
 use crate::index::IndexStore;
 use crate::reader::Reader;
@@ -35,9 +36,7 @@ pub struct BodyStore {
     journal: Arc<Journal>,
     pager: Arc<Journal>,
     gauge: Arc<MemoryGauge>,
-    budget_bytes: AtomicU64,
-    /// The memory of the process that `gauge` does not count, as last measured.
-    other_bytes: AtomicU64,
+    budget: Arc<MemoryBudget>,
     failed: AtomicBool,
     fatal: Fatal,
     read_failures: ReadFailures,
@@ -101,9 +100,12 @@ impl BodyStore {
             reader: Reader::new(Arc::clone(&journal), Arc::clone(&pager)),
             journal,
             pager,
+            budget: Arc::new(MemoryBudget {
+                gauge: Arc::clone(&gauge),
+                limit_bytes: AtomicU64::new(budget_bytes),
+                other_bytes: AtomicU64::new(0),
+            }),
             gauge,
-            budget_bytes: AtomicU64::new(budget_bytes),
-            other_bytes: AtomicU64::new(0),
             failed: AtomicBool::new(false),
             fatal,
             read_failures: ReadFailures::default(),
@@ -157,6 +159,11 @@ impl BodyStore {
         pinned.into_keys().collect()
     }
 
+    /// The memory budget, for holders that must not keep the journal open.
+    pub fn memory_budget(&self) -> &Arc<MemoryBudget> {
+        &self.budget
+    }
+
     /// The journal's compactor.
     pub fn compactor(&self) -> &Compactor {
         &self.compactor
@@ -182,17 +189,17 @@ impl BodyStore {
     pub fn set_process_bytes(&self, bytes: u64) {
         let bodies = u64::try_from(self.gauge.bytes()).unwrap_or(0);
         let other = bytes.saturating_sub(bodies);
-        self.other_bytes.store(other, Ordering::Relaxed);
+        self.budget.other_bytes.store(other, Ordering::Relaxed);
     }
 
     /// The memory budget in bytes.
     pub fn budget(&self) -> u64 {
-        self.budget_bytes.load(Ordering::Relaxed)
+        self.budget.limit_bytes.load(Ordering::Relaxed)
     }
 
     /// Changes the memory budget.
     pub fn set_budget(&self, bytes: u64) {
-        self.budget_bytes.store(bytes, Ordering::Relaxed);
+        self.budget.limit_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// The groups that wait because a body is unreadable.
@@ -380,7 +387,6 @@ impl Store for BodyStore {
     }
 
     fn memory_tight(&self) -> bool {
-        let bodies = u64::try_from(self.gauge.bytes()).unwrap_or(0);
-        bodies + self.other_bytes.load(Ordering::Relaxed) > self.budget()
+        self.budget.is_exceeded()
     }
 }

@@ -67,6 +67,7 @@
 
 pub mod blocking;
 mod body_store;
+mod budget;
 mod compat;
 pub mod damage;
 pub mod digests;
@@ -85,6 +86,7 @@ mod staging;
 pub mod transfer;
 
 pub use body_store::BodyStore;
+pub use budget::MemoryBudget;
 pub use pins::{Pins, SegmentPin};
 pub use relocate::{RELOCATE_SLICE, Relocate, relocate_segments};
 pub use reply::{QueueReply, Reply};

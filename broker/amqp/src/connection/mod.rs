@@ -117,7 +117,8 @@ impl Connection {
     /// Creates the state machine for an accepted socket.
     pub fn new(node: Arc<Node>, peer: Peer) -> Connection {
         let id = node.new_owner();
-        let outbox = Arc::new(Outbox::within_budget(Arc::clone(node.bodies())));
+        let budget = Arc::clone(node.bodies().memory_budget());
+        let outbox = Arc::new(Outbox::within_budget(budget));
         let session = handshake::anonymous();
         let frame_max = node.config().limits.initial_frame_max.max(4096);
         Connection {
