@@ -95,7 +95,7 @@ def test_interleaved_backlog_is_checkpointed_once_and_survives_a_kill(launch):
     queues = [f"q{number}" for number in range(1000)]
     turns = int(os.environ.get("LEVERET_TEST_BACKLOG", "300000")) // len(queues)
     messages = turns * len(queues)
-    with launch("index", **SETTINGS) as node:
+    with launch("index", **SETTINGS).start() as node:
         channel = fill(node, queues, turns, 100)
         trickle(channel, node, 3)
         before = set(files(node, "index-*"))

@@ -347,6 +347,9 @@ impl World {
     /// as its dead letters tell.
     fn given_up(&self, id: QueueId, letters: Option<&Vec<(Seq, DeadReason)>>) -> Vec<Seq> {
         let model = &self.models[&id];
+        if model.settings.delivery_limit.is_none() {
+            return Vec::new();
+        }
         let has_left = |seq: &Seq| match model.settings.dead_letter {
             true => letters.is_some_and(|all| all.contains(&(*seq, DeadReason::DeliveryLimit))),
             false => !naive_live(&self.node.log)[&id].contains_key(seq),
