@@ -8,6 +8,7 @@ import pytest
 from harness.cluster import Cluster, equal_mirrors, wipe
 from harness.options import kind
 from test_nodes import PERSISTENT, connect, until
+from test_power import cut_power, wait_for_members
 
 QUEUE = "orders"
 RECOVERING = "it does not vote until it has caught up"
@@ -217,3 +218,20 @@ def test_older_copy_does_not_count_for_a_majority(start, tmp_path):
     two.kill()
     assert_consumes(one, 200)
     assert RECOVERING not in two.log() + three.log()
+
+
+def test_copy_from_before_a_power_cut_rejoins_the_non_durable_groups(start, tmp_path):
+    cluster = start()
+    one, _, three = cluster.nodes
+    assert three.stop() == 0
+    shutil.copytree(three.data_dir, tmp_path / "copy", ignore=shutil.ignore_patterns("*.sock"))
+    three.start()
+    cut_power(three, "another boot")
+    three.start()
+    wait_for_members(one, 0, (0, 0, 1))
+    three.kill()
+    wipe(three)
+    shutil.copytree(tmp_path / "copy", three.data_dir, dirs_exist_ok=True)
+    three.start()
+    wait_for_members(one, 0, (0, 0, 2))
+    equal_mirrors(cluster.nodes)
