@@ -22,8 +22,8 @@
 mod actions;
 mod capture;
 mod check;
-mod damage;
 mod checkpoint;
+mod damage;
 mod link;
 mod memory;
 mod node_events;
