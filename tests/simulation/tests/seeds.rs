@@ -260,6 +260,7 @@ fn episodes(episodes: &[Episode]) {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "simulates ten seconds; runs in release")]
 fn node_with_an_alarm_holds_up_no_other() {
     episodes(&[Episode::Alarm]);
 }
