@@ -21,6 +21,8 @@ use crate::cluster::rpc::frames::kind;
 
 /// How long a peer's report stays valid.
 const REPORT_TTL: Duration = Duration::from_secs(3);
+/// A node does not judge its link for this long after its start.
+const WARM_UP: Duration = Duration::from_secs(5);
 
 /// What is slow on a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -133,7 +135,10 @@ impl LatencyWatch {
         // The heartbeat thread measures the round trips, so busy workers do not raise them.
         let timings = cluster.peers().map(Peers::timings).unwrap_or_default();
         let round_trip = |id: &u64| Some(micros(timings.nodes.get(id)?.majority_round_trip));
-        let round_trip_us = round_trip(&cluster.id());
+        // A node that is starting or short of CPU delays that thread too.
+        let own = timings.nodes.get(&cluster.id());
+        let is_calm = cluster.started.elapsed() >= WARM_UP && own.is_some_and(|own| !own.is_busy);
+        let round_trip_us = round_trip(&cluster.id()).filter(|_| is_calm);
         let theirs = peers.iter().filter_map(round_trip).collect();
         let link = compare(round_trip_us, theirs, voters.len(), LINK_MARGIN_US);
         self.link.observe(link);
