@@ -125,7 +125,7 @@ class Wire:
 
     def __init__(self, sock):
         self.sock = sock
-        self.buffer = b""
+        self.buffer = bytearray()
         self.frame_max = 131072
         self.server_properties = {}
         self.heartbeats = 0
@@ -238,7 +238,7 @@ class Wire:
             if not data:
                 raise Disconnected("end of stream")
             self.buffer += data
-        return self.buffer[:count]
+        return bytes(self.buffer[:count])
 
     def rest(self, timeout=DEADLINE_S):
         """Every octet until the broker ends the connection."""
@@ -247,7 +247,7 @@ class Wire:
             try:
                 self.read_exactly(len(self.buffer) + 1, deadline)
             except Disconnected:
-                return self.buffer
+                return bytes(self.buffer)
 
     def pump(self, timeout=DEADLINE_S):
         """Reads one frame into the events of its channel; returns the channel number."""
