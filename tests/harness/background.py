@@ -1,4 +1,4 @@
-"""Runs checks at idle priority, so that they use only the processor time that the tests leave over."""
+"""Runs commands beside the tests. By default they have idle priority, and use only the processor time that the tests leave over."""
 
 import contextlib
 import os
@@ -29,7 +29,8 @@ class Outcome:
 class Background:
     """Commands that run one after another in a thread, from `start` until `finish`."""
 
-    def __init__(self, checks: Mapping[str, Sequence[Sequence[str]]]) -> None:
+    def __init__(self, checks: Mapping[str, Sequence[Sequence[str]]], niceness: int = LOWEST_PRIORITY) -> None:
+        self._niceness = niceness
         self._commands = [(part, command) for part, commands in checks.items() for command in commands]
         self._outcomes: list[Outcome] = []
         self._thread = threading.Thread(target=self._run_all, daemon=True)
@@ -71,7 +72,7 @@ class Background:
             if self._cancelled:
                 return 1, "cancelled\n"
             child = self._child = subprocess.Popen(
-                ["nice", f"-n{LOWEST_PRIORITY}", *command],
+                ["nice", f"-n{self._niceness}", *command],
                 cwd=ROOT,
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
@@ -82,6 +83,6 @@ class Background:
             )
         # A kernel with autogroups divides time between sessions first, and applies `nice` only within one.
         with contextlib.suppress(OSError):
-            Path(f"/proc/{child.pid}/autogroup").write_text(str(LOWEST_PRIORITY))
+            Path(f"/proc/{child.pid}/autogroup").write_text(str(self._niceness))
         output, _ = child.communicate()
         return child.returncode, output

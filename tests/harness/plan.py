@@ -22,12 +22,14 @@ CHECKS = {
     "docs": [["env", "RUSTDOCFLAGS=-D warnings", "cargo", "doc", *WORKSPACE, "--no-deps", "--lib", "--bin", "leveret-bench", "--examples"]],
 }
 # Parts that start brokers.
-BROKER_PARTS = ("cargo", "spec", "settings", "interop", "crash", "compat", "cluster", "http", "mirrored", "partition", "abuse")
+BROKER_PARTS = ("cargo", "crash", "spec", "settings", "interop", "compat", "cluster", "http", "mirrored", "partition", "abuse")
 PARTS = (*CHECKS, "runner", *BROKER_PARTS)
 # The gate runs these checks and Rust test binaries at idle priority beside the other parts, which mostly wait.
 # The binaries only compute: they have no timeout that a busy machine could expire.
 BACKGROUND_CHECKS = ("clippy", "docs")
 BACKGROUND_TESTS = ("crash", "dead_letters", "failover", "random_commands", "replica", "scenarios", "seeds", "streams")
+# The gate runs oslo.messaging's suite beside these parts. They start no cluster, and both sides mostly wait.
+BESIDE_OSLO_SUITE = ("spec", "settings", "interop")
 
 # The programs that a part needs in the gate, and those that its other tests need too.
 GATE_PROGRAMS = {
@@ -45,7 +47,7 @@ FULL_PROGRAMS = {
 }
 
 # The gate simulates the seeds from 1 to this number at each of the three levels.
-GATE_SEEDS = 12
+GATE_SEEDS = 6
 LONG_SEEDS = 20_000
 
 

@@ -62,6 +62,7 @@ class Run:
         self.child = None
         self.server = None
         self.background = Background({})
+        self.early_oslo_suite = None
 
     def command(self, command, **environment):
         """Runs a command whose output is shown as it comes; returns (exit code, output). Ends it at the deadline."""
@@ -105,6 +106,8 @@ class Run:
         signal.alarm(0)
         self.end_child()
         self.background.cancel()
+        if self.early_oslo_suite is not None:
+            self.early_oslo_suite.cancel()
         if self.server is not None:
             self.server.close()
         mark = str(self.folder).encode()
@@ -184,9 +187,16 @@ class Run:
         # Clusters that compete for the cores miss heartbeats, so the gate runs one at a time.
         workers = min(self.options.workers, 2) if self.options.full else 1
         count = self.pytest("cluster", TESTS / "cluster", [*options, "-k", "not test_oslo_suite"], workers)
-        # Beside no other test: it has twelve processes of its own, and wants a hundred notifications in two seconds.
-        count.add(self.pytest("oslo", TESTS / "cluster", [*options, "-k", "test_oslo_suite"], workers=1))
+        # Beside no other cluster: it has twelve processes of its own.
+        if self.early_oslo_suite is None:
+            count.add(self.pytest("oslo", TESTS / "cluster", [*options, "-k", "test_oslo_suite"], workers=1))
         return count
+
+    def start_oslo_suite(self):
+        """Starts the suite of the part `cluster` now, beside the next parts."""
+        command = self.pytest_command("oslo", TESTS / "cluster", [*self.server_options(), "-k", "test_oslo_suite"], workers=1)
+        self.early_oslo_suite = Background({"oslo": [["env", "-C", str(TESTS / "cluster"), *map(str, command)]]}, niceness=0)
+        self.early_oslo_suite.start()
 
     def http(self):
         options = self.server_options()
@@ -239,18 +249,20 @@ class Run:
         return [*options, "--server", self.options.server]
 
     def pytest(self, name, tests, options, workers=None):
-        results = self.folder / f"{name}.xml"
-        workers = workers or self.options.workers
+        code, _ = self.command(self.pytest_command(name, tests, options, workers or self.options.workers), cwd=tests)
+        return self.pytest_count(name, code)
+
+    def pytest_command(self, name, tests, options, workers):
         # The protocol tests give way to the brokers, which this process has started.
         priority = ["nice"] if tests.name == "spec" else []
-        code, _ = self.command(
-            [
-                *(*priority, sys.executable, "-m", "pytest", tests, *options),
-                *("-p", "no:cacheprovider", "-q", "--durations=5", "-n", str(workers if workers > 1 else 0)),
-                *(f"--junitxml={results}", f"--basetemp={self.folder / name}"),
-            ],
-            cwd=tests,
-        )
+        return [
+            *(*priority, sys.executable, "-m", "pytest", tests, *options),
+            *("-p", "no:cacheprovider", "-q", "--durations=5", "-n", str(workers if workers > 1 else 0)),
+            *(f"--junitxml={self.folder / name}.xml", f"--basetemp={self.folder / name}"),
+        ]
+
+    def pytest_count(self, name, code):
+        results = self.folder / f"{name}.xml"
         count = read_junit(results, name) if results.exists() else Count()
         # Brokers' data: the next part needs the room.
         shutil.rmtree(self.folder / name, ignore_errors=True)
@@ -373,12 +385,14 @@ def main():
         total.add(count)
         note(part, started, count)
 
-    def finish_background():
-        for outcome in run.background.finish():
+    def finish(background):
+        for outcome in background.finish():
             print("+", *outcome.command, flush=True)
             print(outcome.output, end="", flush=True)
             if outcome.part == "cargo":
                 count = run.cargo_count(outcome.code, outcome.output)
+            elif outcome.part == "oslo":
+                count = run.pytest_count("oslo", outcome.code)
             else:
                 count = run.at_least_one_failure(Count(passed=int(outcome.code == 0)), outcome.code, outcome.part)
             total.add(count)
@@ -400,9 +414,14 @@ def main():
                 with_broker = []
             programs.result()
         note("build", started)
+        overlaps_oslo_suite = "cluster" in with_broker and not options.full
         for part in with_broker:
+            if part in plan.BESIDE_OSLO_SUITE and overlaps_oslo_suite and run.early_oslo_suite is None:
+                run.start_oslo_suite()
+            elif part not in plan.BESIDE_OSLO_SUITE and run.early_oslo_suite is not None:
+                finish(run.early_oslo_suite)
             run_part(part)
-        finish_background()
+        finish(run.background)
         note("all", began)
     finally:
         run.close()
