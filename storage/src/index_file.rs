@@ -1,6 +1,6 @@
 //! Index files: immutable lists of blocks that a group's checkpoint refers to. `FORMAT.md` section 7.
 //!
-//! An index file is a [checkpoint](crate::checkpoint) file, so it is written atomically and can be
+//! An index file is a [checkpoint] file, so it is written atomically and can be
 //! verified as one. Its data are eight stripes of checksummed blocks and one stripe of parity. A
 //! running node has no other copy of the blocks, so a reader rebuilds a damaged one from the parity.
 
