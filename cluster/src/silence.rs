@@ -7,8 +7,8 @@ use std::time::Duration;
 
 /// A leader that a majority has answered counts on leading for so long from when it asked (Ongaro's dissertation, section 6.4.1).
 pub const SURE: Duration = Duration::from_millis(500);
-/// openraft takes an answer for one to all that it has given by then and that ends with the same entry, as news of what is committed does. So a
-/// leader that stood still would take old answers for new ones. It is off by this at most: it is not given an older answer.
+/// openraft credits a reply to every request sent so far that ends with the same entry, so a paused leader could take an old reply
+/// for a new one. Older replies are withheld from it, which bounds that error to this duration.
 pub(crate) const OWED_MAX: Duration = Duration::from_millis(300);
 /// A node that a majority has answered routes by its metadata for so long from when it asked.
 pub const FENCE: Duration = Duration::from_millis(800);

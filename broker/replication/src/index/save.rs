@@ -23,8 +23,8 @@ const FILE_BYTES_MAX: usize = 16 << 20;
 /// The bytes that a file needs for a block besides its runs.
 const FRAME_BYTES: usize = 8;
 
-/// The saved blocks that no queue holds, by a hash of their bytes. A standalone group packs the
-/// messages that it has in memory anew for each checkpoint, and mostly gets the same blocks.
+/// The saved blocks that no queue holds, by a hash of their bytes. Each checkpoint of a standalone
+/// group repacks its in-memory messages. Most of those blocks are unchanged, and are reused.
 pub(super) type Rebuilt = HashMap<u64, (Arc<Paged>, u32)>;
 
 /// How much of a file a checkpoint needs.

@@ -126,7 +126,7 @@ impl Reader {
         let (wanted, max) = (Wanted::of(group, queue, run), run.count as usize);
         let shared = &*self.shared;
         let read = if !self.is_started() {
-            // The simulation's clock stands still within a step, so it has no budget either.
+            // Without reader threads, as in the simulation, a read blocks and has no time budget.
             let read = shared.walk(&wanted, Mode::Blocking, (max, shared.result_bytes()), out);
             read.map(|_| 0)
         } else if let Some(answer) = shared.take_answer(&wanted) {
