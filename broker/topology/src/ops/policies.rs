@@ -1,5 +1,7 @@
 //! Policies: setting them, and what they then change.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::command::{DeletePolicy, SetPolicy};
@@ -42,12 +44,12 @@ impl Topology {
                 "more than {POLICIES_MAX} policies"
             )));
         }
-        policies.insert(set.name.clone(), policy);
+        let previous = policies.insert(set.name.clone(), policy);
         let mut outcome = Outcome {
             changed: true,
             ..Outcome::default()
         };
-        vhost.apply_policies(&mut outcome);
+        vhost.follow_policy(&set.name, set.operator, previous.as_ref(), &mut outcome);
         Ok(outcome)
     }
 
@@ -59,18 +61,13 @@ impl Topology {
             .vhosts
             .get_mut(&delete.vhost)
             .ok_or_else(|| no_such_vhost(&delete.vhost))?;
-        if vhost
-            .policies_mut(delete.operator)
-            .remove(&delete.name)
-            .is_none()
-        {
-            return Err(no_such_parameter());
-        }
+        let previous = vhost.policies_mut(delete.operator).remove(&delete.name);
+        let previous = previous.ok_or_else(no_such_parameter)?;
         let mut outcome = Outcome {
             changed: true,
             ..Outcome::default()
         };
-        vhost.apply_policies(&mut outcome);
+        vhost.follow_policy(&delete.name, delete.operator, Some(&previous), &mut outcome);
         Ok(outcome)
     }
 }
@@ -81,10 +78,85 @@ impl Effective<'_> {
         let name = |policy: Option<&Policy>| policy.map(|policy| policy.name.clone());
         (name(self.policy), name(self.operator))
     }
+
+    /// A queue under these policies. Its settings are not shared yet.
+    fn queue(&self, queue: &QueueInfo) -> QueueInfo {
+        let (policy, operator_policy) = self.names();
+        let settings = self.queue_settings(&queue.arguments);
+        QueueInfo {
+            policy,
+            operator_policy,
+            mirrored: is_mirrored(queue.kind, &queue.arguments, &settings),
+            settings: Arc::new(settings),
+            ..queue.clone()
+        }
+    }
+
+    /// An exchange under these policies.
+    fn exchange(&self, exchange: &ExchangeInfo) -> ExchangeInfo {
+        let (policy, operator_policy) = self.names();
+        ExchangeInfo {
+            policy,
+            operator_policy,
+            alternate_exchange: self.alternate_exchange(&exchange.arguments),
+            ..exchange.clone()
+        }
+    }
+}
+
+/// A policy that was just set or deleted.
+///
+/// Each queue and exchange names its best policy from before the change. Only the changed policy can
+/// displace that one, so one match decides. All policies are matched only for an object that the
+/// changed policy may have lost. The result equals that of matching all policies.
+struct PolicyChange<'a> {
+    name: &'a Name,
+    is_operator: bool,
+    /// The policy as it is now, or `None` if it was deleted.
+    policy: Option<&'a Policy>,
+    /// The policy's priority was not lowered.
+    keeps_rank: bool,
+    /// The policies of its kind, and those of the other kind.
+    rivals: &'a BTreeMap<Name, Policy>,
+    others: &'a BTreeMap<Name, Policy>,
+}
+
+impl<'a> PolicyChange<'a> {
+    /// The policies of an object that names `policy` and `operator`, or `None` if the change does
+    /// not affect it.
+    fn effective(
+        &self,
+        policy: Option<&Name>,
+        operator: Option<&Name>,
+        matches: impl Fn(&Policy) -> bool,
+    ) -> Option<Effective<'a>> {
+        let (current, other) = match self.is_operator {
+            true => (operator, policy),
+            false => (policy, operator),
+        };
+        let winner = if current == Some(self.name) {
+            let kept = self.policy.filter(|it| self.keeps_rank && matches(it));
+            kept.or_else(|| best(self.rivals.values(), &matches))
+        } else {
+            let changed = self.policy.filter(|it| matches(it))?;
+            let rank = |policy: &'a Policy| (policy.priority, Reverse(&policy.name));
+            let current = current.and_then(|name| self.rivals.get(name));
+            if current.is_some_and(|current| rank(current) > rank(changed)) {
+                return None;
+            }
+            Some(changed)
+        };
+        let other = other.and_then(|name| self.others.get(name));
+        let (policy, operator) = match self.is_operator {
+            true => (other, winner),
+            false => (winner, other),
+        };
+        Some(Effective { policy, operator })
+    }
 }
 
 impl VHost {
-    fn policies_mut(&mut self, operator: bool) -> &mut std::collections::BTreeMap<Name, Policy> {
+    fn policies_mut(&mut self, operator: bool) -> &mut BTreeMap<Name, Policy> {
         match operator {
             true => &mut self.operator_policies,
             false => &mut self.policies,
@@ -108,66 +180,74 @@ impl VHost {
         self.effective(|policy| policy.matches_exchange(name))
     }
 
-    /// Brings every queue and exchange in line with the policies.
-    fn apply_policies(&mut self, outcome: &mut Outcome) {
-        let mut queues: Vec<Arc<QueueInfo>> = self.queues.iter().cloned().collect();
-        queues.sort_unstable_by_key(|queue| queue.id);
-        for before in queues {
-            let after = self.with_policies(&before);
-            if after != *before {
-                self.replace_queue(before, after, outcome);
-            }
+    /// Updates the queues and exchanges after the policy `name` was set or deleted.
+    fn follow_policy(
+        &mut self,
+        name: &Name,
+        is_operator: bool,
+        previous: Option<&Policy>,
+        outcome: &mut Outcome,
+    ) {
+        let (rivals, others) = match is_operator {
+            true => (&self.operator_policies, &self.policies),
+            false => (&self.policies, &self.operator_policies),
+        };
+        let policy = rivals.get(name);
+        if policy == previous {
+            return;
         }
-        let mut exchanges: Vec<Arc<ExchangeInfo>> = self
-            .exchanges
-            .iter()
-            .map(|entry| entry.info.clone())
-            .collect();
+        let priority = |policy: &Policy| policy.priority;
+        let change = PolicyChange {
+            name,
+            is_operator,
+            policy,
+            keeps_rank: policy.map(priority) >= previous.map(priority),
+            rivals,
+            others,
+        };
+        let queues = self.queues.iter().filter_map(|before| {
+            let (policy, operator) = (before.policy.as_ref(), before.operator_policy.as_ref());
+            let matches = |policy: &Policy| policy.matches_queue(&before.name, before.kind);
+            let after = change.effective(policy, operator, matches)?.queue(before);
+            (after != **before).then(|| (before.clone(), after))
+        });
+        let queues: Vec<_> = queues.collect();
+        let exchanges = self.exchanges.iter().filter_map(|entry| {
+            let before = &*entry.info;
+            let (policy, operator) = (before.policy.as_ref(), before.operator_policy.as_ref());
+            let matches = |policy: &Policy| policy.matches_exchange(&before.name);
+            let after = change
+                .effective(policy, operator, matches)?
+                .exchange(before);
+            (after != *before).then(|| Arc::new(after))
+        });
+        let mut exchanges: Vec<_> = exchanges.collect();
+        for (before, after) in queues {
+            let after = self.with_shared_settings(after);
+            self.replace_queue(before, after, outcome);
+        }
         exchanges.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-        for before in exchanges {
-            self.apply_exchange_policies(&before, outcome);
+        for after in exchanges {
+            if let Some(entry) = self.exchanges.get_mut(&after.name) {
+                entry.info = after.clone();
+            }
+            outcome.exchanges_changed.push(after);
         }
+    }
+
+    fn with_shared_settings(&mut self, queue: QueueInfo) -> QueueInfo {
+        let settings = self.share_settings(Arc::unwrap_or_clone(queue.settings));
+        QueueInfo { settings, ..queue }
     }
 
     /// A queue as its arguments and the policies make it.
     pub(crate) fn with_policies(&mut self, queue: &QueueInfo) -> QueueInfo {
-        let policies = self.queue_policies(&queue.name, queue.kind);
-        let (policy, operator_policy) = policies.names();
-        let settings = policies.queue_settings(&queue.arguments);
-        let mirrored = is_mirrored(queue.kind, &queue.arguments, &settings);
-        let settings = self.share_settings(settings);
-        QueueInfo {
-            policy,
-            operator_policy,
-            settings,
-            mirrored,
-            ..queue.clone()
-        }
+        let queue = self.queue_policies(&queue.name, queue.kind).queue(queue);
+        self.with_shared_settings(queue)
     }
 
     /// An exchange as its arguments and the policies make it.
     pub(crate) fn exchange_with_policies(&self, exchange: &ExchangeInfo) -> ExchangeInfo {
-        let policies = self.exchange_policies(&exchange.name);
-        let (policy, operator_policy) = policies.names();
-        let alternate_exchange = policies.alternate_exchange(&exchange.arguments);
-        ExchangeInfo {
-            policy,
-            operator_policy,
-            alternate_exchange,
-            ..exchange.clone()
-        }
-    }
-
-    fn apply_exchange_policies(&mut self, before: &ExchangeInfo, outcome: &mut Outcome) {
-        let after = self.exchange_with_policies(before);
-        if after == *before {
-            return;
-        }
-        let after = Arc::new(after);
-        if let Some(entry) = self.exchanges.get_mut(&before.name) {
-            entry.info = after.clone();
-        }
-        outcome.exchanges_changed.push(after);
-        outcome.changed = true;
+        self.exchange_policies(&exchange.name).exchange(exchange)
     }
 }

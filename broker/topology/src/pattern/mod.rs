@@ -34,6 +34,12 @@ const CLASS_SIZE: usize = 32;
 /// What a class without Unicode properties counts for in PCRE, where `\w` is ASCII.
 const ASCII_CLASS_SIZE: usize = 2;
 
+#[cfg(test)]
+thread_local! {
+    /// The calls of [`Pattern::is_match`] on this thread.
+    pub(crate) static MATCHES: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
 /// The syntax in which a pattern is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Syntax {
@@ -114,6 +120,8 @@ impl Pattern {
 
     /// Whether the pattern is found in `name`.
     pub fn is_match(&self, name: &str) -> bool {
+        #[cfg(test)]
+        MATCHES.set(MATCHES.get() + 1);
         match &self.program {
             Program::Everything => true,
             Program::Empty => name.is_empty(),

@@ -3,6 +3,7 @@
 mod captured;
 mod lifecycle;
 mod policies;
+mod policy_changes;
 mod random;
 mod sameness;
 mod snapshots;

@@ -1,0 +1,89 @@
+//! The work and the result of setting and deleting policies among many.
+
+use proptest::prelude::*;
+use serde_json::json;
+
+use crate::command::{Command, DeletePolicy, SetPolicy};
+use crate::pattern::MATCHES;
+use crate::policy::ApplyTo;
+use crate::state::Topology;
+use crate::testing::{State, exchange, policy, queue};
+
+#[test]
+fn each_name_is_matched_once_against_each_changed_policy() {
+    const COUNT: usize = 40;
+    let mut state = State::new();
+    for n in 0..COUNT {
+        state.apply(queue(&format!("q{n}")));
+    }
+    let names = state.topology.vhost("/").unwrap().resource_names().count();
+    let mut matches_of_setting_all = |length: u64| {
+        MATCHES.set(0);
+        for n in 0..COUNT {
+            let definition = json!({"max-length": length});
+            state.apply(policy(&format!("p{n}"), &format!("^q{n}$"), definition));
+        }
+        MATCHES.get()
+    };
+    assert_eq!(matches_of_setting_all(1), COUNT * names);
+    assert_eq!(matches_of_setting_all(1), 0);
+    assert_eq!(matches_of_setting_all(2), COUNT * names);
+}
+
+fn change() -> impl Strategy<Value = Command> {
+    use prop::sample::select;
+    let object = (select(vec!["a", "b", "c"]), any::<bool>());
+    let set = (
+        object.clone(),
+        select(vec!["", "^a", "b$", "^ab$", "none"]),
+        select(vec!["max-length", "delivery-limit", "alternate-exchange"]),
+        0..3_i64,
+        select(vec![
+            ApplyTo::All,
+            ApplyTo::Exchanges,
+            ApplyTo::QuorumQueues,
+        ]),
+    );
+    prop_oneof![
+        3 => set.prop_map(|((name, operator), pattern, key, priority, apply_to)| {
+            let value = if key == "alternate-exchange" { json!(name) } else { json!(priority + 1) };
+            let set = policy(name, pattern, json!({key: value}));
+            Command::SetPolicy(SetPolicy { operator, priority, apply_to, ..set })
+        }),
+        1 => object.prop_map(|(name, operator)| {
+            Command::DeletePolicy(DeletePolicy { vhost: "/".into(), name: name.into(), operator })
+        }),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    /// Restoring a snapshot matches every name against every policy, as release 0.1.0 does for each
+    /// change. Replicas of both releases must agree.
+    #[test]
+    fn changes_give_the_result_of_matching_all_policies(
+        changes in prop::collection::vec(change(), 30),
+    ) {
+        let mut state = State::new();
+        for name in ["a", "ab", "b"] {
+            state.apply(queue(name));
+            state.apply(queue(&format!("a{name}b")).arg("x-queue-type", "quorum"));
+            state.apply(exchange(name, "direct"));
+        }
+        let objects = |topology: &Topology| {
+            let vhost = topology.vhost("/").unwrap();
+            (vhost.queues(), vhost.exchanges())
+        };
+        for change in changes {
+            let before = objects(&state.topology);
+            let Ok(outcome) = state.try_apply(change) else { continue };
+            let after = objects(&Topology::restore(&state.topology.snapshot()).unwrap());
+            prop_assert_eq!(&objects(&state.topology), &after);
+            let changed = after.0.iter().filter(|queue| !before.0.contains(queue));
+            prop_assert_eq!(outcome.queues_changed.len(), changed.count());
+            let changed = after.1.into_iter().filter(|exchange| !before.1.contains(exchange));
+            prop_assert_eq!(outcome.exchanges_changed, changed.collect::<Vec<_>>());
+        }
+    }
+}
