@@ -9,8 +9,11 @@
 //! A partitioned node may find its next leader hours later. Commands that their callers have
 //! abandoned by then are replaced by no-ops ([`Proposals::propose_while`]).
 //!
-//! An entry's payload is `1 u8, 0 u8, reserved u16, reserved u32, node u64, incarnation u64, number
-//! u64`, then the command as JSON.
+//! From cluster version 3, commands share entries. While `ENTRIES_IN_FLIGHT_MAX` entries of this
+//! node await their commit, further commands wait and then go as one batch. A lone command never
+//! waits.
+
+mod entry;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -21,12 +24,14 @@ use leveret_queue::SessionId;
 use leveret_topology::{ChangeNode, Command, Outcome, Refusal};
 use parking_lot::Mutex;
 
+use self::entry::{BATCH_BYTES_MAX, HEADER_BYTES};
+pub use self::entry::{BATCH_COMMANDS_MAX, EncodedCommand, split_entry};
 use super::session::Leader;
 
 /// Limit on this node's commands in flight.
 const IN_FLIGHT_MAX: usize = 65_536;
-/// Size of the header before the command, in bytes.
-const HEADER_BYTES: usize = 32;
+/// The number of this node's unapplied entries from which further commands wait for a batch.
+const ENTRIES_IN_FLIGHT_MAX: usize = 2;
 
 /// A callback for when all serving nodes have applied an index.
 type OnPropagated = Box<dyn FnOnce() + Send>;
@@ -57,31 +62,21 @@ pub struct NumberedCommand {
 impl NumberedCommand {
     /// Encodes an entry's payload.
     pub fn encode(session: SessionId, number: u64, command: &Command) -> Bytes {
-        let mut out = vec![1, 0, 0, 0, 0, 0, 0, 0];
-        for word in [session.node, session.incarnation, number] {
-            out.extend_from_slice(&word.to_le_bytes());
-        }
-        out.extend_from_slice(&command.encode());
-        Bytes::from(out)
+        let command = EncodedCommand {
+            number,
+            is_chained: false,
+            json: &command.encode(),
+        };
+        entry::encode(session, &[command])
     }
 
-    /// Decodes only the session and the number. Returns `None` if the payload is not a command.
+    /// Decodes only the session and the number, which for a batch is that of its first command.
+    /// Returns `None` if the payload holds no commands.
     pub fn head(payload: &[u8]) -> Option<(SessionId, u64)> {
-        let word = |at: usize| {
-            let bytes = payload.get(at..at + 8)?;
-            Some(u64::from_le_bytes(bytes.try_into().ok()?))
-        };
-        if !payload.starts_with(&[1, 0, 0, 0, 0, 0, 0, 0]) {
-            return None;
-        }
-        let session = SessionId {
-            node: word(8)?,
-            incarnation: word(16)?,
-        };
-        Some((session, word(24)?))
+        entry::head(payload)
     }
 
-    /// Decodes an entry's payload.
+    /// Decodes the payload of an entry with one command. [`split_entry`] also reads batches.
     ///
     /// # Errors
     /// Returns an error if the payload is not a command, or is one that this version does not know.
@@ -104,7 +99,9 @@ pub fn no_op() -> Command {
 
 struct InFlight {
     number: u64,
-    payload: Bytes,
+    json: Vec<u8>,
+    /// The command must follow its predecessor in the same entry.
+    is_chained: bool,
     wanted: StillWanted,
     on_done: Option<OnOutcome>,
     /// The log index and the outcome, once this node has applied the command.
@@ -117,7 +114,14 @@ struct Inner {
     /// The most recent leader, kept while `leader` is `None`.
     last_leader: Option<Leader>,
     last: u64,
+    /// The commands that are not answered yet. Their numbers are consecutive, up to `last`.
     in_flight: VecDeque<InFlight>,
+    /// The cluster version allows batches.
+    is_batching: bool,
+    /// The number of the last command that is applied here or was sent to `leader`.
+    sent: u64,
+    /// The last number in each entry that was sent to `leader` and is not applied here.
+    entries: VecDeque<u64>,
     /// The applied index of each other node that may serve publishes.
     peers: BTreeMap<u64, u64>,
     /// Callbacks that wait for all of `peers` to reach an index.
@@ -128,6 +132,45 @@ impl Inner {
     /// The lowest applied index among the other nodes that may serve publishes.
     fn propagated(&self) -> u64 {
         self.peers.values().copied().min().unwrap_or(u64::MAX)
+    }
+
+    /// The position in `in_flight` of the command with this number, unless it is answered.
+    fn position(&self, number: u64) -> Option<usize> {
+        usize::try_from(number.checked_sub(self.in_flight.front()?.number)?).ok()
+    }
+
+    /// Records that the commands up to `number` are applied here.
+    fn applied_up_to(&mut self, number: u64) {
+        self.sent = self.sent.max(number.min(self.last));
+        self.entries.retain(|last| *last > number);
+    }
+
+    /// The commands of the next entry: as many unsent ones as fit, and only whole chains.
+    fn next_entry(&self) -> Vec<EncodedCommand<'_>> {
+        let first = self.position(self.sent + 1);
+        let unsent = self.in_flight.iter().skip(first.unwrap_or(usize::MAX));
+        let commands_max = if self.is_batching {
+            BATCH_COMMANDS_MAX
+        } else {
+            1
+        };
+        let (mut commands, mut bytes, mut chain_start) = (Vec::new(), 0, 0);
+        for command in unsent {
+            if !command.is_chained {
+                chain_start = commands.len();
+            }
+            bytes += command.json.len();
+            if chain_start > 0 && (commands.len() >= commands_max || bytes > BATCH_BYTES_MAX) {
+                commands.truncate(chain_start);
+                break;
+            }
+            commands.push(EncodedCommand {
+                number: command.number,
+                is_chained: command.is_chained,
+                json: &command.json,
+            });
+        }
+        commands
     }
 }
 
@@ -166,26 +209,89 @@ impl Proposals {
     /// Like [`Proposals::propose`], but a new leader gets a no-op instead if `wanted` returns
     /// `false`. The callback may then receive the no-op's outcome, so nothing may depend on it.
     pub fn propose_while(&self, command: &Command, wanted: StillWanted, on_done: OnOutcome) {
+        self.enqueue(vec![(command.encode(), (wanted, on_done))]);
+    }
+
+    /// Proposes the first of `commands` as a chain, and returns how many: those that fit into one
+    /// entry, and at least one. The commands that follow a refused one are refused too.
+    ///
+    /// `callbacks` is called for each proposed command in turn, and returns the arguments of
+    /// [`Proposals::propose_while`].
+    pub fn propose_chain(
+        &self,
+        commands: &[&Command],
+        mut callbacks: impl FnMut() -> (StillWanted, OnOutcome),
+    ) -> usize {
+        let is_batching = self.inner.lock().is_batching;
+        let commands_max = if is_batching { BATCH_COMMANDS_MAX } else { 1 };
+        let (mut chain, mut bytes) = (Vec::new(), 0);
+        for command in commands.iter().take(commands_max) {
+            let json = command.encode();
+            bytes += json.len();
+            if bytes > BATCH_BYTES_MAX && !chain.is_empty() {
+                break;
+            }
+            chain.push((json, callbacks()));
+        }
+        let count = chain.len();
+        self.enqueue(chain);
+        count
+    }
+
+    /// Numbers the encoded commands of a chain, and sends them if the window allows.
+    fn enqueue(&self, chain: Vec<(Vec<u8>, (StillWanted, OnOutcome))>) {
         let mut inner = self.inner.lock();
-        if inner.in_flight.len() >= IN_FLIGHT_MAX {
+        if inner.in_flight.len() + chain.len() > IN_FLIGHT_MAX {
             drop(inner);
             let text = "too many changes of the metadata are under way";
-            return on_done(Err(Refusal::new(ReplyCode::ResourceError, text)));
+            for (_, (_, on_done)) in chain {
+                on_done(Err(Refusal::new(ReplyCode::ResourceError, text)));
+            }
+            return;
         }
-        inner.last += 1;
-        let payload = NumberedCommand::encode(self.session, inner.last, command);
-        let number = inner.last;
-        inner.in_flight.push_back(InFlight {
-            number,
-            payload: payload.clone(),
-            wanted,
-            on_done: Some(on_done),
-            applied: None,
-        });
-        // Send under the lock, because commands are applied only in the order of their numbers.
-        if let Some(leader) = inner.leader {
-            self.carrier.carry(leader, payload);
+        for (at, (json, (wanted, on_done))) in chain.into_iter().enumerate() {
+            inner.last += 1;
+            let number = inner.last;
+            inner.in_flight.push_back(InFlight {
+                number,
+                json,
+                is_chained: at > 0,
+                wanted,
+                on_done: Some(on_done),
+                applied: None,
+            });
         }
+        self.send(&mut inner, ENTRIES_IN_FLIGHT_MAX);
+    }
+
+    /// Sends unsent commands until `window` entries are in flight. Without batches, waiting saves
+    /// nothing and all are sent. This runs under the lock, because commands are applied only in the
+    /// order of their numbers.
+    fn send(&self, inner: &mut Inner, window: usize) {
+        let Some(leader) = inner.leader else { return };
+        while !inner.is_batching || inner.entries.len() < window {
+            let commands = inner.next_entry();
+            let Some(last) = commands.last().map(|command| command.number) else {
+                return;
+            };
+            self.carrier
+                .carry(leader, entry::encode(self.session, &commands));
+            inner.sent = last;
+            if inner.is_batching {
+                inner.entries.push_back(last);
+            }
+        }
+    }
+
+    /// Sends the commands that wait for a batch. Call it periodically, so that a slow commit or a
+    /// stalled disk on this node does not hold them back.
+    pub fn flush(&self) {
+        self.send(&mut self.inner.lock(), usize::MAX);
+    }
+
+    /// Lets commands share entries from now on. The cluster version must be at least 3.
+    pub fn allow_batches(&self) {
+        self.inner.lock().is_batching = true;
     }
 
     /// Proposes a command to the current metadata leader only. For decisions that this node makes
@@ -219,18 +325,19 @@ impl Proposals {
         inner.leader = leader;
         let Some(leader) = leader else { return };
         inner.last_leader = Some(leader);
-        for in_flight in &mut inner.in_flight {
-            if in_flight.applied.is_some() {
-                continue;
-            }
+        let mut unapplied = 0;
+        for in_flight in inner.in_flight.iter_mut().filter(|it| it.applied.is_none()) {
+            unapplied += 1;
             if !(in_flight.wanted)() {
                 // Send a no-op, since numbers must have no gaps. If a previous leader committed the
                 // original, the original counts.
-                in_flight.payload =
-                    NumberedCommand::encode(self.session, in_flight.number, &no_op());
+                in_flight.json = no_op().encode();
             }
-            self.carrier.carry(leader, in_flight.payload.clone());
         }
+        // Commands are applied in order, so the unapplied ones are the last.
+        inner.sent = inner.last - unapplied;
+        inner.entries.clear();
+        self.send(&mut inner, usize::MAX);
     }
 
     /// Clears the metadata leader if it is on `node`.
@@ -251,10 +358,12 @@ impl Proposals {
             return;
         }
         let mut inner = self.inner.lock();
-        let mut own = inner.in_flight.iter_mut();
-        if let Some(in_flight) = own.find(|u| u.number == number) {
+        let position = inner.position(number);
+        if let Some(in_flight) = position.and_then(|at| inner.in_flight.get_mut(at)) {
             in_flight.applied = Some((index, result));
         }
+        inner.applied_up_to(number);
+        self.send(&mut inner, ENTRIES_IN_FLIGHT_MAX);
         Self::complete_ready(inner);
     }
 
@@ -269,6 +378,8 @@ impl Proposals {
                 in_flight.applied = Some((index, Err(unknown)));
             }
         }
+        inner.applied_up_to(last);
+        self.send(&mut inner, ENTRIES_IN_FLIGHT_MAX);
         Self::complete_ready(inner);
     }
 
@@ -404,6 +515,9 @@ impl Applied {
         Some((Applied { sessions }, rest))
     }
 }
+
+#[cfg(test)]
+mod batch_tests;
 
 #[cfg(test)]
 mod tests {

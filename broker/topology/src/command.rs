@@ -619,9 +619,12 @@ impl Command {
     /// # Errors
     /// When they are of a newer version, or no command.
     pub fn decode(octets: &[u8]) -> Result<Command, DecodeError> {
-        let Version { v } = serde_json::from_slice(octets)?;
-        if v > COMMAND_VERSION {
-            return Err(DecodeError::Version(v));
+        // The usual beginning saves a pass over the whole command.
+        if !octets.starts_with(br#"{"v":1,"#) {
+            let Version { v } = serde_json::from_slice(octets)?;
+            if v > COMMAND_VERSION {
+                return Err(DecodeError::Version(v));
+            }
         }
         let Envelope { command } = serde_json::from_slice(octets)?;
         Ok(command)

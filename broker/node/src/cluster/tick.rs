@@ -44,6 +44,7 @@ impl ClusterNode {
                 self.renew_lease();
             }
             history.advance(&*self);
+            self.proposals.flush();
             if self.has_majority() {
                 *self.minority_since.lock() = None;
                 self.release_unreachable(&mut detector);

@@ -5,6 +5,7 @@
 use std::sync::atomic::Ordering;
 
 use leveret_cluster::GroupId;
+use leveret_cluster::version::V3;
 use leveret_queue::{Overflow, SessionId, Settings};
 use leveret_replication::proposals::NumberedCommand;
 use leveret_topology::{Command, HOLD_POLICY, NodeInfo, Outcome, QueueInfo, QueueType, Topology};
@@ -78,6 +79,11 @@ fn session_id(node: &NodeInfo) -> SessionId {
 impl Node {
     /// Applies a committed command of the replicated metadata log.
     pub fn apply_command(&self, index: u64, numbered: &NumberedCommand) {
+        self.try_apply_command(index, numbered);
+    }
+
+    /// Like [`Node::apply_command`], and returns `false` if the command was refused.
+    pub(super) fn try_apply_command(&self, index: u64, numbered: &NumberedCommand) -> bool {
         let mut follow_up = FollowUp::default();
         let now_ms = self.now_ms();
         let mut metadata = self.metadata.lock();
@@ -86,7 +92,7 @@ impl Node {
         metadata.next_index = index + 1;
         self.latest_command.store(index, Ordering::Release);
         if result.as_ref().is_ok_and(|outcome| outcome.changed) {
-            self.set_version(&topology);
+            self.set_version_after(&numbered.command, &topology);
         }
         drop(topology);
         if let Ok(outcome) = &result {
@@ -97,10 +103,23 @@ impl Node {
         if let Ok(outcome) = &result {
             self.close_affected_connections(&numbered.command, outcome);
         }
+        if numbered.command.cluster_version().is_some() {
+            self.allow_batches_if_finalized();
+        }
+        let is_accepted = result.is_ok();
         if let Some(cluster) = self.cluster() {
             cluster
                 .proposals()
                 .applied(index, numbered.session, numbered.number, result);
+        }
+        is_accepted
+    }
+
+    /// Lets this node's commands share entries if every member can read such entries.
+    pub(super) fn allow_batches_if_finalized(&self) {
+        let version = self.topology().cluster_version();
+        if let Some(cluster) = self.cluster().filter(|_| version >= V3) {
+            cluster.proposals().allow_batches();
         }
     }
 
@@ -157,11 +176,23 @@ impl Node {
     }
 
     pub(crate) fn set_version(&self, topology: &Topology) {
+        self.store_version(topology);
+        self.tracing().sync_firehose(topology);
+    }
+
+    /// Like [`Node::set_version`], but visits the virtual hosts only if `command` changed one.
+    pub(super) fn set_version_after(&self, command: &Command, topology: &Topology) {
+        match command {
+            Command::PutVhost(_) | Command::DeleteVhost(_) => self.set_version(topology),
+            _ => self.store_version(topology),
+        }
+    }
+
+    fn store_version(&self, topology: &Topology) {
         // Each term only increases, so the sum changes whenever one of them does.
         let epoch = self.version_epoch.load(Ordering::Acquire);
         let version = epoch + topology.version() + topology.access_version();
         self.version.store(version, Ordering::Release);
-        self.tracing().sync_firehose(topology);
     }
 
     /// Creates, updates and removes queue machines to match a metadata change.

@@ -130,7 +130,7 @@ impl Node {
         let durable = command.is_durable(&topology);
         let outcome = topology.apply(index, command)?;
         if outcome.changed {
-            self.set_version(&topology);
+            self.set_version_after(command, &topology);
         }
         // Keep the topology locked until new queues have their machines, so that no publish is
         // routed to them earlier.

@@ -20,7 +20,9 @@ use leveret_cluster::GroupId;
 use leveret_cluster::version::V2;
 use leveret_config::LeaderLocator;
 use leveret_protocol::ReplyCode;
-use leveret_topology::{CloseConnection, Command, Outcome, OwnerId, Pattern, Refusal, SetPolicy};
+use leveret_topology::{
+    CloseConnection, Command, Name, Outcome, OwnerId, Pattern, Refusal, SetPolicy,
+};
 use rustc_hash::FxHasher;
 
 use self::proposer::Proposer;
@@ -63,10 +65,26 @@ impl MetadataLog<'_> {
         }
     }
 
-    fn propose_and_wait(self, command: &Command) -> Proposed {
+    fn propose_chain(self, commands: &[&Command]) -> Vec<Proposed> {
         match self {
-            Self::Local(node) => node.propose(command),
-            Self::Replicated(log) => log.propose_and_wait(command),
+            Self::Local(node) => {
+                let mut results: Vec<Proposed> = Vec::with_capacity(commands.len());
+                for command in commands {
+                    results.push(node.propose(command));
+                    if results.last().is_some_and(Result::is_err) {
+                        break;
+                    }
+                }
+                results
+            }
+            Self::Replicated(log) => log.propose_chain(commands),
+        }
+    }
+
+    fn wait_for_propagation(self) -> Result<(), Refusal> {
+        match self {
+            Self::Local(_) => Ok(()),
+            Self::Replicated(log) => log.wait_for_propagation(),
         }
     }
 
@@ -127,7 +145,7 @@ impl Node {
 
     /// Proposes a client's command. The answer is `Proposed`, at once or later through `reply`.
     pub fn propose_for(&self, command: &Command, reply: &Arc<PendingReply>) -> Option<Answer> {
-        if let Err(refusal) = self.check_count_limits(command) {
+        if let Err(refusal) = self.check_count_limits(command, 0) {
             return Some(Answer::Proposed(Err(refusal)));
         }
         self.metadata_log().propose(command, reply)
@@ -145,6 +163,19 @@ impl Node {
     /// Returns the topology's refusal, or an internal error if there is no majority or none answers
     /// within a minute.
     pub fn propose_and_wait(&self, command: &Command) -> Proposed {
+        self.check_proposal(command, 0)?;
+        let new_vhost = self.new_vhost(command);
+        let proposed = self.propose_chain(&[command]).pop();
+        let (outcome, mut durable) = proposed.ok_or_else(|| internal("no outcome"))??;
+        if let Some(vhost) = new_vhost {
+            durable = durable.max(self.propose_vhost_defaults(vhost)?);
+        }
+        Ok((outcome, durable))
+    }
+
+    /// The checks of [`Node::propose_and_wait`] that the state machine does not make. `pending` is
+    /// the number of objects that may be created before the command is applied.
+    pub(crate) fn check_proposal(&self, command: &Command, pending: usize) -> Result<(), Refusal> {
         command.check_keeps_cluster_version()?;
         if self.cluster_version() < V2
             && let Some(pattern) = command.pcre_pattern()
@@ -154,16 +185,33 @@ impl Node {
         if let Command::SetPolicy(set) = command {
             self.try_pattern(set, PATTERN_TIMEOUT)?;
         }
-        self.check_count_limits(command)?;
-        let new_vhost = match command {
+        self.check_count_limits(command, pending)
+    }
+
+    /// The virtual host that a command would create.
+    fn new_vhost<'c>(&self, command: &'c Command) -> Option<&'c Name> {
+        match command {
             Command::PutVhost(put) if self.topology().vhost(&put.name).is_none() => Some(&put.name),
             _ => None,
-        };
-        let (outcome, mut durable) = self.metadata_log().propose_and_wait(command)?;
-        if let Some(vhost) = new_vhost {
-            durable = durable.max(self.propose_vhost_defaults(vhost)?);
         }
-        Ok((outcome, durable))
+    }
+
+    /// Whether [`Node::propose_and_wait`] would follow a command with a virtual host's defaults.
+    pub(crate) fn adds_vhost_defaults(&self, command: &Command) -> bool {
+        let vhost = self.new_vhost(command);
+        vhost.is_some_and(|vhost| !self.vhost_defaults(vhost).is_empty())
+    }
+
+    /// Proposes the first of `commands`, which have passed [`Node::check_proposal`], and blocks until
+    /// their outcomes are known. Returns a result for at least one command. Only the last result can
+    /// be an error, and the commands after it are not applied.
+    pub(crate) fn propose_chain(&self, commands: &[&Command]) -> Vec<Proposed> {
+        self.metadata_log().propose_chain(commands)
+    }
+
+    /// Blocks until every node that may serve clients has applied what this node has.
+    pub(crate) fn wait_for_propagation(&self) -> Result<(), Refusal> {
+        self.metadata_log().wait_for_propagation()
     }
 
     /// Whether this node may serve a client from its own copy of the metadata. That is false while
@@ -234,8 +282,10 @@ impl Node {
     /// # Errors
     /// Refuses with 406 if matching exceeds the time limit.
     fn try_pattern(&self, set: &SetPolicy, timeout: Duration) -> Result<(), Refusal> {
-        let (queues, exchanges) = match self.topology().vhost(&set.vhost) {
-            Some(vhost) => (vhost.queues(), vhost.exchanges()),
+        /// Names that are matched between two reads of the clock.
+        const STRIDE: usize = 16;
+        let names: Vec<Name> = match self.topology().vhost(&set.vhost) {
+            Some(vhost) => vhost.resource_names().cloned().collect(),
             None => return Ok(()),
         };
         let Ok(pattern) = Pattern::new(&set.pattern) else {
@@ -243,9 +293,10 @@ impl Node {
             return Ok(());
         };
         let deadline = Instant::now() + timeout;
-        let queues = queues.iter().map(|queue| &queue.name);
-        for name in queues.chain(exchanges.iter().map(|exchange| &exchange.name)) {
-            pattern.is_match(name);
+        for names in names.chunks(STRIDE) {
+            for name in names {
+                pattern.is_match(name);
+            }
             if Instant::now() >= deadline {
                 let text = "the pattern takes too long for the names of queues and exchanges";
                 return Err(Refusal::precondition(text));

@@ -1,8 +1,8 @@
 //! The replicated side of [`MetadataLog`](super::MetadataLog): proposes commands to the cluster's
 //! metadata leader and waits for their outcome.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use leveret_protocol::ReplyCode;
@@ -45,37 +45,66 @@ impl Proposer<'_> {
         proposals.propose_while(command, Box::new(wanted), Box::new(on_done));
     }
 
-    /// Proposes a command and blocks until its outcome is known or the majority is lost.
-    pub(super) fn propose_and_wait(self, command: &Command) -> Proposed {
-        let is_in_minority =
-            || self.node.cluster_started.load(Ordering::Acquire) && self.cluster.is_cut_off();
-        if is_in_minority() {
+    /// Proposes the first of `commands` as a chain, and blocks until their outcomes are known or
+    /// the majority is lost. Only the last result can be an error.
+    pub(super) fn propose_chain(self, commands: &[&Command]) -> Vec<Proposed> {
+        if self.is_in_minority() {
             // The majority may be back without the failure detector having noticed yet.
             std::thread::sleep(POLL_INTERVAL);
         }
-        if is_in_minority() {
-            return Err(internal("the cluster has no majority"));
+        if self.is_in_minority() {
+            return vec![Err(internal("the cluster has no majority"))];
         }
-        let (sender, receiver) = std::sync::mpsc::channel();
-        let on_done = move |result| {
-            // The caller may have timed out.
-            let _ = sender.send(result);
-        };
+        let (sender, receiver) = mpsc::channel();
         // Stop proposing once this call returns: a caller that is refused for lack of a majority
         // tries another node, as a client does.
         let caller = Arc::new(());
-        let waiting = Arc::downgrade(&caller);
-        let wanted = move || waiting.strong_count() > 0;
-        let proposals = self.cluster.proposals();
-        proposals.propose_while(command, Box::new(wanted), Box::new(on_done));
+        let count = self.cluster.proposals().propose_chain(commands, || {
+            let (sender, waiting) = (sender.clone(), Arc::downgrade(&caller));
+            let on_done = move |result| {
+                // The caller may have timed out.
+                let _ = sender.send(result);
+            };
+            let wanted = move || waiting.strong_count() > 0;
+            (Box::new(wanted), Box::new(on_done))
+        });
+        let mut results: Vec<Proposed> = Vec::with_capacity(count);
+        while results.len() < count && results.last().is_none_or(Result::is_ok) {
+            let result = self.receive(&receiver).and_then(|result| result);
+            results.push(result.map(|outcome| (outcome, None)));
+        }
+        results
+    }
+
+    /// Blocks until every node that may serve clients has applied what this node has.
+    pub(super) fn wait_for_propagation(self) -> Result<(), Refusal> {
+        let (sender, receiver) = mpsc::channel();
+        let on_done = move || {
+            // The caller may have timed out.
+            let _ = sender.send(());
+        };
+        let index = self.node.latest_command();
+        self.cluster.proposals().await_propagation(index, on_done);
+        self.receive(&receiver)
+    }
+
+    /// Blocks until a callback has sent its value, the majority is lost or the timeout expires.
+    fn receive<T>(self, receiver: &mpsc::Receiver<T>) -> Result<T, Refusal> {
         let deadline = Instant::now() + PROPOSAL_TIMEOUT;
-        while Instant::now() < deadline && !is_in_minority() {
-            if let Ok(result) = receiver.recv_timeout(POLL_INTERVAL) {
-                return result.map(|outcome| (outcome, None));
+        loop {
+            if let Ok(value) = receiver.recv_timeout(POLL_INTERVAL) {
+                return Ok(value);
+            }
+            if Instant::now() >= deadline || self.is_in_minority() {
+                let text =
+                    "the cluster has no majority; the change may be made when it has one again";
+                return Err(internal(text));
             }
         }
-        let text = "the cluster has no majority; the change may be made when it has one again";
-        Err(internal(text))
+    }
+
+    fn is_in_minority(self) -> bool {
+        self.node.cluster_started.load(Ordering::Acquire) && self.cluster.is_cut_off()
     }
 }
 

@@ -11,12 +11,18 @@ use leveret_cluster::raft::state_machine::{Committed, Machine, PendingCheckpoint
 use leveret_cluster::raft::types::lasting_term;
 use leveret_cluster::version::{NEWEST, Version};
 use leveret_queue::{Location, SessionId};
+use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_replication::digests::{CheckId, ReplicaDigest};
 use leveret_replication::leader::ReplicatedGroup;
-use leveret_replication::proposals::{Applied, NumberedCommand};
+use leveret_replication::proposals::{Applied, EncodedCommand, NumberedCommand, split_entry};
 use leveret_topology::{Command, Refusal, Topology};
 
 use crate::Node;
+
+/// Size from which a batch is applied off the runtime's worker, in commands. A chain always is.
+const LONG_BATCH_COMMANDS: usize = 128;
+/// How many times longer it takes to encode or decode JSON than to copy it, roughly.
+const JSON_COST: usize = 16;
 
 /// Owns the replicated metadata and reacts to its changes. A cluster node implements it, and so
 /// does the simulation.
@@ -30,7 +36,15 @@ pub trait MetadataHost: Send + Sync + 'static {
     /// Applies a committed command and notifies its proposer.
     fn take_command(&self, index: u64, numbered: &NumberedCommand);
 
-    /// Notifies the proposer that its committed command exceeds a limit of the decoder.
+    /// Like [`MetadataHost::take_command`], and returns `false` if the command was refused. A host
+    /// in a cluster that uses chains must override it.
+    fn try_command(&self, index: u64, numbered: &NumberedCommand) -> bool {
+        self.take_command(index, numbered);
+        true
+    }
+
+    /// Notifies the proposer that its committed command exceeds a limit of the decoder, or follows
+    /// a refused command in a chain.
     fn refuse_command(&self, index: u64, session: SessionId, number: u64, error: String);
 
     /// Whether a node was removed from the cluster.
@@ -69,6 +83,10 @@ impl MetadataHost for Node {
         self.apply_command(index, numbered);
     }
 
+    fn try_command(&self, index: u64, numbered: &NumberedCommand) -> bool {
+        self.try_apply_command(index, numbered)
+    }
+
     fn refuse_command(&self, index: u64, session: SessionId, number: u64, error: String) {
         if let Some(cluster) = self.cluster() {
             let refused = Err(Refusal::precondition(error));
@@ -86,6 +104,7 @@ impl MetadataHost for Node {
 
     fn take_over(&self, index: u64, topology: Topology, sessions: &Applied) {
         self.replace_topology(index, topology);
+        self.allow_batches_if_finalized();
         if let Some(cluster) = self.cluster() {
             // This must precede waking the requests that wait for a queue: a snapshot creates no
             // queues in the groups, so the current leader would not find them.
@@ -123,12 +142,18 @@ impl MetadataHost for Node {
 }
 
 /// The state machine of the metadata group. The host owns the topology; this type adds command
-/// deduplication and the applied index.
+/// deduplication and the metadata index.
+///
+/// Each command gets a *metadata index* of its own, which becomes the id of the queue that it
+/// creates. That is its entry's index in the Raft log, or the previous command's index plus one if
+/// that is higher. The two indexes are equal until the first batch.
 pub struct MetadataMachine {
     host: Weak<dyn MetadataHost>,
     sessions: Applied,
-    /// The last index that was applied.
+    /// The last metadata index that was applied.
     index: u64,
+    /// The size of the last encoded state plus that of the entries since, in bytes.
+    state_bytes: usize,
     failure: Option<Unapplied>,
 }
 
@@ -161,6 +186,7 @@ impl MetadataMachine {
             host,
             sessions: Applied::default(),
             index: 0,
+            state_bytes: 0,
             failure: None,
         }
     }
@@ -174,38 +200,77 @@ impl MetadataMachine {
         out
     }
 
-    /// Applies the entry at `self.index`. Returns the reason if this build cannot.
-    fn apply_entry(&mut self, host: &dyn MetadataHost, data: &Bytes) -> Result<(), String> {
-        if let Some(id) = CheckId::decode(data) {
-            host.checked(id, &|| {
-                ReplicaDigest::metadata(self.index, || self.encode())
-            });
+    /// Encodes the state without stalling the runtime's other tasks.
+    fn encode_state(&mut self) -> Vec<u8> {
+        let state = run_blocking(self.state_bytes.saturating_mul(JSON_COST), || self.encode());
+        self.state_bytes = state.len();
+        state
+    }
+
+    /// Applies an entry. Returns the reason if this build cannot.
+    fn apply_entry(&mut self, host: &dyn MetadataHost, entry: &Committed) -> Result<(), String> {
+        let log_index = entry.log_id.index;
+        if let Some(id) = CheckId::decode(&entry.data) {
+            self.index = self.index.max(log_index);
+            host.checked(id, &|| ReplicaDigest::metadata(log_index, || self.encode()));
             return Ok(());
         }
-        let (session, number) = NumberedCommand::head(data).ok_or("unknown kind of entry")?;
-        // Skip commands of removed nodes: their numbers are forgotten, so a duplicate would be
-        // applied again.
-        if host.has_removed(session.node) || !self.sessions.take(session, number) {
-            return Ok(());
-        }
-        match NumberedCommand::decode(data) {
-            Ok(numbered) => {
-                let version = numbered.command.cluster_version();
-                version.map_or(Ok(()), check_supported)?;
-                self.take_command(host, &numbered);
+        let (session, commands) = split_entry(&entry.data)?;
+        self.state_bytes = self.state_bytes.saturating_add(entry.data.len());
+        let is_long = commands.len() >= LONG_BATCH_COMMANDS
+            || commands.iter().any(|command| command.is_chained);
+        run_blocking(if is_long { LONG_BYTES } else { 0 }, || {
+            self.apply_commands(host, log_index, session, &commands)
+        })?;
+        self.index = self.index.max(log_index);
+        Ok(())
+    }
+
+    /// Applies the commands of one entry. The host takes its locks for one command at a time.
+    fn apply_commands(
+        &mut self,
+        host: &dyn MetadataHost,
+        log_index: u64,
+        session: SessionId,
+        commands: &[EncodedCommand<'_>],
+    ) -> Result<(), String> {
+        let mut was_accepted = true;
+        for encoded in commands {
+            let number = encoded.number;
+            // Skip commands of removed nodes: their numbers are forgotten, so a duplicate would be
+            // applied again.
+            if host.has_removed(session.node) || !self.sessions.take(session, number) {
+                continue;
             }
+            self.index = log_index.max(self.index + 1);
+            let refusal = match Command::decode(encoded.json).map_err(|e| e.to_string()) {
+                _ if encoded.is_chained && !was_accepted => {
+                    "the command before this one was refused".to_owned()
+                }
+                Ok(command) => {
+                    command.cluster_version().map_or(Ok(()), check_supported)?;
+                    let numbered = NumberedCommand {
+                        session,
+                        number,
+                        command,
+                    };
+                    was_accepted = self.take_command(host, &numbered);
+                    continue;
+                }
+                Err(error) if exceeds_decoder_limit(&error) => error,
+                Err(error) => return Err(error),
+            };
             // The number is consumed, so the session's later commands still apply.
-            Err(error) if exceeds_decoder_limit(&error) => {
-                host.refuse_command(self.index, session, number, error);
-            }
-            Err(error) => return Err(error),
+            host.refuse_command(self.index, session, number, refusal);
+            was_accepted = false;
         }
         Ok(())
     }
 
-    /// Applies a command and its side effects on nodes and their sessions.
-    fn take_command(&mut self, host: &dyn MetadataHost, numbered: &NumberedCommand) {
-        host.take_command(self.index, numbered);
+    /// Applies a command and its side effects on nodes and their sessions. Returns `false` if the
+    /// command was refused.
+    fn take_command(&mut self, host: &dyn MetadataHost, numbered: &NumberedCommand) -> bool {
+        let is_accepted = host.try_command(self.index, numbered);
         if let Command::NodeDown(down) = &numbered.command {
             let over = SessionId {
                 node: down.node,
@@ -235,13 +300,16 @@ impl MetadataMachine {
         if numbered.command.is_about_nodes() {
             host.nodes_changed();
         }
+        is_accepted
     }
 
     fn take(&mut self, state: &[u8]) -> io::Result<()> {
         let short = || io::Error::other("a metadata checkpoint is too short");
         let (index, rest) = state.split_first_chunk::<8>().ok_or_else(short)?;
         let (sessions, rest) = Applied::decode(rest).ok_or_else(short)?;
-        let topology = Topology::restore(rest).map_err(io::Error::other)?;
+        self.state_bytes = state.len();
+        let topology = run_blocking(state.len() * JSON_COST, || Topology::restore(rest));
+        let topology = topology.map_err(io::Error::other)?;
         check_supported(topology.cluster_version()).map_err(io::Error::other)?;
         self.index = u64::from_le_bytes(*index);
         self.sessions = sessions;
@@ -258,8 +326,7 @@ impl Machine for MetadataMachine {
             return;
         };
         for entry in entries {
-            self.index = entry.log_id.index;
-            if let Err(reason) = self.apply_entry(&*host, &entry.data) {
+            if let Err(reason) = self.apply_entry(&*host, &entry) {
                 let log_id = entry.log_id;
                 self.failure = Some(Unapplied { log_id, reason });
                 return;
@@ -273,7 +340,7 @@ impl Machine for MetadataMachine {
     }
 
     fn checkpoint(&mut self) -> Vec<u8> {
-        self.encode()
+        self.encode_state()
     }
 
     fn restore(&mut self, state: Bytes) -> io::Result<()> {
@@ -281,7 +348,7 @@ impl Machine for MetadataMachine {
     }
 
     fn snapshot(&mut self) -> Arc<dyn SnapshotSource> {
-        memory_source(Bytes::from(self.encode()))
+        memory_source(Bytes::from(self.encode_state()))
     }
 
     fn sink(&mut self) -> Box<dyn SnapshotSink> {
@@ -377,6 +444,9 @@ impl Machine for QueueMachine {
         leveret_replication::transfer::install(&self.group, received)
     }
 }
+
+#[cfg(test)]
+mod batch_tests;
 
 #[cfg(test)]
 mod tests {

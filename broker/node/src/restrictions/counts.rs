@@ -8,18 +8,27 @@ use leveret_topology::{Command, Refusal, VHost};
 
 use crate::Node;
 
-/// Returns the limit if there is one and `count` has reached it.
-fn reached(limit: Option<u64>, count: impl FnOnce() -> Option<usize>) -> Option<u64> {
-    limit.filter(|limit| count().is_some_and(|count| count as u64 >= *limit))
+/// Returns the limit if there is one and `count` plus `pending` has reached it.
+fn reached(
+    limit: Option<u64>,
+    pending: usize,
+    count: impl FnOnce() -> Option<usize>,
+) -> Option<u64> {
+    limit.filter(|limit| count().is_some_and(|count| (count + pending) as u64 >= *limit))
 }
 
 impl Node {
-    /// Refuses a command that would create an object beyond its limit.
-    pub(crate) fn check_count_limits(&self, command: &Command) -> Result<(), Refusal> {
+    /// Refuses a command that would create an object beyond its limit, if `pending` more objects of
+    /// its kind are created first.
+    pub(crate) fn check_count_limits(
+        &self,
+        command: &Command,
+        pending: usize,
+    ) -> Result<(), Refusal> {
         let limits = &self.restrictions().counts;
         // Each count is `None` if the object exists, because the command then creates nothing.
         let refusal = match command {
-            Command::PutVhost(put) => reached(limits.vhosts.map(|limit| limit.max(1)), || {
+            Command::PutVhost(put) => reached(limits.vhosts.map(|limit| limit.max(1)), pending, || {
                 let topology = self.topology();
                 let is_new = topology.vhost(&put.name).is_none();
                 is_new.then(|| topology.vhosts().count())
@@ -28,7 +37,7 @@ impl Node {
                 let name = &put.name;
                 format!("cannot create vhost '{name}': vhost limit of {limit} is reached")
             }),
-            Command::DeclareQueue(declare) => reached(limits.queues, || {
+            Command::DeclareQueue(declare) => reached(limits.queues, pending, || {
                 let topology = self.topology();
                 let is_new = topology.queue(&declare.vhost, &declare.name).is_none();
                 is_new.then(|| topology.vhosts().map(VHost::queue_count).sum())
@@ -37,7 +46,7 @@ impl Node {
                 let name = &declare.name;
                 format!("cannot declare queue '{name}': queue limit in cluster ({limit}) is reached")
             }),
-            Command::DeclareExchange(declare) => reached(limits.exchanges, || {
+            Command::DeclareExchange(declare) => reached(limits.exchanges, pending, || {
                 let topology = self.topology();
                 let is_new = topology.exchange(&declare.vhost, &declare.name).is_none();
                 is_new.then(|| topology.vhosts().map(VHost::exchange_count).sum())
@@ -50,7 +59,7 @@ impl Node {
             }),
             Command::SetParameter(set) => {
                 let component = set.component.as_str();
-                reached(limits.parameters.get(component).copied(), || {
+                reached(limits.parameters.get(component).copied(), pending, || {
                     let topology = self.topology();
                     let is_new = topology.vhost(&set.vhost)?.parameter(component, &set.name).is_none();
                     let counts = topology.vhosts().map(|v| v.parameters_of(component).count());

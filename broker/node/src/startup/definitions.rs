@@ -4,13 +4,13 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use leveret_storage::Location;
 use leveret_topology::{
-    Command, ImportOptions, ImportPlan, ImportStep, Name, SetGlobalParameter, definitions_text,
-    keep_passwords,
+    Command, ImportOptions, ImportPlan, Name, SetGlobalParameter, definitions_text, keep_passwords,
 };
 use sha2::{Digest, Sha256};
 
 use super::StartError;
 use super::definition_files::{self, failed};
+use super::import_batch::Import;
 use crate::{Node, random};
 
 /// The global parameter that holds the hash of the last imported definitions. Its `internal_`
@@ -28,15 +28,6 @@ pub struct Imported {
 
 /// Limit on the warnings of one import that are logged or shown. The rest are only counted.
 const WARNINGS_MAX: usize = 100;
-
-/// An import of one or more files.
-#[derive(Default)]
-struct Import {
-    imported: Imported,
-    warnings: Vec<String>,
-    /// The bindings whose source or destination was missing. A later file may declare it.
-    unbound: Vec<ImportStep>,
-}
 
 impl Node {
     /// Imports the configured definitions, unless `skip_if_unchanged` is set and their hash matches
@@ -57,7 +48,7 @@ impl Node {
             tracing::info!(path = %path.display(), "definitions skipped: they are unchanged");
             return Ok(());
         }
-        let mut import = Import::default();
+        let mut import = Import::new(self);
         for (file, text) in &files {
             match self.import_file(&mut import, text, None, None) {
                 Ok(()) => tracing::info!(file = %file.display(), "definitions imported"),
@@ -105,14 +96,14 @@ impl Node {
         vhost: Option<&str>,
         user: Option<&str>,
     ) -> Result<(Imported, Vec<String>), String> {
-        let mut import = Import::default();
+        let mut import = Import::new(self);
         self.import_file(&mut import, file, vhost, user)?;
         self.finish_import(import)
     }
 
     fn import_file(
         &self,
-        import: &mut Import,
+        import: &mut Import<'_>,
         file: &[u8],
         vhost: Option<&str>,
         user: Option<&str>,
@@ -130,15 +121,7 @@ impl Node {
         }
         import.warnings.extend(plan.warnings);
         for mut step in plan.steps {
-            if self.metadata_is_current(self.now_ms()) && step.repeats_policy(&self.topology()) {
-                import.imported.count += 1;
-                continue;
-            }
-            if let Some(difference) = step.conflict(&self.topology()) {
-                let object = &step.object;
-                let warning = format!("{object}: it exists and stays unchanged: {difference}");
-                import.warnings.push(warning);
-            }
+            import.prepare_for(&step)?;
             if let Command::DeclareQueue(declare) = &mut step.command {
                 let durable = declare.durable && declare.exclusive_owner.is_none();
                 let group = self.choose_group(&declare.vhost, &declare.name, durable, false);
@@ -165,30 +148,27 @@ impl Node {
                 import.warnings.push(warning);
                 checked = Ok(());
             }
-            match checked.and_then(|()| self.propose_and_wait(&step.command)) {
-                Ok((_, durable)) => import.imported.add(durable),
-                Err(refusal) if step.may_be_skipped(&refusal) => import.unbound.push(step),
-                Err(refusal) => return Err(format!("{}: {refusal}", step.object)),
+            if let Err(refusal) = checked {
+                import.flush()?;
+                return Err(format!("{}: {refusal}", step.object));
             }
+            import.add(step)?;
         }
-        Ok(())
+        import.flush()
     }
 
     /// Retries the bindings that lacked an end, and logs the warnings.
-    fn finish_import(&self, import: Import) -> Result<(Imported, Vec<String>), String> {
-        let Import {
-            mut imported,
-            mut warnings,
-            unbound,
-        } = import;
-        for step in unbound {
-            match self.propose_and_wait(&step.command) {
-                Ok((_, durable)) => imported.add(durable),
-                Err(refusal) if step.may_be_skipped(&refusal) => {
-                    warnings.push(format!("{}: skipped: {refusal}", step.object));
-                }
-                Err(refusal) => return Err(format!("{}: {refusal}", step.object)),
-            }
+    fn finish_import(&self, mut import: Import<'_>) -> Result<(Imported, Vec<String>), String> {
+        for (step, _) in std::mem::take(&mut import.unbound) {
+            import.prepare_for(&step)?;
+            import.add(step)?;
+        }
+        import.flush()?;
+        // A skipped object may come from another client's command that has not reached all nodes.
+        self.wait_for_propagation().map_err(|e| e.to_string())?;
+        let (imported, mut warnings) = (import.imported, import.warnings);
+        for (step, refusal) in import.unbound {
+            warnings.push(format!("{}: skipped: {refusal}", step.object));
         }
         if let Some(more @ 1..) = warnings.len().checked_sub(WARNINGS_MAX) {
             warnings.truncate(WARNINGS_MAX);
@@ -205,19 +185,13 @@ impl Node {
     }
 }
 
-impl Imported {
-    fn add(&mut self, durable: Option<Location>) {
-        self.count += 1;
-        self.durable = self.durable.max(durable);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::path::Path;
 
     use leveret_config::Config;
     use leveret_topology::DeleteUser;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -267,11 +241,11 @@ mod tests {
         let folder = dir.path().join("definitions.json");
         std::fs::create_dir(&folder).unwrap();
         let bindings = |queue: &str| {
-            let binding = serde_json::json!({
+            let binding = json!({
                 "vhost": "/", "source": "amq.topic", "destination": queue,
                 "destination_type": "queue",
             });
-            serde_json::json!({"vhosts": [{"name": "/"}], "bindings": [binding]}).to_string()
+            json!({"vhosts": [{"name": "/"}], "bindings": [binding]}).to_string()
         };
         std::fs::write(folder.join("bindings.json"), bindings("orders")).unwrap();
         let queues = r#"{"queues": [{"vhost": "/", "name": "orders"}]}"#;
@@ -300,18 +274,90 @@ mod tests {
         assert_eq!(users(&start(dir.path(), false)), ["ann"]);
     }
 
+    fn start_with(dir: &Path, definitions: &Value) -> Node {
+        std::fs::write(dir.join("definitions.json"), definitions.to_string()).unwrap();
+        start(dir, false)
+    }
+
+    fn import(node: &Node, definitions: &Value) -> Result<Vec<String>, String> {
+        let imported = node.import_with_warnings(definitions.to_string().as_bytes(), None, None);
+        imported.map(|(_, warnings)| warnings)
+    }
+
     #[test]
-    fn an_unchanged_policy_is_not_proposed_again() {
+    fn only_changed_objects_are_proposed_again() {
         let dir = tempfile::tempdir().unwrap();
-        let policy = r#""policies": [
-            {"vhost": "/", "name": "p", "pattern": "q", "definition": {"max-length": 1}}]"#;
-        let file = format!(r#"{{"vhosts": [{{"name": "/"}}], {policy}}}"#);
-        std::fs::write(dir.path().join("definitions.json"), file).unwrap();
-        let node = start(dir.path(), false);
-        let version = node.topology().version();
-        node.import(format!("{{{policy}}}").as_bytes(), None, None)
-            .unwrap();
-        assert_eq!(node.topology().version(), version);
+        let policy = json!({"vhost": "/", "name": "p", "pattern": "q", "priority": 0,
+            "apply-to": "all", "definition": {"max-length": 1}});
+        let mut file = json!({
+            "users": [{"name": "u", "tags": "a", "password_hash": "", "limits": {"max-channels": 1}}],
+            "vhosts": [{"name": "/", "description": "a", "tags": "a", "tracing": false,
+                "default_queue_type": "classic", "protected_from_deletion": false}],
+            "permissions": [{"user": "u", "vhost": "/", "configure": "", "write": "", "read": ""}],
+            "topic_permissions":
+                [{"user": "u", "vhost": "/", "exchange": "x", "write": "", "read": ""}],
+            "global_parameters": [{"name": "g", "value": 1}],
+            "policies": [policy],
+            "parameters": [
+                {"vhost": "/", "component": "operator_policy", "name": "p", "value": policy},
+                {"vhost": "/", "component": "vhost-limits", "name": "limits",
+                    "value": {"max-queues": 5}},
+                {"vhost": "/", "component": "federation-upstream", "name": "f",
+                    "value": {"uri": "amqp://a"}}],
+            "exchanges": [{"vhost": "/", "name": "x", "type": "topic"}],
+            "queues": [{"vhost": "/", "name": "q"}],
+            "bindings":
+                [{"vhost": "/", "source": "x", "destination": "q", "destination_type": "queue"}],
+        });
+        let node = start_with(dir.path(), &file);
+        let commands_of = |file: &Value| {
+            let before = node.metadata_index();
+            import(&node, file).unwrap();
+            node.metadata_index() - before
+        };
+        assert_eq!(commands_of(&file), 0);
+        for (field, value) in [
+            ("/users/0/tags", json!("b")),
+            ("/users/0/password_hash", json!("AAAA")),
+            ("/users/0/limits/max-channels", json!(2)),
+            ("/vhosts/0/description", json!("b")),
+            ("/vhosts/0/tags", json!("b")),
+            ("/vhosts/0/tracing", json!(true)),
+            ("/vhosts/0/default_queue_type", json!("quorum")),
+            ("/vhosts/0/protected_from_deletion", json!(true)),
+            ("/permissions/0/configure", json!("b")),
+            ("/permissions/0/write", json!("b")),
+            ("/permissions/0/read", json!("b")),
+            ("/topic_permissions/0/write", json!("b")),
+            ("/topic_permissions/0/read", json!("b")),
+            ("/global_parameters/0/value", json!(2)),
+            ("/policies/0/pattern", json!("b")),
+            ("/policies/0/priority", json!(1)),
+            ("/policies/0/apply-to", json!("queues")),
+            ("/parameters/0/value/definition/max-length", json!(2)),
+            ("/parameters/1/value/max-queues", json!(6)),
+            ("/parameters/2/value/uri", json!("amqp://b")),
+        ] {
+            *file.pointer_mut(field).unwrap() = value;
+            assert_eq!(commands_of(&file), 1, "{field}");
+        }
+    }
+
+    #[test]
+    fn repeated_objects_in_one_batch_are_imported_in_order() {
+        let dir = tempfile::tempdir().unwrap();
+        let set = |value: u64| json!({"name": "g", "value": value});
+        let file = json!({"vhosts": [{"name": "/"}], "global_parameters": [set(1)]});
+        let node = start_with(dir.path(), &file);
+        let queue = |durable: bool| json!({"vhost": "/", "name": "q", "durable": durable});
+        let file =
+            json!({"global_parameters": [set(2), set(1)], "queues": [queue(true), queue(false)]});
+        let warnings = import(&node, &file).unwrap();
+        assert_eq!(node.topology().global_parameter("g"), Some(&json!(1)));
+        assert!(
+            warnings.len() == 1 && warnings[0].contains("stays unchanged"),
+            "{warnings:?}"
+        );
     }
 
     /// After a crash, every ready message would be marked as redelivered.

@@ -4,6 +4,7 @@
 mod default_content;
 pub(crate) mod definition_files;
 pub(crate) mod definitions;
+mod import_batch;
 pub(crate) mod recovery;
 mod unused;
 

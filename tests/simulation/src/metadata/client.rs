@@ -138,6 +138,10 @@ impl Host {
                         self.propose_quietly(&command);
                     }
                 }
+                7 => {
+                    self.knows_metadata().await;
+                    self.import(&truth, &mut random).await;
+                }
                 _ => {
                     self.knows_metadata().await;
                     let (plot, op) = truth.begin(&mut random);

@@ -15,6 +15,7 @@ use leveret_cluster::peers::PeerState;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::types::{Payload, Term, node_of};
 use leveret_cluster::silence::{FENCE, SURE};
+use leveret_cluster::version::V3;
 use leveret_cluster::{GroupId, LogStore, METADATA_GROUP};
 use leveret_node::metadata::lease::{AppliedHistory, ClusterView, MetadataLease, PollRound};
 use leveret_node::metadata::replicated::MetadataHost;
@@ -445,6 +446,7 @@ impl Host {
             }
         }
         self.past.lock().advance(self);
+        self.proposals.flush();
     }
 
     fn announce(&self, leader: Leader) {
@@ -541,6 +543,10 @@ impl MetadataHost for Host {
     }
 
     fn take_command(&self, index: u64, numbered: &NumberedCommand) {
+        self.try_command(index, numbered);
+    }
+
+    fn try_command(&self, index: u64, numbered: &NumberedCommand) -> bool {
         let result = self.topology().apply(index, &numbered.command);
         let changed = result.as_ref().is_ok_and(|outcome| outcome.changed);
         self.directory.applied(index, &numbered.command, changed);
@@ -549,10 +555,13 @@ impl MetadataHost for Host {
             session, number, ..
         } = numbered;
         self.truth.applied(index, *session, *number);
+        let is_accepted = result.is_ok();
         self.proposals.applied(index, *session, *number, result);
+        is_accepted
     }
 
     fn refuse_command(&self, index: u64, session: SessionId, number: u64, error: String) {
+        self.truth.applied(index, session, number);
         let refused = Err(Refusal::precondition(error));
         self.proposals.applied(index, session, number, refused);
     }
@@ -562,6 +571,10 @@ impl MetadataHost for Host {
     }
 
     fn come_to(&self, index: u64) {
+        let version = self.topology().cluster_version();
+        if version >= V3 {
+            self.proposals.allow_batches();
+        }
         self.applied.fetch_max(index, Ordering::Relaxed);
         self.fence.applied(index);
         self.broadcast([kind::APPLIED, index, 0, 0]);

@@ -4,6 +4,7 @@
 //! (`Proposals`), whether a node may route (`Fence`), and the topology itself. By docs/internals/{metadata,failover}.md: what goes between nodes, who is heard, who
 //! counts as down ([`host`]); connections ([`client`]). What clients were told must be there, and nothing else ([`truth`]).
 
+mod chains;
 pub mod client;
 pub mod host;
 pub mod machine;

@@ -263,6 +263,12 @@ impl Truth {
         inner.hosts.iter().filter_map(Weak::upgrade).collect()
     }
 
+    /// Notes a chain in the run's events.
+    pub(super) fn chain_proposed(&self, commands: usize) {
+        self.judge
+            .note(format_args!("a chain of {commands} commands is proposed"));
+    }
+
     /// Something must not be.
     pub fn wrong(&self, what: fmt::Arguments<'_>) {
         self.judge.fail(what);

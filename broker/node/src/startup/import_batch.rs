@@ -1,0 +1,135 @@
+//! Proposes the steps of an import in batches, and skips those that are already in effect.
+//!
+//! A batch is a chain: it ends at its first refused command, so an import has the same result as if
+//! each step were proposed alone. A batch holds steps of one kind, which makes the checks of a step
+//! independent of the steps that wait in the batch.
+
+use std::mem::discriminant;
+
+use leveret_replication::proposals::BATCH_COMMANDS_MAX;
+use leveret_topology::{Command, ImportStep, Refusal};
+
+use super::definitions::Imported;
+use crate::Node;
+use crate::pending_reply::Proposed;
+
+/// Limit on the pattern matches of a batch. Other metadata commands wait while a batch is applied,
+/// and a node that falls behind by 0.8 s loses its metadata lease.
+const BATCH_MATCHES_MAX: usize = 200_000;
+
+/// An import of one or more files.
+pub(super) struct Import<'a> {
+    node: &'a Node,
+    pub(super) imported: Imported,
+    pub(super) warnings: Vec<String>,
+    /// The bindings whose source or destination was missing. A later file may declare it.
+    pub(super) unbound: Vec<(ImportStep, Refusal)>,
+    /// The steps that have passed their checks and are not proposed yet.
+    batch: Vec<ImportStep>,
+    /// The estimated pattern matches of `batch`.
+    matches: usize,
+}
+
+fn is_same_kind(a: &Command, b: &Command) -> bool {
+    let is_of_user = |command| matches!(command, &Command::PutUser(_) | &Command::SetUserLimits(_));
+    discriminant(a) == discriminant(b) || is_of_user(a) && is_of_user(b)
+}
+
+impl<'a> Import<'a> {
+    pub(super) fn new(node: &'a Node) -> Import<'a> {
+        Import {
+            node,
+            imported: Imported::default(),
+            warnings: Vec::new(),
+            unbound: Vec::new(),
+            batch: Vec::new(),
+            matches: 0,
+        }
+    }
+
+    /// Proposes the batch if `step` cannot join it. The topology then has everything that `step`
+    /// depends on.
+    pub(super) fn prepare_for(&mut self, step: &ImportStep) -> Result<(), String> {
+        let Some(last) = self.batch.last() else {
+            return Ok(());
+        };
+        let is_repeated = |object| {
+            let mut waiting = self.batch.iter();
+            waiting.any(|other| other.replaced_object() == Some(object))
+        };
+        let must_end = self.batch.len() >= BATCH_COMMANDS_MAX
+            || self.matches >= BATCH_MATCHES_MAX
+            || !is_same_kind(&last.command, &step.command)
+            || step.replaced_object().is_some_and(is_repeated);
+        if must_end { self.flush() } else { Ok(()) }
+    }
+
+    /// Skips a step or adds it to the batch. Call [`Import::prepare_for`] first.
+    pub(super) fn add(&mut self, step: ImportStep) -> Result<(), String> {
+        let node = self.node;
+        let is_current = node.metadata_is_current(node.now_ms());
+        let topology = node.topology();
+        if is_current && step.is_in_effect(&topology) {
+            drop(topology);
+            self.count_unchanged(&step);
+            return Ok(());
+        }
+        if is_current
+            && let Command::Bind(bind) = &step.command
+            && let Err(refusal) = topology.check_bind(bind, None)
+            && step.may_be_skipped(&refusal)
+        {
+            self.unbound.push((step, refusal));
+            return Ok(());
+        }
+        let matches = step.estimated_matches(&topology);
+        drop(topology);
+        let checked = node.check_proposal(&step.command, self.batch.len());
+        if checked.is_err() || node.adds_vhost_defaults(&step.command) {
+            // The check took each waiting step for a new object, so it is repeated after them.
+            self.flush()?;
+            let proposed = node.propose_and_wait(&step.command);
+            return self.record(step, proposed);
+        }
+        self.matches += matches;
+        self.batch.push(step);
+        Ok(())
+    }
+
+    /// Proposes the batch and waits for its outcome. An error names the refused step; the steps
+    /// after it are dropped.
+    pub(super) fn flush(&mut self) -> Result<(), String> {
+        self.matches = 0;
+        let mut steps = std::mem::take(&mut self.batch).into_iter();
+        while !steps.as_slice().is_empty() {
+            let commands: Vec<_> = steps.as_slice().iter().map(|step| &step.command).collect();
+            let results = self.node.propose_chain(&commands);
+            for (proposed, step) in results.into_iter().zip(&mut steps) {
+                self.record(step, proposed)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn record(&mut self, step: ImportStep, proposed: Proposed) -> Result<(), String> {
+        match proposed {
+            Ok((outcome, durable)) if outcome.changed => {
+                self.imported.count += 1;
+                self.imported.durable = self.imported.durable.max(durable);
+            }
+            Ok(_) => self.count_unchanged(&step),
+            Err(refusal) if step.may_be_skipped(&refusal) => self.unbound.push((step, refusal)),
+            Err(refusal) => return Err(format!("{}: {refusal}", step.object)),
+        }
+        Ok(())
+    }
+
+    fn count_unchanged(&mut self, step: &ImportStep) {
+        self.imported.count += 1;
+        if let Some(difference) = step.conflict(&self.node.topology()) {
+            let object = &step.object;
+            let warning = format!("{object}: it exists and stays unchanged: {difference}");
+            self.warnings.push(warning);
+        }
+    }
+}
