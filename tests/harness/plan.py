@@ -30,6 +30,8 @@ BACKGROUND_CHECKS = ("clippy", "docs")
 BACKGROUND_TESTS = ("crash", "dead_letters", "failover", "random_commands", "replica", "scenarios", "seeds", "streams")
 # The gate runs oslo.messaging's suite beside these parts. They start no cluster, and both sides mostly wait.
 BESIDE_OSLO_SUITE = ("spec", "settings", "interop")
+# The files of `spec` that the gate runs again through three nodes: those of confirms, deliveries and settlement.
+MIRRORED_IN_GATE = ("test_ack", "test_confirm", "test_consume", "test_publish", "test_qos", "test_reply_to", "test_tx")
 
 # The programs that a part needs in the gate, and those that its other tests need too.
 GATE_PROGRAMS = {
@@ -94,6 +96,5 @@ def environment(full: bool, long: bool) -> dict[str, str]:
     variables = {"LEVERET_SEED": seed, "PYTHONHASHSEED": seed}
     if not long:
         variables["PROPTEST_RNG_SEED"] = seed
-    if full:
-        variables["LEVERET_TEST_TIMING"] = "1"
+    variables["LEVERET_TEST_TIMING" if full else "LEVERET_TEST_GATE"] = "1"
     return {name: os.environ.get(name, value) for name, value in variables.items()}

@@ -220,6 +220,8 @@ class Run:
             options = ["--broker", cluster.url(), "--ctl", cluster.ctl()]
             # What is about one node whatever its neighbours are is not done again; what a connection leaves behind is.
             again = "not test_handshake and (not test_connection or test_close)"
+            if not self.options.full:
+                again = " or ".join(f"{name}.py" for name in plan.MIRRORED_IN_GATE)
             count = self.pytest("mirrored", TESTS / "spec", [*options, "-k", again])
             if cluster.look() is not None:
                 count.add(Count(failed=1, names=["mirrored: a node ended by itself"]))
