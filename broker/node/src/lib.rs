@@ -65,7 +65,7 @@ pub use queues::local::{QueueGroup, Submitted};
 pub use queues::transaction::{Committed, Transaction};
 pub use reply_routes::{ReplyRoutes, Taken};
 pub use resources::alarms::{Alarms, Limits};
-pub use resources::allocator::{Allocator, on_worker_park};
+pub use resources::allocator::{Allocator, release_thread_pages};
 pub use resources::cgroup::{ProcessMemory, machine_memory_bytes, process_memory};
 pub use resources::incoming::Reservation;
 pub use resources::maintenance::Maintenance;

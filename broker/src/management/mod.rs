@@ -77,6 +77,7 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
         .worker_threads(1)
         .max_blocking_threads(THREADS_MAX)
         .thread_name(THREADS)
+        .on_thread_park(leveret_node::release_thread_pages)
         .enable_all()
         .build()
         .map_err(|e| format!("cannot start the runtime of the HTTP API: {e}"))?;

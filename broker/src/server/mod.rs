@@ -78,7 +78,7 @@ pub fn run(mut config: Config) -> Result<ExitCode, String> {
         .worker_threads(threads.max(1))
         .global_queue_interval(GLOBAL_QUEUE_INTERVAL)
         .thread_name("leveret")
-        .on_thread_park(leveret_node::on_worker_park)
+        .on_thread_park(leveret_node::release_thread_pages)
         .enable_all()
         .build()
         .map_err(|e| format!("cannot start the runtime: {e}"))?;

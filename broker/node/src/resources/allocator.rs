@@ -2,7 +2,7 @@
 //!
 //! mimalloc returns memory only from within its own calls, so an idle process would keep it. The
 //! memory thread makes these calls. Partly used pages belong to the thread that allocated them, and
-//! each worker returns its own before it next sleeps.
+//! each long-lived thread returns its own before it next sleeps.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -23,15 +23,15 @@ pub(super) fn release_expired() {
     mimalloc::collect(false);
 }
 
-/// Returns all free memory now, and asks the workers to return their pages.
+/// Returns all free memory now, and asks the other threads to return their pages.
 pub(super) fn release_all() {
     RELEASES.fetch_add(1, Ordering::Relaxed);
     mimalloc::collect(true);
 }
 
 /// Returns the calling thread's free pages if the node has asked for that since the last call. A
-/// runtime calls this before a worker sleeps.
-pub fn on_worker_park() {
+/// thread calls this before it sleeps.
+pub fn release_thread_pages() {
     let releases = RELEASES.load(Ordering::Relaxed);
     if SEEN.replace(releases) != releases {
         mimalloc::collect(false);

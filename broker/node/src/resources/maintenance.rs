@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
+use super::allocator::release_thread_pages;
 use super::budget::{Evictor, Sampler};
 use super::reclaim::Reclaimer;
 use crate::Node;
@@ -28,6 +29,7 @@ struct Shared {
 impl Shared {
     /// Sleeps for `time`, or until the threads are stopped.
     fn sleep(&self, time: Duration) {
+        release_thread_pages();
         let mut guard = self.lock.lock();
         if !self.stop.load(Ordering::Acquire) {
             self.wakeup.wait_for(&mut guard, time);

@@ -3,7 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::allocator::release_thread_pages;
 use crate::Node;
+
+/// The longest sleep of the task. Each wake-up lets an idle worker return its free pages.
+const WAIT_MS_MAX: u64 = 5_000;
 
 impl Node {
     /// Wakes the timer task because a group's next timer moved earlier.
@@ -14,7 +18,7 @@ impl Node {
     /// Runs the queue groups' timers until the node stops.
     pub async fn run_timers(self: Arc<Self>) {
         // A queue retries a deferred read by its timer.
-        if let Err(error) = self.bodies().start_readers() {
+        if let Err(error) = self.bodies().start_readers(release_thread_pages) {
             self.stop()
                 .request(&format!("cannot start the reader threads: {error}"));
         }
@@ -32,7 +36,7 @@ impl Node {
                 next = next.min(group.next_timer_ms());
             }
             // `Notify` stores a permit, so a timer that was set since the scan is not missed.
-            let wait = next.saturating_sub(self.now_ms()).min(60_000);
+            let wait = next.saturating_sub(self.now_ms()).min(WAIT_MS_MAX);
             if wait == 0 {
                 tokio::task::yield_now().await;
                 continue;

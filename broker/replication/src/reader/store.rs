@@ -13,8 +13,8 @@ impl BodyStore {
     ///
     /// # Errors
     /// Returns an error if a thread cannot be spawned.
-    pub fn start_readers(&self) -> std::io::Result<()> {
-        self.reader.start()
+    pub fn start_readers(&self, on_idle: fn()) -> std::io::Result<()> {
+        self.reader.start(on_idle)
     }
 
     /// Blocks while a deferred read of the queue is in flight, for a second at most.

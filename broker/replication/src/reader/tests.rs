@@ -54,7 +54,7 @@ impl Writer {
 
     fn reader(&self) -> Reader {
         let reader = Reader::new(Arc::clone(&self.journal), Arc::clone(&self.journal));
-        reader.start().expect("threads");
+        reader.start(|| ()).expect("threads");
         reader
     }
 }

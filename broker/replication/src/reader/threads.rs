@@ -21,6 +21,8 @@ const REQUESTS_MAX: usize = 16 * 1024;
 const ANSWER_BYTES_MAX: usize = 32 << 20;
 /// The interval between sweeps. An unused piece or answer is removed by its second sweep.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval at which a thread without work calls its idle function.
+const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a failed request is answered with its failure. It exceeds a queue's retry interval.
 const FAILURE_KEPT: Duration = Duration::from_millis(800);
 /// The most that the kernel is asked to load at once for a run.
@@ -82,16 +84,16 @@ impl Work {
 }
 
 impl Reader {
-    /// Starts the reader threads.
+    /// Starts the reader threads. An idle thread calls `on_idle` every few seconds.
     ///
     /// # Errors
     /// Returns an error if a thread cannot be spawned.
-    pub fn start(&self) -> std::io::Result<()> {
+    pub fn start(&self, on_idle: fn()) -> std::io::Result<()> {
         let mut threads = self.threads.lock();
         while threads.len() < THREADS {
             let shared = Arc::clone(&self.shared);
             let builder = std::thread::Builder::new().name("reader".into());
-            threads.push(builder.spawn(move || shared.serve())?);
+            threads.push(builder.spawn(move || shared.serve(on_idle))?);
         }
         self.shared.is_started.store(true, Ordering::Release);
         Ok(())
@@ -174,7 +176,7 @@ impl Shared {
         work.remove_answer(&key).map(|answer| answer.result)
     }
 
-    fn serve(&self) {
+    fn serve(&self, on_idle: fn()) {
         let mut work = self.work.lock();
         while !work.is_closed {
             self.sweep_if_due(&mut work);
@@ -196,7 +198,10 @@ impl Shared {
             {
                 MutexGuard::unlocked(&mut work, || self.load_ahead(&wanted, run));
             } else if work.answers.is_empty() && self.cache.lock().is_empty() {
-                self.work_added.wait(&mut work);
+                let waited = self.work_added.wait_for(&mut work, IDLE_INTERVAL);
+                if waited.timed_out() {
+                    MutexGuard::unlocked(&mut work, on_idle);
+                }
             } else {
                 self.work_added.wait_for(&mut work, SWEEP_INTERVAL);
             }
