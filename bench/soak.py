@@ -36,7 +36,7 @@ def main() -> int:
         with closing(broker):
             broker.start()
             command = [options.bench, "soak", "--uri", ",".join(node.url() for node in nodes)]
-            command += [f"--http=127.0.0.1:{http}", f"--metrics=127.0.0.1:{metrics}", *(f"--data-dir={node.data_dir}" for node in nodes)]
+            command += [f"--probe-dir={work}", f"--http=127.0.0.1:{http}", f"--metrics=127.0.0.1:{metrics}", *(f"--data-dir={node.data_dir}" for node in nodes)]
             code = subprocess.run([*command, *more], check=False).returncode
             for node in nodes:
                 print(*(line for line in node.log().splitlines() if " WARN " in line or " ERROR " in line), sep="\n", file=sys.stderr)

@@ -4,6 +4,7 @@ mod bystander;
 mod episodes;
 mod http;
 mod link;
+mod probe;
 mod report;
 mod verdict;
 mod watch;
@@ -14,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::error::{Error, Result};
+use crate::error::{Context, Error, Result};
 use crate::flags::Flags;
 use crate::stop;
 use crate::uri::Uri;
@@ -43,6 +44,8 @@ struct Soak {
     confirmed: AtomicU64,
     /// The well-behaved client's longest wait since the last sample.
     longest_wait_us: AtomicU64,
+    /// The longest stall of the machine since the last sample.
+    longest_stall_us: AtomicU64,
     faults: Mutex<Vec<String>>,
 }
 
@@ -80,6 +83,10 @@ pub(crate) fn soak(mut flags: Flags) -> Result<bool> {
         .into_iter()
         .map(PathBuf::from)
         .collect();
+    let probe = flags
+        .text("probe-dir")?
+        .map(|dir| tempfile::tempfile_in(&dir).context(format!("creating a file in {dir}")))
+        .transpose()?;
     let seconds = flags.seconds("time", 60.0)?;
     let (seed, actors) = (flags.count("seed", 1)?, flags.count("actors", 4)?);
     if !(1..=64).contains(&actors) {
@@ -99,6 +106,7 @@ pub(crate) fn soak(mut flags: Flags) -> Result<bool> {
         live_bytes: AtomicU64::new(0),
         confirmed: AtomicU64::new(0),
         longest_wait_us: AtomicU64::new(0),
+        longest_stall_us: AtomicU64::new(0),
         faults: Mutex::default(),
     };
     flags.finish()?;
@@ -109,6 +117,13 @@ pub(crate) fn soak(mut flags: Flags) -> Result<bool> {
     thread::scope(|scope| {
         let soak = &soak;
         scope.spawn(|| bystander::run(soak, &actors_done));
+        if let Some(file) = &probe {
+            scope.spawn(|| {
+                if let Err(error) = probe::run(file, &soak.longest_stall_us, &actors_done) {
+                    soak.fault(format!("the probe of the disk: {error}"));
+                }
+            });
+        }
         let spawn = |number| scope.spawn(move || Actor::new(soak, seed, number).run());
         let running: Vec<_> = (0..actors).map(spawn).collect();
         let began = Instant::now();
@@ -149,7 +164,7 @@ pub(crate) fn soak(mut flags: Flags) -> Result<bool> {
         watch.server,
         soak.uris.len()
     );
-    let text = report::text(heading.trim_end(), &outcome, &judgements);
+    let text = report::text(heading.trim_end(), &outcome, &judgements, limits.wait_us);
     print!("{text}");
     if let Some(out) = out {
         report::write(&out, text, &outcome)?;

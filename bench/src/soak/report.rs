@@ -12,7 +12,34 @@ use crate::error::{Context, Result};
 const POINTS_MAX: usize = 360;
 const MIB: f64 = (1 << 20) as f64;
 
-pub(super) fn text(heading: &str, outcome: &Outcome, judgements: &[Judgement]) -> String {
+/// Compares the waits over the limit with the stalls of the machine. It is empty without a probe.
+fn stalls(samples: &[Sample], limit_us: u64) -> String {
+    let longest = samples.iter().map(|sample| sample.stall_us).max();
+    let Some(longest_us) = longest.filter(|us| *us > 0) else {
+        return String::new();
+    };
+    let (mut over, mut explained) = (0, 0);
+    for (at, sample) in samples.iter().enumerate() {
+        if sample.wait_us > limit_us {
+            // A stall and the wait that it causes may end in neighbouring samples.
+            let mut near = samples.iter().take(at + 2).skip(at.saturating_sub(1));
+            over += 1;
+            explained += u32::from(near.any(|near| 2 * near.stall_us >= sample.wait_us));
+        }
+    }
+    format!(
+        "\nA thread of the generator that only sleeps and syncs a block stalled for up to {} ms. {over} samples had a wait over the limit; \
+         in {explained} of them that thread stalled for at least half as long.\n",
+        longest_us / 1000
+    )
+}
+
+pub(super) fn text(
+    heading: &str,
+    outcome: &Outcome,
+    judgements: &[Judgement],
+    wait_limit_us: u64,
+) -> String {
     let seconds = outcome.under_load.last().map_or(0.0, |sample| sample.at_s);
     let mut text = format!(
         "# Soak run of {seconds:.0} s\n\n{heading}\n\n| rule | found | verdict |\n|---|---|---|\n"
@@ -52,6 +79,7 @@ pub(super) fn text(heading: &str, outcome: &Outcome, judgements: &[Judgement]) -
         percentile(50),
         percentile(99)
     );
+    text += &stalls(&outcome.under_load, wait_limit_us);
     if !outcome.faults.is_empty() {
         // An indented block keeps the broker's texts from being read as Markdown.
         text += "\n";
@@ -101,6 +129,11 @@ pub(super) fn write(path: &Path, mut text: String, outcome: &Outcome) -> Result<
     let wait = line("longest wait".into(), outcome, |sample| {
         Some(sample.wait_us as f64 / 1000.0)
     });
+    let stall = line("longest stall of the machine".into(), outcome, |sample| {
+        (sample.stall_us > 0).then(|| sample.stall_us as f64 / 1000.0)
+    });
+    let mut waits = vec![wait, stall];
+    waits.retain(|line| !line.points.is_empty());
     for (file, title, unit, lines) in [
         (
             "memory",
@@ -109,7 +142,7 @@ pub(super) fn write(path: &Path, mut text: String, outcome: &Outcome) -> Result<
             node_lines(outcome, |sample| &sample.memory),
         ),
         ("disk", "Disk", "MiB", disk),
-        ("latency", "The well-behaved client", "ms", vec![wait]),
+        ("latency", "The well-behaved client", "ms", waits),
     ] {
         let (x, y) = (Scale::Linear, Scale::Linear);
         let chart = Chart {
@@ -127,4 +160,26 @@ pub(super) fn write(path: &Path, mut text: String, outcome: &Outcome) -> Result<
         }
     }
     fs::write(path, text).context(format!("writing {}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn samples(milliseconds: &[(u64, u64)]) -> Vec<Sample> {
+        let sample = |&(wait, stall): &(u64, u64)| Sample {
+            wait_us: wait * 1000,
+            stall_us: stall * 1000,
+            ..Sample::default()
+        };
+        milliseconds.iter().map(sample).collect()
+    }
+
+    #[test]
+    fn only_a_nearby_stall_explains_a_wait() {
+        let text = stalls(&samples(&[(5, 200), (400, 1), (5, 1), (300, 140)]), 250_000);
+        assert!(text.contains("up to 200 ms. 2 samples"), "{text}");
+        assert!(text.contains("in 1 of them"), "{text}");
+        assert_eq!(stalls(&samples(&[(400, 0)]), 250_000), "");
+    }
 }

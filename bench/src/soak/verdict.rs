@@ -15,7 +15,7 @@ pub(super) struct Limits {
     memory: u64,
     /// The disk use beyond twice the live bytes.
     disk_constant: u64,
-    wait_us: u64,
+    pub(super) wait_us: u64,
     /// How far memory and disk use may stay above their starting values.
     memory_slack: u64,
     disk_slack: u64,
@@ -211,6 +211,7 @@ mod tests {
             disk: vec![8 * MIB, disk_mib * MIB],
             live_bytes: live_mib * MIB,
             wait_us: 1000,
+            stall_us: 0,
             has_alarm: Some(false),
             is_node_down: Some(false),
             terms: Some(17),

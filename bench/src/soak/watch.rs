@@ -29,6 +29,8 @@ pub(super) struct Sample {
     pub(super) live_bytes: u64,
     /// The well-behaved client's longest wait since the previous sample.
     pub(super) wait_us: u64,
+    /// The longest stall of the probe since the previous sample; 0 without a probe.
+    pub(super) stall_us: u64,
     pub(super) has_alarm: Option<bool>,
     pub(super) is_node_down: Option<bool>,
     /// The sum of the terms of all Raft groups.
@@ -113,6 +115,7 @@ impl<'a> Watch<'a> {
                 .collect(),
             live_bytes: self.soak.live_bytes.load(Relaxed),
             wait_us: self.soak.longest_wait_us.swap(0, Relaxed),
+            stall_us: self.soak.longest_stall_us.swap(0, Relaxed),
             has_alarm: nodes.as_ref().map(|nodes| nodes.iter().any(has_alarm)),
             is_node_down: nodes
                 .as_ref()
