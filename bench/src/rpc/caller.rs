@@ -42,7 +42,7 @@ struct Call {
 }
 
 impl Caller {
-    /// Connects caller `n`; its reply queue is there.
+    /// Connects caller `n` and declares its reply queue.
     ///
     /// # Errors
     /// The broker refuses.
@@ -50,10 +50,11 @@ impl Caller {
         let mut sending = Client::open(plan.uri(n))?;
         sending.confirm_select()?;
         let mut replies = Client::open(plan.uri(n))?;
+        replies.declare_queue(&plan.reply_queue(n), &plan.reply_options())?;
         replies.consume(&plan.reply_queue(n), "1", false)?;
         let request = Envelope::new(
             &plan.exchange(),
-            &plan.request_queue(),
+            &plan.request_queue(n),
             false,
             &plan.properties(CORRELATION_PLACE, Some(plan.reply_queue(n))),
             plan.size,

@@ -1,12 +1,12 @@
 //! RPC shaped like oslo.messaging over AMQP 0-9-1.
 //!
-//! - The request goes through a topic exchange to the one queue of all servers: persistent,
+//! - The request goes through a topic exchange to a request queue, by default one for all servers: persistent,
 //!   with an expiration, confirmed; the caller waits for the confirm and for the reply.
 //! - Servers take requests from a listening connection and acknowledge each at once. Replies leave
 //!   on connections of their own, a pool per server; each carries one reply at a time and waits for
 //!   its confirm: persistent, mandatory, through the default exchange.
-//! - A caller has a reply queue of its own, not durable unless it is a quorum queue, with `x-expires`, read on a connection of
-//!   its own; it acknowledges the reply and makes the next call.
+//! - A caller has a reply queue of its own, not durable unless it is a quorum queue, with `x-expires`, declared and read on
+//!   a connection of its own; it acknowledges the reply and makes the next call.
 
 mod caller;
 mod content;
@@ -24,14 +24,10 @@ use crate::net::{Client, QueueOptions};
 use crate::stats::Latency;
 use crate::stats::procfs::Broker;
 use crate::stop;
-use crate::wire::{FieldValue, Table};
 use caller::Caller;
 use driver::{Peer, PeerThread};
 pub use plan::RpcPlan;
 use server::Server;
-
-/// `rabbit_transient_queues_ttl` of oslo.messaging, ms.
-const REPLY_EXPIRES_MS: i64 = 1_800_000;
 
 /// Runs `plan`. The outcome's `end_to_end` is the latency of calls.
 ///
@@ -112,38 +108,23 @@ pub fn run(plan: &RpcPlan, broker: &Broker, progress: bool) -> Result<Outcome> {
 
 fn declare(plan: &RpcPlan, control: &mut Client) -> Result<()> {
     delete(plan, control)?;
-    // RabbitMQ's quorum queues have to be durable.
-    let quorum = |(name, value): &(String, FieldValue)| {
-        name == "x-queue-type" && *value == FieldValue::Text("quorum".into())
-    };
-    let quorum = plan.queue_arguments.iter().any(quorum);
     let requests = QueueOptions {
-        durable: plan.durable || quorum,
+        durable: plan.durable || plan.is_quorum(),
         arguments: plan.queue_arguments.clone(),
         ..QueueOptions::default()
     };
     control.declare_exchange(&plan.exchange(), "topic", plan.durable)?;
-    control.declare_queue(&plan.request_queue(), &requests)?;
-    control.bind_queue(
-        &plan.request_queue(),
-        &plan.exchange(),
-        &plan.request_queue(),
-    )?;
-    let mut arguments: Table = vec![("x-expires".into(), FieldValue::Int(REPLY_EXPIRES_MS))];
-    arguments.extend(plan.queue_arguments.iter().cloned());
-    let replies = QueueOptions {
-        durable: quorum,
-        arguments,
-        ..QueueOptions::default()
-    };
-    for n in 0..plan.callers {
-        control.declare_queue(&plan.reply_queue(n), &replies)?;
+    for queue in (0..plan.request_queues).map(|n| plan.request_queue(n)) {
+        control.declare_queue(&queue, &requests)?;
+        control.bind_queue(&queue, &plan.exchange(), &queue)?;
     }
     Ok(())
 }
 
 fn delete(plan: &RpcPlan, control: &mut Client) -> Result<()> {
-    control.delete_queue(&plan.request_queue())?;
+    for n in 0..plan.request_queues {
+        control.delete_queue(&plan.request_queue(n))?;
+    }
     for n in 0..plan.callers {
         control.delete_queue(&plan.reply_queue(n))?;
     }

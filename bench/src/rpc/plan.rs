@@ -5,8 +5,12 @@ use serde::Serialize;
 use crate::error::{Error, Result};
 use crate::flags::Flags;
 use crate::load::{bounded, take_arguments, take_uris};
+use crate::net::QueueOptions;
 use crate::uri::Uri;
-use crate::wire::{Properties, STAMP_BYTES, Table};
+use crate::wire::{FieldValue, Properties, STAMP_BYTES, Table};
+
+/// `rabbit_transient_queues_ttl` of oslo.messaging, ms.
+const REPLY_EXPIRES_MS: i64 = 1_800_000;
 
 /// An RPC scenario.
 #[derive(Debug, Clone, Serialize)]
@@ -17,8 +21,10 @@ pub struct RpcPlan {
     pub callers: usize,
     /// Calls a second over all callers, on a fixed schedule; 0: each calls again as soon as it has its reply.
     pub rate: f64,
-    /// Each takes requests from the common queue.
+    /// Each takes requests from one request queue.
     pub servers: usize,
+    /// Callers and servers are spread evenly over this many request queues.
+    pub request_queues: usize,
     /// Connections of a server for replies; each waits for its confirm.
     pub reply_connections: usize,
     /// Octets of requests and of replies.
@@ -49,6 +55,7 @@ impl RpcPlan {
             callers: bounded(flags, "callers", 1, 10_000)?,
             rate: flags.count("rate", 0)? as f64,
             servers: bounded(flags, "servers", 1, 10_000)?,
+            request_queues: bounded(flags, "request-queues", 1, 10_000)?,
             reply_connections: bounded(flags, "reply-connections", 4, 1000)?,
             size: bounded(flags, "size", 512, 100_000)?,
             durable: flags.switch("durable"),
@@ -71,6 +78,11 @@ impl RpcPlan {
                 "counts must be at least 1, --size at least 16".into(),
             ));
         }
+        if !(1..=plan.servers).contains(&plan.request_queues) {
+            return Err(Error::Usage(
+                "--request-queues must be between 1 and --servers".into(),
+            ));
+        }
         if plan.warmup_s >= plan.time_s || plan.prefix.len() > 200 {
             return Err(Error::Usage("--warmup must be shorter than --time".into()));
         }
@@ -87,14 +99,35 @@ impl RpcPlan {
         format!("{}.topic", self.prefix)
     }
 
-    /// The queue of requests, and its binding key.
-    pub fn request_queue(&self) -> String {
-        format!("{}-requests", self.prefix)
+    /// The request queue of caller or server `n`, and its binding key.
+    pub fn request_queue(&self, n: usize) -> String {
+        match n % self.request_queues {
+            0 => format!("{}-requests", self.prefix),
+            n => format!("{}-requests-{n:06}", self.prefix),
+        }
     }
 
     /// The reply queue of caller `n`.
     pub fn reply_queue(&self, n: usize) -> String {
         format!("{}-reply-{n:06}", self.prefix)
+    }
+
+    /// Whether the queues are quorum queues, which have to be durable.
+    pub fn is_quorum(&self) -> bool {
+        let quorum = FieldValue::Text("quorum".into());
+        let mut arguments = self.queue_arguments.iter();
+        arguments.any(|(name, value)| name == "x-queue-type" && *value == quorum)
+    }
+
+    /// How oslo.messaging declares a reply queue.
+    pub fn reply_options(&self) -> QueueOptions {
+        let mut arguments: Table = vec![("x-expires".into(), FieldValue::Int(REPLY_EXPIRES_MS))];
+        arguments.extend(self.queue_arguments.iter().cloned());
+        QueueOptions {
+            durable: self.is_quorum(),
+            arguments,
+            ..QueueOptions::default()
+        }
     }
 
     /// The properties that oslo.messaging sets, for requests (`reply_to` given) and replies.

@@ -32,7 +32,7 @@ impl Server {
         if plan.prefetch > 0 {
             listening.qos(plan.prefetch)?;
         }
-        listening.consume(&plan.request_queue(), "1", false)?;
+        listening.consume(&plan.request_queue(n), "1", false)?;
         let frame_max = listening.frame_max;
         let mut sockets = vec![Socket::new(listening)?];
         for _ in 0..plan.reply_connections {

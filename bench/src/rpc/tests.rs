@@ -26,7 +26,7 @@ fn relayed(line: &str, fault: Option<(Fault, u64)>) -> Outcome {
 fn every_call_gets_its_reply() {
     for line in [
         "",
-        "--callers 8 --servers 3 --threads 1",
+        "--callers 8 --servers 3 --request-queues 2 --threads 1",
         "--callers 20 --reply-connections 1",
     ] {
         let outcome = relayed(line, None);
