@@ -7,7 +7,7 @@
 //! | Traffic between nodes | [`rpc`], `relay`, `clocks` |
 //! | Full and slow nodes | [`health`] |
 //! | Failures | `failure_detector`, `quorum`, `reachability`, `lease_renewal`, `disk_watchdog`, `repair` |
-//! | Leaders | `leadership`, `lag`, `failover_log` |
+//! | Leaders | `leadership`, `rounds`, `lag`, `failover_log` |
 //! | Upkeep | `tick`, `checkpoint`, [`compare`], `stats` |
 //!
 //! Each node sends its traffic over the `session` connection that it dialled, so frames arrive in
@@ -32,6 +32,7 @@ mod quorum;
 mod reachability;
 mod relay;
 mod repair;
+mod rounds;
 pub mod rpc;
 mod runtime;
 pub mod start;

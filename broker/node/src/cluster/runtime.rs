@@ -21,6 +21,7 @@ use crate::Node;
 use crate::cluster::compare::CheckState;
 use crate::cluster::failover_log::FailoverLog;
 use crate::cluster::leadership::changes::Changes;
+use crate::cluster::rounds::Rounds;
 use crate::cluster::rpc::PendingRequests;
 use crate::cluster::rpc::transport::ClusterTransport;
 use crate::cluster::{clocks, lag, leadership};
@@ -68,6 +69,8 @@ pub struct ClusterNode {
     /// Number of queue groups per durability class.
     pub(super) groups_per_class: u32,
     pub(super) groups: Vec<Mirrored>,
+    /// The rounds of proposals of the non-durable and of the durable groups.
+    pub(super) rounds: [Arc<Rounds>; 2],
     /// Large messages that leaders on other nodes have delivered to this one.
     pub(super) received_bodies: leveret_replication::message::ReceivedBodies,
     pub(super) metadata: OnceLock<Arc<NodeGroup>>,
@@ -173,6 +176,7 @@ impl ClusterNode {
             session,
             groups_per_class,
             groups,
+            rounds: Default::default(),
             received_bodies: Default::default(),
             metadata: OnceLock::new(),
             proposals: Arc::new(Proposals::new(
@@ -236,6 +240,9 @@ impl ClusterNode {
     pub fn spawn_tasks(self: &Arc<Self>) {
         for at in 0..self.groups.len() {
             tokio::spawn(Arc::clone(self).follow_role(at));
+        }
+        for rounds in &self.rounds {
+            tokio::spawn(Arc::clone(self).run_rounds(Arc::clone(rounds)));
         }
         tokio::spawn(Arc::clone(self).follow_metadata_role());
         tokio::spawn(Arc::clone(self).follow_peers());
@@ -425,8 +432,9 @@ impl ClusterNode {
         // Without peers, wait until this node's proposals are in its log.
         let until = Instant::now() + Duration::from_secs(2);
         let is_awaited = |m: &Mirrored| {
-            m.group.leader_term() > 0
-                && (self.up_nodes().len() > 1 || !m.group.no_proposals_in_flight())
+            let is_proposing =
+                self.rounds_of(m.group.id()).is_holding() || !m.group.no_proposals_in_flight();
+            m.group.leader_term() > 0 && (self.up_nodes().len() > 1 || is_proposing)
         };
         while self.groups.iter().any(is_awaited) && Instant::now() < until {
             tokio::time::sleep(Duration::from_millis(10)).await;

@@ -35,6 +35,7 @@ mod receive;
 mod refusals;
 mod repair;
 mod requests;
+mod rounds;
 mod state;
 mod storage;
 mod views;
@@ -103,6 +104,11 @@ pub trait GroupHost: Send + Sync {
     /// Asks another task to call [`ReplicatedGroup::pump`] soon. Returns `false` if there is none,
     /// in which case the caller continues itself.
     fn relieve(&self, _group: GroupId) -> bool {
+        false
+    }
+    /// Whether an entry that clients wait for is held for the node's next round of proposals. If so,
+    /// the host must call [`ReplicatedGroup::propose_held`] soon. Called with the group's lock held.
+    fn holds_proposal(&self, _group: GroupId) -> bool {
         false
     }
     /// Called before this node applies a committed entry, for message tracing.
@@ -270,7 +276,7 @@ impl ReplicatedGroup {
         if let Some(leading) = guard.leading.as_mut() {
             self.collect_effects(leading, now_ms);
             let may_propose = leading.window.opens_ms(leading.proposals, now_ms) <= now_ms;
-            if may_propose && leading.is_due(now_ms) {
+            if may_propose && leading.is_due(now_ms) && !self.hold_for_round(leading) {
                 let action = leading.take_batch(&self.gauge);
                 self.actions.lock().push_back(action);
             }
@@ -283,7 +289,7 @@ impl ReplicatedGroup {
             if !leading.deferred.is_empty() {
                 next = next.min(leading.until_ms);
             }
-            let due_ms = match leading.batch.is_empty() {
+            let due_ms = match leading.batch.is_empty() || leading.is_held {
                 true => u64::MAX,
                 false => leading.due_ms,
             };

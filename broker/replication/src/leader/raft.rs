@@ -168,6 +168,8 @@ impl ReplicatedGroup {
             peers: FxHashMap::default(),
             batch: BatchBuilder::default(),
             due_ms: u64::MAX,
+            awaited_parts: 0,
+            is_held: false,
             proposals: 1,
             window: Default::default(),
             after_batch: Vec::new(),

@@ -102,6 +102,7 @@ impl GroupHost for ClusterTransport {
             // dropped.
             return mirrored.group.proposal_ended();
         }
+        let rounds = Arc::clone(cluster.rounds_of(group));
         let refused = raft.propose(raft_term(term), payload, move |result| {
             // On success the state machine has already reported the entry. An error means that this
             // node has lost the leadership.
@@ -109,6 +110,7 @@ impl GroupHost for ClusterTransport {
                 state.step_down();
             }
             state.proposal_ended();
+            rounds.ended(group);
         });
         if refused.is_err() {
             // Raft has more proposals in flight than a leader ever submits. This era cannot
@@ -121,6 +123,11 @@ impl GroupHost for ClusterTransport {
             mirrored.group.step_down();
             mirrored.group.proposal_ended();
         }
+    }
+
+    fn holds_proposal(&self, group: GroupId) -> bool {
+        let cluster = self.mirror();
+        cluster.is_some_and(|cluster| cluster.rounds_of(group).holds(group))
     }
 
     fn tell(&self, to: SessionId, group: GroupId, from: Leader, down: FromLeader) {
