@@ -366,7 +366,11 @@ impl Channel {
             clean_name(&m.queue)
         };
         let durable = m.durable && !m.exclusive;
-        let group = core.node.choose_group(&vhost, &queue, durable, true);
+        let is_for_replies = !durable && (m.exclusive || m.arguments.get("x-expires").is_some());
+        let group = is_for_replies.then(|| core.node.reply_queue_group(&queue));
+        let group = group
+            .flatten()
+            .unwrap_or_else(|| core.node.choose_group(&vhost, &queue, durable, true));
         let declare = DeclareQueue {
             server_named,
             // An exclusive queue is never durable, whatever the client asked for.

@@ -1,6 +1,7 @@
 //! [`ClusterNode`]: the state that the modules of the cluster runtime share, and its life cycle.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
@@ -315,28 +316,42 @@ impl ClusterNode {
     /// Chooses the group of a new queue from the hash of its name, within its durability class.
     /// With `client_local`, prefers the groups that this node leads.
     pub fn choose_group(&self, hash: u64, durable: bool, client_local: bool) -> GroupId {
-        let first = if durable {
-            MIRRORED_DURABLE
-        } else {
-            MIRRORED_TRANSIENT
+        let own = client_local.then(|| self.choose_own_group(hash, durable, usize::MAX));
+        own.flatten().unwrap_or_else(|| {
+            let groups = self.groups_of_class(durable);
+            groups.start + (hash % groups.len() as u64) as GroupId
+        })
+    }
+
+    fn groups_of_class(&self, durable: bool) -> Range<GroupId> {
+        let first = match durable {
+            true => MIRRORED_DURABLE,
+            false => MIRRORED_TRANSIENT,
         };
-        let groups_per_class = self.groups_per_class.max(1);
-        if client_local {
-            let groups = (first..first + groups_per_class).filter_map(|group| self.mirrored(group));
-            let (own, others): (Vec<_>, Vec<_>) = groups.partition(|m| m.group.leader_term() > 0);
-            // A node that has just started leads few groups, and all queues of its clients would
-            // stay in those few. Prefer local groups only if this node has its share.
-            let mut led: BTreeMap<u64, usize> = BTreeMap::new();
-            for leader in others.iter().filter_map(|m| m.session.leader()) {
-                *led.entry(leader.node).or_default() += 1;
-            }
-            let has_share = led.values().all(|count| *count <= own.len() + 1);
-            let at = hash % own.len().max(1) as u64;
-            if let Some(mirrored) = own.get(at as usize).filter(|_| has_share) {
-                return mirrored.group.id();
-            }
+        first..first + self.groups_per_class.max(1)
+    }
+
+    /// Chooses among the first `count` groups of a class that this node leads.
+    ///
+    /// Returns `None` unless the node leads its share. A node that has just started leads few
+    /// groups, and all queues of its clients would stay in those few.
+    pub(crate) fn choose_own_group(
+        &self,
+        hash: u64,
+        durable: bool,
+        count: usize,
+    ) -> Option<GroupId> {
+        let groups = self.groups_of_class(durable);
+        let groups = groups.filter_map(|group| self.mirrored(group));
+        let (own, others): (Vec<_>, Vec<_>) = groups.partition(|m| m.group.leader_term() > 0);
+        let mut led: BTreeMap<u64, usize> = BTreeMap::new();
+        for leader in others.iter().filter_map(|m| m.session.leader()) {
+            *led.entry(leader.node).or_default() += 1;
         }
-        first + (hash % u64::from(groups_per_class)) as GroupId
+        let has_share = led.values().all(|count| *count <= own.len() + 1);
+        let at = hash % own.len().min(count).max(1) as u64;
+        let chosen = own.get(at as usize).filter(|_| has_share)?;
+        Some(chosen.group.id())
     }
 
     /// Collects consumers that were attached but that no channel took over.

@@ -3,15 +3,18 @@
 //! Client operations go through this node's session to the group's leader, which may be this node.
 //! Metadata changes and timers go to this node's replica.
 
+use std::hash::BuildHasher;
 use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_cluster::{GroupId, Notify};
+use leveret_config::LeaderLocator;
 use leveret_queue::ConsumerSpec;
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_replication::leader::ReplicatedGroup;
 use leveret_replication::session::{Refused, Session};
 use leveret_topology::{Outcome, QueueId, Refusal};
+use rustc_hash::FxBuildHasher;
 
 use super::settle_slices;
 use crate::cluster::{ClusterNode, Mirrored};
@@ -115,6 +118,22 @@ impl Node {
     #[inline]
     pub fn session(&self, group: GroupId) -> Option<&Arc<Session>> {
         self.cluster()?.session(group)
+    }
+
+    /// The group for a new reply queue of one of this node's clients: a non-durable queue that is
+    /// exclusive or expires. Returns `None` if the queue is placed like any other.
+    ///
+    /// The client that declares such a queue consumes from it, so a local leader saves each message
+    /// a hop. More groups than workers would add entries and no parallelism.
+    pub fn reply_queue_group(&self, name: &str) -> Option<GroupId> {
+        let cluster = self.cluster()?;
+        let mut given = self.config.given.iter();
+        let is_chosen = given.any(|(key, _)| key.ends_with("_locator"));
+        if is_chosen && self.config.queues.leader_locator != LeaderLocator::ClientLocal {
+            return None;
+        }
+        let workers = cluster.runtime()?.metrics().num_workers();
+        cluster.choose_own_group(FxBuildHasher.hash_one(name) >> 32, false, workers)
     }
 
     /// Proposes the delete of a replicated queue that this node leads, because it is unused or a
