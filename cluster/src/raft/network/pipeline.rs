@@ -26,7 +26,9 @@ use crate::silence::OWED_MAX;
 use super::quorum::GATHER;
 use super::{AppendResult, C, RpcError, WINDOW_REQUESTS};
 
-/// How long news of what is committed waits for entries to go with.
+/// Interval at which appends carry the commit index. The follower applies once for each.
+const COMMIT_INTERVAL: Duration = Duration::from_millis(10);
+/// How long a request with only a commit index waits for entries that make it needless.
 const COMMIT_HOLD: Duration = Duration::from_millis(10);
 /// How long a member has at first to answer an append of the metadata.
 const METADATA_PATIENCE: Duration = Duration::from_millis(500);
@@ -76,6 +78,10 @@ pub(super) struct Pipeline<'c, S> {
     gathers: Instant,
     /// Up to where the member has the log, as openraft was told with the last answer.
     has: Option<LogId>,
+    /// When an append next carries the commit index.
+    commit_due: Instant,
+    /// Bytes sent since the last commit index.
+    uncommitted_bytes: usize,
 }
 
 impl<S> Drop for Pipeline<'_, S> {
@@ -107,6 +113,8 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
             term: 0,
             gathers: Instant::now(),
             has: None,
+            commit_due: Instant::now(),
+            uncommitted_bytes: 0,
         }
     }
 
@@ -210,7 +218,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
     /// openraft credits an answer to all requests that end with the same entry, and renews the
     /// leader lease from the time of the last. If this request is [`OWED_MAX`] younger than such an
     /// earlier one, only its own answer may count. It is then sent at once.
-    fn take(&mut self, request: AppendEntriesRequest<C>) {
+    fn take(&mut self, mut request: AppendEntriesRequest<C>) {
         let group = self.client.network.group;
         let mut supersedes = false;
         if request.entries.is_empty() {
@@ -226,7 +234,26 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
             self.held = Some((request, by.unwrap_or_else(|| Instant::now() + COMMIT_HOLD)));
         } else {
             self.held = None;
+            self.thin_commit(&mut request);
             self.staged = Some(request);
+        }
+    }
+
+    /// Removes the commit index from all but one append in each [`COMMIT_INTERVAL`], so that the
+    /// follower applies entries in batches. Only an append with an uncommitted entry loses it,
+    /// because the commit of that entry causes another request.
+    fn thin_commit(&mut self, request: &mut AppendEntriesRequest<C>) {
+        let now = Instant::now();
+        let last = request.entries.last().map(|entry| entry.log_id);
+        if request.leader_commit < last
+            && now < self.commit_due
+            && self.uncommitted_bytes <= GATHER_BYTES
+            && u32::from(self.client.network.group) != METADATA_GROUP
+        {
+            request.leader_commit = None;
+        } else {
+            self.commit_due = now + COMMIT_INTERVAL;
+            self.uncommitted_bytes = 0;
         }
     }
 
@@ -256,6 +283,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
             is_superseded: false,
         });
         self.window_bytes += bytes;
+        self.uncommitted_bytes += bytes;
         self.sent = Some(last);
         Ok(())
     }
