@@ -115,6 +115,9 @@ struct Inner {
 
 /// Who is told first what the disk has done for a group, and knows when Raft has a use for it.
 pub trait Keeper: Send + Sync {
+    /// The log has grown up to `last`.
+    fn appended(&self, _last: LogId) {}
+
     /// The log is here up to `last`, as durable as the group wants it. `tell` says so to Raft, and may be dropped for that of a later entry.
     fn flushed(&self, last: LogId, tell: Box<dyn FnOnce() + Send>);
 }
@@ -674,6 +677,9 @@ impl<R: AsyncRuntime> RaftLogStorage<Types<R>> for LogStorage<R> {
             Wait::Nobody
         };
         let keeper = self.log.keeper.get().cloned().zip(id);
+        if let Some((keeper, id)) = &keeper {
+            keeper.appended(*id);
+        }
         let flushed = Box::new(move |result: io::Result<()>| match keeper {
             Some((keeper, id)) if result.is_ok() => {
                 keeper.flushed(id, Box::new(move || callback.io_completed(Ok(()))));

@@ -29,7 +29,10 @@ use super::{AppendResult, C, RpcError, WINDOW_REQUESTS};
 /// Interval at which appends carry the commit index. The follower applies once for each.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a request with only a commit index waits for entries that make it needless.
-const COMMIT_HOLD: Duration = Duration::from_millis(10);
+const COMMIT_HOLD: Duration = Duration::from_millis(5);
+/// For this long after it sent the last entry of the log, a stream asks openraft for requests only
+/// when the log grows. A commit then does not wake it.
+const COMMIT_IGNORED: Duration = Duration::from_millis(5);
 /// How long a member has at first to answer an append of the metadata.
 const METADATA_PATIENCE: Duration = Duration::from_millis(500);
 /// Bytes a second that a way to a member must do, or nothing large would ever be through it.
@@ -82,6 +85,8 @@ pub(super) struct Pipeline<'c, S> {
     commit_due: Instant,
     /// Bytes sent since the last commit index.
     uncommitted_bytes: usize,
+    /// The end of [`COMMIT_IGNORED`].
+    ignores_commits: Instant,
 }
 
 impl<S> Drop for Pipeline<'_, S> {
@@ -115,6 +120,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
             has: None,
             commit_due: Instant::now(),
             uncommitted_bytes: 0,
+            ignores_commits: Instant::now(),
         }
     }
 
@@ -159,12 +165,19 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
                 return None;
             }
             let quorum = &client.network.quorum;
-            let changed = quorum.changed();
-            let gathers = open && self.gathers > Instant::now() && {
+            let (changed, grown) = (quorum.changed(), quorum.grown());
+            let now = Instant::now();
+            let gathers = open && self.gathers > now && {
                 let group = u32::from(client.network.group);
                 quorum.is_spare(group, self.term, client.target)
             };
-            let takes = open && !gathers;
+            let is_current = |sent: LogId| quorum.ends_at(sent.index);
+            let rests = open
+                && !gathers
+                && self.ignores_commits > now
+                && self.late_after.is_some()
+                && self.sent.flatten().is_some_and(is_current);
+            let takes = open && !gathers && !rests;
             let patience = self.late_after.unwrap_or(idle + self.allowance);
             tokio::select! {
                 biased;
@@ -195,6 +208,8 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
                     self.staged = self.held.take().map(|(request, _)| request);
                 }
                 () = self.link.sender().room(Lane::Bulk), if self.staged.is_some() => {}
+                () = grown, if rests => {}
+                () = tokio::time::sleep_until(self.ignores_commits), if rests && !waits => {}
                 () = changed, if gathers => {}
                 () = tokio::time::sleep_until(self.gathers), if gathers => {}
                 () = tokio::time::sleep_until(self.progress + patience), if waits => {
@@ -274,6 +289,10 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
             quorum.late(self.client.target);
         }
         let last = request.entries.last().map(|entry| entry.log_id);
+        // The first request may be a probe, after which openraft ends the stream.
+        if last.is_some() && self.sent.is_some() {
+            self.ignores_commits = now + COMMIT_IGNORED;
+        }
         let last = last.or(request.prev_log_id);
         self.window.push_back(Owed {
             answer,

@@ -16,6 +16,7 @@
 //! kept until a member has something that Raft does not know this node to have.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -43,6 +44,9 @@ const LATE_FOR: Duration = Duration::from_millis(20);
 pub(super) struct Quorum {
     state: Mutex<State>,
     changed: Notify,
+    /// The index of the last entry that was appended here.
+    last_index: AtomicU64,
+    grown: Notify,
 }
 
 #[derive(Default)]
@@ -169,6 +173,16 @@ impl Quorum {
         self.changed.notified()
     }
 
+    /// Completes when an entry is appended after this call.
+    pub(super) fn grown(&self) -> Notified<'_> {
+        self.grown.notified()
+    }
+
+    /// Whether the log is known to end at `index`.
+    pub(super) fn ends_at(&self, index: u64) -> bool {
+        index > 0 && self.last_index.load(Ordering::SeqCst) == index
+    }
+
     /// Whether a majority is there without this member, which answers at once.
     pub(super) fn is_spare(&self, group: GroupId, term: Term, member: MemberId) -> bool {
         let state = self.state.lock();
@@ -202,6 +216,11 @@ impl Quorum {
 }
 
 impl Keeper for Quorum {
+    fn appended(&self, last: LogId) {
+        self.last_index.store(last.index, Ordering::SeqCst);
+        self.grown.notify_waiters();
+    }
+
     fn flushed(&self, last: LogId, tell: Tell) {
         let mut state = self.state.lock();
         if state.kept.as_ref().is_some_and(|(kept, _)| *kept > last) {
