@@ -80,8 +80,13 @@ pub enum SendError {
 /// Who has woken the writer is mostly not alone: timers of many groups go off together, and what one look at the sockets brought goes to many. As a
 /// task that was woken is the next to run, each frame would leave by itself. So those that can run do so first; but where they are so many that this
 /// takes long, votes and heartbeats would be late, and it is left for a while.
+///
+/// With one request in flight no other frame comes, and a look only delays the one that is there.
+/// After a few such looks most are skipped.
 struct Looks {
     from: Instant,
+    /// Wakeups since a look last brought another frame.
+    fruitless: u32,
 }
 
 impl Looks {
@@ -89,13 +94,26 @@ impl Looks {
     const LONG: Duration = Duration::from_millis(5);
     /// Until the next one, if it took longer.
     const REST: Duration = Duration::from_secs(1);
+    /// After this many fruitless looks in a row, only one wakeup in [`Looks::PROBE_INTERVAL`] looks.
+    const FRUITLESS_MAX: u32 = 8;
+    const PROBE_INTERVAL: u32 = 8;
 
-    async fn look(&mut self) {
-        let began = Instant::now();
+    /// Lets the other tasks run if that may pay. `waiting` counts the frames that wait.
+    async fn look(&mut self, waiting: impl Fn() -> usize) {
+        self.fruitless = self.fruitless.wrapping_add(1);
+        if self.fruitless > Looks::FRUITLESS_MAX
+            && !self.fruitless.is_multiple_of(Looks::PROBE_INTERVAL)
+        {
+            return;
+        }
+        let (began, before) = (Instant::now(), waiting());
         if began < self.from {
             return;
         }
         tokio::task::yield_now().await;
+        if waiting() > before {
+            self.fruitless = 0;
+        }
         let now = Instant::now();
         if now - began > Looks::LONG {
             self.from = now + Looks::REST;
@@ -338,7 +356,11 @@ impl FrameSender {
                     let _ = time::timeout_at(until, called).await;
                 }
             }
-            looks.look().await;
+            let waiting = || {
+                let state = self.0.state.lock();
+                state.urgent.frames.len() + state.bulk.frames.len()
+            };
+            looks.look(waiting).await;
         }
     }
 
@@ -347,6 +369,7 @@ impl FrameSender {
         let mut batch = Vec::new();
         let mut looks = Looks {
             from: Instant::now(),
+            fruitless: 0,
         };
         while self.gather(&mut batch, &mut looks).await {
             let mut slices = Vec::with_capacity(2 * batch.len());
