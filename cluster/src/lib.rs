@@ -35,6 +35,8 @@ pub mod power;
 pub mod raft;
 pub mod repair;
 pub mod silence;
+#[doc(hidden)]
+pub mod tuning;
 pub mod version;
 pub mod wire;
 

@@ -59,6 +59,10 @@ impl<'a> GroupMember<'a> {
             is_awaited,
             ..
         } = submission;
+        leveret_cluster::tuning::SUBMITTED.fetch_add(
+            entry.as_ref().map_or(0, |e| e.ops() as u64),
+            std::sync::atomic::Ordering::Relaxed,
+        );
         let refused = Refused::default();
         let waker: Arc<dyn Notify> = outbox.clone();
         let session = self.session();
@@ -129,7 +133,9 @@ impl Node {
         let cluster = self.cluster()?;
         let mut given = self.config.given.iter();
         let is_chosen = given.any(|(key, _)| key.ends_with("_locator"));
-        if is_chosen && self.config.queues.leader_locator != LeaderLocator::ClientLocal {
+        if leveret_cluster::tuning::get(7, 1) == 0
+            || is_chosen && self.config.queues.leader_locator != LeaderLocator::ClientLocal
+        {
             return None;
         }
         let workers = cluster.runtime()?.metrics().num_workers();

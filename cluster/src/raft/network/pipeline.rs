@@ -174,6 +174,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
             };
             let is_current = |sent: LogId| quorum.ends_at(sent.index);
             let rests = open
+                && crate::tuning::get(9, 1) == 1
                 && !gathers
                 && self.ignores_commits > now
                 && self.late_after.is_some()
@@ -247,7 +248,12 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
         let news = request.entries.is_empty() && self.sent == Some(request.prev_log_id);
         if news && !supersedes && u32::from(group) != METADATA_GROUP {
             let by = self.held.take().map(|(_, by)| by);
-            self.held = Some((request, by.unwrap_or_else(|| Instant::now() + COMMIT_HOLD)));
+            self.held = Some((
+                request,
+                by.unwrap_or_else(|| {
+                    Instant::now() + COMMIT_HOLD * (2 - crate::tuning::get(9, 1) as u32)
+                }),
+            ));
         } else {
             self.held = None;
             self.thin_commit(&mut request);
@@ -261,7 +267,8 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
     fn thin_commit(&mut self, request: &mut AppendEntriesRequest<C>) {
         let now = Instant::now();
         let last = request.entries.last().map(|entry| entry.log_id);
-        if request.leader_commit < last
+        if crate::tuning::get(8, 1) == 1
+            && request.leader_commit < last
             && now < self.commit_due
             && self.uncommitted_bytes <= GATHER_BYTES
             && u32::from(self.client.network.group) != METADATA_GROUP
@@ -284,7 +291,11 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
         }
         self.term = request.vote.leader_id.term;
         if request.entries.len() <= GATHER_ENTRIES && bytes <= GATHER_BYTES {
-            self.gathers = next_multiple(now, GATHER);
+            self.gathers = if crate::tuning::get(10, 1) == 1 {
+                next_multiple(now, GATHER)
+            } else {
+                now + GATHER
+            };
         } else {
             let quorum = &self.client.network.quorum;
             quorum.late(self.client.target);
