@@ -10,7 +10,7 @@ use leveret_node::Node;
 use leveret_node::outbox::Event;
 use leveret_protocol::method::{
     BasicAck, BasicCancel, BasicConsume, BasicNack, ChannelClose, ChannelCloseOk, ChannelOpen,
-    ConnectionClose, QueueDeclare, QueueDelete, TxCommit, TxSelect,
+    ConnectionClose, QueueBind, QueueDeclare, QueueDelete, TxCommit, TxSelect,
 };
 use leveret_protocol::{Method, encode};
 
@@ -629,4 +629,77 @@ fn garbage_ends_the_connection_and_nothing_else() {
     }
     assert!(node.connections().is_empty());
     Wire::open(&node).open_channel(1);
+}
+
+/// Binds durable queues of several groups to `amq.fanout`. Returns their names, and the frames of
+/// a persistent message of 3 MiB for them.
+fn large_fanout(wire: &mut Wire) -> (Vec<String>, Vec<u8>) {
+    let queues: Vec<String> = (0..8).map(|n| format!("q{n}")).collect();
+    for queue in &queues {
+        let durable = QueueDeclare {
+            durable: true,
+            ..declare(queue)
+        };
+        wire.send(1, durable);
+        wire.expect("queue.declare-ok");
+        let bind = QueueBind {
+            queue: short(queue),
+            exchange: short("amq.fanout"),
+            ..Default::default()
+        };
+        wire.send(1, bind);
+        wire.expect("queue.bind-ok");
+    }
+    let frames = wire::publish_to(1, "amq.fanout", "", &vec![7; 3 << 20]);
+    (queues, frames)
+}
+
+#[test]
+fn large_message_goes_to_its_groups_in_steps_and_is_confirmed_after_the_last() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = node(dir.path());
+    let [mut wire, mut other] = [(); 2].map(|()| Wire::open(&node));
+    wire.open_channel(1);
+    other.open_channel(1);
+    let (queues, mut frames) = large_fanout(&mut wire);
+    let mut filled = || {
+        let has_message = |queue: &&String| {
+            let passive = QueueDeclare {
+                passive: true,
+                ..declare(queue)
+            };
+            other.send(1, passive);
+            let came = other.expect("queue.declare-ok");
+            matches!(came.method, Method::QueueDeclareOk(ok) if ok.message_count > 0)
+        };
+        queues.iter().filter(has_message).count()
+    };
+    wire.confirm(1);
+    frames.extend(publish(1, "q7", b"next"));
+    wire.send_raw(&frames);
+    assert!((1..8).contains(&filled()));
+    assert_eq!(
+        (wire.connection.reading(), wire.came()),
+        (Reading::No, vec![])
+    );
+    wire.expect("basic.ack");
+    assert_eq!(filled(), 8);
+    wire.expect("basic.ack");
+    let lengths = wire.drain(1, "q7").into_iter().map(|(body, _)| body.len());
+    assert_eq!(lengths.collect::<Vec<_>>(), [3 << 20, 4]);
+}
+
+#[test]
+fn large_message_reaches_all_queues_when_its_publisher_disconnects() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = node(dir.path());
+    let [mut wire, mut other] = [(); 2].map(|()| Wire::open(&node));
+    wire.open_channel(1);
+    other.open_channel(1);
+    let (queues, frames) = large_fanout(&mut wire);
+    wire.send_raw(&frames);
+    wire.connection.abort("gone");
+    for queue in &queues {
+        assert_eq!(other.drain(1, queue).len(), 1, "{queue}");
+    }
 }

@@ -285,10 +285,16 @@ pub fn consume(queue: &str, tag: &str, no_ack: bool) -> BasicConsume {
 
 /// A persistent message to a queue.
 pub fn publish(channel: u16, queue: &str, body: &[u8]) -> Vec<u8> {
+    publish_to(channel, "", queue, body)
+}
+
+/// The same for any exchange.
+pub fn publish_to(channel: u16, exchange: &str, key: &str, body: &[u8]) -> Vec<u8> {
     /// Payload of a body frame.
     const PART: usize = 131_072 - 8;
     let method = BasicPublish {
-        routing_key: short(queue),
+        exchange: short(exchange),
+        routing_key: short(key),
         ..Default::default()
     };
     let mut bytes = Vec::new();

@@ -286,7 +286,7 @@ impl Channel {
             }
             return Ok(());
         }
-        core.enqueue(queues, message, mark);
+        core.enqueue_or_spread(queues, message, mark);
         Ok(())
     }
 

@@ -80,6 +80,8 @@ pub struct Core {
     pub missed: Vec<(u16, bool)>,
     /// The tracing state, if the firehose or a message watch applies to this connection.
     pub tap: Option<Box<Tap>>,
+    /// The large message that is being submitted in steps.
+    pub(super) spread: Option<Box<super::spread::Spread>>,
     /// Submits the batch to the node.
     pub(super) publisher: Publisher,
     /// The node's tracing epoch when `tap` was built.
@@ -102,6 +104,7 @@ impl Core {
         let now_ms = node.now_ms();
         let confirms = Confirms::new(node.in_flight_budget().clone());
         Core {
+            spread: None,
             publisher: Publisher::new(Arc::clone(&node), Arc::clone(&outbox)),
             node,
             outbox,

@@ -94,7 +94,11 @@ impl Connection {
                 n => used += n,
             }
         }
-        self.flush();
+        match self.core.spread {
+            // The next poll submits the first step.
+            Some(_) => self.core.publisher.wake_at_commit(&self.core.batch),
+            None => self.flush(),
+        }
         self.notify_blocked();
         self.end_poll();
         used

@@ -16,6 +16,7 @@ mod publish;
 pub(crate) mod redelivery;
 mod replies;
 mod routes;
+mod spread;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -237,10 +238,11 @@ impl Connection {
         }
     }
 
-    /// Whether a reply waits for the journal, or a method waits for an answer from the node.
+    /// Whether a reply waits for the journal, a method waits for an answer from the node, or a large
+    /// message is still being submitted.
     #[inline]
     fn is_held(&self) -> bool {
-        self.core.hold.is_some() || self.core.asked.is_waiting()
+        self.core.hold.is_some() || self.core.asked.is_waiting() || self.core.spread.is_some()
     }
 
     /// Whether the socket should be read.
@@ -287,6 +289,9 @@ impl Connection {
     pub fn poll(&mut self) {
         self.core.begin_poll();
         self.send_committed();
+        if self.core.spread.is_some() {
+            self.continue_spread();
+        }
         self.retry_awaited_body();
         // Deliveries wait for a suspended method, which can change their target: a consumer exists
         // only once its consume-ok is sent.

@@ -6,7 +6,8 @@
 //! 4. [`Core::send_confirms`] encodes basic.ack and basic.nack for the batches that have committed.
 //!
 //! The node's `Publisher` decides what a commit is and wakes the connection when one happens.
-//! Confirms leave in publish order. Only step 1 runs for every message.
+//! Confirms leave in publish order. Only step 1 runs for every message. A large message for
+//! several groups takes a detour before step 2: see `spread.rs`.
 
 use std::sync::Arc;
 
@@ -17,6 +18,14 @@ use leveret_queue::{EntryBuilder, NewMessage, SettleRange};
 use leveret_topology::QueueInfo;
 
 use super::{Connection, Core};
+
+/// The groups of `queues`, each once.
+pub(super) fn groups_of(queues: &[Arc<QueueInfo>]) -> Vec<GroupId> {
+    let mut groups: Vec<GroupId> = queues.iter().map(|q| q.group).collect();
+    groups.sort_unstable();
+    groups.dedup();
+    groups
+}
 
 impl Core {
     /// Adds a routed message to the batch. `mark` is the channel and tag of a publish in confirm
@@ -69,25 +78,33 @@ impl Core {
         message: &NewMessage<'_>,
         mark: Option<(u16, u64)>,
     ) {
+        self.places += queues.len();
+        for group in groups_of(queues) {
+            self.enqueue_owned(group, queues, message, mark);
+        }
+    }
+
+    /// Adds a message for those of `queues` that `group` owns.
+    pub(super) fn enqueue_owned(
+        &mut self,
+        group: GroupId,
+        queues: &[Arc<QueueInfo>],
+        message: &NewMessage<'_>,
+        mark: Option<(u16, u64)>,
+    ) {
         /// Maximum number of queues in one enqueue operation.
         const QUEUES_MAX: usize = 0x4000;
-        self.places += queues.len();
-        let mut groups: Vec<GroupId> = queues.iter().map(|q| q.group).collect();
-        groups.sort_unstable();
-        groups.dedup();
-        for group in groups {
-            let owned = || queues.iter().filter(|q| q.group == group);
-            let journal = message.persistent && owned().any(|q| q.durable);
-            let ids: Vec<u64> = owned().map(|q| q.id.0).collect();
-            for ids in ids.chunks(QUEUES_MAX) {
-                self.enqueue_in(group, ids, message, journal, mark);
-            }
+        let owned = || queues.iter().filter(|q| q.group == group);
+        let journal = message.persistent && owned().any(|q| q.durable);
+        let ids: Vec<u64> = owned().map(|q| q.id.0).collect();
+        for ids in ids.chunks(QUEUES_MAX) {
+            self.enqueue_in(group, ids, message, journal, mark);
         }
     }
 
     /// Submits a group's full entry ahead of the rest of the batch. Its confirms are queued with
     /// the rest.
-    fn submit_full_entry(&mut self, group: GroupId) {
+    pub(super) fn submit_full_entry(&mut self, group: GroupId) {
         let part = self.batch.group(group);
         let (entry, marks) = (part.entry.take(), std::mem::take(&mut part.marks));
         self.submit(group, entry, &marks, &[]);
@@ -96,6 +113,7 @@ impl Core {
     /// Submits the batch. Called at the end of a read, and before any method that must see its
     /// effects. `generation_of` returns the generation of an open channel.
     pub fn flush(&mut self, generation_of: impl Fn(u16) -> u32) {
+        self.finish_spread();
         if self.batch.is_empty() {
             return;
         }

@@ -41,6 +41,25 @@ impl SealedBatch {
 }
 
 impl Publisher {
+    /// Whether all submitted parts of a batch that is not sealed are durable or committed.
+    pub fn has_committed(&self, batch: &Batch) -> bool {
+        let is_committed = |part: &InSession| self.committed(part.group) >= part.number;
+        batch.at.is_none_or(|at| at < self.node.durable())
+            && batch.sessions.iter().all(is_committed)
+    }
+
+    /// Wakes the connection when [`Publisher::has_committed`] may have become true.
+    pub fn wake_at_commit(&self, batch: &Batch) {
+        // A replicated group wakes the connection by itself.
+        if let Some(at) = batch.at {
+            self.node.store().journal().request_sync();
+            self.node.wait_durable(at, self.outbox.clone());
+        }
+        if self.has_committed(batch) {
+            self.outbox.wake();
+        }
+    }
+
     /// Takes the commit points out of a submitted batch.
     ///
     /// Returns `None`, and drops the batch's confirms, if an append failed. The journal is poisoned

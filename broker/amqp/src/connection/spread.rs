@@ -1,0 +1,124 @@
+//! Submits a large message to its queue groups in steps.
+//!
+//! Each group gets its own copy of a message. All copies at once would exceed the node's limit on
+//! bytes in flight many times, and every other publisher would wait behind them. The connection
+//! therefore takes no input while it submits a few copies, waits for their commit, and goes on.
+//! The batch stays open meanwhile, so the confirm covers all copies. Any other flush of the batch,
+//! as at a disconnect, submits the remaining copies at once.
+
+use std::sync::Arc;
+
+use leveret_node::publisher::ENTRY_BYTES_MAX;
+use leveret_node::{GroupId, run_blocking};
+use leveret_queue::{EntryBuilder, Message, NewMessage};
+use leveret_topology::QueueInfo;
+
+use super::{Connection, Core};
+
+/// The body bytes that one step submits. A larger body is a step by itself.
+const STEP_BYTES_MAX: usize = 4 << 20;
+
+/// A message that has not been submitted to all of its groups.
+#[derive(Debug)]
+pub(super) struct Spread {
+    message: Message,
+    queues: Vec<Arc<QueueInfo>>,
+    /// The groups that lack the message.
+    groups: Vec<GroupId>,
+    mark: Option<(u16, u64)>,
+}
+
+impl Core {
+    /// Like [`Core::enqueue`], but a large message for several groups is left to
+    /// [`Connection::continue_spread`].
+    #[inline]
+    pub(crate) fn enqueue_or_spread(
+        &mut self,
+        queues: &[Arc<QueueInfo>],
+        message: &NewMessage<'_>,
+        mark: Option<(u16, u64)>,
+    ) {
+        if queues.len() > 1
+            && let Some(spread) = Spread::new(queues, message, mark)
+        {
+            self.finish_spread();
+            self.spread = Some(spread);
+        } else {
+            self.enqueue(queues, message, mark);
+        }
+    }
+
+    /// Submits all remaining copies.
+    #[inline]
+    pub(super) fn finish_spread(&mut self) {
+        if self.spread.is_some() {
+            self.submit_copies(usize::MAX);
+        }
+    }
+
+    /// Submits copies of up to `bytes_max` in all, and at least one.
+    fn submit_copies(&mut self, bytes_max: usize) {
+        let Some(mut spread) = self.spread.take() else {
+            return;
+        };
+        let stored = &spread.message;
+        let (exchange, routing_key, properties, body) = stored.content();
+        let message = NewMessage {
+            exchange,
+            routing_key,
+            properties,
+            body: &[body],
+            persistent: stored.is_persistent(),
+            expiration_ms: stored.expiration_ms(),
+            priority: stored.priority(),
+            time_ms: stored.time_ms(),
+        };
+        let count = (bytes_max / body.len().max(1)).max(1);
+        for group in spread.groups.drain(..count.min(spread.groups.len())) {
+            run_blocking(body.len(), || {
+                self.enqueue_owned(group, &spread.queues, &message, spread.mark);
+                self.submit_full_entry(group);
+            });
+        }
+        self.spread = (!spread.groups.is_empty()).then_some(spread);
+    }
+}
+
+impl Spread {
+    /// Returns `None` if the message needs only one step.
+    fn new(
+        queues: &[Arc<QueueInfo>],
+        message: &NewMessage<'_>,
+        mark: Option<(u16, u64)>,
+    ) -> Option<Box<Spread>> {
+        let bytes: usize = message.body.iter().map(|part| part.len()).sum();
+        if bytes < ENTRY_BYTES_MAX {
+            return None;
+        }
+        let groups = super::publish::groups_of(queues);
+        if groups.len() < 2 || groups.len() * bytes <= STEP_BYTES_MAX {
+            return None;
+        }
+        Some(Box::new(Spread {
+            message: EntryBuilder::single(message)?,
+            queues: queues.to_vec(),
+            groups,
+            mark,
+        }))
+    }
+}
+
+impl Connection {
+    /// Submits the next step of a large message if the previous one has committed.
+    pub(super) fn continue_spread(&mut self) {
+        let core = &mut self.core;
+        if !core.publisher.has_committed(&core.batch) {
+            return;
+        }
+        core.submit_copies(STEP_BYTES_MAX);
+        match core.spread {
+            Some(_) => core.publisher.wake_at_commit(&core.batch),
+            None => self.flush(),
+        }
+    }
+}
