@@ -12,6 +12,7 @@
 //! `client` asks one member, `pipeline` is its stream of appends, `quorum` says who gets them at once, `service` answers.
 
 mod client;
+mod commits;
 mod pipeline;
 mod quorum;
 mod service;

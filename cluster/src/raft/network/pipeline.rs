@@ -22,13 +22,12 @@ use crate::wire::frame::Frame;
 use crate::wire::sender::Lane;
 
 use super::client::Client;
+use super::commits::CommitPacer;
 use crate::silence::OWED_MAX;
 
 use super::quorum::GATHER;
 use super::{AppendResult, C, RpcError, WINDOW_REQUESTS};
 
-/// Interval at which appends carry the commit index. The follower applies once for each.
-const COMMIT_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a request with only a commit index waits for entries that make it needless.
 const COMMIT_HOLD: Duration = Duration::from_millis(5);
 /// For this long after it sent the last entry of the log, a stream asks openraft for requests only
@@ -82,10 +81,7 @@ pub(super) struct Pipeline<'c, S> {
     gathers: Instant,
     /// Up to where the member has the log, as openraft was told with the last answer.
     has: Option<LogId>,
-    /// When an append next carries the commit index.
-    commit_due: Instant,
-    /// Bytes sent since the last commit index.
-    uncommitted_bytes: usize,
+    commits: CommitPacer,
     /// The end of [`COMMIT_IGNORED`].
     ignores_commits: Instant,
 }
@@ -119,8 +115,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
             term: 0,
             gathers: Instant::now(),
             has: None,
-            commit_due: Instant::now(),
-            uncommitted_bytes: 0,
+            commits: CommitPacer::new(),
             ignores_commits: Instant::now(),
         }
     }
@@ -256,27 +251,11 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
             ));
         } else {
             self.held = None;
-            self.thin_commit(&mut request);
+            if u32::from(group) != METADATA_GROUP && crate::tuning::get(8, 1) == 1 {
+                let last = request.entries.last().map(|entry| entry.log_id);
+                request.leader_commit = self.commits.announce(request.leader_commit, last);
+            }
             self.staged = Some(request);
-        }
-    }
-
-    /// Removes the commit index from all but one append in each [`COMMIT_INTERVAL`], so that the
-    /// follower applies entries in batches. Only an append with an uncommitted entry loses it,
-    /// because the commit of that entry causes another request.
-    fn thin_commit(&mut self, request: &mut AppendEntriesRequest<C>) {
-        let now = Instant::now();
-        let last = request.entries.last().map(|entry| entry.log_id);
-        if crate::tuning::get(8, 1) == 1
-            && request.leader_commit < last
-            && now < self.commit_due
-            && self.uncommitted_bytes <= GATHER_BYTES
-            && u32::from(self.client.network.group) != METADATA_GROUP
-        {
-            request.leader_commit = None;
-        } else {
-            self.commit_due = now + COMMIT_INTERVAL;
-            self.uncommitted_bytes = 0;
         }
     }
 
@@ -314,7 +293,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
             is_superseded: false,
         });
         self.window_bytes += bytes;
-        self.uncommitted_bytes += bytes;
+        self.commits.sent(bytes);
         self.sent = Some(last);
         Ok(())
     }
