@@ -59,6 +59,8 @@ struct World {
     dead: Mutex<Vec<Seq>>,
     /// No majority is heard.
     is_alone: AtomicBool,
+    /// The node proposes in rounds.
+    holds: AtomicBool,
     /// How far the clock here is ahead of that of node 2.
     ahead_ms: AtomicI64,
     /// Whenever somebody is told something he asks this group again, until [`BUSY_TOLD`].
@@ -101,6 +103,10 @@ impl GroupHost for World {
 
     fn timer(&self, _: GroupId, at_ms: u64) {
         *self.timer_ms.lock() = Some(at_ms);
+    }
+
+    fn holds_proposal(&self, _: GroupId) -> bool {
+        self.holds.load(Ordering::Relaxed)
     }
 
     fn relieve(&self, _: GroupId) -> bool {
@@ -600,6 +606,32 @@ fn settles_alone_wait_no_longer_than_their_time() {
     assert_eq!(group.last_number(session), 2);
     // Nothing is left that a timer would be for but the queue that expires.
     assert_eq!(group.group.next_timer_ms(), NOW_MS + EXPIRES_MS);
+}
+
+#[test]
+fn held_batches_share_one_entry() {
+    let (group, session) = claimed();
+    group.world.holds.store(true, Ordering::Relaxed);
+    group.publishes(session, 1);
+    group.settles(session, 2, NOW_MS);
+    group.publishes(session, 3);
+    assert_eq!(group.proposals(), 0);
+    assert!(group.group.next_timer_ms() > NOW_MS, "the timer spins");
+    assert_eq!(group.group.propose_held(NOW_MS), Some(2));
+    assert_eq!(group.group.propose_held(NOW_MS), None);
+    assert_eq!(group.proposals(), 1);
+    group.commit();
+    assert_eq!(group.last_number(session), 3);
+}
+
+#[test]
+fn large_entry_does_not_wait_for_a_round() {
+    let (group, session) = claimed();
+    group.world.holds.store(true, Ordering::Relaxed);
+    group.publishes(session, 1);
+    group.publishes_many(5000, QUEUE, session, 2);
+    assert_eq!(group.proposals(), 1);
+    assert_eq!(group.group.propose_held(NOW_MS), None);
 }
 
 #[test]

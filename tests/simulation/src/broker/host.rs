@@ -307,6 +307,10 @@ impl GroupHost for Wires {
     }
 
     fn timer(&self, _: GroupId, _: u64) {}
+
+    fn holds_proposal(&self, _: GroupId) -> bool {
+        self.host().is_some_and(|host| host.random.lock().one_in(8))
+    }
 }
 
 /// What a host is made of.
@@ -840,6 +844,7 @@ impl Host {
             _ => {}
         }
         group.retry_blocked_actions();
+        group.propose_held(self.now_ms());
         if group.leader_term() > 0 {
             let late: Vec<u64> = {
                 let mut unclaimed = kept.unclaimed.lock();
