@@ -4,7 +4,7 @@
 use std::os::unix::net::UnixDatagram;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-static VALUES: [AtomicU64; 16] = [const { AtomicU64::new(u64::MAX) }; 16];
+static VALUES: [AtomicU64; 24] = [const { AtomicU64::new(u64::MAX) }; 24];
 /// Operations that clients have submitted.
 pub static SUBMITTED: AtomicU64 = AtomicU64::new(0);
 
