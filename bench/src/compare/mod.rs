@@ -243,7 +243,7 @@ impl Compare {
                 &broker.name,
                 &version,
                 &settings,
-                broker.confirm(),
+                broker.confirm(&version),
             ))?;
             broker.pause();
         }

@@ -106,7 +106,7 @@ const LIMITS: [&str; 3] = ["socket", "relay", "disk"];
 const REFERENCE: &str = "RabbitMQ";
 
 /// What the words in the column on confirms mean, and the limits. Only those that a report has are explained in it.
-const TERMS: [(&str, &str); 11] = [
+const TERMS: [(&str, &str); 12] = [
     (
         "synced",
         "on disk, fdatasync has returned (a persistent message on a durable queue)",
@@ -114,6 +114,10 @@ const TERMS: [(&str, &str); 11] = [
     (
         "synced or acked",
         "the same, but a message that was delivered and acknowledged before that is confirmed then",
+    ),
+    (
+        "written or acked",
+        "in a file, without fdatasync, so a power cut can lose it; or delivered and acknowledged before that",
     ),
     (
         "synced by 2 of 3",

@@ -1,5 +1,6 @@
 //! Brokers under comparison: started here in a folder of their own, or already there.
 
+mod install;
 mod ports;
 mod rabbitmq;
 
@@ -76,11 +77,11 @@ pub enum Clients {
 }
 
 impl Candidate {
-    /// `--leveret PATH`, `--leveret-args TEMPLATE`, `--rabbitmq` (or `--rabbitmq-script PATH`), `--leveret-cluster PATH`,
+    /// `--leveret PATH`, `--leveret-args TEMPLATE`, `--rabbitmq` (or `--rabbitmq-script PATH`), `--rabbitmq-env DIR`, `--leveret-cluster PATH`,
     /// `--rabbitmq-mirrored`, `--rabbitmq-quorum`, `--command NAME=TEMPLATE`, `--address NAME=URI[,URI]`; the last two may repeat.
     ///
     /// # Errors
-    /// A value without its `=`, or no free port.
+    /// A value without its `=`, no free port, or RabbitMQ cannot be installed.
     pub fn take(flags: &mut Flags, folder: &Path) -> Result<Vec<Candidate>> {
         let mut ports = Ports::new();
         let mut list = Vec::new();
@@ -102,9 +103,8 @@ impl Candidate {
                 Kind::LeveretCluster(path.clone())
             })?;
         }
-        let script = flags.text("rabbitmq-script")?;
-        let alone = flags.switch("rabbitmq") || script.is_some();
-        let script = script.unwrap_or_else(|| rabbitmq::SCRIPT.into());
+        let sources = install::Sources::take(flags)?;
+        let alone = flags.switch("rabbitmq") || sources.script.is_some();
         for (wanted, name, kind) in [
             (alone, "RabbitMQ", rabbitmq::Kind::Alone),
             (
@@ -119,9 +119,10 @@ impl Candidate {
             ),
         ] {
             if wanted {
+                let installation = sources.provide(kind == rabbitmq::Kind::Mirrored)?;
                 add(name, &|base, folder| {
                     Kind::RabbitMq(RabbitMq {
-                        script: script.clone(),
+                        installation: installation.clone(),
                         kind,
                         base,
                         folder: folder.to_owned(),
@@ -492,7 +493,10 @@ impl Candidate {
     pub fn settings(&self) -> String {
         match &self.kind {
             Kind::Address => "running already; its settings are not known".into(),
-            Kind::RabbitMq(rabbitmq) => rabbitmq.kind.settings().into(),
+            Kind::RabbitMq(rabbitmq) => {
+                let origin = rabbitmq.installation.origin;
+                format!("{origin}, {}", rabbitmq.kind.settings())
+            }
             Kind::LeveretCluster(_) => "`local-cluster --nodes 3`, default settings".into(),
             Kind::Command(template) => {
                 let words = Flags::from_line(template);
@@ -505,9 +509,9 @@ impl Candidate {
 
 impl Candidate {
     /// What its confirm means, in a few words: of a persistent message on a durable queue, and of any other.
-    pub fn confirm(&self) -> [&'static str; 2] {
+    pub fn confirm(&self, version: &str) -> [&'static str; 2] {
         match &self.kind {
-            Kind::RabbitMq(rabbitmq) => rabbitmq.kind.confirm(),
+            Kind::RabbitMq(rabbitmq) => rabbitmq.kind.confirm(version),
             Kind::LeveretCluster(_) => ["synced by 2 of 3", "written by 2 of 3"],
             Kind::Command(_) if self.name == "Leveret" => ["synced", "routed"],
             Kind::Command(_) | Kind::Address => ["see its documentation"; 2],

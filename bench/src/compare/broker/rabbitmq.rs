@@ -1,4 +1,4 @@
-//! RabbitMQ as Debian packages it: one node, or a cluster of several.
+//! RabbitMQ: one node, or a cluster of several.
 //!
 //! Each instance has an epmd of its own (Erlang's name service), which the first node starts and `stop` of the candidate ends.
 
@@ -6,10 +6,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use super::install::Installation;
 use crate::error::{Context, Error, Result};
-
-/// Where Debian has the start script.
-pub const SCRIPT: &str = "/usr/lib/rabbitmq/bin/rabbitmq-server";
 
 /// Ports of the block behind those for AMQP: of nodes among themselves, of epmd, and a range for rabbitmqctl.
 const DISTRIBUTION: u16 = 3;
@@ -40,19 +38,19 @@ impl Kind {
     /// How it is set, for the report.
     pub fn settings(self) -> &'static str {
         match self {
-            Kind::Alone => "Debian's package, default settings, no plugins",
+            Kind::Alone => "default settings, no plugins",
             Kind::Mirrored => {
-                "three nodes of Debian's package, default settings, policy ha-mode=all, ha-sync-mode=automatic"
+                "three nodes, default settings, policy ha-mode=all, ha-sync-mode=automatic"
             }
-            Kind::Quorum => {
-                "three nodes of Debian's package, default settings, x-queue-type=quorum"
-            }
+            Kind::Quorum => "three nodes, default settings, x-queue-type=quorum",
         }
     }
 
     /// What a confirm means: of a persistent message on a durable queue, and of any other.
-    pub fn confirm(self) -> [&'static str; 2] {
+    pub fn confirm(self, version: &str) -> [&'static str; 2] {
         match self {
+            // The classic queues of RabbitMQ 4 do not call fsync before a confirm.
+            Kind::Alone if !version.starts_with("RabbitMQ 3.") => ["written or acked", "routed"],
             Kind::Alone => ["synced or acked", "routed"],
             Kind::Mirrored => ["synced by all mirrors or acked", "routed by all mirrors"],
             Kind::Quorum => ["synced by 2 of 3"; 2],
@@ -62,8 +60,7 @@ impl Kind {
 
 /// One instance.
 pub struct RabbitMq {
-    /// Start script; the tools are beside it.
-    pub script: String,
+    pub(super) installation: Installation,
     pub kind: Kind,
     /// First port of its block.
     pub base: u16,
@@ -101,7 +98,7 @@ impl RabbitMq {
 
     /// Starts node `n`, from 0.
     pub fn node(&self, n: u16, data: &Path) -> Command {
-        let mut command = Command::new(&self.script);
+        let mut command = Command::new(&self.installation.script);
         self.environment(&mut command, n, data);
         command
     }
@@ -126,6 +123,12 @@ impl RabbitMq {
     }
 
     fn environment(&self, command: &mut Command, n: u16, data: &Path) {
+        if let Some(erlang) = &self.installation.erlang {
+            let mut path = erlang.clone().into_os_string();
+            path.push(":");
+            path.push(std::env::var_os("PATH").unwrap_or_default());
+            command.env("PATH", path);
+        }
         command
             .env("HOME", &self.folder)
             .env("RABBITMQ_NODENAME", self.node_name(n))
@@ -155,7 +158,7 @@ impl RabbitMq {
     }
 
     fn tool(&self, data: &Path, words: &[&str]) -> Result<()> {
-        let mut command = Command::new(self.script.replace("rabbitmq-server", "rabbitmqctl"));
+        let mut command = Command::new(self.installation.script.with_file_name("rabbitmqctl"));
         self.environment(&mut command, 0, data);
         let done = command.args(words).output().context("rabbitmqctl")?;
         if done.status.success() {
