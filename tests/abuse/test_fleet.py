@@ -26,3 +26,15 @@ def test_all_agents_return_after_a_cold_start_and_a_kill(pytestconfig, tmp_path,
         for name in ("steady", "steady after the loss"):
             assert phases[name]["calls"]["count"] >= AGENTS <= phases[name]["casts"]["count"]
         assert rows(cluster.nodes[1], "list_queues", "name") == []
+
+
+@pytest.mark.timeout(600)
+def test_agents_leave_a_hung_node_after_missed_heartbeats(pytestconfig, tmp_path):
+    binary, report = Path(pytestconfig.getoption("--binary")), tmp_path / "fleet.json"
+    with closing(Cluster(binary, tmp_path / "nodes")) as cluster:
+        cluster.start()
+        command = [binary.with_name("leveret-bench"), "fleet", "--uri", ",".join(node.url() for node in cluster.nodes)]
+        command += [f"--agents={AGENTS}", "--time=1", "--heartbeat=2", "--keep", f"--json={report}"]
+        subprocess.run([*command, f"--fault=kill -STOP {cluster.nodes[0].process.pid}"], check=True)
+        loss = next(phase for phase in json.loads(report.read_text()) if phase["name"] == "loss of a node")
+        assert loss["completed"] and loss["disconnects"] > 0 and loss["processes_down"] == 0

@@ -21,6 +21,7 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(2);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Timer {
     Connect(usize),
+    Heartbeat(usize),
     Call(usize),
     Cast,
 }
@@ -115,6 +116,28 @@ impl<'a> Cloud<'a> {
         self.timers = (0..self.missing)
             .map(|slot| Reverse((0, Timer::Connect(slot))))
             .collect();
+        if self.plan.heartbeat_s > 0 {
+            for slot in 0..self.missing {
+                self.schedule_heartbeat(slot, slot as f64 / self.missing as f64);
+            }
+        }
+    }
+
+    /// Schedules a connection's next heartbeat, after `part` of the time between two of them.
+    fn schedule_heartbeat(&mut self, at: usize, part: f64) {
+        let due = after(part * f64::from(self.plan.heartbeat_s) / 2.0);
+        self.timers.push(Reverse((due, Timer::Heartbeat(at))));
+    }
+
+    fn heartbeat(&mut self, at: usize) {
+        self.schedule_heartbeat(at, 1.0);
+        // Read first, so that a stall of this process does not count against the broker.
+        self.work(at);
+        let link = self.slots[at].link.as_mut();
+        match link.map(|link| link.heartbeat(self.plan.heartbeat_s)) {
+            Some(Err(error)) => self.reconnect(at, error),
+            _ => self.work(at),
+        }
     }
 
     /// Starts the periodic calls, spread evenly over their period, and the casts.
@@ -135,11 +158,20 @@ impl<'a> Cloud<'a> {
 
     pub(super) fn stop_traffic(&mut self) {
         self.timers
-            .retain(|Reverse((_, timer))| matches!(timer, Timer::Connect(_)));
+            .retain(|Reverse((_, timer))| matches!(timer, Timer::Connect(_) | Timer::Heartbeat(_)));
     }
 
     pub(super) fn take_tally(&mut self) -> Tally {
         std::mem::replace(&mut self.tally, Tally::new())
+    }
+
+    /// The processes with a connection that is not ready.
+    pub(super) fn processes_down(&self) -> usize {
+        let is_ready = |slot: &Slot| slot.link.as_ref().is_some_and(Link::is_ready);
+        let processes = self.slots.chunks(ROLES.len());
+        processes
+            .filter(|slots| !slots.iter().all(is_ready))
+            .count()
     }
 
     pub(super) fn disconnects(&self) -> u64 {
@@ -175,6 +207,7 @@ impl<'a> Cloud<'a> {
         };
         let (process, frames, period_s) = match timer {
             Timer::Connect(slot) => return self.connect(slot),
+            Timer::Heartbeat(slot) => return self.heartbeat(slot),
             Timer::Call(process) => {
                 let frames = stamp(false, process).frames(&plan.prefix, &plan.topic(0), plan.size);
                 self.open_calls.insert((process, due));

@@ -8,6 +8,7 @@ use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
 
 use super::plan::{FRAME_MAX, Step};
+use crate::clock::{now_ns, seconds};
 use crate::error::{Context, Error, Result};
 use crate::net::other_method;
 use crate::wire::{
@@ -68,6 +69,9 @@ pub(super) struct Link {
     input: Vec<u8>,
     output: Vec<u8>,
     awaits_confirm: bool,
+    /// Heartbeats are negotiated.
+    is_tuned: bool,
+    last_read_ns: u64,
 }
 
 impl Link {
@@ -92,11 +96,24 @@ impl Link {
             input: Vec::new(),
             output,
             awaits_confirm: false,
+            is_tuned: false,
+            last_read_ns: now_ns(),
         })
     }
 
     pub(super) fn is_ready(&self) -> bool {
         self.script.is_empty()
+    }
+
+    /// Queues a heartbeat. Fails if the broker has sent nothing for two intervals, as py-amqp does.
+    pub(super) fn heartbeat(&mut self, interval_s: u16) -> Result<()> {
+        if seconds(now_ns() - self.last_read_ns) > 2.0 * f64::from(interval_s) {
+            return Err(Error::Failed("missed heartbeats from the broker".into()));
+        }
+        if self.is_tuned && self.output.is_empty() {
+            put_frame(&mut self.output, 8, 0, |_| {});
+        }
+        Ok(())
     }
 
     /// Reads and writes what the socket allows. As in oslo.messaging, each delivery is acknowledged at once,
@@ -114,6 +131,7 @@ impl Link {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 Err(error) => return Err(error).context("reading"),
             }
+            self.last_read_ns = now_ns();
             self.parse(outgoing, received)?;
         }
         if let Some(message) = outgoing
@@ -161,6 +179,7 @@ impl Link {
                     .front()
                     .is_some_and(|(_, answer)| *answer == method) =>
                 {
+                    self.is_tuned |= method == id::CONNECTION_TUNE;
                     self.script.pop_front();
                     self.output
                         .extend(self.script.front().into_iter().flat_map(|(bytes, _)| bytes));

@@ -4,6 +4,7 @@ mod cloud;
 mod link;
 mod plan;
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::process::Command;
 
@@ -30,6 +31,8 @@ struct Phase {
     seconds: f64,
     /// False if the phase ended at its timeout.
     completed: bool,
+    /// The agents and conductors that were not ready at the end.
+    processes_down: usize,
     disconnects: u64,
     calls: Option<LatencySummary>,
     /// One value for each agent that received a cast.
@@ -50,6 +53,7 @@ impl Phase {
         let Phase {
             name,
             seconds,
+            processes_down,
             disconnects,
             unanswered_calls,
             broker_cpu_s,
@@ -62,7 +66,7 @@ impl Phase {
             show(&self.casts),
         );
         format!(
-            "| {name} | {over}{seconds:.1} | {disconnects} | {calls} | {unanswered_calls} | {casts} | {broker_cpu_s:.1} | {broker_memory_mib} |"
+            "| {name} | {over}{seconds:.1} | {processes_down} | {disconnects} | {calls} | {unanswered_calls} | {casts} | {broker_cpu_s:.1} | {broker_memory_mib} |"
         )
     }
 }
@@ -110,6 +114,7 @@ impl Run<'_> {
             .zip(cpu_before)
             .map(|(node, before)| node.cpu().since(before).total_s().max(0.0));
         let broker_cpu_s = cpu.sum();
+        let processes_down = self.cloud.processes_down();
         self.cloud.stop_traffic();
         self.run_until(REPLY_TIMEOUT_S, |cloud, _| cloud.open_calls.is_empty())?;
         let tally = self.cloud.take_tally();
@@ -117,6 +122,7 @@ impl Run<'_> {
             name,
             seconds,
             completed,
+            processes_down,
             disconnects: tally.disconnects,
             calls: tally.calls.summary(),
             casts: tally.casts.summary(),
@@ -146,14 +152,17 @@ impl Run<'_> {
 
     fn lose_node(&mut self, command: &str) -> Result<bool> {
         self.cloud.start_traffic();
-        let mut child = Command::new("sh")
+        let child = Command::new("sh")
             .args(["-c", command])
             .spawn()
             .context("starting --fault")?;
+        let child = RefCell::new(child);
+        let has_failed =
+            || matches!(child.borrow_mut().try_wait(), Ok(Some(status)) if !status.success());
         let is_back = self.phase("loss of a node", |cloud, _| {
-            cloud.disconnects() > 0 && cloud.missing == 0
+            cloud.disconnects() > 0 && cloud.missing == 0 || has_failed()
         });
-        match child.wait().context("waiting for --fault")? {
+        match child.into_inner().wait().context("waiting for --fault")? {
             status if status.success() => is_back,
             status => Err(Error::Failed(format!("--fault ended with {status}"))),
         }
@@ -222,9 +231,9 @@ pub(crate) fn fleet(mut flags: Flags) -> Result<bool> {
         phases: Vec::new(),
     };
     println!(
-        "| phase | seconds | disconnects | calls; p50; p99 | unanswered | casts received; p50; p99 | broker CPU s | broker MiB |"
+        "| phase | seconds | not ready | disconnects | calls; p50; p99 | unanswered | casts received; p50; p99 | broker CPU s | broker MiB |"
     );
-    println!("|---|--:|--:|--:|--:|--:|--:|--:|");
+    println!("|---|--:|--:|--:|--:|--:|--:|--:|--:|");
     let mut passed =
         run.start("first start")? && run.steady("steady", time_s)? && run.start("cold start")?;
     if let Some(command) = fault.filter(|_| passed) {

@@ -46,6 +46,8 @@ pub(super) struct Plan {
     pub(super) call_period_s: f64,
     pub(super) cast_period_s: f64,
     pub(super) reconnect_delay_s: f64,
+    /// 0 turns heartbeats off.
+    pub(super) heartbeat_s: u16,
 }
 
 fn step(
@@ -63,7 +65,7 @@ fn text(key: &str, value: &str) -> (String, FieldValue) {
     (key.to_owned(), FieldValue::Text(value.to_owned()))
 }
 
-fn handshake(uri: &Uri) -> Vec<Step> {
+fn handshake(uri: &Uri, heartbeat_s: u16) -> Vec<Step> {
     let capabilities = vec![("consumer_cancel_notify".to_owned(), FieldValue::Bool(true))];
     let client = vec![
         text("product", "leveret-bench"),
@@ -71,7 +73,7 @@ fn handshake(uri: &Uri) -> Vec<Step> {
     ];
     let login = format!("\0{}\0{}", uri.user, uri.password);
     let mut open = step(0, id::CONNECTION_TUNE_OK, id::CONNECTION_OPEN_OK, |m| {
-        m.u16(1).u32(FRAME_MAX as u32).u16(0)
+        m.u16(1).u32(FRAME_MAX as u32).u16(heartbeat_s)
     });
     MethodWriter::frame(&mut open.0, 0, id::CONNECTION_OPEN, |m| {
         m.short(&uri.vhost).short("").u8(0)
@@ -110,6 +112,7 @@ impl Plan {
             call_period_s: flags.seconds("call-period", 10.0)?.clamp(0.001, 1e6),
             cast_period_s: flags.seconds("cast-period", 5.0)?.clamp(0.001, 1e6),
             reconnect_delay_s: flags.seconds("reconnect-delay", 1.0)?.min(1e6),
+            heartbeat_s: bounded(flags, "heartbeat", 60, u16::MAX.into())? as u16,
         };
         Ok(plan)
     }
@@ -198,7 +201,7 @@ impl Plan {
             })
         };
         let has_stream = self.queues == Queues::Stream;
-        let mut steps = handshake(uri);
+        let mut steps = handshake(uri, self.heartbeat_s);
         if has_stream && role != Role::Sender {
             steps.push(step(1, id::BASIC_QOS, id::BASIC_QOS_OK, |m| {
                 m.u32(0).u16(STREAM_PREFETCH).u8(0)
