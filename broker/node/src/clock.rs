@@ -29,6 +29,12 @@ impl Clock {
         self.start_ms + self.start.elapsed().as_millis() as u64
     }
 
+    /// Converts a result of [`Clock::now_ms`] to milliseconds since the node started.
+    #[inline]
+    pub(crate) fn uptime_ms_at(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.start_ms)
+    }
+
     /// Milliseconds since the node started.
     pub fn uptime_ms(&self) -> u64 {
         self.start.elapsed().as_millis() as u64

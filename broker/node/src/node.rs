@@ -151,6 +151,12 @@ impl Node {
         (self.clock.uptime_ms() / 1000) as u32
     }
 
+    /// Converts a result of [`Node::now_ms`] to seconds since the node started.
+    #[inline]
+    pub fn uptime_s_at(&self, now_ms: u64) -> u32 {
+        (self.clock.uptime_ms_at(now_ms) / 1000) as u32
+    }
+
     /// Locks the topology for reading.
     pub fn topology(&self) -> RwLockReadGuard<'_, Topology> {
         self.topology.read()

@@ -35,6 +35,8 @@ const ITERATIONS_MAX: usize = 16;
 const ROUND_TIME_BUDGET: Duration = Duration::from_millis(10);
 /// The minimum time share of a connection.
 const TIME_SLICE_MIN: Duration = Duration::from_micros(250);
+/// A first iteration that reads and writes less than this is not timed.
+const UNTIMED_BYTES: u64 = 8 << 10;
 /// Timeout for the peer to answer connection.close, to read more of the output before close-ok, and
 /// to disconnect afterwards.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -143,25 +145,39 @@ impl<S> Drop for Task<S> {
 impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let started = Instant::now();
-        for _ in 0..ITERATIONS_MAX {
-            self.connection.outbox().register(cx.waker());
-            self.connection.outbox().take_pending();
+        let bytes_before = self.received.0 + self.sent.0;
+        let mut ticked = false;
+        for iteration in 0..ITERATIONS_MAX {
+            let is_first = iteration == 0;
+            let outbox = self.connection.outbox();
+            let was_woken = outbox.is_pending() && outbox.take_pending();
             let before = self.connection.reading();
             let mut progress = !self.is_throttled(cx) && self.read(cx);
             if self.stage == Stage::Open {
-                self.connection.poll();
+                let has_news = was_woken || ticked || self.connection.outbox().is_pending();
+                match has_news || is_first && !progress {
+                    true => self.connection.poll(),
+                    false => self.connection.poll_unwoken(),
+                }
             }
             progress |= self.write(cx);
-            progress |= self.tick(cx);
+            ticked = self.tick(cx, is_first);
+            progress |= ticked;
             // Backpressure has just ended: poll the socket again before sleeping.
             progress |= before != Reading::Yes && self.connection.reading() == Reading::Yes;
             if self.poll_finished(cx) {
                 return Poll::Ready(());
             }
-            if !progress && !self.connection.outbox().is_pending() {
-                self.connection.set_traffic(self.received, self.sent);
-                self.connection.account(self.partial.capacity());
-                return Poll::Pending;
+            if !progress {
+                self.connection.outbox().register(cx.waker());
+                if !self.connection.outbox().is_pending() {
+                    self.connection.set_traffic(self.received, self.sent);
+                    self.connection.account(self.partial.capacity());
+                    return Poll::Pending;
+                }
+            }
+            if is_first && self.received.0 + self.sent.0 - bytes_before < UNTIMED_BYTES {
+                continue;
             }
             let elapsed = started.elapsed();
             if elapsed >= TIME_SLICE_MIN
@@ -261,7 +277,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
                     self.peer_closed = true;
                 }
                 Poll::Ready(Ok(())) if read == 0 => self.peer_closed = true,
-                Poll::Ready(Ok(())) => self.last_read_ms = self.node.now_ms(),
+                Poll::Ready(Ok(())) if !accepts_input => self.last_read_ms = self.node.now_ms(),
+                Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(error)) => {
                     self.hung_up(&format!("socket: {error}"));
                     return true;
@@ -279,6 +296,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
             self.partial.clear();
             let bytes = scratch.get(..start + read).unwrap_or_default();
             let used = self.connection.input(bytes);
+            if read > 0 {
+                self.last_read_ms = self.connection.polled_ms();
+            }
             let rest = bytes.get(used..).unwrap_or_default();
             self.partial.extend_from_slice(rest);
             if self.partial.is_empty() && self.partial.capacity() > 4096 {
@@ -377,7 +397,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
                 Poll::Ready(Ok(n)) if n > 0 => {
                     self.connection.advance_output(n);
                     self.sent = (self.sent.0 + n as u64, self.sent.1 + 1);
-                    self.last_write_ms = self.node.now_ms();
+                    self.last_write_ms = self.connection.polled_ms();
                     progress = true;
                 }
                 Poll::Ready(_) => {
@@ -400,8 +420,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
         progress
     }
 
-    /// Handles heartbeats and timeouts. Returns whether there was progress.
-    fn tick(&mut self, cx: &mut Context<'_>) -> bool {
+    /// Handles heartbeats and timeouts. Returns whether there was progress. The timer needs only
+    /// one poll for each poll of the task, which `is_first` marks.
+    fn tick(&mut self, cx: &mut Context<'_>, is_first: bool) -> bool {
         let mut progress = false;
         let connection = &self.connection;
         let ends =
@@ -410,6 +431,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
             // The close timeout starts now.
             self.closing_since_ms = Some(self.node.now_ms());
             self.timer.as_mut().reset(Instant::now() + CLOSE_TIMEOUT);
+        } else if !is_first {
+            return false;
         }
         while self.timer.as_mut().poll(cx).is_ready() {
             progress |= self.check_timeouts();

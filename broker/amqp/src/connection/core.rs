@@ -138,7 +138,7 @@ impl Core {
     /// Starts a poll: reads the node's clock and picks up changes to tracing.
     pub fn begin_poll(&mut self) {
         self.now_ms = self.node.now_ms();
-        self.uptime_s = self.node.uptime_s();
+        self.uptime_s = self.node.uptime_s_at(self.now_ms);
         if self.node.tracing().epoch() != self.tap_epoch {
             self.refresh_tap();
         }

@@ -108,6 +108,8 @@ pub struct Connection {
     discards_input: bool,
     /// Input was left unprocessed because the connection had to wait.
     input_deferred: bool,
+    /// The last poll left deliveries in the outbox, if there were any.
+    skipped_outbox: bool,
     /// Counts the connection's buffers in the memory breakdown.
     charge: Charge,
     /// The channel and size of a large body for which the connection awaits a reservation.
@@ -137,6 +139,7 @@ impl Connection {
             checked_s: 0,
             discards_input: false,
             input_deferred: false,
+            skipped_outbox: false,
             awaited_body: None,
             charge: Charge::new(Area::Connections, 0),
         }
@@ -165,6 +168,12 @@ impl Connection {
     /// the flag.
     pub fn take_congested(&mut self) -> bool {
         std::mem::take(&mut self.core.crowded)
+    }
+
+    /// The node's time at the last input or poll, in milliseconds since the Unix epoch.
+    #[inline]
+    pub fn polled_ms(&self) -> u64 {
+        self.core.now_ms
     }
 
     /// The negotiated heartbeat in seconds; 0 means disabled.
@@ -284,8 +293,21 @@ impl Connection {
         self.core.end_poll();
     }
 
-    /// Handles deliveries, events and commit progress. The task calls this on every poll, after the
-    /// input.
+    /// Does the work of [`Connection::poll`] for a connection whose outbox has not woken it since
+    /// the last poll. Usually nothing is left to do, and this takes no lock and reads no clock.
+    #[inline]
+    pub fn poll_unwoken(&mut self) {
+        let has_backlog = !self.core.deliveries.is_empty() || self.core.has_events();
+        if has_backlog || self.skipped_outbox || self.reading() != Reading::Yes {
+            self.poll();
+        } else if !self.core.confirms.is_empty() {
+            self.await_journal();
+            self.end_poll();
+        }
+    }
+
+    /// Handles deliveries, events and commit progress. The task calls this or
+    /// [`Connection::poll_unwoken`] after each input.
     pub fn poll(&mut self) {
         self.core.begin_poll();
         self.send_committed();
@@ -295,10 +317,11 @@ impl Connection {
         self.retry_awaited_body();
         // Deliveries wait for a suspended method, which can change their target: a consumer exists
         // only once its consume-ok is sent.
-        if self.phase == Phase::Running
+        let can_deliver = self.phase == Phase::Running
             && self.core.output_bytes() < DELIVER_BYTES_MAX
-            && self.core.asked.is_empty()
-        {
+            && self.core.asked.is_empty();
+        self.skipped_outbox = !can_deliver;
+        if can_deliver {
             self.deliver();
             if self.core.tap.is_some() {
                 // Submit the firehose messages for these deliveries.
