@@ -125,7 +125,12 @@ impl Channel {
         }
         self.count_publish(core, publish, &route);
         let enqueue = || self.enqueue_routed(core, &route, &message, publish.mandatory);
-        run_blocking(publish.body.len(), enqueue)
+        run_blocking(publish.body.len(), enqueue)?;
+        // A route with extra keys does not come from the cache.
+        if keys.is_empty() {
+            core.routes.give_back(route);
+        }
+        Ok(())
     }
 
     /// Validates and interprets the special properties, in the same order as RabbitMQ.
