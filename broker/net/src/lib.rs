@@ -22,6 +22,7 @@ pub mod proxy;
 mod stats;
 mod stream;
 pub mod tls;
+pub mod worker;
 
 pub use bind::{BindError, bind};
 pub use listeners::{Accepted, ListenError, Listeners, LocalAddr, Serving, Stopped};

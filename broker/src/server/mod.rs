@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_config::{Config, Loaded};
+use leveret_net::worker;
 use leveret_node::membership::{grow, join, replaced, reset};
 use leveret_node::{Node, machine_memory_bytes};
 use leveret_shovel::registry::check_import;
@@ -78,10 +79,14 @@ pub fn run(mut config: Config) -> Result<ExitCode, String> {
         .worker_threads(threads.max(1))
         .global_queue_interval(GLOBAL_QUEUE_INTERVAL)
         .thread_name("leveret")
-        .on_thread_park(leveret_node::release_thread_pages)
+        .on_thread_park(|| {
+            leveret_node::release_thread_pages();
+            worker::on_park();
+        })
         .enable_all()
         .build()
         .map_err(|e| format!("cannot start the runtime: {e}"))?;
+    runtime.spawn(worker::busy_poll());
     let panic_guard = AbortOnPanic::install();
     let memory_bytes = config
         .resources

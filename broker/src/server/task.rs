@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use leveret_amqp::connection::{Connection, Peer, Reading};
-use leveret_net::Accepted;
+use leveret_net::{Accepted, worker};
 use leveret_node::Node;
 use leveret_protocol::encode::put_heartbeat;
 use leveret_protocol::frame::frame_size;
@@ -35,8 +35,8 @@ const ITERATIONS_MAX: usize = 16;
 const ROUND_TIME_BUDGET: Duration = Duration::from_millis(10);
 /// The minimum time share of a connection.
 const TIME_SLICE_MIN: Duration = Duration::from_micros(250);
-/// A first iteration that reads and writes less than this is not timed.
-const UNTIMED_BYTES: u64 = 8 << 10;
+/// Traffic below this size costs more in system calls and wakeups than in bytes.
+const SMALL_BYTES: u64 = 8 << 10;
 /// Timeout for the peer to answer connection.close, to read more of the output before close-ok, and
 /// to disconnect afterwards.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -75,6 +75,10 @@ struct Task<S> {
     peer_closed: bool,
     /// The stream may still buffer written bytes.
     unflushed: bool,
+    /// A standalone node delivers in the publisher's poll, so the order of polls matters there.
+    is_standalone: bool,
+    /// The last poll let other connections go first.
+    has_yielded: bool,
     stage: Stage,
     timer: Pin<Box<Sleep>>,
     /// While this timer runs, the publisher is throttled and the socket is not read.
@@ -121,6 +125,8 @@ where
         has_unprocessed: false,
         peer_closed: false,
         unflushed: false,
+        is_standalone: node.cluster().is_none(),
+        has_yielded: false,
         stage: Stage::Open,
         timer: Box::pin(sleep(Duration::from_secs(1))),
         throttle: None,
@@ -144,8 +150,16 @@ impl<S> Drop for Task<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let may_yield = self.is_standalone && !std::mem::take(&mut self.has_yielded);
+        let queued = self.connection.outbox().queued_bytes() as u64;
+        if may_yield && worker::is_busy() && (1..SMALL_BYTES).contains(&queued) {
+            // The publishers that are ready go first, so that their deliveries share one write.
+            self.has_yielded = true;
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         let started = Instant::now();
-        let bytes_before = self.received.0 + self.sent.0;
+        let (received, sent) = (self.received.0, self.sent.0);
         let mut ticked = false;
         for iteration in 0..ITERATIONS_MAX {
             let is_first = iteration == 0;
@@ -153,6 +167,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
             let was_woken = outbox.is_pending() && outbox.take_pending();
             let before = self.connection.reading();
             let mut progress = !self.is_throttled(cx) && self.read(cx);
+            if is_first && self.is_standalone && self.received.0 > received {
+                let is_small = self.received.0 - received < SMALL_BYTES;
+                worker::note_input(started.into_std(), is_small);
+            }
             if self.stage == Stage::Open {
                 let has_news = was_woken || ticked || self.connection.outbox().is_pending();
                 match has_news || is_first && !progress {
@@ -176,7 +194,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
                     return Poll::Pending;
                 }
             }
-            if is_first && self.received.0 + self.sent.0 - bytes_before < UNTIMED_BYTES {
+            if is_first && (self.received.0 - received) + (self.sent.0 - sent) < SMALL_BYTES {
                 continue;
             }
             let elapsed = started.elapsed();
