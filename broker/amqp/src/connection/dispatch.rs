@@ -100,6 +100,7 @@ impl Connection {
             None => self.flush(),
         }
         self.notify_blocked();
+        self.confirmed_input = self.core.counts.messages_confirmed > 0;
         self.end_poll();
         used
     }

@@ -108,6 +108,8 @@ pub struct Connection {
     discards_input: bool,
     /// Input was left unprocessed because the connection had to wait.
     input_deferred: bool,
+    /// A publish was confirmed during the last input.
+    confirmed_input: bool,
     /// The last poll left deliveries in the outbox, if there were any.
     skipped_outbox: bool,
     /// Counts the connection's buffers in the memory breakdown.
@@ -139,6 +141,7 @@ impl Connection {
             checked_s: 0,
             discards_input: false,
             input_deferred: false,
+            confirmed_input: false,
             skipped_outbox: false,
             awaited_body: None,
             charge: Charge::new(Area::Connections, 0),
@@ -168,6 +171,12 @@ impl Connection {
     /// the flag.
     pub fn take_congested(&mut self) -> bool {
         std::mem::take(&mut self.core.crowded)
+    }
+
+    /// Whether the last [`Connection::input`] added a publisher confirm to the output.
+    #[inline]
+    pub fn has_confirmed_input(&self) -> bool {
+        self.confirmed_input
     }
 
     /// The node's time at the last input or poll, in milliseconds since the Unix epoch.
