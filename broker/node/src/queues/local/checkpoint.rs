@@ -1,0 +1,68 @@
+//! A local group's checkpoint, and the replay of the records that follow it.
+
+use std::collections::BTreeMap;
+
+use leveret_cluster::GroupId;
+use leveret_cluster::log::compactor::Compactable;
+use leveret_cluster::reclaim::{Reclaim, ReclaimError, Snapshot};
+use leveret_queue::{EntryBuf, Location, Machine};
+use leveret_replication::relocate_segments;
+use leveret_storage::Record;
+
+use super::QueueGroup;
+
+impl Reclaim for QueueGroup {
+    fn group(&self) -> GroupId {
+        self.id
+    }
+
+    fn snapshot(&self) -> Snapshot {
+        let state = self.state.lock();
+        let frozen = state.machine.freeze();
+        let covers = state.log.journal().end();
+        let next_index = state.log.next_index();
+        drop(state);
+        let queues = frozen.into_states();
+        let mut live = BTreeMap::new();
+        for (id, queue) in &queues {
+            self.store.add_live(*id, queue, &mut live);
+        }
+        self.store.add_pinned(&mut live);
+        let states = queues.iter().map(|(_, queue)| queue);
+        let state = self.store.index().encode(self.id, states, |format| {
+            leveret_queue::checkpoint::encode_as(&queues, format)
+        });
+        Snapshot {
+            live,
+            state,
+            covers,
+            next_index,
+        }
+    }
+
+    fn checkpointed(&self, state: &[u8]) {
+        self.store.index().written(self.id, state);
+    }
+
+    fn relocate(&self, segments: &[u32], bytes_max: u64) -> Result<u64, ReclaimError> {
+        relocate_segments(
+            self.store.journal(),
+            &mut *self.messages(),
+            segments,
+            bytes_max,
+        )
+    }
+
+    fn compactable(&self) -> Option<&dyn Compactable> {
+        Some(self)
+    }
+}
+
+/// Replays a journal record into a machine during recovery.
+pub(crate) fn replay(
+    machine: &mut Machine,
+    record: &Record,
+) -> Result<(), leveret_queue::EntryError> {
+    let entry = EntryBuf::shared(record.payload.clone());
+    machine.replay(&entry, Location(record.location.to_u64()))
+}

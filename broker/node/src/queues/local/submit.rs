@@ -1,0 +1,228 @@
+//! Publishes, settles and transactions of a local group.
+//!
+//! `submit` is the hot path. Under the group's lock it admits an entry, logs it, applies it and
+//! logs the settlements that the apply caused.
+
+use std::sync::Arc;
+
+use leveret_queue::{EntryBuf, EntryBuilder, Location, SettleRange};
+use leveret_replication::BodyStore;
+use leveret_replication::blocking::{LONG_BYTES, run_blocking};
+use leveret_replication::slices::TimedGuard;
+use leveret_storage::{AppendError, Journal};
+
+use super::{QueueGroup, State};
+use crate::Node;
+use crate::queues::follow_up::FollowUp;
+use crate::queues::settle_slices;
+use crate::queues::transaction::{Committed, Part};
+
+/// The result of submitting an entry to a local group.
+#[derive(Debug, Default)]
+pub struct Submitted {
+    /// The journal record to wait for, or `None` if no message was journaled.
+    pub location: Option<leveret_storage::Location>,
+    /// The journal record of the settlements. It precedes the record of the messages.
+    pub settled: Option<leveret_storage::Location>,
+    /// Indexes of the entry's operations that a queue refused.
+    pub refused: Vec<u32>,
+    /// A target queue is congested: its consumers lag behind.
+    pub crowded: bool,
+}
+
+impl QueueGroup {
+    /// Whether any part of `entry` would be journaled.
+    fn keeps(&self, entry: &EntryBuilder) -> bool {
+        self.state.lock().machine.keeps(entry)
+    }
+
+    /// Applies `settles`, then admits, logs and applies `entry`. `sync` requests an fsync because a
+    /// client waits for durability.
+    ///
+    /// # Errors
+    /// Returns an error if the journal is poisoned. The entry was not applied.
+    pub fn submit(
+        &self,
+        entry: Option<EntryBuilder>,
+        settles: &[SettleRange],
+        sync: bool,
+        now_ms: u64,
+    ) -> Result<(Submitted, FollowUp), AppendError> {
+        let mut guard = self.state.lock_for("publish_and_settle");
+        let mut submitted = Submitted::default();
+        let mut watched = None;
+        // Settlements are logged first, so that a publisher confirm also covers the client's earlier
+        // acks.
+        if settle_slices::are_many(settles) {
+            let settle = || self.settle_in_slices(&mut guard, settles, now_ms);
+            submitted.settled = run_blocking(LONG_BYTES, settle);
+        } else if !settles.is_empty() {
+            for range in settles {
+                Self::settle(&mut guard, &self.store, range, now_ms);
+            }
+            submitted.settled = Self::log_settles(&mut guard);
+        }
+        let state = &mut *guard;
+        if let Some(mut entry) = entry {
+            let outcome = state
+                .machine
+                .admit(&mut entry, now_ms, &*self.store, &mut state.effects);
+            submitted.refused = outcome.refused;
+            let durable = entry.is_durable();
+            let entry = entry.finish(Some(self.gauge.clone()));
+            let mut location = Location::NONE;
+            if durable {
+                let at = state.log.append(entry.to_bytes(), sync)?;
+                submitted.location = Some(at);
+                location = Location(at.to_u64());
+            }
+            Self::apply(state, &self.store, &entry, location, now_ms);
+            submitted.crowded = std::mem::take(&mut state.effects.crowded);
+            watched = self.tracing.has_watches().then_some(entry);
+        }
+        // Trace the enqueues before `finish` traces the messages that have already left.
+        self.trace_entry(watched, now_ms);
+        Ok((submitted, self.finish(guard)))
+    }
+
+    fn apply(
+        state: &mut State,
+        store: &BodyStore,
+        entry: &Arc<EntryBuf>,
+        location: Location,
+        now_ms: u64,
+    ) {
+        let applied = state
+            .machine
+            .apply(entry, location, now_ms, store, &mut state.effects);
+        if let Err(error) = applied {
+            // The entry was built a moment ago, so this is memory corruption or a bug. Stop the
+            // node.
+            store.failed(&leveret_queue::StoreError(error.to_string()));
+        }
+    }
+
+    fn settle(state: &mut State, store: &BodyStore, range: &SettleRange, now_ms: u64) {
+        let (machine, effects) = (&mut state.machine, &mut state.effects);
+        let SettleRange { queue, how, range } = *range;
+        machine.settle(queue, &[range], how, now_ms, store, effects);
+    }
+
+    /// Applies and logs many settlements, and lets other threads take the lock in between. Returns
+    /// the location of the last record.
+    #[cold]
+    fn settle_in_slices(
+        &self,
+        guard: &mut TimedGuard<'_, State>,
+        settles: &[SettleRange],
+        now_ms: u64,
+    ) -> Option<leveret_storage::Location> {
+        // The machine slices a large requeue itself, so that the messages keep their order.
+        let is_requeue = |range: &SettleRange| range.how == leveret_queue::Settle::Requeue;
+        let mut last = None;
+        for slice in settle_slices::split(settles, is_requeue) {
+            TimedGuard::yield_lock(guard);
+            for range in &slice {
+                Self::settle(guard, &self.store, range, now_ms);
+            }
+            last = Self::log_settles(guard).or(last);
+        }
+        last
+    }
+
+    /// Commits a transaction across groups. `parts` must be in ascending order of group id.
+    ///
+    /// # Errors
+    /// Returns an error if the journal is poisoned. No publish was applied.
+    pub(in crate::queues) fn commit(
+        parts: Vec<(&QueueGroup, Part)>,
+        journal: &Journal,
+        now_ms: u64,
+    ) -> Result<(Committed, FollowUp), AppendError> {
+        let mut committed = Committed::default();
+        // On a full disk, a transaction that only settles is left to the next checkpoint, like
+        // settlements outside a transaction.
+        let publishes = parts.iter().any(|(_, part)| part.entry.is_some());
+        let is_logged = publishes || journal.has_last_room(0);
+        let mut records = Vec::new();
+        let mut ready = Vec::with_capacity(parts.len());
+        for (group, part) in parts {
+            let mut guard = group.state.lock_for("transaction");
+            let state = &mut *guard;
+            for range in &part.settles {
+                Self::settle(state, &group.store, range, now_ms);
+            }
+            let mut entry = part.entry.unwrap_or_default();
+            let outcome =
+                state
+                    .machine
+                    .admit(&mut entry, now_ms, &*group.store, &mut state.effects);
+            committed.refused |= !outcome.refused.is_empty();
+            // The settlements are part of the same atomic journal unit.
+            for settled in state.effects.take_journal().filter(|_| is_logged) {
+                let settled = settled.finish(None).to_bytes();
+                records.push((group.id, state.log.take_index(), settled));
+            }
+            let record = entry.is_durable().then_some(records.len());
+            let entry = entry.finish(Some(group.gauge.clone()));
+            if record.is_some() {
+                records.push((group.id, state.log.take_index(), entry.to_bytes()));
+            }
+            ready.push((group, guard, entry, record));
+        }
+        let locations = journal.append_unit(records, true)?;
+        committed.at = locations.last().copied();
+        let mut follow_up = FollowUp::default();
+        for (group, mut guard, entry, record) in ready {
+            let at = record.and_then(|record| locations.get(record));
+            let location = at.map_or(Location::NONE, |at| Location(at.to_u64()));
+            Self::apply(&mut guard, &group.store, &entry, location, now_ms);
+            group.trace_entry(group.tracing.has_watches().then_some(entry), now_ms);
+            follow_up.merge(group.finish(guard));
+        }
+        Ok((committed, follow_up))
+    }
+
+    /// Reports an applied entry to message tracing.
+    fn trace_entry(&self, entry: Option<Arc<EntryBuf>>, now_ms: u64) {
+        if let Some(entry) = entry {
+            self.tracing.entry(self.id, None, &entry, now_ms);
+        }
+    }
+}
+
+impl Node {
+    /// Submits a connection's batch to one local group.
+    ///
+    /// If the disk has no space for the entry, its publishes are refused as a full queue would
+    /// refuse them. This can happen before any alarm blocks the publisher.
+    ///
+    /// # Errors
+    /// Returns an error if the journal is poisoned. The entry was not applied.
+    #[inline]
+    pub(crate) fn submit_local(
+        &self,
+        group: &QueueGroup,
+        mut entry: Option<EntryBuilder>,
+        settles: &[SettleRange],
+        sync: bool,
+        now_ms: u64,
+    ) -> Result<Submitted, AppendError> {
+        let journal = self.store.journal();
+        let refused = entry.take_if(|e| !journal.has_room(e.len() as u64) && group.keeps(e));
+        let (mut submitted, follow_up) = group.submit(entry, settles, sync, now_ms)?;
+        if let Some(refused) = refused {
+            if !journal.is_starved() {
+                // A starved journal has already logged the cause.
+                tracing::warn!(
+                    bytes = refused.len(),
+                    "refused a publish because the disk is full; its messages are not stored. \
+                     Free disk space"
+                );
+            }
+            submitted.refused = (0..refused.ops()).collect();
+        }
+        self.run_follow_up(follow_up, now_ms);
+        Ok(submitted)
+    }
+}

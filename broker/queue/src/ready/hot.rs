@@ -1,0 +1,86 @@
+//! A message that a queue tracks one by one, and how one is made of a message that was read back.
+
+use crate::{Location, Message, QueueId, Seq, Store, Stored};
+
+/// A message that the machine handles one by one.
+#[derive(Clone, Debug)]
+pub(crate) struct Hot {
+    pub seq: Seq,
+    /// `None`: only on disk at `location`.
+    pub message: Option<Message>,
+    pub location: Location,
+    /// Bytes of the body.
+    pub size: u32,
+    /// How often it came back to the queue.
+    pub returns: u32,
+    pub redelivered: bool,
+    /// It was live when this leader began, or came back from a node that could not be heard, and was not delivered since: who held it before may claim it.
+    pub claimable: bool,
+    pub level: u8,
+}
+
+impl Hot {
+    /// It has moved in the journal. What was read from the place before is let go, or a removed segment would not give its room back.
+    pub fn moved(&mut self, to: Location) {
+        self.location = to;
+        if self.message.as_ref().is_some_and(Message::is_part) {
+            self.message = None;
+        }
+    }
+
+    /// Copies a small message out of an entry that it alone keeps in memory, or lets go of the body if it is on disk.
+    /// Says whether it did.
+    pub fn unpin(&mut self) -> bool {
+        let Some(message) = self.message.as_ref().filter(|m| m.pins_entry()) else {
+            return false;
+        };
+        if self.location.is_some() {
+            self.message = None;
+            return true;
+        }
+        let copy = message.copied();
+        let copied = copy.is_some();
+        if copied {
+            self.message = copy;
+        }
+        copied
+    }
+}
+
+/// What reading messages back needs to know.
+pub(crate) struct Refill<'a> {
+    pub queue: QueueId,
+    pub store: &'a dyn Store,
+    pub redelivered_below: Seq,
+    pub returns: &'a rustc_hash::FxHashMap<Seq, u32>,
+}
+
+impl Refill<'_> {
+    /// A message that was read back.
+    pub(super) fn hot(&self, stored: Stored, level: u8) -> Hot {
+        let paged = !stored.location.is_journaled();
+        let restored = stored.seq < self.redelivered_below;
+        Hot {
+            seq: stored.seq,
+            size: stored.message.body_len(),
+            location: if paged {
+                Location::NONE
+            } else {
+                stored.location
+            },
+            returns: self.returns_of(stored.seq),
+            redelivered: restored || stored.message.may_be_again(),
+            claimable: restored,
+            message: Some(stored.message),
+            level,
+        }
+    }
+
+    fn returns_of(&self, seq: Seq) -> u32 {
+        if self.returns.is_empty() {
+            0
+        } else {
+            self.returns.get(&seq).copied().unwrap_or(0)
+        }
+    }
+}

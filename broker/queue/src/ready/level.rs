@@ -1,0 +1,209 @@
+//! One priority level: where a new message goes, and where one that comes back does.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::Hot;
+use crate::{Location, QueueId, RunSet, Seq, Store};
+
+/// Bounds of a level's head; past them messages with a copy on disk are kept as runs.
+const HEAD_MESSAGES_MAX: usize = 16 * 1024;
+const HEAD_BYTES_MAX: u64 = 16 << 20;
+/// Transient messages cost a write to leave memory, so they may stay longer.
+const TRANSIENT_MESSAGES_MAX: usize = 256 * 1024;
+const TRANSIENT_BYTES_MAX: u64 = 64 << 20;
+/// What a queue keeps in memory even when the node's budget is exceeded.
+const TIGHT_MESSAGES_MAX: usize = 128;
+/// Fewer messages than these go back to their places one by one.
+const MERGE_MIN: usize = 8;
+/// The most messages that are shifted to make room for one that comes back. A head that would need
+/// more is cut there, and its rest waits beside the tail.
+pub(super) const SHIFT_MAX: usize = 256;
+/// Places that an empty head keeps for what comes next: what one read of a socket can bring.
+const HEAD_PLACES_KEPT: usize = 2048;
+/// Messages that leave memory with each that comes, where the pager had no room for them.
+const LATE_AT_ONCE: usize = 64;
+#[derive(Debug, Default)]
+pub(super) struct Level {
+    pub head: VecDeque<Hot>,
+    pub head_bytes: u64,
+    pub tail: RunSet,
+    /// Messages that the last read into the head was for.
+    pub refilled: u32,
+    /// The last message that was read for the tail, and its record.
+    pub walked: Option<(Seq, Location)>,
+    /// Messages behind the head that wait in memory because others came back before them, or
+    /// because they came back themselves.
+    pub beside: BTreeMap<Seq, Hot>,
+    pub late: VecDeque<Hot>,
+}
+
+impl Level {
+    pub fn len(&self) -> u64 {
+        (self.head.len() + self.beside.len() + self.late.len()) as u64 + self.tail.len()
+    }
+
+    fn spills(&self, journaled: bool, store: &dyn Store) -> bool {
+        let n = self.head.len();
+        if n < TIGHT_MESSAGES_MAX {
+            return false;
+        }
+        let (messages, bytes) = if journaled {
+            (HEAD_MESSAGES_MAX, HEAD_BYTES_MAX)
+        } else {
+            (TRANSIENT_MESSAGES_MAX, TRANSIENT_BYTES_MAX)
+        };
+        n >= messages || self.head_bytes >= bytes || store.memory_tight()
+    }
+
+    /// Whether the next message belongs into the head.
+    #[inline]
+    pub fn takes(&self, journaled: bool, store: &dyn Store) -> bool {
+        self.tail.is_empty()
+            && self.beside.is_empty()
+            && self.late.is_empty()
+            && !self.spills(journaled, store)
+    }
+
+    /// Adds a message that the head does not take. `barrier`: no run that begins before it is extended.
+    pub fn push_behind(
+        &mut self,
+        queue: QueueId,
+        mut hot: Hot,
+        store: &dyn Store,
+        barrier: Location,
+    ) {
+        self.page_late(queue, store, barrier);
+        if self.late.is_empty() && is_on_disk(queue, &mut hot, store) {
+            self.tail.insert_behind(hot.seq, hot.location, barrier);
+            return;
+        }
+        if self.tail.is_empty() && self.beside.is_empty() && self.late.is_empty() {
+            self.head_bytes += u64::from(hot.size);
+            self.head.push_back(hot);
+        } else {
+            self.late.push_back(hot);
+        }
+    }
+
+    /// What stayed in memory as the pager had no room leaves it once there is some; or all that follows would stay, too.
+    fn page_late(&mut self, queue: QueueId, store: &dyn Store, barrier: Location) {
+        for _ in 0..LATE_AT_ONCE {
+            let Some(hot) = self.late.front_mut() else {
+                return;
+            };
+            if !is_on_disk(queue, hot, store) {
+                return;
+            }
+            self.tail.insert_behind(hot.seq, hot.location, barrier);
+            self.late.pop_front();
+        }
+    }
+
+    #[inline(always)]
+    pub fn pop(&mut self) -> Option<Hot> {
+        let hot = self.head.pop_front()?;
+        self.head_bytes -= u64::from(hot.size);
+        if self.head.is_empty() && self.head.capacity() > HEAD_PLACES_KEPT {
+            self.head = VecDeque::new();
+        }
+        Some(hot)
+    }
+
+    /// The number of what [`Level::fill`] has at the front.
+    #[inline]
+    pub fn next_seq(&self) -> Option<Seq> {
+        let behind = || match self.head_end() {
+            Seq::MAX => self.late.front().map(|hot| hot.seq),
+            end => Some(end),
+        };
+        self.head.front().map(|hot| hot.seq).or_else(behind)
+    }
+
+    /// Numbers below it go into the head, others beside the tail.
+    fn head_end(&self) -> Seq {
+        let tail = self.tail.first_seq().unwrap_or(Seq::MAX);
+        let beside = self.beside.keys().next().copied().unwrap_or(Seq::MAX);
+        tail.min(beside)
+    }
+
+    pub fn put_back(&mut self, hot: Hot) {
+        if hot.seq >= self.head_end() {
+            self.beside.insert(hot.seq, hot);
+            return;
+        }
+        self.head_bytes += u64::from(hot.size);
+        match self.head.front() {
+            Some(front) if front.seq < hot.seq => {
+                let at = self.head.partition_point(|h| h.seq < hot.seq);
+                if at.min(self.head.len() - at) > SHIFT_MAX {
+                    self.cut_head(at);
+                }
+                self.head.insert(at, hot);
+            }
+            _ => self.head.push_front(hot),
+        }
+    }
+
+    /// Moves the head's messages from position `at` on beside the tail. A message moves there once
+    /// for each time that it enters the head, so the amortized cost is logarithmic.
+    fn cut_head(&mut self, at: usize) {
+        for hot in self.head.drain(at..) {
+            self.head_bytes -= u64::from(hot.size);
+            self.beside.insert(hot.seq, hot);
+        }
+    }
+
+    /// As `put_back` for each, but every message that has to make room moves once.
+    pub fn put_all_back(&mut self, mut back: Vec<Hot>) {
+        // Merging shifts the whole head up to the last message that comes back.
+        let shifted_max = SHIFT_MAX + 4 * back.len();
+        let first_kept = self.head.get(shifted_max).map(|hot| hot.seq);
+        if first_kept
+            .zip(back.last())
+            .is_some_and(|(seq, last)| last.seq > seq)
+        {
+            return back.into_iter().for_each(|hot| self.put_back(hot));
+        }
+        let end = self.head_end();
+        if back.last().is_some_and(|hot| hot.seq >= end) {
+            let beside = back.split_off(back.partition_point(|hot| hot.seq < end));
+            self.beside.extend(beside.into_iter().map(|h| (h.seq, h)));
+        }
+        let last = match back.last() {
+            Some(hot) if back.len() >= MERGE_MIN => hot.seq,
+            _ => return back.into_iter().rev().for_each(|hot| self.put_back(hot)),
+        };
+        let before = self.head.partition_point(|hot| hot.seq < last);
+        if before == 0 && back.len() > self.head.len().max(HEAD_PLACES_KEPT) {
+            // All that a consumer held: not copied one by one.
+            self.head_bytes += back.iter().map(|hot| u64::from(hot.size)).sum::<u64>();
+            let behind = std::mem::replace(&mut self.head, back.into());
+            self.head.extend(behind);
+            return;
+        }
+        let mut earlier = self.head.drain(..before).rev().peekable();
+        let mut merged = Vec::with_capacity(before + back.len());
+        while let Some(hot) = back.pop() {
+            self.head_bytes += u64::from(hot.size);
+            while let Some(later) = earlier.next_if(|h| h.seq > hot.seq) {
+                merged.push(later);
+            }
+            merged.push(hot);
+        }
+        merged.extend(earlier);
+        for hot in merged {
+            self.head.push_front(hot);
+        }
+    }
+}
+
+/// Whether a message that waits is on disk, or can be brought there, so that a run may have it. Marks that a run cannot carry keep it out.
+fn is_on_disk(queue: QueueId, hot: &mut Hot, store: &dyn Store) -> bool {
+    if !hot.location.is_some()
+        && let Some(message) = &hot.message
+        && let Ok(location) = store.page_out(queue, hot.seq, message)
+    {
+        hot.location = location;
+    }
+    hot.location.is_some() && hot.returns == 0
+}

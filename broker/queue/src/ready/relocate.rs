@@ -1,0 +1,74 @@
+//! Points ready messages to their new copies.
+
+use super::{REFILL_MESSAGES, Ready};
+use crate::{Location, QueueId, Run, Seq, Store};
+
+impl Ready {
+    /// Points to where a message is now.
+    pub fn relocate(&mut self, seq: Seq, to: Location) -> bool {
+        let barrier = self.barrier;
+        for level in &mut self.levels {
+            if let Some(hot) = level.beside.get_mut(&seq) {
+                hot.moved(to);
+                return true;
+            }
+            for part in [&mut level.head, &mut level.late] {
+                if let Ok(at) = part.binary_search_by_key(&seq, |h| h.seq)
+                    && let Some(hot) = part.get_mut(at)
+                {
+                    hot.moved(to);
+                    return true;
+                }
+            }
+            if level.tail.relocate(seq, to, barrier) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Writes out anew what waits where `leaves` says that it is not to stay, until about `bytes_max` bytes are written. Answers how many.
+    pub fn page_anew(
+        &mut self,
+        queue: QueueId,
+        leaves: &dyn Fn(Location) -> bool,
+        bytes_max: usize,
+        store: &dyn Store,
+    ) -> usize {
+        /// Runs per call. The next call continues with the others.
+        const RUNS_MAX: usize = 16 * 1024;
+        let is_left = |segment: u32| leaves(Location(u64::from(segment) << 32));
+        let runs = self.levels.iter().flat_map(|l| l.tail.iter_in(is_left));
+        let runs: Vec<Run> = runs.take(RUNS_MAX).collect();
+        let mut written = 0;
+        for run in runs {
+            // The rest of a longer one follows with the next call.
+            let count = run.count.min(REFILL_MESSAGES);
+            let mut stored = Vec::with_capacity(count as usize);
+            let read = store.read(
+                queue,
+                run.first,
+                count,
+                run.location,
+                count as usize,
+                &mut stored,
+            );
+            if read.is_err() {
+                // Whoever gets to it says so.
+                continue;
+            }
+            for message in stored {
+                if written >= bytes_max {
+                    return written;
+                }
+                let Ok(to) = store.page_out(queue, message.seq, &message.message) else {
+                    return written;
+                };
+                written += message.message.encoded_len();
+                self.relocate(message.seq, to);
+                store.release(run.location, 1);
+            }
+        }
+        written
+    }
+}
