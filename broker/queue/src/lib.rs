@@ -29,7 +29,7 @@ mod settings;
 mod state;
 mod tags;
 mod ttl;
-mod varint;
+pub mod varint;
 
 pub use consumer::{ConsumerSlot, ConsumerSpec, ConsumerView, Standing, Start, UnackedRange};
 pub use entry::{

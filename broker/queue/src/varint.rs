@@ -2,7 +2,7 @@
 
 /// Appends `value`.
 #[inline]
-pub(crate) fn put(out: &mut Vec<u8>, mut value: u64) {
+pub fn put(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
         value >>= 7;
@@ -12,7 +12,7 @@ pub(crate) fn put(out: &mut Vec<u8>, mut value: u64) {
 
 /// Reads the integer at `at` and moves `at` past it. Returns `None` if it is cut off or too long.
 #[inline]
-pub(crate) fn take(bytes: &[u8], at: &mut usize) -> Option<u64> {
+pub fn take(bytes: &[u8], at: &mut usize) -> Option<u64> {
     let (mut value, mut shift) = (0, 0);
     while shift < 64 && *at < bytes.len() {
         let byte = bytes[*at];

@@ -88,5 +88,6 @@ pub mod transfer;
 pub use body_store::BodyStore;
 pub use budget::MemoryBudget;
 pub use pins::{Pins, SegmentPin};
+pub use reader::LocatorBuilder;
 pub use relocate::{RELOCATE_SLICE, Relocate, relocate_segments};
 pub use reply::{QueueReply, Reply};

@@ -92,6 +92,11 @@ impl DamageRegister {
         }
     }
 
+    /// Whether a segment has reported damage.
+    pub(super) fn has(&self, segment: u32) -> bool {
+        self.0.lock().contains_key(&segment)
+    }
+
     /// The segments with reported damage.
     pub fn segments(&self) -> Vec<u32> {
         self.0.lock().keys().copied().collect()

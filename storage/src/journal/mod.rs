@@ -33,8 +33,10 @@ use walk::{Verify, Walk};
 use writer::Writer;
 
 pub(crate) mod append;
+mod buffers;
 pub(crate) mod config;
 pub(crate) mod damage;
+mod files;
 pub mod offline;
 mod reader;
 pub(crate) mod recovery;

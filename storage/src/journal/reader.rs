@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rustix::io::Errno;
 
+use super::buffers::ReadBuffer;
 use super::segment::Segment;
 use super::walk::Verify;
 use crate::disk::{Disk, DiskFile};
@@ -119,15 +120,15 @@ impl SegmentReader {
     fn load(&mut self, offset: usize, len: usize) -> io::Result<()> {
         // One more header saves a small read after each large record.
         let ahead = self.chunk_bytes.max(len + HEADER_BYTES);
-        let mut buffer = vec![0; ahead.min(self.limit.saturating_sub(offset)).max(len)];
+        let mut buffer = ReadBuffer::new(ahead.min(self.limit.saturating_sub(offset)).max(len));
         self.chunk_bytes = (self.chunk_bytes * 2).min(CHUNK_BYTES_MAX);
-        if self.read(&mut buffer, offset).is_err() {
+        if self.read(buffer.bytes_mut(), offset).is_err() {
             // The fault may lie in the bytes that were only read ahead.
             self.chunk_bytes = CHUNK_BYTES_MIN;
             buffer.truncate(len);
-            self.read(&mut buffer, offset)?;
+            self.read(buffer.bytes_mut(), offset)?;
         }
-        (self.window, self.window_start) = (buffer.into(), offset);
+        (self.window, self.window_start) = (buffer.freeze(), offset);
         Ok(())
     }
 

@@ -60,7 +60,7 @@ const CLUSTER: &[Part] = &[Part {
 }];
 
 fn is_segment(name: &str) -> bool {
-    name.ends_with(".journal") || name.starts_with("spare-")
+    name.ends_with(".journal") || name.ends_with(".locator") || name.starts_with("spare-")
 }
 
 /// Checks that the data can be deleted completely. Call before leaving the cluster.
@@ -246,9 +246,11 @@ mod tests {
     const OWN: &[&str] = &[
         "journal/0000000001.journal",
         "journal/spare-3",
+        "journal/0000000001-0-8192-3.locator",
         "paging/0000000001.journal",
         "checkpoints/group-0.checkpoint",
         "checkpoints/group-0.checkpoint-new",
+        "checkpoints/index-1-0000000100000000.checkpoint",
         "checkpoints/round",
         "cluster/identity",
         "cluster/join",

@@ -9,11 +9,12 @@ use parking_lot::{Condvar, Mutex};
 
 use super::allocator::release_thread_pages;
 use super::budget::{Evictor, Sampler};
+use super::locators::LocatorWriter;
 use super::reclaim::Reclaimer;
 use crate::Node;
 
 /// The background threads: one for checkpoints and reclaim, one that evicts messages from memory,
-/// and one each for the memory and disk alarms.
+/// one that writes locator files, and one each for the memory and disk alarms.
 pub struct Maintenance {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
@@ -79,6 +80,14 @@ impl Maintenance {
             let is_stopped = || shared.stop.load(Ordering::Acquire);
             while !is_stopped() {
                 shared.sleep(evictor.run(&evicting, &is_stopped));
+            }
+        })?;
+        let locating = Arc::clone(&node);
+        let mut writer = LocatorWriter::new(&node);
+        started.spawn("locator", move |shared| {
+            let is_stopped = || shared.stop.load(Ordering::Acquire);
+            while !is_stopped() {
+                shared.sleep(writer.run(&locating, &is_stopped));
             }
         })?;
         started.spawn("disk", move |shared| {

@@ -7,6 +7,7 @@ mod budget;
 pub(crate) mod cgroup;
 mod idle;
 pub(crate) mod incoming;
+mod locators;
 pub(crate) mod maintenance;
 mod monitor;
 mod reclaim;

@@ -54,6 +54,10 @@ impl Node {
             self.remove_spares();
             self.is_disk_low(limit_bytes)
         };
+        let disk = disk && {
+            self.bodies.remove_locators();
+            self.is_disk_low(limit_bytes)
+        };
         self.set_alarms(|_| (self.alarms.memory(), disk));
     }
 

@@ -452,11 +452,12 @@ fn read_entry(
             message: reader.message(&op),
             location,
         };
-        if seq > awaited {
+        // The numbers of Enqueue ops ascend, so no lower one can follow.
+        if seq > awaited && (op.op == Op::Relocated || !later.is_empty()) {
             later.push(stored);
             continue;
         }
-        awaited += 1;
+        awaited = seq + 1;
         out.push(stored);
         if out.len() >= max {
             return Ok(());

@@ -20,7 +20,7 @@ const QUEUE_AHEAD_BYTES_MAX: usize = 2 << 20;
 /// All three limits are divided by this while memory is tight.
 const TIGHT_DIVISOR: usize = 8;
 
-type Key = (QueueId, Location);
+pub(super) type Key = (QueueId, Location);
 
 struct Cached {
     piece: Arc<Piece>,
@@ -66,8 +66,9 @@ impl Cache {
         }
     }
 
+    /// Whether a sweep has nothing to do.
     pub fn is_empty(&self) -> bool {
-        self.pieces.is_empty()
+        self.pieces.is_empty() && self.used.is_empty()
     }
 
     /// Whether more may be read ahead for a queue.
@@ -121,7 +122,7 @@ impl Cache {
         self.charge.set(self.used_bytes + self.ahead_bytes);
     }
 
-    fn remove(&mut self, key: Key) {
+    pub fn remove(&mut self, key: Key) {
         let Some(cached) = self.pieces.remove(&key) else {
             return;
         };

@@ -8,6 +8,7 @@
 //! Until [`Reader::start`] is called, every read is done by its caller. The simulation runs so.
 
 mod cache;
+mod locator;
 mod piece;
 mod store;
 #[cfg(test)]
@@ -24,6 +25,8 @@ use leveret_storage::Journal;
 use parking_lot::{Condvar, Mutex};
 
 use self::cache::Cache;
+pub use self::locator::LocatorBuilder;
+use self::locator::Locators;
 use self::piece::{Mode, Piece, Wanted};
 use self::threads::Work;
 use crate::blocking::{LONG_BYTES, run_blocking};
@@ -44,6 +47,8 @@ pub(crate) struct Reader {
 struct Shared {
     journal: Arc<Journal>,
     pager: Arc<Journal>,
+    /// The locator files of the journal and of the pager.
+    locators: [Arc<Locators>; 2],
     is_started: AtomicBool,
     is_tight: AtomicBool,
     /// Lock order: `work` first.
@@ -70,6 +75,7 @@ impl Reader {
     pub fn new(journal: Arc<Journal>, pager: Arc<Journal>) -> Reader {
         Reader {
             shared: Arc::new(Shared {
+                locators: [&journal, &pager].map(|j| Arc::new(Locators::new(Arc::clone(j)))),
                 journal,
                 pager,
                 is_started: AtomicBool::new(false),
@@ -175,36 +181,44 @@ impl Shared {
         }
     }
 
-    /// Returns the piece at `position` and the bytes examined for it, or `None` at the end of the
-    /// segment.
-    fn piece(
+    fn locators_of(&self, location: Location) -> &Locators {
+        &self.locators[usize::from(!location.is_journaled())]
+    }
+
+    /// Reads the piece at `position`. Returns `None` at the end of the segment.
+    fn load(
         &self,
         wanted: &Wanted,
         position: Location,
         mode: Mode,
-    ) -> Result<Option<(Arc<Piece>, usize)>, StoreError> {
+    ) -> Result<Option<Piece>, StoreError> {
         if position.segment() != wanted.from.segment() {
             return Ok(None);
         }
-        let is_ahead = mode == Mode::Ahead;
-        if let Some(piece) = self.cache.lock().get(wanted.queue, position, !is_ahead) {
-            return Ok(Some((piece, 0)));
-        }
-        let piece = Piece::read(self.journal_of(position), wanted, position, mode)?;
-        if piece.next <= position {
-            return Ok(None);
-        }
-        let (examined, piece) = (piece.examined, Arc::new(piece));
-        let mut cache = self.cache.lock();
+        let located = self.locators_of(position).piece(wanted, position, mode);
+        let walked = || Piece::read(self.journal_of(position), wanted, position, mode);
+        let piece = located.unwrap_or_else(walked)?;
+        Ok((piece.next > position).then_some(piece))
+    }
+
+    /// The cached piece at `position`, unless that is past the segment. See [`Cache::get`].
+    fn cached(&self, wanted: &Wanted, position: Location, is_use: bool) -> Option<Arc<Piece>> {
+        let is_inside = position.segment() == wanted.from.segment();
+        is_inside.then(|| self.cache.lock().get(wanted.queue, position, is_use))?
+    }
+
+    /// Adds a piece to the cache.
+    fn keep(&self, queue: QueueId, piece: Piece, is_ahead: bool) -> Arc<Piece> {
+        let (piece, mut cache) = (Arc::new(piece), self.cache.lock());
         let was_empty = cache.is_empty();
-        cache.insert(wanted.queue, Arc::clone(&piece), is_ahead);
+        cache.insert(queue, Arc::clone(&piece), is_ahead);
         drop(cache);
         if was_empty {
             // The reader threads sleep without a timeout while there is nothing to sweep.
             let _work = self.work.lock();
             self.work_added.notify_one();
         }
-        Ok(Some((piece, examined)))
+        piece
     }
 
     /// Appends wanted messages to `out` until it has `max` of them or `bytes_max` bytes, and returns
@@ -217,10 +231,27 @@ impl Shared {
         out: &mut Vec<Stored>,
     ) -> Result<usize, StoreError> {
         let (mut position, mut examined, mut bytes) = (wanted.from, 0, 0);
-        while let Some((piece, cost)) = self.piece(wanted, position, mode)? {
-            bytes += piece.take(wanted, position, max, out);
-            examined += cost;
-            position = piece.next;
+        let take = |piece: Arc<Piece>, position, out: &mut Vec<Stored>| {
+            let bytes = piece.take(wanted, position, max, out);
+            if piece.is_used_up() {
+                // Its buffer serves the next read while it is still in the CPU's cache.
+                self.cache.lock().remove((wanted.queue, piece.from));
+            }
+            (bytes, piece.next)
+        };
+        loop {
+            let (taken, next) = if let Some(piece) = self.cached(wanted, position, true) {
+                take(piece, position, out)
+            } else if let Some(mut piece) = self.load(wanted, position, mode)? {
+                examined += piece.examined;
+                match piece.take_all(wanted, max, out) {
+                    Some(bytes) => (bytes, piece.next),
+                    None => take(self.keep(wanted.queue, piece, false), position, out),
+                }
+            } else {
+                break;
+            };
+            (bytes, position) = (bytes + taken, next);
             let has_last = out.last().is_some_and(|m| m.seq + 1 >= wanted.seqs.end);
             if has_last || out.len() >= max || bytes >= bytes_max {
                 break;

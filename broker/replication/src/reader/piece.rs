@@ -2,6 +2,7 @@
 
 use std::io::ErrorKind;
 use std::ops::Range;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use leveret_cluster::{GroupId, METADATA_GROUP, MIRRORED_DURABLE, STAGED};
 use leveret_queue::entry::batch::read_messages;
@@ -9,13 +10,13 @@ use leveret_queue::{EntryBuf, Location, Message, QueueId, Seq, StoreError, Store
 use leveret_storage::{Journal, ReadError, RecordHeader, RecordKind};
 
 /// A piece ends after the record that brings its messages to this size.
-const MESSAGE_BYTES_MAX: usize = 256 << 10;
+pub(super) const MESSAGE_BYTES_MAX: usize = 256 << 10;
 /// A piece ends after the record that brings the bytes examined to this number.
-const EXAMINED_BYTES_MAX: usize = 1 << 20;
+pub(super) const EXAMINED_BYTES_MAX: usize = 1 << 20;
 /// The bytes that a record counts for besides its payload, whether or not that is read.
 const RECORD_BYTES: usize = 256;
 /// Larger records are read only on demand, and only by a thread that may wait.
-const SHORT_RECORD_BYTES: u32 = 4 << 20;
+pub(super) const SHORT_RECORD_BYTES: u32 = 4 << 20;
 /// Messages are copied out of a buffer that has more than this many bytes and is mostly other data.
 const SHARED_BYTES_MAX: usize = 4 << 10;
 
@@ -66,9 +67,33 @@ pub(super) struct Piece {
     buffer_bytes: usize,
     /// The bytes that were examined to make it.
     pub examined: usize,
+    /// The number of messages that have been handed out.
+    taken: AtomicUsize,
 }
 
 impl Piece {
+    /// A piece of the records in `range` that has no message yet.
+    pub fn empty(range: Range<Location>, buffer_bytes: usize, examined: usize) -> Piece {
+        Piece {
+            from: range.start,
+            next: range.end,
+            messages: Vec::new(),
+            staged: Vec::new(),
+            buffer_bytes,
+            examined,
+            taken: AtomicUsize::new(0),
+        }
+    }
+
+    /// Adds the next message. `is_staged` says that its record came with a snapshot.
+    pub fn push(&mut self, mut stored: Stored, is_staged: bool) {
+        if is_staged && self.staged.last() != Some(&stored.location) {
+            self.staged.push(stored.location);
+        }
+        crate::message::share_read(&mut stored.message);
+        self.messages.push(stored);
+    }
+
     /// Reads records from `position` on, at most until the last wanted message.
     ///
     /// # Errors
@@ -87,14 +112,7 @@ impl Piece {
         if mode == Mode::Cached {
             walk = walk.cached_only();
         }
-        let mut piece = Piece {
-            from: position,
-            next: position,
-            messages: Vec::new(),
-            staged: Vec::new(),
-            buffer_bytes: 0,
-            examined: 0,
-        };
+        let mut piece = Piece::empty(position..position, 0, 0);
         let is_too_long = |h: &RecordHeader| mode != Mode::Blocking && h.len > SHORT_RECORD_BYTES;
         let (mut found, mut read_bytes) = (Vec::new(), 0);
         let is_blocked = loop {
@@ -165,6 +183,31 @@ impl Piece {
         self.messages.last().is_some_and(|last| last.seq >= seq)
     }
 
+    /// Whether it has handed out as many messages as it has, so that nobody is likely to return.
+    pub fn is_used_up(&self) -> bool {
+        (1..=self.taken.load(Ordering::Relaxed)).contains(&self.messages.len())
+    }
+
+    /// Moves all messages to `out`, if they are the next wanted ones and `out` then has at most
+    /// `max`. Returns their bytes.
+    pub fn take_all(
+        &mut self,
+        wanted: &Wanted,
+        max: usize,
+        out: &mut Vec<Stored>,
+    ) -> Option<usize> {
+        let awaited = out.last().map_or(wanted.seqs.start, |last| last.seq + 1);
+        let seqs =
+            (awaited..wanted.seqs.end).take(self.messages.len().min(max.saturating_sub(out.len())));
+        let is_next = self.messages.iter().map(|m| m.seq).eq(seqs);
+        if !is_next || self.messages.is_empty() || !self.staged.is_empty() {
+            return None;
+        }
+        let bytes = bytes_of(&self.messages);
+        out.append(&mut self.messages);
+        Some(bytes)
+    }
+
     /// Appends the wanted messages that follow those in `out`, from the record at `position` on,
     /// until `out` has `max`. Returns their bytes.
     pub fn take(
@@ -194,6 +237,7 @@ impl Piece {
             out.extend(record.take(max - out.len()).cloned());
         }
         let taken = &mut out[before..];
+        self.taken.fetch_add(taken.len(), Ordering::Relaxed);
         let bytes = bytes_of(taken);
         if bytes * 4 < self.buffer_bytes && self.buffer_bytes > SHARED_BYTES_MAX {
             // A few messages may stay at the front of an idle queue for long.

@@ -1,9 +1,11 @@
 //! The calls of [`BodyStore`] that keep reads from the disk out of a group's lock.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_queue::{PEEK_BYTES_MAX, QueueId, Run, Store};
 
+use super::LocatorBuilder;
 use super::piece::bytes_of;
 use crate::BodyStore;
 
@@ -15,6 +17,20 @@ impl BodyStore {
     /// Returns an error if a thread cannot be spawned.
     pub fn start_readers(&self, on_idle: fn()) -> std::io::Result<()> {
         self.reader.start(on_idle)
+    }
+
+    /// Adopts the locator files of an earlier run, and returns the builders of further ones: the
+    /// journal's and the pager's. A node calls this once.
+    pub fn locator_builders(&self) -> [LocatorBuilder; 2] {
+        let locators = &self.reader.shared.locators;
+        [0, 1].map(|at| LocatorBuilder::new(Arc::clone(&locators[at]), at == 1))
+    }
+
+    /// Removes all locator files to free their disk space. Reads then walk whole records.
+    pub fn remove_locators(&self) {
+        for locators in &self.reader.shared.locators {
+            locators.remove_all();
+        }
     }
 
     /// Blocks while a deferred read of the queue is in flight, for a second at most.

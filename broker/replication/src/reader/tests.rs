@@ -7,29 +7,37 @@ use leveret_storage::{JournalConfig, RecordKind};
 
 use super::*;
 
-const GROUP: GroupId = 1;
-const QUEUE: QueueId = 1;
-const OTHER_QUEUE: QueueId = 2;
+pub(super) const GROUP: GroupId = 1;
+pub(super) const QUEUE: QueueId = 1;
+pub(super) const OTHER_QUEUE: QueueId = 2;
 
-struct Writer {
-    journal: Arc<Journal>,
+pub(super) struct Writer {
+    pub journal: Arc<Journal>,
+    pub disk: Arc<SimDisk>,
     machine: Machine,
 }
 
 impl Writer {
-    fn new() -> Writer {
-        let (config, disk) = (JournalConfig::new(Path::new("data")), SimDisk::new());
+    pub fn new() -> Writer {
+        let (config, disk) = (
+            JournalConfig::new(Path::new("data")),
+            Arc::new(SimDisk::new()),
+        );
         let (events, start) = (Box::new(|_| ()), leveret_storage::Location::ZERO);
-        let opened = Journal::open(config, Arc::new(disk), events, start, &mut |_| Ok(()));
+        let opened = Journal::open(config, disk.clone(), events, start, &mut |_| Ok(()));
         let mut machine = Machine::new(GROUP);
         machine.create(QUEUE, Settings::default(), 0);
         machine.create(OTHER_QUEUE, Settings::default(), 0);
         let journal = opened.expect("an empty journal").0;
-        Writer { journal, machine }
+        Writer {
+            journal,
+            disk,
+            machine,
+        }
     }
 
     /// Writes one record with a message for each (queue, body size).
-    fn write(&mut self, group: GroupId, messages: &[(QueueId, usize)]) -> Location {
+    pub fn write(&mut self, group: GroupId, messages: &[(QueueId, usize)]) -> Location {
         let mut entry = EntryBuilder::default();
         for &(queue, size) in messages {
             let message = NewMessage {
@@ -52,7 +60,13 @@ impl Writer {
         Location(at.expect("appended").to_u64())
     }
 
-    fn reader(&self) -> Reader {
+    /// Ends the first segment.
+    pub fn seal(&mut self) {
+        self.journal.abandon_segment(1).expect("sealed");
+        assert!(self.write(GROUP + 1, &[]).segment() > 1);
+    }
+
+    pub fn reader(&self) -> Reader {
         let reader = Reader::new(Arc::clone(&self.journal), Arc::clone(&self.journal));
         reader.start(|| ()).expect("threads");
         reader

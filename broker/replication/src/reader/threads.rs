@@ -238,7 +238,8 @@ impl Shared {
 
     /// Loads a run into the cache. An error is left for the queue's own read to report.
     fn load_ahead(&self, wanted: &Wanted, run: Run) {
-        if run.span > 0 {
+        let locators = self.locators_of(run.location);
+        if run.span > 0 && !locators.lists(wanted.queue, run.location) {
             // Between the messages of a sparse run lie mostly records that need not be read.
             let bytes = u64::from(run.span).min(u64::from(run.count) * Run::BYTES_PER_MESSAGE_MAX);
             let at = leveret_storage::Location::from_u64(run.location.0 & !Location::PAGED);
@@ -246,7 +247,14 @@ impl Shared {
             self.journal_of(run.location).prefetch(at, bytes);
         }
         let mut position = wanted.from;
-        while let Ok(Some((piece, _))) = self.piece(wanted, position, Mode::Ahead) {
+        let load = |position| {
+            let piece = self.load(wanted, position, Mode::Ahead).ok()??;
+            Some(self.keep(wanted.queue, piece, true))
+        };
+        while let Some(piece) = self
+            .cached(wanted, position, false)
+            .or_else(|| load(position))
+        {
             position = piece.next;
             let is_past = position.offset().saturating_sub(run.location.offset()) > run.span;
             let has_room = self.cache.lock().has_room_ahead(wanted.queue);
