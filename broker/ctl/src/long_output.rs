@@ -25,6 +25,43 @@ pub fn write_rows(
     out.write_all(b"]}}")
 }
 
+/// Writes one `Output::Rows` with the rows of all `tables`, each the JSON of an `Output::Rows`.
+/// Tables with other columns than the first are left out.
+///
+/// # Errors
+/// Returns the error of `out`, or an error if the first table is none.
+pub fn write_joined_rows(out: &mut dyn Write, tables: &[impl AsRef<[u8]>]) -> Result<()> {
+    const ROWS: &[u8] = br#"],"rows":["#;
+    let first = tables.first().map_or(&[][..], AsRef::as_ref);
+    let at = first.windows(ROWS.len()).position(|bytes| bytes == ROWS);
+    let head = &first[..at.ok_or(std::io::ErrorKind::InvalidData)? + ROWS.len()];
+    out.write_all(head)?;
+    let all = tables.iter().map(AsRef::as_ref);
+    let rows = all.filter_map(|table| table.strip_prefix(head)?.strip_suffix(b"]}}"));
+    for (at, rows) in rows.filter(|rows| !rows.is_empty()).enumerate() {
+        if at > 0 {
+            out.write_all(b",")?;
+        }
+        out.write_all(rows)?;
+    }
+    out.write_all(b"]}}")
+}
+
+/// Writes a successful [`Reply`](crate::protocol::Reply) of `node`. `output` writes its output.
+///
+/// # Errors
+/// Returns the error of `out` or of `output`.
+pub fn write_reply(
+    out: &mut dyn Write,
+    node: &str,
+    output: impl FnOnce(&mut dyn Write) -> Result<()>,
+) -> Result<()> {
+    let (version, node) = (crate::protocol::VERSION, Value::from(node));
+    write!(out, r#"{{"v":{version},"node":{node},"ok":"#)?;
+    output(out)?;
+    out.write_all(b"}")
+}
+
 /// Writes an `Output::Report` whose text is its value as one line of JSON. `json` is called twice,
 /// and returns that JSON in pieces.
 ///
@@ -50,6 +87,25 @@ mod tests {
 
     use super::*;
     use crate::protocol::Output;
+
+    #[test]
+    fn joined_tables_have_the_rows_of_those_with_equal_columns() {
+        let table = |column: &str, cells: &[&str]| {
+            let rows = cells.iter().map(|cell| vec![json!(cell)]).collect();
+            let columns = vec![column.to_owned()];
+            serde_json::to_vec(&Output::Rows { columns, rows }).unwrap()
+        };
+        let odd = r#"],"rows":[]}}"#;
+        let mut tables = vec![table("a", &[]), table("a", &[odd]), table("b", &["x"])];
+        tables.extend([
+            b"\"done\"".to_vec(),
+            table("a", &["y", "z"]),
+            table("a", &[]),
+        ]);
+        let mut out = Vec::new();
+        write_joined_rows(&mut out, &tables).unwrap();
+        assert_eq!(out, table("a", &[odd, "y", "z"]));
+    }
 
     #[test]
     fn streamed_outputs_equal_the_serialized_ones() {

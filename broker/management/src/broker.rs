@@ -59,6 +59,10 @@ pub trait Broker: Send + Sync + 'static {
     /// Does a command of the command line, and returns when it is durable; the request and the reply are those of the control socket.
     /// `None`: it is no request.
     fn command(&self, request: &[u8]) -> Option<Value>;
+    /// Like [`Broker::command`], with the reply as JSON text, which takes far less memory.
+    fn command_json(&self, request: &[u8]) -> Option<String> {
+        self.command(request).map(|reply| reply.to_string())
+    }
     /// A salt that nobody can foresee.
     fn salt(&self) -> [u8; 4];
     /// Logins to the node that answers.

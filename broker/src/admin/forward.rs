@@ -1,12 +1,14 @@
 //! Commands that cross hosts: forwards a command to the node named by `--node`, and runs commands
 //! that arrive from a peer, over the inter-node port or over HTTP.
 
+use std::io;
 use std::time::{Duration, Instant};
 
+use leveret_ctl::long_output::write_reply;
 use leveret_ctl::protocol::{Answer, Failure, Reply, Request, VERSION, exit};
 use leveret_node::Node;
 use leveret_node::cluster::rpc::RequestKind;
-use leveret_storage::Location;
+use leveret_node::panic_scope::read_only;
 
 use super::handlers::Handled;
 use crate::admin::socket::{handle, log_command};
@@ -14,6 +16,10 @@ use leveret_ctl::protocol::SOCKET_ONLY_COMMANDS;
 
 /// Default `--timeout` of a forwarded command.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(300);
+/// The start of the JSON of an [`Answer::Ok`].
+const OK_START: &[u8] = br#"{"ok":"#;
+/// A peer's answer of more bytes than this is passed on unparsed.
+const LONG_BYTES: usize = 64 << 10;
 
 /// Forwards a request to the node named by `--node`, and returns that node's name and result.
 /// Returns `None` if the request is for this node.
@@ -53,7 +59,14 @@ pub fn forward_if_remote(
     let timeout = seconds
         .filter(|s| *s > 0)
         .map_or(FORWARD_TIMEOUT, Duration::from_secs);
-    let answer = mirror.request_blocking(id, RequestKind::Command, &body, timeout);
+    let mut answer = mirror.request_blocking(id, RequestKind::Command, &body, timeout);
+    let is_long = |json: &mut bytes::Bytes| json.len() > LONG_BYTES && json.starts_with(OK_START);
+    if let Some(json) = answer.take_if(is_long) {
+        // Parsed, it would take many times its size.
+        let output = json.slice(OK_START.len()..json.len() - 1);
+        let handled = Handled::streamed(move |_, out| out.write_all(&output));
+        return Ok(Some((name, handled)));
+    }
     let answer = answer.and_then(|bytes| serde_json::from_slice::<Answer>(&bytes).ok());
     match answer {
         Some(Answer::Ok(output)) => Ok(Some((name, output.into()))),
@@ -89,17 +102,15 @@ pub fn answer_command(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
         return None;
     }
     log_command(&request, "another node");
-    let answer = match handle(node, &request) {
-        Ok(handled) => match handled.durable {
-            Some(at) if !becomes_durable(node, at) => Answer::Error(Failure::new(
-                exit::TEMPORARY,
-                "the change was made but is not on disk yet",
-            )),
-            _ => Answer::Ok(handled.output),
-        },
-        Err(failure) => Answer::Error(failure),
-    };
-    serde_json::to_vec(&answer).ok()
+    match handle(node, &request).and_then(|handled| when_durable(node, handled)) {
+        Ok(handled) => {
+            let mut json = OK_START.to_vec();
+            handled.write(node, &mut json).ok()?;
+            json.push(b'}');
+            Some(json)
+        }
+        Err(failure) => serde_json::to_vec(&Answer::Error(failure)).ok(),
+    }
 }
 
 /// Commands open to users tagged `monitoring`. Parameters and settings are excluded because they
@@ -164,6 +175,39 @@ pub fn is_of_vhost(verb: &str) -> bool {
 /// durable. `transport` says how it arrived, for the log. The caller must have authorized the
 /// sender.
 pub fn answer_remote(node: &Node, request: &Request, transport: &str) -> Reply {
+    let (name, handled) = run_remote(node, request, transport);
+    let output = handled.and_then(|handled| read_only(|| handled.collected(node)));
+    reply(
+        name,
+        output.map_or_else(Answer::Error, |h| Answer::Ok(h.output)),
+    )
+}
+
+/// Like [`answer_remote`], but returns the reply's JSON, which takes far less memory for a long one.
+pub(crate) fn encode_remote(
+    node: &Node,
+    request: &Request,
+    transport: &str,
+) -> io::Result<Vec<u8>> {
+    let mut json = Vec::new();
+    match run_remote(node, request, transport) {
+        (name, Ok(handled)) => write_reply(&mut json, &name, |out| handled.write(node, out))?,
+        (name, Err(failure)) => json = serde_json::to_vec(&reply(name, Answer::Error(failure)))?,
+    }
+    Ok(json)
+}
+
+fn reply(node: String, result: Answer) -> Reply {
+    let v = VERSION;
+    Reply { v, node, result }
+}
+
+/// Runs or forwards a command. Returns the name of the node that ran it, and the result.
+fn run_remote(
+    node: &Node,
+    request: &Request,
+    transport: &str,
+) -> (String, Result<Handled, Failure>) {
     log_command(request, transport);
     let mut name = node.name().to_owned();
     let mut run = || -> Result<Handled, Failure> {
@@ -186,36 +230,25 @@ pub fn answer_remote(node: &Node, request: &Request, transport: &str) -> Reply {
             }
             None => handle(node, request)?,
         };
-        match handled.durable {
-            Some(at) if !becomes_durable(node, at) => Err(Failure::new(
-                exit::TEMPORARY,
-                "the change was made but is not on disk yet",
-            )),
-            _ => Ok(handled),
-        }
+        when_durable(node, handled)
     };
-    let result = match run() {
-        Ok(handled) => Answer::Ok(handled.output),
-        Err(failure) => Answer::Error(failure),
-    };
-    Reply {
-        v: VERSION,
-        node: name,
-        result,
-    }
+    let result = run();
+    (name, result)
 }
 
-fn becomes_durable(node: &Node, at: Location) -> bool {
+/// Returns `handled` once its change is durable.
+fn when_durable(node: &Node, handled: Handled) -> Result<Handled, Failure> {
     const POLL_INTERVAL: Duration = Duration::from_millis(5);
     const DURABLE_TIMEOUT: Duration = Duration::from_secs(120);
     let until = Instant::now() + DURABLE_TIMEOUT;
-    while node.durable() <= at {
+    while handled.durable.is_some_and(|at| node.durable() <= at) {
         if Instant::now() >= until {
-            return false;
+            let text = "the change was made but is not on disk yet";
+            return Err(Failure::new(exit::TEMPORARY, text));
         }
         std::thread::sleep(POLL_INTERVAL);
     }
-    true
+    Ok(handled)
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use leveret_node::Node;
 use leveret_node::admin::AdminHandler;
 use leveret_node::cluster::rpc::RequestKind;
 
+pub(crate) use forward::encode_remote;
 pub use forward::{answer_command, answer_remote, is_of_vhost, only_shows};
 pub(crate) use handlers::listing::pid_on;
 pub use handlers::node::FEATURE_FLAGS;
@@ -38,8 +39,7 @@ impl AdminHandler for Admin {
 
     fn handle_external(&self, node: &Node, request: &[u8]) -> Result<Vec<u8>, String> {
         let request = serde_json::from_slice(request).map_err(|e| e.to_string())?;
-        let reply = answer_remote(node, &request, "another machine, with the cookie");
-        serde_json::to_vec(&reply).map_err(|e| e.to_string())
+        encode_remote(node, &request, "another machine, with the cookie").map_err(|e| e.to_string())
     }
 }
 
@@ -50,6 +50,6 @@ pub fn answer_here(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
     if !handlers::cluster_wide::is_cluster_wide(&request.verb) {
         return None;
     }
-    let handled = handlers::handle_local(node, &request).ok()?;
-    serde_json::to_vec(&handled.output).ok()
+    let (handled, mut json) = (handlers::handle_local(node, &request).ok()?, Vec::new());
+    handled.write(node, &mut json).ok().map(|()| json)
 }

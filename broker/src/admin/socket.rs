@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_ctl::long_output::write_reply;
 use leveret_ctl::protocol::{Answer, Failure, REQUEST_BYTES_MAX, Reply, Request, VERSION, exit};
 use leveret_ctl::short_socket_path;
 use leveret_node::Node;
@@ -163,8 +164,11 @@ async fn serve(mut stream: UnixStream, node: Arc<Node>, stop: &Notify) {
         Ok(None) => return,
         Err(failure) => Err(failure),
     };
-    if let Some(output) = handled.as_mut().ok().and_then(|(_, h)| h.stream.take()) {
-        let write = move || read_only(|| write_streamed(stream, &node, output));
+    if let Ok((other, handled)) = &mut handled
+        && let Some(output) = handled.stream.take()
+    {
+        let name = other.take().unwrap_or(own);
+        let write = move || read_only(|| write_streamed(stream, &node, &name, output));
         if !matches!(tokio::task::spawn_blocking(write).await, Ok(Ok(()))) {
             tracing::debug!("a client of the control socket did not take its reply");
         }
@@ -195,16 +199,19 @@ async fn serve(mut stream: UnixStream, node: Arc<Node>, stop: &Notify) {
 }
 
 /// Writes the line of a successful [`Reply`] around a streamed output. Blocks.
-fn write_streamed(stream: UnixStream, node: &Node, output: Stream) -> std::io::Result<()> {
+fn write_streamed(
+    stream: UnixStream,
+    node: &Node,
+    name: &str,
+    output: Stream,
+) -> std::io::Result<()> {
     use std::io::Write;
     let stream = stream.into_std()?;
     stream.set_nonblocking(false)?;
     stream.set_write_timeout(Some(CLIENT_TIMEOUT))?;
     let mut out = std::io::BufWriter::with_capacity(64 << 10, stream);
-    let name = serde_json::Value::from(node.name());
-    write!(out, r#"{{"v":{VERSION},"node":{name},"ok":"#)?;
-    output(node, &mut out)?;
-    out.write_all(b"}\n")?;
+    write_reply(&mut out, name, |out| output(node, out))?;
+    out.write_all(b"\n")?;
     out.flush()
 }
 
@@ -258,17 +265,9 @@ pub(crate) fn log_command(request: &Request, transport: &str) {
     }
 }
 
-/// Runs a command. A panic in a read-only command does not abort the process.
-///
-/// # Errors
-/// As [`handlers::handle`].
-pub(crate) fn handle(node: &Node, request: &Request) -> Result<Handled, Failure> {
-    let handled = handle_streamed(node, request)?;
-    read_only(|| handled.collected(node))
-}
-
-/// Like [`handle`], but leaves a long output in [`Handled::stream`].
-fn handle_streamed(node: &Node, request: &Request) -> Result<Handled, Failure> {
+/// Runs a command, and leaves a long output in [`Handled::stream`]. A panic in a read-only command
+/// does not abort the process.
+pub(super) fn handle(node: &Node, request: &Request) -> Result<Handled, Failure> {
     match is_read_only(&request.verb) {
         true => read_only(|| handlers::handle(node, request)),
         false => handlers::handle(node, request),
@@ -284,7 +283,7 @@ async fn answer(node: Arc<Node>, request: Request) -> Result<(Option<String>, Ha
     let handled = tokio::task::spawn_blocking(move || -> Result<_, Failure> {
         Ok(match forward_if_remote(&worker, &request)? {
             Some((name, handled)) => (Some(name), handled),
-            None => (None, handle_streamed(&worker, &request)?),
+            None => (None, handle(&worker, &request)?),
         })
     });
     let (other, handled) = handled.await.map_err(|error| {

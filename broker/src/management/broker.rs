@@ -133,6 +133,11 @@ impl Broker for NodeBroker {
         serde_json::to_value(crate::admin::answer_remote(&self.node, &request, "HTTP")).ok()
     }
 
+    fn command_json(&self, request: &[u8]) -> Option<String> {
+        let request = serde_json::from_slice(request).ok()?;
+        String::from_utf8(crate::admin::encode_remote(&self.node, &request, "HTTP").ok()?).ok()
+    }
+
     fn memory_breakdown(&self) -> Vec<(&'static str, u64)> {
         self.node.memory_breakdown()
     }

@@ -3,6 +3,7 @@
 use crate::call::Call;
 use crate::json;
 use crate::reply::{Failure, Reply, Result};
+use crate::stream::Pieces;
 
 /// Does a verb: any for an administrator, those that only show for who monitors.
 pub fn run(call: &Call) -> Result {
@@ -36,8 +37,8 @@ pub fn run(call: &Call) -> Result {
             "Protected users cannot be modified via the HTTP API",
         ));
     }
-    match call.broker().command(&call.body) {
-        Some(reply) => Ok(Reply::Json(reply)),
+    match call.broker().command_json(&call.body) {
+        Some(reply) => Ok(Reply::Stream(Pieces::new(std::iter::once(reply)))),
         None => Err(Failure::bad_request("not a request of the command line")),
     }
 }

@@ -1,7 +1,11 @@
 //! Cluster-wide commands: each node runs them on its own connections or replicas, and the receiving
 //! node merges the outputs.
 
-use leveret_ctl::protocol::{Output, Request};
+use std::io::Write;
+
+use leveret_ctl::long_output::write_joined_rows;
+use leveret_ctl::protocol::{Failure, Output, Request, exit};
+use leveret_node::Node;
 use leveret_node::cluster::ClusterNode;
 use leveret_node::cluster::rpc::RequestKind;
 
@@ -26,7 +30,18 @@ pub fn is_cluster_wide(verb: &str) -> bool {
 
 /// Runs the command on the other nodes and merges their outputs into `own`. Nodes that are down or
 /// do not answer are omitted.
-pub fn gather(mirror: &ClusterNode, request: &Request, own: Handled) -> Result {
+pub fn gather(node: &Node, mirror: &ClusterNode, request: &Request, own: Handled) -> Result {
+    if own.stream.is_some() {
+        let asked = serde_json::to_vec(request).unwrap_or_default();
+        let mut json = Vec::new();
+        let written = own.write(node, &mut json);
+        written.map_err(|error| Failure::new(exit::SOFTWARE, error.to_string()))?;
+        let others = mirror.request_all(RequestKind::Verb, &asked).into_iter();
+        let mut tables = vec![bytes::Bytes::from(json)];
+        tables.extend(others.map(|(_, table)| table));
+        let write = move |_: &Node, out: &mut dyn Write| write_joined_rows(out, &tables);
+        return Ok(Handled::streamed(write));
+    }
     let mut request = request.clone();
     let mut output = own.output;
     if let Some(limit) = request.options.get_mut("limit")

@@ -5,19 +5,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use leveret_ctl::protocol::{Failure, Output, Request, cell, exit};
-use leveret_node::outbox::{ChannelReport, ConsumerReport, Event};
+use leveret_node::outbox::{ConsumerReport, Event};
 use leveret_node::{ConnectionInfo, Node};
 use leveret_queue::{ConsumerView, QueueId};
+use leveret_topology::OwnerId;
 use serde_json::{Value, json};
 
-use super::listing::{connection_of, pick, pid};
+use super::listing::{connection_of, pid, stream};
 use super::{Result, arg};
 
 pub fn list(node: &Node, request: &Request) -> Result {
-    pick(
+    stream(
         request,
         node.connections().sorted(),
-        |connection, column| match column {
+        |node, connection, column| match column {
             "pid" => json!(pid(node, connection.id, 0)),
             "name" => json!(connection.name),
             "user" => json!(connection.user),
@@ -55,11 +56,9 @@ fn client_properties(given: &str) -> Value {
 }
 
 pub fn list_channels(node: &Node, request: &Request) -> Result {
-    let reports = node.connections().channels();
-    let channels = reports
-        .iter()
-        .flat_map(|(connection, channels)| channels.iter().map(move |c| (connection, c)));
-    pick(request, channels, |(connection, channel), column| {
+    let reports = node.connections().channels().into_iter();
+    let channels = reports.flat_map(|(of, all)| all.into_iter().map(move |c| (of.clone(), c)));
+    stream(request, channels, |node, (connection, channel), column| {
         let number = channel.number;
         match column {
             "pid" => json!(pid(node, connection.id, number)),
@@ -83,10 +82,10 @@ pub fn list_channels(node: &Node, request: &Request) -> Result {
 }
 
 /// A consumer's state from its channel and from its queue.
-struct Row<'a> {
-    connection: &'a ConnectionInfo,
-    channel: &'a ChannelReport,
-    consumer: &'a ConsumerReport,
+struct Row {
+    connection: OwnerId,
+    channel: u16,
+    consumer: ConsumerReport,
     view: ConsumerView,
 }
 
@@ -97,30 +96,30 @@ pub fn list_consumers(node: &Node, request: &Request) -> Result {
         .map(|(queue, view)| ((queue, view.slot.key()), view))
         .collect();
     let mut rows = Vec::new();
-    for (connection, channels) in &reports {
+    for (connection, channels) in reports {
         if *connection.vhost != *request.vhost() {
             continue;
         }
         for channel in channels {
             // Skip a consumer that is missing from its queue: it has just been cancelled.
-            rows.extend(channel.consumers.iter().filter_map(|consumer| {
+            rows.extend(channel.consumers.into_iter().filter_map(|consumer| {
                 let key = (consumer.queue.id.0, consumer.slot.key());
                 let view = match node.session(consumer.queue.group) {
                     Some(session) => session.consumer_view(consumer.slot),
                     None => views.get(&key).copied(),
                 };
                 Some(Row {
-                    connection,
-                    channel,
+                    connection: connection.id,
+                    channel: channel.number,
                     consumer,
                     view: view?,
                 })
             }));
         }
     }
-    pick(request, rows, |row, column| match column {
+    stream(request, rows, |node, row, column| match column {
         "queue_name" => json!(row.consumer.queue.name),
-        "channel_pid" => json!(pid(node, row.connection.id, row.channel.number)),
+        "channel_pid" => json!(pid(node, row.connection, row.channel)),
         "consumer_tag" => json!(String::from_utf8_lossy(&row.consumer.tag)),
         "ack_required" => json!(!row.consumer.no_ack),
         "prefetch_count" => json!(row.view.prefetch),

@@ -27,7 +27,7 @@ pub(super) fn pick<T>(
 }
 
 /// Like [`pick`], but each row is rendered when the client is ready for it.
-fn stream<T>(
+pub(super) fn stream<T>(
     request: &Request,
     items: impl IntoIterator<Item = T> + Send + 'static,
     value: impl Fn(&Node, &T, &str) -> Value + Send + 'static,

@@ -40,6 +40,7 @@ use leveret_ctl::offline::arg;
 use leveret_ctl::protocol::FOUNDERS_MISSING;
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
+use leveret_node::panic_scope::read_only;
 use leveret_protocol::ReplyCode;
 use leveret_storage::Location;
 use leveret_topology::{Command, Refusal, Topology};
@@ -61,12 +62,20 @@ pub struct Handled {
 pub type Stream = Box<dyn FnOnce(&Node, &mut dyn Write) -> io::Result<()> + Send>;
 
 impl Handled {
-    fn streamed(
+    pub(super) fn streamed(
         write: impl FnOnce(&Node, &mut dyn Write) -> io::Result<()> + Send + 'static,
     ) -> Handled {
         Handled {
             stream: Some(Box::new(write)),
             ..Output::Done.into()
+        }
+    }
+
+    /// Writes the JSON of the output, without building a streamed one in memory.
+    pub(super) fn write(self, node: &Node, out: &mut dyn Write) -> io::Result<()> {
+        match self.stream {
+            Some(write) => read_only(|| write(node, out)),
+            None => Ok(serde_json::to_writer(out, &self.output)?),
         }
     }
 
@@ -177,7 +186,7 @@ pub fn handle(node: &Node, request: &Request) -> Result {
     }
     match node.cluster() {
         Some(mirror) if cluster_wide::is_cluster_wide(&request.verb) => {
-            let all = cluster_wide::gather(mirror, request, own)?;
+            let all = cluster_wide::gather(node, mirror, request, own)?;
             Ok(match request.verb.as_str() {
                 "quorum_status" => replicas::complete(node, request, all.output).into(),
                 _ => all,
