@@ -1533,3 +1533,77 @@ fn who_tells_others_is_relieved() {
         group.group.pump();
     }
 }
+
+/// A new leader reads at most 8,192 of the messages that a reattach names in one step.
+#[test]
+fn large_reattach_is_read_in_slices_and_holds_its_session_back() {
+    const COUNT: u64 = 18_000;
+    let (mut group, from) = claimed();
+    group.publishes_many(COUNT as usize, QUEUE, from, 1);
+    let payload = group.world.proposed.lock().remove(0);
+    let (journal, kind) = (
+        group.group.store().journal(),
+        leveret_storage::RecordKind::Entry,
+    );
+    let at = journal.append(kind, 0, 256, 0, 0, payload.clone(), false);
+    let (at, entry) = (
+        Location(at.expect("appended").to_u64()),
+        (group.leader.term, 100),
+    );
+    *group.index.lock() = 100;
+    let applied = group.group.apply(entry, &payload, at, Location(0), NOW_MS);
+    applied.expect("a well-formed entry");
+    group.group.proposal_ended();
+    let attach = || Attach {
+        credit: 1 << 30,
+        ..consumer(7)
+    };
+    let (request, first) = (1, attach());
+    group.hears(
+        from,
+        ToLeader::Attach {
+            request,
+            attach: first,
+        },
+    );
+    group.commit();
+    assert_eq!(group.delivered().len() as u64, COUNT);
+
+    group.leads(&[2]);
+    let held = Vec::from_iter(1..=COUNT / 2);
+    let claims = vec![Claim {
+        attach: attach(),
+        held,
+    }];
+    group.hears(
+        from,
+        ToLeader::Claim {
+            next: 2,
+            last: 2,
+            asked: 0,
+            claims,
+        },
+    );
+    let acks = |number, first, count: u64| ToLeader::Batch {
+        number,
+        settles: vec![SettleSeqs {
+            queue: QUEUE,
+            consumer: Some(7),
+            how: Settle::Ack,
+            items: vec![(first, first, count as u32)],
+        }],
+        entry: Bytes::new(),
+    };
+    group.hears(from, acks(2, COUNT / 2 + 1, COUNT / 2 - 1));
+    group.hears(from, acks(3, 1, COUNT / 2));
+    assert_eq!(group.proposals(), 0);
+    assert_eq!(group.group.next_timer_ms(), NOW_MS + 1);
+    // The work outlasts the reattach timeout.
+    for step in 1..=4 {
+        group.group.tick(NOW_MS + step * 1500);
+    }
+    group.commit();
+    group.commit();
+    assert_eq!(group.delivered(), [(from, COUNT)]);
+    assert_eq!((group.last_number(from), group.messages()), (3, 1));
+}

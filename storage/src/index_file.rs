@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::checkpoint::{self, CheckpointError, Covers, HEADER_BYTES, failed};
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{Advice, Disk, DiskFile};
 use crate::{Damage, Location};
 
 /// The number of data stripes.
@@ -221,6 +221,20 @@ impl IndexFile {
         };
         let at = self.offsets[slot as usize] as usize;
         self.block(&|buffer, at| self.read_data(buffer, at), at, Some(len))
+    }
+
+    /// Whether the block in `slot` is in the page cache. Otherwise the kernel starts to load it.
+    pub fn is_cached(&self, slot: u32) -> bool {
+        let mut frame = vec![0; self.block_bytes(slot)];
+        let at = self.offsets.get(slot as usize).copied().unwrap_or(0);
+        let start = HEADER_BYTES as u64 + u64::from(at);
+        let read = self.file.read_cached_at(&mut frame, start);
+        let is_cold = read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
+        if is_cold {
+            let range = start..start + frame.len() as u64;
+            self.file.advise(range, Advice::WillNeed);
+        }
+        !is_cold
     }
 
     fn read_data(&self, buffer: &mut [u8], at: usize) -> io::Result<()> {

@@ -161,6 +161,12 @@ pub trait Store: Send + Sync {
         Ok(0)
     }
 
+    /// Says that the queue needs a block of its index from the disk. Returns whether the queue is
+    /// to stop with [`StoreError::deferred`] and retry, instead of waiting.
+    fn defer(&self) -> bool {
+        false
+    }
+
     /// A hint that the queue will soon read these runs, in this order.
     fn read_ahead(&self, _group: u32, _queue: QueueId, _runs: Vec<Run>) {}
 

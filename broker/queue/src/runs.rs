@@ -153,6 +153,29 @@ impl RunSet {
         older.chain(recent.iter().copied())
     }
 
+    /// The runs in order, up to the first block that is not in the page cache. That block is loaded
+    /// in the background.
+    pub(crate) fn iter_cached(&self) -> impl Iterator<Item = Run> + '_ {
+        let (front, recent) = self.unpacked();
+        let packed = self.blocks().flat_map(|block| {
+            let runs = block.is_ready().then(|| block.runs());
+            let end = runs.is_none().then_some(None);
+            runs.into_iter().flatten().map(Some).chain(end)
+        });
+        let older = front.iter().copied().map(Some).chain(packed);
+        let all = older.chain(recent.iter().copied().map(Some));
+        all.map_while(|run| run)
+    }
+
+    /// Whether the first run can be read without waiting for the disk. Otherwise its block is
+    /// loaded in the background.
+    #[inline]
+    pub(crate) fn is_first_cached(&self) -> bool {
+        let packed = self.older.as_ref().filter(|older| older.front.is_empty());
+        let first = packed.and_then(|older| older.blocks.front());
+        first.is_none_or(|block| block.is_ready())
+    }
+
     /// The runs in order, from the first one that ends after `seq`.
     pub fn iter_from(&self, seq: Seq) -> impl Iterator<Item = Run> + '_ {
         let Older { front, blocks } = self.older();

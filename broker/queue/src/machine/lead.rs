@@ -4,7 +4,9 @@
 //! committed, with others between; what is admitted and not applied counts for the limits. A machine whose proposal
 //! failed is dropped: whatever it did without commit is gone with it.
 
+use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
+use std::ops::Range;
 
 use super::{Effects, Lead, Machine};
 use crate::entry::{EntryError, EntryReader, Op, Part, SessionId};
@@ -198,6 +200,36 @@ impl Machine {
                     *bytes = bytes.saturating_sub(u64::from(op.body_len()));
                 }
             }
+        }
+    }
+
+    /// Reads what [`Machine::claim`] or [`Machine::settle_seqs`] would read for the messages in
+    /// `ranges`, without waiting for the disk. Each call does one slice, and removes the finished
+    /// ranges.
+    pub fn load(
+        &mut self,
+        ranges: &mut VecDeque<(QueueId, Range<Seq>)>,
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    ) {
+        /// Messages and ranges in one slice.
+        const SLICE: usize = 8192;
+        /// Ranges that may wait for the disk at once.
+        const WAITING_MAX: usize = 16;
+        let (mut budget, mut waiting) = (SLICE, Vec::new());
+        while budget > 0
+            && waiting.len() < WAITING_MAX
+            && let Some((id, seqs)) = ranges.pop_front()
+        {
+            let is_done = self.with(id, now_ms, store, effects, |queue, ctx| {
+                queue.load_ready(&seqs, &mut budget, ctx)
+            });
+            budget = budget.saturating_sub(1);
+            waiting.extend((is_done == Some(false)).then_some((id, seqs)));
+        }
+        for range in waiting.into_iter().rev() {
+            ranges.push_front(range);
         }
     }
 

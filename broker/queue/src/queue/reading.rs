@@ -5,6 +5,7 @@
 //! retries by its timer. After a read that needed the disk, the queue names its next messages to the
 //! store, which loads them in the background.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -104,6 +105,11 @@ impl Store for Bounded<'_> {
         read
     }
 
+    fn defer(&self) -> bool {
+        self.is_cold.store(true, Relaxed);
+        true
+    }
+
     fn read_ahead(&self, group: u32, queue: QueueId, runs: Vec<Run>) {
         self.store.read_ahead(group, queue, runs);
     }
@@ -166,6 +172,23 @@ impl Queue {
             self.follow_disk(is_cold, ctx);
         }
         (result, is_spent || is_cold)
+    }
+
+    /// Continues [`Ready::load`](crate::ready::Ready::load). Returns `false` if the call must be
+    /// repeated later. A failed read is left to the operation that needs the message.
+    pub fn load_ready(&mut self, seqs: &Range<Seq>, budget: &mut usize, ctx: &mut Ctx<'_>) -> bool {
+        if self.stream.is_some() {
+            return true;
+        }
+        let (loaded, is_deferred) = self.bounded(ctx, |queue, ctx| {
+            let (ready, refill, _) = queue.refill(ctx.store);
+            ready.load(&refill, seqs, budget)
+        });
+        if is_deferred {
+            let runs = self.ready.runs_to_load(seqs);
+            ctx.store.read_ahead(ctx.group, self.id, runs);
+        }
+        !is_deferred && loaded != Ok(false)
     }
 
     /// The number of messages that were delivered, fetched, expired or dropped so far.

@@ -67,6 +67,9 @@ impl Level {
             // Up to the next one beside.
             let next = self.beside.keys().next().copied().unwrap_or(Seq::MAX);
             let tail_first = self.tail.first_seq().unwrap_or(Seq::MAX);
+            if tail_first < next && !self.tail.is_first_cached() && ctx.store.defer() {
+                return Err(StoreError::deferred());
+            }
             if tail_first < next
                 && let Some(run) = self.tail.first()
             {

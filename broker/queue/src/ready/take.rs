@@ -1,9 +1,10 @@
 //! Takes ready messages out by their numbers, for a consumer that reattaches or a resent settle.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use super::{Hot, Level, REFILL_MESSAGES, Ready, Refill};
-use crate::{Seq, StoreError};
+use crate::{Run, Seq, StoreError};
 
 /// Takes messages out of an ascending list.
 fn take_from(
@@ -56,6 +57,51 @@ impl Level {
 }
 
 impl Ready {
+    /// Reads the messages in `seqs` that only a run has, and tracks them one by one without their
+    /// bodies, so that [`Ready::take`] reads nothing. Each message counts against `budget`. Returns
+    /// `false` if that is used up first.
+    pub fn load(
+        &mut self,
+        refill: &Refill<'_>,
+        seqs: &Range<Seq>,
+        budget: &mut usize,
+    ) -> Result<bool, StoreError> {
+        for (at, level) in self.levels.iter_mut().enumerate() {
+            while let Some(run) = level.tail.first_in(seqs.start, seqs.end) {
+                if *budget == 0 {
+                    return Ok(false);
+                }
+                let stored = level.read_run(refill, &run, REFILL_MESSAGES)?;
+                level.tail.remove(run.first, stored.len() as u32);
+                *budget = budget.saturating_sub(stored.len());
+                for stored in stored {
+                    let mut hot = refill.hot(stored, at as u8);
+                    hot.message.take_if(|_| hot.location.is_some());
+                    level.beside.insert(hot.seq, hot);
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// The next runs that [`Ready::load`] reads for `seqs`.
+    pub fn runs_to_load(&self, seqs: &Range<Seq>) -> Vec<Run> {
+        const RUNS_MAX: usize = 64;
+        let of_levels = self.levels.iter().flat_map(|level| {
+            let runs = level.tail.iter_from(seqs.start);
+            runs.map_while(|run| {
+                let first = run.first.max(seqs.start);
+                let count = run.end().min(seqs.end).checked_sub(first)? as u32;
+                (count > 0).then_some(Run {
+                    first,
+                    count,
+                    ..run
+                })
+            })
+        });
+        of_levels.take(RUNS_MAX).collect()
+    }
+
     /// Takes waiting messages with numbers in `first..end` out; of those in memory, only what `may_take` allows. On an error `out`
     /// has what was taken before.
     pub fn take(

@@ -53,7 +53,7 @@ impl Ready {
                 };
                 (run, hot.message.is_none())
             });
-            let mut runs = head.chain(level.tail.iter().map(|run| (run, true)));
+            let mut runs = head.chain(level.tail.iter_cached().map(|run| (run, true)));
             if !runs.all(|(run, is_on_disk)| collector.add(run, is_on_disk)) {
                 break;
             }

@@ -1,6 +1,7 @@
 //! An immutable block of delta-coded runs. `storage/FORMAT.md` describes the bytes.
 
 use std::any::Any;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use smallvec::SmallVec;
@@ -31,6 +32,12 @@ pub trait BlockFile: Any + Send + Sync {
     /// Returns the bytes of the block in `slot`. It never returns other bytes than were written:
     /// if it cannot read them, it does not return.
     fn read(&self, slot: u32) -> Arc<[u8]>;
+
+    /// Whether [`BlockFile::read`] would not wait for the disk. Otherwise it starts to load the
+    /// block in the background.
+    fn is_cached(&self, _slot: u32) -> bool {
+        true
+    }
 }
 
 /// Where a block's bytes are.
@@ -115,6 +122,8 @@ pub struct Block {
     segments: Box<[u8]>,
     data: Mutex<(Data, Charge)>,
     cached_runs: OnceLock<Box<[Run]>>,
+    /// How often [`Block::is_ready`] has found the bytes on disk only.
+    misses: AtomicU32,
 }
 
 impl std::fmt::Debug for Block {
@@ -189,6 +198,7 @@ impl Packer {
             segments: self.bytes.as_slice().into(),
             data: Mutex::new((data.clone(), Charge::new(Area::Index, 0))),
             cached_runs: OnceLock::new(),
+            misses: AtomicU32::new(0),
         };
         block.set_data(data);
         block
@@ -311,6 +321,15 @@ impl Block {
             Data::Heap(bytes) => bytes,
             Data::Paged(file, slot) => file.read(slot),
         }
+    }
+
+    /// Whether the block should be read now, because that does not wait for the disk. Otherwise it
+    /// is loaded in the background.
+    pub(super) fn is_ready(&self) -> bool {
+        /// A bad sector never reaches the page cache. Only a read finds it, and rebuilds the block.
+        const MISSES_MAX: u32 = 32;
+        let is_cached = self.file().is_none_or(|(file, slot)| file.is_cached(slot));
+        is_cached || self.misses.fetch_add(1, Ordering::Relaxed) >= MISSES_MAX
     }
 
     /// The file and slot that hold the bytes, if the block is paged out.

@@ -72,7 +72,12 @@ impl Older {
 
     /// Moves the first block's runs to the front, as far as [`UNPACK_RUNS`] beyond `seq`.
     fn unpack(&mut self, seq: Seq) {
+        let is_paged = self.blocks.front().is_some_and(|b| b.file().is_some());
         let mut runs = self.take_block(0);
+        if let Some(next) = self.blocks.front().filter(|_| is_paged) {
+            // Starts to load it. A follower cannot defer the read, because it applies a settle.
+            next.is_ready();
+        }
         let count = (plain::position(&runs, seq) + UNPACK_RUNS).min(runs.len());
         self.front.reserve(count);
         self.front.extend(runs.drain(..count));

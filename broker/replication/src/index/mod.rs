@@ -47,6 +47,10 @@ impl BlockFile for Paged {
             ),
         }
     }
+
+    fn is_cached(&self, slot: u32) -> bool {
+        self.0.is_cached(slot)
+    }
 }
 
 /// The file and slot to which a block is paged out.

@@ -25,6 +25,7 @@ mod check;
 mod checkpoint;
 mod damage;
 mod link;
+mod loading;
 mod memory;
 mod node_events;
 mod pending_delete;
@@ -289,6 +290,7 @@ impl ReplicatedGroup {
             if !leading.deferred.is_empty() {
                 next = next.min(leading.until_ms);
             }
+            next = next.min(leading.load_due_ms);
             let due_ms = match leading.batch.is_empty() || leading.is_held {
                 true => u64::MAX,
                 false => leading.due_ms,

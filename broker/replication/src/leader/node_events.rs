@@ -68,6 +68,10 @@ impl ReplicatedGroup {
         let mut guard = self.state.lock_for("timers");
         let state = &mut *guard;
         if let Some(leading) = state.leading.as_mut() {
+            if !self.continue_loading(leading, &state.replica, now_ms) {
+                drop(guard);
+                return self.step_down();
+            }
             self.run_deferred(leading, now_ms);
             self.resume_delivery_if_ready(leading, &state.replica, now_ms);
             if !leading.is_backlogged() {

@@ -177,6 +177,7 @@ impl ReplicatedGroup {
             leadership_proven: false,
             awaited: reachable().into_iter().collect(),
             until_ms: u64::MAX,
+            load_due_ms: u64::MAX,
             boots: lives.iter().map(|l| (l.node, l.incarnation)).collect(),
             up_sessions: up.into_iter().collect(),
             dropped_consumers: FxHashMap::default(),

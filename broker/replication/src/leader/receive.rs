@@ -75,9 +75,9 @@ impl ReplicatedGroup {
 
     /// Handles a session's message, or holds it back together with all that follow it.
     ///
-    /// A message is held back while it names a queue that the local metadata lacks, or publishes to
-    /// a queue with a pending `if-empty` delete. Returns `false` if the leader must step down and
-    /// start a new era.
+    /// A message is held back while it names a queue that the local metadata lacks, publishes to a
+    /// queue with a pending `if-empty` delete, or follows a reattach whose messages are being read.
+    /// Returns `false` if the leader must step down and start a new era.
     pub(super) fn accept(
         &self,
         leading: &mut LeaderState,
@@ -113,7 +113,7 @@ impl ReplicatedGroup {
             }
         }
         match leading.peers.get_mut(&session) {
-            Some(peer) if !peer.held_back.is_empty() => {
+            Some(peer) if !peer.held_back.is_empty() || !peer.loading.is_empty() => {
                 peer.held_back.push_back(msg);
                 return true;
             }
@@ -126,7 +126,9 @@ impl ReplicatedGroup {
                 return true;
             }
         }
-        if leading.publishes_to_pending_delete(&msg) {
+        if leading.publishes_to_pending_delete(&msg)
+            || !self.load_settled(leading, session, &msg, now_ms)
+        {
             let peer = leading.peers.entry(session).or_default();
             peer.held_back.push_back(msg);
             return true;
@@ -142,11 +144,27 @@ impl ReplicatedGroup {
         }
         let is_request = !matches!(msg, ToLeader::Claim { .. } | ToLeader::Batch { .. });
         self.handle(leading, replica, session, msg, now_ms);
+        if !is_reattach || self.load_unacked(leading, session, now_ms) {
+            self.advance_reattach(leading, replica, session, is_request, now_ms);
+        }
+        true
+    }
+
+    /// Completes the steps of a session's reattach for which everything has arrived. `is_request`
+    /// says that one of its requests has just been handled.
+    pub(super) fn advance_reattach(
+        &self,
+        leading: &mut LeaderState,
+        replica: &Replica,
+        session: SessionId,
+        is_request: bool,
+        now_ms: u64,
+    ) {
         // A reattach is complete only when the resent batches have arrived. Until then the leader
         // could redeliver messages that those batches settle.
         let complete = leading.peers.get_mut(&session);
         let Some(peer) = complete.filter(|peer| peer.received >= peer.last) else {
-            return true;
+            return;
         };
         peer.asked = peer.asked.saturating_sub(u32::from(is_request));
         // The resent requests must arrive too, or a queue that a client is about to consume from
@@ -163,7 +181,6 @@ impl ReplicatedGroup {
         if has_all_requests {
             self.stop_awaiting_node(leading, replica, session.node, now_ms);
         }
-        true
     }
 
     /// Retries the held-back messages of all sessions. Returns `false` if the leader must step down

@@ -39,6 +39,11 @@ pub(super) struct PeerSession {
     /// Messages blocked behind the first one, which either names a queue that the local metadata
     /// lacks or publishes to a queue with a pending `if-empty` delete.
     pub(super) held_back: VecDeque<ToLeader>,
+    /// Messages that the reattach names and that are not read yet. The session's further messages
+    /// are held back meanwhile.
+    pub(super) loading: VecDeque<(QueueId, std::ops::Range<leveret_queue::Seq>)>,
+    /// Number of the last resent batch whose settles were added to `loading`.
+    pub(super) loaded_batch: u64,
     /// Number of the last batch that contained publishes.
     pub(super) published: u64,
     /// Requests that must see the session's earlier publishes, each with the number of the batch
@@ -93,6 +98,8 @@ pub(super) struct LeaderState {
     /// Deadline for the nodes in `awaited` to reattach their consumers. Once delivery has resumed,
     /// the time at which `deferred` requests run again.
     pub(super) until_ms: u64,
+    /// When the sessions' `loading` continues, or `u64::MAX` if none has any.
+    pub(super) load_due_ms: u64,
     /// The latest known boot number of each node.
     pub(super) boots: FxHashMap<u64, u64>,
     /// The current sessions of the nodes that are not marked down.
