@@ -7,7 +7,7 @@ from pathlib import Path
 
 import methods
 import pytest
-from harness.cluster import ctl
+from harness.cluster import ctl, name_of, rows
 from test_nodes import until
 from wire import BODY, HEADER, METHOD, Broker, Wire, frame
 
@@ -21,10 +21,10 @@ def start(launch, cluster_of):
     """Starts one node or three, and returns them."""
     alone = []
 
-    def nodes(count):
+    def nodes(count, **settings):
         if count > 1:
-            return cluster_of({}).nodes
-        alone.append(launch("backlog").start())
+            return cluster_of(settings).nodes
+        alone.append(launch("backlog", **settings).start())
         return alone
 
     yield nodes
@@ -79,12 +79,18 @@ def disk_reads(nodes, thread=None):
 
 
 def evict_journals(nodes):
-    """Removes the journals from the page cache."""
+    """Removes the journals and their locator files from the page cache."""
     for node in nodes:
-        for path in node.data_dir.rglob("*.journal"):
+        for path in [*node.data_dir.rglob("*.journal"), *node.data_dir.rglob("*.locator")]:
             with open(path, "rb") as file:
                 os.fsync(file.fileno())
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def located_bytes(node):
+    """The bytes of the journal that locator files cover."""
+    names = (path.stem.split("-") for path in (node.data_dir / "journal").glob("*.locator"))
+    return sum(int(end) - int(start) for _, start, end, _ in names)
 
 
 def check_cold_backlog(nodes, each):
@@ -107,15 +113,22 @@ def check_cold_backlog(nodes, each):
     channel = channel_to(nodes[0])
     until(lambda: count(channel, "q7") == each, "the backlog is not back")
 
+    stored = len(queues) * each * size
+    # The last stretch of 16 MiB has no locator file.
+    is_located = stored > 64 << 20
+    if is_located:
+        until(lambda: min(map(located_bytes, nodes)) > stored - (17 << 20), "locator files", SLOW_S)
+
     evict_journals(nodes)
     before, by_readers = disk_reads(nodes), disk_reads(nodes, "reader")
     channel.consume("q7", no_ack=True)
     assert [delivery.body for delivery in channel.deliveries(each, SLOW_S)] == bodies
     read, by_readers = disk_reads(nodes) - before, disk_reads(nodes, "reader") - by_readers
-    stored = len(queues) * each * size
     print(f"{stored} bytes stored, {each * size} delivered, {read} read, {by_readers} of them by the reader threads")
     # A record has the messages of one group, and a node has at least four groups.
     assert read < stored / 2
+    # A message takes a page or two, and the last stretch is walked.
+    assert not is_located or read < each * 8192 + (17 << 20) / 3
     assert by_readers >= read / 2
 
     evict_journals(nodes)
@@ -132,7 +145,7 @@ def test_cold_queue_reads_only_its_own_records(start):
 
 @pytest.mark.parametrize("size", [1, 3])
 def test_large_cold_backlog(start, size):
-    check_cold_backlog(start(size), 500)
+    check_cold_backlog(start(size), 2000)
 
 
 @pytest.mark.parametrize("size", [1, 3])
@@ -170,3 +183,51 @@ def test_large_unacked_set_is_requeued_in_order_and_acknowledged_at_once(start, 
     second.close()
     until(lambda: count(channel, "q") == 1, "the last message is not requeued")
     assert channel.bodies("q") == bodies[-1:]
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_transaction_with_very_many_settles_survives_a_kill(start, size):
+    nodes, total = start(size), 40_000
+    channel = channel_to(nodes[0])
+    for queue in ("q", "out"):
+        channel.declare(queue, durable=True)
+    fill(nodes[0], ([message("q", b"%d" % at) for at in range(first, first + 5000)] for first in range(0, total, 5000)))
+    channel.consume("q")
+    channel.deliveries(total, SLOW_S)
+    channel.call("tx.select")
+    channel.reject(total, requeue=False)
+    channel.ack(total - 2, multiple=True)
+    channel.publish("", "out", b"result", delivery_mode=2)
+    channel.send("tx.commit")
+    channel.expect("tx.commit-ok", timeout=SLOW_S)
+    for node in nodes:
+        node.kill()
+    for node in nodes:
+        node.start(wait=False)
+    for node in nodes:
+        node.wait_serving()
+    channel = channel_to(nodes[0])
+    assert (channel.bodies("q"), channel.bodies("out")) == ([b"%d" % (total - 2)], [b"result"])
+
+
+def test_reattach_of_cold_unacked_messages_reads_on_the_reader_threads(start):
+    nodes, total = start(3, **{"cluster.queue_groups": 1}), 20_000
+    channel_to(nodes[0]).declare("q", durable=True)
+    fill(nodes[0], [[message("q", bytes(2000))] * 2000] * (total // 2000))
+    [queue] = rows(nodes[0], "list_queues", "leader")
+    leader = next(node for node in nodes if name_of(node) == queue["leader"])
+    others = [node for node in nodes if node is not leader]
+    holder = channel_to(others[0])
+    holder.consume("q")
+    holder.deliveries(total, SLOW_S)
+    evict_journals(others)
+    before, by_readers = disk_reads(others), disk_reads(others, "reader")
+    leader.kill()
+    fill(others[0], [[message("q", b"next")]])
+    assert holder.deliveries(1, SLOW_S)[0].body == b"next"
+    read, by_readers = disk_reads(others) - before, disk_reads(others, "reader") - by_readers
+    print(f"{read} bytes read, {by_readers} of them by the reader threads")
+    assert by_readers >= read / 2
+    holder.ack(total + 1, multiple=True)
+    until(lambda: rows(others[1], "list_queues", "messages") == [{"messages": 0}], "the acks count", SLOW_S)
+    leader.start()

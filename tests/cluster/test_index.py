@@ -5,12 +5,16 @@
 
 import os
 import struct
+import subprocess
 import time
 from pathlib import Path
 
 import methods
 import pytest
+from harness.cluster import ctl, equal_mirrors
 from harness.switches import timing_is_checked
+from test_backup import run
+from test_membership import go_on_alone
 from test_nodes import until
 from wire import BODY, HEADER, METHOD, Broker, Wire, frame
 
@@ -134,3 +138,62 @@ def test_index_files_of_a_cluster_serve_a_restart_and_are_replaced_by_a_snapshot
     cluster.start()
     until(lambda: "snapshot received" in first.log(), "a snapshot for the node without index files", SLOW_S)
     check_backlog(second, queues, turns)
+
+
+def fill_index_files(nodes):
+    """Gives the nodes a backlog whose index is in files. Returns the queues and their length."""
+    queues, turns = [f"q{number}" for number in range(400)], 500
+    channel = fill(nodes[0], queues, turns, 200)
+    trickle(channel, nodes[0], 3)
+    for node in nodes:
+        until(lambda node=node: files(node, "index-*"), "index files", SLOW_S)
+    return queues, turns
+
+
+def check(node, *flags, code):
+    done = subprocess.run([node.binary, "check", *flags, node.data_dir], capture_output=True, text=True, timeout=SLOW_S, check=False)
+    assert done.returncode == code, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+@pytest.mark.timeout(600)
+def test_index_files_are_backed_up_and_reset(launch, tmp_path):
+    with launch("index", **SETTINGS).start() as node:
+        queues, turns = fill_index_files([node])
+        node.restart()
+        run(node, "backup", tmp_path / "backup")
+        for verb in ("stop_app", "reset", "start_app"):
+            ctl(node, verb)
+        node.wait_serving()
+        assert not files(node, "index-*") and not list((node.data_dir / "journal").glob("*.locator"))
+        run(node, "restore", tmp_path / "backup")
+        check_backlog(node, queues, turns)
+
+
+@pytest.mark.timeout(600)
+def test_check_finds_a_missing_index_file_and_its_repair_keeps_the_messages(launch):
+    with launch("index", **SETTINGS).start() as node:
+        queues, turns = fill_index_files([node])
+        node.stop()
+        assert "No damage" in check(node, code=0)
+        name = max(files(node, "index-*"))
+        (node.data_dir / "checkpoints" / name).unlink()
+        assert name in check(node, code=65)
+        assert "Repaired" in check(node, "--repair", "--yes", code=0)
+        node.start()
+        check_backlog(node, queues, turns)
+
+
+@pytest.mark.timeout(600)
+def test_last_member_of_a_cluster_goes_on_with_its_index_files(cluster_of):
+    cluster = cluster_of({**SETTINGS, "cluster.queue_groups": 2})
+    first = cluster.nodes[0]
+    queues, turns = fill_index_files(cluster.nodes)
+    equal_mirrors(cluster.nodes)
+    cluster.kill()
+    assert "No damage" in check(first, code=0)
+    first.start(wait=False)
+    go_on_alone(first)
+    first.wait_serving()
+    first.restart()
+    check_backlog(first, queues, turns)

@@ -12,12 +12,12 @@ from pathlib import Path
 
 import pytest
 from harness.authority import Authority
-from harness.cluster import ctl
+from harness.cluster import ctl, name_of, rows
 from harness.management import start
 from harness.options import address
 from harness.servers import free_port
 from methods import encode, encode_properties
-from wire import BODY, HEADER, METHOD, Wire, frame
+from wire import BODY, HEADER, METHOD, Refused, Wire, frame
 
 pytestmark = pytest.mark.leveret_only
 
@@ -234,6 +234,76 @@ def test_many_large_publishes_at_once_complete(launch, name):
         with Growth(server), ThreadPoolExecutor(len(publishers)) as pool:
             list(pool.map(send, publishers))
         assert channel.declare(name, passive=True).message_count == len(publishers)
+
+
+def test_open_transactions_are_counted_and_refused_before_they_raise_the_alarm(launch, name):
+    managed = limited(launch, name, 64)
+    with managed.server as server:
+        first, second, small = (channel_of(server) for _ in range(3))
+        first.declare(name)
+        for channel in (first, second, small):
+            channel.call("tx.select")
+
+        def add(channel, mib):
+            for _ in range(mib * 8):
+                channel.publish("", name, bytes(MIB // 8))
+            channel.qos(0)
+
+        add(first, 24)
+        parts = json.loads(ctl(server, "memory_breakdown", "--formatter", "json"))
+        assert parts["transactions"]["bytes"] >= 24 * MIB
+        with pytest.raises(Refused, match=r"406 .*open transactions of this node are larger than 41943040 bytes"):
+            add(second, 17)
+        small.publish("", name, b"small")
+        for channel in (small, first):
+            channel.call("tx.commit")
+        assert first.declare(name, passive=True).message_count == 1 + 24 * 8
+        assert json.loads(ctl(server, "memory_breakdown", "--formatter", "json"))["transactions"]["bytes"] == 0
+
+
+def test_consumer_that_never_acknowledges_is_paused_when_memory_is_low(launch, name):
+    managed, total = limited(launch, name, 128), 3_000_000
+    with managed.server as server:
+        channel, holder = channel_of(server), channel_of(server)
+        channel.declare(name, durable=True)
+        one = frame(METHOD, 1, encode("basic.publish", {"routing_key": name}))
+        one += frame(HEADER, 1, struct.pack(">HHQ", 60, 0, 1) + encode_properties({"delivery_mode": 2})) + frame(BODY, 1, b"x")
+        channel.wire.sock.settimeout(DEADLINE_S)
+        for _ in range(total // 10_000):
+            channel.wire.send_raw(one * 10_000)
+        wait(lambda: channel.declare(name, passive=True).message_count == total, "the backlog is stored")
+
+        def reads_until(condition):
+            while is_readable(holder.wire.sock):
+                holder.wire.sock.recv(MIB)
+            return condition()
+
+        def ready():
+            return channel.declare(name, passive=True).message_count
+
+        holder.send("basic.consume", queue=name)
+        wait(lambda: reads_until(lambda: "pausing deliveries" in server.log() or ready() == 0), "the deliveries end")
+        wait(lambda: reads_until(lambda: managed.api.get("/health/checks/alarms").status == 200), "no alarm stays")
+        left = ready()
+        print(f"{total - left} unacknowledged messages, {anonymous(server) / MIB:.0f} MiB")
+        assert left > 0
+        holder.ack(0, multiple=True)
+        wait(lambda: reads_until(lambda: ready() < left - 20_000), "the deliveries continue")
+
+
+def test_lists_of_other_nodes_are_passed_on(three, name):
+    """The list of consumers is longer than what a node parses of a peer's answer."""
+    channels = [channel_of(node) for node in three.nodes]
+    channels[0].declare(name)
+    tags = [f"{number:0200}" for number in range(400)]
+    for number, tag in enumerate(tags):
+        channels[number % 3].consume(name, tag)
+    for where in ([], ["--node", name_of(three.nodes[2])]):
+        listed = rows(three.nodes[0], "list_consumers", "queue_name", "consumer_tag", *where)
+        assert sorted(row["consumer_tag"] for row in listed if row["queue_name"] == name) == tags
+        assert len(rows(three.nodes[0], "list_channels", "number", *where)) >= 3
+    for channel in channels:
+        channel.wire.close()
 
 
 def check_listings(launch, name, count):

@@ -231,6 +231,14 @@ impl Consumer {
         self.taken(out.len() - before);
     }
 
+    /// The held messages with delivery numbers in `first..end`.
+    pub fn held_in(&self, first: u64, end: u64) -> impl Iterator<Item = &Hot> {
+        let stragglers = self.stragglers.range(first..end).map(|(_, hot)| hot);
+        let len = self.unacked.len() as u64;
+        let position = |number: u64| number.saturating_sub(self.base).min(len) as usize;
+        stragglers.chain(self.unacked.range(position(first)..position(end)).flatten())
+    }
+
     /// The delivery number from which on `numbers` has at most `max` held messages. It is less than
     /// the end of a range that is not empty, and the start once no held message precedes it.
     pub fn start_of_last(&self, numbers: std::ops::Range<u64>, max: u32) -> u64 {

@@ -1,6 +1,6 @@
 //! Process-wide counters of where heap memory is, for `memory_breakdown`.
 //!
-//! The counters only report. The budget compares the measured memory of the whole process with its
+//! The budget does not use them. It compares the measured memory of the whole process with its
 //! limit, so it also covers memory without a [`Charge`]; see [`crate::Store::memory_tight`].
 
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,9 +17,11 @@ pub enum Area {
     Connections,
     /// Deliveries that were received from queue leaders on other nodes.
     RemoteDeliveries,
+    /// Messages that were published in open transactions.
+    Transactions,
 }
 
-static BYTES: [AtomicUsize; 4] = [const { AtomicUsize::new(0) }; 4];
+static BYTES: [AtomicUsize; 5] = [const { AtomicUsize::new(0) }; 5];
 
 impl Area {
     /// The sum of this area's charges, in bytes.

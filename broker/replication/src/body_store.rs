@@ -104,6 +104,8 @@ impl BodyStore {
                 gauge: Arc::clone(&gauge),
                 limit_bytes: AtomicU64::new(budget_bytes),
                 other_bytes: AtomicU64::new(0),
+                watermark_bytes: AtomicU64::new(u64::MAX),
+                is_critical: AtomicBool::new(false),
             }),
             gauge,
             failed: AtomicBool::new(false),

@@ -161,6 +161,12 @@ impl Channel {
         self.consumers.iter().next().is_some() || self.tags.oldest().is_some()
     }
 
+    /// The number of unacknowledged deliveries, or 0 if a prefetch limit bounds them.
+    pub(crate) fn unlimited_unacked(&self) -> usize {
+        let is_limited = self.prefetch > 0 || self.limiter.as_ref().is_some_and(|l| l.limit() > 0);
+        if is_limited { 0 } else { self.tags.len() }
+    }
+
     /// Marks the channel as closed by the broker.
     pub fn set_closing(&mut self) {
         self.closing = true;

@@ -273,7 +273,8 @@ impl Channel {
         core.counts.received(self.confirm.is_some(), queues.len());
         if let Some(tx) = &mut self.tx {
             let bytes_max = core.node.transaction_bytes_max();
-            return tx.publish(queues, message, mandatory, bytes_max);
+            tx.publish(queues, message, mandatory, bytes_max)?;
+            return tx.account(&core.node);
         }
         let mark = self.confirm.as_mut().map(|tag| {
             *tag += 1;

@@ -5,9 +5,10 @@
 
 use std::sync::Arc;
 
-use leveret_node::Transaction;
 use leveret_node::pending_reply::{Answer, Question};
+use leveret_node::{Node, Transaction};
 use leveret_protocol::method::{TxCommitOk, TxRollbackOk, TxSelectOk};
+use leveret_queue::memory::{Area, Charge};
 use leveret_queue::{NewMessage, Settle, Tags, UnackedRange};
 use leveret_topology::QueueInfo;
 
@@ -35,6 +36,9 @@ pub struct Tx {
     returns: Vec<Unroutable>,
     bytes: usize,
     published: u64,
+    /// The memory of `returns`.
+    return_bytes: usize,
+    charge: Option<Charge>,
 }
 
 impl Tx {
@@ -59,6 +63,7 @@ impl Tx {
         }
         if queues.is_empty() {
             if mandatory {
+                self.return_bytes += body + message.properties.len() + MESSAGE_OVERHEAD;
                 self.returns.push(Unroutable {
                     exchange: message.exchange.to_vec(),
                     routing_key: message.routing_key.to_vec(),
@@ -72,6 +77,24 @@ impl Tx {
             return Err(Fault::precondition("transaction of too many queues"));
         }
         Ok(())
+    }
+
+    /// Counts the transaction's messages among those of all open transactions.
+    ///
+    /// # Errors
+    /// Together they exceed the node's limit.
+    pub fn account(&mut self, node: &Node) -> Result<(), Fault> {
+        let bytes = self.transaction.bytes() as usize + self.return_bytes;
+        let charge = self
+            .charge
+            .get_or_insert_with(|| Charge::new(Area::Transactions, 0));
+        charge.set(bytes);
+        node.check_open_transactions(bytes).map_err(|limit| {
+            Fault::precondition(format!(
+                "the open transactions of this node are larger than {limit} bytes together; \
+                 commit more often, or raise the memory watermark"
+            ))
+        })
     }
 
     /// Returns the numbers of uncommitted publishes and settlements.

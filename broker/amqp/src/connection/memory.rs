@@ -1,5 +1,5 @@
-//! Counts the buffers of a connection, frees those that are empty, and reserves memory for large
-//! bodies.
+//! The memory of a connection: counts and frees its buffers, reserves memory for large bodies, and
+//! limits its unacknowledged deliveries.
 
 use leveret_protocol::content::ContentHeaderRef;
 use leveret_protocol::frame::BODY;
@@ -10,8 +10,31 @@ use super::{Connection, RouteCache};
 
 /// A body of this size or larger needs a reservation.
 const RESERVED_BYTES_MIN: u64 = 256 << 10;
+/// Unacknowledged deliveries without a prefetch limit at which a connection gets no more, while
+/// memory is critical.
+const UNACKED_MAX: usize = 16 * 1024;
 
 impl Connection {
+    /// Whether deliveries must wait for acknowledgements or free memory. Each unacknowledged
+    /// message takes memory that cannot move to disk, so one consumer could exhaust it.
+    #[inline]
+    pub(super) fn holds_too_many(&mut self) -> bool {
+        if !self.core.node.bodies().memory_budget().is_critical() {
+            return false;
+        }
+        let channels = self.channels.iter().flatten();
+        let unacked: usize = channels.map(|channel| channel.unlimited_unacked()).sum();
+        if unacked >= UNACKED_MAX && !std::mem::replace(&mut self.is_pause_logged, true) {
+            tracing::warn!(
+                connection = self.log_name(),
+                unacked,
+                "pausing deliveries to a connection with many unacknowledged messages, because \
+                 memory is low. Set a prefetch count for its consumers"
+            );
+        }
+        unacked >= UNACKED_MAX
+    }
+
     /// Updates the connection's part of the memory breakdown. The task calls this before it sleeps,
     /// with the capacity of its own `input_bytes`. A memory alarm wakes every connection, and each
     /// then frees its empty buffers.

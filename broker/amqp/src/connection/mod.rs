@@ -116,6 +116,8 @@ pub struct Connection {
     charge: Charge,
     /// The channel and size of a large body for which the connection awaits a reservation.
     awaited_body: Option<(u16, u64)>,
+    /// A pause of its deliveries for lack of memory has been logged.
+    is_pause_logged: bool,
 }
 
 impl Connection {
@@ -144,6 +146,7 @@ impl Connection {
             confirmed_input: false,
             skipped_outbox: false,
             awaited_body: None,
+            is_pause_logged: false,
             charge: Charge::new(Area::Connections, 0),
         }
     }
@@ -328,7 +331,8 @@ impl Connection {
         // only once its consume-ok is sent.
         let can_deliver = self.phase == Phase::Running
             && self.core.output_bytes() < DELIVER_BYTES_MAX
-            && self.core.asked.is_empty();
+            && self.core.asked.is_empty()
+            && !self.holds_too_many();
         self.skipped_outbox = !can_deliver;
         if can_deliver {
             self.deliver();

@@ -351,7 +351,10 @@ impl Memory {
         Ok(parts.map(|parts| {
             let bytes = |part: &str| parts[part]["bytes"].as_u64().unwrap_or(0);
             Memory {
-                bodies: bytes("message_bodies") + bytes("read_ahead") + bytes("remote_deliveries"),
+                bodies: bytes("message_bodies")
+                    + bytes("read_ahead")
+                    + bytes("remote_deliveries")
+                    + bytes("transactions"),
                 queues: bytes("queues"),
                 index: bytes("queue_index"),
                 connections: bytes("connections"),

@@ -4,6 +4,7 @@
 //! caller, which runs it after the lock is released.
 
 mod checkpoint;
+mod commit;
 mod compaction;
 mod operations;
 mod submit;
@@ -19,7 +20,7 @@ use leveret_replication::BodyStore;
 use leveret_replication::slices::{TimedGuard, TimedMutex};
 use leveret_storage::AppendError;
 use leveret_trace::Tracing;
-use parking_lot::{MappedMutexGuard, MutexGuard};
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 pub(crate) use self::checkpoint::replay;
 pub(crate) use self::compaction::Pages;
@@ -37,6 +38,9 @@ struct State {
 pub struct QueueGroup {
     id: GroupId,
     state: TimedMutex<State>,
+    /// Held while a transaction's logged settles are applied in slices, because a checkpoint must
+    /// not cover a part of them. It is taken before `state`.
+    sliced_commit: Mutex<()>,
     store: Arc<BodyStore>,
     gauge: Arc<MemoryGauge>,
     tracing: Arc<Tracing>,
@@ -72,6 +76,7 @@ impl QueueGroup {
                     effects,
                 },
             ),
+            sliced_commit: Mutex::new(()),
             store,
             gauge,
             tracing,

@@ -5,11 +5,30 @@ use leveret_queue::SettleRange;
 /// The most messages in one slice.
 pub(super) const MESSAGES_MAX: u32 = 32 * 1024;
 
+/// The number of messages in `settles`.
+#[inline]
+pub(super) fn count(settles: &[SettleRange]) -> u64 {
+    let counts = settles.iter().map(|settle| u64::from(settle.range.count));
+    counts.sum()
+}
+
+/// Sorts `settles` by consumer and delivery, and joins adjacent ranges.
+pub(super) fn join(settles: &mut Vec<SettleRange>) {
+    settles.sort_unstable_by_key(|s| (s.queue, s.range.slot.key(), s.range.first));
+    settles.dedup_by(|next, last| {
+        let follows = last.range.first + u64::from(last.range.count) == next.range.first;
+        let is_alike =
+            (last.queue, last.range.slot, last.how) == (next.queue, next.range.slot, next.how);
+        let sum = last.range.count.checked_add(next.range.count);
+        let joined = sum.filter(|_| follows && is_alike);
+        joined.map(|sum| last.range.count = sum).is_some()
+    });
+}
+
 /// Whether `settles` are too many for one slice.
 #[inline]
 pub(super) fn are_many(settles: &[SettleRange]) -> bool {
-    let counts = settles.iter().map(|settle| u64::from(settle.range.count));
-    counts.sum::<u64>() > u64::from(MESSAGES_MAX)
+    count(settles) > u64::from(MESSAGES_MAX)
 }
 
 /// Splits `settles` into slices, in order. A range for which `stays_whole` holds is not divided.
@@ -43,6 +62,32 @@ mod tests {
     use leveret_queue::{ConsumerSlot, Settle, UnackedRange};
 
     use super::*;
+
+    #[test]
+    fn only_adjacent_settles_of_one_consumer_and_kind_are_joined() {
+        let one = |(key, how, first)| SettleRange {
+            queue: 1,
+            how,
+            range: UnackedRange {
+                slot: ConsumerSlot::from_key(key),
+                first,
+                count: 1,
+            },
+        };
+        let (ack, drop) = (Settle::Ack, Settle::Drop);
+        let given = [
+            (1, ack, 2),
+            (2, ack, 7),
+            (1, ack, 1),
+            (1, drop, 3),
+            (1, ack, 6),
+            (1, ack, 4),
+        ];
+        let mut settles = Vec::from(given.map(one));
+        join(&mut settles);
+        let ranges = settles.iter().map(|s| (s.range.first, s.range.count));
+        assert!(ranges.eq([(1, 2), (3, 1), (4, 1), (6, 1), (7, 1)]));
+    }
 
     #[test]
     fn slices_are_full_and_cover_the_ranges_in_order() {

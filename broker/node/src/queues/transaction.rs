@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use leveret_cluster::{GroupId, Notify};
+use leveret_queue::memory::Area;
 use leveret_queue::{EntryBuilder, NewMessage, Settle, SettleRange, UnackedRange};
+use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_replication::session::Refused;
 use leveret_storage::{AppendError, Location};
 use leveret_topology::QueueInfo;
@@ -14,6 +16,7 @@ use parking_lot::Mutex;
 use crate::Node;
 use crate::pending_reply::{Answer, PendingReply};
 use crate::queues::local::QueueGroup;
+use crate::queues::settle_slices;
 
 /// The part of a transaction that belongs to one group.
 #[derive(Debug, Default)]
@@ -73,7 +76,7 @@ impl Transaction {
     }
 
     /// The total size of the published entries.
-    fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         let entries = self.parts.values().filter_map(|part| part.entry.as_ref());
         entries.map(|entry| entry.len() as u64).sum()
     }
@@ -108,6 +111,28 @@ impl Node {
         }
     }
 
+    /// Checks that the node's open transactions fit into memory, after one has grown to `bytes`.
+    ///
+    /// They cannot move to disk, and a memory alarm would block the commits that free them. Large
+    /// ones are refused first, so that they cannot keep out the small ones.
+    ///
+    /// # Errors
+    /// Returns the limit in bytes that they exceed.
+    #[inline]
+    pub fn check_open_transactions(&self, bytes: usize) -> Result<(), u64> {
+        /// The limit under a very low watermark.
+        const LIMIT_MIN: u64 = 16 << 20;
+        /// The size from which a transaction counts as large.
+        const LARGE_BYTES: usize = 1 << 20;
+        let open = Area::Transactions.bytes() as u64;
+        if open <= LIMIT_MIN {
+            return Ok(());
+        }
+        let eighths = if bytes < LARGE_BYTES { 6 } else { 5 };
+        let limit = LIMIT_MIN.max(self.bodies().memory_budget().watermark() / 8 * eighths);
+        if open <= limit { Ok(()) } else { Err(limit) }
+    }
+
     /// Commits to local groups atomically: locks the groups in ascending order, appends their
     /// records to the journal as one unit, then applies them.
     ///
@@ -137,6 +162,25 @@ impl Node {
         reply: &Arc<PendingReply>,
     ) -> Option<Answer> {
         transaction.set_time(now_ms);
+        let parts = transaction.parts.values();
+        let settles: usize = parts.map(|part| part.settles.len()).sum();
+        if settles <= settle_slices::MESSAGES_MAX as usize {
+            return self.commit_now(transaction, now_ms, reply);
+        }
+        run_blocking(LONG_BYTES, || {
+            for part in transaction.parts.values_mut() {
+                settle_slices::join(&mut part.settles);
+            }
+            self.commit_now(transaction, now_ms, reply)
+        })
+    }
+
+    fn commit_now(
+        self: &Arc<Self>,
+        transaction: Transaction,
+        now_ms: u64,
+        reply: &Arc<PendingReply>,
+    ) -> Option<Answer> {
         if self.cluster().is_some() {
             self.commit_replicated(transaction, reply);
             return None;

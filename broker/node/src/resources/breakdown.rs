@@ -20,6 +20,7 @@ impl Node {
             ("message_bodies", bodies),
             ("read_ahead", Area::ReadAhead.bytes()),
             ("remote_deliveries", Area::RemoteDeliveries.bytes()),
+            ("transactions", Area::Transactions.bytes()),
             ("connections", Area::Connections.bytes()),
             ("other", usize::MAX),
         ];

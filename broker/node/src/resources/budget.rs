@@ -63,6 +63,12 @@ impl Sampler {
         }
         let before = std::mem::replace(&mut self.used, anonymous_bytes());
         node.bodies().set_process_bytes(self.used);
+        let watermark = node.limits().memory_bytes();
+        if node.bodies().memory_budget().compare(self.used, watermark) {
+            for connection in node.connections().list() {
+                connection.outbox.wake();
+            }
+        }
         node.incoming.wake_waiters();
         let is_raised = node.alarms().memory();
         let interval = match is_raised {
@@ -70,7 +76,7 @@ impl Sampler {
             false => self.alarm_interval,
         };
         // Far above the watermark, the process may be killed before the next regular check.
-        let is_urgent = !is_raised && self.used / 5 * 4 > node.limits().memory_bytes();
+        let is_urgent = !is_raised && self.used / 5 * 4 > watermark;
         if is_urgent || self.checked.is_none_or(|at| at.elapsed() >= interval) {
             node.check_memory();
             self.checked = Some(Instant::now());

@@ -7,8 +7,8 @@ use super::{Effects, GetResult, Lead, MOVED_AT_ONCE, Machine};
 use crate::consumer::UnackedRange;
 use crate::entry::SETTLED_ACKED;
 use crate::{
-    ConsumerSlot, ConsumerSpec, DeadReason, Limiter, Location, QueueId, Seq, Standing, Store,
-    Waiter,
+    ConsumerSlot, ConsumerSpec, DeadReason, EntryBuilder, Limiter, Location, QueueId, Seq,
+    SettleRange, Standing, Store, Waiter,
 };
 
 /// How a held message is settled.
@@ -204,6 +204,29 @@ impl Machine {
             queue.settle(held, how, ctx);
             queue.run(ctx);
         });
+    }
+
+    /// Adds to `entry` the removals that [`Machine::settle`] would log for `settle`, and changes
+    /// nothing. A replay ignores them when they are logged a second time.
+    pub fn record_settle(&mut self, settle: &SettleRange, entry: &mut EntryBuilder) {
+        let Some(queue) = self.queues.get_mut(&settle.queue) else {
+            return;
+        };
+        let removes = match settle.how {
+            Settle::Ack => true,
+            // A dead letter is settled when it has reached its targets.
+            Settle::Drop => !queue.settings.dead_letter,
+            Settle::Requeue => false,
+        };
+        let UnackedRange { slot, first, count } = settle.range;
+        let consumer = queue.consumers.find(slot);
+        let Some(consumer) = consumer.filter(|_| removes && queue.stream.is_none()) else {
+            return;
+        };
+        let held = consumer.held_in(first, first.saturating_add(count.into()));
+        for hot in held.filter(|hot| hot.location.is_journaled()) {
+            entry.settle(settle.queue, SETTLED_ACKED, hot.seq, hot.size);
+        }
     }
 
     /// Settles messages by their numbers in the queue, wherever they are: with the consumer `slot`, or waiting. What another

@@ -214,3 +214,95 @@ fn purge_logs_one_range_between_unacked_messages() {
     );
     assert_eq!(node.drain(Q), held);
 }
+
+#[test]
+fn loaded_messages_are_settled_without_waiting_for_the_disk() {
+    let mut node = cold(durable(), 2000);
+    let mut ranges = std::collections::VecDeque::from([(Q, 101..1501), (Q, 1700..1701)]);
+    while !ranges.is_empty() {
+        node.now += 1;
+        node.call(|m, now, s, e| m.load(&mut ranges, now, s, e));
+    }
+    let items = [(101, 1400), (1700, 1)].map(|(first, count)| leveret_queue::SeqRange {
+        number: 0,
+        first,
+        count,
+    });
+    let settle = node.call(|m, now, s, e| m.settle_seqs(Q, None, &items, Settle::Ack, now, s, e));
+    assert_eq!(settle.0, 1401);
+    let link = FakeLink::new(usize::MAX);
+    attach(&mut node, spec(&link, 1));
+    run_timers(&mut node);
+    let rest = (0..100).chain(1500..2000).filter(|id| *id != 1699);
+    assert_eq!(ids(&link), Vec::from_iter(rest));
+    assert_never_waited(&node);
+}
+
+#[test]
+fn recorded_settles_replay_alone_and_together_with_their_application() {
+    let mut node = node(durable());
+    publish(&mut node, 300, |_| 0);
+    let slot = attach(&mut node, spec(&FakeLink::new(usize::MAX), 1));
+    let range = |first, count| UnackedRange { slot, first, count };
+    let (mut entry, queue) = (EntryBuilder::default(), Q);
+    let settles = [
+        (Settle::Ack, range(1, 100)),
+        (Settle::Requeue, range(101, 50)),
+    ];
+    for (how, range) in settles.into_iter().chain([(Settle::Drop, range(201, 100))]) {
+        let settle = leveret_queue::SettleRange { queue, how, range };
+        node.machine.record_settle(&settle, &mut entry);
+    }
+    let logged = node.store.append(&entry.finish(None));
+    node.log.push(logged);
+    let left = |node: &Node| {
+        let (machine, _) = node.rebuild(false, node.log.len(), true);
+        let depth = machine.queue(Q).expect("declared").depth();
+        (depth.ready, depth.ready_bytes)
+    };
+    assert_eq!(left(&node), (100, 800));
+    node.call(|m, now, s, e| m.ack(Q, &[range(1, 60)], now, s, e));
+    assert_eq!(left(&node), (100, 800));
+}
+
+/// An index file whose blocks reach the page cache only after they have been asked for.
+struct ColdFile(Vec<(std::sync::Arc<[u8]>, std::sync::atomic::AtomicBool)>);
+
+impl leveret_queue::BlockFile for ColdFile {
+    fn read(&self, slot: u32) -> std::sync::Arc<[u8]> {
+        let (bytes, is_cached) = &self.0[slot as usize];
+        assert!(
+            is_cached.load(SeqCst),
+            "block {slot} was read from the disk"
+        );
+        bytes.clone()
+    }
+
+    fn is_cached(&self, slot: u32) -> bool {
+        self.0[slot as usize].1.swap(true, SeqCst)
+    }
+}
+
+#[test]
+fn cold_index_blocks_are_not_waited_for() {
+    let mut node = node(Settings {
+        max_priority: 1,
+        ..durable()
+    });
+    publish(&mut node, 4000, |id| (id % 2) as u8);
+    node.crash(false, true);
+    for level in &node.machine.snapshot()[0].1.levels {
+        let blocks = level.blocks().map(|block| (block.bytes(), false.into()));
+        let file = std::sync::Arc::new(ColdFile(blocks.collect()));
+        assert!(file.0.len() > 2);
+        for (slot, block) in (0..).zip(level.blocks()) {
+            block.page_out(file.clone(), slot);
+        }
+    }
+    node.store.cold.store(true, SeqCst);
+    let link = FakeLink::new(usize::MAX);
+    attach(&mut node, spec(&link, 1));
+    run_timers(&mut node);
+    let order = (1..4000).step_by(2).chain((0..4000).step_by(2));
+    assert_eq!(ids(&link), Vec::from_iter(order));
+}

@@ -17,11 +17,12 @@ impl Reclaim for QueueGroup {
     }
 
     fn snapshot(&self) -> Snapshot {
+        let no_commit = self.sliced_commit.lock();
         let state = self.state.lock();
         let frozen = state.machine.freeze();
         let covers = state.log.journal().end();
         let next_index = state.log.next_index();
-        drop(state);
+        drop((state, no_commit));
         let queues = frozen.into_states();
         let mut live = BTreeMap::new();
         for (id, queue) in &queues {

@@ -1,4 +1,4 @@
-//! Publishes, settles and transactions of a local group.
+//! Publishes and settles of a local group.
 //!
 //! `submit` is the hot path. Under the group's lock it admits an entry, logs it, applies it and
 //! logs the settlements that the apply caused.
@@ -9,13 +9,12 @@ use leveret_queue::{EntryBuf, EntryBuilder, Location, SettleRange};
 use leveret_replication::BodyStore;
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_replication::slices::TimedGuard;
-use leveret_storage::{AppendError, Journal};
+use leveret_storage::AppendError;
 
 use super::{QueueGroup, State};
 use crate::Node;
 use crate::queues::follow_up::FollowUp;
 use crate::queues::settle_slices;
-use crate::queues::transaction::{Committed, Part};
 
 /// The result of submitting an entry to a local group.
 #[derive(Debug, Default)]
@@ -85,7 +84,7 @@ impl QueueGroup {
         Ok((submitted, self.finish(guard)))
     }
 
-    fn apply(
+    pub(super) fn apply(
         state: &mut State,
         store: &BodyStore,
         entry: &Arc<EntryBuf>,
@@ -102,7 +101,7 @@ impl QueueGroup {
         }
     }
 
-    fn settle(state: &mut State, store: &BodyStore, range: &SettleRange, now_ms: u64) {
+    pub(super) fn settle(state: &mut State, store: &BodyStore, range: &SettleRange, now_ms: u64) {
         let (machine, effects) = (&mut state.machine, &mut state.effects);
         let SettleRange { queue, how, range } = *range;
         machine.settle(queue, &[range], how, now_ms, store, effects);
@@ -130,61 +129,8 @@ impl QueueGroup {
         last
     }
 
-    /// Commits a transaction across groups. `parts` must be in ascending order of group id.
-    ///
-    /// # Errors
-    /// Returns an error if the journal is poisoned. No publish was applied.
-    pub(in crate::queues) fn commit(
-        parts: Vec<(&QueueGroup, Part)>,
-        journal: &Journal,
-        now_ms: u64,
-    ) -> Result<(Committed, FollowUp), AppendError> {
-        let mut committed = Committed::default();
-        // On a full disk, a transaction that only settles is left to the next checkpoint, like
-        // settlements outside a transaction.
-        let publishes = parts.iter().any(|(_, part)| part.entry.is_some());
-        let is_logged = publishes || journal.has_last_room(0);
-        let mut records = Vec::new();
-        let mut ready = Vec::with_capacity(parts.len());
-        for (group, part) in parts {
-            let mut guard = group.state.lock_for("transaction");
-            let state = &mut *guard;
-            for range in &part.settles {
-                Self::settle(state, &group.store, range, now_ms);
-            }
-            let mut entry = part.entry.unwrap_or_default();
-            let outcome =
-                state
-                    .machine
-                    .admit(&mut entry, now_ms, &*group.store, &mut state.effects);
-            committed.refused |= !outcome.refused.is_empty();
-            // The settlements are part of the same atomic journal unit.
-            for settled in state.effects.take_journal().filter(|_| is_logged) {
-                let settled = settled.finish(None).to_bytes();
-                records.push((group.id, state.log.take_index(), settled));
-            }
-            let record = entry.is_durable().then_some(records.len());
-            let entry = entry.finish(Some(group.gauge.clone()));
-            if record.is_some() {
-                records.push((group.id, state.log.take_index(), entry.to_bytes()));
-            }
-            ready.push((group, guard, entry, record));
-        }
-        let locations = journal.append_unit(records, true)?;
-        committed.at = locations.last().copied();
-        let mut follow_up = FollowUp::default();
-        for (group, mut guard, entry, record) in ready {
-            let at = record.and_then(|record| locations.get(record));
-            let location = at.map_or(Location::NONE, |at| Location(at.to_u64()));
-            Self::apply(&mut guard, &group.store, &entry, location, now_ms);
-            group.trace_entry(group.tracing.has_watches().then_some(entry), now_ms);
-            follow_up.merge(group.finish(guard));
-        }
-        Ok((committed, follow_up))
-    }
-
     /// Reports an applied entry to message tracing.
-    fn trace_entry(&self, entry: Option<Arc<EntryBuf>>, now_ms: u64) {
+    pub(super) fn trace_entry(&self, entry: Option<Arc<EntryBuf>>, now_ms: u64) {
         if let Some(entry) = entry {
             self.tracing.entry(self.id, None, &entry, now_ms);
         }
