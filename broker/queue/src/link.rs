@@ -192,6 +192,12 @@ pub trait Store: Send + Sync {
     /// Whether the memory budget is exceeded: new waiting messages go to disk.
     fn memory_tight(&self) -> bool;
 
+    /// Whether every node that may lead next knows that a queue with a delivery limit logs each
+    /// count when it delivers. Release 0.1.0 would count such a delivery twice.
+    fn counts_deliveries_ahead(&self) -> bool {
+        true
+    }
+
     /// Counts the dead letters of all queues that are under way; without it only each queue has a bound.
     fn under_way(&self) -> Option<&Arc<UnderWay>> {
         None

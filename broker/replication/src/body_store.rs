@@ -12,6 +12,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use leveret_cluster::log::compactor::{Compactable, Compactor};
 use leveret_cluster::reclaim::{LIVE_SHARE, Live, RELOCATE_BYTES_MAX, ReclaimError};
+use leveret_cluster::version::V3;
 use leveret_queue::entry::MemoryGauge;
 use leveret_queue::{
     EntryBuilder, Location, Message, QueueId, QueueState, Seq, Store, StoreError, Stored, UnderWay,
@@ -50,6 +51,8 @@ pub struct BodyStore {
     pins: Pins,
     pub(crate) reader: Reader,
     index: IndexStore,
+    /// Caches that [`Store::counts_deliveries_ahead`] holds, which never ends.
+    counts_ahead: AtomicBool,
 }
 
 /// What was written to one pager segment. A message counts once for each queue that holds it.
@@ -109,6 +112,7 @@ impl BodyStore {
             }),
             gauge,
             failed: AtomicBool::new(false),
+            counts_ahead: AtomicBool::new(false),
             fatal,
             read_failures: ReadFailures::default(),
             paged: Mutex::default(),
@@ -332,6 +336,19 @@ impl BodyStore {
 }
 
 impl Store for BodyStore {
+    fn counts_deliveries_ahead(&self) -> bool {
+        if self.counts_ahead.load(Ordering::Relaxed) {
+            return true;
+        }
+        let Some(store) = self.index.store() else {
+            return true;
+        };
+        // A member at data version 3 has no peer of release 0.1.0.
+        let counts = !store.mode().clustered || store.data_version() >= V3;
+        self.counts_ahead.fetch_or(counts, Ordering::Relaxed);
+        counts
+    }
+
     fn under_way(&self) -> Option<&Arc<UnderWay>> {
         Some(&self.under_way)
     }

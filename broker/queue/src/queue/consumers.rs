@@ -250,7 +250,10 @@ impl Queue {
             got.sort_unstable_by_key(|hot| hot.seq);
             let mut got = got.drain(..).peekable();
             for seq in stretch {
-                let hot = got.next_if(|hot| hot.seq == *seq);
+                let mut hot = got.next_if(|hot| hot.seq == *seq);
+                if let Some(hot) = &mut hot {
+                    self.uncount_delivery(hot, ctx);
+                }
                 numbers.push(hot.and_then(|hot| self.hold_again(slot, hot)));
             }
         }
@@ -258,7 +261,6 @@ impl Queue {
     }
 
     pub(super) fn hold_again(&mut self, slot: ConsumerSlot, mut hot: Hot) -> Option<u64> {
-        self.uncount_delivery(&mut hot);
         let consumer = self.consumers.find(slot)?;
         if let Some(limiter) = &consumer.spec.limiter {
             limiter.occupy(1);

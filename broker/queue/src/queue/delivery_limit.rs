@@ -4,6 +4,7 @@
 //! with a limit therefore logs the next count when it delivers. The next leader, or the restarted
 //! node, reads that count for each message, and takes it back if the consumer still holds the
 //! message. The delivery does not wait for the log, so a crash right after it can miss one count.
+//! A cluster does this only once its upgrade is finalized.
 
 use super::dead::marked;
 use super::{Ctx, Queue};
@@ -16,10 +17,15 @@ impl Queue {
         hot.returns.saturating_add(u32::from(is_limited))
     }
 
+    #[inline]
+    fn counts_ahead(&self, ctx: &Ctx<'_>) -> bool {
+        self.settings.delivery_limit.is_some() && ctx.store.counts_deliveries_ahead()
+    }
+
     /// Logs a delivery in a queue with a limit.
     #[inline]
     pub fn log_delivery(&self, hot: &Hot, ctx: &mut Ctx<'_>) {
-        if self.settings.delivery_limit.is_some() && hot.location.is_journaled() {
+        if self.counts_ahead(ctx) && hot.location.is_journaled() {
             let count = (hot.seq, self.returns_if_lost(hot));
             ctx.effects.make_room();
             ctx.effects.journal.returned(self.id, &[count]);
@@ -28,8 +34,8 @@ impl Queue {
     }
 
     /// Takes back the logged count of a message whose consumer has reattached.
-    pub(super) fn uncount_delivery(&self, hot: &mut Hot) {
-        if self.settings.delivery_limit.is_some() && marked(hot.returns).is_none() {
+    pub(super) fn uncount_delivery(&self, hot: &mut Hot, ctx: &Ctx<'_>) {
+        if self.counts_ahead(ctx) && marked(hot.returns).is_none() {
             hot.returns = hot.returns.saturating_sub(1);
         }
     }

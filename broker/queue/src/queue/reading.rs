@@ -127,6 +127,10 @@ impl Store for Bounded<'_> {
         self.store.release(location, count);
     }
 
+    fn counts_deliveries_ahead(&self) -> bool {
+        self.store.counts_deliveries_ahead()
+    }
+
     fn memory_tight(&self) -> bool {
         self.store.memory_tight()
     }

@@ -42,6 +42,8 @@ struct Disk {
 pub struct FakeStore {
     disk: Mutex<Disk>,
     pub tight: AtomicBool,
+    /// A node of release 0.1.0 may lead next.
+    pub has_old_peers: AtomicBool,
     pub fail_read: AtomicBool,
     pub fail_page: AtomicBool,
     /// Records that reads stepped over or read.
@@ -249,6 +251,10 @@ impl Store for FakeStore {
             disk.pages
                 .retain(|at, _| Location(*at).segment() != segment);
         }
+    }
+
+    fn counts_deliveries_ahead(&self) -> bool {
+        !self.has_old_peers.load(Ordering::SeqCst)
     }
 
     fn memory_tight(&self) -> bool {

@@ -102,7 +102,7 @@ impl IndexStore {
         }
     }
 
-    fn store(&self) -> Option<Arc<LogStore>> {
+    pub(crate) fn store(&self) -> Option<Arc<LogStore>> {
         self.store.get()?.upgrade()
     }
 
