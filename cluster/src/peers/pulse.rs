@@ -40,6 +40,8 @@ const BUSY_FOR_MS: u64 = 2000;
 const SAMPLES: usize = 8;
 /// How long the duration of the last sync counts on an idle disk.
 const SYNC_EXPIRY_MS: u64 = 30_000;
+/// The disk counts as idle this long after a pulse last found it syncing.
+const SYNC_IDLE_MS: u64 = 250;
 /// Sync time and round trip from which the log reports them. It reports again only after they have
 /// fallen below half of this.
 const NOTABLE_SYNC: Duration = Duration::from_secs(1);
@@ -53,6 +55,7 @@ pub(super) struct Own {
     workers_ran_ms: AtomicU64,
     busy_until_ms: AtomicU64,
     sync_us: AtomicU64,
+    syncing_until_ms: AtomicU64,
 }
 
 impl Own {
@@ -167,6 +170,11 @@ impl SyncMeter {
         let is_recent = now_ms < self.latest.0 + SYNC_EXPIRY_MS;
         (in_progress_ms * 1000).max(if is_recent { self.latest.1 } else { 0 })
     }
+
+    /// Whether the sample at `now_ms` found a sync that had just completed or was awaited.
+    fn is_syncing(&self, now_ms: u64) -> bool {
+        self.latest.0 == now_ms || self.waiting_ms.is_some()
+    }
 }
 
 /// Whether one worker has been inside the same task since the last call. The other workers may run
@@ -222,6 +230,10 @@ async fn send_pulses(peers: Peers, store: Weak<LogStore>) {
             let counted = (stats.syncs, stats.sync_us.sum);
             let sync_us = meter.sample(counted, store.flushes().awaits_sync(), now_ms);
             inner.own.sync_us.store(sync_us, Relaxed);
+            if meter.is_syncing(now_ms) {
+                let until_ms = now_ms + SYNC_IDLE_MS;
+                inner.own.syncing_until_ms.store(until_ms, Relaxed);
+            }
         }
         let own = inner.timings().1;
         let (kind, body) = match inner.versions.own().min >= V3 {
@@ -310,6 +322,13 @@ impl Peers {
     pub fn timings(&self) -> Timings {
         self.0.timings().0
     }
+
+    /// This node's sync time, unless its disk is idle.
+    pub fn current_sync(&self) -> Option<Duration> {
+        let own = &self.0.own;
+        let is_syncing = self.0.clock() < own.syncing_until_ms.load(Relaxed);
+        is_syncing.then(|| Duration::from_micros(own.sync_us.load(Relaxed)))
+    }
 }
 
 #[cfg(test)]
@@ -321,8 +340,10 @@ mod tests {
         let mut meter = SyncMeter::default();
         assert_eq!(meter.sample((10, 5000), true, 200), 500);
         assert_eq!(meter.sample((10, 5000), true, 3200), 3_000_000);
+        assert!(meter.is_syncing(3200));
         assert_eq!(meter.sample((11, 4_005_000), true, 4200), 4_000_000);
         assert_eq!(meter.sample((11, 4_005_000), false, 9000), 4_000_000);
+        assert!(!meter.is_syncing(9000));
         assert_eq!(meter.sample((11, 4_005_000), false, 34_200), 0);
         assert_eq!(meter.sample((13, 4_006_000), false, 34_400), 500);
     }

@@ -13,7 +13,7 @@ use leveret_cluster::peers::Peers;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
-use super::slow::{DISK_MARGIN_US, LINK_MARGIN_US, Probation, SyncMeter, compare};
+use super::slow::{DISK_MARGIN_US, LINK_MARGIN_US, Probation, ReportedLatency, compare};
 use super::{decode_words, encode_words};
 use crate::Node;
 use crate::cluster::ClusterNode;
@@ -90,7 +90,7 @@ fn probe_disk(dir: &Path) -> io::Result<u64> {
 
 /// The state of the measurements between samples.
 pub(super) struct LatencyWatch {
-    meter: SyncMeter,
+    reported: ReportedLatency,
     probe: Option<JoinHandle<io::Result<u64>>>,
     disk: Probation,
     link: Probation,
@@ -99,7 +99,7 @@ pub(super) struct LatencyWatch {
 impl Default for LatencyWatch {
     fn default() -> Self {
         LatencyWatch {
-            meter: SyncMeter::default(),
+            reported: ReportedLatency::default(),
             probe: None,
             disk: Probation::default(),
             link: Probation::for_link(),
@@ -126,7 +126,7 @@ impl LatencyWatch {
         }
         let before = self.slowness();
 
-        let (latencies, sync_us) = (&cluster.health.latencies, self.measure_disk(node));
+        let (latencies, sync_us) = (&cluster.health.latencies, self.measure_disk(cluster, node));
         let reports = peers.iter().filter_map(|id| latencies.report(*id));
         let theirs = reports.map(|report| report.sync_us).collect();
         let disk = compare(sync_us, theirs, voters.len(), DISK_MARGIN_US);
@@ -147,32 +147,24 @@ impl LatencyWatch {
         log_change("disk", before.disk, now.disk, sync_us);
         log_change("link", before.link, now.link, round_trip_us);
         let flags = u64::from(now.disk) | (u64::from(now.link) << 1);
-        let body = encode_words(&[self.meter.reported_us(), flags]);
+        let body = encode_words(&[self.reported.observe(sync_us), flags]);
         latencies.receive(cluster.id(), &body);
         cluster.broadcast(kind::LATENCY, METADATA_GROUP, &body);
     }
 
     /// The disk's latency. An idle disk is probed, but only while it is suspected or slow.
-    fn measure_disk(&mut self, node: &Node) -> Option<u64> {
-        let journal = node.store().journal();
-        let syncs = journal.stats().sync_us;
-        let is_pending = journal.durable() < journal.end();
-        let delay_us = node.config().journal.sync_interval_ms.saturating_mul(1000);
-        let measured = self
-            .meter
-            .sample(syncs.count(), syncs.sum, is_pending, delay_us);
+    fn measure_disk(&mut self, cluster: &ClusterNode, node: &Node) -> Option<u64> {
+        let measured = cluster.peers().and_then(Peers::current_sync).map(micros);
         let finished = self.probe.take_if(|probe| probe.is_finished());
         if measured.is_some() || !self.disk.needs_samples() {
             return measured;
         }
         if self.probe.is_some() {
-            return Some(self.meter.latest_us());
+            return Some(self.reported.latest_us());
         }
         let dir = node.config().node.data_dir.clone();
         self.probe = Some(tokio::task::spawn_blocking(move || probe_disk(&dir)));
-        let probed_us = finished?.now_or_never()?.ok()?.ok()?;
-        self.meter.record(probed_us);
-        Some(probed_us)
+        finished?.now_or_never()?.ok()?.ok()
     }
 }
 

@@ -126,62 +126,36 @@ impl Probation {
     }
 }
 
-/// Derives the disk's latency from the journal's counters.
+/// The disk latency that a node reports to its peers. A peak is held for twice its length: when
+/// shared storage recovers, the node whose last slow sync ends last must not look slow.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct SyncMeter {
-    /// The counters at the previous sample: syncs, and their total duration.
-    counters: (u64, u64),
-    /// The samples in a row at which data awaited a sync and none completed.
-    waiting: u64,
+pub struct ReportedLatency {
     latest_us: u64,
     peak_us: u64,
     /// For how much longer `peak_us` is reported.
     peak_left_us: u64,
 }
 
-impl SyncMeter {
-    /// Takes one sample from the journal's cumulative counters. `is_pending`: some data is not
-    /// durable yet, which is normal for `delay_us`. Returns `None` if the disk was idle.
-    pub fn sample(
-        &mut self,
-        syncs: u64,
-        total_us: u64,
-        is_pending: bool,
-        delay_us: u64,
-    ) -> Option<u64> {
-        let (syncs_before, total_before) = std::mem::replace(&mut self.counters, (syncs, total_us));
+impl ReportedLatency {
+    /// Records one sample, which is `None` for an idle disk. Returns the latency to report.
+    pub fn observe(&mut self, latency_us: Option<u64>) -> u64 {
         self.peak_left_us = self.peak_left_us.saturating_sub(SAMPLE_US);
-        let mean =
-            (total_us.wrapping_sub(total_before)).checked_div(syncs.saturating_sub(syncs_before));
-        let is_waiting = mean.is_none() && is_pending;
-        let waited_us = (self.waiting * SAMPLE_US).saturating_sub(delay_us);
-        self.waiting = if is_waiting { self.waiting + 1 } else { 0 };
-        let latency = mean.or(is_waiting.then_some(self.latest_us.max(waited_us)))?;
-        self.record(latency);
-        Some(latency)
-    }
-
-    /// Records a latency that was measured in another way.
-    pub fn record(&mut self, latency_us: u64) {
-        self.latest_us = latency_us;
-        if latency_us >= self.reported_us() {
-            self.peak_us = latency_us;
-            self.peak_left_us = latency_us.saturating_mul(2).saturating_add(2 * SAMPLE_US);
+        if let Some(latency_us) = latency_us {
+            self.latest_us = latency_us;
+            if self.peak_left_us == 0 || latency_us >= self.peak_us {
+                self.peak_us = latency_us;
+                self.peak_left_us = latency_us.saturating_mul(2).saturating_add(2 * SAMPLE_US);
+            }
+        }
+        match self.peak_left_us {
+            0 => self.latest_us,
+            _ => self.peak_us,
         }
     }
 
     /// The most recent latency.
     pub fn latest_us(&self) -> u64 {
         self.latest_us
-    }
-
-    /// The latency that peers compare themselves with. A peak is held for twice its length: when
-    /// shared storage recovers, the node whose last slow sync ends last must not look slow.
-    pub fn reported_us(&self) -> u64 {
-        match self.peak_left_us {
-            0 => self.latest_us,
-            _ => self.peak_us,
-        }
     }
 }
 
@@ -266,23 +240,10 @@ mod tests {
     }
 
     #[test]
-    fn sync_in_progress_counts_before_it_completes() {
-        let mut meter = SyncMeter::default();
-        assert_eq!(meter.sample(10, 20 * MS, true, 100 * MS), Some(2 * MS));
-        assert_eq!(meter.sample(10, 20 * MS, false, 100 * MS), None);
-        let stalled = [(); 3].map(|()| meter.sample(10, 20 * MS, true, 100 * MS));
-        assert_eq!(stalled, [2, 150, 400].map(|ms| Some(ms * MS)));
-    }
-
-    #[test]
     fn peak_outlasts_the_slow_syncs_of_peers() {
-        let mut meter = SyncMeter::default();
-        meter.sample(1, 5000 * MS, true, 0);
-        let mut reported_at = |count: u64| {
-            meter.sample(1 + count, (5000 + count) * MS, true, 0);
-            meter.reported_us()
-        };
-        assert!((1..=40).all(|count| reported_at(count) == 5000 * MS));
-        assert_eq!((41..=44).map(reported_at).last(), Some(MS));
+        let mut reported = ReportedLatency::default();
+        reported.observe(Some(5000 * MS));
+        assert!((0..40).all(|_| reported.observe(Some(MS)) == 5000 * MS));
+        assert_eq!([None; 4].map(|idle| reported.observe(idle))[3], MS);
     }
 }
