@@ -22,6 +22,9 @@ const VERSION: u8 = 1;
 const FILE_BYTES_MAX: usize = 1 << 16;
 /// The number of boots that are remembered. A mark of an earlier boot is not checked.
 const BOOTS_MAX: usize = 256;
+/// The first entry of a new file. The disk sent no mark before it had the file, so a peer's mark of
+/// any earlier boot shows that the disk is an older copy.
+const ORIGIN: (u64, Location) = (0, Location::ZERO);
 /// The number of peers whose marks are remembered. The lowest node ids go first.
 const MARKS_MAX: usize = 256;
 
@@ -44,6 +47,7 @@ impl Progress {
         let empty = |is_recovering| Progress {
             is_recovering,
             disk: disk_id,
+            boots: vec![ORIGIN],
             ..Progress::default()
         };
         match small::read(disk, &dir.join(FILE), FILE_BYTES_MAX) {
@@ -58,6 +62,11 @@ impl Progress {
 
     pub(super) fn write(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         small::replace(disk, &dir.join(FILE), &self.encode())
+    }
+
+    /// Whether the file has recorded a boot.
+    pub(super) fn has_boots(&self) -> bool {
+        self.boots.iter().any(|boot| *boot != ORIGIN)
     }
 
     /// Records where the journal ended after the last boot, unless that is known.

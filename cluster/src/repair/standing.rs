@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use leveret_storage::disk::Disk;
 use leveret_storage::{Journal, Location};
@@ -48,6 +48,8 @@ struct State {
     saved: Option<Progress>,
     /// The peers that have said what they remember of this node.
     heard: BTreeSet<NodeId>,
+    /// Without `awaits_peers`: whether each peer kept marks when it sent its first request.
+    kept_marks: BTreeMap<NodeId, bool>,
     /// The last mark that each peer has received.
     told: BTreeMap<NodeId, Mark>,
     reports: BTreeMap<NodeId, Vec<Report>>,
@@ -62,6 +64,8 @@ pub struct Standing {
     boot: u64,
     /// The node has run before, so its peers may remember more than its disk has.
     awaits_peers: bool,
+    /// Whether a peer is at a data version that keeps marks. See [`Standing::await_finalized`].
+    keeps_marks: OnceLock<Box<dyn Fn(NodeId) -> bool + Send + Sync>>,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     state: RwLock<State>,
@@ -163,7 +167,7 @@ impl Standing {
     ) -> Arc<Standing> {
         let mut progress = Progress::read(&*disk, dir, disk_id);
         // A boot is recorded only after all groups have a checkpoint.
-        let awaits_peers = !progress.boots.is_empty();
+        let awaits_peers = progress.has_boots();
         progress.is_recovering |= awaits_peers && !has_all_groups;
         progress.end_boot(journal_end);
         progress.begin_boot(boot);
@@ -171,12 +175,32 @@ impl Standing {
             node,
             boot,
             awaits_peers,
+            keeps_marks: OnceLock::new(),
             disk,
             dir: dir.to_path_buf(),
             state: RwLock::new(State {
                 progress,
                 ..State::default()
             }),
+        })
+    }
+
+    /// For a node that has run before: awaits the peers that keep marks, even if this node has no
+    /// record of a boot. Its disk may be a copy from before the upgrade was finalized.
+    pub fn await_finalized(&self, keeps_marks: impl Fn(NodeId) -> bool + Send + Sync + 'static) {
+        let _ = self.keeps_marks.set(Box::new(keeps_marks));
+    }
+
+    /// Whether the requests of `peer` are refused until it has been heard. A peer that is finalized
+    /// after its first request is not awaited, because that would interrupt its groups.
+    fn awaits(&self, peer: NodeId) -> bool {
+        let Some(keeps_marks) = self.keeps_marks.get().filter(|_| !self.awaits_peers) else {
+            return self.awaits_peers;
+        };
+        let known = self.state.read().kept_marks.get(&peer).copied();
+        known.unwrap_or_else(|| {
+            let keeps = keeps_marks(peer);
+            *self.state.write().kept_marks.entry(peer).or_insert(keeps)
         })
     }
 
@@ -346,9 +370,13 @@ impl Standing {
         sender: MemberId,
         candidate_last: Option<Option<LogId>>,
     ) -> bool {
-        let state = self.state.read();
-        if self.awaits_peers && !state.heard.contains(&node_of(sender)) {
-            return false;
+        let mut state = self.state.read();
+        if !state.heard.contains(&node_of(sender)) {
+            drop(state);
+            if self.awaits(node_of(sender)) {
+                return false;
+            }
+            state = self.state.read();
         }
         !state.progress.is_recovering
             || match state.floors.get(&key) {

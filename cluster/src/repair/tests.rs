@@ -1,5 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use leveret_storage::disk::Disk;
@@ -9,7 +11,7 @@ use leveret_storage::{Location, RecordHeader, RecordKind};
 use super::log::PiecedLog;
 use super::message::{Fetch, Mark, Offered, Report, Status};
 use super::progress::Progress;
-use super::standing::demand;
+use super::standing::{Standing, demand};
 use crate::raft::checkpoint::Head;
 use crate::raft::types::{LeaderId, LogId, Membership, Vote, log_id, member_id};
 
@@ -130,6 +132,29 @@ fn mark_contradicts_only_a_disk_that_went_back() {
     );
     assert!(!contradicts(0, 5, 900), "a boot before the record begins");
     assert!(!contradicts(1, 20, 900), "another disk");
+}
+
+#[test]
+fn copy_from_before_the_first_progress_file_is_recognised() {
+    let (disk, dir) = (SimDisk::new(), Path::new("cluster"));
+    let mut progress = Progress::read(&disk, dir, 7);
+    assert!(!progress.has_boots());
+    progress.begin_boot(30);
+    let mark = Mark {
+        disk: 7,
+        boot: 20,
+        durable: Location::new(1, 4096),
+    };
+    assert!(progress.contradicts(&mark, Location::new(2, 0)));
+
+    let standing = Standing::open(Arc::new(disk), dir, (1, 7, 30), Location::ZERO, true);
+    let finalized = Arc::new(AtomicU64::new(2));
+    let up_to = Arc::clone(&finalized);
+    standing.await_finalized(move |peer| peer <= up_to.load(Ordering::Relaxed));
+    let admits = |peer| standing.admits((256, member_id(1, 0)), member_id(peer, 0), None);
+    assert!(!admits(2) && admits(3));
+    finalized.store(3, Ordering::Relaxed);
+    assert!(admits(3), "a finalize interrupts no group");
 }
 
 #[test]

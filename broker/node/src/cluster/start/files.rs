@@ -11,6 +11,7 @@ use leveret_cluster::peers::Peer;
 use leveret_cluster::power::Power;
 use leveret_cluster::raft::types::epoch_of;
 use leveret_cluster::repair::Standing;
+use leveret_cluster::version::V3;
 use leveret_cluster::{GROUPS_END, METADATA_GROUP, MIRRORED_TRANSIENT, Recovered, address_book};
 use leveret_storage::disk::{Disk, RealDisk};
 
@@ -102,7 +103,7 @@ impl ClusterFiles {
     /// Opens the record of how far this node's journal and its peers' have come.
     pub(super) fn open_standing(
         &self,
-        cluster: &ClusterNode,
+        cluster: &Arc<ClusterNode>,
         identity: &Identity,
         recovered: &Recovered,
     ) -> Arc<Standing> {
@@ -112,7 +113,15 @@ impl ClusterFiles {
         let boot = cluster.session_id().incarnation;
         let process = (identity.node, identity.incarnation, boot);
         let (disk, end) = (Arc::clone(&self.disk), recovered.report.end);
-        Standing::open(disk, &self.dir, process, end, has_all_groups)
+        let standing = Standing::open(disk, &self.dir, process, end, has_all_groups);
+        if recovered.has_raft(METADATA_GROUP) {
+            let cluster = Arc::downgrade(cluster);
+            standing.await_finalized(move |peer| {
+                let release = cluster.upgrade().and_then(|c| c.peers()?.release(peer));
+                release.is_some_and(|release| release.versions.min >= V3)
+            });
+        }
+        standing
     }
 
     /// Opens the power-loss record, which starts a new log epoch if the machine rebooted without a
