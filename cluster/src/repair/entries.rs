@@ -115,6 +115,9 @@ pub enum Supplied {
     Entries(usize),
     /// No peer has supplied them so far.
     Nothing,
+    /// No peer has supplied them, and this node has applied them up to this index. It should
+    /// [purge](RaftGroup::purge_for_snapshot) its log, so that a follower gets a snapshot instead.
+    Applied(u64),
     /// This node has applied the entries, and the given voter has purged them. If this node leads,
     /// the voter should take over, because it sends a snapshot to a follower that needs them.
     PurgedBy(u64),
@@ -170,16 +173,16 @@ impl Unread {
             raft.log().fetched().put(copies);
             return Supplied::Entries(count);
         }
-        let Some(peer) = purged_by else {
-            return Supplied::Nothing;
-        };
         let applied = raft.raft().data_metrics().borrow_watched().last_applied;
         if applied < Some(self.wanted.anchor) {
-            return Supplied::NeedsRestart;
+            return purged_by.map_or(Supplied::Nothing, |_| Supplied::NeedsRestart);
         }
         let membership = raft.membership();
         let mut voters = membership.voter_ids();
-        let voter = voters.find(|id| node_of(*id) == peer && raft.is_near(*id));
-        voter.map_or(Supplied::Nothing, Supplied::PurgedBy)
+        let voter = voters.find(|id| Some(node_of(*id)) == purged_by && raft.is_near(*id));
+        voter.map_or(
+            Supplied::Applied(self.wanted.anchor.index),
+            Supplied::PurgedBy,
+        )
     }
 }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use leveret_cluster::GroupId;
 use leveret_cluster::version::V3;
 use leveret_replication::damage::Unreadable;
-use leveret_storage::DamagedRange;
 
 use crate::Node;
 use crate::cluster::ClusterNode;
@@ -62,10 +61,4 @@ pub(crate) fn repair(
         member.group.mark_unreadable(why);
     }
     outcome
-}
-
-/// Handles damage that may have hit entries of a Raft log. A checkpoint lets the log be purged
-/// past them; until then, a reader that needs one fetches it.
-pub(crate) fn repair_log(node: &Node, _cluster: &Arc<ClusterNode>, _range: &DamagedRange) {
-    node.damage().request_checkpoint();
 }

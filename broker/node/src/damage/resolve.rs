@@ -241,9 +241,6 @@ impl Node {
                 let _ = journal.abandon_segment(id);
             }
             self.damage.request_checkpoint();
-            if let Some(cluster) = self.cluster().filter(|_| segment & PAGED == 0) {
-                replicas::repair_log(self, cluster, range);
-            }
         }
     }
 

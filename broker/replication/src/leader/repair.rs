@@ -30,7 +30,8 @@ const ANSWER_MESSAGES_MAX: u64 = 4096;
 pub struct Copies {
     /// The answer covers the requested range up to this number, exclusive.
     pub end: Seq,
-    /// The messages that are live on that replica and that it cannot read, in ascending order.
+    /// The messages that are live on that replica and that it cannot read, or that it has never
+    /// received, in ascending order.
     pub unreadable: Vec<Range<Seq>>,
     entry: Bytes,
 }
@@ -75,6 +76,13 @@ impl Copies {
         }
     }
 
+    /// Reports the messages from `first` on as unreadable, because the replica never received them.
+    /// It could only get them from the others, so it must not keep their loss from being noticed.
+    pub fn add_missing(&mut self, first: Seq) {
+        let listed = self.unreadable.last().map_or(0, |range| range.end);
+        self.add_unreadable(first.max(listed)..self.end);
+    }
+
     /// The messages that every one of `answers` reports as unreadable.
     pub fn unreadable_in_all(answers: &[Copies]) -> Vec<Range<Seq>> {
         let intersect = |ours: Vec<Range<Seq>>, theirs: Vec<Range<Seq>>| {
@@ -95,6 +103,11 @@ fn first_run(state: &QueueState, seqs: Range<Seq>) -> Option<Run> {
 }
 
 impl ReplicatedGroup {
+    /// The number after the last message of `queue` that this replica has applied.
+    pub fn received(&self, queue: QueueId) -> Seq {
+        self.inspect_replica(|replica| replica.queue(queue).map_or(0, |state| state.next_seq))
+    }
+
     /// Reads this replica's live messages of `queue` in `seqs`, as many as one answer holds. Blocks.
     ///
     /// # Errors

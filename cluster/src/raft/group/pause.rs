@@ -101,6 +101,22 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         }
         Ok(())
     }
+
+    /// Compacts the log although replication waits at the unreadable entry `index`. The members
+    /// that lack the entry are paused meanwhile, because openraft purges nothing that it is sending.
+    ///
+    /// # Errors
+    /// As for [`Self::compact_log`].
+    pub async fn purge_for_snapshot(&self, index: u64) -> Result<(), GroupError> {
+        let (figures, paused) = (self.figures(), self.paused());
+        let lags = figures.lags.iter();
+        let behind = lags.filter(|(_, lag)| figures.last_log_index.saturating_sub(*lag) < index);
+        let behind: BTreeSet<MemberId> = behind.map(|(member, _)| *member).collect();
+        self.set_paused(&(&paused | &behind));
+        let compacted = self.compact_log().await;
+        self.set_paused(&(&self.paused() - &(&behind - &paused)));
+        compacted
+    }
 }
 
 /// A network factory whose clients obey [`Pauses`].

@@ -246,6 +246,7 @@ impl Repairer {
         self.judge.note(format_args!("node {id}: {supplied:?}"));
         match supplied {
             Supplied::PurgedBy(voter) => drop(raft.transfer_leader(voter).await),
+            Supplied::Applied(index) => drop(raft.purge_for_snapshot(index).await),
             Supplied::NeedsRestart => raft.shutdown().await,
             Supplied::Entries(_) | Supplied::Nothing => {}
         }

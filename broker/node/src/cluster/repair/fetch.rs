@@ -62,10 +62,17 @@ impl ClusterNode {
                 Ok(answer_entries(&*running(wanted.group)?, salvage, &wanted))
             }
             Fetch::Messages { group, queue, seqs } => {
-                running(group)?;
+                let figures = running(group)?.figures();
                 let mirrored = self.mirrored(group).ok_or("the group has no queues")?;
-                let copies = mirrored.group.copies(queue, seqs);
-                Ok(copies.map_err(|error| error.to_string())?.encode())
+                // An entry that is not applied yet may hold a good copy.
+                let is_applied = figures.applied_index >= figures.last_log_index;
+                let received = mirrored.group.received(queue);
+                let copies = mirrored.group.copies(queue, seqs.clone());
+                let mut copies = copies.map_err(|error| error.to_string())?;
+                if is_applied {
+                    copies.add_missing(seqs.start.max(received));
+                }
+                Ok(copies.encode())
             }
         }
     }
@@ -132,14 +139,16 @@ impl ClusterNode {
                 break;
             }
             let end = answers.iter().fold(own.end, |end, a| end.min(a.end));
-            match mirrored.group.restore_copies(queue, &own, &answers) {
-                Ok(messages) => restored.messages += messages,
+            let stored = match mirrored.group.restore_copies(queue, &own, &answers) {
+                Ok(messages) => messages,
                 Err(error) => {
                     tracing::debug!(group, %error, "cannot store fetched messages; retrying");
                     break;
                 }
-            }
-            if is_everyone && answers.len() == count {
+            };
+            restored.messages += stored;
+            // An answer may list a message as missing that arrived while it was read.
+            if is_everyone && answers.len() == count && stored == 0 {
                 answers.push(own);
                 restored.lost.extend(Copies::unreadable_in_all(&answers));
             }
@@ -182,6 +191,11 @@ impl ClusterNode {
             }
             Supplied::PurgedBy(voter) if matches!(raft.role(), Role::Leading { .. }) => {
                 let _ = raft.transfer_leader(voter).await;
+            }
+            Supplied::Applied(index) => {
+                if let Err(error) = raft.purge_for_snapshot(index).await {
+                    tracing::debug!(group, %error, "the unreadable log entries stay");
+                }
             }
             Supplied::PurgedBy(_) | Supplied::Nothing => {}
             Supplied::NeedsRestart => node.stop().request(&format!(
