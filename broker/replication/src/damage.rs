@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::Bytes;
 use leveret_cluster::{GroupId, METADATA_GROUP, STAGED};
 use leveret_queue::entry::{EntryReader, Op, batch};
 use leveret_queue::{QueueId, Run, Seq, StoreError};
@@ -27,10 +28,14 @@ pub struct Unreadable {
 pub fn visit_messages(record: &Record, visit: &mut dyn FnMut(QueueId, Seq, bool)) {
     let header = &record.header;
     let has_messages = matches!(header.kind, RecordKind::Entry | RecordKind::Relocated);
-    if !has_messages || header.group == METADATA_GROUP {
-        return;
+    if has_messages && header.group != METADATA_GROUP {
+        visit_payload(&record.payload, visit);
     }
-    for entry in batch::entries(&record.payload).unwrap_or_default() {
+}
+
+/// [`visit_messages`] for the payload of a queue group's record.
+pub(crate) fn visit_payload(payload: &Bytes, visit: &mut dyn FnMut(QueueId, Seq, bool)) {
+    for entry in batch::entries(payload).unwrap_or_default() {
         let Ok(reader) = EntryReader::new(&entry) else {
             continue;
         };

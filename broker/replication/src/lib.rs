@@ -48,6 +48,7 @@
 //! | [`BodyStore`] | message bodies on disk, on standalone nodes too |
 //! | [`slices`] | the group lock, which reports holds of over 100 ms |
 //! | [`index`] | the queues' index in files, on standalone nodes too |
+//! | [`lost`] | replaces log entries that no member can read |
 //! | [`blocking`] | large copies that must not stall the async runtime |
 //!
 //! [`Session`]: session::Session
@@ -74,6 +75,7 @@ pub mod digests;
 pub mod index;
 pub mod leader;
 mod live;
+pub mod lost;
 pub mod message;
 mod pins;
 pub mod proposals;

@@ -222,6 +222,39 @@ impl PiecedLog {
         are_whole || answers.iter().any(has_all)
     }
 
+    /// The wanted entry, if this node is the one to replace it: no peer has applied it, and none has
+    /// a longer log, on which the replacement depends. `answers` are those of all peers.
+    pub(super) fn lost_entry(&self, answers: &[Offered]) -> Option<LogId> {
+        let id = self.wanted().filter(|_| !self.lacks_checkpoint)?;
+        let lacks_it = |peer: &Offered| match peer.is_whole {
+            _ if peer.generation != self.generation() => peer.generation < self.generation(),
+            true => peer.last < Some(id),
+            false => peer.last <= self.last() && peer.first <= id.index,
+        };
+        let is_missing = matches!(self.payload(id), Payload::Missing);
+        (is_missing && answers.iter().all(lacks_it)).then_some(id)
+    }
+
+    /// The entries after `id` in ascending order. Call only for the wanted entry.
+    pub(super) fn after(&self, id: LogId) -> Vec<LogId> {
+        let ids = std::iter::successors(self.last(), |later| self.previous(*later));
+        let mut ids: Vec<LogId> = ids.take_while(|later| *later > id).collect();
+        ids.reverse();
+        ids
+    }
+
+    /// The known entries after the checkpoint, in ascending order.
+    pub(super) fn known(&self) -> Vec<LogId> {
+        self.chain().unwrap_or_else(|_| {
+            let ids = self.pieces.keys().copied();
+            ids.filter(|id| id.index >= self.first()).collect()
+        })
+    }
+
+    pub(super) fn replace(&mut self, id: LogId, payload: Bytes) {
+        self.pieces.entry(id).or_default().payload = Payload::Fetched(payload);
+    }
+
     /// Cuts the log before its first gap, or empties it if it has no checkpoint.
     pub(super) fn give_up(&mut self) {
         self.was_cut = true;

@@ -198,7 +198,7 @@ pub(super) struct Offered {
     /// The sender leads the group, and a majority follows it.
     pub(super) leads: bool,
     pub(super) generation: u32,
-    /// The sender has purged the entries below this index.
+    /// The sender has purged the entries below this index, or will when its repair ends.
     pub(super) first: u64,
     pub(super) last: Option<LogId>,
     /// The anchor and its predecessors in descending order, each with its payload if the sender

@@ -320,6 +320,62 @@ impl Salvage {
         gives_up
     }
 
+    /// Replaces the entry of a group that none of the `peers` has. Call with the answers for which
+    /// [`Salvage::take`] returned `false`. `filler` makes the replacement from the later entries.
+    /// Returns whether it did. Blocks.
+    pub fn replace_lost(
+        &self,
+        group: GroupId,
+        (answers, peers): (&[Bytes], usize),
+        filler: impl FnOnce(&mut dyn Iterator<Item = Bytes>) -> Bytes,
+    ) -> bool {
+        let answers = answers.iter().filter_map(|a| Offered::decode(a).ok());
+        let answers: Vec<Offered> = answers.collect();
+        let mut logs = self.logs.write();
+        let log = logs.get_mut(&group).filter(|_| answers.len() >= peers);
+        let Some((id, log)) = log.and_then(|log| Some((log.lost_entry(&answers)?, log))) else {
+            return false;
+        };
+        let (mut records, mut is_readable) = (self.records(), true);
+        let payload = filler(&mut log.after(id).into_iter().map_while(|later| {
+            let payload = read_payload(log, &mut records, later);
+            is_readable &= payload.is_some();
+            payload
+        }));
+        if is_readable {
+            log.replace(id, payload);
+        }
+        is_readable
+    }
+
+    /// The groups that have a checkpoint.
+    pub fn groups(&self) -> Vec<GroupId> {
+        let logs = self.logs.read();
+        let groups = logs.iter().filter(|(_, log)| !log.lacks_checkpoint);
+        groups.map(|(group, _)| *group).collect()
+    }
+
+    /// The state machine's part of a group's checkpoint. Call before [`Salvage::finish`].
+    pub fn state(&self, group: GroupId) -> Bytes {
+        let logs = self.logs.read();
+        logs.get(&group)
+            .map(|log| log.state.clone())
+            .unwrap_or_default()
+    }
+
+    /// Passes the index and the payload of each entry after a group's checkpoint to `visit`. A
+    /// missing entry has no payload. Blocks.
+    pub fn visit_entries(&self, group: GroupId, visit: &mut dyn FnMut(u64, Option<Bytes>)) {
+        let (logs, mut records) = (self.logs.read(), self.records());
+        let Some(log) = logs.get(&group) else { return };
+        let mut next = log.first();
+        for id in log.known() {
+            (next..id.index).for_each(|index| visit(index, None));
+            visit(id.index, read_payload(log, &mut records, id));
+            next = id.index + 1;
+        }
+    }
+
     pub(super) fn source(&self, wanted: &WantedEntries) -> Option<SalvagedLog<'_>> {
         let log = RwLockReadGuard::try_map(self.logs.read(), |logs| logs.get(&wanted.group));
         let log = log.ok().filter(|l| l.generation() == wanted.generation)?;
@@ -333,6 +389,7 @@ impl Salvage {
             Some(log) => Offered {
                 is_whole: log.wanted().is_none(),
                 generation: log.generation(),
+                first: log.first(),
                 last: log.last(),
                 ..Offered::default()
             },

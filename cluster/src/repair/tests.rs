@@ -106,6 +106,26 @@ fn entries_are_given_up_only_if_the_peers_have_all_that_may_be_committed() {
 }
 
 #[test]
+fn entry_is_replaced_only_by_the_longest_log_and_if_no_peer_has_applied_it() {
+    let mut log = log();
+    replay(&mut log, 1, 2, None);
+    replay(&mut log, 1, 3, Some(PAYLOAD));
+    let damaged = |first, last| Offered {
+        first,
+        last: Some(log_id(1, last)),
+        ..Offered::default()
+    };
+    let lost = |peer: Offered| log.lost_entry(&[whole(log_id(1, 1)), peer]);
+    assert_eq!(lost(damaged(2, 3)), Some(log_id(1, 2)));
+    assert_eq!(lost(damaged(2, 4)), None);
+    assert_eq!(lost(damaged(3, 3)), None);
+    assert_eq!(lost(whole(log_id(1, 2))), None);
+    assert_eq!(log.after(log_id(1, 2)), [log_id(1, 3)]);
+    log.replace(log_id(1, 2), PAYLOAD.into());
+    assert_eq!(log.wanted(), None);
+}
+
+#[test]
 fn mark_contradicts_only_a_disk_that_went_back() {
     let at = |offset| Location::new(1, offset);
     let mut progress = Progress::default();

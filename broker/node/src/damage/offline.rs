@@ -1,6 +1,7 @@
-//! `leveret check`: examines the data directory of a stopped node, and repairs that of a standalone
-//! node by giving up what cannot be read.
+//! `leveret check`: examines the data directory of a stopped node, and repairs it by giving up what
+//! cannot be read.
 
+pub(crate) mod member;
 mod replay;
 
 use std::io::{self, Write};
@@ -31,7 +32,7 @@ pub enum Verdict {
     Intact,
     /// There is damage, and nothing was changed.
     Damaged,
-    /// The directory was repaired, and the node starts.
+    /// The directory was repaired, or a member's next start may repair it.
     Repaired,
 }
 
@@ -131,7 +132,7 @@ fn oldest_unbroken(disk: &dyn Disk, journal: &Path) -> io::Result<Location> {
     Ok(Location::new(last.map_or(1, |ids| ids[0]), 0))
 }
 
-/// Checks `data_dir` and writes the findings to `out`. If damage keeps a standalone node from
+/// Checks `data_dir` and writes the findings to `out`. If damage keeps the node from
 /// starting, it lists what a repair gives up, and repairs if `confirm` then returns `true`.
 ///
 /// # Errors
@@ -142,10 +143,8 @@ pub fn check(
     out: &mut dyn Write,
     confirm: &mut dyn FnMut() -> bool,
 ) -> Result<Verdict, Error> {
-    let _locks = [
-        lock(&**disk, data_dir, "checkpoints")?,
-        lock(&**disk, data_dir, "journal")?,
-    ];
+    let checkpoints_lock = lock(&**disk, data_dir, "checkpoints")?;
+    let _journal_lock = lock(&**disk, data_dir, "journal")?;
     leveret_cluster::version::read(&**disk, data_dir)?;
     let journal = data_dir.join("journal");
     let mut checkpoints = Checkpoints::read(&**disk, &data_dir.join("checkpoints"))?;
@@ -174,12 +173,8 @@ pub fn check(
     }
     let is_damaged = !survey.damage.is_empty() || !checkpoints.damaged.is_empty();
     if is_member && is_damaged {
-        writeln!(
-            out,
-            "This node is a member of a cluster, so nothing is given up here. Start it: it \
-             repairs its data from the other nodes. If it does not start, replace it."
-        )?;
-        return Ok(Verdict::Damaged);
+        drop(checkpoints_lock);
+        return member::check(disk, data_dir, out, confirm);
     }
     if is_metadata_lost && oldest.segment() > 1 {
         writeln!(
@@ -211,17 +206,7 @@ pub fn check(
     if effects.given_up.is_empty() {
         writeln!(out, "A repair gives up no data.")?;
     }
-    out.flush()?;
-    if !confirm() {
-        let dir = data_dir.display();
-        writeln!(
-            out,
-            "Nothing was changed. To repair, copy the directory and run"
-        )?;
-        writeln!(
-            out,
-            "`leveret check --repair {dir}`. Add --yes if there is no terminal."
-        )?;
+    if !is_confirmed(out, data_dir, confirm)? {
         return Ok(Verdict::Damaged);
     }
     ledger.add(&effects.given_up, crate::clock::Clock::default().now_ms())?;
@@ -251,6 +236,25 @@ pub fn check_dir(
 ) -> Result<Verdict, Error> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     check(&disk, data_dir, out, confirm)
+}
+
+/// Asks whether to repair, and says how to if the answer is no.
+fn is_confirmed(
+    out: &mut dyn Write,
+    data_dir: &Path,
+    confirm: &mut dyn FnMut() -> bool,
+) -> io::Result<bool> {
+    out.flush()?;
+    let is_confirmed = confirm();
+    if !is_confirmed {
+        writeln!(
+            out,
+            "Nothing was changed. To repair, copy the directory and run\n\
+             `leveret check --repair {}`. Add --yes if there is no terminal.",
+            data_dir.display()
+        )?;
+    }
+    Ok(is_confirmed)
 }
 
 fn list(out: &mut dyn Write, heading: &str, losses: &[Loss]) -> io::Result<()> {

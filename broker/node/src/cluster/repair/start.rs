@@ -9,9 +9,10 @@ use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_cluster::peers::{Handlers, Me, Peers, PeersConfig};
 use leveret_cluster::repair::{Salvage, is_damage};
 use leveret_cluster::version::{self, V3};
-use leveret_cluster::{LogStoreConfig, address_book};
+use leveret_cluster::{LogStoreConfig, METADATA_GROUP, address_book};
 use leveret_config::Config;
 use leveret_replication::index::verify_checkpoint;
+use leveret_replication::lost::filler;
 use leveret_storage::disk::RealDisk;
 
 use super::Repaired;
@@ -19,6 +20,7 @@ use super::fetch::ask_all;
 use crate::cluster::config::founders;
 use crate::cluster::listener::{inter_node_tls, listen_for_nodes};
 use crate::cluster::start::own_address;
+use crate::damage::offline::member;
 use crate::{StartError, default_name};
 
 /// Pause before the peers are asked again.
@@ -26,7 +28,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between two log lines while the repair does not advance.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// This member's identity and its peers' addresses, if it has peers that can answer its requests.
+/// This member's identity and its peers' addresses, if they can answer its requests.
 fn find_peers(config: &Config, listed: &[NodeAddress]) -> Option<(Identity, Vec<NodeAddress>)> {
     let data_dir = &config.node.data_dir;
     let dir = data_dir.join("cluster");
@@ -41,11 +43,12 @@ fn find_peers(config: &Config, listed: &[NodeAddress]) -> Option<(Identity, Vec<
     let others: Vec<NodeAddress> = others.collect();
     let is_own = NodeName::parse(&name).is_ok_and(|name| name == identity.name);
     let may_ask = version::read(&RealDisk, data_dir).is_ok_and(|version| version >= V3);
-    (is_own && may_ask && !others.is_empty()).then_some((identity, others))
+    (is_own && may_ask).then_some((identity, others))
 }
 
 /// Repairs the store that failed to open with `error`, and waits for as long as the peers cannot
-/// help. Returns `None` if the error is not damage, or if this node has no peers to ask.
+/// help. Returns `None` if the error is not damage, or if this node has no peers to ask and
+/// `leveret check --repair` has not permitted it to give entries up.
 ///
 /// # Errors
 /// Returns an error if the store cannot be read or written, or the node cannot listen for peers.
@@ -57,7 +60,9 @@ pub(crate) async fn repair_store(
         return Ok(None);
     }
     let listed = founders(config)?;
-    let Some((identity, others)) = find_peers(config, &listed) else {
+    let may_give_up = member::may_give_up(&RealDisk, &config.node.data_dir);
+    let found = find_peers(config, &listed).filter(|(_, others)| may_give_up || !others.is_empty());
+    let Some((identity, others)) = found else {
         return Ok(None);
     };
     // The error's own advice is for a node without peers.
@@ -72,19 +77,28 @@ pub(crate) async fn repair_store(
         segment_size_bytes: u32::try_from(config.journal.segment_size_bytes).unwrap_or(u32::MAX),
         sync_interval_ms: config.journal.sync_interval_ms,
     };
-    let member = identity.clone();
+    let own = identity.clone();
     let opened = blocking(move || {
-        Salvage::open_verifying(&store, Arc::new(RealDisk), &member, &verify_checkpoint)
+        Salvage::open_verifying(&store, Arc::new(RealDisk), &own, &verify_checkpoint)
     });
     let salvage = Arc::new(opened.await.map_err(|e| failed(&e))?);
     if !salvage.requests().is_empty() {
         let peers = listen(config, &identity, &listed, &salvage).await?;
-        fetch_missing(&salvage, &peers, &others).await;
+        fetch_missing(&salvage, &peers, &others, may_give_up).await;
         // Free the address for the node's own listener.
         peers.stop().await;
     }
-    let finishing = Arc::clone(&salvage);
-    let salvaged = blocking(move || finishing.finish()).await;
+    if !salvage.requests().is_empty() {
+        return Err(failed(&"this node has no peer. Restore a backup"));
+    }
+    let (finishing, data_dir) = (Arc::clone(&salvage), config.node.data_dir.clone());
+    let salvaged = blocking(move || {
+        if may_give_up {
+            member::record_losses(&(Arc::new(RealDisk) as _), &data_dir, &finishing)?;
+        }
+        finishing.finish()
+    });
+    let salvaged = salvaged.await;
     Ok(Some((salvage, salvaged.map_err(|e| failed(&e))?)))
 }
 
@@ -120,7 +134,13 @@ async fn listen(
     Ok(peers)
 }
 
-async fn fetch_missing(salvage: &Salvage, peers: &Peers, others: &[NodeAddress]) {
+/// Completes the logs. Returns with incomplete ones only if there is no peer to wait for.
+async fn fetch_missing(
+    salvage: &Salvage,
+    peers: &Peers,
+    others: &[NodeAddress],
+    may_give_up: bool,
+) {
     let mut reported = Instant::now();
     loop {
         let requests = salvage.requests();
@@ -131,17 +151,23 @@ async fn fetch_missing(salvage: &Salvage, peers: &Peers, others: &[NodeAddress])
         let asked = requests.into_iter().map(|(group, request)| async move {
             let answers = ask_all(peers, others, &request).await;
             let answers: Vec<_> = answers.into_iter().flatten().collect();
+            // Later commands depend on a lost one, so the metadata's entries are never replaced.
+            let may_replace = may_give_up && group != METADATA_GROUP;
             salvage.take(group, &answers, others.len())
+                || may_replace && salvage.replace_lost(group, (&answers, others.len()), filler)
         });
         if join_all(asked).await.contains(&true) {
             reported = Instant::now();
             continue;
         }
+        if others.is_empty() {
+            return;
+        }
         if reported.elapsed() >= REPORT_INTERVAL {
             reported = Instant::now();
             tracing::warn!(
                 ?groups,
-                "no reachable node has the damaged log entries or checkpoints; this node waits and has changed nothing. Start all other nodes"
+                "no reachable node has the damaged log entries or checkpoints; this node waits and has changed nothing. Start all other nodes. If they run, stop this one and run `leveret check DIR`"
             );
         }
         tokio::time::sleep(RETRY_INTERVAL).await;

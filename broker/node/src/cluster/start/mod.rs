@@ -18,6 +18,7 @@ use leveret_storage::disk::RealDisk;
 
 use crate::cluster::config::{PORT_DEFAULT, founders};
 use crate::cluster::repair::{Repaired, repair_store};
+use crate::damage::offline::member::withdraw_permit;
 use crate::membership::{AddressSources, force_standalone};
 use crate::{Node, Presence, StartError, StartReport, upgrade};
 use bootstrap::Bootstrap;
@@ -113,6 +114,8 @@ impl Member {
             opened = Node::start_member(config.clone(), memory_bytes);
         }
         let (member, report) = Member::new(&config, opened, join_targets, presence, validator)?;
+        withdraw_permit(&RealDisk, &config.node.data_dir)
+            .map_err(|e| format!("cannot remove the file damage/give-up: {e}"))?;
         Ok((Member { repaired, ..member }, report))
     }
 
