@@ -2,10 +2,11 @@
 
 import shutil
 import struct
+import subprocess
 
 import pika
 import pytest
-from harness.cluster import Cluster, equal_mirrors, wipe
+from harness.cluster import Cluster, ctl, equal_mirrors, wipe
 from harness.options import kind
 from test_nodes import PERSISTENT, connect, until
 from test_power import cut_power, wait_for_members
@@ -23,13 +24,14 @@ def start(pytestconfig, tmp_path):
         pytest.skip("a cluster is made of the leveret binary")
     made = []
 
-    def start(**settings):
+    def start(count=3, **settings):
         settings = {"cluster.queue_groups": "1", "journal.checkpoint_interval_ms": "3600000", **settings}
-        made.append(Cluster(pytestconfig.getoption("--binary"), tmp_path / "cluster", **settings))
+        made.append(Cluster(pytestconfig.getoption("--binary"), tmp_path / "cluster", count, **settings))
         return made[0].start()
 
     yield start
     for cluster in made:
+        print(cluster.report(30))
         cluster.close()
 
 
@@ -50,13 +52,13 @@ def publish(node, numbers):
         channel.tx_commit()
 
 
-def assert_consumes(node, count):
-    """The queue delivers exactly the messages 0 to `count`, in order."""
+def assert_consumes(node, count, lost=()):
+    """The queue delivers exactly the messages 0 to `count` that are not `lost`, in order."""
     with connect(node) as connection:
         channel = connection.channel()
         channel.basic_qos(prefetch_count=1000)
         deliveries = channel.consume(QUEUE, inactivity_timeout=60)
-        for number in range(count):
+        for number in (number for number in range(count) if number not in lost):
             method, _, got = next(deliveries)
             assert got == body(number)
             if number % 100 == 99 or number == count - 1:
@@ -235,3 +237,142 @@ def test_copy_from_before_a_power_cut_rejoins_the_non_durable_groups(start, tmp_
     three.start()
     wait_for_members(one, 0, (0, 0, 2))
     equal_mirrors(cluster.nodes)
+
+
+def restart(cluster):
+    """Afterwards no node has a message in memory."""
+    assert [node.stop() for node in cluster.nodes] == [0] * len(cluster.nodes)
+    cluster.start()
+
+
+def test_scrub_repairs_messages_and_checkpoints_on_every_node(start):
+    cluster = start()
+    publish(cluster.nodes[0], range(1500))
+    equal_mirrors(cluster.nodes)
+    restart(cluster)
+    for at, node in enumerate(cluster.nodes):
+        flip_byte(node, 1200 + 100 * at)
+    for node in cluster.nodes:
+        checkpoint = node.data_dir / "checkpoints" / "group-256.checkpoint"
+        checkpoint.write_bytes(b"damaged")
+        assert ".journal" in ctl(node, "scrub")
+        assert "50 messages of group 256 from" in node.log()
+        until(lambda path=checkpoint: path.read_bytes() != b"damaged", "the checkpoint is written again")
+    ctl(cluster.nodes[0], "check_damage")
+    equal_mirrors(cluster.nodes)
+    # Each node has good copies of its own now.
+    assert [node.stop() for node in cluster.nodes] == [0, 0, 0]
+    flip_byte(cluster.nodes[0], 1300)
+    flip_byte(cluster.nodes[2], 1300)
+    assert_consumes(cluster.start().nodes[0], 1500)
+
+
+def test_snapshot_continues_after_its_sender_has_repaired_a_message(start):
+    cluster = start(**{"cluster.log_keep_bytes": "0", "journal.segment_size_bytes": "1MiB"})
+    one, two, three = cluster.nodes
+    publish(one, range(3000))
+    equal_mirrors(cluster.nodes)
+    restart(cluster)
+    three.kill()
+    wipe(three)
+    flip_byte(one, 2000)
+    flip_byte(two, 2500)
+    three.start()
+    equal_mirrors(cluster.nodes)
+    assert find(three, 2000) and find(three, 2500)
+    assert "from a replica" in one.log() + two.log()
+    assert_consumes(three, 3000)
+
+
+def test_relocation_repairs_a_message_and_frees_its_segment(start):
+    cluster = start(**{"cluster.log_keep_bytes": "0", "journal.segment_size_bytes": "1MiB", "journal.checkpoint_interval_ms": "200"})
+    with connect(cluster.nodes[0]) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        for queue in (QUEUE, "bulk"):
+            channel.queue_declare(queue, durable=True)
+        for number in range(150):
+            channel.basic_publish("", QUEUE, body(number), PERSISTENT)
+            channel.basic_publish("", "bulk", bytes(100_000), PERSISTENT)
+    equal_mirrors(cluster.nodes)
+    restart(cluster)
+    segments = [find(node, 20 + at)[0] for at, node in enumerate(cluster.nodes)]
+    for at, node in enumerate(cluster.nodes):
+        flip_byte(node, 20 + at)
+    with connect(cluster.nodes[0]) as connection:
+        connection.channel().queue_delete("bulk")
+    until(lambda: not any(path.exists() for path in segments), "the sparse segments are removed")
+    assert all("repaired damaged data" in node.log() for node in cluster.nodes)
+    assert_consumes(cluster.nodes[0], 150)
+
+
+def await_loss(node, text):
+    until(lambda: text in ctl(node, "check_damage", code=None), text, describe=lambda: ctl(node, "check_damage", code=None))
+
+
+@pytest.mark.parametrize("third", ["damaged", "lagging"])
+def test_message_without_a_good_copy_is_set_aside(start, third):
+    cluster = start()
+    one, _, three = cluster.nodes
+    publish(one, range(100))
+    if third == "lagging":
+        assert three.stop() == 0
+    publish(one, range(100, 600))
+    equal_mirrors(cluster.nodes)
+    running = [node for node in cluster.nodes if node.process]
+    assert all(node.stop() == 0 for node in running)
+    for node in running:
+        flip_byte(node, 310)
+    cluster.start()
+    assert_consumes(one, 600, lost=range(300, 350))
+    await_loss(one, "queue 'orders' in vhost '/' lost 50 messages, numbers 301-350")
+    assert equal_mirrors(cluster.nodes) == 3
+
+
+def test_follower_gets_a_snapshot_if_no_running_node_can_read_an_entry(start):
+    cluster = start()
+    one, two, three = cluster.nodes
+    assert three.stop() == 0
+    publish(one, range(600))
+    assert_consumes(one, 600)
+    equal_mirrors(cluster.nodes)
+    assert [one.stop(), two.stop()] == [0, 0]
+    flip_byte(one, 300)
+    for node in (one, three):
+        node.start(wait=False)
+    three.wait_serving()
+    publish(three, range(100))
+    assert_consumes(three, 100)
+
+
+def check(node, *flags, code):
+    done = subprocess.run([node.binary, "check", *flags, node.data_dir], stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+    assert done.returncode == code, done
+    return done.stdout
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_entry_that_no_node_has_is_given_up_only_when_an_operator_says_so(start, count):
+    cluster = start(count=count)
+    one = cluster.nodes[0]
+    publish(one, range(600))
+    equal_mirrors(cluster.nodes)
+    cluster.kill()
+    for node in cluster.nodes:
+        flip_byte(node, 310)
+    if count > 1:
+        # The other nodes have this one, so it is not lost.
+        flip_byte(one, 110)
+    for node in cluster.nodes:
+        node.start(wait=False)
+    wait_for_log(one, "leveret check DIR")
+    cluster.kill()
+    said = check(one, "--repair", code=65)
+    assert "queue 'orders' in vhost '/' may have lost messages" in said and "301-350" in said and "Nothing was changed" in said
+    for node in cluster.nodes:
+        check(node, "--repair", "--yes", code=0)
+    cluster.start()
+    assert_consumes(one, 600, lost=range(300, 350))
+    await_loss(one, "queue 'orders' in vhost '/' may have lost messages, numbers 301-350:")
+    assert equal_mirrors(cluster.nodes) == count
+    assert not list(one.data_dir.glob("damage/give-up"))

@@ -1,6 +1,7 @@
 """The cluster version, finalizing, and entries that cannot be applied. These tests need only the binary under test."""
 
 import re
+import shutil
 import struct
 import time
 
@@ -162,3 +163,23 @@ def test_new_cluster_has_the_newest_version_and_skips_no_entry(new_cluster):
         assert f"cannot apply committed entry {index} (term {term}) of group {group}: " in node.log()
         assert "upgrade this node" in node.log()
         ctl(node, "check_running", code=69)
+
+
+def test_copy_from_before_the_finalize_is_recognised(unpack, tmp_path):  # noqa: F811
+    nodes, _ = unpack("v1", "cluster-stopped", False)
+    one, two, three = nodes.nodes
+    shutil.copytree(one.data_dir, tmp_path / "copy")
+    nodes.start()
+    ctl(one, "finalize_upgrade")
+    boot = (one.data_dir / "cluster" / "boot").read_bytes()[:8]
+    progress = three.data_dir / "cluster" / "progress"
+    nodes.apis[2].eventually("/whoami", lambda _: progress.exists() and boot in progress.read_bytes())
+    one.kill()
+    two.kill()
+    shutil.rmtree(one.data_dir)
+    shutil.copytree(tmp_path / "copy", one.data_dir)
+    one.start(wait=False)
+    nodes.apis[2].eventually("/whoami", lambda _: "it does not vote until it has caught up" in one.log())
+    two.start()
+    nodes.apis[2].eventually("/whoami", lambda _: "has caught up in all groups" in one.log())
+    equal_mirrors(nodes.nodes)

@@ -24,39 +24,40 @@ def body(number):
     return b"<%06d>" % number * 8000
 
 
-def fill(node):
+def fill(node, arguments=None, delivery_mode=2, priorities=1):
     """Publishes messages 1 to COUNT, each in a record of its own. They fill four segments."""
     with node.connect() as connection:
         channel = connection.channel()
         channel.confirm_delivery()
-        channel.queue_declare("q", durable=True)
+        channel.queue_declare("q", durable=True, arguments=arguments)
         for number in range(1, COUNT + 1):
-            channel.basic_publish("", "q", body(number), pika.BasicProperties(delivery_mode=2))
+            channel.basic_publish("", "q", body(number), pika.BasicProperties(delivery_mode=delivery_mode, priority=number % priorities))
 
 
-def consume(node):
-    """The numbers of all messages, up to the last one. Each body must be intact."""
+def consume(node, queue="q", arguments=None, count=None):
+    """The numbers of `count` messages, or of all up to the last one. Each body must be intact."""
     numbers = []
     with node.connect() as connection:
         channel = connection.channel()
-        for method, _, got in channel.consume("q", inactivity_timeout=DEADLINE_S):
+        channel.basic_qos(prefetch_count=COUNT)
+        for method, _, got in channel.consume(queue, arguments=arguments, inactivity_timeout=DEADLINE_S):
             assert method, f"the queue stalled after {numbers}"
             numbers.append(int(got[1:7]))
             assert got == body(numbers[-1])
-            if numbers[-1] == COUNT:
+            if len(numbers) == count if count else numbers[-1] == COUNT:
                 break
     return numbers
 
 
-def find(node, number):
-    for path in sorted((node.server.data_dir / "journal").glob("*.journal")):
+def find(node, number, folder="journal"):
+    for path in sorted((node.server.data_dir / folder).glob("*.journal")):
         if (offset := path.read_bytes().find(body(number))) >= 0:
             return path, offset
     raise LookupError(number)
 
 
-def flip(node, number):
-    path, offset = find(node, number)
+def flip(node, number, folder="journal"):
+    path, offset = find(node, number, folder)
     with open(path, "r+b") as file:
         file.seek(offset + 100)
         file.write(b"!")
@@ -169,3 +170,78 @@ def test_check_says_what_a_repair_gives_up_and_repairs_only_when_told(launch):
     assert consume(node) == all_but(30)
     assert "numbers 30:" in ctl(node.server, "check_damage", code=69)
     assert "is not a data directory" in leveret(node, "check", folder / "journal", code=69)
+
+
+def assert_lost(node, *numbers):
+    said = ctl(node.server, "check_damage", code=69)
+    assert all(f"queue 'q' in vhost '/' lost 1 message, number {number}:" in said for number in numbers), said
+    assert node.api.get(HEALTH).json["nodes"][0]["lost_messages"] == len(numbers)
+
+
+def test_stream_skips_a_damaged_message_for_every_consumer(launch):
+    node = start(launch, **SETTINGS)
+    fill(node, {"x-queue-type": "stream"})
+    restart(node)
+    flip(node, 30)
+    for _ in range(2):
+        assert consume(node, arguments={"x-stream-offset": "first"}) == all_but(30)
+        assert consume(node, arguments={"x-stream-offset": 29}) == list(range(31, COUNT + 1))
+        assert_lost(node, 30)
+        restart(node)
+
+
+def test_priority_queue_loses_only_the_damaged_message_of_each_level(launch):
+    node = start(launch, **SETTINGS)
+    fill(node, {"x-max-priority": 2}, priorities=3)
+    restart(node)
+    lost = (10, 29, 45)
+    for number in lost:
+        flip(node, number)
+    assert consume(node) == sorted(all_but(*lost), key=lambda number: -(number % 3))
+    assert_lost(node, *lost)
+
+
+DEAD_LETTERS = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+
+
+def declare_target(node):
+    with node.connect() as connection:
+        connection.channel().queue_declare("dead", durable=True)
+
+
+def test_damaged_message_does_not_hold_up_the_dead_letters_behind_it(launch):
+    node = start(launch, **SETTINGS)
+    fill(node, DEAD_LETTERS)
+    declare_target(node)
+    restart(node)
+    flip(node, 30)
+    ctl(node.server, "set_policy", "short", "^q$", '{"max-length": 0}')
+    assert consume(node, "dead") == all_but(30)
+    assert_lost(node, 30)
+
+
+def test_dead_letter_that_is_damaged_while_it_waits_for_its_target_is_set_aside(launch):
+    node = start(launch, **SETTINGS)
+    at_least_once = {"x-queue-type": "quorum", "x-overflow": "reject-publish", "x-dead-letter-strategy": "at-least-once"}
+    fill(node, {**DEAD_LETTERS, **at_least_once})
+    with node.connect() as connection:
+        channel = connection.channel()
+        tags = [channel.basic_get("q")[0].delivery_tag for _ in range(COUNT)]
+        channel.basic_nack(tags[-1], multiple=True, requeue=False)
+    flip(node, 30)
+    declare_target(node)
+    assert sorted(consume(node, "dead", count=COUNT - 1)) == all_but(30)
+    assert_lost(node, 30)
+
+
+def test_damaged_message_in_the_pager_is_set_aside(launch):
+    node = start(launch, **SETTINGS, **{"leveret.memory_budget": 1})
+    fill(node, delivery_mode=1)
+
+    def is_paged(_):
+        return any(body(30) in path.read_bytes() for path in node.server.data_dir.glob("paging/*.journal"))
+
+    node.api.eventually("/whoami", is_paged)
+    flip(node, 30, "paging")
+    assert consume(node) == all_but(30)
+    assert_lost(node, 30)

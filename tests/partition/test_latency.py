@@ -27,7 +27,8 @@ def test_round_trips_of_200_ms_cause_no_election_and_a_confirm_takes_four(make, 
     assert terms(nodes[0]) == before, "idle groups held elections"
     waits = confirm_waits(urls, queues, 240, 10)
     p99_s = waits[len(waits) * 99 // 100] + ROUND_TRIP_S / 2
-    print(f"p99 of {len(waits)} confirms, for a client as far away as the nodes: {p99_s:.3f} s")
+    median_s = waits[len(waits) // 2] + ROUND_TRIP_S / 2
+    print(f"p99 of {len(waits)} confirms, for a client as far away as the nodes: {p99_s:.3f} s; median {median_s:.3f} s")
     assert terms(nodes[0]) == before
     assert waits[0] > ROUND_TRIP_S, "the links were not slow"
     assert not timing_is_checked() or p99_s <= 4 * ROUND_TRIP_S
