@@ -60,6 +60,10 @@ def assert_consumes(node, count, lost=()):
         deliveries = channel.consume(QUEUE, inactivity_timeout=60)
         for number in (number for number in range(count) if number not in lost):
             method, _, got = next(deliveries)
+            # A new leader delivers again the unacknowledged messages that it cannot read.
+            while method.redelivered and got < body(number):
+                channel.basic_ack(method.delivery_tag, multiple=True)
+                method, _, got = next(deliveries)
             assert got == body(number)
             if number % 100 == 99 or number == count - 1:
                 channel.basic_ack(method.delivery_tag, multiple=True)

@@ -1167,3 +1167,27 @@ fn delivery_count_means_what_it_did_while_an_older_release_may_lead() {
     group.settle(Some(slot), (1, 1, 1), Settle::Requeue);
     assert_eq!(logged(&group), Some(2));
 }
+
+#[test]
+fn reattach_that_meets_an_unreadable_message_keeps_all_messages() {
+    let mut group = Group::new(Settings::default());
+    group.publish(1..4);
+    group.deliver_all();
+    group.change_leader();
+    // The first message is in memory now.
+    let link = FakeLink::new(1 << 20);
+    let slot = group.machine.consume(Q, windowed(&link, 1, 3), 0).unwrap();
+    group.store.fail_read = true.into();
+    let mut effects = Effects::default();
+    let numbers = (group.machine).claim(Q, slot, &[1, 2, 3], 0, &group.store, &mut effects);
+    assert!(effects.failure.is_some());
+    assert_eq!(
+        (numbers, group.depth()),
+        (vec![Some(1), None, None], (2, 1))
+    );
+
+    group.store.fail_read = false.into();
+    group.call(|m, now, s, e| m.run(Q, now, s, e));
+    let again = link.take().into_iter().map(|d| (d.seq, d.redelivered));
+    assert_eq!(Vec::from_iter(again), [(2, true), (3, true)]);
+}

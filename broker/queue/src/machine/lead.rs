@@ -251,10 +251,7 @@ impl Machine {
         effects: &mut Effects,
     ) -> Vec<Option<u64>> {
         let numbers = self.with(id, now_ms, store, effects, |queue, ctx| {
-            queue.claim(slot, held, ctx).unwrap_or_else(|error| {
-                ctx.effects.failure.get_or_insert(error);
-                Vec::new()
-            })
+            queue.claim(slot, held, ctx)
         });
         let mut numbers = numbers.unwrap_or_default();
         numbers.resize(held.len(), None);

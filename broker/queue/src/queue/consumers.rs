@@ -223,15 +223,15 @@ impl Queue {
     }
 
     /// Gives a consumer what it held before this leader began, or before its node could not be heard: what waits and was not delivered since.
-    /// Answers its new numbers.
+    /// Answers its new numbers. A message that cannot be read gets none, and is delivered again.
     pub fn claim(
         &mut self,
         slot: ConsumerSlot,
         held: &[Seq],
         ctx: &mut Ctx<'_>,
-    ) -> Result<Vec<Option<u64>>, StoreError> {
+    ) -> Vec<Option<u64>> {
         if self.stream.is_some() {
-            return Ok(self.hold_read(slot, held));
+            return self.hold_read(slot, held);
         }
         self.finish_requeue(ctx);
         let mut numbers = Vec::with_capacity(held.len());
@@ -245,7 +245,11 @@ impl Queue {
             got.clear();
             if self.consumers.find(slot).is_some() {
                 let (ready, refill, _) = self.refill(ctx.store);
-                ready.take(&refill, first, end, &|hot| hot.claimable, &mut got)?;
+                // The messages that were taken before an error have left the queue.
+                if let Err(error) = ready.take(&refill, first, end, &|hot| hot.claimable, &mut got)
+                {
+                    ctx.effects.failure.get_or_insert(error);
+                }
             }
             got.sort_unstable_by_key(|hot| hot.seq);
             let mut got = got.drain(..).peekable();
@@ -257,7 +261,7 @@ impl Queue {
                 numbers.push(hot.and_then(|hot| self.hold_again(slot, hot)));
             }
         }
-        Ok(numbers)
+        numbers
     }
 
     pub(super) fn hold_again(&mut self, slot: ConsumerSlot, mut hot: Hot) -> Option<u64> {
