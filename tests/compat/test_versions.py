@@ -183,3 +183,25 @@ def test_copy_from_before_the_finalize_is_recognised(unpack, tmp_path):  # noqa:
     two.start()
     nodes.apis[2].eventually("/whoami", lambda _: "has caught up in all groups" in one.log())
     equal_mirrors(nodes.nodes)
+
+
+def test_imports_are_batched_only_after_the_finalize(unpack):  # noqa: F811
+    nodes, _ = unpack("v1", "cluster-stopped", False)
+    nodes.start()
+
+    def entries_of_import(prefix):
+        def applied():
+            return next(group for group in nodes.apis[0].get("/nodes").json[0]["raft_groups"] if group["group"] == 0)["applied_index"]
+
+        before = applied()
+        assert nodes.apis[0].post("/definitions", {"queues": [{"vhost": "/", "name": f"{prefix}{n}"} for n in range(50)]}).status < 300
+        return applied() - before
+
+    assert entries_of_import("before") >= 49
+    nodes.apis[0].eventually("/cluster-version", lambda versions: versions["finalize_due"])
+    upgrade_steps.run(nodes.nodes[0], upgrade_steps.FINALIZE)
+    assert entries_of_import("after") < 10
+    nodes.stop()
+    nodes.start()
+    assert entries_of_import("restarted") < 20
+    assert equal_mirrors(nodes.nodes)
