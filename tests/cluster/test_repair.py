@@ -6,8 +6,9 @@ import subprocess
 
 import pika
 import pytest
-from harness.cluster import Cluster, ctl, equal_mirrors, wipe
+from harness.cluster import Cluster, ctl, equal_mirrors, status, wipe
 from harness.options import kind
+from harness.servers import StartFailed
 from test_nodes import PERSISTENT, connect, until
 from test_power import cut_power, wait_for_members
 
@@ -15,6 +16,7 @@ QUEUE = "orders"
 RECOVERING = "it does not vote until it has caught up"
 RECOVERED = "has caught up in all groups"
 REPAIRING = "repairing it from the other nodes"
+SHORT_LOG = {"cluster.log_keep_bytes": "0", "journal.segment_size_bytes": "1MiB", "journal.checkpoint_interval_ms": "200"}
 
 
 @pytest.fixture
@@ -243,17 +245,21 @@ def test_copy_from_before_a_power_cut_rejoins_the_non_durable_groups(start, tmp_
     equal_mirrors(cluster.nodes)
 
 
-def restart(cluster):
-    """Afterwards no node has a message in memory."""
-    assert [node.stop() for node in cluster.nodes] == [0] * len(cluster.nodes)
-    cluster.start()
+def restart(nodes):
+    """Afterwards the nodes have applied their logs, and have no message in memory."""
+    equal_mirrors(nodes)
+    assert all(node.stop() == 0 for node in nodes)
+    for node in nodes:
+        node.start(wait=False)
+    for node in nodes:
+        node.wait_serving()
+    equal_mirrors(nodes)
 
 
 def test_scrub_repairs_messages_and_checkpoints_on_every_node(start):
     cluster = start()
     publish(cluster.nodes[0], range(1500))
-    equal_mirrors(cluster.nodes)
-    restart(cluster)
+    restart(cluster.nodes)
     for at, node in enumerate(cluster.nodes):
         flip_byte(node, 1200 + 100 * at)
     for node in cluster.nodes:
@@ -272,13 +278,16 @@ def test_scrub_repairs_messages_and_checkpoints_on_every_node(start):
 
 
 def test_snapshot_continues_after_its_sender_has_repaired_a_message(start):
-    cluster = start(**{"cluster.log_keep_bytes": "0", "journal.segment_size_bytes": "1MiB"})
+    cluster = start(**SHORT_LOG)
     one, two, three = cluster.nodes
+    assert three.stop() == 0
     publish(one, range(3000))
-    equal_mirrors(cluster.nodes)
-    restart(cluster)
-    three.kill()
-    wipe(three)
+
+    def has_purged(node):
+        return next(group["log_first"] for group in status(node)["groups"] if group["group"] == 256) > 55
+
+    until(lambda: has_purged(one) and has_purged(two), "the logs are purged")
+    restart([one, two])
     flip_byte(one, 2000)
     flip_byte(two, 2500)
     three.start()
@@ -289,7 +298,7 @@ def test_snapshot_continues_after_its_sender_has_repaired_a_message(start):
 
 
 def test_relocation_repairs_a_message_and_frees_its_segment(start):
-    cluster = start(**{"cluster.log_keep_bytes": "0", "journal.segment_size_bytes": "1MiB", "journal.checkpoint_interval_ms": "200"})
+    cluster = start(**SHORT_LOG)
     with connect(cluster.nodes[0]) as connection:
         channel = connection.channel()
         channel.confirm_delivery()
@@ -298,8 +307,7 @@ def test_relocation_repairs_a_message_and_frees_its_segment(start):
         for number in range(150):
             channel.basic_publish("", QUEUE, body(number), PERSISTENT)
             channel.basic_publish("", "bulk", bytes(100_000), PERSISTENT)
-    equal_mirrors(cluster.nodes)
-    restart(cluster)
+    restart(cluster.nodes)
     segments = [find(node, 20 + at)[0] for at, node in enumerate(cluster.nodes)]
     for at, node in enumerate(cluster.nodes):
         flip_byte(node, 20 + at)
@@ -321,15 +329,14 @@ def test_message_without_a_good_copy_is_set_aside(start, third):
     publish(one, range(100))
     if third == "lagging":
         assert three.stop() == 0
-    publish(one, range(100, 600))
-    equal_mirrors(cluster.nodes)
+    publish(one, range(100, 2000))
     running = [node for node in cluster.nodes if node.process]
-    assert all(node.stop() == 0 for node in running)
+    restart(running)
     for node in running:
-        flip_byte(node, 310)
+        flip_byte(node, 1510)
     cluster.start()
-    assert_consumes(one, 600, lost=range(300, 350))
-    await_loss(one, "queue 'orders' in vhost '/' lost 50 messages, numbers 301-350")
+    assert_consumes(one, 2000, lost=range(1500, 1550))
+    await_loss(one, "queue 'orders' in vhost '/' lost 50 messages, numbers 1501-1550")
     assert equal_mirrors(cluster.nodes) == 3
 
 
@@ -339,12 +346,10 @@ def test_follower_gets_a_snapshot_if_no_running_node_can_read_an_entry(start):
     assert three.stop() == 0
     publish(one, range(600))
     assert_consumes(one, 600)
-    equal_mirrors(cluster.nodes)
-    assert [one.stop(), two.stop()] == [0, 0]
+    restart([one, two])
+    two.kill()
     flip_byte(one, 300)
-    for node in (one, three):
-        node.start(wait=False)
-    three.wait_serving()
+    three.start()
     publish(three, range(100))
     assert_consumes(three, 100)
 
@@ -367,8 +372,11 @@ def test_entry_that_no_node_has_is_given_up_only_when_an_operator_says_so(start,
     if count > 1:
         # The other nodes have this one, so it is not lost.
         flip_byte(one, 110)
-    for node in cluster.nodes:
-        node.start(wait=False)
+        for node in cluster.nodes:
+            node.start(wait=False)
+    else:
+        with pytest.raises(StartFailed):
+            one.start()
     wait_for_log(one, "leveret check DIR")
     cluster.kill()
     said = check(one, "--repair", code=65)

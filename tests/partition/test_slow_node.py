@@ -62,7 +62,6 @@ def test_busy_nodes_connect_through_a_relay(make, peer, tmp_path):
     try:
         for at in marks:
             until(lambda at=at: f"node is up peer=node{4 - at}@" in since_relay(at), "no connection through node 1")
-            print(since_relay(at)[:1500])
     finally:
         late.unlink()
         nodes.network.heal()
