@@ -386,5 +386,5 @@ def test_entry_that_no_node_has_is_given_up_only_when_an_operator_says_so(start,
     cluster.start()
     assert_consumes(one, 600, lost=range(300, 350))
     await_loss(one, "queue 'orders' in vhost '/' may have lost messages, numbers 301-350:")
-    assert equal_mirrors(cluster.nodes) == count
+    assert equal_mirrors(cluster.nodes) == 3
     assert not list(one.data_dir.glob("damage/give-up"))
