@@ -21,8 +21,9 @@ use crate::cluster::rpc::frames::kind;
 
 /// How long a peer's report stays valid.
 const REPORT_TTL: Duration = Duration::from_secs(3);
-/// A node does not judge its link for this long after its start.
-const WARM_UP: Duration = Duration::from_secs(5);
+/// A node does not judge its link for this long after its start. A verdict and the handover take
+/// another 2 s, so a link that is slow from the start still loses its leaderships within 5 s.
+const WARM_UP: Duration = Duration::from_secs(3);
 
 /// What is slow on a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
