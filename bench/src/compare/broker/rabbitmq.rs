@@ -87,6 +87,10 @@ impl RabbitMq {
         let mut config = "loopback_users.guest = true\n".to_owned();
         if self.kind != Kind::Alone {
             config += "cluster_formation.peer_discovery_backend = classic_config\n";
+            if self.installation.erlang.is_some() {
+                // The first node of RabbitMQ 4 would look for the others for 30 s.
+                config += "cluster_formation.discovery_retry_limit = 1\n";
+            }
             for n in 0..self.kind.nodes() {
                 let key = format!("cluster_formation.classic_config.nodes.{}", n + 1);
                 config += &format!("{key} = {}\n", self.node_name(n));
