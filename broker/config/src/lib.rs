@@ -28,6 +28,7 @@ mod scrub;
 mod sources;
 mod tls_limits;
 mod values;
+mod workers;
 
 pub use config::*;
 pub use error::{ConfigError, Problem};

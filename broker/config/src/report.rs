@@ -87,6 +87,7 @@ fn defaults(config: &Config) -> Vec<String> {
         config: config.clone(),
         restrictions: config.restrictions(),
         scrub: config.scrub(),
+        never_busy_polls: !config.busy_polls(),
         name: String::new(),
     };
     let given = config.given.iter();

@@ -172,6 +172,7 @@ pub(crate) struct Draft {
     pub(crate) config: Config,
     pub(crate) restrictions: Restrictions,
     pub(crate) scrub: crate::ScrubSettings,
+    pub(crate) never_busy_polls: bool,
     /// The free word of the key that is being set.
     pub(crate) name: String,
 }

@@ -97,9 +97,10 @@ pub fn wake_later(cx: &mut Context<'_>) {
     }
 }
 
-/// The runtime calls this before a worker sleeps. It keeps the worker awake if input is imminent.
-pub fn on_park() {
-    if update(|load| load.note_idle(Instant::now)) {
+/// The runtime calls this before a worker sleeps. With `busy_polls`, it keeps the worker awake if
+/// input is imminent.
+pub fn on_park(busy_polls: bool) {
+    if update(|load| load.note_idle(Instant::now)) && busy_polls {
         // The client that is to send the input may need this processor.
         std::thread::yield_now();
         POLL_REQUEST.notify_one();

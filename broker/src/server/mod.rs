@@ -75,13 +75,14 @@ pub fn run(mut config: Config) -> Result<ExitCode, String> {
     let _flush_logs = log_thread::Finish;
     leveret_node::check_restrictions(&config)?;
     let threads = config.node.worker_threads.unwrap_or_else(worker_threads);
+    let busy_polls = config.busy_polls();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads.max(1))
         .global_queue_interval(GLOBAL_QUEUE_INTERVAL)
         .thread_name("leveret")
-        .on_thread_park(|| {
+        .on_thread_park(move || {
             leveret_node::release_thread_pages();
-            worker::on_park();
+            worker::on_park(busy_polls);
         })
         .enable_all()
         .build()

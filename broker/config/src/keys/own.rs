@@ -38,6 +38,12 @@ pub(super) const KEYS: &[KeySpec] = &[
         "Threads that serve connections; half of the cores, at least one, when not given.",
     ),
     KeySpec::used(
+        "leveret.busy_poll",
+        "true",
+        Kind::Flag(|c, on| c.never_busy_polls = !on),
+        "A worker of a standalone node polls its sockets for up to 100 µs before it sleeps, while small requests follow each other that closely. `false` saves that CPU time and adds the latency of a wakeup.",
+    ),
+    KeySpec::used(
         "leveret.shutdown_timeout",
         "5000",
         Kind::Int(0, TIME_MS_MAX, "milliseconds", |c, ms| {
