@@ -171,8 +171,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
                 let is_small = self.received.0 - received < SMALL_BYTES;
                 worker::note_input(started.into_std(), is_small);
                 let is_lone = may_yield && is_small && !was_woken && !worker::is_busy();
-                if is_lone && self.connection.has_confirmed_input() {
-                    // The consumer that this publish woke writes its delivery before the confirm.
+                if is_lone && self.connection.has_confirmed_rpc() {
+                    // A call waits for the delivery, so its consumer writes before the confirm.
                     self.has_yielded = true;
                     worker::wake_later(cx);
                     return Poll::Pending;

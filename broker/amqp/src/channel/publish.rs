@@ -38,6 +38,9 @@ const SPECIAL: [Property; 4] = [
     Property::UserId,
 ];
 
+/// Properties that mark a message as a request or a reply.
+const RPC: [Property; 2] = [Property::CorrelationId, Property::ReplyTo];
+
 /// The result of inspecting a message's special properties.
 #[derive(Debug, Default)]
 struct Special {
@@ -76,6 +79,7 @@ impl Channel {
         if flags != 0 {
             message.persistent = properties.is_persistent();
             message.priority = properties.priority().unwrap_or(0);
+            core.has_rpc |= RPC.iter().any(|p| properties.has(*p));
             if SPECIAL.iter().any(|p| properties.has(*p)) {
                 return self.publish_special(core, publish, message);
             }

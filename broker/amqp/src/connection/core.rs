@@ -82,6 +82,8 @@ pub struct Core {
     pub tap: Option<Box<Tap>>,
     /// The large message that is being submitted in steps.
     pub(super) spread: Option<Box<super::spread::Spread>>,
+    /// The current read published a request or a reply.
+    pub(crate) has_rpc: bool,
     /// Submits the batch to the node.
     pub(super) publisher: Publisher,
     /// The node's tracing epoch when `tap` was built.
@@ -129,6 +131,7 @@ impl Core {
             answered: Vec::new(),
             missed: Vec::new(),
             tap: None,
+            has_rpc: false,
             tap_epoch: 0,
             events: Vec::new(),
             generation: 0,

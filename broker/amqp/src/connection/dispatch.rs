@@ -100,7 +100,8 @@ impl Connection {
             None => self.flush(),
         }
         self.notify_blocked();
-        self.confirmed_input = self.core.counts.messages_confirmed > 0;
+        self.confirmed_rpc =
+            std::mem::take(&mut self.core.has_rpc) && self.core.counts.messages_confirmed > 0;
         self.end_poll();
         used
     }

@@ -108,8 +108,8 @@ pub struct Connection {
     discards_input: bool,
     /// Input was left unprocessed because the connection had to wait.
     input_deferred: bool,
-    /// A publish was confirmed during the last input.
-    confirmed_input: bool,
+    /// The last input published a request or a reply, and added a confirm to the output.
+    confirmed_rpc: bool,
     /// The last poll left deliveries in the outbox, if there were any.
     skipped_outbox: bool,
     /// Counts the connection's buffers in the memory breakdown.
@@ -143,7 +143,7 @@ impl Connection {
             checked_s: 0,
             discards_input: false,
             input_deferred: false,
-            confirmed_input: false,
+            confirmed_rpc: false,
             skipped_outbox: false,
             awaited_body: None,
             is_pause_logged: false,
@@ -176,10 +176,11 @@ impl Connection {
         std::mem::take(&mut self.core.crowded)
     }
 
-    /// Whether the last [`Connection::input`] added a publisher confirm to the output.
+    /// Whether the last [`Connection::input`] published a request or a reply, and added a
+    /// confirm to the output.
     #[inline]
-    pub fn has_confirmed_input(&self) -> bool {
-        self.confirmed_input
+    pub fn has_confirmed_rpc(&self) -> bool {
+        self.confirmed_rpc
     }
 
     /// The node's time at the last input or poll, in milliseconds since the Unix epoch.
