@@ -43,7 +43,8 @@ impl Channel {
             true => delivery.message.may_be_again(),
             false => delivery.redelivered,
         };
-        if !redelivered && !consumer.is_stream {
+        // Only a cluster member can lose its hold on a delivery.
+        if !redelivered && !consumer.is_stream && core.node.cluster().is_some() {
             core.output
                 .note_first_delivery(&core.out, deliver_flag(&consumer.tag));
         }
