@@ -1,7 +1,7 @@
 //! The load of the current worker thread, as its connections report it.
 //!
 //! A worker is *busy* while several connections had input since it last ran out of tasks. Their
-//! deliveries then share writes. A worker whose small inputs arrive one at a time, each soon after
+//! deliveries then share writes. A worker whose small inputs keep arriving soon after
 //! it ran out of tasks, *busy-polls* instead of sleeping: waking it would take longer than the wait.
 
 use std::cell::Cell;
@@ -14,14 +14,20 @@ use tokio::sync::Notify;
 
 /// Inputs since a worker last ran out of tasks at which it is busy. One call has up to three.
 const BUSY_INPUTS: u32 = 4;
-/// The longest wait that counts as short, and so the longest busy poll.
-const SHORT_WAIT: Duration = Duration::from_micros(100);
-/// A short wait adds 1 to the score and any other input subtracts this. The score therefore rises
-/// only while more than four of five waits are short.
-const PENALTY: u8 = 4;
-/// The score from which a worker busy-polls.
-const POLLING_SCORE: u8 = 16;
-const SCORE_MAX: u8 = 64;
+/// The longest busy poll. While a worker polls, a longer wait is a miss.
+const POLL_MAX: Duration = Duration::from_micros(100);
+/// While a worker sleeps, a longer wait is a miss. Such a wait includes the wakeups of the worker
+/// and of its client, which polling shortens.
+const SLEEP_MAX: Duration = Duration::from_micros(300);
+/// A miss or a large input subtracts this from the score, and any other wait adds 1. The score
+/// therefore rises only while fewer than one of five waits is a miss.
+const PENALTY: u16 = 4;
+/// The score at which a worker starts to poll. It stops at 0.
+const START_SCORE: u16 = 256;
+/// The score with which polling starts. A futile attempt costs four polls.
+const TRIAL_SCORE: u16 = 4 * PENALTY;
+/// The highest score while polling.
+const POLLING_SCORE_MAX: u16 = 16 * PENALTY;
 
 /// Asks [`busy_poll`] for one poll of the sockets.
 static POLL_REQUEST: Notify = Notify::const_new();
@@ -36,7 +42,8 @@ struct Load {
     inputs: u32,
     /// When the worker first ran out of tasks after its last input.
     idle_since: Option<Instant>,
-    score: u8,
+    score: u16,
+    is_polling: bool,
 }
 
 impl Load {
@@ -44,6 +51,7 @@ impl Load {
         inputs: 0,
         idle_since: None,
         score: 0,
+        is_polling: false,
     };
 
     fn is_busy(self) -> bool {
@@ -53,10 +61,17 @@ impl Load {
     fn note_input(&mut self, at: Instant, is_small: bool) {
         self.inputs = self.inputs.saturating_add(1);
         let waited = self.idle_since.take().map(|since| at - since);
-        if !is_small || self.is_busy() || waited.is_some_and(|waited| waited > SHORT_WAIT) {
+        let wait_max = if self.is_polling { POLL_MAX } else { SLEEP_MAX };
+        if !is_small || waited.is_some_and(|waited| waited > wait_max) {
             self.score = self.score.saturating_sub(PENALTY);
+            self.is_polling &= self.score > 0;
         } else if waited.is_some() {
-            self.score = SCORE_MAX.min(self.score + 1);
+            self.score += 1;
+            if self.is_polling {
+                self.score = self.score.min(POLLING_SCORE_MAX);
+            } else if self.score == START_SCORE {
+                (self.is_polling, self.score) = (true, TRIAL_SCORE);
+            }
         }
     }
 
@@ -64,9 +79,9 @@ impl Load {
     fn note_idle(&mut self, now: impl Fn() -> Instant) -> bool {
         if std::mem::take(&mut self.inputs) > 0 {
             self.idle_since = Some(now());
-            return self.score >= POLLING_SCORE;
+            return self.is_polling;
         }
-        self.score >= POLLING_SCORE && self.idle_since.is_some_and(|at| now() - at < SHORT_WAIT)
+        self.is_polling && self.idle_since.is_some_and(|at| now() - at < POLL_MAX)
     }
 }
 
@@ -120,44 +135,53 @@ pub async fn busy_poll() {
 mod tests {
     use super::*;
 
-    /// Plays 100 rounds of `waits_us`, with `inputs` after each wait. Returns the load and the time.
-    fn play(waits_us: &[u64], inputs: u32, is_small: bool) -> (Load, Instant) {
-        let (mut load, mut now) = (Load::IDLE, Instant::now());
-        for wait_us in waits_us.repeat(100) {
-            load.note_idle(|| now);
-            now += Duration::from_micros(wait_us);
-            (0..inputs).for_each(|_| load.note_input(now, is_small));
+    const ROUNDS: usize = 10_000;
+
+    /// Plays [`ROUNDS`] waits from `waits_us`, each ended by one input. Returns the load, the time,
+    /// and the number of waits in which the worker polled.
+    fn play(waits_us: &[u64], is_small: bool) -> (Load, Instant, usize) {
+        let (mut load, mut now, mut polls) = (Load::IDLE, Instant::now(), 0);
+        for wait_us in waits_us.iter().cycle().take(ROUNDS) {
+            polls += usize::from(load.note_idle(|| now));
+            now += Duration::from_micros(*wait_us);
+            load.note_input(now, is_small);
         }
-        (load, now)
+        (load, now, polls)
     }
 
     #[test]
-    fn only_small_inputs_after_short_waits_start_busy_polling() {
-        let polls = |waits_us, inputs, is_small| {
-            let (mut load, now) = play(waits_us, inputs, is_small);
-            load.note_idle(|| now)
-        };
-        assert!(polls(&[30], 1, true));
-        assert!(polls(&[30], BUSY_INPUTS - 1, true));
-        assert!(!polls(&[30], BUSY_INPUTS, true));
-        assert!(!polls(&[30], 1, false));
-        // Calls at a fixed rate, and a publisher that waits for each fsync.
-        assert!(!polls(&[900, 30, 30, 30], 1, true));
-        assert!(!polls(&[200, 30], 1, true));
+    fn worker_polls_only_for_small_inputs_after_short_waits() {
+        assert_eq!(play(&[30], true).2, ROUNDS - usize::from(START_SCORE) - 1);
+        assert_eq!(play(&[30], false).2, 0);
+        // Calls at a fixed rate.
+        assert_eq!(play(&[900, 30, 30, 30], true).2, 0);
     }
 
     #[test]
-    fn busy_polling_ends_after_the_short_wait() {
-        let (mut load, now) = play(&[30], 1, true);
+    fn futile_polling_is_rare() {
+        // Evenly spaced inputs, and a publisher that waits for a fast disk.
+        for waits_us in [&[200][..], &[200, 30]] {
+            let polls = play(waits_us, true).2;
+            assert!((1..ROUNDS / 25).contains(&polls), "{waits_us:?}: {polls}");
+        }
+    }
+
+    #[test]
+    fn polling_ends_without_input() {
+        let (mut load, now, _) = play(&[30], true);
         assert!(load.note_idle(|| now));
-        assert!(load.note_idle(|| now + SHORT_WAIT / 2));
-        assert!(!load.note_idle(|| now + SHORT_WAIT));
-        assert!(!load.note_idle(|| now + 1000 * SHORT_WAIT));
+        assert!(load.note_idle(|| now + POLL_MAX / 2));
+        assert!(!load.note_idle(|| now + POLL_MAX));
+        assert!(!load.note_idle(|| now + 1000 * POLL_MAX));
     }
 
     #[test]
     fn worker_is_busy_until_it_runs_out_of_tasks() {
-        let (mut load, now) = play(&[30], BUSY_INPUTS, true);
+        let (mut load, now) = (Load::IDLE, Instant::now());
+        for _ in 0..BUSY_INPUTS {
+            assert!(!load.is_busy());
+            load.note_input(now, true);
+        }
         assert!(load.is_busy());
         load.note_idle(|| now);
         assert!(!load.is_busy());
