@@ -9,6 +9,7 @@ import argparse
 import itertools
 import json
 import selectors
+import signal
 import socket
 import struct
 import sys
@@ -166,6 +167,8 @@ def main() -> None:
     parser.add_argument("--time", type=float, default=3, help="seconds of declares")
     parser.add_argument("--rounds", type=int, default=1)
     options = parser.parse_args()
+    # The nodes outlive this process unless it unwinds.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     binaries = options.binary or [str(ROOT / "target/release/leveret")]
     for _, case, count, binary in itertools.product(range(options.rounds), options.case or CASES, options.nodes or [1, 3], binaries):
         with start(binary, count) as broker:
