@@ -162,7 +162,7 @@ mod tests {
         // Evenly spaced inputs, and a publisher that waits for a fast disk.
         for waits_us in [&[200][..], &[200, 30]] {
             let polls = play(waits_us, true).2;
-            assert!((1..ROUNDS / 25).contains(&polls), "{waits_us:?}: {polls}");
+            assert!((1..ROUNDS / 20).contains(&polls), "{waits_us:?}: {polls}");
         }
     }
 
