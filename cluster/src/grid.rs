@@ -20,12 +20,12 @@ pub fn first_line() -> Instant {
 
 /// The first time on the grid that is not before `at`.
 fn on_grid(at: Instant) -> Instant {
-    on_lines(at, GRID * crate::tuning::get(16, 1) as u32)
+    on_lines(at, GRID)
 }
 
 /// The first time on every second line of the grid that is not before `at`, for what is looked at half as often, as it costs more.
 pub fn on_second_line(at: Instant) -> Instant {
-    on_lines(at, GRID * crate::tuning::get(17, 2) as u32)
+    on_lines(at, GRID * 2)
 }
 
 /// The first multiple of `interval` after `now`, counted from the start of the grid.

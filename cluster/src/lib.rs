@@ -35,8 +35,6 @@ pub mod power;
 pub mod raft;
 pub mod repair;
 pub mod silence;
-#[doc(hidden)]
-pub mod tuning;
 pub mod version;
 pub mod wire;
 

@@ -101,7 +101,7 @@ impl Looks {
     /// Lets the other tasks run if that may pay. `waiting` counts the frames that wait.
     async fn look(&mut self, waiting: impl Fn() -> usize) {
         self.fruitless = self.fruitless.wrapping_add(1);
-        if u64::from(self.fruitless) > crate::tuning::get(11, Looks::FRUITLESS_MAX.into())
+        if self.fruitless > Looks::FRUITLESS_MAX
             && !self.fruitless.is_multiple_of(Looks::PROBE_INTERVAL)
         {
             return;

@@ -59,10 +59,7 @@ impl Rounds {
     pub(super) fn holds(&self, group: GroupId) -> bool {
         let mut state = self.state.lock();
         if state.held.is_empty() {
-            if state.busy_rounds == 0
-                && state.in_flight.len()
-                    < leveret_cluster::tuning::get(1, UNHELD_MAX as u64) as usize
-            {
+            if state.busy_rounds == 0 && state.in_flight.len() < UNHELD_MAX {
                 state.in_flight.push(group);
                 state.proposed_at = Instant::now();
                 return false;
@@ -86,10 +83,6 @@ impl Rounds {
         }
     }
 
-    pub(super) fn is_busy(&self) -> bool {
-        self.state.lock().busy_rounds > 0
-    }
-
     /// Whether an entry waits for the next round.
     pub(super) fn is_holding(&self) -> bool {
         !self.state.lock().held.is_empty()
@@ -101,24 +94,14 @@ impl Rounds {
         while !self.is_holding() {
             self.wakeup.notified().await;
         }
-        let deadline = self.state.lock().proposed_at
-            + Duration::from_millis(leveret_cluster::tuning::get(
-                4,
-                ROUND_TIMEOUT.as_millis() as u64,
-            ));
+        let deadline = self.state.lock().proposed_at + ROUND_TIMEOUT;
         while !self.state.lock().in_flight.is_empty() {
             if timeout_at(deadline, self.wakeup.notified()).await.is_err() {
                 break;
             }
         }
         // Lets the ready connections add their publishes.
-        for _ in 0..leveret_cluster::tuning::get(5, 1) {
-            tokio::task::yield_now().await;
-        }
-        for _ in 0..leveret_cluster::tuning::get(15, 0) {
-            std::thread::yield_now();
-            tokio::task::yield_now().await;
-        }
+        tokio::task::yield_now().await;
         let groups = {
             let mut state = self.state.lock();
             let groups = std::mem::take(&mut state.held);
@@ -134,11 +117,10 @@ impl Rounds {
             }
         }
         let mut state = self.state.lock();
-        state.busy_rounds =
-            match batches >= leveret_cluster::tuning::get(2, SHARED_BATCHES_MIN as u64) as usize {
-                true => leveret_cluster::tuning::get(3, BUSY_ROUNDS.into()) as u32,
-                false => state.busy_rounds.saturating_sub(1),
-            };
+        state.busy_rounds = match batches >= SHARED_BATCHES_MIN {
+            true => BUSY_ROUNDS,
+            false => state.busy_rounds.saturating_sub(1),
+        };
     }
 }
 

@@ -242,7 +242,6 @@ impl ClusterNode {
         for at in 0..self.groups.len() {
             tokio::spawn(Arc::clone(self).follow_role(at));
         }
-        leveret_cluster::tuning::listen();
         for rounds in &self.rounds {
             tokio::spawn(Arc::clone(self).run_rounds(Arc::clone(rounds)));
         }

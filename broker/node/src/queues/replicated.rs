@@ -59,10 +59,6 @@ impl<'a> GroupMember<'a> {
             is_awaited,
             ..
         } = submission;
-        leveret_cluster::tuning::SUBMITTED.fetch_add(
-            entry.as_ref().map_or(0, |e| e.ops() as u64),
-            std::sync::atomic::Ordering::Relaxed,
-        );
         let refused = Refused::default();
         let waker: Arc<dyn Notify> = outbox.clone();
         let session = self.session();
@@ -133,9 +129,7 @@ impl Node {
         let cluster = self.cluster()?;
         let mut given = self.config.given.iter();
         let is_chosen = given.any(|(key, _)| key.ends_with("_locator"));
-        if leveret_cluster::tuning::get(7, 1) == 0
-            || is_chosen && self.config.queues.leader_locator != LeaderLocator::ClientLocal
-        {
+        if is_chosen && self.config.queues.leader_locator != LeaderLocator::ClientLocal {
             return None;
         }
         let workers = cluster.runtime()?.metrics().num_workers();

@@ -21,9 +21,7 @@ impl Node {
     pub(crate) fn wake_timers_by(&self, at_ms: u64) {
         // Pairs with the fence before the scan: the scan sees the new timer, or this sees the scan.
         fence(Ordering::SeqCst);
-        if leveret_cluster::tuning::get(6, 1) == 0
-            || at_ms < self.timer_due_ms.load(Ordering::Relaxed)
-        {
+        if at_ms < self.timer_due_ms.load(Ordering::Relaxed) {
             self.wake_timers();
         }
     }

@@ -11,10 +11,7 @@ impl ReplicatedGroup {
     /// Returns whether the entry that is due waits for [`ReplicatedGroup::propose_held`].
     pub(super) fn hold_for_round(&self, leading: &mut LeaderState) -> bool {
         let is_awaited = leading.due_ms == 0;
-        if !is_awaited
-            || leading.batch.len()
-                >= leveret_cluster::tuning::get(0, HELD_BYTES_MAX as u64) as usize
-        {
+        if !is_awaited || leading.batch.len() >= HELD_BYTES_MAX {
             return false;
         }
         leading.is_held = leading.is_held || self.host.holds_proposal(self.id);

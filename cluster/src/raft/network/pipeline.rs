@@ -169,7 +169,6 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
             };
             let is_current = |sent: LogId| quorum.ends_at(sent.index);
             let rests = open
-                && crate::tuning::get(9, 1) == 1
                 && !gathers
                 && self.ignores_commits > now
                 && self.late_after.is_some()
@@ -243,15 +242,10 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
         let news = request.entries.is_empty() && self.sent == Some(request.prev_log_id);
         if news && !supersedes && u32::from(group) != METADATA_GROUP {
             let by = self.held.take().map(|(_, by)| by);
-            self.held = Some((
-                request,
-                by.unwrap_or_else(|| {
-                    Instant::now() + COMMIT_HOLD * (2 - crate::tuning::get(9, 1) as u32)
-                }),
-            ));
+            self.held = Some((request, by.unwrap_or_else(|| Instant::now() + COMMIT_HOLD)));
         } else {
             self.held = None;
-            if u32::from(group) != METADATA_GROUP && crate::tuning::get(8, 1) == 1 {
+            if u32::from(group) != METADATA_GROUP {
                 let last = request.entries.last().map(|entry| entry.log_id);
                 request.leader_commit = self.commits.announce(request.leader_commit, last);
             }
@@ -270,11 +264,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
         }
         self.term = request.vote.leader_id.term;
         if request.entries.len() <= GATHER_ENTRIES && bytes <= GATHER_BYTES {
-            self.gathers = if crate::tuning::get(10, 1) == 1 {
-                next_multiple(now, GATHER)
-            } else {
-                now + GATHER
-            };
+            self.gathers = next_multiple(now, GATHER);
         } else {
             let quorum = &self.client.network.quorum;
             quorum.late(self.client.target);

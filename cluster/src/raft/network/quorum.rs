@@ -165,9 +165,7 @@ impl Quorum {
         if std::mem::take(&mut streamed.owes) {
             streamed.late_until = Some(Instant::now() + LATE_FOR);
         }
-        (streamed.takes * LATE_TIMES)
-            .clamp(LATE_MIN, GATHER)
-            .max(Duration::from_millis(crate::tuning::get(12, 0)))
+        (streamed.takes * LATE_TIMES).clamp(LATE_MIN, GATHER)
     }
 
     /// Ends when somebody else is needed than before, if that comes after this call.
@@ -203,15 +201,7 @@ impl Quorum {
         let place = |id: MemberId, s: &Streamed| {
             let late = s.owes || s.late_until.is_some_and(|until| until > now);
             let slow = s.takes > quickest * 2 + SLOW_MIN;
-            (
-                late,
-                slow,
-                if crate::tuning::get(14, 0) == 1 {
-                    rank(256, id, 1)
-                } else {
-                    rank(group, id, term)
-                },
-            )
+            (late, slow, rank(group, id, term))
         };
         let Some(own) = state.streams.get(&member).map(|s| place(member, s)) else {
             return false;

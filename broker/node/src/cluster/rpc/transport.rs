@@ -43,9 +43,6 @@ impl Transport for ClusterTransport {
         }
         let mut head = encode_epoch(to);
         let tail = up.encode(&mut head);
-        if leveret_cluster::tuning::get(13, 0) == 1 && cluster.rounds_of(group).is_busy() {
-            return cluster.push_later(to.node, kind::TO_LEADER, group, head, tail);
-        }
         cluster.push(to.node, kind::TO_LEADER, group, head, tail);
     }
 
