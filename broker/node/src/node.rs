@@ -89,8 +89,6 @@ pub struct Node {
     pub(crate) tracing: Arc<Tracing>,
     /// Notified when a group's next timer moves earlier.
     pub(crate) timer: Notify,
-    /// When the timer task next wakes by itself; `u64::MAX` while it scans the groups.
-    pub(crate) timer_due_ms: AtomicU64,
     /// The stop request and its reason.
     pub(crate) stop: Arc<Stop>,
     pub(crate) next_id: AtomicU64,

@@ -1,7 +1,6 @@
 //! The task that runs the queue groups' timers, such as message and queue expiry.
 
 use std::sync::Arc;
-use std::sync::atomic::{Ordering, fence};
 use std::time::Duration;
 
 use super::allocator::release_thread_pages;
@@ -16,16 +15,6 @@ impl Node {
         self.timer.notify_one();
     }
 
-    /// Wakes the timer task unless it wakes by `at_ms` anyway. A busy leader sets a timer for each
-    /// ack, and clears it with the next publish.
-    pub(crate) fn wake_timers_by(&self, at_ms: u64) {
-        // Pairs with the fence before the scan: the scan sees the new timer, or this sees the scan.
-        fence(Ordering::SeqCst);
-        if at_ms < self.timer_due_ms.load(Ordering::Relaxed) {
-            self.wake_timers();
-        }
-    }
-
     /// Runs the queue groups' timers until the node stops.
     pub async fn run_timers(self: Arc<Self>) {
         // A queue retries a deferred read by its timer.
@@ -34,8 +23,6 @@ impl Node {
                 .request(&format!("cannot start the reader threads: {error}"));
         }
         loop {
-            self.timer_due_ms.store(u64::MAX, Ordering::Relaxed);
-            fence(Ordering::SeqCst);
             let mut next = u64::MAX;
             let mut now_ms = self.now_ms();
             let groups: Vec<_> = self.group_handles().collect();
@@ -54,7 +41,6 @@ impl Node {
                 tokio::task::yield_now().await;
                 continue;
             }
-            self.timer_due_ms.store(next, Ordering::Relaxed);
             let sleep = tokio::time::sleep(Duration::from_millis(wait));
             tokio::select! {
                 () = sleep => {}

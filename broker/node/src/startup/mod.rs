@@ -253,7 +253,6 @@ impl Node {
             admin_lock: crate::AdminLock::default(),
             tracing,
             timer: Notify::new(),
-            timer_due_ms: u64::MAX.into(),
             stop,
             next_id: AtomicU64::new(now_ms),
             store: Arc::new(store),

@@ -185,9 +185,9 @@ impl GroupHost for ClusterTransport {
         cluster.map_or_else(|| format!("node {node}"), |cluster| cluster.peer_name(node))
     }
 
-    fn timer(&self, _: GroupId, at_ms: u64) {
+    fn timer(&self, _: GroupId, _: u64) {
         if let Some(node) = self.mirror().and_then(|m| m.node()) {
-            node.wake_timers_by(at_ms);
+            node.wake_timers();
         }
     }
 
