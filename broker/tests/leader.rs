@@ -18,7 +18,7 @@ use leveret_queue::{
 };
 use leveret_replication::BodyStore;
 use leveret_replication::leader::{
-    GroupHost, LeaderInit, ReplicatedGroup, SETTLES_HELD_BYTES, SETTLES_HELD_MS,
+    Flow, GroupHost, LeaderInit, ReplicatedGroup, SETTLES_HELD_BYTES, SETTLES_HELD_MS,
 };
 use leveret_replication::message::{Attach, Claim, FromLeader, SettleSeqs, ToLeader};
 use leveret_replication::session::{Leader, Refused, Session, Transport};
@@ -105,7 +105,7 @@ impl GroupHost for World {
         *self.timer_ms.lock() = Some(at_ms);
     }
 
-    fn holds_proposal(&self, _: GroupId) -> bool {
+    fn holds_proposal(&self, _: GroupId, _: Flow) -> bool {
         self.holds.load(Ordering::Relaxed)
     }
 
@@ -615,13 +615,14 @@ fn held_batches_share_one_entry() {
     group.publishes(session, 1);
     group.settles(session, 2, NOW_MS);
     group.publishes(session, 3);
+    group.publishes_to(SINGLE, session, 4);
     assert_eq!(group.proposals(), 0);
     assert!(group.group.next_timer_ms() > NOW_MS, "the timer spins");
     assert_eq!(group.group.propose_held(NOW_MS), Some(2));
     assert_eq!(group.group.propose_held(NOW_MS), None);
     assert_eq!(group.proposals(), 1);
     group.commit();
-    assert_eq!(group.last_number(session), 3);
+    assert_eq!(group.last_number(session), 4);
 }
 
 #[test]

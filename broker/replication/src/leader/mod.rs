@@ -43,6 +43,7 @@ mod views;
 mod window;
 
 pub use repair::Copies;
+pub use rounds::{CONCURRENT_FLOWS, Flow};
 
 use std::collections::hash_map::Entry;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -107,9 +108,10 @@ pub trait GroupHost: Send + Sync {
     fn relieve(&self, _group: GroupId) -> bool {
         false
     }
-    /// Whether an entry that clients wait for is held for the node's next round of proposals. If so,
-    /// the host must call [`ReplicatedGroup::propose_held`] soon. Called with the group's lock held.
-    fn holds_proposal(&self, _group: GroupId) -> bool {
+    /// Whether an entry with publishes is held for the node's next round of proposals. If so, the
+    /// host must call [`ReplicatedGroup::propose_held`] soon. `flow` is that of the entry's first
+    /// batch. Called with the group's lock held.
+    fn holds_proposal(&self, _group: GroupId, _flow: Flow) -> bool {
         false
     }
     /// Called before this node applies a committed entry, for message tracing.

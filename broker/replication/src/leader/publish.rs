@@ -91,6 +91,7 @@ impl ReplicatedGroup {
             _ => leading.propose_now(),
         }
         let entry = builder.finish(None);
+        leading.note_flow(session, &entry);
         leading.batch.entry(session, number, &entry);
         if leading.batch.len() >= BATCH_BYTES_MAX {
             let action = leading.take_batch(&self.gauge);

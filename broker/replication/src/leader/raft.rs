@@ -168,7 +168,7 @@ impl ReplicatedGroup {
             peers: FxHashMap::default(),
             batch: BatchBuilder::default(),
             due_ms: u64::MAX,
-            awaited_parts: 0,
+            flows: Vec::new(),
             is_held: false,
             proposals: 1,
             window: Default::default(),

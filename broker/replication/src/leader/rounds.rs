@@ -1,32 +1,66 @@
 //! A leader's part in the node's rounds of proposals: it keeps filling a small entry until the
 //! host releases it.
 
+use std::sync::Arc;
+
+use leveret_queue::entry::EntryReader;
+use leveret_queue::{EntryBuf, QueueId, SessionId};
+
 use super::ReplicatedGroup;
 use super::state::LeaderState;
 
 /// An entry of this size is proposed at once. Its bytes cost more than the entry itself.
 const HELD_BYTES_MAX: usize = 64 << 10;
+/// The number of flows from which a load counts as concurrent.
+pub const CONCURRENT_FLOWS: usize = 3;
+
+/// The publishes of one node to one queue. A leader does not know connections, so it takes
+/// different flows for different clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Flow {
+    /// The id of the publishers' node.
+    pub node: u64,
+    /// The first queue that a batch names.
+    pub queue: QueueId,
+}
+
+impl LeaderState {
+    /// Records the flow of a session's entry, if it has publishes.
+    pub(super) fn note_flow(&mut self, session: SessionId, entry: &Arc<EntryBuf>) {
+        if self.flows.len() < CONCURRENT_FLOWS
+            && let Ok(reader) = EntryReader::new(entry)
+            && let Some((queue, _)) = reader.queues().next()
+        {
+            let node = session.node;
+            let flow = Flow { node, queue };
+            if !self.flows.contains(&flow) {
+                self.flows.push(flow);
+            }
+        }
+    }
+}
 
 impl ReplicatedGroup {
     /// Returns whether the entry that is due waits for [`ReplicatedGroup::propose_held`].
     pub(super) fn hold_for_round(&self, leading: &mut LeaderState) -> bool {
-        let is_awaited = leading.due_ms == 0;
-        if !is_awaited || leading.batch.len() >= HELD_BYTES_MAX {
-            return false;
+        match leading.flows.first() {
+            Some(flow) if leading.batch.len() < HELD_BYTES_MAX => {
+                leading.is_held = leading.is_held || self.host.holds_proposal(self.id, *flow);
+                leading.is_held
+            }
+            _ => false,
         }
-        leading.is_held = leading.is_held || self.host.holds_proposal(self.id);
-        leading.is_held
     }
 
-    /// Proposes the entry that the host held, and returns how many of its parts clients wait for.
-    /// Returns `None` if the entry is gone: it grew large, or this node stepped down.
+    /// Proposes the entry that the host held, and returns the number of its flows, up to
+    /// [`CONCURRENT_FLOWS`]. Returns `None` if the entry grew large or this node stepped down.
     pub fn propose_held(&self, now_ms: u64) -> Option<usize> {
         let mut guard = self.state.lock();
         let leading = guard.leading.as_mut().filter(|leading| leading.is_held)?;
-        let parts = leading.awaited_parts;
+        let flows = leading.flows.len();
         let action = leading.take_batch(&self.gauge);
         self.actions.lock().push_back(action);
         self.unlock_and_flush(guard, now_ms);
-        Some(parts)
+        Some(flows)
     }
 }

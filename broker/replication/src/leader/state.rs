@@ -78,8 +78,8 @@ pub(super) struct LeaderState {
     pub(super) batch: BatchBuilder,
     /// When to propose `batch`: 0 (at once) if a client waits for it, `u64::MAX` if it is empty.
     pub(super) due_ms: u64,
-    /// The parts of `batch` that clients wait for.
-    pub(super) awaited_parts: usize,
+    /// The first few flows that have published into `batch`.
+    pub(super) flows: Vec<super::Flow>,
     /// `batch` is due, and waits for the node's next round of proposals.
     pub(super) is_held: bool,
     /// Entries of this era that are proposed and not applied yet.
@@ -178,7 +178,6 @@ impl LeaderState {
     /// Makes `batch` due at once, because a client waits for it.
     pub(super) fn propose_now(&mut self) {
         self.due_ms = 0;
-        self.awaited_parts += 1;
     }
 
     /// Makes `batch` due within [`SETTLES_HELD_MS`], for content that no client waits for.
@@ -190,7 +189,7 @@ impl LeaderState {
     pub(super) fn take_batch(&mut self, gauge: &Arc<MemoryGauge>) -> Action {
         self.proposals += 1;
         self.due_ms = u64::MAX;
-        self.awaited_parts = 0;
+        self.flows.clear();
         self.is_held = false;
         self.await_commit();
         let batch = std::mem::take(&mut self.batch);

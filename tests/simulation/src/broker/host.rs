@@ -308,7 +308,7 @@ impl GroupHost for Wires {
 
     fn timer(&self, _: GroupId, _: u64) {}
 
-    fn holds_proposal(&self, _: GroupId) -> bool {
+    fn holds_proposal(&self, _: GroupId, _: leveret_replication::leader::Flow) -> bool {
         self.host().is_some_and(|host| host.random.lock().one_in(8))
     }
 }

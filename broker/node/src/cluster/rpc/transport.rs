@@ -2,12 +2,13 @@
 //! otherwise.
 
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Instant;
 
 use bytes::Bytes;
 use leveret_cluster::raft::types::{Payload, raft_term};
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_queue::{DeadLetter, QueueId, SessionId};
-use leveret_replication::leader::GroupHost;
+use leveret_replication::leader::{Flow, GroupHost};
 use leveret_replication::message::{FromLeader, ToLeader};
 use leveret_replication::proposals::Carrier;
 use leveret_replication::session::{Leader, Transport};
@@ -103,6 +104,7 @@ impl GroupHost for ClusterTransport {
             return mirrored.group.proposal_ended();
         }
         let rounds = Arc::clone(cluster.rounds_of(group));
+        let proposed_at = Instant::now();
         let refused = raft.propose(raft_term(term), payload, move |result| {
             // On success the state machine has already reported the entry. An error means that this
             // node has lost the leadership.
@@ -110,7 +112,7 @@ impl GroupHost for ClusterTransport {
                 state.step_down();
             }
             state.proposal_ended();
-            rounds.ended(group);
+            rounds.ended(group, result.is_ok().then(|| proposed_at.elapsed()));
         });
         if refused.is_err() {
             // Raft has more proposals in flight than a leader ever submits. This era cannot
@@ -125,9 +127,9 @@ impl GroupHost for ClusterTransport {
         }
     }
 
-    fn holds_proposal(&self, group: GroupId) -> bool {
+    fn holds_proposal(&self, group: GroupId, flow: Flow) -> bool {
         let cluster = self.mirror();
-        cluster.is_some_and(|cluster| cluster.rounds_of(group).holds(group))
+        cluster.is_some_and(|cluster| cluster.rounds_of(group).holds(group, flow))
     }
 
     fn tell(&self, to: SessionId, group: GroupId, from: Leader, down: FromLeader) {
