@@ -28,16 +28,11 @@ pub fn on_second_line(at: Instant) -> Instant {
     on_lines(at, GRID * 2)
 }
 
-/// The first multiple of `interval` after `now`, counted from the start of the grid.
-pub(crate) fn next_multiple(now: Instant, interval: Duration) -> Instant {
-    on_lines(now + Duration::from_nanos(1), interval)
-}
-
 fn on_lines(at: Instant, apart: Duration) -> Instant {
     let origin = first_line();
     let since = at.saturating_duration_since(origin).as_nanos();
-    let nanos = since.next_multiple_of(apart.as_nanos());
-    u64::try_from(nanos).map_or(at, |nanos| origin + Duration::from_nanos(nanos))
+    let lines = since.div_ceil(apart.as_nanos());
+    u32::try_from(lines).map_or(at, |lines| origin + apart * lines)
 }
 
 /// The next line of the grid after now: when to look again at what need not be looked at to the millisecond.

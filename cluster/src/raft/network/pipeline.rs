@@ -13,7 +13,6 @@ use openraft::raft::AppendEntriesRequest;
 use tokio::time::Instant;
 
 use crate::METADATA_GROUP;
-use crate::grid::next_multiple;
 use crate::peers::{Answer, Link, RequestError};
 use crate::raft::rpc::{self, kind};
 use crate::raft::runtime::NodeRuntime;
@@ -264,7 +263,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
         }
         self.term = request.vote.leader_id.term;
         if request.entries.len() <= GATHER_ENTRIES && bytes <= GATHER_BYTES {
-            self.gathers = next_multiple(now, GATHER);
+            self.gathers = now + GATHER;
         } else {
             let quorum = &self.client.network.quorum;
             quorum.late(self.client.target);
