@@ -18,11 +18,16 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub fn new() -> Writer {
-        let (config, disk) = (
-            JournalConfig::new(Path::new("data")),
-            Arc::new(SimDisk::new()),
-        );
+    fn new() -> Writer {
+        Writer::with_segments(8 << 20)
+    }
+
+    pub fn with_segments(segment_size_bytes: u32) -> Writer {
+        let config = JournalConfig {
+            segment_size_bytes,
+            ..JournalConfig::new(Path::new("data"))
+        };
+        let disk = Arc::new(SimDisk::new());
         let (events, start) = (Box::new(|_| ()), leveret_storage::Location::ZERO);
         let opened = Journal::open(config, disk.clone(), events, start, &mut |_| Ok(()));
         let mut machine = Machine::new(GROUP);

@@ -11,7 +11,7 @@ const RECORDS: usize = 20;
 
 /// A journal in which `QUEUE` has two small messages in each record, with its locator files.
 fn interleaved() -> (Writer, Reader, Vec<Location>) {
-    let mut writer = Writer::new();
+    let mut writer = Writer::with_segments(1280 << 10);
     let record = [(QUEUE, 100), (OTHER_QUEUE, 60_000), (QUEUE, 7)];
     let records = Vec::from_iter((0..RECORDS).map(|_| writer.write(GROUP, &record)));
     writer.seal();
