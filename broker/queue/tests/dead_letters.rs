@@ -551,3 +551,41 @@ fn a_dead_letter_that_waits_for_others_is_one_after_a_restart() {
         assert_eq!(letters, [(33, reason, true), (34, reason, true)]);
     }
 }
+
+/// No dead letter arrives here. Each one that waits costs memory that cannot move to disk.
+#[test]
+#[ignore = "needs 300,000 messages"]
+fn consumer_that_rejects_a_backlog_is_paused_while_memory_is_tight() {
+    const TOTAL: u64 = 300_000;
+    let mut node = Node::default();
+    node.create(Q, sure());
+    for _ in 0..TOTAL / 1000 {
+        let mut entry = EntryBuilder::default();
+        for _ in 0..1000 {
+            entry.enqueue(&[Q], &message(&[b"body"]), true);
+        }
+        node.submit(entry);
+    }
+    node.store.tight.store(true, Ordering::SeqCst);
+    let link = FakeLink::new(usize::MAX);
+    let mut consumer = spec(&link, 1);
+    consumer.prefetch = 1000;
+    let slot = node
+        .machine
+        .consume(Q, consumer, node.now)
+        .expect("attached");
+    node.call(|m, now, s, e| m.run(Q, now, s, e));
+    let mut rejected = 0;
+    while let count @ 1.. = link.take().len() as u32 {
+        let first = rejected + 1;
+        node.call(|m, now, s, e| {
+            m.reject(Q, &[UnackedRange { slot, first, count }], false, now, s, e)
+        });
+        rejected += u64::from(count);
+    }
+    assert_eq!(rejected, 263_000);
+    node.store.tight.store(false, Ordering::SeqCst);
+    node.now += 20;
+    node.call(|m, now, s, e| m.tick(now, 256, s, e));
+    assert_eq!(link.take().len(), 1000);
+}

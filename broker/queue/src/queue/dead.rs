@@ -389,6 +389,18 @@ impl Queue {
         !self.settings.sure_dead_letters && dead.is_some_and(|d| d.letters.len() >= LETTERS_MAX)
     }
 
+    /// Whether deliveries pause, because their rejection would add to very many dead letters while
+    /// memory is tight. It then sets the timer to check again.
+    #[inline]
+    pub(super) fn pauses_for_letters(&mut self, ctx: &mut Ctx<'_>) -> bool {
+        let letters = self.dead.as_ref().map_or(0, |dead| dead.letters.len());
+        let pauses = letters >= LETTERS_MAX && ctx.store.memory_tight();
+        if pauses {
+            self.ring(ctx.now_ms.saturating_add(NODE_WAIT_MS), ctx);
+        }
+        pauses
+    }
+
     /// Whether something waits for dead letters to arrive.
     pub(super) fn is_held_back(&self) -> bool {
         self.dead.as_ref().is_some_and(|dead| dead.holds)

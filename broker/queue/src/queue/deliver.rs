@@ -97,6 +97,9 @@ const DELIVERY_OVERHEAD: isize = 160;
 impl Queue {
     /// Gives what waits to whoever may take it. `false`: there may be more, and the timer is to go on with it.
     pub(super) fn deliver(&mut self, ctx: &mut Ctx<'_>) -> Result<bool, StoreError> {
+        if self.pauses_for_letters(ctx) {
+            return Ok(true);
+        }
         let turn = self.turn;
         let finished = self.hand_out(ctx);
         if self.turn != turn {
