@@ -19,6 +19,9 @@ const RECORD_BYTES: usize = 256;
 pub(super) const SHORT_RECORD_BYTES: u32 = 4 << 20;
 /// Messages are copied out of a buffer that has more than this many bytes and is mostly other data.
 const SHARED_BYTES_MAX: usize = 4 << 10;
+/// A queue reads this many messages at once only after many have left it. They are not copied
+/// unless they are a very small part of their buffer.
+const MANY_MESSAGES: usize = 256;
 
 /// How much a read may cost its thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -239,7 +242,8 @@ impl Piece {
         let taken = &mut out[before..];
         self.taken.fetch_add(taken.len(), Ordering::Relaxed);
         let bytes = bytes_of(taken);
-        if bytes * 4 < self.buffer_bytes && self.buffer_bytes > SHARED_BYTES_MAX {
+        let share = if taken.len() < MANY_MESSAGES { 4 } else { 16 };
+        if bytes * share < self.buffer_bytes && self.buffer_bytes > SHARED_BYTES_MAX {
             // A few messages may stay at the front of an idle queue for long.
             compact(taken);
         }
