@@ -119,17 +119,21 @@ def check_cold_backlog(nodes, each):
     if is_located:
         until(lambda: min(map(located_bytes, nodes)) > stored - (17 << 20), "locator files", SLOW_S)
 
+    def queue_reads():
+        return disk_reads(nodes) - sum(disk_reads(nodes, thread) for thread in ("locator", "maintenance", "scrub"))
+
     evict_journals(nodes)
-    before, by_readers = disk_reads(nodes), disk_reads(nodes, "reader")
+    before, by_readers = queue_reads(), disk_reads(nodes, "reader")
     channel.consume("q7", no_ack=True)
     assert [delivery.body for delivery in channel.deliveries(each, SLOW_S)] == bodies
-    read, by_readers = disk_reads(nodes) - before, disk_reads(nodes, "reader") - by_readers
+    read, by_readers = queue_reads() - before, disk_reads(nodes, "reader") - by_readers
     print(f"{stored} bytes stored, {each * size} delivered, {read} read, {by_readers} of them by the reader threads")
     # A record has the messages of one group, and a node has at least four groups.
     assert read < stored / 2
-    # A message takes a page or two, and the last stretch is walked.
-    assert not is_located or read < each * 8192 + (17 << 20) / 3
-    assert by_readers >= read / 2
+    # A message takes a page or two, and the last two stretches may be walked.
+    assert not is_located or read < each * 8192 + (36 << 20) / 3
+    # The kernel charges a page to the thread whose probe has started to load it.
+    assert by_readers >= read / 2 or is_located
 
     evict_journals(nodes)
     assert channel.bodies("q8") == bodies
