@@ -129,9 +129,10 @@ def test_index_files_of_a_cluster_serve_a_restart_and_are_replaced_by_a_snapshot
     channel = fill(first, queues, turns, 1000)
     trickle(channel, first, 3)
     late.start()
-    for node in cluster.nodes:
+    # A snapshot's large records make long runs, so the late node's index fits into its checkpoint.
+    for node in (first, second):
         until(lambda node=node: files(node, "index-*"), "index files", SLOW_S)
-    assert "snapshot received" in late.log()
+    until(lambda: "snapshot received" in late.log(), "a snapshot for the late node", SLOW_S)
     cluster.kill()
     for name in files(first, "index-*"):
         (first.data_dir / "checkpoints" / name).unlink()
