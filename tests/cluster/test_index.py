@@ -152,7 +152,8 @@ def fill_index_files(nodes):
 
 
 def check(node, *flags, code):
-    done = subprocess.run([node.binary, "check", *flags, node.data_dir], capture_output=True, text=True, timeout=SLOW_S, check=False)
+    words = [node.binary, "check", *flags, node.data_dir]
+    done = subprocess.run(words, capture_output=True, text=True, timeout=SLOW_S, check=False)
     assert done.returncode == code, done.stdout + done.stderr
     return done.stdout + done.stderr
 

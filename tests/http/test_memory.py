@@ -270,7 +270,8 @@ def test_consumer_that_never_acknowledges_is_paused_when_memory_is_low(launch, n
         channel, holder = channel_of(server), channel_of(server)
         channel.declare(name, durable=True)
         one = frame(METHOD, 1, encode("basic.publish", {"routing_key": name}))
-        one += frame(HEADER, 1, struct.pack(">HHQ", 60, 0, 1) + encode_properties({"delivery_mode": 2})) + frame(BODY, 1, b"x")
+        one += frame(HEADER, 1, struct.pack(">HHQ", 60, 0, 1) + encode_properties({"delivery_mode": 2}))
+        one += frame(BODY, 1, b"x")
         channel.wire.sock.settimeout(DEADLINE_S)
         for _ in range(total // 10_000):
             channel.wire.send_raw(one * 10_000)
