@@ -1,6 +1,6 @@
 """A backlog that is interleaved over many queues: its index is small, is written once, and survives kills.
 
-`LEVERET_TEST_BACKLOG` sets the number of messages of the standalone test. Each takes about 150 bytes of disk.
+`LEVERET_TEST_BACKLOG` sets the number of messages of the standalone test. Each takes about 180 bytes of disk.
 """
 
 import os
