@@ -480,3 +480,15 @@ fn a_checkpoint_without_room_is_tried_again_though_nothing_comes() {
     };
     wait(Duration::from_secs(20), &is_there);
 }
+
+/// The server accepts clients as soon as the maintenance has started.
+#[test]
+fn alarms_are_current_once_the_maintenance_has_started() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = leveret_config::Config::default();
+    config.node.data_dir = dir.path().to_path_buf();
+    config.resources.disk_free_limit = Limit::Absolute(1 << 60);
+    let node = Arc::new(Node::start(config, 1 << 20).unwrap().0);
+    let _maintenance = Maintenance::start(Arc::clone(&node)).unwrap();
+    assert_eq!((node.alarms().disk(), node.alarms().memory()), (true, true));
+}

@@ -58,11 +58,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const ALARM_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 impl Maintenance {
-    /// Starts the threads.
+    /// Checks the alarms once, so that they hold for the first client, and starts the threads.
     ///
     /// # Errors
     /// Returns an error if a thread cannot be spawned.
     pub fn start(node: Arc<Node>) -> std::io::Result<Maintenance> {
+        node.check_memory();
+        node.check_disk();
         let mut started = Maintenance {
             shared: Arc::default(),
             threads: Vec::new(),
