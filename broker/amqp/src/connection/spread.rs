@@ -61,22 +61,13 @@ impl Core {
         let Some(mut spread) = self.spread.take() else {
             return;
         };
-        let stored = &spread.message;
-        let (exchange, routing_key, properties, body) = stored.content();
-        let message = NewMessage {
-            exchange,
-            routing_key,
-            properties,
-            body: &[body],
-            persistent: stored.is_persistent(),
-            expiration_ms: stored.expiration_ms(),
-            priority: stored.priority(),
-            time_ms: stored.time_ms(),
-        };
-        let count = (bytes_max / body.len().max(1)).max(1);
+        let bytes = spread.message.body_len() as usize;
+        let count = (bytes_max / bytes.max(1)).max(1);
         for group in spread.groups.drain(..count.min(spread.groups.len())) {
-            run_blocking(body.len(), || {
-                self.enqueue_owned(group, &spread.queues, &message, spread.mark);
+            run_blocking(bytes, || {
+                spread.message.with_new(|message| {
+                    self.enqueue_owned(group, &spread.queues, message, spread.mark);
+                });
                 self.submit_full_entry(group);
             });
         }

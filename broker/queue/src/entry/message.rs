@@ -364,8 +364,13 @@ impl Message {
 
     /// The same message in an entry of its own, which the same gauge counts.
     pub(crate) fn copied(&self) -> Option<Message> {
+        self.with_new(|message| EntryBuilder::single_counted(message, Some(self)))
+    }
+
+    /// Calls `use_it` with this message in the form that [`EntryBuilder::enqueue`] takes.
+    pub fn with_new<R>(&self, use_it: impl FnOnce(&NewMessage<'_>) -> R) -> R {
         let (exchange, routing_key, properties, body) = self.content();
-        let message = NewMessage {
+        use_it(&NewMessage {
             exchange,
             routing_key,
             properties,
@@ -374,8 +379,7 @@ impl Message {
             expiration_ms: self.expiration_ms(),
             priority: self.priority(),
             time_ms: self.time_ms(),
-        };
-        EntryBuilder::single_counted(&message, Some(self))
+        })
     }
 
     /// Whether its entry is a part of something larger, perhaps of a mapped segment, whose file stays on the disk as long as the entry lives.
