@@ -4,7 +4,7 @@ use super::{REFILL_MESSAGES, Ready};
 use crate::{Location, QueueId, Run, Seq, Store};
 
 impl Ready {
-    /// Points to where a message is now.
+    /// Sets the location of a message. Returns `false` if the message is not ready.
     pub fn relocate(&mut self, seq: Seq, to: Location) -> bool {
         let barrier = self.barrier;
         for level in &mut self.levels {
@@ -27,7 +27,8 @@ impl Ready {
         false
     }
 
-    /// Writes out anew what waits where `leaves` says that it is not to stay, until about `bytes_max` bytes are written. Answers how many.
+    /// Pages out again the ready messages whose location `leaves` selects, up to about `bytes_max`
+    /// bytes. Returns the bytes written.
     pub fn page_anew(
         &mut self,
         queue: QueueId,
@@ -42,7 +43,7 @@ impl Ready {
         let runs: Vec<Run> = runs.take(RUNS_MAX).collect();
         let mut written = 0;
         for run in runs {
-            // The rest of a longer one follows with the next call.
+            // The next call moves the rest of a longer run.
             let count = run.count.min(REFILL_MESSAGES);
             let mut stored = Vec::with_capacity(count as usize);
             let read = store.read(
@@ -54,7 +55,7 @@ impl Ready {
                 &mut stored,
             );
             if read.is_err() {
-                // Whoever gets to it says so.
+                // The queue reports the error when it reads these messages for delivery.
                 continue;
             }
             for message in stored {

@@ -17,7 +17,8 @@ use crate::reader::piece::SHORT_RECORD_BYTES;
 /// A stretch ends after the record that brings it to this size, or to this number of messages.
 const STRETCH_BYTES: u32 = 16 << 20;
 const ITEMS_MAX: usize = 128 * 1024;
-/// If no queue is worth listing in this many bytes, the rest of their segment is not read.
+/// The builder skips the rest of a segment if locators would not halve the reads of any queue in a
+/// sample of this many bytes.
 const SAMPLE_BYTES: u32 = 1 << 20;
 /// A file is written only if it is at most 1/`FILE_SHARE` of its stretch.
 const FILE_SHARE: usize = 4;
