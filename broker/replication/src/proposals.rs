@@ -216,7 +216,7 @@ impl Proposals {
     /// entry, and at least one. The commands that follow a refused one are refused too.
     ///
     /// `callbacks` is called for each proposed command in turn, and returns the arguments of
-    /// [`Proposals::propose_while`].
+    /// [`Proposals::propose_while`]. The outcomes may be reported by several threads, in any order.
     pub fn propose_chain(
         &self,
         commands: &[&Command],

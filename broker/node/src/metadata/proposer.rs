@@ -1,6 +1,7 @@
 //! The replicated side of [`MetadataLog`](super::MetadataLog): proposes commands to the cluster's
 //! metadata leader and waits for their outcome.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
@@ -59,21 +60,19 @@ impl Proposer<'_> {
         // Stop proposing once this call returns: a caller that is refused for lack of a majority
         // tries another node, as a client does.
         let caller = Arc::new(());
+        let mut proposed = 0;
         let count = self.cluster.proposals().propose_chain(commands, || {
             let (sender, waiting) = (sender.clone(), Arc::downgrade(&caller));
-            let on_done = move |result| {
+            let position = proposed;
+            proposed += 1;
+            let on_done = move |result: Result<Outcome, Refusal>| {
                 // The caller may have timed out.
-                let _ = sender.send(result);
+                let _ = sender.send((position, result.map(|outcome| (outcome, None))));
             };
             let wanted = move || waiting.strong_count() > 0;
             (Box::new(wanted), Box::new(on_done))
         });
-        let mut results: Vec<Proposed> = Vec::with_capacity(count);
-        while results.len() < count && results.last().is_none_or(Result::is_ok) {
-            let result = self.receive(&receiver).and_then(|result| result);
-            results.push(result.map(|outcome| (outcome, None)));
-        }
-        results
+        collect_in_order(count, || self.receive(&receiver))
     }
 
     /// Blocks until every node that may serve clients has applied what this node has.
@@ -118,6 +117,26 @@ fn as_retryable(refusal: Refusal) -> Refusal {
     }
 }
 
+/// Returns the results of a chain of `count` commands, up to its first error. Several threads report
+/// the results, so `receive` returns them in any order, each with its position.
+fn collect_in_order(
+    count: usize,
+    mut receive: impl FnMut() -> Result<(usize, Proposed), Refusal>,
+) -> Vec<Proposed> {
+    let mut results: Vec<Proposed> = Vec::with_capacity(count);
+    let mut received = BTreeMap::new();
+    while results.len() < count && results.last().is_none_or(Result::is_ok) {
+        match received.remove(&results.len()) {
+            Some(next) => results.push(next),
+            None => match receive() {
+                Ok((position, result)) => drop(received.insert(position, result)),
+                Err(timeout) => results.push(Err(timeout)),
+            },
+        }
+    }
+    results
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -127,5 +146,20 @@ mod tests {
         let code = |code| as_retryable(Refusal::new(code, "")).reply_code;
         assert_eq!(code(ReplyCode::InternalError), ReplyCode::ConnectionForced);
         assert_eq!(code(ReplyCode::NotFound), ReplyCode::NotFound);
+    }
+
+    #[test]
+    fn chain_reports_its_first_refusal_when_later_results_arrive_first() {
+        let accepted = || Ok((Outcome::default(), None));
+        let mut arrivals = [
+            (0, accepted()),
+            (3, Err(internal("follows a refusal"))),
+            (2, Err(internal("invalid"))),
+            (1, accepted()),
+        ]
+        .into_iter();
+        let results = collect_in_order(4, || arrivals.next().ok_or_else(|| internal("timeout")));
+        let refusals: Vec<_> = results.into_iter().map(Result::err).collect();
+        assert_eq!(refusals, [None, None, Some(internal("invalid"))]);
     }
 }
