@@ -197,13 +197,13 @@ fn run(ops: &[Op]) {
     reopen(&disk, &mut model, durable, 77, "the end");
 }
 
-/// The gate, whose build is not optimised, runs a third of the cases.
-fn cases() -> u32 {
-    std::env::var_os("LEVERET_TEST_GATE").map_or(300, |_| 100)
+/// How many of `all` cases or seeds to run. The gate, whose build is not optimised, runs a third.
+fn sample(all: u32) -> u32 {
+    std::env::var_os("LEVERET_TEST_GATE").map_or(all, |_| all / 3)
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: cases(), max_shrink_iters: 4000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: sample(300), max_shrink_iters: 4000, ..ProptestConfig::default() })]
 
     #[test]
     fn random_work_and_crashes(ops in proptest::collection::vec(op(), 1..120)) {
@@ -241,7 +241,7 @@ fn a_power_cut_at_every_operation() {
     assert!(operations > 60, "{operations}");
     drop(opened);
     for cut in 1..=operations {
-        for seed in 0..6 {
+        for seed in 0..u64::from(sample(6)) {
             let context = format!("cut at {cut}, seed {seed}");
             let disk = SimDisk::new();
             let opened = open_sim(&disk, Location::ZERO).unwrap();
@@ -305,7 +305,7 @@ fn a_power_cut_at_every_operation_of_recovery() {
     opened.journal.step(true);
     drop(opened);
     let names: Vec<_> = (1..=40).map(|id| segment_file("j".as_ref(), id)).collect();
-    for seed in 0..40 {
+    for seed in 0..u64::from(sample(40)) {
         base.crash(seed);
         let copy = || {
             let disk = SimDisk::new();

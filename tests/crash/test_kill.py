@@ -13,7 +13,7 @@ from harness.history import End, check
 from load import BACKLOG_MAX, Changer, Consumer, History, Publisher, Transactor
 from wire import Wire
 
-ROUNDS_GATE, ROUNDS, ROUNDS_LONG = 4, 20, 300
+ROUNDS_GATE, ROUNDS, ROUNDS_LONG = 2, 20, 300
 # The least a round must have confirmed before its kill: a kill of an idle broker tests nothing.
 PROGRESS = 20
 

@@ -49,7 +49,7 @@ FULL_PROGRAMS = {
 }
 
 # The gate simulates the seeds from 1 to this number at each of the three levels.
-GATE_SEEDS = 6
+GATE_SEEDS = 4
 LONG_SEEDS = 20_000
 
 

@@ -138,7 +138,8 @@ class Run:
         environment = {"LEVERET_TEST_BROKER": self.shared_url(), "LEVERET_SIM_SEEDS": str(plan.GATE_SEEDS)}
         if self.options.server == "leveret" and not self.options.broker:
             environment |= {"LEVERET_TEST_RUN": "1", "LEVERET_TEST_BINARY": str(self.binary())}
-        count = self.cargo_test([*command, "--doc"], {})
+        # The workspace has no doctest, and rustdoc takes a second for each crate to find that out.
+        count = self.cargo_test([*command, "--doc"], {}) if self.options.full else Count()
         targets = ["--tests"]
         if not self.options.full:
             metadata = subprocess.check_output(["cargo", "metadata", "--no-deps", "--format-version=1"], cwd=ROOT)
