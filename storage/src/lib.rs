@@ -28,6 +28,7 @@ pub use journal::recovery::{Cut, RecoveryReport};
 pub use journal::segment::SegmentInfo;
 pub use journal::stats::{Histogram, HistogramCell, JournalStats};
 pub use journal::walk::{Verify, Walk};
+pub use journal::writer::set_writer_sleep_hook;
 pub use journal::{Journal, Progress};
 pub use location::Location;
 pub use record::{Record, RecordHeader, RecordKind};

@@ -10,6 +10,7 @@ pub(crate) mod report;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use broker::NodeBroker;
 use leveret_config::{Config, HttpConfig, TlsConfig};
@@ -32,6 +33,9 @@ const UNREAD_TIMEOUT_MS: u64 = 60_000;
 /// Maximum concurrent requests; more wait. `leveret_management::server` reserves some of these
 /// threads for read-only requests.
 const THREADS_MAX: usize = 8;
+/// How long a request's thread waits for another request. A thread keeps the allocator's pages until
+/// it ends, so this is shorter than the interval at which monitoring polls.
+const THREAD_KEEP_ALIVE: Duration = Duration::from_millis(250);
 
 /// The HTTP API and metrics endpoint of a running node. Dropping it stops them.
 #[derive(Debug)]
@@ -76,6 +80,7 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
     let runtime = Builder::new_multi_thread()
         .worker_threads(1)
         .max_blocking_threads(THREADS_MAX)
+        .thread_keep_alive(THREAD_KEEP_ALIVE)
         .thread_name(THREADS)
         .on_thread_park(leveret_node::release_thread_pages)
         .enable_all()

@@ -9,8 +9,8 @@
 
 use std::io::{self, IoSlice};
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -31,6 +31,16 @@ const WRITE_BYTES_MAX: usize = 2 << 20;
 const BUFFER_KEPT_BYTES: usize = 1 << 20;
 /// Sync interval of a journal that never syncs: when it writes what nobody waits for.
 const PAGER_INTERVAL: Duration = Duration::from_millis(100);
+/// The longest sleep of a writer's thread, so that an idle one calls [`BEFORE_SLEEP`] too.
+const SLEEP_MAX: Duration = Duration::from_secs(5);
+
+static BEFORE_SLEEP: OnceLock<fn()> = OnceLock::new();
+
+/// Makes the writer threads of this process call `hook` before each sleep, and every few seconds
+/// while they are idle. Only the first call has an effect.
+pub fn set_writer_sleep_hook(hook: fn()) {
+    BEFORE_SLEEP.get_or_init(|| hook);
+}
 
 /// A stretch of what is to be written.
 enum Piece {
@@ -67,10 +77,10 @@ pub(super) fn run(writer: &Mutex<Writer>, shared: &Shared) {
             Work::Over => return,
             Work::Sleep(time) => {
                 drop(writer);
-                match time {
-                    None => std::thread::park(),
-                    Some(time) => std::thread::park_timeout(time),
+                if let Some(hook) = BEFORE_SLEEP.get() {
+                    hook();
                 }
+                std::thread::park_timeout(time.unwrap_or(SLEEP_MAX));
             }
             Work::Cycle {
                 batch,

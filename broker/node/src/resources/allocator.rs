@@ -34,6 +34,7 @@ pub(super) fn release_all() {
 pub fn release_thread_pages() {
     let releases = RELEASES.load(Ordering::Relaxed);
     if SEEN.replace(releases) != releases {
-        mimalloc::collect(false);
+        // An unforced collection skips the pages that were full when other threads emptied them.
+        mimalloc::collect(true);
     }
 }

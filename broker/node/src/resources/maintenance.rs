@@ -63,6 +63,7 @@ impl Maintenance {
     /// # Errors
     /// Returns an error if a thread cannot be spawned.
     pub fn start(node: Arc<Node>) -> std::io::Result<Maintenance> {
+        leveret_storage::set_writer_sleep_hook(release_thread_pages);
         node.check_memory();
         node.check_disk();
         let mut started = Maintenance {
