@@ -8,7 +8,8 @@ import argparse
 import subprocess
 import sys
 import tempfile
-from contextlib import closing
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -17,7 +18,35 @@ sys.path.insert(0, str(ROOT / "tests"))
 from harness.cluster import Cluster  # noqa: E402
 from harness.servers import Leveret, free_port  # noqa: E402
 
-SETTINGS = {"total_memory_available_override_value": "512MiB"}
+MEMORY_BYTES, DISK_BYTES = 512 << 20, 4 << 30
+SETTINGS = {"total_memory_available_override_value": str(MEMORY_BYTES)}
+
+
+@contextmanager
+def volume(folder: Path) -> Iterator[None]:
+    """Mounts a new ext4 file system of `DISK_BYTES` on `folder`."""
+    folder.mkdir(exist_ok=True)
+    image = folder.with_suffix(".img")
+    subprocess.run(["fallocate", "-l", str(DISK_BYTES), image], check=True)
+    subprocess.run(["mkfs.ext4", "-q", "-m0", "-Enodiscard,lazy_itable_init=0,lazy_journal_init=0", image], check=True)
+    with ExitStack() as stack:
+        device = subprocess.check_output(["losetup", "--find", "--show", "--direct-io=on", image], text=True).strip()
+        stack.callback(lambda: subprocess.run(["losetup", "--detach", device], check=True))
+        subprocess.run(["mount", device, folder], check=True)
+        stack.callback(lambda: subprocess.run(["umount", folder], check=True))
+        yield
+
+
+@contextmanager
+def control_group(group: Path) -> Iterator[Path]:
+    """Creates a control group, of version 1 or 2, that limits memory and page cache to `MEMORY_BYTES`."""
+    group.mkdir()
+    try:
+        limit = "memory.max" if (group / "memory.max").exists() else "memory.limit_in_bytes"
+        (group / limit).write_text(str(MEMORY_BYTES))
+        yield group
+    finally:
+        group.rmdir()
 
 
 def main() -> int:
@@ -26,6 +55,8 @@ def main() -> int:
     parser.add_argument("--binary", default=ROOT / "target/release/leveret")
     parser.add_argument("--bench", default=ROOT / "target/release/leveret-bench")
     parser.add_argument("--work", default=ROOT / "target", help="where the nodes keep their data")
+    parser.add_argument("--cgroup", type=Path, help="a memory control group, in which each node gets one of 512 MiB (needs root)")
+    parser.add_argument("--volumes", action="store_true", help="give each node a file system of 4 GiB (needs root)")
     options, more = parser.parse_known_args()
     with tempfile.TemporaryDirectory(dir=options.work) as folder:
         work = Path(folder)
@@ -33,8 +64,15 @@ def main() -> int:
         nodes = broker.nodes if isinstance(broker, Cluster) else [broker]
         http, metrics = free_port(), free_port()
         nodes[0].settings |= {"management.tcp.port": http, "prometheus.tcp.port": metrics}
-        with closing(broker):
-            broker.start()
+        with ExitStack() as stack:
+            for node in nodes if options.volumes else []:
+                stack.enter_context(volume(node.data_dir))
+            groups = [options.cgroup and stack.enter_context(control_group(options.cgroup / f"soak-{node.port}")) for node in nodes]
+            stack.enter_context(closing(broker))
+            for node, group in zip(nodes, groups, strict=True):
+                node.start(prefix=["sh", "-c", 'echo $$ >"$0/cgroup.procs" && exec "$@"', str(group)] if group else [], wait=False)
+            for node in nodes:
+                node.wait_serving()
             command = [options.bench, "soak", "--uri", ",".join(node.url() for node in nodes)]
             command += [f"--probe-dir={work}", f"--http=127.0.0.1:{http}", f"--metrics=127.0.0.1:{metrics}", *(f"--data-dir={node.data_dir}" for node in nodes)]
             code = subprocess.run([*command, *more], check=False).returncode
