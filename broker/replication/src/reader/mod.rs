@@ -37,6 +37,9 @@ const RESULT_BYTES: usize = 1 << 20;
 const TIGHT_RESULT_BYTES: usize = 64 << 10;
 /// A read from the page cache examines about this many bytes at most.
 const CACHED_WALK_BYTES: usize = 2 << 20;
+/// The examined bytes that such a read adds for each piece that it loads. However small the piece,
+/// loading it takes several system calls: the lookup in a locator file, and the read itself.
+const LOAD_BYTES: usize = 8 << 10;
 
 /// Reads bodies, and owns the reader threads.
 pub(crate) struct Reader {
@@ -243,7 +246,7 @@ impl Shared {
             let (taken, next) = if let Some(piece) = self.cached(wanted, position, true) {
                 take(piece, position, out)
             } else if let Some(mut piece) = self.load(wanted, position, mode)? {
-                examined += piece.examined;
+                examined += piece.examined + if mode == Mode::Cached { LOAD_BYTES } else { 0 };
                 match piece.take_all(wanted, max, out) {
                     Some(bytes) => (bytes, piece.next),
                     None => take(self.keep(wanted.queue, piece, false), position, out),

@@ -128,7 +128,17 @@ fn records_of_other_groups_are_not_examined() {
     writer.write(GROUP, &[(QUEUE, 100)]);
     let (seqs, examined) = try_read(&writer.reader(), run(1, 2, at)).expect("cached");
     assert_eq!(seqs, [1, 2]);
-    assert!(examined < 2000, "{examined}");
+    assert!(examined < LOAD_BYTES as u64 + 2000, "{examined}");
+}
+
+/// The levels of a priority queue read their messages from the pager in this way.
+#[test]
+fn slice_has_a_budget_for_few_reads_of_tiny_records() {
+    let mut writer = Writer::new();
+    let at = writer.write(GROUP, &[(QUEUE, 10)]);
+    let (_, examined) = try_read(&writer.reader(), run(1, 1, at)).expect("cached");
+    let reads_per_slice = (16 << 20) / examined;
+    assert!(reads_per_slice <= 2048, "{reads_per_slice}");
 }
 
 #[test]

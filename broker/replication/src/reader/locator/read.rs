@@ -131,6 +131,10 @@ impl Locators {
             filled += part.len();
             examined += part.len() + READ_BYTES;
         }
+        if mode == Mode::Cached {
+            // The whole list was decoded under the group's lock.
+            examined += size_of_val(all.as_slice());
+        }
         let at = |offset: u32| Location(position.0 >> 32 << 32 | u64::from(offset));
         let (buffer, mut start) = (EntryBuf::owned(buffer, None), 0);
         let next = at(items.last().ok_or(Miss::Walk)?.record_end);
