@@ -16,7 +16,8 @@
 //!
 //! On a standalone node a group has no Raft: an entry is committed once the journal has it
 //! (durably, if a caller waits for that). In a cluster, the groups named by [`is_raft`] have a
-//! replica on every member, and an entry is committed once a majority has it.
+//! replica on every member unless they are [placed](is_placed), and an entry is committed once a
+//! majority of the group has it.
 
 #![forbid(unsafe_code)]
 
@@ -63,6 +64,15 @@ pub const QUEUE_GROUPS_DEFAULT: u8 = 8;
 /// Whether a group is a Raft group on a node of a cluster: metadata and the mirrored groups are.
 pub const fn is_raft(group: GroupId) -> bool {
     group == METADATA_GROUP || (group >= MIRRORED_DURABLE && group < GROUPS_END)
+}
+
+/// The most base groups, which are on every node, of each durability. Placed groups follow them.
+pub const BASE_GROUPS_MAX: GroupId = 32;
+
+/// Whether a Raft group has its own members. A node has a replica of such a group exactly if it has
+/// the group's checkpoint, and ignores the group's records otherwise.
+pub const fn is_placed(group: GroupId) -> bool {
+    is_raft(group) && group % MIRRORED_DURABLE >= BASE_GROUPS_MAX
 }
 
 /// Whether an entry of a Raft group counts when it is durable; otherwise when it is written.

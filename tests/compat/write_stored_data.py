@@ -44,6 +44,8 @@ WORK_QUEUES: dict[str, Json] = {
     "quorum": {"x-queue-type": "quorum"},
     "mirrored": {"x-ha-policy": "all"},
     "mirrored-by-policy": {},
+    "three-replicas": {"x-queue-type": "quorum", "x-quorum-initial-group-size": 3},
+    "one-replica": {"x-queue-type": "quorum", "x-quorum-initial-group-size": 1},
     "lazy": {"x-queue-mode": "lazy"},
     "priority": {"x-max-priority": 5},
     "ttl": {"x-message-ttl": TEN_YEARS_MS, "x-expires": TEN_YEARS_MS},

@@ -158,8 +158,10 @@ def equal_mirrors(nodes, deadline_s=90):
             if [m for m in group["members"] if m["state"] != "seen" and m["node"] in names]
             or len({m["index"] for m in group["members"] if m["state"] == "seen"}) != 1
         ]
-        if groups and not open_:
-            return len(groups)
+        # A placed group may lack its majority while the others have theirs.
+        waiting = [g for g in open_ if g["group"] % 256 >= 32 and sum(m["node"] in names for m in g["members"]) * 2 <= len(g["members"])]
+        if groups and open_ == waiting:
+            return len(groups) - len(waiting)
         members = {m["node"] for group in groups for m in group["members"]}
         if len(members & names) * 2 <= len(members):
             return 0

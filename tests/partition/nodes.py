@@ -123,10 +123,14 @@ class RabbitMQNode(Placed, RabbitMQ):
 
 
 class Nodes:
-    """The nodes of one cluster on `network`; `kind` is leveret, rabbitmq (mirrored by policy) or rabbitmq-quorum."""
+    """The nodes of one cluster on `network`; `kind` is leveret, rabbitmq (mirrored by policy) or rabbitmq-quorum.
 
-    def __init__(self, network, base, binary, kind="leveret", folders=None, **settings):
+    Only the first `founders` nodes form the cluster; the others are `spares`, which join when they are started. `zones` has each node's zone.
+    """
+
+    def __init__(self, network, base, binary, kind="leveret", folders=None, founders=None, zones=None, **settings):
         self.network, self.kind = network, kind
+        self.founders, self.zones = founders or network.count, zones
         base.mkdir(parents=True, exist_ok=True)
         self.nodes = []
         for at in range(network.count):
@@ -136,6 +140,7 @@ class Nodes:
             # A node's folder may be a small disk.
             node.log_path = base / f"node{at + 1}.log"
             self.nodes.append(node)
+        self.nodes, self.spares = self.nodes[: self.founders], self.nodes[self.founders :]
 
     def leveret(self, at, base, folder, binary, settings):
         cookie = base / "cookie"
@@ -149,7 +154,9 @@ class Nodes:
             "cluster.cookie_file": str(cookie),
             **settings,
         }
-        for other, address in enumerate(addresses):
+        if self.zones:
+            own["cluster.zone"] = self.zones[at]
+        for other, address in enumerate(addresses[: self.founders]):
             own[f"cluster_formation.classic_config.nodes.{other + 1}"] = f"node{other + 1}@{address}:{CLUSTER_PORT}"
         return LeveretNode(binary, folder, addresses[at], self.network.namespaces[at], own)
 
@@ -217,9 +224,9 @@ class Nodes:
         return time.monotonic() - began
 
     def close(self):
-        for node in self.nodes:
+        for node in self.nodes + self.spares:
             node.close()
 
     def reports(self):
-        for at, node in enumerate(self.nodes):
+        for at, node in enumerate(self.nodes + self.spares):
             yield f"node {at + 1}", node.report(200)

@@ -6,6 +6,8 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use leveret_ctl::protocol::{Failure, Output, Request, VERSION, exit};
+use leveret_node::GroupId;
+use leveret_queue::QueueId;
 use leveret_topology::Command;
 use serde::{Deserialize, Serialize};
 
@@ -38,8 +40,40 @@ pub(crate) enum Step {
     Renew { token: String },
     /// Drops the capture.
     Close { token: String },
+    /// From another node: starts to capture this node's replicas of `groups`, and answers with a
+    /// token that is leased like that of `Open`.
+    OpenPart { groups: Vec<GroupId>, lease_s: u64 },
+    /// From another node: continues with such a part of a backup.
+    Part { token: String, step: PartStep },
     /// Runs a step of a restore.
     Restore(RestoreId, RestoreStep),
+}
+
+/// A step of the part of a backup that one node's replicas supply. The first three come in this order.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum PartStep {
+    /// Ends the captures, and answers with the queues.
+    Finish { vhost: Option<String> },
+    /// Selects the queues to read. Each comes with its number in the file, and whether it is a stream.
+    Select {
+        queues: Vec<(QueueId, u32, bool)>,
+        created_ms: u64,
+    },
+    /// Reads the next bytes of a sequence of message payloads, each after its length as `u32`. A
+    /// length is never split between two reads. There are no bytes at the end.
+    Read,
+    /// Extends the lease.
+    Renew,
+    /// Drops the part.
+    Close,
+}
+
+/// A captured queue.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct CapturedQueue {
+    pub(crate) id: QueueId,
+    pub(crate) messages: u64,
+    pub(crate) next_seq: u64,
 }
 
 /// A step of a restore. Each may be repeated.
@@ -75,12 +109,15 @@ pub(crate) struct Done {
     /// After `Begin`: all messages are restored, and only `Finish` is left.
     pub(crate) is_filled: bool,
     pub(crate) counts: Vec<u64>,
+    /// After [`PartStep::Finish`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) queues: Vec<CapturedQueue>,
     #[serde(skip)]
     pub(crate) data: Vec<u8>,
 }
 
 /// The parser's error is left out, because it may quote a password hash.
-fn malformed<E>(_: E) -> Failure {
+pub(crate) fn malformed<E>(_: E) -> Failure {
     let text = "the node and the command do not understand each other. Use the same release";
     Failure::new(exit::SOFTWARE, text)
 }
@@ -91,6 +128,7 @@ impl Step {
         match self {
             Step::Open { .. } => backup,
             Step::Read { .. } | Step::Renew { .. } | Step::Close { .. } => backup_read,
+            Step::OpenPart { .. } | Step::Part { .. } => backup_read,
             Step::Restore(_, RestoreStep::Begin { .. } | RestoreStep::Finish(_)) => restore,
             Step::Restore(..) => restore_write,
         }

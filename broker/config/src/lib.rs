@@ -21,6 +21,7 @@ pub mod keys;
 mod kind;
 mod load;
 mod page;
+mod placement;
 pub mod reader;
 mod report;
 mod restrictions;
@@ -33,6 +34,7 @@ mod workers;
 pub use config::*;
 pub use error::{ConfigError, Problem};
 pub use page::reference;
+pub use placement::PlacementSettings;
 pub use restrictions::{
     ApiRestrictions, CountLimits, DefaultLimits, DefaultPolicy, DefaultUser, HttpLimits,
     PasswordRules, Restrictions,

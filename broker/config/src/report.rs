@@ -88,6 +88,7 @@ fn defaults(config: &Config) -> Vec<String> {
         restrictions: config.restrictions(),
         scrub: config.scrub(),
         never_busy_polls: !config.busy_polls(),
+        placement: config.placement(),
         name: String::new(),
     };
     let given = config.given.iter();

@@ -173,6 +173,7 @@ pub(crate) struct Draft {
     pub(crate) restrictions: Restrictions,
     pub(crate) scrub: crate::ScrubSettings,
     pub(crate) never_busy_polls: bool,
+    pub(crate) placement: crate::PlacementSettings,
     /// The free word of the key that is being set.
     pub(crate) name: String,
 }

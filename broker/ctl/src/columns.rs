@@ -42,6 +42,7 @@ const QUEUE_COLUMNS: &[&str] = &[
     "owner_pid",
     "pid",
     "policy",
+    "requested_replicas",
     "slave_pids",
     "state",
     "synchronised_slave_pids",

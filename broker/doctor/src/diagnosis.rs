@@ -71,6 +71,10 @@ pub enum Kind {
     Unroutable,
     /// A replica lags behind its leader.
     ReplicaLagging,
+    /// Queues have fewer replicas than they ask for.
+    TooFewReplicas,
+    /// Queues would lose their majority with one zone.
+    ZoneCritical,
     /// The clocks of two nodes differ.
     ClockSkew,
     /// Backpressure slows publishers down.

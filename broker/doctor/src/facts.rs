@@ -1,6 +1,6 @@
 //! The input of a diagnosis.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -56,6 +56,25 @@ pub struct Facts {
     pub channels_skipped: bool,
     /// The damage that each node that answered has found.
     pub damage: Vec<Damage>,
+    /// The placed groups, by id. Every node has a replica of any other group.
+    pub groups: BTreeMap<u32, Group>,
+    /// The number of different zones that the nodes are in.
+    pub zones: usize,
+}
+
+/// A queue group with its own members.
+#[derive(Debug, Clone, Default)]
+pub struct Group {
+    /// The replicas that its queues ask for.
+    pub replicas_asked: usize,
+    /// The names of the nodes that vote.
+    pub voters: Vec<String>,
+    /// Whether a replica is being added or removed.
+    pub is_moving: bool,
+    /// Whether its majority needs a node that has a resource alarm.
+    pub publishers_blocked: bool,
+    /// A zone whose loss would cost it its majority.
+    pub critical_zone: Option<String>,
 }
 
 /// The damaged data of one node.
@@ -183,6 +202,8 @@ pub struct Probe {
 pub struct Queue {
     /// The queue's id.
     pub id: u64,
+    /// The id of its group.
+    pub group: u32,
     /// The virtual host.
     pub vhost: String,
     /// The queue's name.

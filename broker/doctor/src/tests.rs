@@ -676,3 +676,57 @@ fn names_cannot_forge_lines_or_control_the_terminal() {
         1
     );
 }
+
+/// Adds two nodes, and places the queue on the first three.
+fn place(facts: &mut Facts) -> &mut Group {
+    facts.nodes.extend(["d@h", "e@h"].map(node));
+    facts.queues[0].group = 288;
+    facts.groups.entry(288).or_insert(Group {
+        replicas_asked: 3,
+        voters: ["a@h", "b@h", "c@h"].map(str::to_owned).into(),
+        ..Group::default()
+    })
+}
+
+#[test]
+fn placed_group_is_judged_by_its_own_nodes() {
+    none(|facts| _ = place(facts));
+    one(Kind::TooFewReplicas, Warning, &["'tasks'"], |facts| {
+        place(facts).voters.pop();
+    });
+    none(|facts| place(facts).critical_zone = Some("east".to_owned()));
+    one(
+        Kind::ZoneCritical,
+        Warning,
+        &["'tasks'", "'east'"],
+        |facts| {
+            facts.zones = 3;
+            place(facts).critical_zone = Some("east".to_owned());
+        },
+    );
+    one(Kind::PublishersBlocked, Serious, &["'tasks'"], |facts| {
+        place(facts).publishers_blocked = true;
+    });
+}
+
+#[test]
+fn waiting_queue_names_the_nodes_of_its_group() {
+    let found = findings(|facts| {
+        place(facts);
+        for at in [0, 1, 4] {
+            facts.nodes[at].presence = Presence::Down;
+        }
+        (facts.queues[0].has_leader, facts.queues[0].now) = (false, None);
+    });
+    let finding = found.iter().find(|f| f.kind == Kind::QueuesUnavailable);
+    assert_eq!(finding.unwrap().evidence[1], "They wait for a@h, b@h.");
+}
+
+#[test]
+fn forecast_ignores_a_node_outside_the_group() {
+    one(Kind::QueueGrowing, Warning, &["disk of a@h"], |facts| {
+        facts.queues[0] = queue("tasks", [100, 200, 300], 5000);
+        place(facts);
+        facts.nodes[4].disk_free.now = 3 * GIB;
+    });
+}

@@ -89,6 +89,10 @@ pub trait Broker: Send + Sync + 'static {
     fn conditions(&self) -> Vec<leveret_stats::NodeCondition> {
         Vec::new()
     }
+    /// All Raft groups of the cluster. Asks no other node. The default knows of none.
+    fn groups(&self) -> Vec<leveret_stats::GroupCondition> {
+        Vec::new()
+    }
     /// The hash function of new passwords.
     fn password_hashing(&self) -> HashingAlgorithm {
         HashingAlgorithm::default()

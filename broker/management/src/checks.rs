@@ -1,6 +1,7 @@
 //! Health checks: what is judged, once for the HTTP API and for the command line, which say it each in RabbitMQ's words for it.
 
 use leveret_stats::{ListenerReport, NodeCondition, NodeReport};
+use leveret_topology::Topology;
 
 /// A listener's certificate: its port, its file, and when it ends in milliseconds since 1970; `None`: it cannot be read.
 pub type CertificateEnd = (u16, String, Option<u64>);
@@ -78,6 +79,15 @@ pub(crate) fn condition(all: Vec<NodeCondition>, node: &NodeReport) -> NodeCondi
 /// Whether a group would have no majority without this node of several.
 pub fn is_critical(node: &NodeReport) -> bool {
     node.critical.is_some() || !critical_groups(node).is_empty()
+}
+
+/// Like [`is_critical`]. With placement only the node's own verdict counts, because it may not vote
+/// in a group that has no member to spare, or the group may have no queue.
+pub(crate) fn is_needed(topology: &Topology, node: &NodeReport) -> bool {
+    match topology.has_placement() {
+        true => node.critical.is_some(),
+        false => is_critical(node),
+    }
 }
 
 /// Groups that would have no majority without this node.

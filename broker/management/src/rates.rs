@@ -6,9 +6,10 @@
 //! traffic of channels and exchanges is kept by the nodes that have them.
 
 use leveret_stats::{
-    Churn, Counted, DAY_SAMPLES_MAX, INTERVAL_MS, MessageStats, NodeReport, Numbers, QueueReport,
-    Range, Ranges, Series, Window,
+    Churn, Counted, DAY_SAMPLES_MAX, GroupReport, INTERVAL_MS, MessageStats, NodeReport, Numbers,
+    QueueReport, Range, Ranges, Series, Window,
 };
+use leveret_topology::{PLACED_DURABLE, PLACED_TRANSIENT};
 use rustc_hash::{FxHashMap, FxHashSet};
 use serde_json::{Map, Value, json};
 
@@ -390,7 +391,14 @@ pub fn entries_behind(nodes: &[NodeReport], node: &NodeReport) -> Option<u64> {
         return Some(0);
     }
     let groups = nodes.iter().flat_map(|node| &node.groups);
-    let lags = groups.filter(|group| group.leads).map(|group| {
+    // A leader lists no lag of a node that is not in its placed group.
+    let concerns = |group: &&GroupReport| {
+        let is_placed =
+            PLACED_DURABLE.contains(&group.group) || PLACED_TRANSIENT.contains(&group.group);
+        let is_listed = group.lags.iter().any(|(name, _)| *name == node.name);
+        group.leads && (!is_placed || is_listed || node.running)
+    };
+    let lags = groups.filter(concerns).map(|group| {
         let lag = group.lags.iter().find(|(name, _)| *name == node.name);
         let leads = group.leader.as_ref() == Some(&node.name);
         lag.map(|(_, lag)| *lag).or(leads.then_some(0))
@@ -404,7 +412,7 @@ pub fn entries_behind(nodes: &[NodeReport], node: &NodeReport) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use leveret_stats::{GroupReport, SAMPLES_MAX};
+    use leveret_stats::SAMPLES_MAX;
 
     /// A sampling of queues `0..declared`. `ready` gives the length of those that are reported.
     fn seen(step: u64, declared: u64, ready: impl Fn(u64) -> Option<u64>) -> Seen {

@@ -95,6 +95,7 @@ routes! {
     "/extensions" => [get(Any, cluster::extensions, "Extensions of the web page: none")],
     "/version" => [get(Any, cluster::version, "The version that is stood for")],
     "/whoami" => [get(Any, cluster::whoami, "The user who asks")],
+    "/groups" => [get(Monitor, crate::handlers::groups::list, "The Raft groups, their members, and whether each has a majority")],
     "/cluster-version" => [get(Any, crate::handlers::upgrade::cluster_version, "The cluster version, each node's build, and whether a finalize is due")],
     "/feature-flags" => [get(Any, crate::handlers::upgrade::feature_flags, "Feature flags: RabbitMQ's, which are all enabled, and one for the cluster version")],
     "/feature-flags/{name}/enable" => [put(Admin, crate::handlers::upgrade::enable_feature_flag, "Enables a feature flag; `all` finalizes an upgrade if that is due")],
@@ -251,10 +252,10 @@ routes! {
     "/queues/{vhost}/{queue}/actions" => [post(Admin, queues::action, "`sync` and `cancel_sync`, for which there is never a need")],
 
     "/queues/quorum/{vhost}/{queue}/status" => [get(Vhost, replicas::status, "What the members of a queue's Raft group say of themselves")],
-    "/queues/quorum/{vhost}/{queue}/replicas/add" => [post(Admin, replicas::add, "Gives a node a replica of a queue: all nodes have one")],
-    "/queues/quorum/{vhost}/{queue}/replicas/delete" => [delete(Admin, replicas::delete, "Takes a node its replica of a queue: refused, as all nodes have one")],
-    "/queues/quorum/replicas/on/{node}/grow" => [post(Admin, replicas::grow, "Gives a node replicas of queues: it has them all")],
-    "/queues/quorum/replicas/on/{node}/shrink" => [delete(Admin, replicas::shrink, "Takes a node its replicas: refused while it is in the cluster")],
+    "/queues/quorum/{vhost}/{queue}/replicas/add" => [post(Admin, replicas::add, "Gives a node a replica of a queue's group")],
+    "/queues/quorum/{vhost}/{queue}/replicas/delete" => [delete(Admin, replicas::delete, "Takes a node out of a queue's group")],
+    "/queues/quorum/replicas/on/{node}/grow" => [post(Admin, replicas::grow, "Gives a node a replica of the groups of matching queues")],
+    "/queues/quorum/replicas/on/{node}/shrink" => [delete(Admin, replicas::shrink, "Moves the replicas of queues with a replica count off a node")],
     "/stream/connections" => [get(Any, absent::nothing, "Connections that speak the stream protocol: none")],
     "/stream/connections/{vhost}" => [get(VhostVisible, absent::nothing, "Those to a virtual host: none")],
     "/stream/connections/{vhost}/{connection}" => [

@@ -28,6 +28,7 @@ pub mod outbox;
 pub mod panic_scope;
 mod peers;
 pub mod pending_reply;
+pub mod placement;
 pub mod publisher;
 mod queues;
 mod random;

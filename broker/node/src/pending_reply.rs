@@ -147,6 +147,11 @@ impl PendingReply {
         })
     }
 
+    /// The outbox of the connection that waits for the answer.
+    pub(crate) fn outbox(&self) -> &Outbox {
+        &self.outbox
+    }
+
     /// Marks this as a request to attach a consumer in `group`. If the answer is never taken, the
     /// consumer is added to `orphans`.
     pub fn track_orphan(&self, group: GroupId, orphans: &Arc<Orphans>) {

@@ -5,7 +5,7 @@
 mod clients;
 mod probe;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,6 +34,12 @@ pub(crate) fn diagnose(node: &Node, scope: &Scope, window_s: u64) -> Diagnosis {
         guest: guest(node),
         nodes: nodes(node, &start, window_s),
         damage: node.damage_reports().into_iter().map(damage).collect(),
+        groups: node
+            .group_conditions()
+            .into_iter()
+            .filter_map(group)
+            .collect(),
+        zones: zones(node),
         ..Facts::default()
     };
     // A node that is still starting may have outdated metadata.
@@ -56,6 +62,23 @@ fn damage(report: leveret_stats::DamageReport) -> facts::Damage {
         waiting_messages: report.waiting_messages,
         recent: report.recent,
     }
+}
+
+fn group(condition: leveret_stats::GroupCondition) -> Option<(u32, facts::Group)> {
+    let group = facts::Group {
+        replicas_asked: condition.replicas_asked?.into(),
+        is_moving: !condition.adding.is_empty() || !condition.removing.is_empty(),
+        voters: condition.voters,
+        publishers_blocked: condition.publishers_blocked,
+        critical_zone: condition.critical_zone,
+    };
+    Some((condition.group, group))
+}
+
+fn zones(node: &Node) -> usize {
+    let topology = node.topology();
+    let zones = topology.nodes().map(|n| topology.node_placement(n.id).zone);
+    zones.collect::<BTreeSet<_>>().len()
 }
 
 fn guest(node: &Node) -> Option<Guest> {
@@ -141,6 +164,7 @@ fn queues(node: &Node, scope: &Scope, past: [&Past; 2]) -> Vec<facts::Queue> {
         let age_limit = settings.message_ttl_ms.or(settings.max_age_ms).or(expiry);
         facts::Queue {
             id,
+            group: info.group,
             vhost: info.vhost.to_string(),
             name: info.name.to_string(),
             stream: info.kind == QueueType::Stream,

@@ -158,6 +158,10 @@ impl Broker for NodeBroker {
         self.node.conditions()
     }
 
+    fn groups(&self) -> Vec<leveret_stats::GroupCondition> {
+        self.node.group_conditions()
+    }
+
     fn forget_logins(&self, node: &str) -> bool {
         queries::forget_logins(&self.node, node)
     }

@@ -72,10 +72,7 @@ pub fn place(node: &Node, queue: &QueueInfo) -> Place {
     };
     let up = up(node);
     let leader = node.leader_id(queue.group);
-    let voters = mirror.mirrored(queue.group).and_then(|m| m.raft.get());
-    let voters: BTreeSet<u64> = voters.map_or_else(BTreeSet::new, |raft| {
-        raft.membership().voter_ids().map(node_of).collect()
-    });
+    let voters = mirror.voters_of(queue.group);
     let names = |ids: &mut dyn Iterator<Item = &u64>| ids.map(|id| mirror.name_of(*id)).collect();
     Place {
         leader: leader
@@ -261,7 +258,7 @@ fn group(mirror: &ClusterNode, up: &BTreeSet<u64>, number: u32, figures: &Figure
     let leader = figures
         .leader
         .map(node_of)
-        .filter(|id| up.contains(id) && !mirror.is_cut_off());
+        .filter(|id| up.contains(id) && !mirror.is_cut_off() && !mirror.is_waiting(number));
     let lags = figures.lags.iter();
     let mut report = GroupReport {
         group: number,

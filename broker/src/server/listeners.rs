@@ -96,7 +96,7 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
                 if !suspended
                     && mirror.is_none_or(|m| {
                         ignores_partitions
-                            || m.knows_all_leaders() && m.has_metadata_lease(node.now_ms())
+                            || m.knows_base_leaders() && m.has_metadata_lease(node.now_ms())
                     }) =>
             {
                 let listeners = match &stopped {

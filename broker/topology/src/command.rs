@@ -95,6 +95,9 @@ pub enum Command {
 impl Command {
     /// Whether it may change which nodes there are, or what is known of one.
     pub fn is_about_nodes(&self) -> bool {
+        if self.is_placement_change() {
+            return true;
+        }
         matches!(
             self,
             Command::NodeUp(_)

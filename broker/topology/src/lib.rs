@@ -30,6 +30,7 @@ mod model;
 mod ops;
 mod outcome;
 mod pattern;
+mod placement;
 mod policy;
 mod refusal;
 mod registry;
@@ -64,6 +65,11 @@ pub use ops::exchanges::check_not_default;
 pub use ops::queues::{check_exclusive_access, in_use, not_empty};
 pub use outcome::{BindingChange, Outcome, QueueChange};
 pub use pattern::{Pattern, PatternError, check_pattern, compile_pattern};
+pub use placement::{
+    ADMISSIONS_MAX, InitialMember, MemberRules, NodePlacement, PLACED_DURABLE, PLACED_TRANSIENT,
+    PLACEMENT_VERSION, PlacedGroup, PlacedReplica, PlacementChange, ReplicaClass, ReplicaRequest,
+    ReplicaState,
+};
 pub use policy::{ApplyTo, Policy, parse_max_age};
 pub use refusal::Refusal;
 pub use routing::{MessageAttributes, NoAttributes, Publication};

@@ -18,6 +18,7 @@ use crate::model::{
     NodeInfo, OwnerId, QueueId, QueueInfo, QueueType,
 };
 use crate::outcome::Outcome;
+use crate::placement::GroupTable;
 use crate::policy::Policy;
 use crate::state::{Topology, VHost};
 
@@ -50,6 +51,8 @@ struct Snapshot {
     forgotten: Vec<ForgottenNode>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     formed: BTreeMap<u32, Formed>,
+    #[serde(default, skip_serializing_if = "GroupTable::is_empty")]
+    placement: GroupTable,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -125,6 +128,7 @@ impl Topology {
             nodes: self.nodes.values().cloned().collect(),
             forgotten: self.forgotten.values().cloned().collect(),
             formed: self.formed.clone(),
+            placement: self.table.clone(),
         };
         // The types have string keys only and no serializer of their own that fails.
         serde_json::to_vec(&snapshot).unwrap_or_default()
@@ -154,6 +158,7 @@ impl Topology {
         let forgotten = snapshot.forgotten.into_iter();
         topology.forgotten = forgotten.map(|node| (node.id, node)).collect();
         topology.formed = snapshot.formed;
+        topology.table = snapshot.placement;
         for record in snapshot.vhosts {
             let mut outcome = Outcome::default();
             let vhost = record.restore(&mut outcome)?;

@@ -37,6 +37,8 @@ pub struct Topology {
     pub(crate) forgotten: BTreeMap<u64, ForgottenNode>,
     /// Groups that were formed anew.
     pub(crate) formed: BTreeMap<u32, Formed>,
+    /// The groups that have their own members.
+    pub(crate) table: crate::placement::GroupTable,
     /// Where each queue is.
     pub(crate) queues_by_id: FxHashMap<QueueId, Arc<QueueInfo>>,
     /// The exclusive queues of each connection.
@@ -328,6 +330,7 @@ impl Topology {
         outcome.queues_changed.sort_by_key(|change| change.after.id);
         for queue in &outcome.queues_created {
             self.queues_by_id.insert(queue.id, queue.clone());
+            self.table.count_queue(queue.group, 1);
             if let Some(owner) = queue.exclusive_owner {
                 self.queues_by_owner
                     .entry(owner)
@@ -341,6 +344,7 @@ impl Topology {
         }
         for queue in &outcome.queues_deleted {
             self.queues_by_id.remove(&queue.id);
+            self.table.count_queue(queue.group, -1);
             self.forget_owned(queue);
         }
         if outcome.may_change_routes() {

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use bytes::Bytes;
 use leveret_storage::checkpoint::{self, CheckpointError, Covers};
 use leveret_storage::disk::{DirLock, Disk};
+use leveret_storage::index_file::IndexId;
 use leveret_storage::{
     Failure, Journal, JournalConfig, JournalError, Location, Record, RecordKind, RecoveryReport,
     ReplayError, SyncPolicy,
@@ -19,7 +20,7 @@ use crate::raft::flush::FlushQueue;
 use crate::raft::log_index::LogIndex;
 use crate::raft::types::{LogId, MemberId};
 use crate::version::{self, Version};
-use crate::{DurableWatch, GroupId, GroupLog, is_raft};
+use crate::{DurableWatch, GroupId, GroupLog, is_placed, is_raft};
 
 /// Location and settings of a node's storage.
 #[derive(Debug, Clone)]
@@ -74,6 +75,14 @@ impl Recovered {
     /// The member id under which the recovered log of a Raft group was written.
     pub fn raft_member(&self, group: GroupId) -> Option<MemberId> {
         self.raft.get(&group).and_then(|found| found.index.member())
+    }
+
+    /// The placed groups of which this node has a replica, by id.
+    pub fn placed_groups(&self) -> Vec<GroupId> {
+        let groups = self.raft.keys().copied();
+        let mut placed: Vec<GroupId> = groups.filter(|group| is_placed(*group)).collect();
+        placed.sort_unstable();
+        placed
     }
 
     /// The recovered log of each Raft group.
@@ -248,7 +257,7 @@ impl LogStore {
             let group = record.header.group;
             let covered = covers.get(&group).copied().unwrap_or(Location::ZERO);
             if raft_group(group) {
-                if record.location < covered {
+                if record.location < covered || (is_placed(group) && !covers.contains_key(&group)) {
                     return Ok(());
                 }
                 let found: &mut RecoveredGroup = raft.entry(group).or_default();
@@ -425,6 +434,23 @@ impl LogStore {
         };
         let name = checkpoint_name(group);
         checkpoint::write(&*self.disk, &self.checkpoints, &name, &covers, data)
+    }
+
+    /// Durably deletes this node's replica of a placed group, which must have stopped: its
+    /// checkpoint, and then its index files. Blocks.
+    ///
+    /// # Errors
+    /// An I/O error; the replica may remain.
+    pub fn remove_placed_group(&self, group: GroupId) -> Result<(), CheckpointError> {
+        let (disk, dir) = self.checkpoint_dir();
+        checkpoint::remove(disk, dir, &checkpoint_name(group))?;
+        for name in checkpoint::list(disk, dir)? {
+            if let Some(id) = IndexId::parse(&name).filter(|id| id.group == group) {
+                // The next start removes index files without a checkpoint.
+                let _ = disk.remove(&id.path(dir));
+            }
+        }
+        Ok(())
     }
 
     /// Records durably that every group has a checkpoint, so replay need not start at the beginning

@@ -10,6 +10,7 @@
 //! - [`group`]: one group of a node: who leads, proposals, members.
 //! - [`node`]: the groups of a node; [`reconcile`]: their way to the members that they are to have.
 //! - `alone`: a group whose other members are lost for good.
+//! - `seed`: the first entry of a placed group.
 //! - [`figures`]: what a group tells an operator.
 //! - [`snapshot`]: what a member far behind is given.
 //! - [`runtime`]: tokio as openraft gets it; [`deadline`]: requests with a timeout of their own.
@@ -30,6 +31,7 @@ pub mod node;
 pub mod reconcile;
 pub mod rpc;
 pub mod runtime;
+mod seed;
 pub mod snapshot;
 pub mod state_machine;
 pub mod types;

@@ -25,7 +25,7 @@ use crate::GroupId;
 /// A Raft term.
 pub type Term = u64;
 
-/// A member of a group: `generation << 32 | node id << 16 | log epoch`, see [`member_of`].
+/// A member of a group: `admission << 55 | generation << 32 | node id << 16 | log epoch`, see [`member_of`].
 pub type MemberId = u64;
 
 /// Who leads, or wants to, in which term. One leader a term.
@@ -94,7 +94,21 @@ pub const fn node_of(member: MemberId) -> u64 {
 
 /// The generation of its group that a member belongs to.
 pub const fn generation_of(member: MemberId) -> u32 {
-    (member >> 32) as u32
+    (member >> 32) as u32 & GENERATION_MAX
+}
+
+/// The position of the admission in a member id: above the generation.
+const ADMISSION_SHIFT: u32 = 55;
+
+/// `member` in its node's given admission to a placed group. A node that is added to a group again
+/// has deleted its earlier log, so it must be another member.
+pub const fn with_admission(member: MemberId, admission: u16) -> MemberId {
+    member | (admission as u64) << ADMISSION_SHIFT
+}
+
+/// A member's admission to a placed group, from 1; 0 in any other group.
+pub const fn admission_of(member: MemberId) -> u16 {
+    (member >> ADMISSION_SHIFT) as u16
 }
 
 /// A term that grows over the generations of a group: Raft's term begins anew with each.

@@ -101,6 +101,15 @@ pub fn answer_entries<R: AsyncRuntime, M: Machine>(
     offered.encode()
 }
 
+/// The answer of a node that is not in the group: it lacks nothing, and has nothing to offer.
+pub fn answer_as_outsider() -> Vec<u8> {
+    let offered = Offered {
+        is_whole: true,
+        ..Offered::default()
+    };
+    offered.encode()
+}
+
 /// The entries that the readers of a running group wait for.
 #[derive(Debug)]
 pub struct Unread {

@@ -17,6 +17,6 @@ mod standing;
 #[cfg(test)]
 mod tests;
 
-pub use entries::{Supplied, Unread, answer_entries};
+pub use entries::{Supplied, Unread, answer_as_outsider, answer_entries};
 pub use salvage::{Salvage, SalvageError, Salvaged, is_damage};
 pub use standing::{Standing, Unsaved};

@@ -34,7 +34,7 @@ use crate::identity::Identity;
 use crate::peers::{Handler, Inbound};
 use crate::raft::checkpoint::Head;
 use crate::raft::types::{LogId, log_id, member_id};
-use crate::{GroupId, LogStoreConfig, OpenError, is_raft};
+use crate::{GroupId, LogStoreConfig, OpenError, is_placed, is_raft};
 
 /// Limit on the bytes of copied entries that wait in memory for the disk.
 const UNWRITTEN_BYTES_MAX: u64 = 8 << 20;
@@ -189,7 +189,8 @@ impl Replay {
     }
 
     fn record(&mut self, header: &RecordHeader, location: Location, payload: Option<&[u8]>) {
-        if is_raft(header.group) {
+        let is_deleted = is_placed(header.group) && !self.logs.contains_key(&header.group);
+        if is_raft(header.group) && !is_deleted {
             let log = self.logs.entry(header.group);
             let log = log.or_insert_with(|| Replay::without_checkpoint(self.node));
             self.has_unknown_loss |= !log.replay(header, location, payload);

@@ -209,6 +209,16 @@ impl Standing {
         self.state.read().progress.is_recovering
     }
 
+    /// Makes this node recovering, because it lacks a log that it had. Returns whether that is on
+    /// disk; the member may start again only then.
+    pub fn require_recovery(&self) -> bool {
+        let mut state = self.state.write();
+        state.progress.is_recovering = true;
+        state.caught_up_at = None;
+        let saved = state.saved.as_ref();
+        saved.is_some_and(|saved| saved.is_recovering)
+    }
+
     /// Whether `peer` has said what it remembers of this node.
     pub fn has_heard(&self, peer: NodeId) -> bool {
         self.state.read().heard.contains(&peer)

@@ -31,8 +31,10 @@ pub const V1: Version = 1;
 pub const V2: Version = 2;
 /// The version of release 0.2.0.
 pub const V3: Version = 3;
+/// Adds placed groups and learners of the metadata group.
+pub const V4: Version = 4;
 /// The newest version that this build supports.
-pub const NEWEST: Version = V3;
+pub const NEWEST: Version = V4;
 
 /// The versions that a node can use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -567,7 +567,7 @@ fn remove_segments(
     judge: &Judge,
 ) {
     let mut needed = Location::NONE;
-    for state in groups {
+    for state in groups.iter().filter(|state| !state.is_outside()) {
         let Some(raft) = state.raft() else { return };
         needed = needed.min(raft.covered().replay_from);
         state.live_segments(&mut live);

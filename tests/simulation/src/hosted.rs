@@ -48,6 +48,11 @@ pub trait Hosted: Send + Sync {
         self.slot().get()
     }
 
+    /// Whether this node is not in the group, and so has no replica.
+    fn is_outside(&self) -> bool {
+        false
+    }
+
     /// The replica as it is.
     fn replica(&self) -> Replica;
 

@@ -1,5 +1,6 @@
 //! One run: nodes start, faults are done to them, faults end, and then everything must be well within a bound.
 
+pub mod placed;
 pub mod sick;
 
 use std::cell::Cell;
@@ -426,7 +427,7 @@ impl World {
         // One that was removed may not have ended yet.
         let there = |node: &&Node| !self.view.has_forgotten(node.id);
         for node in self.nodes.iter().filter(there) {
-            for state in self.groups(node.id) {
+            for state in self.groups(node.id).iter().filter(|s| !s.is_outside()) {
                 let (id, group) = (node.id, state.group());
                 let mut found: BTreeMap<(QueueId, Seq), u64> = BTreeMap::new();
                 match snapshot::messages(state.store(), &state.replica()) {

@@ -1,5 +1,7 @@
 //! A process of a node, from its start on.
 
+mod placed;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,7 +15,7 @@ use leveret_cluster::raft::node::AnyMachine;
 use leveret_cluster::raft::types::{MemberId, epoch_of, generation_of, member_id};
 use leveret_cluster::{
     GroupId, LogStore, LogStoreConfig, METADATA_GROUP, Mode, Recovered, RecoveredGroup, Replica,
-    is_durable,
+    is_durable, is_placed,
 };
 use leveret_node::metadata::replicated::QueueMachine;
 use leveret_queue::SessionId;
@@ -23,7 +25,7 @@ use leveret_storage::{Journal, Record, ReplayError};
 use openraft::rt::AsyncRuntime;
 use parking_lot::Mutex;
 
-use crate::broker::client::Phase;
+use crate::broker::client::{Clients, Phase};
 use crate::broker::host::{Host, Kept, Making};
 use crate::broker::machine::Watched;
 use crate::hosted::{Client, Group, Hosted};
@@ -178,6 +180,9 @@ impl Start {
             Level::Model => {
                 self.model(&store, &members, recovered, &mut random).await;
             }
+            Level::Broker if self.common.groups.iter().any(|g| is_placed(*g)) => {
+                self.placed(&store, epoch, recovered, &mut random).await;
+            }
             Level::Broker => {
                 self.broker(&store, members, recovered, &mut random).await;
             }
@@ -269,33 +274,7 @@ impl Start {
         let Some(clients) = host.clients().cloned() else {
             return;
         };
-        self.clients.lock().push(clients.clone());
-        *self.host.lock() = Some(Arc::clone(&host));
-        let listener = Arc::clone(&host);
-        self.net.set_accept(
-            self.id,
-            Arc::new(move |from, mut arrived| {
-                let host = Arc::clone(&listener);
-                Box::pin(async move {
-                    let on = host.accepted(from);
-                    while host.knows(from.node)
-                        && let Some(frame) = arrived.recv().await
-                        && !host.is_replaced(from, on)
-                    {
-                        host.take(from, on, &frame);
-                    }
-                })
-            }),
-        );
-        let heard = Arc::clone(&host);
-        self.net.set_take(
-            self.id,
-            Arc::new(move |from, beat| {
-                if let Some(boot) = beat.first_chunk::<8>() {
-                    heard.heard(from, u64::from_le_bytes(*boot));
-                }
-            }),
-        );
+        self.listen(&host, &clients);
         self.watch();
         loop {
             NodeRuntime::sleep(LOOK).await;
@@ -314,6 +293,37 @@ impl Start {
                 clients.work(kept, random, phase, self.common.load);
             }
         }
+    }
+
+    /// Connects the broker and its clients to the network.
+    fn listen(&self, host: &Arc<Host>, clients: &Arc<Clients>) {
+        self.clients.lock().push(clients.clone());
+        *self.host.lock() = Some(Arc::clone(host));
+        let listener = Arc::clone(host);
+        self.net.set_accept(
+            self.id,
+            Arc::new(move |from, mut arrived| {
+                let host = Arc::clone(&listener);
+                Box::pin(async move {
+                    let on = host.accepted(from);
+                    while host.knows(from.node)
+                        && let Some(frame) = arrived.recv().await
+                        && !host.is_replaced(from, on)
+                    {
+                        host.take(from, on, &frame);
+                    }
+                })
+            }),
+        );
+        let heard = Arc::clone(host);
+        self.net.set_take(
+            self.id,
+            Arc::new(move |from, beat| {
+                if let Some(boot) = beat.first_chunk::<8>() {
+                    heard.heard(from, u64::from_le_bytes(*boot));
+                }
+            }),
+        );
     }
 
     async fn metadata(

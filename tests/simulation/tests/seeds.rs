@@ -61,6 +61,7 @@ use std::time::{Duration, Instant};
 
 use leveret_simulation::node::Level;
 use leveret_simulation::repair::Sickness;
+use leveret_simulation::run::placed::{NODES_MAX, run_placed};
 use leveret_simulation::run::sick::{Episode, run_episode};
 use leveret_simulation::run::{Report, Violation, run, run_repair, run_slow};
 use leveret_simulation::slow::Slowness;
@@ -211,6 +212,31 @@ fn seeds_of_repairs() {
             }
         }
     }
+}
+
+/// Seed `n` starts with `4 + n % 12` nodes. Without optimisation, one seed with five nodes runs.
+#[test]
+fn seeds_of_placement() {
+    let _one = ONE.lock();
+    let first = number("LEVERET_SIM_FIRST").unwrap_or(1);
+    let default = if cfg!(debug_assertions) { 1 } else { 48 };
+    let count = number("LEVERET_SIM_PLACEMENTS").unwrap_or(default);
+    let one = number("LEVERET_SIM_SEED");
+    let (mut moves, mut zones_lost) = (0, 0);
+    for seed in one.map_or(first..first + count, |seed| seed..seed + 1) {
+        let nodes = 4 + seed % (NODES_MAX - 3);
+        let report = run_placed(nodes, seed, one.is_some()).unwrap_or_else(|violation| {
+            let text = violation.to_string();
+            panic!(
+                "{}",
+                text.replace("seeds_of_the_broker", "seeds_of_placement")
+            );
+        });
+        println!("seed {seed}, {nodes} nodes: {report:?}");
+        assert!(report.confirmed > 0, "seed {seed}");
+        (moves, zones_lost) = (moves + report.moves, zones_lost + report.zones_lost);
+    }
+    assert!(one.is_some() || (moves > 0 && zones_lost > 0));
 }
 
 fn only_slows(slowness: Slowness, seeds: u64) {

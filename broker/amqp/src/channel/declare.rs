@@ -371,7 +371,7 @@ impl Channel {
         let group = group
             .flatten()
             .unwrap_or_else(|| core.node.choose_group(&vhost, &queue, durable, true));
-        let declare = DeclareQueue {
+        let mut declare = DeclareQueue {
             server_named,
             // An exclusive queue is never durable, whatever the client asked for.
             durable,
@@ -385,6 +385,7 @@ impl Channel {
             user: Some(core.session.user.clone()),
             ..DeclareQueue::new(&vhost, &queue)
         };
+        core.node.prefer_local_group(&mut declare);
         let result = Self::find_or_declare(core, &declare);
         // The metadata leader may know of the queue before this node does.
         if let Err(fault) = &result

@@ -1,7 +1,9 @@
 //! The node's side of backup and restore.
 
 mod batch;
+mod holders;
 mod leases;
+mod part;
 mod source;
 mod target;
 
@@ -11,8 +13,9 @@ use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
 
 use self::leases::Leases;
+use self::part::Part;
 use self::source::Source;
-use crate::protocol::{Done, Step};
+use crate::protocol::{Done, PartStep, Step};
 
 /// The longest lease that a client can ask for, in seconds.
 const LEASE_MAX_S: u64 = 3600;
@@ -25,21 +28,38 @@ const LEASE_MAX_S: u64 = 3600;
 pub fn handle(node: &Node, request: &Request) -> Result<Output, Failure> {
     let (step, data) = Step::decode(request)?;
     let sources: &Leases<Source> = node.extension();
+    let parts: &Leases<Part> = node.extension();
     let done = match step {
         Step::Open { vhost, lease_s } => {
             let lease = Duration::from_secs(lease_s.clamp(1, LEASE_MAX_S));
-            let source = Source::open(node, vhost)?;
+            let source = Source::open(node, vhost, lease)?;
             Done {
                 token: Some(sources.insert(node.new_name("backup-"), source, lease)?),
                 ..Done::default()
             }
         }
         Step::Read { token } => sources.with(&token, |source| source.read(node))??,
-        Step::Renew { token } => sources.with(&token, |_| Done::default())?,
+        Step::Renew { token } => sources.with(&token, Source::renew)?,
         Step::Close { token } => {
             sources.remove(&token);
             Done::default()
         }
+        Step::OpenPart { groups, lease_s } => {
+            let lease = Duration::from_secs(lease_s.clamp(1, 2 * LEASE_MAX_S));
+            let part = Part::start(node, &groups)?;
+            Done {
+                token: Some(parts.insert(node.new_name("backup-"), part, lease)?),
+                ..Done::default()
+            }
+        }
+        Step::Part {
+            token,
+            step: PartStep::Close,
+        } => {
+            parts.remove(&token);
+            Done::default()
+        }
+        Step::Part { token, step } => parts.with(&token, |part| part.run(node, step))??,
         Step::Restore(id, step) => target::run(node, &id, step, data)?,
     };
     done.encode()

@@ -254,7 +254,12 @@ fn write(
         staged.remove(&token);
     }
     let deadline = Instant::now() + ALARM_TIMEOUT;
-    while node.alarms().any() {
+    let queues = held_queues(node, names)?;
+    while node.alarms().any()
+        || queues
+            .iter()
+            .any(|queue| node.is_group_blocked(queue.group))
+    {
         if Instant::now() >= deadline {
             return Err(temporary(
                 "the target blocks publishers: it has a memory or disk alarm, or no majority",
@@ -262,7 +267,7 @@ fn write(
         }
         std::thread::sleep(Duration::from_millis(50));
     }
-    let entries = batch::entries(&data, &held_queues(node, names)?, node.now_ms());
+    let entries = batch::entries(&data, &queues, node.now_ms());
     drop(data);
     let entries = entries.ok_or_else(|| refused("the batch of messages is malformed"))?;
     match node.fill(entries).map_err(temporary)? {

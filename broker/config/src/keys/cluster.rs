@@ -57,6 +57,32 @@ pub(super) const KEYS: &[KeySpec] = &[
         "Leveret's own: Raft groups that durable queues are spread over, and as many for the others. Each has one leader, which works on one core at a time. What the first founder by name has when the cluster is founded counts, for all nodes and for ever.",
     ),
     KeySpec::used(
+        "cluster.zone",
+        "",
+        Kind::Header(|c, zone| c.placement.zone = zone),
+        "Leveret's own: this node's failure domain, such as a rack or an availability zone. The replicas of a queue are spread over zones. A node without one counts as a zone of its own.",
+    ),
+    KeySpec::used(
+        "cluster.default_replicas",
+        "",
+        Kind::Int(1, 255, "replicas", |c, n| {
+            c.placement.default_replicas = Some(n as u8)
+        }),
+        "Leveret's own: the replica count of a new queue that asks for none; 2 becomes 3. Without it, such a queue is on every node. The highest value of any node counts.",
+    ),
+    KeySpec::used(
+        "cluster.replace_after",
+        "",
+        Kind::Duration(|c, ms| c.placement.replace_after_ms = Some(ms).filter(|ms| *ms > 0)),
+        "Leveret's own: how long a node is down before its replicas are rebuilt on other nodes. Without it, or with 0, only `forget_cluster_node` and `shrink` rebuild them. Set the same on all nodes.",
+    ),
+    KeySpec::used(
+        "cluster.move_interval",
+        "1s",
+        Kind::Duration(|c, ms| c.placement.move_interval_ms = ms),
+        "Leveret's own: the pause before each move that evens out the replicas over nodes or zones. Rebuilding a missing replica does not wait for it. Set the same on all nodes.",
+    ),
+    KeySpec::used(
         "cluster.catch_up_bytes_per_second",
         "100MiB",
         Kind::Bytes(1 << 16, 1 << 40, |c, n| {

@@ -2,6 +2,7 @@
 
 mod clients;
 mod damage;
+mod groups;
 mod nodes;
 mod queues;
 
@@ -16,6 +17,7 @@ pub(crate) fn run(facts: &Facts, scope: &Scope) -> Vec<Finding> {
         nodes::check(facts, &mut findings);
     }
     damage::check(facts, scope, &mut findings);
+    groups::check(facts, scope, &mut findings);
     queues::check(facts, scope, &mut findings);
     clients::check(facts, scope, &mut findings);
     findings

@@ -16,7 +16,7 @@ const FULL_SOON_S: u64 = 86_400;
 const SUGGESTED_BYTES_MIN: u64 = 64 << 20;
 
 pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
-    findings.extend(unavailable(facts));
+    findings.extend(unavailable(facts, scope));
     // A forecast reveals a node's free space.
     let forecast = Forecast::of(facts).filter(|_| scope.nodes);
     for queue in &facts.queues {
@@ -34,7 +34,7 @@ pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
     }
 }
 
-fn name(queue: &Queue) -> String {
+pub(super) fn name(queue: &Queue) -> String {
     format!("{} in vhost {}", quoted(&queue.name), quoted(&queue.vhost))
 }
 
@@ -71,7 +71,7 @@ fn limit(finding: Finding, queue: &Queue, advice: &str, definition: &str) -> Fin
     )
 }
 
-fn unavailable(facts: &Facts) -> Option<Finding> {
+fn unavailable(facts: &Facts, scope: &Scope) -> Option<Finding> {
     let queues = facts.queues.iter();
     let queues = queues.filter(|queue| !queue.has_leader && queue.now.is_none());
     let first = queues.clone().next()?;
@@ -87,7 +87,8 @@ fn unavailable(facts: &Facts) -> Option<Finding> {
         counted(count, "queue"),
         predicate,
     )
-    .because(format!("{}.", some_of(queues.map(name))))
+    .because(format!("{}.", some_of(queues.clone().map(name))))
+    .because(super::groups::missing_nodes(facts, queues).filter(|_| scope.nodes))
     .fix(
         "Their clients wait until a majority of the nodes elects a leader, which takes about a \
              second in a failover. Otherwise, start the missing nodes.",
@@ -121,10 +122,10 @@ impl Growth {
     }
 }
 
-/// When the queues without a limit fill the first disk. Every node stores every queue.
+/// When the queues without a limit fill the first disk.
 struct Forecast<'a> {
     node: &'a Node,
-    /// The growth of all such queues together.
+    /// The growth of all such queues that the node stores.
     bytes_per_s: f64,
     full_in_s: u64,
 }
@@ -132,19 +133,24 @@ struct Forecast<'a> {
 impl<'a> Forecast<'a> {
     fn of(facts: &'a Facts) -> Option<Forecast<'a>> {
         let unbounded = facts.queues.iter().filter(|queue| !queue.bounded);
-        let growth = unbounded.filter_map(|queue| Growth::of(facts, queue));
-        let bytes_per_s: f64 = growth.map(|growth| growth.bytes_per_s).sum();
-        let spare = |node: &Node| node.disk_free.now.saturating_sub(node.disk_free.limit);
-        let running = facts
-            .nodes
-            .iter()
-            .filter(|n| n.presence == Presence::Running);
-        let node = running.min_by_key(|node| spare(node))?;
-        (bytes_per_s > 0.0).then(|| Forecast {
-            node,
-            bytes_per_s,
-            full_in_s: (spare(node) as f64 / bytes_per_s) as u64,
-        })
+        let growth = |queue: &'a Queue| Some((queue, Growth::of(facts, queue)?.bytes_per_s));
+        let growing: Vec<(&Queue, f64)> = unbounded.filter_map(growth).collect();
+        let forecast = |node: &'a Node| {
+            let stores = |queue: &Queue| {
+                let group = facts.groups.get(&queue.group);
+                group.is_none_or(|group| group.voters.contains(&node.name))
+            };
+            let stored = growing.iter().filter(|(queue, _)| stores(queue));
+            let bytes_per_s: f64 = stored.map(|(_, bytes_per_s)| bytes_per_s).sum();
+            let spare = node.disk_free.now.saturating_sub(node.disk_free.limit);
+            (node.presence == Presence::Running && bytes_per_s > 0.0).then(|| Forecast {
+                node,
+                bytes_per_s,
+                full_in_s: (spare as f64 / bytes_per_s) as u64,
+            })
+        };
+        let forecasts = facts.nodes.iter().filter_map(forecast);
+        forecasts.min_by_key(|forecast| forecast.full_in_s)
     }
 }
 

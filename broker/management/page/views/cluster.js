@@ -37,6 +37,31 @@ function safety(list) {
   ];
 }
 
+/** The groups that have their own members, and a warning for each group whose queues wait. */
+function placement(conditions) {
+  const placed = conditions.filter((g) => g.replicas_asked !== null);
+  const waiting = conditions.filter((g) => !g.has_majority && g.queues > 0);
+  const replica = (g, name) => g.unreachable.includes(name) ? h("div.bad", {}, `${name} (unreachable)`)
+    : h("div", {}, g.removing.includes(name) ? `${name} (leaving)` : name);
+  const state = (g) => !g.has_majority ? h("span.bad", {}, "no majority")
+    : g.publishers_blocked ? h("span.bad", {}, "publishers blocked")
+      : g.adding.length + g.removing.length > 0 ? "moving" : "running";
+  return placed.length > 0 && [
+    h("h2", {}, "Placement"),
+    waiting.map((g) => h("p.bad", {},
+      `Group ${g.group} has no majority without ${g.unreachable.join(", ")}. Queues that wait: ${count(g.queues)}.`)),
+    plainTable("Queues that ask for a number of replicas are in these groups.", [
+      { name: "Group", number: true, cell: (g) => g.group },
+      { name: "Queues", number: true, cell: (g) => count(g.queues) },
+      { name: "Asked", number: true, cell: (g) => g.replicas_asked },
+      { name: "Replicas", cell: (g) => [
+        g.voters.filter((name) => !g.adding.includes(name)).map((name) => replica(g, name)),
+        g.adding.map((name) => h("div.warn", {}, `${name} (catching up)`))] },
+      { name: "State", cell: state },
+    ], placed),
+  ];
+}
+
 /** Has the leaders spread, and says how many each node has then. */
 async function spread() {
   await post("rebalance/queues");
@@ -49,16 +74,21 @@ export function cluster() {
   const nodes = h("section");
   const safe = h("section");
   const groups = h("section");
+  const placed = h("section");
   const versions = h("section");
   const flags = h("section");
   const even = h("section", {}, h("button", { type: "button", onclick: () => attempt(spread, (said) => said).then(again) }, "Spread the leaders evenly"));
-  const element = h("div", {}, nodes, safe, groups, administers() && even, versions, flags);
+  const element = h("div", {}, nodes, safe, placed, groups, administers() && even, versions, flags);
   async function refresh() {
     const list = await get("nodes");
     seeNodes(list);
     fill(nodes, h("h2", {}, "Nodes"), nodeTable(list));
     even.hidden = list.length === 1;
     fill(safe, safety(list));
+    const conditions = await get("groups");
+    fill(placed, placement(conditions));
+    const votersOf = new Map(conditions.filter((g) => g.replicas_asked !== null).map((g) => [g.group, g.voters]));
+    const follows = (g, name) => name !== g.leader && (votersOf.get(g.group)?.includes(name) ?? true);
     const all = groupsOf(list);
     fill(groups, h("h2", {}, "Groups"), plainTable(all.length ? "A group is a log that the nodes keep together; each queue belongs to one." : "A node alone has none.", [
       { name: "Group", number: true, cell: (g) => g.group },
@@ -66,7 +96,7 @@ export function cluster() {
       { name: "Leader", cell: (g) => g.leader || h("span.bad", {}, "none") },
       { name: "Term", number: true, cell: (g) => count(g.term) },
       { name: "Committed", number: true, cell: (g) => count(g.commit_index) },
-      { name: "Entries behind", cell: (g) => !g.leader ? "unknown" : list.filter((n) => n.name !== g.leader).map(({ name }) =>
+      { name: "Entries behind", cell: (g) => !g.leader ? "unknown" : list.filter((n) => follows(g, n.name)).map(({ name }) =>
         h(g.lags?.[name] <= 1000 ? "div" : "div.warn", {}, `${name}: ${countOrUnknown(g.lags?.[name])}`)) },
     ], all));
     const upgrade = await get("cluster-version");

@@ -181,7 +181,7 @@ fn why_not_stopped(call: &Call, node: &NodeReport) -> Option<String> {
         return Some("it is alone: what it serves pauses while it is stopped".to_owned());
     }
     let general = || "without this node some groups would have no majority".to_owned();
-    let critical = checks::is_critical(node);
+    let critical = checks::is_needed(&call.topology(), node);
     critical.then(|| node.critical.clone().unwrap_or_else(general))
 }
 

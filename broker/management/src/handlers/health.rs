@@ -179,7 +179,8 @@ pub fn quorum_critical(call: &Call) -> Result {
     let node = this(call);
     let critical = checks::critical_groups(&node).into_iter();
     let critical: Vec<Value> = critical.map(|group| json!({"group": group})).collect();
-    match checks::is_critical(&node) {
+    let is_needed = checks::is_needed(&call.topology(), &node);
+    match is_needed {
         false => ok(),
         true => failed(
             "There are quorum queues that would lose their quorum if the target node is shut down",

@@ -10,6 +10,7 @@ pub mod ctl;
 pub mod definitions;
 pub mod doctor;
 pub mod exchanges;
+pub mod groups;
 pub mod health;
 pub mod limits;
 pub mod messages;

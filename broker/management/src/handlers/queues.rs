@@ -61,6 +61,9 @@ fn put_more(
 ) {
     set(out, "operator_policy", queue.operator_policy.as_deref());
     set(out, "leader", place.leader.clone());
+    if let Some(requested) = queue.requested_replicas() {
+        set(out, "requested_replicas", requested.to_json());
+    }
     set(out, "members", place.members.clone());
     set(out, "online", place.online.clone());
     if queue.mirrored || place.members.len() > 1 {

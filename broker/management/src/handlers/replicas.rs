@@ -1,5 +1,4 @@
-//! Members of queues. Every node of a cluster has every queue, classic or quorum, so there is little to do: what was not done is refused, not
-//! passed over. What there is to say is said by the command line's verbs.
+//! Members of queues. The routes run the command line's verbs.
 
 use serde_json::{Value, json};
 
@@ -7,16 +6,36 @@ use crate::call::Call;
 use crate::json;
 use crate::reply::{Failure, Reply, Result};
 
-/// Does a verb of the command line in the virtual host of the path.
+/// The exit code of a verb whose change is recorded and continues in the background.
+const UNFINISHED: u64 = 75;
+/// Seconds for which a request waits for replicas to move.
+const MOVE_TIMEOUT_S: &str = "10";
+
+/// Runs a verb of the command line in the virtual host of the path.
 ///
 /// # Errors
 /// 503 with the reason for which nothing was done.
 pub(super) fn verb(call: &Call, verb: &str, args: &[&str]) -> Result<()> {
-    let request = json!({"v": 1, "verb": verb, "args": args, "options": {"vhost": call.vhost()}});
+    run(call, verb, args, json!({"vhost": call.vhost()})).map(drop)
+}
+
+/// Runs a verb that moves replicas. Replies 204 if they have moved, and 202 if they are moving.
+fn move_replicas(call: &Call, verb: &str, args: &[&str], mut options: Value) -> Result {
+    options["vhost"] = json!(call.vhost());
+    options["timeout"] = json!(MOVE_TIMEOUT_S);
+    run(call, verb, args, options)
+}
+
+fn run(call: &Call, verb: &str, args: &[&str], options: Value) -> Result {
+    let may_continue = options.get("timeout").is_some();
+    let request = json!({"v": 1, "verb": verb, "args": args, "options": options});
     let reply = call.broker().command(request.to_string().as_bytes());
     let reply = reply.unwrap_or_default();
     if reply.get("ok").is_some() {
-        return Ok(());
+        return Ok(Reply::Done);
+    }
+    if may_continue && reply.pointer("/error/code").and_then(Value::as_u64) == Some(UNFINISHED) {
+        return Ok(Reply::Accepted);
     }
     let text = reply.pointer("/error/text").and_then(Value::as_str);
     let text = text.unwrap_or("nothing was done");
@@ -39,8 +58,8 @@ fn node(call: &Call) -> Result<String> {
 
 pub fn add(call: &Call) -> Result {
     expect_queue(call)?;
-    verb(call, "add_member", &[call.param("queue"), &node(call)?])?;
-    Ok(Reply::Done)
+    let node = node(call)?;
+    move_replicas(call, "add_member", &[call.param("queue"), &node], json!({}))
 }
 
 fn is_member(call: &Call, node: &str) -> bool {
@@ -52,7 +71,12 @@ pub fn delete(call: &Call) -> Result {
     expect_queue(call)?;
     let node = node(call)?;
     if is_member(call, &node) {
-        verb(call, "delete_member", &[call.param("queue"), &node])?;
+        move_replicas(
+            call,
+            "delete_member",
+            &[call.param("queue"), &node],
+            json!({}),
+        )?;
     }
     Ok(Reply::Accepted)
 }
@@ -63,19 +87,29 @@ pub fn grow(call: &Call) -> Result {
         return Err(Failure::missing());
     }
     let body = call.json()?;
-    let [_, _, strategy] = json::fields(&body, ["vhost_pattern", "queue_pattern", "strategy"])?;
-    match json::text(strategy, "strategy")? {
-        strategy @ ("all" | "even") => verb(call, "grow", &[name, strategy])?,
-        other => {
-            let reason = format!("strategy '{other}' is not recognised: it is 'all' or 'even'");
-            return Err(Failure::bad_request(reason));
-        }
+    let names = ["vhost_pattern", "queue_pattern", "strategy"];
+    let [vhosts, queues, strategy] = json::fields(&body, names)?;
+    let strategy = json::text(strategy, "strategy")?;
+    if !matches!(strategy, "all" | "even") {
+        let reason = format!("strategy '{strategy}' is not recognised: it is 'all' or 'even'");
+        return Err(Failure::bad_request(reason));
     }
-    Ok(Reply::Done)
+    let options = json!({
+        "vhost-pattern": pattern(vhosts, "vhost_pattern")?,
+        "queue-pattern": pattern(queues, "queue_pattern")?,
+    });
+    move_replicas(call, "grow", &[name, strategy], options)
+}
+
+fn pattern<'a>(value: &'a Value, name: &str) -> Result<&'a str> {
+    let source = json::text(value, name)?;
+    let checked = leveret_topology::check_pattern(source);
+    checked.map_err(|error| Failure::bad_request(format!("{name}: {error}")))?;
+    Ok(source)
 }
 
 pub fn shrink(call: &Call) -> Result {
-    verb(call, "shrink", &[call.param("node")])?;
+    move_replicas(call, "shrink", &[call.param("node")], json!({}))?;
     Ok(Reply::Accepted)
 }
 

@@ -4,6 +4,7 @@
 //! with. The metrics of the Erlang runtime are absent but for those that the Overview dashboard asks for.
 
 mod damage;
+mod groups;
 mod logs;
 mod node;
 mod objects;

@@ -76,8 +76,7 @@ pub(super) fn whole(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Nam
     if !node.alarms.minority {
         text.gauge("queues", "Queues available", queues.len());
     }
-    let help = "Queues for which this node knows no leader; their messages are in no total";
-    text.gauge("leveret_queues_without_leader", help, leaderless(api, node));
+    super::groups::write(text, api.broker());
     let help = "Dead letters that a queue did not get because they would form a cycle";
     text.counter(
         "leveret_dead_letter_cycles_total",
@@ -85,18 +84,6 @@ pub(super) fn whole(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Nam
         api.broker().dead_letter_cycles(),
     );
     logins(text, api);
-}
-
-/// The number of queues in the groups that have no leader.
-fn leaderless(api: &Api, node: &NodeReport) -> usize {
-    let groups = node.groups.iter().filter(|group| group.leader.is_none());
-    let groups: Vec<u32> = groups.map(|group| group.group).collect();
-    if groups.is_empty() {
-        return 0;
-    }
-    let topology = api.broker().topology();
-    let queues = topology.queues();
-    queues.filter(|queue| groups.contains(&queue.group)).count()
 }
 
 /// What came and went: RabbitMQ's family `connection_churn_metrics`.

@@ -5,11 +5,13 @@
 
 mod capture;
 mod fill;
+mod replicas;
 
 use std::time::{Duration, Instant};
 
 pub use capture::Capture;
 pub use fill::{check_not_held, is_held};
+pub use replicas::ReplicaCapture;
 
 /// Timeout for the cluster to commit a batch.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);

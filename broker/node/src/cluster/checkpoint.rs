@@ -41,11 +41,11 @@ impl ClusterNode {
         // Collect the live segments before and after the checkpoints: the checkpointed state lies
         // between the two.
         let mut before = BTreeMap::new();
-        for mirrored in &self.groups {
+        for mirrored in self.all_groups() {
             mirrored.group.live(&mut before);
         }
         let mut needed = leveret_storage::Location::NONE;
-        let rafts = self.groups.iter().filter_map(|m| m.raft.get());
+        let rafts = self.all_groups().filter_map(|m| m.raft.get());
         let rafts: Vec<_> = std::iter::once(Arc::clone(metadata)).chain(rafts).collect();
         let covered = stream::iter(&rafts).map(|raft| async move {
             // Purge first, because the checkpoint fixes where replay begins. Entries purged later
@@ -58,20 +58,27 @@ impl ClusterNode {
             let covered = match covered {
                 // The group is being recreated, so this Raft instance is obsolete.
                 Err(_) if self.generations.is_switching() => return Ok(0),
+                // The replica was deleted.
+                Err(_) if !self.rafts().any(|now| Arc::ptr_eq(&now, raft)) => return Ok(0),
                 covered => covered.map_err(|e| format!("group {}: {e}", raft.group()))?,
             };
             needed = needed.min(covered.replay_from);
         }
         node.store().finish_round().map_err(|e| e.to_string())?;
         let mut live = BTreeMap::new();
-        for mirrored in &self.groups {
+        for mirrored in self.all_groups() {
             mirrored.group.live(&mut live);
         }
+        // A placed replica may have started during this round. Listing the replicas on both sides
+        // of the check below misses none that has a checkpoint.
+        let replay_from = || self.rafts().map(|raft| raft.covered().replay_from);
+        needed = replay_from().fold(needed, Ord::min);
         if self.generations.is_switching() {
             // Until its new checkpoint exists, a recreated group needs the record that drops its
             // old log.
             return Ok(0);
         }
+        needed = replay_from().fold(needed, Ord::min);
         let journal = node.store().journal();
         let mut removed = 0;
         let mut kept = Vec::new();
@@ -88,7 +95,7 @@ impl ClusterNode {
                 removed += 1;
             }
         }
-        let groups = self.groups.iter().map(|m| &*m.group as &dyn Compactable);
+        let groups = self.all_groups().map(|m| &*m.group as &dyn Compactable);
         let groups: Vec<_> = groups.collect();
         let compactor = node.bodies().compactor();
         let written = compactor.run(journal, &kept, &groups, relocate_bytes_max);
@@ -101,8 +108,11 @@ impl ClusterNode {
         Ok(removed)
     }
 
-    /// Whether every voter is connected, so that none is likely to need old log entries.
+    /// Whether every node is connected, so that none is likely to need old log entries.
     pub(crate) fn are_all_connected(&self) -> bool {
-        self.voters().is_subset(&self.up_nodes())
+        let up = self.up_nodes();
+        let is_complete =
+            |node: Arc<crate::Node>| node.topology().nodes().all(|n| up.contains(&n.id));
+        self.voters().is_subset(&up) && self.node().is_none_or(is_complete)
     }
 }

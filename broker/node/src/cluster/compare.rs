@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use leveret_cluster::raft::types::{Payload, node_of};
-use leveret_cluster::{GroupId, METADATA_GROUP};
+use leveret_cluster::{GroupId, METADATA_GROUP, is_placed};
 use leveret_replication::digests::{CheckId, RecentDigests, ReplicaDigest};
 use leveret_replication::session::Leader;
 use parking_lot::Mutex;
@@ -152,8 +152,13 @@ impl ClusterNode {
         let until = Instant::now() + within;
         let mut proposed: BTreeMap<GroupId, Leader> = BTreeMap::new();
         let mut answer = CheckResponse::new();
+        let mut groups = request.groups.clone();
+        if let Some(node) = self.node() {
+            let topology = node.topology();
+            groups.retain(|g| !is_placed(*g) || topology.holders_of(*g).contains(&self.id()));
+        }
         loop {
-            for group in &request.groups {
+            for group in &groups {
                 if answer.contains_key(group) {
                     continue;
                 }
@@ -166,7 +171,7 @@ impl ClusterNode {
                     proposed.insert(*group, leader);
                 }
             }
-            let all = request.groups.iter().all(|g| answer.contains_key(g));
+            let all = groups.iter().all(|g| answer.contains_key(g));
             if all || Instant::now() >= until {
                 return answer;
             }
@@ -186,10 +191,16 @@ impl ClusterNode {
             Some(mirrored) => mirrored.raft.get(),
             None => self.metadata.get().cloned(),
         };
-        raft.map_or_else(BTreeSet::new, |raft| {
+        let logged = raft.map_or_else(BTreeSet::new, |raft| {
             let membership = raft.membership();
             membership.nodes().map(|(id, ())| node_of(*id)).collect()
-        })
+        });
+        match self.node() {
+            Some(node) if logged.is_empty() && is_placed(group) => {
+                node.topology().holders_of(group)
+            }
+            _ => logged,
+        }
     }
 
     /// Compares the replicas of all groups, for about the given time at most. Blocks: do not call
@@ -198,6 +209,9 @@ impl ClusterNode {
         let until = Instant::now() + timeout;
         let queues = self.groups().iter().map(|m| m.group.id());
         let mut open: Vec<GroupId> = std::iter::once(METADATA_GROUP).chain(queues).collect();
+        if let Some(node) = self.node() {
+            open.extend(node.topology().placed_groups().map(|(id, _)| id));
+        }
         let mut known: BTreeMap<GroupId, GroupCheck> = BTreeMap::new();
         let mut round_timeout = FIRST_ROUND_TIMEOUT;
         loop {
@@ -216,12 +230,15 @@ impl ClusterNode {
                 let indexes: BTreeSet<u64> = check.seen().map(|seen| seen.index).collect();
                 let verdict = check.verdict();
                 known.insert(*group, check);
-                verdict == Verdict::Unknown && (awaited || indexes.len() != 1)
+                let can_commit = !self.is_waiting(*group);
+                verdict == Verdict::Unknown && (awaited || indexes.len() != 1) && can_commit
             });
             if open.is_empty() || Instant::now() >= until {
                 return known.into_values().collect();
             }
-            round_timeout *= 2;
+            // A node that has just given up its replica answers at once.
+            std::thread::sleep(POLL_INTERVAL);
+            round_timeout = TIMEOUT_MAX.min(round_timeout * 2);
         }
     }
 

@@ -71,7 +71,8 @@ impl ClusterNode {
         let is_pending = self.failover.lock().current.is_some();
         let serves = is_pending
             && self.has_majority()
-            && self.knows_all_leaders()
+            && self.proposals.leader().is_some()
+            && self.all_groups().all(|m| self.is_led_or_waiting(m))
             && self.has_metadata_lease(self.now_ms());
         if !serves {
             return;
@@ -79,10 +80,14 @@ impl ClusterNode {
         let completed = self.failover.lock().complete(Instant::now());
         if let Some((took, peers)) = completed {
             let names: Vec<String> = peers.iter().map(|id| self.peer_name(*id)).collect();
+            let except = match self.has_waiting_groups() {
+                true => " whose groups have a majority",
+                false => "",
+            };
             tracing::info!(
                 peer = %names.join(","),
                 after_ms = took.as_millis() as u64,
-                "failover complete; service is back for all queues"
+                "failover complete; service is back for all queues{except}"
             );
         }
     }

@@ -112,7 +112,7 @@ impl ClusterNode {
             own.set_peer_alarms(node, false, false);
         }
         let now_ms = self.now_ms();
-        for mirrored in &self.groups {
+        for mirrored in self.all_groups() {
             mirrored.not_led_by(node);
             mirrored.group.stop_awaiting(node, now_ms);
         }
@@ -152,7 +152,7 @@ impl ClusterNode {
     /// Releases the consumers and unacked messages of a node's connections.
     pub(crate) fn release_consumers(&self, node: u64) {
         let now_ms = self.now_ms();
-        for mirrored in &self.groups {
+        for mirrored in self.all_groups() {
             mirrored.group.node_down(node, now_ms);
         }
     }
@@ -229,7 +229,7 @@ impl ClusterNode {
     /// Handles a metadata snapshot by making up for the side effects of the commands that it
     /// skipped.
     pub(crate) fn metadata_replaced(&self) {
-        for mirrored in &self.groups {
+        for mirrored in self.all_groups() {
             // The set of queues may have changed, so the leader starts a new era.
             if mirrored.group.leader_term() > 0 {
                 mirrored.group.step_down();

@@ -6,7 +6,7 @@
 //! | Startup | [`start`], [`config`], `listener` |
 //! | Traffic between nodes | [`rpc`], `relay`, `clocks` |
 //! | Full and slow nodes | [`health`] |
-//! | Failures | `failure_detector`, `quorum`, `reachability`, `lease_renewal`, `disk_watchdog`, `repair` |
+//! | Failures | `failure_detector`, `quorum`, `majorities`, `reachability`, `lease_renewal`, `disk_watchdog`, `repair` |
 //! | Leaders | `leadership`, `rounds`, `lag`, `failover_log` |
 //! | Upkeep | `tick`, `checkpoint`, [`compare`], `stats` |
 //!
@@ -28,6 +28,8 @@ mod lag;
 mod leadership;
 mod lease_renewal;
 pub(crate) mod listener;
+mod majorities;
+mod placed;
 mod quorum;
 mod reachability;
 mod relay;

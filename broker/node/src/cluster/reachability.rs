@@ -64,7 +64,7 @@ impl ClusterNode {
     /// node also declines leaderships for a while, or balancing would soon return them.
     pub(super) async fn transfer_unreadable_groups(&self) {
         // Ignore groups that this node has stopped leading: a read may have been in flight.
-        let mut led = self.groups.iter().filter(|m| m.group.leader_term() > 0);
+        let mut led = self.all_groups().filter(|m| m.group.leader_term() > 0);
         if led.any(|m| m.group.is_unreadable()) {
             *self.last_read_failure.lock() = Some(Instant::now());
             self.transfer_leaderships(ReplicatedGroup::is_unreadable)

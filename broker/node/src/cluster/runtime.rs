@@ -54,6 +54,32 @@ pub struct Mirrored {
 type ConnectionPair = (u64, u64);
 
 impl Mirrored {
+    pub(super) fn new(
+        id: GroupId,
+        session: SessionId,
+        bodies: &Arc<leveret_replication::BodyStore>,
+        transport: &Arc<ClusterTransport>,
+    ) -> Mirrored {
+        Mirrored {
+            group: Arc::new(ReplicatedGroup::new(
+                id,
+                session.node,
+                leveret_queue::Replica::new(),
+                Arc::clone(bodies),
+                Arc::clone(transport) as Arc<dyn GroupHost>,
+            )),
+            raft: RaftSlot::default(),
+            changes: Changes::default(),
+            via: Mutex::default(),
+            lease_until_ms: AtomicU64::new(0),
+            session: Arc::new(Session::new(
+                session,
+                id,
+                Arc::clone(transport) as Arc<dyn Transport>,
+            )),
+        }
+    }
+
     /// Clears the cached leader lease.
     pub(crate) fn clear_leader_lease(&self) {
         self.lease_until_ms.store(0, Ordering::Relaxed);
@@ -69,9 +95,13 @@ pub struct ClusterNode {
     pub(crate) session: SessionId,
     /// Number of queue groups per durability class.
     pub(super) groups_per_class: u32,
+    /// The base groups, which are on every node.
     pub(super) groups: Vec<Mirrored>,
     /// The rounds of proposals of the non-durable and of the durable groups.
     pub(super) rounds: [Arc<Rounds>; 2],
+    pub(super) placed: super::placed::PlacedHandles,
+    /// The work in flight on this node's replicas of placed groups.
+    pub(crate) replicas: crate::placement::LocalReplicas,
     /// Large messages that leaders on other nodes have delivered to this one.
     pub(super) received_bodies: leveret_replication::message::ReceivedBodies,
     pub(super) metadata: OnceLock<Arc<NodeGroup>>,
@@ -152,24 +182,7 @@ impl ClusterNode {
             .map(|at| MIRRORED_DURABLE + at)
             .chain((0..groups_per_class).map(|at| MIRRORED_TRANSIENT + at));
         let groups = numbers
-            .map(|number| Mirrored {
-                group: Arc::new(ReplicatedGroup::new(
-                    number,
-                    id,
-                    leveret_queue::Replica::new(),
-                    Arc::clone(bodies),
-                    Arc::clone(&transport) as Arc<dyn GroupHost>,
-                )),
-                raft: RaftSlot::default(),
-                changes: Changes::default(),
-                via: Mutex::default(),
-                lease_until_ms: AtomicU64::new(0),
-                session: Arc::new(Session::new(
-                    session,
-                    number,
-                    Arc::clone(&transport) as Arc<dyn Transport>,
-                )),
-            })
+            .map(|number| Mirrored::new(number, session, bodies, &transport))
             .collect();
         let cluster = Arc::new(ClusterNode {
             node: OnceLock::new(),
@@ -178,6 +191,8 @@ impl ClusterNode {
             groups_per_class,
             groups,
             rounds: Default::default(),
+            placed: super::placed::PlacedHandles::new(bodies, &transport),
+            replicas: Default::default(),
             received_bodies: Default::default(),
             metadata: OnceLock::new(),
             proposals: Arc::new(Proposals::new(
@@ -260,6 +275,12 @@ impl ClusterNode {
     /// queue groups.
     pub fn set_ready(&self) {
         self.ready.store(true, Ordering::Release);
+        self.membership.changed();
+    }
+
+    /// Whether the Raft groups are being shut down.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Acquire)
     }
 
     pub(crate) fn node(&self) -> Option<Arc<Node>> {
@@ -295,6 +316,9 @@ impl ClusterNode {
     /// The queue group with this id.
     #[inline]
     pub fn mirrored(&self, group: GroupId) -> Option<&Mirrored> {
+        if leveret_cluster::is_placed(group) {
+            return self.placed(group);
+        }
         let at = match group.checked_sub(MIRRORED_TRANSIENT) {
             Some(at) => at.checked_add(self.groups_per_class)?,
             None => group.checked_sub(MIRRORED_DURABLE)?,
@@ -302,7 +326,7 @@ impl ClusterNode {
         self.groups.get(at as usize)
     }
 
-    /// All queue groups, the durable ones first.
+    /// The base groups, the durable ones first. See also [`Self::all_groups`].
     pub fn groups(&self) -> &[Mirrored] {
         &self.groups
     }
@@ -373,21 +397,21 @@ impl ClusterNode {
     /// Tells all queue groups that a node has started with a new boot number.
     pub fn node_up(&self, life: SessionId) {
         let now_ms = self.now_ms();
-        for mirrored in &self.groups {
+        for mirrored in self.all_groups() {
             mirrored.group.node_up(life, now_ms);
         }
     }
 
     /// Tells all sessions that the clients were disconnected because this node is cut off.
     pub fn clients_left(&self) {
-        for mirrored in &self.groups {
+        for mirrored in self.all_groups() {
             mirrored.session.clients_disconnected();
         }
     }
 
     /// The Raft instances that run on this node, the metadata group first.
     pub fn rafts(&self) -> impl Iterator<Item = Arc<NodeGroup>> {
-        let queues = self.groups().iter().filter_map(|m| m.raft.get());
+        let queues = self.all_groups().filter_map(|m| m.raft.get());
         self.metadata.get().cloned().into_iter().chain(queues)
     }
 
@@ -451,12 +475,13 @@ impl ClusterNode {
                 self.rounds_of(m.group.id()).is_holding() || !m.group.no_proposals_in_flight();
             m.group.leader_term() > 0 && (self.up_nodes().len() > 1 || is_proposing)
         };
-        while self.groups.iter().any(is_awaited) && Instant::now() < until {
+        while self.all_groups().any(is_awaited) && Instant::now() < until {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         self.stopping.store(true, Ordering::Release);
         let ended = async {
-            for raft in self.groups.iter().filter_map(|m| m.raft.get()) {
+            let rafts: Vec<_> = self.all_groups().filter_map(|m| m.raft.get()).collect();
+            for raft in rafts {
                 raft.shutdown().await;
             }
             if let Some(metadata) = self.metadata.get() {

@@ -16,7 +16,7 @@ impl ClusterNode {
             .get()
             .cloned()
             .map(|raft| (METADATA_GROUP, raft));
-        let queues = self.groups.iter();
+        let queues = self.all_groups();
         let queues = queues.filter_map(|m| Some((m.group.id(), m.raft.get()?)));
         let all = metadata.into_iter().chain(queues);
         all.map(|(id, raft)| (id, raft.figures())).collect()
@@ -26,7 +26,7 @@ impl ClusterNode {
     /// leaderless periods in milliseconds.
     pub fn leader_changes(&self) -> (u64, Histogram) {
         let mut sum = (0, Histogram::default());
-        for (count, pauses) in self.groups.iter().map(|m| m.changes.read()) {
+        for (count, pauses) in self.all_groups().map(|m| m.changes.read()) {
             sum.0 += count;
             sum.1.add(&pauses);
         }

@@ -51,7 +51,7 @@ impl ClusterNode {
             } else {
                 self.minority_since.lock().get_or_insert_with(Instant::now);
             }
-            for mirrored in &self.groups {
+            for mirrored in self.all_groups() {
                 mirrored.group.retry_blocked_actions();
             }
             for (group, slot) in self.orphans.take() {

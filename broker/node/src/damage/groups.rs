@@ -15,7 +15,7 @@ const ENTRY_BYTES: usize = 256 << 10;
 
 impl Node {
     fn replicas(&self) -> impl Iterator<Item = &ReplicatedGroup> {
-        let members = self.cluster().into_iter().flat_map(|c| c.groups());
+        let members = self.cluster().into_iter().flat_map(|c| c.all_groups());
         members.map(|member| &*member.group)
     }
 

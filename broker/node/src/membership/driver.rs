@@ -10,18 +10,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::peers::Peer;
 use leveret_cluster::raft::group::Role;
+use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::reconcile::Step;
-use leveret_cluster::raft::types::node_of;
+use leveret_cluster::raft::types::{MemberId, node_of};
 use leveret_cluster::silence::FENCE;
+use leveret_cluster::{METADATA_GROUP, is_placed};
 use leveret_topology::{Command, Topology};
 use parking_lot::Mutex;
 
 use crate::cluster::ClusterNode;
 use crate::lives_up;
+use crate::membership::generations::member;
 use crate::membership::plan::{completion, keeps_metadata, next_learner, target_members};
+use crate::placement::{LostMajorities, metadata_target, settlement};
 
 /// Interval at which the groups are reconciled when no change is signalled.
 pub(super) const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
@@ -57,7 +60,7 @@ impl ClusterNode {
     pub fn nodes_changed(&self) {
         if let Some(node) = self.node() {
             let up = lives_up(&node.topology());
-            for mirrored in self.groups() {
+            for mirrored in self.all_groups() {
                 mirrored.group.nodes_up(up.clone(), self.now_ms());
             }
         }
@@ -70,6 +73,9 @@ impl ClusterNode {
         let mut connected: Option<Vec<Peer>> = None;
         let mut written: Option<Vec<Peer>> = None;
         let mut failed: Option<Instant> = None;
+        let mut lost_majorities = LostMajorities::default();
+        let settings = self.node().map(|node| node.config().placement());
+        let mut mover = crate::placement::Mover::new(settings.unwrap_or_default());
         let (mut polled_at, mut transferred_at) = (Instant::now(), Instant::now());
         loop {
             let waited =
@@ -103,6 +109,9 @@ impl ClusterNode {
                 }
             }
             self.follow_generations();
+            self.follow_placement();
+            self.rescue_groups(&mut lost_majorities);
+            self.move_replicas(&node, &mut mover);
             self.reconcile_groups();
             if self.without_majority() >= FENCE && polled_at.elapsed() >= FORGOTTEN_POLL_INTERVAL {
                 polled_at = Instant::now();
@@ -116,14 +125,32 @@ impl ClusterNode {
         let Some(node) = self.node() else { return };
         let up = self.up_nodes();
         let topology = node.topology();
+        let mut settled = Vec::new();
         for raft in self.rafts() {
             if !matches!(raft.role(), Role::Leading { .. }) {
                 continue;
             }
-            let members: Vec<u64> = raft.membership().nodes().map(|(id, ())| *id).collect();
-            let wanted = target_members(&topology, raft.group(), members.into_iter());
+            let (group, present) = (raft.group(), raft.membership());
+            if is_placed(group) && !self.may_reconcile(&topology, &raft) {
+                continue;
+            }
+            let (wanted, demote) = match group {
+                METADATA_GROUP => {
+                    let target = metadata_target(&topology, &present);
+                    (target.wanted, target.demote)
+                }
+                _ => {
+                    let members = present.nodes().map(|(id, ())| *id);
+                    (target_members(&topology, group, members), BTreeSet::new())
+                }
+            };
             let mut step = raft.next_step(&wanted);
-            let group = raft.group();
+            if step == Step::Done {
+                let holds_lease = |m| self.has_leader_lease(m);
+                let settle = settlement(&topology, group);
+                settled.extend(settle.filter(|_| self.mirrored(group).is_some_and(holds_lease)));
+                self.demote_one(&raft, &wanted.voters, &demote, &up);
+            }
             if let (Step::Remove(member), METADATA_GROUP) = (step, group) {
                 let queues = self.groups().iter().filter_map(|m| m.raft.get());
                 let queues = queues.map(|queues| queues.membership());
@@ -159,11 +186,56 @@ impl ClusterNode {
         }
         let command = self.completion_command(&topology);
         drop(topology);
+        settled
+            .into_iter()
+            .for_each(|change| self.report_placement(change));
         if let Some(command) = command
             && self.membership.proposed.is_new(&command)
         {
             node.propose_quietly(&command);
         }
+    }
+
+    /// Whether the local metadata are recent enough to change the members of a placed group.
+    fn may_reconcile(&self, topology: &Topology, raft: &NodeGroup) -> bool {
+        let own = topology.node(self.id());
+        own.is_some_and(|own| member(topology, raft.group(), own) == raft.member())
+            && self.has_metadata_lease(self.now_ms())
+    }
+
+    /// Turns one of the voters in `demote` into a learner, if a majority of those that `stay` is up.
+    /// This node goes last, and hands its leadership over instead.
+    fn demote_one(
+        self: &Arc<Self>,
+        raft: &Arc<NodeGroup>,
+        stay: &BTreeSet<MemberId>,
+        demote: &BTreeSet<MemberId>,
+        up: &BTreeSet<u64>,
+    ) {
+        let Some(&demoted) = demote.iter().min_by_key(|id| **id == raft.member()) else {
+            return;
+        };
+        let is_fit = |id: &MemberId| up.contains(&node_of(*id)) && raft.is_near(*id);
+        let fit: Vec<MemberId> = stay.iter().copied().filter(is_fit).collect();
+        let Some(&successor) = fit.first().filter(|_| fit.len() * 2 > stay.len()) else {
+            return;
+        };
+        if !self.membership.busy.lock().insert(raft.group()) {
+            return;
+        }
+        let (this, raft) = (Arc::clone(self), Arc::clone(raft));
+        tokio::spawn(async move {
+            let is_own = demoted == raft.member();
+            let done = match is_own {
+                true => raft.transfer_leader(successor).await,
+                false => raft.demote(demoted).await.map(drop),
+            };
+            if is_own || done.is_err() {
+                tokio::time::sleep(STEP_BACKOFF).await;
+            }
+            this.membership.busy.lock().remove(&raft.group());
+            this.membership.changed();
+        });
     }
 
     /// On the metadata leader, the command that ends the current change once all groups have

@@ -18,7 +18,10 @@ use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::wire::hello::{ClusterId, random};
 use leveret_cluster::{LogStore, Recovered, is_durable};
 use leveret_storage::disk::{Disk, RealDisk, small};
-use leveret_topology::{ChangeNode, Command, NodeInfo, NodeState};
+use leveret_topology::{
+    ChangeNode, Command, NodeInfo, NodeState, PlacedReplica, PlacementChange, ReplicaState,
+    Topology,
+};
 
 use crate::Node;
 use crate::cluster::ClusterNode;
@@ -152,7 +155,9 @@ fn has_all_durable_logs(cluster_node: &ClusterNode) -> bool {
         .filter(durable)
         .count();
     let logs = cluster_node.rafts().filter(|raft| {
-        is_durable(raft.group()) && raft.log().with_index(|index| index.last().is_some())
+        is_durable(raft.group())
+            && !leveret_cluster::is_placed(raft.group())
+            && raft.log().with_index(|index| index.last().is_some())
     });
     logs.count() == wanted
 }
@@ -198,6 +203,27 @@ fn leaves(node: &Node, cluster_node: &ClusterNode) -> bool {
     own.is_some_and(|info| info.state == NodeState::Leaving)
 }
 
+/// The next change that leaves every placed group to node `own` alone. A group in which it had no
+/// vote is recreated empty.
+fn claim_placed_group(topology: &Topology, own: u64) -> Option<PlacementChange> {
+    topology.placed_groups().find_map(|(group, placed)| {
+        let revision = placed.revision;
+        let votes = |r: &PlacedReplica| r.state == ReplicaState::Voter;
+        let is_only_initial = matches!(placed.initial[..], [only] if only.node == own);
+        if placed.replica(own).is_some_and(|r| votes(r) && (r.started || is_only_initial)) {
+            let node = placed.targets().find(|node| *node != own)?;
+            return Some(PlacementChange::Remove { group, revision, node });
+        }
+        tracing::warn!(
+            group,
+            queues = topology.queues_in(group),
+            "this node has no replica of a group; its queues stay declared, and their messages are lost"
+        );
+        let nodes = vec![own];
+        Some(PlacementChange::Recreate { group, revision, nodes })
+    })
+}
+
 /// Removes all other nodes from the metadata, then deletes the marker file.
 ///
 /// # Errors
@@ -237,6 +263,15 @@ pub async fn forget_others(
                 return Err(refusal.text);
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+    let next = || claim_placed_group(&node.topology(), cluster_node.id());
+    let mut until = Instant::now() + COMMAND_TIMEOUT;
+    while let Some(change) = next() {
+        match cluster_node.propose(&change.into(), COMMAND_TIMEOUT).await {
+            Ok(_) => until = Instant::now() + COMMAND_TIMEOUT,
+            Err(refusal) if Instant::now() >= until => return Err(refusal.text),
+            Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
         }
     }
     disk.remove(&dir.join(FILE))

@@ -5,11 +5,13 @@ use std::time::{Duration, Instant};
 
 use leveret_cluster::founding::driver::is_forgotten;
 use leveret_cluster::name::NodeAddress;
+use leveret_cluster::{METADATA_GROUP, MIRRORED_DURABLE};
 use leveret_topology::{ChangeNode, Command, NodeState};
 
 use crate::cluster::ClusterNode;
 use crate::membership::driver::RECONCILE_INTERVAL;
 use crate::membership::plan::current_change;
+use crate::placement::removal_obstacle;
 
 /// The error with which a node stops when it learns that it was removed.
 pub const FORGOTTEN: &str = "this node was removed from the cluster (forget_cluster_node): it may join again with an empty data folder";
@@ -30,11 +32,22 @@ impl ClusterNode {
             ));
         }
         self.check_removable(known.id, name)?;
+        // A node that fails while its replicas move may return, so nothing is given up for it.
+        let is_given_up = !self.reachable_nodes().contains(&known.id);
         let forget = Command::ForgetNode(ChangeNode { node: known.id });
         node.propose_and_wait(&forget)
             .map_err(|refusal| refusal.text)?;
         let until = Instant::now() + timeout;
         while node.topology().node(known.id).is_some() {
+            if is_given_up {
+                self.recreate_lost_groups(&node, known.id)?;
+            }
+            if let Some(obstacle) = removal_obstacle(&node.topology(), known.id) {
+                return Err(format!(
+                    "{name} is being removed, but {obstacle}. Start those nodes, or run \
+                     forget_cluster_node for each of them, which loses the messages that only they have"
+                ));
+            }
             if Instant::now() >= until {
                 let under_way = current_change(&node.topology()).map(|n| (n.name.clone(), n.state));
                 return Err(match under_way {
@@ -59,7 +72,13 @@ impl ClusterNode {
         if let Some(reason) = self.missing_majority() {
             return Err(reason);
         }
-        let (up, mut stay) = (self.up_nodes(), self.voters());
+        // The base groups have more voters than the metadata group in a cluster of over five nodes.
+        self.check_majority_without(METADATA_GROUP, id, name)?;
+        self.check_majority_without(MIRRORED_DURABLE, id, name)
+    }
+
+    fn check_majority_without(&self, group: u32, id: u64, name: &str) -> Result<(), String> {
+        let (up, mut stay) = (self.up_nodes(), self.voters_of(group));
         stay.remove(&id);
         if stay.intersection(&up).count() * 2 <= stay.len() {
             let missing = stay.difference(&up).map(|id| self.name_of(*id));

@@ -28,11 +28,11 @@ use leveret_cluster::raft::network::{Network, RaftService};
 use leveret_cluster::raft::node::{NodeGroup, start_group};
 use leveret_cluster::raft::state_machine::Machine;
 use leveret_cluster::raft::types::{
-    GENERATION_MAX, MemberId, generation_of, lasting_term, member_of,
+    GENERATION_MAX, MemberId, generation_of, lasting_term, member_of, with_admission,
 };
 use leveret_cluster::silence::Silence;
-use leveret_cluster::{GroupId, METADATA_GROUP, RecoveredGroup, is_durable};
-use leveret_topology::{Command, FormGroup, NodeInfo, NodeState, Topology};
+use leveret_cluster::{GroupId, RecoveredGroup, is_durable, is_placed};
+use leveret_topology::{FormGroup, NodeInfo, NodeState, ReplicaState, Topology};
 use openraft::rt::AsyncRuntime;
 use parking_lot::{Mutex, RwLock};
 
@@ -126,9 +126,24 @@ impl LossReports {
         silence: Silence,
         now: Instant,
     ) -> Option<FormGroup> {
+        if !leads {
+            self.since.remove(&group);
+            return None;
+        }
         let current = generation(topology, group);
+        // A node's state in this group; `None` if it is not in it.
+        let state = |n: &NodeInfo| match topology.placed_group(group) {
+            None => Some(n.state),
+            Some(placed) => placed.replica(n.id).map(|replica| match replica.state {
+                _ if n.state == NodeState::Leaving => NodeState::Leaving,
+                ReplicaState::Adding => NodeState::Joining,
+                ReplicaState::Voter => n.state,
+                ReplicaState::Removing | ReplicaState::Removed => NodeState::Leaving,
+            }),
+        };
         // A joining node that has lost its logs may have voted before, so it counts.
-        let counts = |n: &&NodeInfo| n.state != NodeState::Joining || n.epoch > 0;
+        let counts =
+            |n: &&NodeInfo| state(n).is_some_and(|s| s != NodeState::Joining || n.epoch > 0);
         let nodes: Vec<&NodeInfo> = topology.nodes().filter(counts).collect();
         let has_reported = |n: &NodeInfo, report: LogReport| {
             let reports = self.reports.get(&(group, n.id));
@@ -146,12 +161,12 @@ impl LossReports {
             let lost = nodes.iter().filter(lacks).count();
             lost > 0 && lost * 2 >= nodes.len()
         };
-        let stays = |n: &&NodeInfo| n.state != NodeState::Leaving;
+        let stays = |n: &&NodeInfo| state(n) != Some(NodeState::Leaving);
         let stay: Vec<&NodeInfo> = nodes.iter().copied().filter(stays).collect();
         // Removing a member needs a majority of both the old and the new configuration.
         let too_many = too_many(&nodes) || too_many(&stay);
         let led = nodes.iter().any(|n| has_reported(n, LogReport::Led));
-        if led || !too_many || !leads || current >= GENERATION_MAX {
+        if led || !too_many || current >= GENERATION_MAX {
             self.since.remove(&group);
             return None;
         }
@@ -160,7 +175,7 @@ impl LossReports {
         if now.saturating_duration_since(since) < RECREATE_DELAY.mul_f64(slower) {
             return None;
         }
-        let stay = nodes.iter().filter(|n| n.state == NodeState::Member);
+        let stay = nodes.iter().filter(|n| state(n) == Some(NodeState::Member));
         Some(FormGroup {
             group,
             generation: current + 1,
@@ -183,6 +198,15 @@ pub struct Generations {
     /// Number of groups that are being recreated. No journal segment is removed while it is
     /// nonzero.
     switching_count: AtomicU32,
+}
+
+/// See [`Generations::hold_reclaim`].
+pub(crate) struct ReclaimHold<'a>(&'a AtomicU32);
+
+impl Drop for ReclaimHold<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::AcqRel);
+    }
 }
 
 impl Generations {
@@ -217,7 +241,18 @@ impl Generations {
         }
     }
 
-    /// Whether any group is between two generations.
+    /// The network and the service of groups that start after the node has.
+    pub(crate) fn network(&self) -> Result<&(Network, Arc<RaftService>), &'static str> {
+        self.network.get().ok_or("this node is still starting")
+    }
+
+    /// Keeps all journal segments while the result lives, for a replica that starts or stops.
+    pub(crate) fn hold_reclaim(&self) -> ReclaimHold<'_> {
+        self.switching_count.fetch_add(1, Ordering::AcqRel);
+        ReclaimHold(&self.switching_count)
+    }
+
+    /// Whether any group is between two generations, or a placed replica starts or stops.
     pub fn is_switching(&self) -> bool {
         self.switching_count.load(Ordering::Acquire) > 0
     }
@@ -241,10 +276,11 @@ pub fn generation(topology: &Topology, group: GroupId) -> u32 {
 
 /// A node's member id in a group.
 pub fn member(topology: &Topology, group: GroupId, node: &NodeInfo) -> MemberId {
-    match group == METADATA_GROUP || is_durable(group) {
-        true => member_of(0, node.id, 0),
-        false => member_of(generation(topology, group), node.id, node.epoch),
-    }
+    let epoch = if is_durable(group) { 0 } else { node.epoch };
+    let placed = topology.placed_group(group);
+    let replica = placed.and_then(|placed| placed.replicas.get(&node.id));
+    let member = member_of(generation(topology, group), node.id, epoch);
+    with_admission(member, replica.map_or(0, |replica| replica.admission))
 }
 
 /// Whether this node has no usable log of the group: it is uninitialised, a learner, or not yet a
@@ -256,14 +292,15 @@ pub fn lacks_log<R: AsyncRuntime, M: Machine>(raft: &RaftGroup<R, M>) -> bool {
 }
 
 fn transient(cluster: &ClusterNode) -> impl Iterator<Item = &Mirrored> {
-    let groups = cluster.groups().iter();
+    let groups = cluster.all_groups();
     groups.filter(|mirrored| !is_durable(mirrored.group.id()))
 }
 
 impl ClusterNode {
     /// This node's member id in the given generation of a group.
     pub fn own_member(&self, group: GroupId, generation: u32) -> MemberId {
-        match group == METADATA_GROUP || is_durable(group) {
+        match is_durable(group) {
+            true if is_placed(group) => member_of(generation, self.id(), 0),
             true => member_of(0, self.id(), 0),
             false => member_of(generation, self.id(), self.generations.epoch()),
         }
@@ -283,6 +320,9 @@ impl ClusterNode {
         for mirrored in transient(self) {
             let group = mirrored.group.id();
             let Some(raft) = mirrored.raft.get() else {
+                if is_placed(group) {
+                    self.recreate_if_due(&node, group);
+                }
                 continue;
             };
             let leads = matches!(raft.role(), Role::Leading { .. } | Role::Elected { .. });
@@ -309,10 +349,13 @@ impl ClusterNode {
         let leads = self.leads_metadata.load(Ordering::Acquire) > 0;
         let mut losses = known.losses.lock();
         let silence = crate::cluster::config::silence(node.config());
-        let command =
-            losses.recreation_due(&node.topology(), group, leads, silence, Instant::now());
+        let topology = node.topology();
+        let command = losses.recreation_due(&topology, group, leads, silence, Instant::now());
         drop(losses);
         let Some(command) = command else { return };
+        let generation = command.generation;
+        let form = crate::placement::recreation(&topology, command);
+        drop(topology);
         let mut proposed = known.proposed.lock();
         if proposed
             .get(&group)
@@ -324,11 +367,10 @@ impl ClusterNode {
         drop(proposed);
         tracing::warn!(
             group,
-            generation = command.generation,
+            generation,
             "a majority of the nodes lost the log of a group in a power cut; recreating the group, whose non-durable queues have lost their messages"
         );
         // Never resend it: a late command would empty a group that has recovered.
-        let form = Command::FormGroup(command);
         self.proposals().propose_once(&form, Box::new(|_| ()));
     }
 
@@ -350,13 +392,8 @@ impl ClusterNode {
                 let (this, node) = (Arc::clone(self), Arc::clone(&node));
                 tokio::spawn(async move {
                     if formed.generation > now {
-                        this.generations
-                            .switching_count
-                            .fetch_add(1, Ordering::AcqRel);
+                        let _no_reclaim = this.generations.hold_reclaim();
                         let switched = this.switch_generation(&node, at, formed.generation).await;
-                        this.generations
-                            .switching_count
-                            .fetch_sub(1, Ordering::AcqRel);
                         if let Err(reason) = switched {
                             node.stop().request(&format!("group {group}: {reason}"));
                         }
@@ -386,35 +423,17 @@ impl ClusterNode {
         generation: u32,
     ) -> Result<(), String> {
         let mirrored = self.groups().get(at).ok_or("no such group")?;
-        let (network, service) = self
-            .generations
-            .network
-            .get()
-            .ok_or("this node is still starting")?;
+        let (network, service) = self.generations.network()?;
         let group = mirrored.group.id();
-        let Some(old) = mirrored.raft.take() else {
-            return Ok(());
-        };
         tracing::warn!(
             group,
             generation,
             "the group is recreated empty; the messages in its non-durable queues are lost. The queues stay declared, and durable queues are not affected"
         );
-        service.remove(u16::try_from(group).unwrap_or(u16::MAX));
-        mirrored.group.step_down();
         mirrored.session.set_leader(None);
-        mirrored.clear_leader_lease();
-        old.shutdown().await;
-        let until = Instant::now() + STOP_TIMEOUT;
-        while old.may_write() {
-            if Instant::now() >= until {
-                return Err(
-                    "the tasks of its previous generation did not stop. Restart this node"
-                        .to_owned(),
-                );
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        let Some(old) = self.stop_group(mirrored).await? else {
+            return Ok(());
+        };
         // Drop the log only now: nothing may be applied or appended after the drop.
         old.log().drop_log().map_err(|e| e.to_string())?;
         drop(old);
@@ -429,6 +448,30 @@ impl ClusterNode {
             service,
         )
         .await
+    }
+
+    /// Stops this node's member of a queue group, and returns it once it writes nothing more.
+    pub(crate) async fn stop_group(
+        &self,
+        mirrored: &Mirrored,
+    ) -> Result<Option<Arc<NodeGroup>>, String> {
+        let (_, service) = self.generations.network()?;
+        let Some(old) = mirrored.raft.take() else {
+            return Ok(None);
+        };
+        service.remove(u16::try_from(old.group()).unwrap_or(u16::MAX));
+        mirrored.group.step_down();
+        mirrored.not_led_by(self.id());
+        mirrored.clear_leader_lease();
+        old.shutdown().await;
+        let until = Instant::now() + STOP_TIMEOUT;
+        while old.may_write() {
+            if Instant::now() >= until {
+                return Err("the tasks of its replica did not stop. Restart this node".to_owned());
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(Some(old))
     }
 
     /// Starts this node's member of a queue group.
@@ -485,7 +528,7 @@ pub fn global_term(raft: &NodeGroup, term: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use leveret_cluster::MIRRORED_TRANSIENT;
-    use leveret_topology::{AdmitNode, ChangeNode, NodeDown};
+    use leveret_topology::{AdmitNode, ChangeNode, Command, NodeDown};
 
     use super::*;
     use crate::cluster::node_up as up;

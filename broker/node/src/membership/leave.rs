@@ -83,7 +83,15 @@ impl ClusterNode {
             return Err(reason);
         }
         if Instant::now() >= until {
-            return Err("the cluster did not remove this node in time".to_owned());
+            let topology = node.topology();
+            let mut groups = topology.placed_groups();
+            let hint = match groups.any(|(_, group)| group.replica(self.id()).is_some()) {
+                true => "; move its replicas first with `rabbitmq-queues shrink`",
+                false => "",
+            };
+            return Err(format!(
+                "the cluster did not remove this node in time{hint}"
+            ));
         }
         std::thread::sleep(POLL_INTERVAL);
         Ok(())

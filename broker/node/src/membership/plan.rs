@@ -4,10 +4,11 @@
 
 use leveret_cluster::raft::reconcile::Wanted;
 use leveret_cluster::raft::types::{MemberId, Membership as Members, node_of};
-use leveret_cluster::{GroupId, METADATA_GROUP};
+use leveret_cluster::{GroupId, METADATA_GROUP, is_placed};
 use leveret_topology::{ChangeNode, Command, NodeInfo, NodeState, Topology};
 
 use crate::membership::generations::member;
+use crate::placement::{metadata_target, placed_target};
 
 /// The node whose join or removal is in progress.
 pub fn current_change(topology: &Topology) -> Option<&NodeInfo> {
@@ -21,6 +22,11 @@ pub fn target_members(
     group: GroupId,
     present: impl Iterator<Item = u64>,
 ) -> Wanted {
+    if is_placed(group) {
+        let placed = topology.placed_group(group);
+        let target = placed.map(|placed| placed_target(topology, (group, placed), present));
+        return target.unwrap_or_default();
+    }
     let current = current_change(topology).map(|node| node.id);
     let votes = |node: &&NodeInfo| match node.state {
         NodeState::Member => true,
@@ -81,7 +87,13 @@ pub(super) fn keeps_metadata(
         let is_known = !members.get_joint_config().is_empty();
         !is_known || members.nodes().any(|(id, ())| node_of(*id) == node)
     };
-    topology.node(node).is_some_and(leaves) && queues.any(has)
+    topology.node(node).is_some_and(leaves) && (holds_placed(topology, node) || queues.any(has))
+}
+
+/// Whether a node has a replica of any placed group.
+fn holds_placed(topology: &Topology, node: u64) -> bool {
+    let mut groups = topology.placed_groups();
+    groups.any(|(_, placed)| placed.replica(node).is_some())
 }
 
 /// The command that ends the current change, once all groups have completed it. Each group comes
@@ -91,7 +103,10 @@ pub fn completion(
     groups: impl Iterator<Item = (GroupId, Option<Members>)>,
 ) -> Option<Command> {
     let current = current_change(topology)?;
-    for (group, membership) in groups {
+    if current.state == NodeState::Leaving && holds_placed(topology, current.id) {
+        return None;
+    }
+    for (group, membership) in groups.filter(|(group, _)| !is_placed(*group)) {
         let membership = membership?;
         let uniform = membership.get_joint_config().len() == 1;
         let done = uniform
@@ -101,7 +116,13 @@ pub fn completion(
                     .any(|(id, ())| node_of(*id) == current.id),
                 _ => {
                     let member = member(topology, group, current);
-                    membership.voter_ids().any(|id| id == member)
+                    let learns = group == METADATA_GROUP
+                        && membership.get_node(&member).is_some()
+                        && !metadata_target(topology, &membership)
+                            .wanted
+                            .voters
+                            .contains(&member);
+                    learns || membership.voter_ids().any(|id| id == member)
                 }
             };
         if !done {

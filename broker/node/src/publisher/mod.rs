@@ -79,6 +79,8 @@ impl Publisher {
         submission: Submission<'_>,
         now_ms: u64,
     ) -> Result<Receipt, AppendError> {
+        let entry = submission.entry.as_ref();
+        self.node.block_if_alarmed(group, entry, &self.outbox);
         match self.node.group_handle(group) {
             Some(group) => group.submit(submission, &self.outbox, now_ms),
             None => Ok(Receipt::default()),

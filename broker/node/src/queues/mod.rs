@@ -240,7 +240,7 @@ impl GroupHandle<'_> {
     ) {
         match self {
             Self::Local(_, group) => follow_up.merge(group.create(queue, settings, now_ms)),
-            Self::Replicated(group) => group.replica().create(queue, settings, now_ms),
+            Self::Replicated(group) => group.create(queue, settings, now_ms),
         }
     }
 
@@ -299,7 +299,7 @@ impl GroupHandle<'_> {
         match self {
             Self::Local(_, group) => group.views(),
             // A node in a minority may have been replaced as leader without knowing it.
-            Self::Replicated(group) if group.cluster.is_cut_off() => Vec::new(),
+            Self::Replicated(group) if group.is_cut_off() => Vec::new(),
             Self::Replicated(group) => group.replica().views(),
         }
     }
@@ -335,7 +335,7 @@ impl Node {
             .iter()
             .map(|group| GroupHandle::Local(self, group));
         let replicated = self.cluster().into_iter().flat_map(|cluster| {
-            let members = cluster.groups().iter();
+            let members = cluster.all_groups();
             members.map(|member| GroupHandle::Replicated(GroupMember { cluster, member }))
         });
         local.chain(replicated)

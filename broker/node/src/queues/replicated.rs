@@ -44,10 +44,23 @@ impl<'a> GroupMember<'a> {
         &self.member.group
     }
 
+    /// Adds a new queue. It may have come with a new placed group, which this node must start.
+    pub(super) fn create(self, queue: u64, settings: leveret_queue::Settings, now_ms: u64) {
+        self.replica().create(queue, settings, now_ms);
+        if leveret_cluster::is_placed(self.replica().id()) && self.session().leader().is_none() {
+            self.cluster.membership.changed();
+        }
+    }
+
     /// The leader's node id, unless there is none or this node is in a minority and cannot know.
     pub(super) fn leader(self) -> Option<u64> {
         let leader = self.session().leader()?;
-        (!self.cluster.is_cut_off()).then_some(leader.node)
+        (!self.is_cut_off()).then_some(leader.node)
+    }
+
+    /// Whether this node lacks the majority of the metadata group or of this group.
+    pub(super) fn is_cut_off(self) -> bool {
+        self.cluster.is_cut_off() || self.cluster.is_waiting(self.replica().id())
     }
 
     /// Hands a submission to the session, which wakes `outbox` when it is committed.

@@ -92,14 +92,16 @@ impl Node {
     }
 
     /// The names of the nodes that hold a replica of a queue, and of those among them that are up.
-    pub fn members_of(&self, _queue: &QueueInfo) -> (Vec<String>, Vec<String>) {
+    pub fn members_of(&self, queue: &QueueInfo) -> (Vec<String>, Vec<String>) {
         let topology = self.topology();
         if self.cluster().is_none() {
             return (vec![self.name().to_owned()], vec![self.name().to_owned()]);
         }
+        let placed = topology.placed_group(queue.group);
+        let votes = |node: &&NodeInfo| placed.is_none_or(|g| g.voters().any(|id| id == node.id));
+        let members = || topology.nodes().filter(votes);
         let name = |node: &NodeInfo| node.name.to_string();
-        let all = topology.nodes().map(name).collect();
-        let up = topology.nodes().filter(|node| node.up).map(name).collect();
-        (all, up)
+        let up = members().filter(|node| node.up).map(name).collect();
+        (members().map(name).collect(), up)
     }
 }

@@ -211,6 +211,7 @@ impl Node {
         let mut parts = Vec::with_capacity(transaction.parts.len());
         for (group, part) in transaction.parts {
             if let Some(session) = self.session(group) {
+                self.block_if_alarmed(group, part.entry.as_ref(), reply.outbox());
                 let waker: Arc<dyn Notify> = pending.clone();
                 let refused = Refused::default();
                 let number = session.submit(part.entry, &part.settles, Some(waker), Some(&refused));

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use leveret_config::{Limit, ResourcesConfig};
 use parking_lot::{Mutex, MutexGuard};
 
+use super::group_alarms::GroupAlarms;
 use crate::cluster::health::policy::is_majority;
 
 /// Alarm thresholds. They start as configured, and an operator can change them at run time.
@@ -59,6 +60,7 @@ pub struct Alarms {
     /// with `cluster.alarm_scope = cluster`. Locked before `others`.
     quorum: Mutex<Option<Quorum>>,
     contained: AtomicBool,
+    pub(crate) groups: GroupAlarms,
     limits: Mutex<Limits>,
     disk_check: Mutex<()>,
 }
@@ -74,6 +76,7 @@ impl Alarms {
             any_peer: AtomicBool::new(false),
             quorum: Mutex::default(),
             contained: AtomicBool::new(false),
+            groups: GroupAlarms::default(),
             limits: Mutex::new(Limits {
                 memory: resources.memory_high_watermark,
                 disk: resources.disk_free_limit,
@@ -126,7 +129,7 @@ impl Alarms {
     }
 
     /// Recomputes whether alarms are contained. Returns whether that changed.
-    fn review_containment(&self) -> bool {
+    pub(super) fn review_containment(&self) -> bool {
         let quorum = self.quorum.lock();
         let contained = quorum.as_ref().is_some_and(|quorum| {
             let others = self.others.lock();
@@ -135,7 +138,7 @@ impl Alarms {
                 false => !others.contains_key(id),
             };
             let writers = quorum.up.iter().copied().filter(can_write).collect();
-            is_majority(&quorum.voter_sets, &writers)
+            is_majority(&quorum.voter_sets, &writers) && !self.groups.is_overrun()
         });
         self.contained.swap(contained, Ordering::AcqRel) != contained
     }
@@ -200,7 +203,16 @@ impl Alarms {
 
     /// The reason for `connection.blocked` in RabbitMQ's words, or `None` if publishers may go on.
     pub fn reason(&self) -> Option<String> {
-        let (others, blocks_all) = (self.others(), !self.is_contained());
+        self.describe(!self.is_contained())
+    }
+
+    /// Like [`Self::reason`], as if no alarm were contained.
+    pub(super) fn cluster_reason(&self) -> Option<String> {
+        self.describe(true)
+    }
+
+    fn describe(&self, blocks_all: bool) -> Option<String> {
+        let others = self.others();
         let disk = blocks_all && (self.disk() || others.iter().any(|(_, _, disk)| *disk));
         let memory = self.memory() || (blocks_all && others.iter().any(|(_, memory, _)| *memory));
         let resources = match (disk, memory) {

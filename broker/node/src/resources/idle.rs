@@ -50,7 +50,7 @@ fn sealed_bytes(journal: &Journal) -> u64 {
 
 /// An estimate of the bytes of all journaled messages, counted once for each queue.
 pub(super) fn backlog_bytes(node: &Node) -> u64 {
-    let replicated = node.cluster().into_iter().flat_map(|c| c.groups());
+    let replicated = node.cluster().into_iter().flat_map(|c| c.all_groups());
     let replicated = replicated.map(|member| member.group.journaled_bytes());
     let local = node.groups().iter().map(|group| group.journaled_bytes());
     local.chain(replicated).sum()

@@ -5,6 +5,7 @@ pub(crate) mod allocator;
 mod breakdown;
 mod budget;
 pub(crate) mod cgroup;
+mod group_alarms;
 mod idle;
 pub(crate) mod incoming;
 mod locators;

@@ -157,7 +157,7 @@ impl Node {
         names.join(",")
     }
 
-    fn broadcast_alarms(&self) {
+    pub(super) fn broadcast_alarms(&self) {
         let reason = self.alarms.reason();
         // A starting node that has not reached a majority yet has no publishers, and reports
         // separately what it waits for.

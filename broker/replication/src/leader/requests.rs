@@ -57,8 +57,12 @@ impl ReplicatedGroup {
                 claims,
             } => {
                 let before = next.saturating_sub(1);
-                if self.was_recreated() && before > 0 && replica.last_number(session) == 0 {
+                let known = replica.last_number(session);
+                if self.was_recreated() && before > known {
                     // The session's earlier batches were lost with the previous generation's log.
+                    if known > 0 {
+                        leading.batch.forget(session);
+                    }
                     leading.batch.begin(session, before);
                     leading.propose_now();
                 }

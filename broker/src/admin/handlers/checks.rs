@@ -27,7 +27,7 @@ pub(super) fn failed(text: impl AsRef<str>, value: Value) -> Failure {
 }
 
 /// `check_if_node_is_quorum_critical` and `check_if_node_is_mirror_sync_critical`. They are the
-/// same check, because every node has a replica of every queue.
+/// same check, because all queues are replicated in the same way.
 pub fn critical(node: &Node) -> Result {
     let name = node.name();
     let standalone = |text: String| {
@@ -46,6 +46,7 @@ pub fn critical(node: &Node) -> Result {
         )),
         Some(reason) => {
             let message = format!("Node {name} reported local queues with minimum online quorum");
+            let groups = mirror.critical_groups();
             let queues: Vec<Value> = {
                 let topology = node.topology();
                 let one = |queue: &std::sync::Arc<leveret_topology::QueueInfo>| {
@@ -56,19 +57,23 @@ pub fn critical(node: &Node) -> Result {
                         "readable_name": format!("queue '{}' in vhost '{}'", queue.name, queue.vhost),
                     })
                 };
-                topology.queues().take(LISTED_QUEUES_MAX).map(one).collect()
+                let queues = topology.queues();
+                let at_risk =
+                    queues.filter(|q| groups.as_ref().is_none_or(|g| g.contains(&q.group)));
+                at_risk.take(LISTED_QUEUES_MAX).map(one).collect()
             };
             let value =
                 json!({"result": "error", "queues": queues, "message": message, "reason": reason});
+            let which = if groups.is_some() { "some" } else { "all" };
             Err(failed(
-                format!("all queues would lose quorum if node {name} is stopped: {reason}"),
+                format!("{which} queues would lose quorum if node {name} is stopped: {reason}"),
                 value,
             ))
         }
     }
 }
 
-/// Maximum queues listed by a failed quorum check. The failure applies to all queues.
+/// Maximum queues listed by a failed quorum check.
 const LISTED_QUEUES_MAX: usize = 100;
 
 /// `await_online_quorum_plus_one`: succeeds if the node can stop without costing a quorum. The

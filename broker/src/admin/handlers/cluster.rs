@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
-use leveret_cluster::raft::types::{epoch_of, generation_of, node_of};
+use leveret_cluster::raft::types::{epoch_of, generation_of, node_of, raft_term};
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::cluster::ClusterNode;
 use leveret_node::membership::force_standalone;
+use leveret_node::membership::generations::{generation, member};
 use leveret_node::membership::join::{self, Prepared};
 use leveret_node::{Node, Presence};
-use leveret_topology::{NodeState, RABBITMQ_VERSION};
+use leveret_topology::{NodeState, PlacedGroup, RABBITMQ_VERSION, ReplicaState};
 use serde_json::{Map, Value, json};
 
 use super::{Handled, Result, arg, node as this_node, serving, upgrade};
@@ -138,7 +139,7 @@ struct GroupStatus {
     leader: Option<u64>,
     term: u64,
     generation: u32,
-    /// The range of entry indexes in the local log.
+    /// The range of entry indexes in the local log, which is empty outside the group.
     log: std::ops::Range<u64>,
     members: Vec<MemberStatus>,
     /// The group is in joint consensus: it needs a majority of both the old and the new voters.
@@ -182,7 +183,7 @@ fn group(mirror: &ClusterNode, raft: &NodeGroup) -> GroupStatus {
     GroupStatus {
         number,
         kind: kind_of(number),
-        leader: leader.filter(|_| !mirror.is_cut_off()),
+        leader: leader.filter(|_| !mirror.is_cut_off() && !mirror.is_waiting(number)),
         term,
         generation: generation_of(raft.member()),
         log: raft
@@ -191,6 +192,40 @@ fn group(mirror: &ClusterNode, raft: &NodeGroup) -> GroupStatus {
         members: members.collect(),
         changes: membership.get_joint_config().len() > 1,
     }
+}
+
+/// The placed groups that this node has no replica of, by the group table.
+fn groups_elsewhere(node: &Node, held: &[GroupStatus]) -> Vec<GroupStatus> {
+    let topology = node.topology();
+    let status = |(number, placed): (GroupId, &PlacedGroup)| {
+        let one = |id| MemberStatus {
+            node: id,
+            epoch: topology
+                .node(id)
+                .map_or(0, |info| epoch_of(member(&topology, number, info))),
+            votes: placed
+                .replica(id)
+                .is_some_and(|r| r.state != ReplicaState::Adding),
+            lag: None,
+        };
+        let last = node.session(number).and_then(|s| s.last_leader());
+        GroupStatus {
+            number,
+            kind: kind_of(number),
+            leader: node.leader_id(number),
+            term: last.map_or(0, |leader| raft_term(leader.term)),
+            generation: generation(&topology, number),
+            log: 0..0,
+            members: placed.holders().map(one).collect(),
+            changes: !placed.is_settled(),
+        }
+    };
+    let is_elsewhere = |(id, _): &(GroupId, _)| held.iter().all(|group| group.number != *id);
+    topology
+        .placed_groups()
+        .filter(is_elsewhere)
+        .map(status)
+        .collect()
 }
 
 fn section(out: &mut String, title: &str, lines: impl Iterator<Item = String>) {
@@ -232,10 +267,14 @@ pub fn status(node: &Node) -> Result {
         let known = nodes.iter().find(|n| n.id == id);
         known.map_or_else(|| format!("node {id}"), |n| n.name.clone())
     };
-    let groups: Vec<GroupStatus> = match node.cluster() {
+    let mut groups: Vec<GroupStatus> = match node.cluster() {
         Some(mirror) => mirror.rafts().map(|raft| group(mirror, &raft)).collect(),
         None => Vec::new(),
     };
+    groups.extend(groups_elsewhere(node, &groups));
+    groups.sort_by_key(|group| group.number);
+    let mut waiting = node.group_conditions();
+    waiting.retain(|group| !group.has_majority && group.queues > 0);
     // Nodes that the metadata marks as up but that this node cannot reach.
     let lost: Vec<String> = match node.cluster() {
         Some(mirror) => {
@@ -312,6 +351,10 @@ pub fn status(node: &Node) -> Result {
         )
     });
     section(&mut text, "Groups", leaders);
+    if !waiting.is_empty() {
+        let lines = waiting.iter().map(ToString::to_string);
+        section(&mut text, "Groups whose queues wait for a majority", lines);
+    }
     let listeners = reports
         .iter()
         .flat_map(|report| this_node::listeners_text(&report.name, &report.listeners));
@@ -370,6 +413,7 @@ pub fn status(node: &Node) -> Result {
         "finalize_due": versions.finalize_due,
         "upgrade_status": versions.upgrade_status,
         "groups": group_values.collect::<Vec<_>>(),
+        "waiting_groups": waiting,
         "listeners": map(listeners.collect()),
         "feature_flags": flags,
     });

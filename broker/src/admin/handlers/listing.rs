@@ -159,6 +159,9 @@ fn queue_cell(node: &Node, queue: &QueueInfo, view: Option<&QueueView>, column: 
         "leader" => json!(node.leader_of(queue).unwrap_or_default()),
         "members" => json!(node.members_of(queue).0),
         "online" => json!(node.members_of(queue).1),
+        "requested_replicas" => queue
+            .requested_replicas()
+            .map_or(json!(""), |r| r.to_json()),
         // Use the leader, not the stats: a queue that is being created briefly has no stats either.
         "state" => json!(match node.leader_of(queue) {
             Some(_) => "running",

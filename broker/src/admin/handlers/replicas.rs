@@ -1,14 +1,14 @@
-//! Commands on queue replicas. Every node has a replica of every queue, so most of them change
-//! nothing and say so.
+//! Commands on queue replicas and their leaders.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_cluster::raft::types::node_of;
 use leveret_ctl::format::{Format, Style, render};
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
-use leveret_topology::QueueType;
+use leveret_node::placement::{GrowSelection, ReplicaError};
+use leveret_topology::{Pattern, QueueInfo, QueueType};
 use serde_json::{Value, json};
 
 use super::{Result, arg, rows};
@@ -17,18 +17,17 @@ fn refused(reason: impl AsRef<str>) -> Failure {
     Failure::new(exit::UNAVAILABLE, reason)
 }
 
-/// The group of the queue named by the first argument.
-fn group_of(node: &Node, request: &Request) -> Result<u32> {
+/// The queue named by the first argument.
+fn queue_of(node: &Node, request: &Request) -> Result<Arc<QueueInfo>> {
     let topology = node.topology();
     let queue = topology.queue(request.vhost(), arg(request, 0)?);
-    let queue = queue.ok_or_else(|| refused("not_found"))?;
-    Ok(queue.group)
+    queue.cloned().ok_or_else(|| refused("not_found"))
 }
 
 /// `sync_queue`, `cancel_sync_queue` and `reclaim_quorum_memory` only check that the queue exists.
 /// Replicas always hold the confirmed messages, and the journal reclaims space automatically.
 pub fn sync(node: &Node, request: &Request) -> Result {
-    group_of(node, request)?;
+    queue_of(node, request)?;
     Ok(Output::Done.into())
 }
 
@@ -41,15 +40,18 @@ const COLUMNS: [&str; 6] = [
     "Term",
 ];
 
-/// `quorum_status QUEUE`: this node's row. The caller merges the rows of all nodes, and
-/// [`complete`] adds the members that did not answer.
+/// `quorum_status QUEUE`: this node's row, if it has a replica. The caller merges the rows of all
+/// nodes, and [`complete`] adds the members that did not answer.
 pub fn status(node: &Node, request: &Request) -> Result {
-    let group = group_of(node, request)?;
+    let group = queue_of(node, request)?.group;
     let raft = node
         .cluster()
         .and_then(|mirror| mirror.mirrored(group))
         .and_then(|mirrored| mirrored.raft.get());
     let Some(raft) = raft else {
+        if node.cluster().is_some() {
+            return rows(&COLUMNS, Vec::new());
+        }
         // The queues of a standalone node belong to no Raft group.
         let row = vec![
             json!(node.name()),
@@ -81,17 +83,14 @@ pub fn status(node: &Node, request: &Request) -> Result {
 
 /// Adds a `noproc` row for each member that did not answer `quorum_status`.
 pub fn complete(node: &Node, request: &Request, output: Output) -> Output {
-    let raft = group_of(node, request).ok().and_then(|group| {
-        let mirrored = node.cluster()?.mirrored(group)?;
-        mirrored.raft.get()
-    });
-    let (Output::Rows { columns, mut rows }, Some(raft), Some(mirror)) =
-        (output, raft, node.cluster())
+    let (Output::Rows { columns, mut rows }, Ok(queue), Some(mirror)) =
+        (output, queue_of(node, request), node.cluster())
     else {
         return Output::Done;
     };
-    for member in raft.membership().nodes().map(|(member, ())| *member) {
-        let name = mirror.name_of(node_of(member));
+    let holders = node.topology().holders_of(queue.group);
+    for holder in holders {
+        let name = mirror.name_of(holder);
         if !rows.iter().any(|row| row.first() == Some(&json!(name))) {
             let mut row = vec![json!(name), json!("noproc")];
             row.resize(columns.len(), Value::Null);
@@ -168,6 +167,9 @@ pub fn rebalance(node: &Node, request: &Request) -> Result {
             "Leaders are not balanced yet, and balancing continues in the background: {reason}\n"
         ));
     }
+    if node.are_replicas_moving() {
+        text.push_str("Replicas are still moving; their leaders are balanced afterwards\n");
+    }
     Ok(Output::Report { text, value }.into())
 }
 
@@ -201,64 +203,53 @@ fn leader_counts(node: &Node) -> BTreeMap<String, [usize; 2]> {
     leader_counts
 }
 
-/// Whether the named node is a voter, and so has a replica of every queue.
-fn is_member(node: &Node, name: &str) -> bool {
-    match node.cluster() {
-        Some(mirror) => mirror
-            .node_named(name)
-            .is_some_and(|info| mirror.voters().contains(&info.id)),
-        None => node.name() == name,
-    }
+/// How long a command waits for replicas to move: `--timeout`, or a little less than its default.
+fn move_timeout(request: &Request) -> Duration {
+    let seconds = request.option("timeout").and_then(|t| t.parse().ok());
+    Duration::from_secs(seconds.filter(|s| *s > 0).unwrap_or(290))
 }
 
-fn has_all(node: &Node, name: &str) -> Result {
-    match is_member(node, name) {
-        true => {
-            let text = format!("Nothing to do: node {name} has every queue, as all nodes do");
-            Ok(Output::Message(text).into())
-        }
-        false => Err(refused(format!(
-            "nothing was done: {name} is not a member of this cluster. A node gets a replica of \
-             every queue when it joins"
-        ))),
+fn moved(reply: std::result::Result<String, ReplicaError>) -> Result {
+    match reply {
+        Ok(text) => Ok(Output::Message(text).into()),
+        Err(ReplicaError::Refused(reason)) => Err(refused(reason)),
+        Err(ReplicaError::Unfinished(reason)) => Err(Failure::new(exit::TEMPORARY, reason)),
     }
 }
 
 /// `grow NODE all|even`.
 pub fn grow(node: &Node, request: &Request) -> Result {
-    match arg(request, 1)? {
-        "all" | "even" => has_all(node, arg(request, 0)?),
-        other => Err(Failure::new(
-            exit::DATA_ERROR,
-            format!("strategy '{other}' is not recognised: it is 'all' or 'even'"),
-        )),
+    let invalid = |text: String| Failure::new(exit::DATA_ERROR, text);
+    let pattern = |option: &str| {
+        let pattern = request.option(option).map(Pattern::new).transpose();
+        pattern.map_err(|error| invalid(format!("--{option}: {error}")))
+    };
+    let strategy = arg(request, 1)?;
+    if !matches!(strategy, "all" | "even") {
+        let text = format!("strategy '{strategy}' is not recognised: it is 'all' or 'even'");
+        return Err(invalid(text));
     }
+    let which = GrowSelection {
+        only_even: strategy == "even",
+        vhosts: pattern("vhost-pattern")?,
+        queues: pattern("queue-pattern")?,
+    };
+    moved(node.grow_replicas(arg(request, 0)?, &which, move_timeout(request)))
 }
 
 /// `add_member QUEUE NODE`.
 pub fn add_member(node: &Node, request: &Request) -> Result {
-    group_of(node, request)?;
-    has_all(node, arg(request, 1)?)
-}
-
-fn not_removed(name: &str) -> Result {
-    Err(refused(format!(
-        "nothing was done: every node of the cluster has every queue. 'forget_cluster_node {name}' removes a node with all its queues' mirrors"
-    )))
+    let queue = queue_of(node, request)?;
+    moved(node.add_replica(&queue, arg(request, 1)?, move_timeout(request)))
 }
 
 /// `shrink NODE`.
 pub fn shrink(node: &Node, request: &Request) -> Result {
-    let name = arg(request, 0)?;
-    match is_member(node, name) {
-        true => not_removed(name),
-        // A forgotten node is in no group, which is what `shrink` asks for.
-        false => Ok(Output::Message(format!("Node {name} has no queues of this cluster")).into()),
-    }
+    moved(node.shrink_replicas(arg(request, 0)?, move_timeout(request)))
 }
 
 /// `delete_member QUEUE NODE`.
 pub fn delete_member(node: &Node, request: &Request) -> Result {
-    group_of(node, request)?;
-    not_removed(arg(request, 1)?)
+    let queue = queue_of(node, request)?;
+    moved(node.delete_replica(&queue, arg(request, 1)?, move_timeout(request)))
 }

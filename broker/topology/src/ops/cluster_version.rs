@@ -35,16 +35,20 @@ impl Command {
         }
     }
 
-    /// Checks that an operator's command leaves the cluster version alone.
+    /// Checks that an operator's command leaves the cluster version and the group table alone.
     ///
     /// # Errors
-    /// Refuses with 406 if the command sets or clears the parameter that holds it.
+    /// Refuses with 406 if the command sets or clears a parameter that is reserved for them.
     pub fn check_keeps_cluster_version(&self) -> Result<(), Refusal> {
         let name = match self {
             Command::SetGlobalParameter(set) => &set.name,
             Command::ClearGlobalParameter(clear) => &clear.name,
             _ => return Ok(()),
         };
+        if *name == crate::placement::PARAMETER {
+            let text = format!("the global parameter {name} is reserved");
+            return Err(Refusal::precondition(text));
+        }
         match *name == PARAMETER {
             true => Err(Refusal::precondition(format!(
                 "the global parameter {PARAMETER} is reserved. Use `leveret ctl finalize_upgrade`"

@@ -58,6 +58,11 @@ impl Topology {
             Command::SetGlobalParameter(command) if command.name == cluster_version::PARAMETER => {
                 self.apply_set_cluster_version(command)
             }
+            Command::SetGlobalParameter(set)
+                if command.is_placement_change() && self.has_placement() =>
+            {
+                self.apply_placement_change(index, set)
+            }
             Command::SetGlobalParameter(command) => self.apply_set_global_parameter(command),
             Command::ClearGlobalParameter(command) => self.apply_clear_global_parameter(command),
             Command::FormGroup(command) => self.apply_form_group(index, command),

@@ -108,6 +108,7 @@ impl Topology {
         }
         if known != Some(&info) {
             self.nodes.insert(up.node, info);
+            self.table.mark_present(up.node);
             outcome.changed = true;
         }
         // Connections of an earlier life of its process are gone, whether or not anybody saw it end.
@@ -233,6 +234,7 @@ impl Topology {
                 disk: info.disk,
             };
             self.forgotten.insert(info.id, node);
+            self.table.forget(info.id);
         }
         while self.forgotten.len() > FORGOTTEN_MAX {
             self.forgotten.pop_first();
@@ -246,6 +248,7 @@ impl Topology {
     ) -> Result<Outcome, Refusal> {
         if let Some(others) = &set.beside {
             self.check_drained(others)?;
+            self.check_drained_groups(set.node, |node| node.up)?;
         }
         match self.nodes.get_mut(&set.node) {
             Some(info) => {
@@ -277,7 +280,7 @@ impl Topology {
         self.formed.get(&group)
     }
 
-    pub(super) fn apply_form_group(
+    pub(crate) fn apply_form_group(
         &mut self,
         index: u64,
         form: &FormGroup,

@@ -97,8 +97,11 @@ impl Topology {
             ..Outcome::default()
         };
         if outcome.queue.is_none() {
+            let placed = self.place_queue(index, declare);
             let vhost = self.expect_vhost_mut(&declare.vhost)?;
-            let queue = Arc::new(vhost.new_queue(QueueId(index), declare));
+            let mut queue = vhost.new_queue(QueueId(index), declare);
+            queue.group = placed.unwrap_or(queue.group);
+            let queue = Arc::new(queue);
             vhost.insert_queue(queue.clone(), &mut outcome);
             outcome.queue = Some(queue);
         }

@@ -58,6 +58,16 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         .await
     }
 
+    /// Turns a voter into a learner.
+    ///
+    /// # Errors
+    /// As [`RaftGroup::add_learner`].
+    pub async fn demote(&self, member: MemberId) -> Result<LogId, GroupError> {
+        let _one = openraft::rt::Mutex::lock(&self.changing).await;
+        let change = ChangeMembers::RemoveVoters(BTreeSet::from([member]));
+        done(self.raft.change_membership(change, true).await)
+    }
+
     /// Ends a change of members whose leader did not live to end it.
     ///
     /// # Errors

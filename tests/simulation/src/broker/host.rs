@@ -825,7 +825,10 @@ impl Host {
                 if group.leader_term() > 0 {
                     group.step_down();
                 }
-                if group.no_proposals_in_flight() {
+                // A placed group's majority need not be one of the cluster.
+                let may_begin = !leveret_cluster::is_placed(group.id())
+                    || self.up_nodes().len() * 2 > self.nodes.lock().len();
+                if group.no_proposals_in_flight() && may_begin {
                     self.begin_to_lead(kept, lasting(&raft, term), now_ms);
                 }
             }

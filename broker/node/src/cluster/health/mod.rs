@@ -22,12 +22,13 @@ use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, node_of};
 use leveret_cluster::version::V3;
-use leveret_cluster::{GroupId, METADATA_GROUP, is_durable};
+use leveret_cluster::{GroupId, METADATA_GROUP, MIRRORED_DURABLE, is_durable};
 use leveret_stats::NodeCondition;
 use leveret_topology::NodeState;
 
 use crate::Node;
 use crate::cluster::ClusterNode;
+use crate::cluster::majorities::{WaitingGroups, WaitingLog};
 use crate::resources::alarms::Quorum;
 use latency::{Latencies, LatencyWatch, Slowness};
 use pausing::{Pausing, ReplicaReports};
@@ -44,6 +45,7 @@ pub(crate) struct Health {
     declines_leadership: AtomicBool,
     pub(crate) latencies: Latencies,
     pub(crate) replicas: ReplicaReports,
+    pub(super) waiting: WaitingGroups,
 }
 
 impl Health {
@@ -68,6 +70,7 @@ fn decode_words<const N: usize>(body: &[u8]) -> Option<[u64; N]> {
 struct Watch {
     pausing: Pausing,
     latency: LatencyWatch,
+    waiting: WaitingLog,
     /// Runs while this node has an alarm and for a while after it, because alarms tend to recur.
     alarm: Probation,
     /// When a transfer of each group was last started.
@@ -98,9 +101,11 @@ impl ClusterNode {
             if is_sample_due {
                 watch.latency.sample(&self, &node);
                 watch.alarm.observe(Sample::Well);
+                self.review_majorities(&node, &mut watch.waiting);
             }
             if !is_cluster_wide {
                 node.set_quorum(self.quorum(&node));
+                node.review_group_alarms(&self);
                 watch.pausing.review(&self, &node);
             }
             let alarms = node.alarms();
@@ -122,7 +127,12 @@ impl ClusterNode {
     /// The nodes that a commit needs, and those that are reachable. While a node leaves, the nodes
     /// that stay need a majority of their own.
     fn quorum(&self, node: &Node) -> Quorum {
-        let voters = self.voters();
+        // The metadata group is never paused, and may lack some of the base groups' voters.
+        let has_placement = node.topology().has_placement();
+        let voters = match has_placement {
+            true => self.voters_of(MIRRORED_DURABLE),
+            false => self.voters(),
+        };
         let mut staying = voters.clone();
         for info in node.topology().nodes() {
             if info.state == NodeState::Leaving {
@@ -159,7 +169,7 @@ impl ClusterNode {
         }
         // The leader and the durability class of each queue group.
         let led = |m: &super::Mirrored| Some((m.session.leader()?.node, is_durable(m.group.id())));
-        let mut leaders: Vec<(u64, bool)> = self.groups.iter().filter_map(led).collect();
+        let mut leaders: Vec<(u64, bool)> = self.all_groups().filter_map(led).collect();
         for raft in own {
             let class = is_durable(raft.group());
             let candidate = |member: MemberId| {

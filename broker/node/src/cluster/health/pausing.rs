@@ -124,7 +124,7 @@ impl Pausing {
         // A member that lacks more than the journal's reserve can take must not catch up by the log.
         let reserve_bytes = node.config().journal.segment_size_bytes / 2;
         self.is_pausing = false;
-        for raft in cluster.groups().iter().filter_map(|m| m.raft.get()) {
+        for raft in cluster.all_groups().filter_map(|m| m.raft.get()) {
             let wanted = self.wanted(cluster, node, &raft, &up);
             let is_far_behind = |member: &MemberId| {
                 let id = node_of(*member);
@@ -205,7 +205,7 @@ async fn content(mirrored: &Mirrored) -> Option<Content> {
 /// Runs one round of reports and refreshes, then rests.
 async fn upkeep(cluster: Arc<ClusterNode>, node: Arc<Node>) {
     let begun = Instant::now();
-    for mirrored in cluster.groups() {
+    for mirrored in cluster.all_groups().collect::<Vec<_>>() {
         let Some(raft) = mirrored.raft.get() else {
             continue;
         };

@@ -1,18 +1,19 @@
 //! Balances queue group leaderships across the nodes: one transfer a second in the background, or
 //! back to back on an operator's request.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::node_of;
-use leveret_cluster::{GroupId, MIRRORED_TRANSIENT};
+use leveret_cluster::{GroupId, MIRRORED_DURABLE, MIRRORED_TRANSIENT, is_durable};
 
 use crate::cluster::ClusterNode;
 use crate::cluster::rpc::RequestKind;
 use crate::cluster::tick::POLL_INTERVAL;
+use crate::placement::leaders::{LedGroup, next_handover};
 
 /// How long an operator's request waits for one transfer before it re-evaluates the balance.
 const TRANSFER_WAIT: Duration = Duration::from_secs(1);
@@ -94,6 +95,12 @@ impl TransferHistory {
         self.backoffs.remove(&node);
     }
 
+    /// Whether the target of the last transfer may still take over.
+    fn is_pending(&self, now: Instant) -> bool {
+        let last = self.last_transfer;
+        last.is_some_and(|(.., at)| now < at + TAKEOVER_TIMEOUT)
+    }
+
     fn is_backing_off(&self, node: u64, now: Instant) -> bool {
         let until = self.backoffs.get(&node).map(|(until, _)| *until);
         until.is_some_and(|until| now < until)
@@ -101,29 +108,133 @@ impl TransferHistory {
 }
 
 impl ClusterNode {
-    /// Transfers at most one leadership to a node that has fewer. Balances the durable groups, then
-    /// the transient groups, then the total. `by_operator` marks an operator's request, which
-    /// ignores the backoff.
+    /// Transfers at most one leadership to a node that has fewer. The base groups and the placed
+    /// groups are balanced separately. `by_operator` marks an operator's request, which ignores the
+    /// backoff.
     pub(crate) async fn balance_step(&self, by_operator: bool) -> BalanceStep {
         // A transfer takes several syncs, for which the group's clients would wait.
         if !by_operator && self.peers().is_some_and(|p| p.timings().has_slow_disks()) {
             return BalanceStep::Later;
         }
-        let (up, voters) = (self.up_nodes(), self.voters());
-        let now = Instant::now();
-        // The groups that each eligible node leads, per durability class. A node is not eligible if
-        // it is drained, is backing off, or does not directly reach every node that this one
-        // reaches.
-        let mut led: [BTreeMap<u64, Vec<Arc<NodeGroup>>>; 2] = Default::default();
-        for node in up.intersection(&voters) {
+        let eligible = self.eligible_leaders(by_operator);
+        let base = self.balance_base_groups(&eligible).await;
+        if matches!(base, BalanceStep::Transferred(_)) {
+            return base;
+        }
+        match self.balance_placed_groups(&eligible).await {
+            BalanceStep::Balanced => base,
+            placed => placed,
+        }
+    }
+
+    /// The nodes that may be given a leadership. A node is not eligible if it is drained, is backing
+    /// off, or does not directly reach every node that this one reaches.
+    fn eligible_leaders(&self, by_operator: bool) -> BTreeSet<u64> {
+        let (up, now) = (self.up_nodes(), Instant::now());
+        let mut eligible = &up & &self.voters_of(MIRRORED_DURABLE);
+        eligible.retain(|node| {
             let fit = *node == self.id || self.direct_reach(*node).is_superset(&up);
             let is_backing_off = !by_operator && self.transfers.lock().is_backing_off(*node, now);
-            if fit && !is_backing_off && !self.must_not_lead(*node) {
-                led.iter_mut().for_each(|kind| {
-                    kind.insert(*node, Vec::new());
+            fit && !is_backing_off && !self.must_not_lead(*node)
+        });
+        eligible
+    }
+
+    /// Records a group's leader. Returns `false` if this node's last transfer of the group is
+    /// pending or has just failed.
+    fn observe_leader(&self, group: GroupId, leader: u64) -> bool {
+        let (is_settled, failed) = {
+            let mut transfers = self.transfers.lock();
+            let is_settled = transfers.observe_leader(group, leader, Instant::now());
+            (is_settled, transfers.unreported.take())
+        };
+        if let Some((group, to, backoff)) = failed {
+            tracing::info!(
+                group,
+                peer = %self.peer_name(to),
+                ?backoff,
+                "a peer did not take over a leadership in time; retrying after the backoff"
+            );
+        }
+        is_settled
+    }
+
+    /// Starts to transfer a group that this node leads to `node`.
+    async fn start_transfer(&self, raft: &Arc<NodeGroup>, node: u64) -> BalanceStep {
+        let member = raft.membership().voter_ids().find(|m| node_of(*m) == node);
+        // A transfer to a lagging member would only stall the group.
+        let Some(to) = member.filter(|member| raft.is_near(*member)) else {
+            return BalanceStep::Later;
+        };
+        match raft.transfer_leader(to).await {
+            Ok(()) => {
+                self.transfers.lock().last_transfer = Some((raft.group(), node, Instant::now()));
+                BalanceStep::Transferred(Arc::clone(raft))
+            }
+            Err(error) => {
+                tracing::debug!(%error, "leadership stays");
+                BalanceStep::Later
+            }
+        }
+    }
+
+    /// The placed groups that `eligible` nodes lead; `None` during an election or a transfer. A
+    /// group without a majority is left out, so that it does not hold up the others.
+    fn led_placed_groups(&self, eligible: &BTreeSet<u64>) -> Option<Vec<LedGroup>> {
+        let node = self.node()?;
+        let groups: Vec<(GroupId, Vec<u64>, bool)> = {
+            let topology = node.topology();
+            let groups = topology.placed_groups();
+            let groups = groups.map(|(id, g)| (id, g.voters().collect(), g.is_settled()));
+            groups.collect()
+        };
+        let (up, mut led) = (self.up_nodes(), Vec::new());
+        for (group, mut successors, is_settled) in groups {
+            let reachable = successors.iter().filter(|id| up.contains(id));
+            if reachable.count() * 2 <= successors.len() {
+                continue;
+            }
+            let leader = self.session(group)?.leader()?.node;
+            if !self.observe_leader(group, leader) {
+                return None;
+            }
+            successors.retain(|id| is_settled && eligible.contains(id));
+            if eligible.contains(&leader) {
+                led.push(LedGroup {
+                    group,
+                    leader,
+                    successors,
                 });
             }
         }
+        Some(led)
+    }
+
+    /// Balances the durable placed groups, then the transient ones. All nodes compute the same
+    /// transfer, and the group's leader makes it.
+    async fn balance_placed_groups(&self, eligible: &BTreeSet<u64>) -> BalanceStep {
+        let led = self.led_placed_groups(eligible);
+        let Some(led) = led.filter(|_| !self.transfers.lock().is_pending(Instant::now())) else {
+            return BalanceStep::Later;
+        };
+        let (durable, transient): (Vec<_>, Vec<_>) =
+            led.into_iter().partition(|led| is_durable(led.group));
+        let handover = next_handover(&durable).or_else(|| next_handover(&transient));
+        let Some(handover) = handover.filter(|handover| handover.from == self.id) else {
+            return BalanceStep::Balanced;
+        };
+        match self.mirrored(handover.group).and_then(|m| m.raft.get()) {
+            Some(raft) => self.start_transfer(&raft, handover.to).await,
+            None => BalanceStep::Later,
+        }
+    }
+
+    /// Balances the durable base groups, then the transient ones, then the total.
+    async fn balance_base_groups(&self, eligible: &BTreeSet<u64>) -> BalanceStep {
+        // The groups that each eligible node leads, per durability class.
+        let none: BTreeMap<u64, Vec<Arc<NodeGroup>>> =
+            eligible.iter().map(|node| (*node, Vec::new())).collect();
+        let mut led = [none.clone(), none];
         for mirrored in &self.groups {
             let Some(raft) = mirrored.raft.get() else {
                 return BalanceStep::Later;
@@ -134,20 +245,7 @@ impl ClusterNode {
                 // Do not balance during an election.
                 _ => return BalanceStep::Later,
             };
-            let (is_settled, failed) = {
-                let mut transfers = self.transfers.lock();
-                let is_settled = transfers.observe_leader(raft.group(), leader, now);
-                (is_settled, transfers.unreported.take())
-            };
-            if let Some((group, to, backoff)) = failed {
-                tracing::info!(
-                    group,
-                    peer = %self.peer_name(to),
-                    ?backoff,
-                    "a peer did not take over a leadership in time; retrying after the backoff"
-                );
-            }
-            if !is_settled {
+            if !self.observe_leader(raft.group(), leader) {
                 return BalanceStep::Later;
             }
             let kind = usize::from(mirrored.group.id() >= MIRRORED_TRANSIENT);
@@ -179,29 +277,7 @@ impl ClusterNode {
             let Some(raft) = kind.get(&self.id).and_then(|groups| groups.last()) else {
                 continue;
             };
-            let mut members = raft
-                .membership()
-                .voter_ids()
-                .collect::<Vec<_>>()
-                .into_iter();
-            // A transfer to a lagging member would only stall the group.
-            let Some(to) = members.find(|member| node_of(*member) == fewest) else {
-                return BalanceStep::Later;
-            };
-            if !raft.is_near(to) {
-                return BalanceStep::Later;
-            }
-            return match raft.transfer_leader(to).await {
-                Ok(()) => {
-                    self.transfers.lock().last_transfer =
-                        Some((raft.group(), fewest, Instant::now()));
-                    BalanceStep::Transferred(Arc::clone(raft))
-                }
-                Err(error) => {
-                    tracing::debug!(%error, "leadership stays");
-                    BalanceStep::Later
-                }
-            };
+            return self.start_transfer(raft, fewest).await;
         }
         BalanceStep::Balanced
     }

@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, node_of};
-use leveret_topology::{Command, OtherVoters, SetMaintenance};
+use leveret_cluster::{GroupId, METADATA_GROUP};
+use leveret_topology::{Command, NodeInfo, OtherVoters, SetMaintenance};
 
 use crate::cluster::ClusterNode;
 use crate::membership::generations::member;
@@ -24,6 +25,29 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time after which all nodes know that a returning node lags. Leaders check every 250 ms and
 /// report after the second check.
 const LAG_REPORT_DELAY: Duration = Duration::from_millis(800);
+
+/// What decides whether a group needs this node.
+#[derive(Clone, Copy)]
+struct Rules {
+    /// Lagging members do not count: a quorum that needs them stalls until they have caught up.
+    exclude_lagging: bool,
+    /// Groups whose queues asked for one replica are judged too. No other node can stand in there.
+    include_unreplicated: bool,
+}
+
+/// The rules of the checks.
+const SAFE_TO_STOP: Rules = Rules {
+    exclude_lagging: true,
+    include_unreplicated: true,
+};
+
+/// A group that would have no majority without this node.
+struct Shortfall {
+    group: GroupId,
+    voters: usize,
+    /// The nodes of the voters that would be unavailable, this one among them.
+    missing: BTreeSet<u64>,
+}
 
 impl ClusterNode {
     /// Whether this node is drained.
@@ -49,22 +73,30 @@ impl ClusterNode {
         self.rafts().filter(|raft| leads(raft.role())).count()
     }
 
-    /// Explains why the cluster would lose its majority without this node; `None` if it would keep
-    /// it.
+    /// Explains why a group would lose its majority without this node; `None` if all would keep it.
     pub fn quorum_risk(&self) -> Option<String> {
-        self.assess_quorum_risk(true)
+        self.assess_quorum_risk(SAFE_TO_STOP)
     }
 
     /// Like [`Self::quorum_risk`], but first waits for reports of lagging members. Blocks: do not
     /// call on a runtime thread.
     pub fn settled_quorum_risk(&self) -> Option<String> {
-        self.quorum_risk_within(LAG_REPORT_DELAY)
+        self.quorum_risk_within(LAG_REPORT_DELAY, SAFE_TO_STOP)
     }
 
-    fn quorum_risk_within(&self, time: Duration) -> Option<String> {
+    /// The groups that would lose their majority without this node. `None` stands for all groups.
+    pub fn critical_groups(&self) -> Option<BTreeSet<GroupId>> {
+        let has_placed = self.node()?.topology().placed_groups().next().is_some();
+        let shortfalls = self.shortfalls(SAFE_TO_STOP);
+        let groups: BTreeSet<GroupId> = shortfalls.iter().map(|short| short.group).collect();
+        let has_metadata = self.missing_majority().is_none() && !groups.contains(&METADATA_GROUP);
+        (has_placed && has_metadata).then_some(groups)
+    }
+
+    fn quorum_risk_within(&self, time: Duration, rules: Rules) -> Option<String> {
         let begun = Instant::now();
         loop {
-            let reason = self.quorum_risk();
+            let reason = self.assess_quorum_risk(rules);
             if reason.is_some() || begun.elapsed() >= time {
                 return reason;
             }
@@ -72,56 +104,81 @@ impl ClusterNode {
         }
     }
 
-    /// With `exclude_lagging`, lagging members do not count: a quorum that needs them stalls until
-    /// they have caught up.
-    fn assess_quorum_risk(&self, exclude_lagging: bool) -> Option<String> {
-        if let Some(reason) = self.missing_majority() {
-            return Some(reason);
-        }
-        let node = self.node()?;
-        // A peer with an alarm may be far behind, and publishers are blocked once it is needed.
-        let alarmed = node.alarms().pausable_peers();
-        let up = &self.up_nodes() - &alarmed;
-        // A node that lost a log in a power cut votes again only after it has resynced, under a new
-        // member id.
-        let available = |raft: &NodeGroup| -> BTreeSet<MemberId> {
-            let topology = node.topology();
-            let others = topology
-                .nodes()
-                .filter(|info| info.id != self.id() && up.contains(&info.id));
-            let is_excluded =
-                |member: &MemberId| exclude_lagging && self.is_lagging(raft.group(), *member);
-            others
-                .map(|info| member(&topology, raft.group(), info))
-                .filter(|member| !is_excluded(member))
-                .collect()
+    /// The groups that need this node, the metadata group and the base groups first.
+    fn shortfalls(&self, rules: Rules) -> Vec<Shortfall> {
+        let Some(node) = self.node() else {
+            return Vec::new();
         };
-        // During a membership change, the old configuration needs a majority too (Raft paper,
-        // section 6).
-        let (voters, missing) = self.rafts().find_map(|raft| {
-            let (membership, available) = (raft.membership(), available(&raft));
+        // A peer with an alarm may be far behind, and publishers are blocked once it is needed.
+        let up = &self.up_nodes() - &node.alarms().pausable_peers();
+        let shortfall = |raft: Arc<NodeGroup>| {
+            let (group, membership) = (raft.group(), raft.membership());
+            let topology = node.topology();
+            let votes = membership.voter_ids().any(|id| id == raft.member());
+            let is_exempt = match topology.placed_group(group) {
+                Some(placed) => {
+                    let is_accepted = placed.class.count == 1 && !rules.include_unreplicated;
+                    !votes || is_accepted || topology.queues_in(group) == 0
+                }
+                None => !votes && group == METADATA_GROUP && topology.has_placement(),
+            };
+            if is_exempt {
+                return None;
+            }
+            // A node that lost a log in a power cut votes again only after it has resynced, under
+            // a new member id.
+            let others = topology.nodes().filter(|info| info.id != self.id());
+            let available: BTreeSet<MemberId> = others
+                .filter(|info| up.contains(&info.id))
+                .map(|info| member(&topology, group, info))
+                .filter(|member| !(rules.exclude_lagging && self.is_lagging(group, *member)))
+                .collect();
+            // During a membership change, the old configuration needs a majority too (Raft paper,
+            // section 6).
             let short = |voters: &&BTreeSet<MemberId>| {
                 voters.intersection(&available).count() * 2 <= voters.len()
             };
             let voters = membership.get_joint_config().iter().find(short)?;
             let missing = voters.difference(&available).map(|id| node_of(*id));
-            Some((voters.len(), missing.collect::<BTreeSet<u64>>()))
-        })?;
+            Some(Shortfall {
+                group,
+                voters: voters.len(),
+                missing: missing.collect(),
+            })
+        };
+        self.rafts().filter_map(shortfall).collect()
+    }
+
+    fn assess_quorum_risk(&self, rules: Rules) -> Option<String> {
+        if let Some(reason) = self.missing_majority() {
+            return Some(reason);
+        }
+        let node = self.node()?;
+        let Shortfall {
+            group,
+            voters,
+            missing,
+        } = self.shortfalls(rules).into_iter().next()?;
+        let alarmed = node.alarms().pausable_peers();
+        let up = &self.up_nodes() - &alarmed;
         let others = missing.iter().filter(|id| **id != self.id());
         let (late, down): (Vec<u64>, Vec<u64>) = others.partition(|id| up.contains(id));
         let (full, down): (Vec<u64>, Vec<u64>) = down.iter().partition(|id| alarmed.contains(id));
-        let names = |ids: Vec<u64>| {
-            let names: Vec<String> = ids.into_iter().map(|id| self.name_of(id)).collect();
-            names.join(", ")
-        };
+        let names = |ids: Vec<u64>| self.names_of(ids);
+        let is_placed = leveret_cluster::is_placed(group);
         let missing = match (down.is_empty(), late.is_empty()) {
             (false, _) => format!("start {} first", names(down)),
             _ if !full.is_empty() => format!("end the resource alarm on {} first", names(full)),
             (true, false) => format!("wait until {} has caught up", names(late)),
+            (true, true) if is_placed => "it has too few replicas".to_owned(),
             (true, true) => "there are too few nodes".to_owned(),
         };
+        let whole = match is_placed {
+            true => format!("group {group}"),
+            false => format!("the cluster's {voters} nodes"),
+        };
         Some(format!(
-            "without this node there would be no majority of the cluster's {voters} nodes: {missing}"
+            "without this node there would be no majority of {whole}: {missing}"
         ))
     }
 
@@ -135,15 +192,25 @@ impl ClusterNode {
         let is_only = self.voters().len() == 1;
         let begun = Instant::now();
         let report_wait = LAG_REPORT_DELAY.min(timeout / 4);
-        while !is_only && let Some(reason) = self.quorum_risk_within(report_wait) {
+        // A queue with one replica has accepted that it waits while its node is stopped.
+        let rules = |exclude_lagging| Rules {
+            exclude_lagging,
+            include_unreplicated: false,
+        };
+        while !is_only && let Some(reason) = self.quorum_risk_within(report_wait, rules(true)) {
             // Wait for a returning node to catch up, but leave half of the timeout for the drain
             // itself.
-            if self.assess_quorum_risk(false).is_some() || begun.elapsed() >= timeout / 2 {
+            if self.assess_quorum_risk(rules(false)).is_some() || begun.elapsed() >= timeout / 2 {
                 return Err(reason);
             }
             std::thread::sleep(POLL_INTERVAL);
         }
         let (voters, up) = (self.voters(), self.up_nodes());
+        // The metadata group repeats this check, but knows only which nodes are marked down.
+        let node = self.node().ok_or("the node is stopping")?;
+        let is_up = |info: &NodeInfo| up.contains(&info.id);
+        let checked = node.topology().check_drained_groups(self.id(), is_up);
+        checked.map_err(|refusal| refusal.text)?;
         let heard = voters.intersection(&up).copied();
         // The metadata group discounts voters that are drained, because they will be stopped too.
         let beside = OtherVoters {
@@ -177,7 +244,9 @@ impl ClusterNode {
         let until = Instant::now() + timeout;
         loop {
             let (clients, leads) = (node.connections().len(), self.leaderships());
-            let handed_over = leads == 0 || (may_lead && !self.has_undrained_peer());
+            let handed_over = self
+                .rafts()
+                .all(|raft| self.is_handed_over(&raft, may_lead));
             if self.is_drained() && clients == 0 && handed_over {
                 return Ok(());
             }
@@ -191,12 +260,16 @@ impl ClusterNode {
         }
     }
 
-    /// Whether another voter is reachable and not drained.
-    fn has_undrained_peer(&self) -> bool {
-        let up = self.up_nodes();
-        let voters = self.voters();
-        let takes = |id: &&u64| **id != self.id() && !self.is_drained_node(**id);
-        voters.intersection(&up).any(|id| takes(&id))
+    /// Whether another node leads the group, or none could. With `may_lead`, a voter that is
+    /// unreachable or drained could not.
+    fn is_handed_over(&self, raft: &NodeGroup, may_lead: bool) -> bool {
+        if !matches!(raft.role(), Role::Leading { .. } | Role::Elected { .. }) {
+            return true;
+        }
+        let (up, membership) = (self.up_nodes(), raft.membership());
+        let takes = |id: u64| !may_lead || (up.contains(&id) && !self.is_drained_node(id));
+        let mut voters = membership.voter_ids().map(node_of);
+        !voters.any(|id| id != self.id() && takes(id))
     }
 
     /// Clears the drained state, so that the node serves clients again.

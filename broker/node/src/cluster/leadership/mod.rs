@@ -63,7 +63,7 @@ impl ClusterNode {
         if self.proposals.leader().is_none() {
             ask(METADATA_GROUP);
         }
-        for mirrored in &self.groups {
+        for mirrored in self.all_groups() {
             if mirrored.session.leader().is_none() {
                 ask(mirrored.group.id());
             }
@@ -160,7 +160,7 @@ impl ClusterNode {
     }
 
     /// Starts and stops the leader logic as the role changes, until this Raft instance stops.
-    async fn follow_role_of(&self, mirrored: &Mirrored, raft: &Arc<NodeGroup>) {
+    pub(crate) async fn follow_role_of(&self, mirrored: &Mirrored, raft: &Arc<NodeGroup>) {
         use openraft_watch::changed;
         let mut roles = raft.watch_role();
         let mut began = 0;
@@ -178,7 +178,7 @@ impl ClusterNode {
                 Role::Leading { term, .. }
                     if mirrored.group.leader_term() != global_term(raft, term)
                         && (began != term || self.has_leader_lease(mirrored))
-                        && self.ready.load(Ordering::Acquire) =>
+                        && self.may_begin_era(raft) =>
                 {
                     if mirrored.group.leader_term() > 0 {
                         mirrored.group.step_down();
@@ -207,6 +207,14 @@ impl ClusterNode {
                 return tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
+    }
+
+    /// Whether this node may start to serve a group that it leads. Its metadata must have caught
+    /// up. If the group's majority need not be one of the metadata group, it must reach that too:
+    /// a new era requeues the messages of unreachable nodes, whose delivery leases may be valid.
+    fn may_begin_era(&self, raft: &NodeGroup) -> bool {
+        let has_same_voters = || self.voters_of(raft.group()) == self.voters();
+        self.ready.load(Ordering::Acquire) && (self.has_majority() || has_same_voters())
     }
 
     /// Handles a stopped Raft group. Outside a shutdown this means that a write failed, so the node
@@ -343,7 +351,7 @@ impl ClusterNode {
     /// Transfers the leadership of the queue groups that `which` selects.
     pub(crate) async fn transfer_leaderships(&self, which: fn(&ReplicatedGroup) -> bool) {
         let up = self.up_nodes();
-        for mirrored in &self.groups {
+        for mirrored in self.all_groups().collect::<Vec<_>>() {
             let Some(raft) = mirrored.raft.get() else {
                 continue;
             };

@@ -15,7 +15,7 @@ use leveret_cluster::peers::{PeerState, Peers};
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::repair::message::Fetch;
-use leveret_cluster::repair::{Supplied, Unread, answer_entries};
+use leveret_cluster::repair::{Supplied, Unread, answer_as_outsider, answer_entries};
 use leveret_cluster::version::V3;
 use leveret_queue::{QueueId, Seq};
 use leveret_replication::leader::Copies;
@@ -56,6 +56,7 @@ impl ClusterNode {
             raft.ok_or_else(|| format!("group {group} is not running"))
         };
         match Fetch::decode(request).map_err(|error| error.to_string())? {
+            Fetch::Entries(wanted) if self.is_outside(wanted.group) => Ok(answer_as_outsider()),
             Fetch::Entries(wanted) => {
                 let repaired = self.repair.get().and_then(|r| r.repaired.as_ref());
                 let salvage = repaired.map(|(salvage, _)| &**salvage);
@@ -77,10 +78,18 @@ impl ClusterNode {
         }
     }
 
-    /// Sends a request to the other members that are reachable. Returns the answers with their
+    /// Sends a request to a group's other holders that are reachable. Returns the answers with their
     /// senders, and whether every other member has answered.
-    async fn ask_members(&self, node: &Node, request: &[u8]) -> (Vec<(u64, Bytes)>, bool) {
+    async fn ask_members(
+        &self,
+        node: &Node,
+        group: GroupId,
+        request: &[u8],
+    ) -> (Vec<(u64, Bytes)>, bool) {
         let mut others = self.membership.peers(&node.topology());
+        if let Some(placed) = node.topology().placed_group(group) {
+            others.retain(|peer| placed.replica(peer.node).is_some());
+        }
         others.retain(|peer| peer.node != self.id());
         let members = others.len();
         let may_ask = node.store().data_version() >= V3;
@@ -96,11 +105,16 @@ impl ClusterNode {
         (answers, is_everyone)
     }
 
-    fn ask_members_blocking(self: &Arc<Self>, request: Vec<u8>) -> (Vec<(u64, Bytes)>, bool) {
+    fn ask_members_blocking(
+        self: &Arc<Self>,
+        group: GroupId,
+        request: Vec<u8>,
+    ) -> (Vec<(u64, Bytes)>, bool) {
         let (sender, answers) = std::sync::mpsc::channel();
         if let (Some(runtime), Some(node)) = (self.runtime.get(), self.node()) {
             let this = Arc::clone(self);
-            runtime.spawn(async move { sender.send(this.ask_members(&node, &request).await) });
+            runtime
+                .spawn(async move { sender.send(this.ask_members(&node, group, &request).await) });
             return answers.recv().unwrap_or_default();
         }
         Default::default()
@@ -131,7 +145,7 @@ impl ClusterNode {
                 queue,
                 seqs: first..own.end,
             };
-            let (answers, is_everyone) = self.ask_members_blocking(request.encode());
+            let (answers, is_everyone) = self.ask_members_blocking(group, request.encode());
             let count = answers.len();
             let answers = answers.iter().filter_map(|(_, a)| Copies::decode(a).ok());
             let mut answers: Vec<Copies> = answers.filter(|answer| answer.end > first).collect();
@@ -182,7 +196,7 @@ impl ClusterNode {
             return false;
         };
         let group = raft.group();
-        let (answers, _) = self.ask_members(node, &unread.request()).await;
+        let (answers, _) = self.ask_members(node, group, &unread.request()).await;
         match unread.supply(&raft, &answers) {
             Supplied::Entries(entries) => {
                 let what = format!("{entries} log entries of group {group} from a replica");

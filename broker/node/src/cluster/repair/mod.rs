@@ -42,6 +42,14 @@ impl ClusterNode {
         });
     }
 
+    /// Makes this node recovering. Returns whether that is on disk.
+    pub(crate) fn require_recovery(&self) -> bool {
+        self.repair.get().is_none_or(|repair| {
+            repair.heard.notify_one();
+            repair.standing.require_recovery()
+        })
+    }
+
     /// Subjects a group that has just started to this node's standing.
     pub(crate) fn guard(&self, raft: &NodeGroup) {
         if let Some(repair) = self.repair.get() {

@@ -141,11 +141,23 @@ impl ClusterNode {
                 "this node may lack data that it acknowledged, because its data directory is damaged or is an older copy; it does not vote until it has caught up. Keep all other nodes running"
             );
         }
+        // A group that is being recreated or restored has no member for a moment.
+        let has_all = self.runs_all_replicas(node);
         let rafts: Vec<_> = self.rafts().collect();
-        join_all(rafts.iter().map(|raft| standing.review(raft, others))).await;
+        let holders = |group| {
+            let (topology, mut others) = (node.topology(), others.to_vec());
+            let placed = topology.placed_group(group);
+            others.retain(|peer| placed.is_none_or(|placed| placed.replica(*peer).is_some()));
+            others
+        };
+        let peers: Vec<Vec<u64>> = rafts.iter().map(|raft| holders(raft.group())).collect();
+        let mut reviews = Vec::new();
+        for (raft, peers) in rafts.iter().zip(&peers) {
+            reviews.push(standing.review(raft, peers));
+        }
+        join_all(reviews).await;
         let members: Vec<_> = rafts.iter().map(|r| (r.group(), r.member())).collect();
-        // A group that is being recreated has no member for a moment.
-        let has_all = members.len() > self.groups().len();
+        let has_all = has_all && members.len() > self.groups().len();
         if has_all && standing.finish_recovery(&members, node.store().journal()) {
             *was_recovering = false;
             tracing::info!("this node has caught up in all groups, and votes again");

@@ -137,7 +137,7 @@ impl ClusterNode {
         self.applied.fetch_max(index, Ordering::AcqRel);
         self.lease.applied(index);
         let now_ms = self.now_ms();
-        for mirrored in &self.groups {
+        for mirrored in self.all_groups() {
             mirrored.group.metadata_applied(index, now_ms);
         }
         self.broadcast(kind::APPLIED, METADATA_GROUP, &index.to_le_bytes());
@@ -162,7 +162,7 @@ impl ClusterNode {
             }
         };
         announce(METADATA_GROUP, self.metadata_leader());
-        for mirrored in &self.groups {
+        for mirrored in self.all_groups() {
             announce(mirrored.group.id(), mirrored.group.leader());
         }
     }
@@ -350,7 +350,7 @@ impl Handler for SessionService {
         let node = link.peer().node;
         let Some(cluster) = self.0.get() else { return };
         cluster.fail_requests_to(node);
-        for mirrored in &cluster.groups {
+        for mirrored in cluster.all_groups() {
             mirrored.not_led_by(node);
         }
     }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use futures_util::future::{join_all, try_join_all};
 use leveret_cluster::peers::Peers;
 use leveret_cluster::raft::network::{Network, NetworkConfig, RaftService};
-use leveret_cluster::raft::node::start_group;
+use leveret_cluster::raft::node::{NodeGroup, start_group};
 use leveret_cluster::raft::types::generation_of;
-use leveret_cluster::{METADATA_GROUP, Recovered};
+use leveret_cluster::{METADATA_GROUP, Recovered, is_placed};
 
 use crate::Node;
 use crate::cluster::config::group_config;
@@ -80,6 +80,7 @@ pub async fn start_groups(
     }
     // A new group waits for two syncs, and a slow disk would add them up over all groups.
     try_join_all(starts).await?;
+    cluster.resume_placed_groups(node, &mut recovered).await?;
     let answering = Arc::downgrade(&cluster);
     services.raft.on_status(Box::new(move |peer, request| {
         let cluster = answering.upgrade().ok_or("this node has stopped")?;
@@ -88,7 +89,8 @@ pub async fn start_groups(
     if members.new {
         // A group that already has a log refuses, which only means that this is not its first
         // start.
-        let rafts: Vec<_> = cluster.rafts().collect();
+        let is_base = |raft: &Arc<NodeGroup>| !is_placed(raft.group());
+        let rafts: Vec<_> = cluster.rafts().filter(is_base).collect();
         // The groups share their syncs.
         join_all(rafts.iter().map(|raft| raft.initialize(first.clone()))).await;
     }

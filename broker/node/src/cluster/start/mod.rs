@@ -234,6 +234,7 @@ impl Member {
         if identity.phase == Phase::Planned {
             upgrade::await_initial_version(&node, &cluster).await;
         }
+        cluster.describe_self(&node).await;
         ensure_defaults(&node, &identity, members.new).await?;
         bootstrap.mark_member().await
     }

@@ -1,0 +1,138 @@
+//! Reaches the parts of a backup, on this node and on the nodes that hold the other groups.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use leveret_ctl::protocol::{Answer, Failure};
+use leveret_node::cluster::ClusterNode;
+use leveret_node::cluster::rpc::RequestKind;
+use leveret_node::{GroupId, Node};
+
+use super::part::{Part, is_saved};
+use super::temporary;
+use crate::protocol::{Done, PartStep, Step, malformed};
+
+/// Timeout for a step on another node, which may itself wait twice for a minute.
+const STEP_TIMEOUT: Duration = Duration::from_secs(130);
+/// A part on another node outlives the backup's own lease by this much. No renewal reaches it while
+/// the backup waits for a third node.
+const LEASE_MARGIN: Duration = Duration::from_secs(150);
+/// The least time between two renewals of such a part.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A part of a backup, wherever it is.
+pub(super) enum Holder {
+    Local(Part),
+    Remote(RemotePart),
+}
+
+/// A part on another node. Dropping it releases the part there.
+pub(super) struct RemotePart {
+    cluster: Arc<ClusterNode>,
+    node: u64,
+    token: String,
+    renewed_at: Instant,
+}
+
+fn encode(step: &Step) -> Result<Vec<u8>, Failure> {
+    serde_json::to_vec(&step.encode(&[])?).map_err(malformed)
+}
+
+/// Runs a step on another node.
+fn call(cluster: &ClusterNode, node: u64, step: &Step) -> Result<Done, Failure> {
+    let answer = cluster.request_blocking(node, RequestKind::Command, &encode(step)?, STEP_TIMEOUT);
+    let name = cluster.name_of(node);
+    let silent = || temporary(format!("{name} holds some queues and does not answer"));
+    match serde_json::from_slice(&answer.ok_or_else(silent)?).map_err(malformed)? {
+        Answer::Ok(output) => Done::decode(output),
+        Answer::Error(mut failure) => {
+            failure.text.push_str(&format!(" (on {name})"));
+            Err(failure)
+        }
+    }
+}
+
+impl RemotePart {
+    fn step(&self, step: PartStep) -> Step {
+        let token = self.token.clone();
+        Step::Part { token, step }
+    }
+
+    /// Sends a step without waiting. If it is lost, the next read or the lease's end makes up for it.
+    fn notify(&self, step: PartStep) {
+        if let Ok(request) = encode(&self.step(step)) {
+            let (node, kind) = (self.node, RequestKind::Command);
+            self.cluster.request(node, kind, &request, Box::new(drop));
+        }
+    }
+}
+
+impl Drop for RemotePart {
+    fn drop(&mut self) {
+        self.notify(PartStep::Close);
+    }
+}
+
+impl Holder {
+    /// Starts to capture every group that has a queue of the backup.
+    pub(super) fn start_all(
+        node: &Node,
+        vhost: Option<&str>,
+        lease: Duration,
+    ) -> Result<Vec<Holder>, Failure> {
+        let Some(cluster) = node.cluster() else {
+            return Ok(vec![Holder::Local(Part::Standalone)]);
+        };
+        let (mut holders, mut captured) = (Vec::new(), BTreeSet::new());
+        // A message may move to a queue in another group while the first captures start. Nodes come
+        // in ascending order, so that two backups do not wait for each other.
+        loop {
+            let plan = node.plan_capture(|queue| is_saved(queue, vhost), &captured);
+            let plan = plan.map_err(temporary)?;
+            if plan.is_empty() {
+                return Ok(holders);
+            }
+            for (holder, groups) in plan {
+                captured.extend(groups.iter().copied());
+                holders.push(match holder == cluster.id() {
+                    true => Holder::Local(Part::start(node, &groups)?),
+                    false => Holder::start_on(cluster, holder, groups, lease)?,
+                });
+            }
+        }
+    }
+
+    fn start_on(
+        cluster: &Arc<ClusterNode>,
+        node: u64,
+        groups: Vec<GroupId>,
+        lease: Duration,
+    ) -> Result<Holder, Failure> {
+        let lease_s = (lease + LEASE_MARGIN).as_secs();
+        let opened = call(cluster, node, &Step::OpenPart { groups, lease_s })?;
+        Ok(Holder::Remote(RemotePart {
+            cluster: Arc::clone(cluster),
+            node,
+            token: opened.token.ok_or_else(|| malformed(()))?,
+            renewed_at: Instant::now(),
+        }))
+    }
+
+    pub(super) fn run(&mut self, node: &Node, step: PartStep) -> Result<Done, Failure> {
+        match self {
+            Holder::Local(part) => part.run(node, step),
+            Holder::Remote(part) => call(&part.cluster, part.node, &part.step(step)),
+        }
+    }
+
+    /// Extends the lease of a part on another node, if that is due.
+    pub(super) fn renew(&mut self) {
+        if let Holder::Remote(part) = self
+            && part.renewed_at.elapsed() >= RENEWAL_INTERVAL
+        {
+            part.renewed_at = Instant::now();
+            part.notify(PartStep::Renew);
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! The part of a backup that one node's disk supplies. It is read without any group lock.
+
+use std::collections::VecDeque;
+
+use leveret_ctl::protocol::Failure;
+use leveret_node::backup::{Capture, ReplicaCapture};
+use leveret_node::{GroupId, Node};
+use leveret_queue::capture::{CaptureReader, Position, QueueCapture};
+use leveret_queue::{Message, QueueId, StoreError};
+use leveret_replication::SegmentPin;
+use leveret_topology::QueueInfo;
+use rustc_hash::FxHashMap;
+
+use super::{refused, temporary};
+use crate::format::{MessageRecord, Place};
+use crate::protocol::{CapturedQueue, Done, PartStep, UNREADABLE, malformed};
+
+/// Approximate size of a chunk.
+pub(super) const CHUNK_BYTES: usize = 1 << 20;
+/// Limit on the queues that are read together, and thus on those that share a message record.
+const MERGED_QUEUES_MAX: usize = 4096;
+
+/// Whether a backup of `vhost`, or of all virtual hosts, has a queue.
+pub(super) fn is_saved(queue: &QueueInfo, vhost: Option<&str>) -> bool {
+    !queue.is_exclusive() && vhost.is_none_or(|wanted| wanted == &*queue.vhost)
+}
+
+/// Counters that move when clients publish, on this node or on the peers of its replicas.
+#[derive(PartialEq)]
+pub(super) struct Activity(u64, u64);
+
+impl Activity {
+    pub(super) fn of(node: &Node) -> Activity {
+        let appended = node.store().journal().stats().append_bytes;
+        Activity(node.counters().read().messages_received, appended)
+    }
+
+    /// Whether the counters have moved since the last call.
+    pub(super) fn has_moved(&mut self, node: &Node) -> bool {
+        std::mem::replace(self, Activity::of(node)) != *self
+    }
+}
+
+/// How far a part has come.
+pub(super) enum Part {
+    /// The part of a standalone node, which is captured in one step.
+    Standalone,
+    Capturing(ReplicaCapture),
+    Captured(Capture),
+    Reading(Box<Messages>),
+    Failed,
+}
+
+impl Part {
+    pub(super) fn start(node: &Node, groups: &[GroupId]) -> Result<Part, Failure> {
+        let started = node.start_capture(groups).map_err(temporary)?;
+        Ok(Part::Capturing(started))
+    }
+
+    pub(super) fn run(&mut self, node: &Node, step: PartStep) -> Result<Done, Failure> {
+        let mut done = Done::default();
+        *self = match (std::mem::replace(self, Part::Failed), step) {
+            (part, PartStep::Renew | PartStep::Close) => part,
+            (part, PartStep::Finish { vhost }) => {
+                let wanted = |queue: &QueueInfo| is_saved(queue, vhost.as_deref());
+                let capture = match part {
+                    Part::Standalone => node.capture(wanted),
+                    Part::Capturing(started) => node.finish_capture(started, wanted),
+                    _ => return Err(malformed(())),
+                };
+                let capture = capture.map_err(temporary)?;
+                let listed = |queue: &QueueCapture| CapturedQueue {
+                    id: queue.id(),
+                    messages: queue.messages(),
+                    next_seq: queue.next_seq(),
+                };
+                done.queues = capture.groups.iter().flatten().map(listed).collect();
+                Part::Captured(capture)
+            }
+            (Part::Captured(capture), PartStep::Select { queues, created_ms }) => {
+                Part::Reading(Box::new(Messages::new(node, capture, queues, created_ms)))
+            }
+            (Part::Reading(mut messages), PartStep::Read) => {
+                done = messages.read(node)?;
+                Part::Reading(messages)
+            }
+            _ => return Err(malformed(())),
+        };
+        Ok(done)
+    }
+}
+
+/// A queue in the file.
+struct Numbered {
+    number: u32,
+    is_stream: bool,
+    /// Its messages written so far.
+    written: u64,
+}
+
+/// The messages that a part has yet to supply.
+pub(super) struct Messages {
+    created_ms: u64,
+    numbers: FxHashMap<QueueId, Numbered>,
+    /// Each pin ends with its reader, which frees disk space early.
+    readers: VecDeque<(CaptureReader, SegmentPin)>,
+    /// The message whose body is being written, and how many bytes of it are.
+    body: Option<(Message, usize)>,
+    activity: Activity,
+}
+
+impl Messages {
+    fn new(
+        node: &Node,
+        capture: Capture,
+        selected: Vec<(QueueId, u32, bool)>,
+        created_ms: u64,
+    ) -> Messages {
+        let numbered = |(id, number, is_stream)| {
+            let queue = Numbered {
+                number,
+                is_stream,
+                written: 0,
+            };
+            (id, queue)
+        };
+        let numbers: FxHashMap<QueueId, Numbered> = selected.into_iter().map(numbered).collect();
+        let mut readers = VecDeque::new();
+        for mut group in capture.groups {
+            group.retain(|queue| numbers.contains_key(&queue.id()));
+            while !group.is_empty() {
+                let queues = group.split_off(group.len().saturating_sub(MERGED_QUEUES_MAX));
+                let segments = queues.iter().flat_map(QueueCapture::segments).collect();
+                let pin = node.bodies().pins().pin(segments);
+                readers.push_back((CaptureReader::new(queues), pin));
+            }
+        }
+        drop(capture.pin);
+        Messages {
+            created_ms,
+            numbers,
+            readers,
+            body: None,
+            activity: Activity::of(node),
+        }
+    }
+
+    fn read(&mut self, node: &Node) -> Result<Done, Failure> {
+        let (mut data, mut positions) = (Vec::new(), Vec::new());
+        while data.len() < CHUNK_BYTES {
+            if let Some((message, written)) = self.body.take() {
+                let body = message.body();
+                let end = body.len().min(written + CHUNK_BYTES - data.len());
+                data.extend_from_slice(&body[written..end]);
+                if end < body.len() {
+                    self.body = Some((message, end));
+                }
+                continue;
+            }
+            let Some((reader, _)) = self.readers.front_mut() else {
+                break;
+            };
+            let next = reader.next(&**node.bodies(), &mut positions);
+            let next = next.map_err(|StoreError(reason)| {
+                // The next backup then finds the damaged messages repaired or set aside.
+                node.resolve_damage();
+                refused(format!("{UNREADABLE}: {reason}"))
+            })?;
+            match next {
+                Some(message) => self.begin_message(message, &positions, &mut data),
+                None => drop(self.readers.pop_front()),
+            }
+        }
+        Ok(Done {
+            data,
+            is_busy: self.activity.has_moved(node),
+            ..Done::default()
+        })
+    }
+
+    /// Appends the length of a message's payload, and the payload up to the body.
+    fn begin_message(&mut self, message: Message, positions: &[Position], out: &mut Vec<u8>) {
+        let place = |at: &Position| {
+            let queue = self.numbers.get_mut(&at.queue)?;
+            queue.written += 1;
+            let counted_from_one = if queue.is_stream {
+                at.seq
+            } else {
+                queue.written
+            };
+            Some(Place {
+                queue: queue.number,
+                redelivered: at.redelivered,
+                position: counted_from_one.saturating_sub(1),
+                ttl_ms: at.deadline_ms.map(|ms| ms.saturating_sub(self.created_ms)),
+            })
+        };
+        let (exchange, routing_key, properties, body) = message.content();
+        let record = MessageRecord {
+            time_ms: message.time_ms(),
+            places: positions.iter().filter_map(place).collect(),
+            exchange,
+            routing_key,
+            properties,
+            body,
+        };
+        let at = out.len();
+        out.extend_from_slice(&[0; 4]);
+        record.encode_head(out);
+        let length = (out.len() - at - 4 + body.len()) as u32;
+        out[at..at + 4].copy_from_slice(&length.to_le_bytes());
+        self.body = Some((message, 0));
+    }
+}

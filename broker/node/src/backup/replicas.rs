@@ -1,0 +1,209 @@
+//! Captures the queues of a cluster from one replica of each group.
+//!
+//! Replicas apply their logs independently, so a dead letter can have left its source in one replica
+//! before it has reached its target in another. The captures therefore start in all groups, ignore
+//! settlements from then on, and end once the replicas have caught up with all that was committed
+//! by then. If a message left a queue before its capture started, its copy in the target is among
+//! that, and so on for the copy.
+//!
+//! The replicas may be on several nodes. The caller must start all captures before it finishes any.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use leveret_cluster::GroupId;
+use leveret_queue::capture::QueueCapture;
+use leveret_queue::{EntryBuilder, NewMessage, Replica};
+use leveret_replication::SegmentPin;
+use leveret_replication::leader::ReplicatedGroup;
+use leveret_topology::{QueueId, QueueInfo, QueueType};
+use parking_lot::Mutex;
+
+use super::{Capture, await_cluster};
+use crate::Node;
+use crate::cluster::{ClusterNode, Mirrored};
+
+/// The groups that are being captured on this node. A replica has one capture at a time.
+#[derive(Clone, Default)]
+struct Capturing(Arc<Mutex<BTreeSet<GroupId>>>);
+
+/// The exclusive right to capture some replicas. Dropping it ends their captures.
+struct Claim {
+    groups: Vec<Arc<ReplicatedGroup>>,
+    capturing: Capturing,
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        for group in &self.groups {
+            group.finish_capture();
+            self.capturing.0.lock().remove(&group.id());
+        }
+    }
+}
+
+/// Captures that have started on this node's replicas.
+pub struct ReplicaCapture {
+    claim: Claim,
+    pin: SegmentPin,
+}
+
+impl Node {
+    /// Chooses a node for each group that has a `wanted` queue and is not among `captured`. Returns
+    /// the groups by node.
+    ///
+    /// # Errors
+    /// Fails if one of these groups, or the metadata group, has no majority.
+    pub fn plan_capture(
+        &self,
+        wanted: impl Fn(&QueueInfo) -> bool,
+        captured: &BTreeSet<GroupId>,
+    ) -> Result<BTreeMap<u64, Vec<GroupId>>, String> {
+        let cluster = self.cluster().ok_or("this node is standalone")?;
+        self.await_current_metadata()?;
+        let (groups, has_placement) = {
+            let topology = self.topology();
+            let queues = topology.queues().filter(|queue| wanted(queue));
+            let groups: BTreeSet<GroupId> = queues.map(|queue| queue.group).collect();
+            (&groups - captured, topology.has_placement())
+        };
+        let mut plan: BTreeMap<u64, Vec<GroupId>> = BTreeMap::new();
+        for group in groups {
+            let node = match has_placement {
+                true => self.choose_holder(cluster, group, &plan)?,
+                false => cluster.id(),
+            };
+            plan.entry(node).or_default().push(group);
+        }
+        Ok(plan)
+    }
+
+    /// A voter whose replica is not paused. This node comes first, and then those in the `plan`, so
+    /// that the backup depends on few nodes.
+    fn choose_holder(
+        &self,
+        cluster: &ClusterNode,
+        group: GroupId,
+        plan: &BTreeMap<u64, Vec<GroupId>>,
+    ) -> Result<u64, String> {
+        if let Some(missing) = cluster.missing_voters(group) {
+            return Err(format!(
+                "group {group} has no majority, so its queues cannot be saved. Start {} first",
+                cluster.names_of(missing)
+            ));
+        }
+        let mut alarmed = self.alarms().pausable_peers();
+        alarmed.extend((self.alarms().memory() || self.alarms().disk()).then(|| cluster.id()));
+        let staying = self.topology().placed_group(group).cloned();
+        let stays = |id: u64| staying.as_ref().is_none_or(|g| g.voters().any(|v| v == id));
+        let rank = |id: &u64| {
+            let is_unfit = alarmed.contains(id) || !stays(*id);
+            (is_unfit, *id != cluster.id(), !plan.contains_key(id))
+        };
+        let reachable = &cluster.voters_of(group) & &cluster.up_nodes();
+        let best = reachable.into_iter().min_by_key(rank);
+        best.ok_or_else(|| format!("no node of group {group} is reachable"))
+    }
+
+    /// Starts to capture this node's replicas of `groups`.
+    ///
+    /// # Errors
+    /// Fails if this node lacks one of the replicas, or a group has no majority.
+    pub fn start_capture(&self, groups: &[GroupId]) -> Result<ReplicaCapture, String> {
+        let cluster = self.cluster().ok_or("this node is standalone")?;
+        let ids = BTreeSet::from_iter(groups.iter().copied());
+        let replicas = ids
+            .iter()
+            .map(|id| Ok(Arc::clone(&held(cluster, *id)?.group)));
+        let groups = replicas.collect::<Result<Vec<_>, String>>()?;
+        let capturing = self.extension::<Capturing>().clone();
+        let claimed = await_cluster(|| {
+            let mut busy = capturing.0.lock();
+            let is_free = busy.is_disjoint(&ids);
+            busy.extend(ids.iter().filter(|_| is_free));
+            is_free
+        });
+        claimed.map_err(|_| "another backup is still capturing the same queues")?;
+        let claim = Claim { groups, capturing };
+        let pin = self.bodies.pins().pin_all();
+        // A lagging replica would contribute messages that were acknowledged long ago.
+        self.catch_up(cluster, &claim)?;
+        claim.groups.iter().for_each(|group| group.start_capture());
+        Ok(ReplicaCapture { claim, pin })
+    }
+
+    /// Ends the captures, and returns the queues that `wanted` accepts.
+    ///
+    /// # Errors
+    /// Fails if a group has no majority, or a replica was replaced or deleted meanwhile.
+    pub fn finish_capture(
+        &self,
+        ReplicaCapture { claim, pin }: ReplicaCapture,
+        wanted: impl Fn(&QueueInfo) -> bool,
+    ) -> Result<Capture, String> {
+        let cluster = self.cluster().ok_or("this node is standalone")?;
+        self.catch_up(cluster, &claim)?;
+        let replicas = claim.groups.iter().map(|group| group.finish_capture());
+        let replicas: Option<Vec<Replica>> = replicas.collect();
+        let replicas = replicas.ok_or("this node is catching up with the cluster")?;
+        drop(claim);
+        self.await_current_metadata()?;
+        let capture = |(id, state)| {
+            let queue = self.topology().queue_by_id(QueueId(id)).cloned()?;
+            let is_stream = queue.kind == QueueType::Stream;
+            wanted(&queue).then(|| QueueCapture::of_state(id, state, is_stream))
+        };
+        let mut groups = Vec::new();
+        for replica in &replicas {
+            let mut queues: Vec<QueueCapture> = replica.queues().filter_map(capture).collect();
+            queues.sort_unstable_by_key(QueueCapture::id);
+            groups.push(queues);
+        }
+        Ok(Capture { groups, pin })
+    }
+
+    /// Waits until the claimed replicas have applied everything that is committed now.
+    ///
+    /// It sends a message for no queue through each group, which leaders of every release accept.
+    fn catch_up(&self, cluster: &ClusterNode, claim: &Claim) -> Result<(), String> {
+        let message = NewMessage {
+            exchange: &[],
+            routing_key: &[],
+            properties: &[0, 0],
+            body: &[],
+            persistent: false,
+            expiration_ms: None,
+            priority: 0,
+            time_ms: self.now_ms(),
+        };
+        let mut pending = Vec::new();
+        for group in &claim.groups {
+            let session = &held(cluster, group.id())?.session;
+            let mut entry = EntryBuilder::default();
+            entry.enqueue(&[], &message, false);
+            pending.push((group, session.submit(Some(entry), &[], None, None)));
+        }
+        let mut deleted = None;
+        await_cluster(|| {
+            pending.retain(|(group, number)| group.last_applied(cluster.session_id()) < *number);
+            deleted = pending
+                .iter()
+                .find_map(|(g, _)| held(cluster, g.id()).err());
+            pending.is_empty() || deleted.is_some()
+        })?;
+        deleted.map_or(Ok(()), Err)
+    }
+}
+
+/// A group of which this node has a replica, or is about to start one.
+fn held(cluster: &ClusterNode, group: GroupId) -> Result<&Mirrored, String> {
+    let is_holder = |node: Arc<Node>| {
+        let topology = node.topology();
+        let placed = topology.placed_group(group);
+        // A group that the local metadata lack is newer than they are.
+        placed.is_none_or(|placed| placed.replica(cluster.id()).is_some())
+    };
+    let mirrored = cluster.mirrored(group);
+    let mirrored = mirrored.filter(|_| cluster.node().is_some_and(is_holder));
+    mirrored.ok_or_else(|| format!("the replica of group {group} has moved to another node"))
+}

@@ -1,0 +1,208 @@
+//! Proposes what the planner decides. Every node keeps the timers, and the metadata leader acts.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use leveret_config::PlacementSettings;
+use leveret_topology::{PlacementChange, Topology};
+
+use super::planner::{Conditions, Move, Reason, next_move};
+use crate::Node;
+use crate::cluster::ClusterNode;
+
+/// How long a node gets no replica after an alarm ended a copy to it. The copy may have caused the
+/// alarm, and would cause it again.
+const FULL_BACKOFF: Duration = Duration::from_secs(300);
+/// How long a starting node delays its first clients until its settings are in the metadata.
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The mover's state between two calls of [`ClusterNode::move_replicas`].
+pub(crate) struct Mover {
+    settings: PlacementSettings,
+    /// Since when this process has seen each node marked down.
+    down_since: BTreeMap<u64, Instant>,
+    /// When an alarm last ended a copy to each node.
+    overflowed_at: BTreeMap<u64, Instant>,
+    /// The metadata index and the conditions of `planned`. An idle cluster is not planned again.
+    inputs: Option<(u64, Conditions)>,
+    planned: Option<Move>,
+    /// Since when the planner has had only optional moves.
+    optional_since: Option<Instant>,
+    /// The last proposals that were logged. Retries are not.
+    logged: Option<Move>,
+    logged_absent: Option<u64>,
+}
+
+impl Mover {
+    pub(crate) fn new(settings: PlacementSettings) -> Mover {
+        Mover {
+            settings,
+            down_since: BTreeMap::new(),
+            overflowed_at: BTreeMap::new(),
+            inputs: None,
+            planned: None,
+            optional_since: None,
+            logged: None,
+            logged_absent: None,
+        }
+    }
+
+    /// Updates the timers. Returns a node that is due to be marked absent.
+    fn overdue_node(&mut self, topology: &Topology, now: Instant) -> Option<u64> {
+        let limit = Duration::from_millis(self.settings.replace_after_ms?);
+        let down = topology.nodes().filter(|node| !node.up);
+        let since = |id: u64| (id, self.down_since.get(&id).copied().unwrap_or(now));
+        self.down_since = down.map(|node| since(node.id)).collect();
+        let is_overdue = |(node, since): &(&u64, &Instant)| {
+            now.duration_since(**since) >= limit && !topology.node_placement(**node).absent
+        };
+        self.down_since.iter().find(is_overdue).map(|(id, _)| *id)
+    }
+
+    /// The move that is due now. `index` is that of the last command that `topology` includes.
+    fn due_move(
+        &mut self,
+        topology: &Topology,
+        (index, mut conditions): (u64, Conditions),
+        now: Instant,
+    ) -> Option<Move> {
+        self.overflowed_at
+            .retain(|_, at| now.duration_since(*at) < FULL_BACKOFF);
+        conditions.full.extend(self.overflowed_at.keys());
+        let inputs = (index, conditions);
+        if self.inputs.as_ref() != Some(&inputs) {
+            self.planned = next_move(topology, &inputs.1);
+            let cancelled = self.planned.iter().find(|m| m.reason == Reason::Cancel);
+            if let Some(cancelled) = cancelled.filter(|m| inputs.1.full.contains(&m.node)) {
+                self.overflowed_at.insert(cancelled.node, now);
+            }
+            self.inputs = Some(inputs);
+        }
+        if !self.planned.iter().any(|m| m.reason.is_optional()) {
+            self.optional_since = None;
+            return self.planned.clone();
+        }
+        let waited = now.duration_since(*self.optional_since.get_or_insert(now));
+        let is_due = waited >= Duration::from_millis(self.settings.move_interval_ms);
+        self.planned.clone().filter(|_| is_due)
+    }
+}
+
+/// The change that records a node's settings, unless the table has them.
+fn description(topology: &Topology, node: u64, own: &PlacementSettings) -> Option<PlacementChange> {
+    let known = topology.node_placement(node);
+    let differs = *known.zone != *own.zone || known.default_replicas != own.default_replicas;
+    (differs && topology.has_placement()).then(|| PlacementChange::Describe {
+        node,
+        zone: own.zone.as_str().into(),
+        default_replicas: own.default_replicas,
+    })
+}
+
+impl ClusterNode {
+    /// Records this node's settings, so that they apply to its clients' first queues.
+    pub(crate) async fn describe_self(&self, node: &Node) {
+        let change = description(&node.topology(), self.id(), &node.config().placement());
+        if let Some(change) = change {
+            // `move_replicas` retries after a failure.
+            let _ = self.propose(&change.into(), DESCRIBE_TIMEOUT).await;
+        }
+    }
+
+    /// The planner's conditions as this node sees them.
+    pub(crate) fn placement_conditions(&self, node: &Node) -> Conditions {
+        let alarms = node.alarms();
+        let own = (self.id(), alarms.memory(), alarms.disk());
+        let all = alarms.others().into_iter().chain([own]);
+        let full = all.filter_map(|(id, memory, disk)| (memory || disk).then_some(id));
+        Conditions {
+            reachable: self.up_nodes(),
+            full: full.collect(),
+        }
+    }
+
+    /// Keeps this node's settings in the table and, on the metadata leader, proposes the next move.
+    pub(crate) fn move_replicas(&self, node: &Node, mover: &mut Mover) {
+        if !self.ready.load(Ordering::Acquire) || !node.topology().has_placement() {
+            return;
+        }
+        let now = Instant::now();
+        let (own, overdue) = {
+            let topology = node.topology();
+            let own = description(&topology, self.id(), &mover.settings);
+            (own, mover.overdue_node(&topology, now))
+        };
+        if let Some(own) = own {
+            self.report_placement(own);
+        }
+        if self.metadata_leader().is_none() || !self.has_metadata_lease(self.now_ms()) {
+            mover.optional_since = None;
+            return;
+        }
+        if let Some(id) = overdue {
+            self.report_placement(PlacementChange::MarkAbsent { node: id });
+        }
+        if let Some(id) = overdue.filter(|_| overdue != mover.logged_absent) {
+            tracing::warn!(
+                peer = %self.name_of(id),
+                "node has been down for cluster.replace_after; its replicas are rebuilt on other \
+                 nodes. Start it again, or remove it with forget_cluster_node"
+            );
+        }
+        mover.logged_absent = overdue;
+        if node.topology().placed_groups().next().is_none() {
+            return;
+        }
+        // The index is read first, so the metadata are at least as new.
+        let inputs = (node.latest_command(), self.placement_conditions(node));
+        let Some(due) = mover.due_move(&node.topology(), inputs, now) else {
+            return;
+        };
+        self.report_placement(due.change());
+        if mover.logged.as_ref() != Some(&due) {
+            tracing::info!(
+                group = due.group,
+                peer = %self.name_of(due.node),
+                reason = ?due.reason,
+                "moving a replica"
+            );
+            mover.logged = Some(due);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leveret_topology::{Command, NodeDown};
+
+    use super::*;
+    use crate::cluster::node_up;
+
+    #[test]
+    fn absence_counts_from_the_last_time_that_the_node_went_down() {
+        let mut settings = PlacementSettings::default();
+        settings.replace_after_ms = Some(60_000);
+        let (mut mover, mut topology) = (Mover::new(settings), Topology::new());
+        let (node, incarnation) = (2, 1);
+        let down = Command::NodeDown(NodeDown { node, incarnation });
+        let absent = Command::from(PlacementChange::MarkAbsent { node });
+        let idle = Command::set_cluster_version(4);
+        let start = Instant::now();
+        let steps = [
+            (0, node_up(2, 0), None),
+            (0, idle, None),
+            (1, down.clone(), None),
+            (50, node_up(2, 0), None),
+            (51, down.clone(), None),
+            (110, down.clone(), None),
+            (111, down, Some(2)),
+            (112, absent, None),
+        ];
+        for (index, (seconds, command, expected)) in (1..).zip(steps) {
+            topology.apply(index, &command).expect("applied");
+            let now = start + Duration::from_secs(seconds);
+            assert_eq!(mover.overdue_node(&topology, now), expected, "{seconds} s");
+        }
+    }
+}

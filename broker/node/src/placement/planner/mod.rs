@@ -1,0 +1,232 @@
+//! Decides which replica moves next. It is a pure function of the metadata and of [`Conditions`],
+//! so a new metadata leader continues where the last one stopped.
+//!
+//! A move is two changes: an addition, which leaves the group with a surplus, and then the removal
+//! of the group's worst member. Both use the same cost, and an optional move starts
+//! only if it lowers that cost, so moves come to an end.
+
+#[cfg(test)]
+mod tests;
+mod view;
+
+use std::collections::BTreeSet;
+
+use leveret_cluster::{GroupId, is_durable};
+use leveret_topology::{PlacementChange, ReplicaState, Topology};
+
+use self::view::{Group, Host, groups, hosts};
+
+/// What the planner needs to know beyond the metadata.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Conditions {
+    /// The nodes that the caller reaches, including itself.
+    pub reachable: BTreeSet<u64>,
+    /// The nodes that have no room for another replica.
+    pub full: BTreeSet<u64>,
+}
+
+/// Why a group's members change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Reason {
+    /// The node that is being added cannot finish its copy, or is not to keep it.
+    Cancel,
+    /// The group has more replicas than it is to have.
+    Surplus,
+    /// The node must give up its replica, and no other node can take it.
+    NoReplacement,
+    /// The group lacks a replica, or will once a node has given up its own.
+    Rebuild,
+    /// A policy or an operator names the node.
+    Named,
+    /// The move spreads the group over more zones.
+    Zones,
+    /// The move evens out the nodes' replica counts.
+    Balance,
+}
+
+impl Reason {
+    /// Whether the group already has all its replicas, so that the move may wait.
+    pub fn is_optional(self) -> bool {
+        matches!(self, Reason::Zones | Reason::Balance)
+    }
+}
+
+/// One change of a group's members.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Move {
+    /// The group's id.
+    pub group: GroupId,
+    /// The node that gets or loses a replica.
+    pub node: u64,
+    /// Why it does.
+    pub reason: Reason,
+    change: PlacementChange,
+}
+
+impl Move {
+    fn new(of: &Group, host: &Host, reason: Reason) -> Move {
+        let (group, revision, node) = (of.id, of.placed.revision, host.id);
+        let change = match reason {
+            Reason::Cancel | Reason::Surplus | Reason::NoReplacement => PlacementChange::Remove {
+                group,
+                revision,
+                node,
+            },
+            _ => PlacementChange::Add {
+                group,
+                revision,
+                node,
+            },
+        };
+        Move {
+            group,
+            node,
+            reason,
+            change,
+        }
+    }
+
+    /// The change to propose.
+    pub fn change(&self) -> PlacementChange {
+        self.change.clone()
+    }
+}
+
+/// The next change, or `None` if there is nothing to do until the inputs change.
+///
+/// A node receives one replica at a time, and the group with the fewest live replicas goes first.
+/// An optional move starts only when no other is in flight. A group without a majority neither
+/// moves nor holds up the others.
+pub fn next_move(topology: &Topology, conditions: &Conditions) -> Option<Move> {
+    let hosts = hosts(topology, conditions);
+    let all = groups(topology, &hosts);
+    if let Some(cancellation) = all.iter().find_map(cancellation) {
+        return Some(cancellation);
+    }
+    let available = all.iter().filter(|group| group.has_majority());
+    let (mut settled, moving): (Vec<&Group>, Vec<&Group>) =
+        available.partition(|group| group.placed.is_settled());
+    if let Some(removal) = settled.iter().copied().find_map(removal) {
+        return Some(removal);
+    }
+    let adding = moving.iter().flat_map(|g| g.hosts_in(ReplicaState::Adding));
+    let receiving: BTreeSet<u64> = adding.map(|host| host.id).collect();
+    settled.sort_by_key(|group| group.voters.iter().filter(|host| host.is_live).count());
+    let mut additions = settled.iter().copied().filter_map(addition);
+    let due = additions.find(|planned| !receiving.contains(&planned.node));
+    if due.is_some() || !moving.is_empty() {
+        return due;
+    }
+    let improvements = settled.iter().copied().filter_map(improvement);
+    let best = improvements.max_by_key(|(gain, _)| *gain);
+    best.map(|(_, best)| best)
+}
+
+/// The changes that recreate, empty, the groups whose majority has been forgotten while it is down.
+/// A durable group is included only if all its voters have been forgotten; otherwise it has a
+/// [`survivor`](super::survivor()).
+///
+/// Only an operator's command may propose these: a leaving node may merely be restarting.
+pub fn recreations(topology: &Topology, conditions: &Conditions) -> Vec<PlacementChange> {
+    let hosts = hosts(topology, conditions);
+    let is_given_up =
+        |group: &&Group| !is_durable(group.id) || group.voters.iter().all(|host| host.is_leaving());
+    let all = groups(topology, &hosts);
+    let given_up = all.iter().filter(is_given_up);
+    given_up.filter_map(recreation).collect()
+}
+
+/// Cancels an addition that cannot finish, which would block all other changes of its group.
+fn cancellation(group: &Group) -> Option<Move> {
+    let mut adding = group.hosts_in(ReplicaState::Adding);
+    let is_unwanted = |host: &Host| match group.needs_refuge() {
+        true => host.is_leaving(),
+        false => group.must_go(host),
+    };
+    let host = adding.find(|host| host.is_down || host.is_full || is_unwanted(host))?;
+    Some(Move::new(group, host, Reason::Cancel))
+}
+
+/// Recreates a group whose majority is leaving and down.
+fn recreation(group: &Group) -> Option<PlacementChange> {
+    let lost = group.voters.iter().filter(|h| h.is_leaving() && h.is_down);
+    if lost.count() * 2 < group.voters.len() {
+        return None;
+    }
+    let nodes: Vec<u64> = group.new_members().iter().map(|host| host.id).collect();
+    (!nodes.is_empty()).then_some(PlacementChange::Recreate {
+        group: group.id,
+        revision: group.placed.revision,
+        nodes,
+    })
+}
+
+/// Removes a settled group's worst member, if it is surplus or cannot be replaced.
+fn removal(group: &Group) -> Option<Move> {
+    let voters = group.voters.iter().copied();
+    let worst = voters.max_by_key(|host| {
+        (
+            group.must_go(host),
+            group.must_go(host) && !host.is_only_absent(),
+            !group.is_named(host),
+            host.is_leaving(),
+            !host.is_live,
+            group.cost(host, &group.voters),
+            host.total_load(),
+        )
+    })?;
+    let reason = if group.voters.len() > group.wanted() {
+        Reason::Surplus
+    } else {
+        // An absent node may return, and a live one can wait for a replacement that is away.
+        let waits = worst.is_only_absent() || (worst.is_live && group.awaits_a_node());
+        if !group.must_go(worst) || waits || group.candidates().next().is_some() {
+            return None;
+        }
+        Reason::NoReplacement
+    };
+    let rest = group.voters.iter().filter(|host| host.id != worst.id);
+    let keeps_majority = rest.filter(|host| host.is_live).count() * 2 >= group.voters.len();
+    keeps_majority.then(|| Move::new(group, worst, reason))
+}
+
+/// Adds a replica that a settled group must have.
+fn addition(group: &Group) -> Option<Move> {
+    if group.voters.len() > group.wanted() {
+        return None;
+    }
+    let mut staying = group.voters.clone();
+    staying.retain(|host| !group.must_go(host));
+    let best = group.best_of(group.candidates(), &staying);
+    let best = best.or_else(|| group.refuge())?;
+    match staying.len() < group.wanted() {
+        true => Some(Move::new(group, best, Reason::Rebuild)),
+        false if group.is_named(best) => Some(Move::new(group, best, Reason::Named)),
+        false => None,
+    }
+}
+
+/// The best optional move of a settled group, and by how much it lowers each part of the cost.
+fn improvement(group: &Group) -> Option<((isize, isize), Move)> {
+    let is_steady = |host: &&Host| host.is_live && !host.is_drained && !group.must_go(host);
+    if group.voters.len() != group.wanted() || !group.voters.iter().all(is_steady) {
+        return None;
+    }
+    let gain_of = |to: &Host| {
+        let mut members = group.voters.clone();
+        members.push(to);
+        let sources = group.voters.iter().filter(|host| !group.is_named(host));
+        let from = sources.map(|host| group.cost(host, &members)).max()?;
+        let to = group.cost(to, &members);
+        // The target's load does not include this replica yet.
+        Some((from.zone - to.zone, from.load - (to.load + 1)))
+    };
+    let gains = group.candidates().filter_map(|to| Some((gain_of(to)?, to)));
+    let (gain, to) = gains.max_by_key(|(gain, to)| (*gain, -to.total_load()))?;
+    let reason = match gain.0 {
+        0 => Reason::Balance,
+        _ => Reason::Zones,
+    };
+    (gain > (0, 0)).then(|| (gain, Move::new(group, to, reason)))
+}

@@ -1,0 +1,256 @@
+//! Starts and stops this node's replicas of placed groups as the group table changes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use futures_util::future::try_join_all;
+use leveret_cluster::raft::group::Role;
+use leveret_cluster::raft::node::NodeGroup;
+use leveret_cluster::raft::types::{MemberId, admission_of, generation_of, with_admission};
+use leveret_cluster::{GroupId, Recovered, RecoveredGroup};
+use leveret_topology::PlacementChange;
+use parking_lot::Mutex;
+
+use super::steps::{ReplicaStep, Running, replica_step};
+use crate::Node;
+use crate::cluster::{ClusterNode, Mirrored};
+use crate::metadata::replicated::QueueMachine;
+
+/// Retry interval for a report to the table.
+const REPORT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Pause after a replica failed to start.
+const START_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The work in flight on this node's placed replicas.
+#[derive(Default)]
+pub(crate) struct LocalReplicas {
+    /// Groups with a step in flight.
+    busy: Mutex<BTreeSet<GroupId>>,
+    /// The recent reports, kept to rate-limit retries.
+    reported: Mutex<Vec<(PlacementChange, Instant)>>,
+}
+
+impl ClusterNode {
+    /// Starts the placed replicas that recovery found. The metadata may be older than they are.
+    pub(crate) async fn resume_placed_groups(
+        self: &Arc<Self>,
+        node: &Arc<Node>,
+        recovered: &mut Recovered,
+    ) -> Result<(), String> {
+        let starts = recovered.placed_groups().into_iter().map(|group| {
+            let found = recovered.take_raft(group);
+            let logged = found.index.member().unwrap_or_default();
+            let own = self.own_member(group, generation_of(logged));
+            let member = with_admission(own, admission_of(logged));
+            self.run_replica(node, group, member, found)
+        });
+        try_join_all(starts.collect::<Vec<_>>()).await.map(drop)
+    }
+
+    /// Whether every replica that this node should have is running.
+    pub(crate) fn runs_all_replicas(&self, node: &Node) -> bool {
+        let runs = |mirrored: &Mirrored| mirrored.raft.get().is_some();
+        let topology = node.topology();
+        let mut held = topology.placed_groups();
+        self.groups().iter().all(runs)
+            && (self.ready.load(Ordering::Acquire) || !topology.has_placement())
+            && held.all(|(group, placed)| {
+                placed.replica(self.id()).is_none() || self.mirrored(group).is_some_and(runs)
+            })
+    }
+
+    /// Whether this node's metadata have caught up, and say that it is not in a placed group.
+    pub(crate) fn is_outside(&self, group: GroupId) -> bool {
+        let is_ready = self.ready.load(Ordering::Acquire);
+        let node = self.node().filter(|_| is_ready);
+        node.is_some_and(|node| !node.topology().holders_of(group).contains(&self.id()))
+    }
+
+    /// Takes the next step for each of this node's placed replicas.
+    pub(crate) fn follow_placement(self: &Arc<Self>) {
+        let Some(node) = self.node() else { return };
+        // Read before the metadata, which have caught up once it is set.
+        let is_ready = self.ready.load(Ordering::Acquire);
+        // Held throughout, so that no step ends between the look at a replica and the next step.
+        let mut busy = self.replicas.busy.lock();
+        let topology = node.topology();
+        for (group, _) in topology.placed_groups() {
+            // This also gives the node a session with each group that it is not in.
+            let Some(mirrored) = self.mirrored(group).filter(|_| !busy.contains(&group)) else {
+                continue;
+            };
+            let running = mirrored.raft.get().map(|raft| Running {
+                member: raft.member(),
+                is_new: matches!(raft.role(), Role::NoLeader { term: 0 }),
+            });
+            let epoch = self.generations.epoch();
+            let step = replica_step(&topology, group, self.id(), epoch, running);
+            let Some(step) = step.filter(|_| is_ready && !self.is_stopping()) else {
+                continue;
+            };
+            if matches!(step, ReplicaStep::Recover { .. }) && !self.require_recovery() {
+                continue;
+            }
+            busy.insert(group);
+            let (this, node) = (Arc::clone(self), Arc::clone(&node));
+            tokio::spawn(async move {
+                let is_next_due = this.take_replica_step(&node, group, step).await;
+                this.replicas.busy.lock().remove(&group);
+                if is_next_due {
+                    this.membership.changed();
+                }
+            });
+        }
+    }
+
+    /// Returns whether the next step is due at once.
+    async fn take_replica_step(
+        self: &Arc<Self>,
+        node: &Arc<Node>,
+        group: GroupId,
+        step: ReplicaStep,
+    ) -> bool {
+        let Some(mirrored) = self.mirrored(group) else {
+            return false;
+        };
+        match step {
+            ReplicaStep::Start { member, initial } | ReplicaStep::Recover { member, initial } => {
+                if let Err(error) = self.create_replica(node, group, member, initial).await {
+                    tracing::warn!(
+                        group,
+                        error,
+                        "cannot create this node's replica of a group; retrying. The group has one \
+                         replica less meanwhile. Check the free disk space"
+                    );
+                    tokio::time::sleep(START_RETRY_INTERVAL).await;
+                }
+                true
+            }
+            ReplicaStep::Stop => {
+                if let Err(reason) = self.delete_replica(node, mirrored).await {
+                    node.stop().request(&format!("group {group}: {reason}"));
+                }
+                true
+            }
+            ReplicaStep::Inherit(member) => {
+                if let Err(reason) = self.inherit_replica(node, mirrored, member).await {
+                    node.stop().request(&format!("group {group}: {reason}"));
+                }
+                true
+            }
+            ReplicaStep::Report(change) => {
+                self.report_placement(change);
+                false
+            }
+            ReplicaStep::Elect => {
+                if let Some(raft) = mirrored.raft.get() {
+                    raft.start_first_election().await;
+                }
+                false
+            }
+        }
+    }
+
+    /// Proposes a report to the table, unless the same one was just proposed.
+    pub(crate) fn report_placement(&self, change: PlacementChange) {
+        let mut reported = self.replicas.reported.lock();
+        reported.retain(|(_, at)| at.elapsed() < REPORT_RETRY_INTERVAL);
+        if reported.iter().all(|(earlier, _)| *earlier != change) {
+            reported.push((change.clone(), Instant::now()));
+            drop(reported);
+            self.proposals()
+                .propose_once(&change.into(), Box::new(|_| ()));
+        }
+    }
+
+    async fn create_replica(
+        self: &Arc<Self>,
+        node: &Arc<Node>,
+        group: GroupId,
+        member: MemberId,
+        initial: BTreeSet<MemberId>,
+    ) -> Result<(), String> {
+        let _no_reclaim = self.generations.hold_reclaim();
+        let seeded = node.store().seed_group(group, initial);
+        let seeded = seeded.map_err(|error| error.to_string())?;
+        let started = self.run_replica(node, group, member, seeded).await;
+        match &started {
+            Ok(()) => tracing::info!(group, "created this node's replica of a group"),
+            // Reclaim would not keep the records that a leftover checkpoint needs.
+            Err(_) => remove_files(node, group).await?,
+        }
+        started
+    }
+
+    async fn inherit_replica(
+        self: &Arc<Self>,
+        node: &Arc<Node>,
+        mirrored: &Mirrored,
+        member: MemberId,
+    ) -> Result<(), String> {
+        let _no_reclaim = self.generations.hold_reclaim();
+        let Some(old) = self.stop_group(mirrored).await? else {
+            return Ok(());
+        };
+        let (group, generation) = (old.group(), generation_of(old.member()));
+        mirrored.group.recreate(generation);
+        let (store, now_ms) = (Arc::clone(node.store()), node.now_ms());
+        let replica = Arc::clone(&mirrored.group);
+        let mut machine = QueueMachine::new(replica, Box::new(move || now_ms), generation);
+        let inherit = move || store.inherit_group(old.log(), &mut machine, member);
+        let inherited = tokio::task::spawn_blocking(inherit).await;
+        let inherited = inherited.map_err(|error| error.to_string())?;
+        let inherited = inherited.map_err(|e| format!("cannot continue from this replica: {e}"))?;
+        self.run_replica(node, group, member, inherited).await
+    }
+
+    async fn run_replica(
+        self: &Arc<Self>,
+        node: &Arc<Node>,
+        group: GroupId,
+        member: MemberId,
+        recovered: RecoveredGroup,
+    ) -> Result<(), String> {
+        let mirrored = self.mirrored(group).ok_or("no such group")?;
+        let (network, service) = self.generations.network()?;
+        self.run_group(node, mirrored, member, recovered, network, service)
+            .await?;
+        if let Some(raft) = mirrored.raft.get() {
+            tokio::spawn(Arc::clone(self).follow_placed_role(raft));
+        }
+        Ok(())
+    }
+
+    /// Follows this node's role for as long as a placed replica runs.
+    async fn follow_placed_role(self: Arc<Self>, raft: Arc<NodeGroup>) {
+        let Some(mirrored) = self.mirrored(raft.group()) else {
+            return;
+        };
+        while mirrored.raft.is(&raft) && !self.is_stopping() {
+            self.follow_role_of(mirrored, &raft).await;
+        }
+    }
+
+    async fn delete_replica(&self, node: &Arc<Node>, mirrored: &Mirrored) -> Result<(), String> {
+        let group = mirrored.group.id();
+        let _no_reclaim = self.generations.hold_reclaim();
+        if self.stop_group(mirrored).await?.is_none() {
+            return Ok(());
+        }
+        remove_files(node, group).await?;
+        // The messages stay live until no checkpoint refers to them.
+        mirrored.group.recreate(0);
+        mirrored.not_led_by(self.id());
+        tracing::info!(group, "deleted this node's replica of a group");
+        Ok(())
+    }
+}
+
+async fn remove_files(node: &Arc<Node>, group: GroupId) -> Result<(), String> {
+    let store = Arc::clone(node.store());
+    let removed = tokio::task::spawn_blocking(move || store.remove_placed_group(group)).await;
+    let removed = removed.map_err(|error| error.to_string())?;
+    removed.map_err(|error| format!("cannot delete the replica's checkpoint: {error}"))
+}

@@ -1,0 +1,285 @@
+//! Pure functions that derive from the group table what a placed group's holders and its leader do
+//! next. The node and the simulation both use them.
+
+use std::collections::BTreeSet;
+
+use leveret_cluster::raft::reconcile::Wanted;
+use leveret_cluster::raft::types::{MemberId, admission_of, member_of, node_of, with_admission};
+use leveret_cluster::{GroupId, is_durable};
+use leveret_topology::{
+    Command, FormGroup, InitialMember, PlacedGroup, PlacementChange, ReplicaState, Topology,
+};
+
+use crate::membership::generations::{generation, member};
+
+/// A replica that runs on a node.
+#[derive(Clone, Copy, Debug)]
+pub struct Running {
+    /// Its member id.
+    pub member: MemberId,
+    /// It has seen no term yet.
+    pub is_new: bool,
+}
+
+/// What a node does next about its replica of a placed group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReplicaStep {
+    /// Start a replica without data. Only metadata that have caught up may cause this.
+    Start {
+        /// Its member id.
+        member: MemberId,
+        /// The membership that its log begins with; empty unless it is an initial member.
+        initial: BTreeSet<MemberId>,
+    },
+    /// Like `Start`, but the node had this replica and lost it, so it must be recovering first.
+    Recover {
+        /// Its member id.
+        member: MemberId,
+        /// As for `Start`.
+        initial: BTreeSet<MemberId>,
+    },
+    /// Make the running replica this member, the only voter of the next generation.
+    Inherit(MemberId),
+    /// Stop the replica and delete it.
+    Stop,
+    /// Propose this change.
+    Report(PlacementChange),
+    /// Start the group's first election.
+    Elect,
+}
+
+/// A member id in a placed group's current generation.
+fn placed_member(topology: &Topology, group: GroupId, of: &InitialMember) -> MemberId {
+    let epoch = if is_durable(group) { 0 } else { of.epoch };
+    let member = member_of(generation(topology, group), of.node, epoch);
+    with_admission(member, of.admission)
+}
+
+/// The next step of `node`, whose log epoch is `epoch`, in a placed group.
+pub fn replica_step(
+    topology: &Topology,
+    group: GroupId,
+    node: u64,
+    epoch: u16,
+    running: Option<Running>,
+) -> Option<ReplicaStep> {
+    let placed = topology.placed_group(group)?;
+    let replica = placed.replicas.get(&node)?;
+    let (admission, is_removed) = (replica.admission, replica.state == ReplicaState::Removed);
+    let own = InitialMember {
+        node,
+        admission,
+        epoch,
+    };
+    let member = placed_member(topology, group, &own);
+    let initial = || {
+        let members = placed.initial.iter();
+        members.map(|initial| placed_member(topology, group, initial))
+    };
+    let Some(running) = running else {
+        let is_initial = initial().any(|initial| initial == member);
+        let initial = initial().filter(|_| is_initial).collect();
+        return match replica.started {
+            _ if is_removed => None,
+            true => Some(ReplicaStep::Recover { member, initial }),
+            false => Some(ReplicaStep::Start { member, initial }),
+        };
+    };
+    if admission_of(running.member) > admission {
+        // The metadata are older than the replica.
+        return None;
+    }
+    let inherits = placed.is_inherited && initial().next() == Some(member) && !is_removed;
+    if inherits && admission_of(running.member) + 1 == admission {
+        return Some(ReplicaStep::Inherit(member));
+    }
+    if admission_of(running.member) < admission || is_removed {
+        return Some(ReplicaStep::Stop);
+    }
+    if !replica.started {
+        return Some(ReplicaStep::Report(PlacementChange::Started {
+            group,
+            node,
+            admission,
+        }));
+    }
+    let has_started = |of: &&InitialMember| placed.replica(of.node).is_some_and(|r| r.started);
+    let elects = running.is_new
+        && initial().next() == Some(running.member)
+        && placed.initial.iter().filter(has_started).count() * 2 > placed.initial.len();
+    elects.then_some(ReplicaStep::Elect)
+}
+
+/// The target membership of a placed group whose current members are `present`.
+pub(crate) fn placed_target(
+    topology: &Topology,
+    (group, placed): (GroupId, &PlacedGroup),
+    present: impl Iterator<Item = MemberId>,
+) -> Wanted {
+    let member_of = |node: u64| Some(member(topology, group, topology.node(node)?));
+    let goes = |id: &MemberId| {
+        let node = node_of(*id);
+        let leaves = placed.replicas.get(&node).is_some_and(|replica| {
+            replica.admission >= admission_of(*id)
+                && matches!(
+                    replica.state,
+                    ReplicaState::Removing | ReplicaState::Removed
+                )
+        });
+        leaves || topology.forgotten_node(node).is_some() || member_of(node) > Some(*id)
+    };
+    Wanted {
+        voters: placed.targets().filter_map(member_of).collect(),
+        gone: present.filter(goes).collect(),
+    }
+}
+
+/// The change that a placed group's leader proposes once the group has its target membership. The
+/// leader must hold its leader lease, or another leader may have changed the members since.
+pub fn settlement(topology: &Topology, group: GroupId) -> Option<PlacementChange> {
+    let placed = topology.placed_group(group).filter(|g| !g.is_settled())?;
+    let revision = placed.revision;
+    Some(PlacementChange::Settle { group, revision })
+}
+
+/// The command that recreates a base group or a placed group as `form` says.
+pub fn recreation(topology: &Topology, form: FormGroup) -> Command {
+    let Some(placed) = topology.placed_group(form.group) else {
+        return Command::FormGroup(form);
+    };
+    let mut nodes: Vec<u64> = form.members.iter().copied().map(node_of).collect();
+    if nodes.is_empty() {
+        // All holders are leaving. The mover adds the other replicas.
+        let running = topology.eligible_nodes().find(|node| node.up);
+        nodes.extend(running.map(|node| node.id));
+    }
+    nodes.sort_by_key(|node| !topology.node(*node).is_some_and(|node| node.up));
+    Command::from(PlacementChange::Recreate {
+        group: form.group,
+        revision: placed.revision,
+        nodes,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use leveret_topology::{DeclareQueue, DefaultContent, PLACED_DURABLE};
+
+    use super::*;
+    use crate::cluster::node_up as up;
+    use crate::membership::target_members;
+
+    const GROUP: GroupId = PLACED_DURABLE.start;
+
+    /// Four nodes, and one placed group on the first three.
+    struct Cluster(Topology, u64);
+
+    impl Cluster {
+        fn new() -> Cluster {
+            let mut cluster = Cluster(Topology::new(), 0);
+            (1..=4).for_each(|node| cluster.apply(up(node, 0)));
+            cluster.apply(Command::set_cluster_version(4));
+            for command in DefaultContent::default().commands([1, 2, 3, 4]) {
+                cluster.apply(command);
+            }
+            let mut declare = DeclareQueue::new("/", "q");
+            declare.durable = true;
+            declare.arguments.insert("x-queue-type", "quorum");
+            declare.arguments.insert("x-quorum-initial-group-size", 3);
+            cluster.apply(Command::DeclareQueue(declare));
+            cluster
+        }
+
+        fn apply(&mut self, command: impl Into<Command>) {
+            self.1 += 1;
+            self.0.apply(self.1, &command.into()).expect("applied");
+        }
+
+        fn change(&mut self, node: u64, adds: bool) {
+            let (group, revision) = (GROUP, self.0.placed_group(GROUP).expect("placed").revision);
+            self.apply(match adds {
+                true => PlacementChange::Add {
+                    group,
+                    revision,
+                    node,
+                },
+                false => PlacementChange::Remove {
+                    group,
+                    revision,
+                    node,
+                },
+            });
+        }
+
+        fn settle(&mut self) {
+            self.apply(settlement(&self.0, GROUP).expect("unsettled"));
+        }
+
+        fn step(&self, node: u64, admission: Option<u16>) -> Option<ReplicaStep> {
+            let running = admission.map(|admission| Running {
+                member: id(node, admission),
+                is_new: true,
+            });
+            replica_step(&self.0, GROUP, node, 0, running)
+        }
+
+        fn report(&mut self, node: u64) {
+            let Some(ReplicaStep::Report(started)) = self.step(node, Some(1)) else {
+                panic!("node {node} reports nothing");
+            };
+            self.apply(started);
+        }
+    }
+
+    fn id(node: u64, admission: u16) -> MemberId {
+        with_admission(member_of(0, node, 0), admission)
+    }
+
+    #[test]
+    fn first_member_elects_once_a_majority_has_started() {
+        let mut cluster = Cluster::new();
+        let (member, initial) = (id(1, 1), [id(1, 1), id(2, 1), id(3, 1)].into());
+        let start = ReplicaStep::Start { member, initial };
+        assert_eq!(cluster.step(1, None), Some(start));
+        assert_eq!(cluster.step(4, None), None);
+        cluster.report(1);
+        assert_eq!(cluster.step(1, Some(1)), None);
+        cluster.report(3);
+        assert_eq!(cluster.step(1, Some(1)), Some(ReplicaStep::Elect));
+        assert_eq!(cluster.step(3, Some(1)), None);
+    }
+
+    #[test]
+    fn replica_that_had_started_and_is_missing_recovers() {
+        let mut cluster = Cluster::new();
+        cluster.report(2);
+        let step = cluster.step(2, None);
+        assert!(
+            matches!(step, Some(ReplicaStep::Recover { .. })),
+            "{step:?}"
+        );
+    }
+
+    #[test]
+    fn replica_is_deleted_only_after_its_removal_has_settled() {
+        let mut cluster = Cluster::new();
+        cluster.report(3);
+        cluster.change(3, false);
+        let present = [id(1, 1), id(2, 1), id(3, 1)];
+        let wanted = target_members(&cluster.0, GROUP, present.into_iter());
+        assert_eq!(wanted.gone, [id(3, 1)].into());
+        assert_eq!(cluster.step(3, Some(1)), None);
+        cluster.settle();
+        assert_eq!(cluster.step(3, Some(1)), Some(ReplicaStep::Stop));
+        // A later admission, which these metadata lack, is left alone.
+        assert_eq!(cluster.step(3, Some(2)), None);
+        let later = target_members(&cluster.0, GROUP, [id(3, 2)].into_iter());
+        assert!(later.gone.is_empty());
+
+        cluster.change(3, true);
+        assert_eq!(cluster.step(3, Some(1)), Some(ReplicaStep::Stop));
+        let (member, initial) = (id(3, 2), BTreeSet::new());
+        let start = ReplicaStep::Start { member, initial };
+        assert_eq!(cluster.step(3, None), Some(start));
+    }
+}

@@ -1,0 +1,331 @@
+//! The commands that change the group table.
+//!
+//! [`Command`] is a closed list, so a change travels as the value of a reserved global parameter,
+//! which is not stored.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::{ADMISSIONS_MAX, PlacedGroup, PlacedReplica, ReplicaState};
+use crate::command::{Command, FormGroup, SetGlobalParameter};
+use crate::model::{Name, NodeState};
+use crate::outcome::Outcome;
+use crate::refusal::Refusal;
+use crate::state::Topology;
+
+/// The name of the global parameter.
+pub(crate) const PARAMETER: &str = "internal_placement";
+
+/// A change of the group table. One that names a `revision` is refused unless the group still has
+/// it, so a late or repeated proposal does nothing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum PlacementChange {
+    /// Records a node's configuration.
+    Describe {
+        /// The node's id.
+        node: u64,
+        /// Its zone, or the empty name.
+        zone: Name,
+        /// Its default replica count.
+        default_replicas: Option<u8>,
+    },
+    /// Sets whether a node is to hold no placed replica.
+    Vacate {
+        /// The node's id.
+        node: u64,
+        /// The new value.
+        vacated: bool,
+    },
+    /// Marks a node that is down as absent, until it announces itself again.
+    MarkAbsent {
+        /// The node's id.
+        node: u64,
+    },
+    /// Asks for a replica of a group on a node. See [`MemberRules`](super::MemberRules).
+    Pin {
+        /// The group's id.
+        group: u32,
+        /// The node's id.
+        node: u64,
+    },
+    /// Asks that a node hold no replica of a group. See [`MemberRules`](super::MemberRules).
+    Exclude {
+        /// The group's id.
+        group: u32,
+        /// The node's id.
+        node: u64,
+    },
+    /// Adds a member of the cluster to a group, under a new admission.
+    Add {
+        /// The group's id.
+        group: u32,
+        /// The group's revision.
+        revision: u64,
+        /// The node's id.
+        node: u64,
+    },
+    /// Removes a node from a group, or cancels its addition. It cannot be undone.
+    Remove {
+        /// The group's id.
+        group: u32,
+        /// The group's revision.
+        revision: u64,
+        /// The node's id.
+        node: u64,
+    },
+    /// The group's leader reports that its committed members are the group's targets.
+    Settle {
+        /// The group's id.
+        group: u32,
+        /// The group's revision.
+        revision: u64,
+    },
+    /// A node reports that its replica has a durable log.
+    Started {
+        /// The group's id.
+        group: u32,
+        /// The node's id.
+        node: u64,
+        /// The admission that the log belongs to.
+        admission: u16,
+    },
+    /// Starts the group's next generation, empty, on `nodes`. Its messages are lost.
+    Recreate {
+        /// The group's id.
+        group: u32,
+        /// The group's revision.
+        revision: u64,
+        /// The new voters, the first leader first.
+        nodes: Vec<u64>,
+    },
+    /// Starts the group's next generation on one of its holders, with all that is in its log.
+    Inherit {
+        /// The group's id.
+        group: u32,
+        /// The group's revision.
+        revision: u64,
+        /// The holder's id.
+        node: u64,
+    },
+}
+
+impl From<PlacementChange> for Command {
+    fn from(change: PlacementChange) -> Command {
+        Command::SetGlobalParameter(SetGlobalParameter {
+            name: PARAMETER.into(),
+            // The type has no map, and no serializer that fails.
+            value: serde_json::to_value(change).unwrap_or_default(),
+        })
+    }
+}
+
+impl Command {
+    /// Whether this command carries a [`PlacementChange`].
+    pub fn is_placement_change(&self) -> bool {
+        matches!(self, Command::SetGlobalParameter(set) if set.name == PARAMETER)
+    }
+}
+
+impl Topology {
+    pub(crate) fn apply_placement_change(
+        &mut self,
+        index: u64,
+        set: &SetGlobalParameter,
+    ) -> Result<Outcome, Refusal> {
+        let change = PlacementChange::deserialize(&set.value)
+            .map_err(|error| Refusal::precondition(format!("not a placement change: {error}")))?;
+        match change {
+            PlacementChange::Describe {
+                node,
+                zone,
+                default_replicas,
+            } => {
+                self.check_known(node)?;
+                let settings = self.table.nodes.entry(node).or_default();
+                (settings.zone, settings.default_replicas) = (zone, default_replicas);
+            }
+            PlacementChange::Vacate { node, vacated } => {
+                self.check_known(node)?;
+                if vacated && self.eligible_nodes().all(|other| other.id == node) {
+                    return Err(Refusal::precondition("no other node can hold replicas"));
+                }
+                self.table.set_vacated(node, vacated);
+            }
+            PlacementChange::MarkAbsent { node } => {
+                if self.node(node).is_none_or(|node| node.up) {
+                    return Err(Refusal::precondition(format!("node {node} is not down")));
+                }
+                self.table.nodes.entry(node).or_default().absent = true;
+            }
+            PlacementChange::Pin { group, node } => {
+                self.check_known(node)?;
+                self.placed_mut(group)?.pin(node);
+            }
+            PlacementChange::Exclude { group, node } => {
+                self.check_known(node)?;
+                self.placed_mut(group)?.exclude(node);
+            }
+            PlacementChange::Started {
+                group,
+                node,
+                admission,
+            } => {
+                if let Some(replica) = self.placed_mut(group)?.replicas.get_mut(&node) {
+                    replica.started |= replica.admission == admission;
+                }
+            }
+            PlacementChange::Add {
+                group,
+                revision,
+                node,
+            } => self.revise(index, (group, revision), |topology, placed| {
+                topology.add_replica(placed, node)
+            })?,
+            PlacementChange::Remove {
+                group,
+                revision,
+                node,
+            } => self.revise(index, (group, revision), |_, placed| placed.remove(node))?,
+            PlacementChange::Settle { group, revision } => {
+                self.revise(index, (group, revision), |_, placed| {
+                    placed.settle();
+                    Ok(())
+                })?;
+            }
+            PlacementChange::Recreate {
+                group,
+                revision,
+                nodes,
+            } => {
+                self.revise(index, (group, revision), |topology, placed| {
+                    topology.recreate(placed, &nodes)
+                })?;
+                self.raise_generation(index, group, nodes)?;
+            }
+            PlacementChange::Inherit {
+                group,
+                revision,
+                node,
+            } => {
+                self.revise(index, (group, revision), |topology, placed| {
+                    let is_holder = placed.replica(node).is_some();
+                    topology.recreate(placed, &[node])?;
+                    placed.is_inherited = is_holder;
+                    Ok(())
+                })?;
+                self.raise_generation(index, group, vec![node])?;
+            }
+        }
+        Ok(Outcome {
+            changed: true,
+            ..Outcome::default()
+        })
+    }
+
+    fn raise_generation(&mut self, index: u64, group: u32, nodes: Vec<u64>) -> Result<(), Refusal> {
+        let form = FormGroup {
+            group,
+            generation: self.formed(group).map_or(0, |f| f.generation) + 1,
+            members: nodes,
+        };
+        self.apply_form_group(index, &form).map(drop)
+    }
+
+    fn check_known(&self, node: u64) -> Result<(), Refusal> {
+        match self.nodes.contains_key(&node) {
+            true => Ok(()),
+            false => Err(Refusal::precondition(format!("node {node} is no member"))),
+        }
+    }
+
+    fn placed_mut(&mut self, group: u32) -> Result<&mut PlacedGroup, Refusal> {
+        let placed = self.table.groups.get_mut(&group);
+        placed.ok_or_else(|| Refusal::precondition(format!("group {group} is not a placed group")))
+    }
+
+    /// Changes a copy of a group that has `revision`, and stores it unless `change` refuses.
+    fn revise(
+        &mut self,
+        index: u64,
+        (group, revision): (u32, u64),
+        change: impl FnOnce(&Topology, &mut PlacedGroup) -> Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
+        let mut placed = self.placed_mut(group)?.clone();
+        if placed.revision != revision {
+            return Err(Refusal::precondition(format!(
+                "the members of group {group} have changed meanwhile"
+            )));
+        }
+        change(self, &mut placed)?;
+        placed.revision = index;
+        self.table.groups.insert(group, placed);
+        Ok(())
+    }
+
+    /// The next admission of a node that may be added to a group.
+    fn next_admission(&self, placed: &PlacedGroup, node: u64) -> Result<u16, Refusal> {
+        let Some(info) = self.node(node).filter(|n| n.state == NodeState::Member) else {
+            return Err(Refusal::precondition(format!(
+                "node {node} is not a full member of the cluster"
+            )));
+        };
+        match placed.replicas.get(&node).map_or(0, |r| r.admission) {
+            last if last < ADMISSIONS_MAX => Ok(last + 1),
+            _ => Err(Refusal::precondition(format!(
+                "{} was added to this group {ADMISSIONS_MAX} times, which is the limit",
+                info.name
+            ))),
+        }
+    }
+
+    fn add_replica(&self, placed: &mut PlacedGroup, node: u64) -> Result<(), Refusal> {
+        if placed.replica(node).is_some() {
+            return Err(Refusal::precondition("the node has a replica already"));
+        }
+        let replica = PlacedReplica {
+            admission: self.next_admission(placed, node)?,
+            state: ReplicaState::Adding,
+            started: false,
+        };
+        placed.replicas.insert(node, replica);
+        Ok(())
+    }
+
+    fn recreate(&self, placed: &mut PlacedGroup, nodes: &[u64]) -> Result<(), Refusal> {
+        if nodes.is_empty() || nodes.iter().collect::<BTreeSet<_>>().len() < nodes.len() {
+            return Err(Refusal::precondition("a group needs distinct nodes"));
+        }
+        for node in nodes {
+            self.next_admission(placed, *node)?;
+        }
+        self.begin_generation(placed, nodes);
+        Ok(())
+    }
+}
+
+impl PlacedGroup {
+    fn remove(&mut self, node: u64) -> Result<(), Refusal> {
+        if self.voters().all(|voter| voter == node) {
+            return Err(Refusal::precondition("the node has the only replica"));
+        }
+        match self.replicas.get_mut(&node) {
+            Some(replica) if replica.state != ReplicaState::Removed => {
+                replica.state = ReplicaState::Removing;
+                Ok(())
+            }
+            _ => Err(Refusal::precondition("the node has no replica")),
+        }
+    }
+
+    fn settle(&mut self) {
+        for replica in self.replicas.values_mut() {
+            replica.state = match replica.state {
+                ReplicaState::Adding | ReplicaState::Voter => ReplicaState::Voter,
+                ReplicaState::Removing | ReplicaState::Removed => ReplicaState::Removed,
+            };
+        }
+    }
+}

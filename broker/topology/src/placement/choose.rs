@@ -1,0 +1,180 @@
+//! Picks or creates the placed group of a new queue.
+//!
+//! This runs in the state machine, so its results must be the same in all releases that can share
+//! a cluster.
+
+use std::collections::BTreeMap;
+
+use super::{
+    InitialMember, MemberRules, PLACED_DURABLE, PLACED_TRANSIENT, PlacedGroup, PlacedReplica,
+    ReplicaClass, ReplicaState,
+};
+use crate::command::DeclareQueue;
+use crate::model::NodeInfo;
+use crate::state::Topology;
+
+/// The least number of groups that a class without named nodes grows to.
+const GROUPS_MIN: usize = 8;
+
+impl Topology {
+    /// The number of groups, for each durability, over which a class spreads its queues.
+    pub fn groups_wanted(&self, class: &ReplicaClass) -> usize {
+        match class.nodes.len() {
+            0 => GROUPS_MIN.max(2 * self.eligible_nodes().count()),
+            named => named,
+        }
+    }
+
+    /// The class that a declared queue would have; `None` if it would be in a base group.
+    pub fn declared_class(&self, declare: &DeclareQueue) -> Option<ReplicaClass> {
+        let vhost = self
+            .vhost(&declare.vhost)
+            .filter(|_| self.has_placement())?;
+        let policies = vhost.queue_policies(&declare.name, vhost.declared_type(declare));
+        let settings = policies.queue_settings(&declare.arguments);
+        self.replica_class(&declare.arguments, settings.ha_mode.as_ref())
+    }
+
+    /// The groups of a class and durability.
+    pub fn groups_of<'a>(
+        &'a self,
+        class: &'a ReplicaClass,
+        durable: bool,
+    ) -> impl Iterator<Item = (u32, &'a PlacedGroup)> {
+        let ids = if durable {
+            PLACED_DURABLE
+        } else {
+            PLACED_TRANSIENT
+        };
+        let groups = self.table.groups.range(ids);
+        groups.filter_map(move |(id, group)| (group.class == *class).then_some((*id, group)))
+    }
+
+    /// Whether a majority of `nodes` is not marked down.
+    fn are_most_up(&self, nodes: impl Iterator<Item = u64>) -> bool {
+        let is_up = |node| self.nodes.get(&node).is_some_and(|node| node.up);
+        nodes
+            .map(|node| if is_up(node) { 1 } else { -1 })
+            .sum::<i32>()
+            > 0
+    }
+
+    /// The group for the new queue that the command at `index` declares, unless the command's own
+    /// choice stands. A proposer that prefers a placed group names it as `placement.mirrored`, and
+    /// a base group as `placement.local`.
+    pub(crate) fn place_queue(&mut self, index: u64, declare: &DeclareQueue) -> Option<u32> {
+        let preferred = self.placed_group(declare.placement.mirrored);
+        let base = preferred.map(|_| declare.placement.local);
+        self.choose_placed_group(index, declare).or(base)
+    }
+
+    /// The placed group for a new queue. `None` if the queue is for every node, or if its class has
+    /// no group and all ids are used.
+    ///
+    /// A class gets another group once all that it has contain a queue, up to
+    /// [`Topology::groups_wanted`], or if none of them has a majority. Otherwise the queue goes to
+    /// the group that the proposer named, or to the one with the fewest queues.
+    fn choose_placed_group(&mut self, index: u64, declare: &DeclareQueue) -> Option<u32> {
+        let class = self.declared_class(declare)?;
+        let durable = declare.durable && declare.exclusive_owner.is_none();
+        let groups = || {
+            let all = self.groups_of(&class, durable);
+            all.filter(|(_, group)| !group.is_reduced())
+        };
+        let available = || groups().filter(|(_, group)| self.are_most_up(group.voters()));
+        let is_complete = groups().count() >= self.groups_wanted(&class);
+        let preferred = declare.placement.mirrored;
+        if is_complete && available().any(|(id, _)| id == preferred) {
+            return Some(preferred);
+        }
+        let by_queues = |id: &u32| self.queues_in(*id);
+        let emptiest = available().map(|(id, _)| id).min_by_key(by_queues);
+        if emptiest.is_some_and(|id| is_complete || self.queues_in(id) == 0) {
+            return emptiest;
+        }
+        let existing = emptiest.or_else(|| groups().map(|(id, _)| id).min_by_key(by_queues));
+        let nodes = self.initial_nodes(&class, durable);
+        let ids = if durable {
+            PLACED_DURABLE
+        } else {
+            PLACED_TRANSIENT
+        };
+        let last = self.table.groups.range(ids.clone()).next_back();
+        let id = last.map_or(ids.start, |(last, _)| last + 1);
+        let is_useful = existing.is_none() || self.are_most_up(nodes.iter().copied());
+        if !ids.contains(&id) || nodes.is_empty() || !is_useful {
+            return existing;
+        }
+        let mut group = PlacedGroup {
+            class,
+            revision: index,
+            replicas: BTreeMap::new(),
+            initial: Vec::new(),
+            is_inherited: false,
+            rules: MemberRules::default(),
+        };
+        self.begin_generation(&mut group, &nodes);
+        self.table.groups.insert(id, group);
+        Some(id)
+    }
+
+    /// Makes `nodes` the only voters of a group, each under a new admission.
+    pub(super) fn begin_generation(&self, group: &mut PlacedGroup, nodes: &[u64]) {
+        for replica in group.replicas.values_mut() {
+            replica.state = ReplicaState::Removed;
+        }
+        group.initial.clear();
+        group.is_inherited = false;
+        for &node in nodes {
+            let admission = group.replicas.get(&node).map_or(0, |r| r.admission) + 1;
+            let replica = PlacedReplica {
+                admission,
+                state: ReplicaState::Voter,
+                started: false,
+            };
+            group.replicas.insert(node, replica);
+            group.initial.push(InitialMember {
+                node,
+                admission,
+                epoch: self.nodes.get(&node).map_or(0, |node| node.epoch),
+            });
+        }
+    }
+
+    /// The nodes of a new group, its first leader first. Named nodes come first, then running
+    /// ones, then those in the zones that the group uses least, then those with the fewest
+    /// replicas.
+    fn initial_nodes(&self, class: &ReplicaClass, durable: bool) -> Vec<u64> {
+        let groups = || {
+            let ids = if durable {
+                PLACED_DURABLE
+            } else {
+                PLACED_TRANSIENT
+            };
+            self.table.groups.range(ids).map(|(_, group)| group)
+        };
+        let replicas = |node| groups().filter(|g| g.replica(node).is_some()).count();
+        let firsts = || groups().filter_map(|group| group.initial.first());
+        let led = |node| firsts().filter(|first| first.node == node).count();
+        let zone = |node: &NodeInfo| self.node_placement(node.id).zone;
+        let is_away = |node: &NodeInfo| !node.up || node.maintenance;
+        let mut left: Vec<&NodeInfo> = self.eligible_nodes().collect();
+        let mut chosen: Vec<&NodeInfo> = Vec::new();
+        while chosen.len() < usize::from(class.count) {
+            let rank = |node: &NodeInfo| {
+                let own = zone(node);
+                let shares_zone = |other: &&&NodeInfo| !own.is_empty() && zone(other) == own;
+                let in_zone = chosen.iter().filter(shares_zone).count();
+                let is_unnamed = !class.nodes.contains(&node.name);
+                (is_unnamed, is_away(node), in_zone, replicas(node.id))
+            };
+            let Some(best) = left.iter().copied().min_by_key(|node| rank(node)) else {
+                break;
+            };
+            left.retain(|node| node.id != best.id);
+            chosen.push(best);
+        }
+        chosen.sort_by_key(|node| (is_away(node), led(node.id)));
+        chosen.into_iter().map(|node| node.id).collect()
+    }
+}

@@ -1,0 +1,230 @@
+"""Groups with their own members: a node outside a group stores nothing of it, and serves its queues."""
+
+import json
+
+import pytest
+from harness.cluster import ctl, equal_mirrors, name_of, status
+from harness.servers import serves
+from test_membership import go_on_alone
+from test_nodes import PERSISTENT, bodies, connect, until
+from test_power import cut_power, opened
+
+# Two base groups keep five unoptimised nodes cheap.
+FEW_GROUPS = {"cluster.queue_groups": 1}
+DURABLE, TRANSIENT = 288, 544
+
+
+@pytest.fixture
+def five(cluster_of):
+    made = cluster_of({"count": 5, **FEW_GROUPS})
+    ctl(made.nodes[0], "set_policy", "three", "^queue-", json.dumps({"ha-mode": "exactly", "ha-params": 2}))
+    return made
+
+
+def checkpoint(node, group):
+    return node.data_dir / "checkpoints" / f"group-{group}.checkpoint"
+
+
+def split(cluster, group, replicas=3):
+    """The nodes that store a group, and the others."""
+
+    def holders():
+        return [node for node in cluster.nodes if checkpoint(node, group).exists()]
+
+    until(lambda: len(holders()) == replicas, f"group {group} has {replicas} replicas", describe=holders)
+    inside = holders()
+    return inside, [node for node in cluster.nodes if node not in inside]
+
+
+def group_status(node, group):
+    return next((seen for seen in status(node)["groups"] if seen["group"] == group), None)
+
+
+def leader_of(holders, group):
+    until(lambda: group_status(holders[0], group)["leader"], "the group has a leader")
+    leader = group_status(holders[0], group)["leader"]
+    return next(node for node in holders if name_of(node) == leader)
+
+
+def stores(node, marker):
+    return any(marker in segment.read_bytes() for segment in (node.data_dir / "journal").glob("*.journal"))
+
+
+def test_nodes_outside_a_group_serve_its_queue_across_a_failover_and_a_restart(five, name):
+    connection, channel = opened(five.nodes[0])
+    channel.queue_declare(name, durable=True)
+    connection.close()
+    holders, (first, second) = split(five, DURABLE)
+    _, publisher = opened(first)
+    _, taker = opened(second)
+    sent = [b"placed message %d" % n for n in range(20)]
+    for body in sent[:10]:
+        publisher.basic_publish("", name, body, PERSISTENT, mandatory=True)
+    held, _, body = taker.basic_get(name)
+    assert body == sent[0]
+
+    leader_of(holders, DURABLE).kill()
+    taker.basic_ack(held.delivery_tag)
+    for body in sent[10:]:
+        publisher.basic_publish("", name, body, PERSISTENT, mandatory=True)
+    assert bodies(taker, name, 4) == sent[1:5]
+    # The confirm also covers the acknowledgements before it.
+    taker.basic_publish("", name, b"last", PERSISTENT, mandatory=True)
+    assert [stores(node, sent[0]) for node in five.nodes] == [node in holders for node in five.nodes]
+
+    five.kill()
+    five.start()
+    assert bodies(connect(first).channel(), name, 16) == [*sent[5:], b"last"]
+    assert split(five, DURABLE)[0] == holders
+
+
+def test_transactions_dead_letters_and_streams_span_groups(five, name):
+    channel = connect(five.nodes[4]).channel()
+    source, target, stream = (f"{name}-{part}" for part in ("source", "target", "stream"))
+    dead_letters = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": target}
+    channel.queue_declare(source, durable=True, arguments=dead_letters)
+    channel.queue_declare(target, durable=True, arguments={"x-queue-type": "quorum", "x-quorum-initial-group-size": 1})
+    channel.queue_declare(stream, durable=True, arguments={"x-queue-type": "stream", "x-initial-cluster-size": 3})
+    split(five, DURABLE + 1, replicas=1)
+    outsider = split(five, DURABLE + 2)[1][0]
+    channel.tx_select()
+    for queue in (source, target, stream):
+        channel.basic_publish("", queue, queue.encode(), PERSISTENT)
+    channel.tx_commit()
+
+    channel = connect(outsider).channel()
+    channel.basic_reject(channel.basic_get(source)[0].delivery_tag, requeue=False)
+    assert bodies(channel, target, 2) == [target.encode(), source.encode()]
+    channel.basic_qos(prefetch_count=1)
+    _, _, body = next(channel.consume(stream, arguments={"x-stream-offset": "first"}, inactivity_timeout=60))
+    assert body == stream.encode()
+
+
+def test_other_groups_go_on_while_one_has_no_majority(five, name):
+    connection, channel = opened(five.nodes[0])
+    channel.queue_declare(name, durable=True)
+    channel.basic_publish("", name, b"waits", PERSISTENT, mandatory=True)
+    connection.close()
+    holders, (outsider, _) = split(five, DURABLE)
+    for node in holders[:2]:
+        node.kill()
+    until(lambda: len(status(outsider)["running_nodes"]) == 3, "the nodes are down")
+    _, channel = opened(outsider)
+    channel.queue_declare(f"{name}-new", durable=True)
+    channel.basic_publish("", f"{name}-new", b"goes on", PERSISTENT, mandatory=True)
+    assert bodies(channel, f"{name}-new", 1) == [b"goes on"]
+    five.start()
+    assert bodies(channel, name, 1) == [b"waits"]
+
+
+def test_group_continues_from_its_last_replica_when_the_others_are_forgotten(five, name):
+    connection, channel = opened(five.nodes[0])
+    channel.queue_declare(name, durable=True)
+    connection.close()
+    (survivor, *lost), (outsider, _) = split(five, DURABLE)
+    _, channel = opened(outsider)
+    channel.basic_publish("", name, b"kept", PERSISTENT, mandatory=True)
+    until(lambda: stores(survivor, b"kept"), "the survivor has the message")
+    # The survivor misses a batch that the outsider's session knows to be committed.
+    survivor.stop()
+    channel.basic_publish("", name, b"lost", PERSISTENT, mandatory=True)
+    for node in lost:
+        node.kill()
+    survivor.start()
+    for node in lost:
+        ctl(outsider, "forget_cluster_node", "--timeout", "1", name_of(node), code=None)
+    until(lambda: len(status(outsider)["membership"]) == 3, "both nodes are removed")
+    until(lambda: serves(outsider.port), "the node accepts clients")
+    _, channel = opened(outsider)
+    channel.basic_publish("", name, b"new", PERSISTENT, mandatory=True)
+    assert bodies(channel, name, 2) == [b"kept", b"new"]
+    survivor.restart()
+    channel.basic_publish("", name, b"again", PERSISTENT, mandatory=True)
+    assert bodies(channel, name, 1) == [b"again"]
+
+
+def test_non_durable_group_survives_one_power_cut_and_is_recreated_after_two(five, name):
+    connection, channel = opened(five.nodes[0])
+    channel.queue_declare(name)
+    connection.close()
+    holders, (outsider, _) = split(five, TRANSIENT)
+    _, channel = opened(outsider)
+    for body in (b"kept", b"lost"):
+        channel.basic_publish("", name, body, mandatory=True)
+    cut_power(holders[0], "second boot")
+    five.start()
+
+    def voting_epochs():
+        return sorted(member["epoch"] for member in group_status(holders[1], TRANSIENT)["members"] if member["voter"])
+
+    until(lambda: voting_epochs() == [0, 0, 1], "the rebooted node votes again", describe=voting_epochs)
+    assert bodies(channel, name, 1) == [b"kept"]
+
+    for node in holders[1:]:
+        cut_power(node, "second boot")
+    five.start()
+    channel.basic_publish("", name, b"new", mandatory=True)
+    assert bodies(channel, name, 1) == [b"new"]
+    assert group_status(holders[0], TRANSIENT)["generation"] == 1
+
+
+def test_replica_whose_checkpoint_is_lost_recovers_before_it_votes(five, name):
+    connection, channel = opened(five.nodes[0])
+    channel.queue_declare(name, durable=True)
+    channel.basic_publish("", name, b"kept", PERSISTENT, mandatory=True)
+    connection.close()
+    (damaged, other, _), (outsider, _) = split(five, DURABLE)
+    damaged.stop()
+    checkpoint(damaged, DURABLE).unlink()
+    damaged.start()
+    until(lambda: "votes again" in damaged.log_path.read_text(), "the node has recovered")
+    other.kill()
+    assert bodies(connect(outsider).channel(), name, 1) == [b"kept"]
+
+
+def test_forced_standalone_node_keeps_its_groups_and_recreates_the_others(cluster_of, name):
+    cluster = cluster_of(FEW_GROUPS)
+    connection, channel = opened(cluster.nodes[0])
+    sizes = {f"{name}-three": 3, f"{name}-one": 1}
+    for queue, size in sizes.items():
+        arguments = {"x-queue-type": "quorum", "x-quorum-initial-group-size": size}
+        channel.queue_declare(queue, durable=True, arguments=arguments)
+        channel.basic_publish("", queue, b"before", PERSISTENT, mandatory=True)
+    connection.close()
+    survivor = split(cluster, DURABLE + 1, replicas=1)[1][0]
+    assert equal_mirrors(cluster.nodes)
+    for node in cluster.nodes:
+        if node is not survivor:
+            node.kill()
+    go_on_alone(survivor)
+    survivor.wait_serving()
+    _, channel = opened(survivor)
+    for queue in sizes:
+        channel.basic_publish("", queue, b"after", PERSISTENT, mandatory=True)
+    assert bodies(channel, f"{name}-three", 2) == [b"before", b"after"]
+    assert bodies(channel, f"{name}-one", 1) == [b"after"]
+    until(lambda: len(status(survivor)["membership"]) == 1, "the other nodes are removed")
+
+
+def test_metadata_group_keeps_five_voters_and_learners_serve(cluster_of, name):
+    cluster = cluster_of({"count": 6, **FEW_GROUPS})
+    first = cluster.nodes[0]
+
+    def votes():
+        return {member["id"]: member["voter"] for member in group_status(first, 0)["members"]}
+
+    def wait_for(expected):
+        until(lambda: votes() == expected, f"the votes are {expected}", describe=votes)
+
+    five_voters = dict.fromkeys(range(1, 6), True)
+    wait_for({**five_voters, 6: False})
+    joiner = cluster.add().start()
+    wait_for({**five_voters, 6: False, 7: False})
+    _, channel = opened(joiner)
+    channel.queue_declare(name, durable=True)
+    channel.basic_publish("", name, b"through a learner", PERSISTENT, mandatory=True)
+
+    cluster.nodes[1].kill()
+    ctl(first, "forget_cluster_node", name_of(cluster.nodes[1]))
+    wait_for({1: True, 3: True, 4: True, 5: True, 6: True, 7: False})
+    assert bodies(channel, name, 1) == [b"through a learner"]
