@@ -196,3 +196,22 @@ def test_publishers_that_reconnect_cannot_fill_a_node_with_an_alarm(five):
     finally:
         ctl(d, *CLEAR_ALARM)
     until(lambda: metrics(a)["leveret_publishers_blocked"] == "0", "publishers are unblocked")
+
+
+def test_transaction_to_a_blocked_group_blocks_its_connection(five):
+    a, _, _, d, _ = five.nodes
+    ctl(d, *RAISE_ALARM)
+    try:
+        until(lambda: groups(a)[SINGLE]["publishers_blocked"], "the group is blocked")
+        events = []
+        connection = connect(a)
+        connection.add_on_connection_blocked_callback(lambda _, frame: events.append(frame.method.reason))
+        channel = connection.channel()
+        channel.tx_select()
+        channel.basic_publish("", "single", b"committed", PERSISTENT)
+        channel.tx_commit()
+        until(lambda: connection.process_data_events(0.05) or events, "the publisher is blocked")
+    finally:
+        ctl(d, *CLEAR_ALARM)
+    assert events == ["low on disk"]
+    assert bodies(channel, "single", 1) == [b"committed"]

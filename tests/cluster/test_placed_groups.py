@@ -21,6 +21,10 @@ def five(cluster_of):
     return made
 
 
+def quorum(size):
+    return {"x-queue-type": "quorum", "x-quorum-initial-group-size": size}
+
+
 def checkpoint(node, group):
     return node.data_dir / "checkpoints" / f"group-{group}.checkpoint"
 
@@ -48,6 +52,16 @@ def leader_of(holders, group):
 
 def stores(node, marker):
     return any(marker in segment.read_bytes() for segment in (node.data_dir / "journal").glob("*.journal"))
+
+
+def forget_both(through, lost):
+    """Forgets two nodes that are down, and that a group needs. Returns what the second command says."""
+    until(lambda: len(status(through)["running_nodes"]) == 3, "both nodes are down")
+    until(lambda: serves(through.port), "the node accepts clients")
+    assert f"cannot change without {name_of(lost[1])}." in ctl(through, "forget_cluster_node", name_of(lost[0]), code=69)
+    said = ctl(through, "forget_cluster_node", name_of(lost[1]))
+    assert len(status(through)["membership"]) == 3
+    return said
 
 
 def test_nodes_outside_a_group_serve_its_queue_across_a_failover_and_a_restart(five, name):
@@ -83,7 +97,7 @@ def test_transactions_dead_letters_and_streams_span_groups(five, name):
     source, target, stream = (f"{name}-{part}" for part in ("source", "target", "stream"))
     dead_letters = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": target}
     channel.queue_declare(source, durable=True, arguments=dead_letters)
-    channel.queue_declare(target, durable=True, arguments={"x-queue-type": "quorum", "x-quorum-initial-group-size": 1})
+    channel.queue_declare(target, durable=True, arguments=quorum(1))
     channel.queue_declare(stream, durable=True, arguments={"x-queue-type": "stream", "x-initial-cluster-size": 3})
     split(five, DURABLE + 1, replicas=1)
     outsider = split(five, DURABLE + 2)[1][0]
@@ -131,16 +145,47 @@ def test_group_continues_from_its_last_replica_when_the_others_are_forgotten(fiv
     for node in lost:
         node.kill()
     survivor.start()
-    for node in lost:
-        ctl(outsider, "forget_cluster_node", "--timeout", "1", name_of(node), code=None)
-    until(lambda: len(status(outsider)["membership"]) == 3, "both nodes are removed")
-    until(lambda: serves(outsider.port), "the node accepts clients")
+    assert f"continues from the replica on {name_of(survivor)}" in forget_both(outsider, lost)
     _, channel = opened(outsider)
     channel.basic_publish("", name, b"new", PERSISTENT, mandatory=True)
     assert bodies(channel, name, 2) == [b"kept", b"new"]
     survivor.restart()
     channel.basic_publish("", name, b"again", PERSISTENT, mandatory=True)
     assert bodies(channel, name, 1) == [b"again"]
+
+
+def test_group_with_a_forgotten_majority_continues_from_its_longest_log(five, name):
+    connection, channel = opened(five.nodes[0])
+    channel.queue_declare(name, durable=True, arguments=quorum(4))
+    connection.close()
+    (stale, current, *lost), (outsider,) = split(five, DURABLE, replicas=4)
+    _, channel = opened(outsider)
+    channel.basic_publish("", name, b"first", PERSISTENT, mandatory=True)
+    stale.stop()
+    channel.basic_publish("", name, b"second", PERSISTENT, mandatory=True)
+    # After this no member leads, so the stale one stays behind.
+    five.kill()
+    for node in (stale, current, outsider):
+        node.start(wait=False)
+    outsider.wait_serving()
+    assert f"continues from the replica on {name_of(current)}" in forget_both(outsider, lost)
+    assert bodies(connect(outsider).channel(), name, 2) == [b"first", b"second"]
+
+
+def test_missing_only_replica_is_reported_as_lost_and_its_queue_works_again(cluster_of, name):
+    cluster = cluster_of(FEW_GROUPS)
+    connection, channel = opened(cluster.nodes[0])
+    channel.queue_declare(name, durable=True, arguments=quorum(1))
+    connection.close()
+    (holder,), (outsider, _) = split(cluster, DURABLE, replicas=1)
+    _, channel = opened(outsider)
+    channel.basic_publish("", name, b"lost", PERSISTENT, mandatory=True)
+    holder.stop()
+    checkpoint(holder, DURABLE).unlink()
+    holder.start()
+    channel.basic_publish("", name, b"new", PERSISTENT, mandatory=True)
+    assert bodies(channel, name, 1) == [b"new"]
+    assert f"all messages of group {DURABLE}" in ctl(outsider, "check_damage", code=69)
 
 
 def test_non_durable_group_survives_one_power_cut_and_is_recreated_after_two(five, name):
@@ -187,8 +232,7 @@ def test_forced_standalone_node_keeps_its_groups_and_recreates_the_others(cluste
     connection, channel = opened(cluster.nodes[0])
     sizes = {f"{name}-three": 3, f"{name}-one": 1}
     for queue, size in sizes.items():
-        arguments = {"x-queue-type": "quorum", "x-quorum-initial-group-size": size}
-        channel.queue_declare(queue, durable=True, arguments=arguments)
+        channel.queue_declare(queue, durable=True, arguments=quorum(size))
         channel.basic_publish("", queue, b"before", PERSISTENT, mandatory=True)
     connection.close()
     survivor = split(cluster, DURABLE + 1, replicas=1)[1][0]
@@ -228,3 +272,24 @@ def test_metadata_group_keeps_five_voters_and_learners_serve(cluster_of, name):
     ctl(first, "forget_cluster_node", name_of(cluster.nodes[1]))
     wait_for({1: True, 3: True, 4: True, 5: True, 6: True, 7: False})
     assert bodies(channel, name, 1) == [b"through a learner"]
+
+
+def test_placed_groups_go_on_while_the_base_groups_have_no_majority(cluster_of, name):
+    cluster = cluster_of({"count": 7, **FEW_GROUPS})
+    first = cluster.nodes[0]
+    connection, channel = opened(first)
+    channel.queue_declare(name, durable=True, arguments=quorum(3))
+    channel.queue_declare("everywhere", durable=True)
+    channel.basic_publish("", "everywhere", b"waits", PERSISTENT, mandatory=True)
+    connection.close()
+    assert split(cluster, DURABLE)[0] == cluster.nodes[:3]
+    until(lambda: sum(member["voter"] for member in group_status(first, 0)["members"]) == 5, "five nodes vote")
+    for node in cluster.nodes[3:]:
+        node.kill()
+    until(lambda: [group["group"] for group in status(first)["waiting_groups"]] == [256, 512], "the base groups wait")
+    first.restart()
+    _, channel = opened(first)
+    channel.basic_publish("", name, b"goes on", PERSISTENT, mandatory=True)
+    assert bodies(channel, name, 1) == [b"goes on"]
+    cluster.start()
+    assert bodies(channel, "everywhere", 1) == [b"waits"]

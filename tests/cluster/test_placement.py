@@ -7,16 +7,14 @@ import pytest
 from harness.cluster import ctl, name_of, rows, status
 from harness.management import Api, q
 from harness.servers import free_port
+from test_backup import fill_backlog, has_bodies, paused_backup
 from test_nodes import PERSISTENT, bodies, connect, until
+from test_placed_groups import quorum
 from test_power import opened
 
 # Two base groups keep many unoptimised nodes cheap.
 SETTINGS = {"cluster.queue_groups": 1, "cluster.move_interval": "0"}
 THREE = {**SETTINGS, "cluster.default_replicas": 3}
-
-
-def quorum(size):
-    return {"x-queue-type": "quorum", "x-quorum-initial-group-size": size}
 
 
 def fill(node, queues, arguments=None):
@@ -61,7 +59,7 @@ def stored_groups(node):
     return {number for number in numbers if 288 <= number < 512}
 
 
-def test_listings_show_what_was_asked_and_what_is_there(cluster_of):
+def test_queues_get_the_replicas_that_they_ask_for_and_a_replica_moves(cluster_of):
     cluster = cluster_of({"count": 4, **SETTINGS})
     first, last = cluster.nodes[0], name_of(cluster.nodes[3])
     policies = {"two": ("exactly", 2), "named": ("nodes", [last])}
@@ -76,6 +74,10 @@ def test_listings_show_what_was_asked_and_what_is_there(cluster_of):
     assert found["named"] == {last}
     outsider = next(node for node in cluster.nodes if name_of(node) not in found["two"])
     assert {row["Node Name"] for row in rows(outsider, "quorum_status", "two")} == found["two"]
+    ctl(first, "add_member", "named", name_of(first))
+    ctl(first, "delete_member", "named", last)
+    until(lambda: members(first)["named"] == {name_of(first)}, "the replica has moved")
+    assert_kept(outsider, list(found))
 
 
 def test_new_node_takes_its_share_and_a_forgotten_one_is_rebuilt_first(cluster_of):
@@ -157,6 +159,13 @@ def test_members_are_added_and_deleted(cluster_of):
     assert api.post(path, {**grow, "queue_pattern": "("}).status == 400
     assert api.post(path, grow).status in (202, 204)
     api.eventually("/queues/%2F/queue", lambda queue: len(queue["members"]) == 4)
+    fill(first, ["two"], quorum(2))
+    api.eventually("/queues/%2F/two", lambda queue: (queue["requested_replicas"], len(queue["members"])) == (2, 3))
+    last.kill()
+    fill(first, ["later"])
+    assert "continues in the background" in ctl(first, "add_member", "later", four, "--timeout", "1", code=75)
+    last.start()
+    until(lambda: four in members(first)["later"], "the node has its replica")
     assert_kept(first, ["queue"])
 
 
@@ -192,3 +201,33 @@ def test_only_replica_of_a_forgotten_node_moves_or_is_given_up(cluster_of, is_ru
     expected = [b"single", b"after"] if is_running else [b"after"]
     assert bodies(channel, "single", len(expected)) == expected
     assert ("their messages are lost" in other.log_path.read_text()) != is_running
+
+
+def test_node_that_is_reset_hands_its_replicas_over_first(cluster_of):
+    cluster = cluster_of(THREE)
+    queues = fill(cluster.nodes[0], ["three"]) + fill(cluster.nodes[0], ["single"], quorum(1))
+    (holder,) = (node for node in cluster.nodes if name_of(node) in members(cluster.nodes[0])["single"])
+    other = next(node for node in cluster.nodes if node is not holder)
+    ctl(holder, "stop_app")
+    ctl(holder, "reset")
+    assert {queue: len(names) for queue, names in members(other).items()} == {"three": 2, "single": 1}
+    ctl(holder, "start_app")
+    until(lambda: len(members(other)["three"]) == 3, "the group has three replicas again")
+    assert_kept(holder, queues)
+
+
+def test_backup_outlasts_a_move_and_fails_when_its_holder_dies(cluster_of):
+    cluster = cluster_of({**SETTINGS, "cluster.default_replicas": 1})
+    source, target, outsider = cluster.nodes
+    sent = fill_backlog(outsider, "durable")
+    assert members(outsider) == {"durable": {name_of(source)}}
+    with paused_backup(outsider) as (_, finish):
+        ctl(outsider, "add_member", "durable", name_of(target))
+        ctl(outsider, "delete_member", "durable", name_of(source))
+        until(lambda: not stored_groups(source), "the replica is deleted")
+        assert has_bodies(finish()["durable"], sent)
+    with paused_backup(outsider) as (process, _):
+        target.kill()
+        process.stdout.read()
+        assert process.wait() == 75
+    target.start()

@@ -16,7 +16,7 @@ from wire import Refused
 
 pytestmark = pytest.mark.leveret_only
 
-VERSIONS = ["v1", "v2", "v3"]
+VERSIONS = ["v1", "v2", "v3", "v4"]
 # A fixture, and whether the machine has rebooted since it was written. Only a cluster reads the boot id.
 CASES = [
     ("standalone-stopped", True),
@@ -78,6 +78,11 @@ def check_definitions(nodes, expected):
                 else:
                     assert found == value, path
         assert {queue["name"] for queue in api.get("/queues/%2F").json} == set(expected["queues"])
+
+
+def check_members(nodes, expected):
+    for queue, members in expected.get("members", {}).items():
+        assert nodes.apis[0].get(f"/queues/%2F/{queue}").json["members"] == members, queue
 
 
 def check_logins(nodes, expected):
@@ -200,6 +205,7 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
     nodes.start()
     check_definitions(nodes, expected)
     check_logins(nodes, expected)
+    check_members(nodes, expected)
     if len(nodes.nodes) > 1:
         assert equal_mirrors(nodes.nodes)
     # On one channel, so the confirms also prove that the acknowledgements before them are durable.

@@ -112,6 +112,25 @@ def test_cluster_is_finalized_only_while_all_nodes_run(unpack):  # noqa: F811
     assert equal_mirrors(nodes.nodes)
 
 
+def test_queues_are_placed_only_after_the_finalize(unpack):  # noqa: F811
+    nodes, _ = unpack("v3", "cluster-stopped", False)
+    first = nodes.nodes[0]
+    first.settings["cluster.default_replicas"] = 1
+    nodes.start()
+    channel = nodes.connect().channel()
+
+    def replicas_of(queue):
+        channel.declare(queue, durable=True)
+        return next(len(row["members"]) for row in rows(first, "list_queues", "name", "members") if row["name"] == queue)
+
+    assert replicas_of("before") == 3
+    nodes.apis[0].eventually("/cluster-version", lambda versions: versions["finalize_due"])
+    upgrade_steps.run(first, upgrade_steps.FINALIZE)
+    # The node records its settings shortly after the finalize.
+    assert any(replicas_of(f"after-{number}") == 1 for number in range(200))
+    assert replicas_of("before") == 3
+
+
 def test_node_that_waits_for_its_cluster_does_not_finalize(pytestconfig, tmp_path):
     cluster = Cluster(pytestconfig.getoption("--binary"), tmp_path)
     node = cluster.nodes[0]

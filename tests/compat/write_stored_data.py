@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any
 
 import methods
-from harness.cluster import equal_mirrors
+from harness.cluster import ctl, equal_mirrors, name_of
 from stored_data import BOOT_ID, Json, Nodes, digest
 from wire import Channel
 
@@ -310,6 +310,17 @@ class Writer:
         self.publish_and_consume(1)
         return all(any((node.data_dir / "checkpoints").glob("index-*.checkpoint")) for node in self.nodes.nodes)
 
+    def members(self, queue: str) -> list[str]:
+        return list(self.nodes.apis[0].get(f"/queues/%2F/{queue}").json["members"])
+
+    def move_replica(self) -> None:
+        """Moves a queue with one replica, which leaves a pinned, an excluded and a removed member in the table."""
+        first = self.nodes.nodes[0]
+        (source,) = self.members("one-replica")
+        for node in self.nodes.nodes:
+            ctl(first, "add_member", "one-replica", name_of(node))
+        ctl(first, "delete_member", "one-replica", source)
+
     def first_run(self) -> None:
         self.connect(0)
         self.first_definitions()
@@ -319,6 +330,8 @@ class Writer:
             self.channel.nack(self.get("returned", entry))
         entry.update(redelivered=True, headers={"x-delivery-count": 2})
         self.shared_message()
+        if self.clustered:
+            self.move_replica()
         # This leaves the first segments almost dead, so their live messages are relocated.
         for _ in range(25):
             self.publish_and_consume(100_000)
@@ -357,6 +370,7 @@ class Writer:
             "listings": {**listings, "/definitions": definitions},
             "logins": LOGINS,
             "routes": ROUTES,
+            "members": {queue: self.members(queue) for queue in ("one-replica", "three-replicas") if self.clustered},
             "queues": queues,
         }
 
@@ -374,6 +388,7 @@ def write_folders(binary: str, folder: Path, count: int, killed: bool) -> Json:
         }
         for node, port in zip(nodes.nodes, PEER_PORTS, strict=True):
             node.settings.update({**founders, "cluster.listen": f"127.0.0.1:{port}", "cluster.log_keep_bytes": 0})
+            node.settings["cluster.zone"] = f"zone-{port}"
 
     def start(checkpoint_interval_ms: int) -> None:
         for node in nodes.nodes:

@@ -91,6 +91,19 @@ def test_a_node_that_a_group_needs_is_not_called_safe_to_stop(page):
     expect(page.tab.get_by_text(f"Not safe to stop a, b: {reason}.")).to_be_visible()
 
 
+def test_cluster_page_shows_placed_groups_and_the_queues_that_wait(page):
+    group = {"replicas_asked": 3, "voters": ["a", "b", "c"], "adding": [], "removing": [], "publishers_blocked": False}
+    groups = [
+        {**group, "group": 288, "queues": 7, "has_majority": False, "unreachable": ["b", "c"]},
+        {**group, "group": 289, "queues": 2, "has_majority": True, "unreachable": [], "adding": ["d"]},
+    ]
+    page.tab.route("**/api/groups", lambda route: route.fulfill(json=groups))
+    page.open("cluster")
+    expect(page.tab.get_by_text("Group 288 has no majority without b, c. Queues that wait: 7.")).to_be_visible()
+    table = page.tab.get_by_role("table", name=re.compile("ask for a number of replicas"))
+    expect(table.get_by_role("row").nth(2)).to_contain_text("d (catching up)")
+
+
 def test_the_overview_shows_how_each_node_was(page):
     """Bands that are thinner the less of a node there is, and lines of how far each is behind; both are told in words, too."""
     now = int(time.time()) // 5 * 5000

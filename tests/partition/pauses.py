@@ -11,6 +11,7 @@ A try in which a publisher has no confirms for a minute, before the fault or aft
 
 import argparse
 import itertools
+import json
 import random
 import sys
 import tempfile
@@ -136,6 +137,8 @@ def tries(options, peer, fault, attempts):
         nodes = Nodes(net, Path(folder), options.binary, peer)
         try:
             nodes.start()
+            if options.replicas:
+                ctl(nodes[0], "set_policy", "replicas", ".*", json.dumps({"ha-mode": "exactly", "ha-params": options.replicas}))
             began = time.monotonic()
             with ThreadPoolExecutor() as pool:
                 list(pool.map(lambda at: declare(Broker.parse(nodes[at].url()), queues[at::3], arguments), range(3)))
@@ -157,6 +160,7 @@ def main():
     parser.add_argument("--tries", type=int, default=50)
     parser.add_argument("--peer-tries", type=int, help="tries of RabbitMQ, which takes long for each (default: --tries)")
     parser.add_argument("--queues", type=int, default=32)
+    parser.add_argument("--replicas", type=int, help="put the queues in placed groups with this replica count")
     parser.add_argument("--per-second", type=int, default=200, help="publishes of each publisher")
     parser.add_argument("--seen", type=float, default=SEEN_S, help="seconds that a fault lasts at least")
     parser.add_argument("--peer", nargs="+", choices=("leveret", "rabbitmq", "rabbitmq-quorum"), default=["leveret"])

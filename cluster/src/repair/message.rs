@@ -8,6 +8,7 @@
 //!   answer   whole u8 | leads u8 | generation u64 | first index u64 | optional last log id |
 //!            count u16 | of each, descending: log id, length u64, payload (length 0: none)
 //! messages   2 u8 | group u64 | queue u64 | first number u64 | end u64
+//! log        3 u8 | group u64; from version 4, and answered with a report
 //! ```
 //!
 //! A status is answered with a status. `leveret-replication` defines the answer with messages.
@@ -24,6 +25,7 @@ use crate::raft::types::{LogId, Membership, Vote};
 const WHAT: &str = "repair message";
 const ENTRIES: u8 = 1;
 const MESSAGES: u8 = 2;
+const REPORT: u8 = 3;
 
 fn take_u32(reader: &mut Reader<'_>) -> Result<u32, Malformed> {
     u32::try_from(reader.u64(WHAT)?).map_err(|_| Malformed(WHAT))
@@ -67,6 +69,46 @@ pub struct Report {
     pub(super) membership: Membership,
 }
 
+impl Report {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.put_u64_le(self.group.into());
+        out.put_u64_le(self.generation.into());
+        codec::put_vote(out, &self.vote);
+        codec::put_optional_log_id(out, self.last.as_ref());
+        codec::put_membership(out, &self.membership);
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<Report, Malformed> {
+        Ok(Report {
+            group: take_u32(reader)?,
+            generation: take_u32(reader)?,
+            vote: codec::take_vote(reader)?,
+            last: codec::take_optional_log_id(reader)?,
+            membership: codec::take_membership(reader)?,
+        })
+    }
+
+    /// The answer to [`Fetch::Report`].
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        self.put(&mut out);
+        out
+    }
+
+    /// Decodes an answer to [`Fetch::Report`].
+    ///
+    /// # Errors
+    /// The bytes are not a report.
+    pub fn decode(bytes: &[u8]) -> Result<Report, Malformed> {
+        Report::take(&mut Reader::new(bytes))
+    }
+
+    /// The log's last entry and latest members, if the log is of this `generation`.
+    pub fn into_log_end(self, generation: u32) -> Option<(Option<LogId>, Membership)> {
+        (self.generation == generation).then_some((self.last, self.membership))
+    }
+}
+
 /// What two members tell each other when they connect, and then about once a second.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Status {
@@ -86,11 +128,7 @@ impl Status {
         out.push(u8::from(self.wants_reports));
         out.put_u16_le(self.reports.len() as u16);
         for report in &self.reports {
-            out.put_u64_le(report.group.into());
-            out.put_u64_le(report.generation.into());
-            codec::put_vote(&mut out, &report.vote);
-            codec::put_optional_log_id(&mut out, report.last.as_ref());
-            codec::put_membership(&mut out, &report.membership);
+            report.put(&mut out);
         }
         out
     }
@@ -104,13 +142,7 @@ impl Status {
             reports: Vec::new(),
         };
         for _ in 0..reader.u16(WHAT)? {
-            status.reports.push(Report {
-                group: take_u32(reader)?,
-                generation: take_u32(reader)?,
-                vote: codec::take_vote(reader)?,
-                last: codec::take_optional_log_id(reader)?,
-                membership: codec::take_membership(reader)?,
-            });
+            status.reports.push(Report::take(reader)?);
         }
         Ok(status)
     }
@@ -129,7 +161,7 @@ pub struct WantedEntries {
     pub first: u64,
 }
 
-/// A request for data that the sender cannot read.
+/// A request for data that the sender cannot read or does not have.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fetch {
     /// Entries of a Raft log.
@@ -142,6 +174,11 @@ pub enum Fetch {
         queue: u64,
         /// The sequence numbers of the messages.
         seqs: Range<u64>,
+    },
+    /// The [`Report`] of the receiver's member of a placed group.
+    Report {
+        /// The group.
+        group: GroupId,
     },
 }
 
@@ -162,6 +199,10 @@ impl Fetch {
                 for number in [u64::from(*group), *queue, seqs.start, seqs.end] {
                     out.put_u64_le(number);
                 }
+            }
+            Fetch::Report { group } => {
+                out.push(REPORT);
+                out.put_u64_le((*group).into());
             }
         }
         out
@@ -184,6 +225,9 @@ impl Fetch {
                 group: take_u32(reader)?,
                 queue: reader.u64(WHAT)?,
                 seqs: reader.u64(WHAT)?..reader.u64(WHAT)?,
+            }),
+            REPORT => Ok(Fetch::Report {
+                group: take_u32(reader)?,
             }),
             _ => Err(Malformed(WHAT)),
         }

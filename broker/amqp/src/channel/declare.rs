@@ -385,7 +385,7 @@ impl Channel {
             user: Some(core.session.user.clone()),
             ..DeclareQueue::new(&vhost, &queue)
         };
-        core.node.prefer_local_group(&mut declare);
+        core.node.prefer_local_group(&mut declare, is_for_replies);
         let result = Self::find_or_declare(core, &declare);
         // The metadata leader may know of the queue before this node does.
         if let Err(fault) = &result

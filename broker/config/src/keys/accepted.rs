@@ -132,7 +132,7 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
             "queue_index_embed_msgs_below" "vhost_restart_strategy"
         ]
     }
-    "Tuning of RabbitMQ's replication; every node has every queue." => {
+    "Tuning of RabbitMQ's replication; `cluster.default_replicas` sets the replica count." => {
         "" [
             "consumer_disconnected_timeout" "mirroring_sync_batch_size"
             "mirroring_sync_max_throughput"

@@ -184,6 +184,7 @@ export function queue(vhost, name) {
       ["Policy", q.policy || "none"], ["In force", oneLine(q.effective_policy_definition) || "nothing"], ["State", q.state],
       ["Leader", q.leader || q.node || "none known"],
       ["Mirrors", several ? `${online.length} of ${members.length} are there` : "none"],
+      ["Replicas asked for", String(q.requested_replicas ?? "") || "the default"],
       ["On disk", several ? "see its mirrors" : `${count(q.messages_persistent)} of ${count(q.messages)} messages`],
       ["Messages", known(`${count(q.messages_ready)} ready, ${count(q.messages_unacknowledged)} unacknowledged`)],
       ["Bytes", known(`${bytes(q.message_bytes_ready)} ready, ${bytes(q.message_bytes_unacknowledged)} unacknowledged`)],

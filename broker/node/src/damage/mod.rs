@@ -121,6 +121,21 @@ impl Node {
         &self.damage
     }
 
+    /// Records that the only replica of a placed group is missing from this node's disk. Blocks.
+    pub(crate) fn note_lost_group(&self, group: u32) -> std::io::Result<()> {
+        let queues = self.topology().queues_in(group);
+        tracing::error!(
+            group,
+            queues,
+            "the checkpoint of a group's only replica is missing; its queues stay declared, and \
+             their messages are lost. Check the disk"
+        );
+        let cause =
+            format!("all messages of group {group}: its only replica's checkpoint is missing");
+        let losses = [ledger::general_loss(cause)];
+        self.damage.ledger.add(&losses, self.now_ms())
+    }
+
     /// What this node has found, repaired and lost. Does not wait for the disk.
     pub fn damage_report(&self) -> DamageReport {
         let mut report = self.damage.totals.lock().clone();

@@ -24,7 +24,7 @@ use crate::cluster::ClusterNode;
 use crate::lives_up;
 use crate::membership::generations::member;
 use crate::membership::plan::{completion, keeps_metadata, next_learner, target_members};
-use crate::placement::{LostMajorities, metadata_target, settlement};
+use crate::placement::{metadata_target, settlement};
 
 /// Interval at which the groups are reconciled when no change is signalled.
 pub(super) const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
@@ -73,7 +73,6 @@ impl ClusterNode {
         let mut connected: Option<Vec<Peer>> = None;
         let mut written: Option<Vec<Peer>> = None;
         let mut failed: Option<Instant> = None;
-        let mut lost_majorities = LostMajorities::default();
         let settings = self.node().map(|node| node.config().placement());
         let mut mover = crate::placement::Mover::new(settings.unwrap_or_default());
         let (mut polled_at, mut transferred_at) = (Instant::now(), Instant::now());
@@ -110,7 +109,6 @@ impl ClusterNode {
             }
             self.follow_generations();
             self.follow_placement();
-            self.rescue_groups(&mut lost_majorities);
             self.move_replicas(&node, &mut mover);
             self.reconcile_groups();
             if self.without_majority() >= FENCE && polled_at.elapsed() >= FORGOTTEN_POLL_INTERVAL {
@@ -198,9 +196,13 @@ impl ClusterNode {
 
     /// Whether the local metadata are recent enough to change the members of a placed group.
     fn may_reconcile(&self, topology: &Topology, raft: &NodeGroup) -> bool {
+        self.is_listed(topology, raft) && self.has_metadata_lease(self.now_ms())
+    }
+
+    /// Whether `raft` is the member that the metadata name for this node.
+    pub(crate) fn is_listed(&self, topology: &Topology, raft: &NodeGroup) -> bool {
         let own = topology.node(self.id());
         own.is_some_and(|own| member(topology, raft.group(), own) == raft.member())
-            && self.has_metadata_lease(self.now_ms())
     }
 
     /// Turns one of the voters in `demote` into a learner, if a majority of those that `stay` is up.

@@ -23,6 +23,19 @@ impl ClusterNode {
     /// # Errors
     /// Returns the reason for a refusal, or what the removal still waits for at the timeout.
     pub fn forget(&self, name: &str, timeout: Duration) -> Result<(), String> {
+        self.forget_reporting(name, timeout, &mut Vec::new())
+    }
+
+    /// Like [`Self::forget`], and adds a sentence to `losses` for each group that loses messages.
+    ///
+    /// # Errors
+    /// As for [`Self::forget`].
+    pub fn forget_reporting(
+        &self,
+        name: &str,
+        timeout: Duration,
+        losses: &mut Vec<String>,
+    ) -> Result<(), String> {
         let node = self.node().ok_or("this node is shutting down")?;
         let known = self.node_named(name);
         let known = known.ok_or_else(|| format!("{name} is no member of this cluster"))?;
@@ -39,10 +52,10 @@ impl ClusterNode {
             .map_err(|refusal| refusal.text)?;
         let until = Instant::now() + timeout;
         while node.topology().node(known.id).is_some() {
-            if is_given_up {
-                self.recreate_lost_groups(&node, known.id)?;
+            if let Some(cluster) = node.cluster().filter(|_| is_given_up) {
+                cluster.rescue_groups(&node, known.id, losses);
             }
-            if let Some(obstacle) = removal_obstacle(&node.topology(), known.id) {
+            if let Some(obstacle) = removal_obstacle(&node.topology(), known.id, is_given_up) {
                 return Err(format!(
                     "{name} is being removed, but {obstacle}. Start those nodes, or run \
                      forget_cluster_node for each of them, which loses the messages that only they have"

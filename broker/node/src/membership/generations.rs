@@ -32,13 +32,14 @@ use leveret_cluster::raft::types::{
 };
 use leveret_cluster::silence::Silence;
 use leveret_cluster::{GroupId, RecoveredGroup, is_durable, is_placed};
-use leveret_topology::{FormGroup, NodeInfo, NodeState, ReplicaState, Topology};
+use leveret_topology::{FormGroup, NodeInfo, NodeState, Topology};
 use openraft::rt::AsyncRuntime;
 use parking_lot::{Mutex, RwLock};
 
 use crate::Node;
 use crate::cluster::{ClusterNode, Mirrored};
 use crate::metadata::replicated::QueueMachine;
+use crate::placement::has_lost_majority;
 
 /// How long a group must be leaderless, with a majority lacking its log, before it is recreated.
 /// This must outlast several elections, so it is scaled with the lease.
@@ -131,19 +132,9 @@ impl LossReports {
             return None;
         }
         let current = generation(topology, group);
-        // A node's state in this group; `None` if it is not in it.
-        let state = |n: &NodeInfo| match topology.placed_group(group) {
-            None => Some(n.state),
-            Some(placed) => placed.replica(n.id).map(|replica| match replica.state {
-                _ if n.state == NodeState::Leaving => NodeState::Leaving,
-                ReplicaState::Adding => NodeState::Joining,
-                ReplicaState::Voter => n.state,
-                ReplicaState::Removing | ReplicaState::Removed => NodeState::Leaving,
-            }),
-        };
+        let placed = topology.placed_group(group);
         // A joining node that has lost its logs may have voted before, so it counts.
-        let counts =
-            |n: &&NodeInfo| state(n).is_some_and(|s| s != NodeState::Joining || n.epoch > 0);
+        let counts = |n: &&NodeInfo| n.state != NodeState::Joining || n.epoch > 0;
         let nodes: Vec<&NodeInfo> = topology.nodes().filter(counts).collect();
         let has_reported = |n: &NodeInfo, report: LogReport| {
             let reports = self.reports.get(&(group, n.id));
@@ -161,10 +152,16 @@ impl LossReports {
             let lost = nodes.iter().filter(lacks).count();
             lost > 0 && lost * 2 >= nodes.len()
         };
-        let stays = |n: &&NodeInfo| state(n) != Some(NodeState::Leaving);
+        let stays = |n: &&NodeInfo| n.state != NodeState::Leaving;
         let stay: Vec<&NodeInfo> = nodes.iter().copied().filter(stays).collect();
-        // Removing a member needs a majority of both the old and the new configuration.
-        let too_many = too_many(&nodes) || too_many(&stay);
+        let too_many = match placed {
+            // Removing a member needs a majority of both the old and the new configuration.
+            None => too_many(&nodes) || too_many(&stay),
+            Some(placed) => has_lost_majority(topology, placed, |id| {
+                let node = topology.node(id);
+                node.is_some_and(|node| has_reported(node, LogReport::Nothing))
+            }),
+        };
         let led = nodes.iter().any(|n| has_reported(n, LogReport::Led));
         if led || !too_many || current >= GENERATION_MAX {
             self.since.remove(&group);
@@ -175,7 +172,10 @@ impl LossReports {
         if now.saturating_duration_since(since) < RECREATE_DELAY.mul_f64(slower) {
             return None;
         }
-        let stay = nodes.iter().filter(|n| state(n) == Some(NodeState::Member));
+        let votes = |n: &NodeInfo| placed.is_none_or(|placed| placed.voters().any(|id| id == n.id));
+        let stay = nodes
+            .iter()
+            .filter(|n| n.state == NodeState::Member && votes(n));
         Some(FormGroup {
             group,
             generation: current + 1,

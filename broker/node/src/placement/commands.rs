@@ -12,10 +12,8 @@ use leveret_topology::{
     NodeInfo, NodeState, Pattern, PlacedGroup, PlacementChange, QueueInfo, Topology,
 };
 
-use super::planner::{next_move, recreations};
-use super::survivor;
+use super::planner::next_move;
 use crate::Node;
-use crate::cluster::ClusterNode;
 
 /// Poll interval while a command waits for the mover.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -72,15 +70,23 @@ fn groups_on(topology: &Topology, node: u64) -> BTreeSet<GroupId> {
     held.map(|(group, _)| group).collect()
 }
 
-/// Names those of `groups` whose majority is marked down, and the nodes that they wait for.
-fn without_majority(topology: &Topology, groups: &BTreeSet<GroupId>) -> Option<String> {
+/// Names those of `groups` whose majority is marked down, and the holders that they wait for.
+fn without_majority(
+    topology: &Topology,
+    groups: &BTreeSet<GroupId>,
+    is_awaited: impl Fn(&NodeInfo) -> bool,
+) -> Option<String> {
     let (mut stuck, mut names) = (BTreeSet::new(), BTreeSet::new());
     for (group, placed) in topology.placed_groups().filter(|(g, _)| groups.contains(g)) {
-        let voters = placed.voters().filter_map(|node| topology.node(node));
-        let (up, down): (Vec<&NodeInfo>, Vec<&NodeInfo>) = voters.partition(|node| node.up);
-        if up.len() <= down.len() {
+        let holders = placed.holders().filter_map(|node| topology.node(node));
+        let down: Vec<&NodeInfo> = holders.filter(|node| !node.up).collect();
+        let voters_down = placed
+            .voters()
+            .filter(|id| down.iter().any(|n| n.id == *id));
+        let mut awaited = down.iter().filter(|node| is_awaited(node)).peekable();
+        if voters_down.count() * 2 >= placed.voters().count() && awaited.peek().is_some() {
             stuck.insert(group);
-            names.extend(down.into_iter().map(|node| node.name.as_str()));
+            names.extend(awaited.map(|node| node.name.as_str()));
         }
     }
     let names = names.into_iter().collect::<Vec<_>>().join(", ");
@@ -129,7 +135,7 @@ impl Node {
             if open.is_empty() {
                 return Ok(());
             }
-            let stuck = without_majority(&topology, &open);
+            let stuck = without_majority(&topology, &open, |_| true);
             if stuck.is_some() || begun.elapsed() >= timeout || self.stop().is_exiting() {
                 let moving = || format!("waiting for {}", describe(&topology, &open));
                 return Err(ReplicaError::Unfinished(format!(
@@ -304,35 +310,9 @@ impl Node {
     }
 }
 
-impl ClusterNode {
-    /// For `forget_cluster_node`: recreates the groups of the forgotten node `id` that have no
-    /// replica left to continue from.
-    pub(crate) fn recreate_lost_groups(&self, node: &Node, id: u64) -> Result<(), String> {
-        let conditions = self.placement_conditions(node);
-        let held = groups_on(&node.topology(), id);
-        let changes = recreations(&node.topology(), &conditions);
-        for change in changes {
-            if let PlacementChange::Recreate { group, .. } = change
-                && held.contains(&group)
-            {
-                self.change_placement(change).map_err(|error| error.text)?;
-                let queues = node.topology().queues_in(group);
-                tracing::warn!(
-                    group,
-                    queues,
-                    "the nodes of a group were forgotten while they were down; its queues stay \
-                     declared, and their messages are lost"
-                );
-            }
-        }
-        Ok(())
-    }
-}
-
 /// Why the forgotten node `id` cannot leave its placed groups without a further step by the
-/// operator; `None` if it can.
-pub(crate) fn removal_obstacle(topology: &Topology, id: u64) -> Option<String> {
-    let mut held = groups_on(topology, id);
-    held.retain(|group| survivor(topology, *group).is_none());
-    without_majority(topology, &held)
+/// operator; `None` if it can. `rescues`: the caller continues groups without the forgotten nodes.
+pub(crate) fn removal_obstacle(topology: &Topology, id: u64, rescues: bool) -> Option<String> {
+    let is_awaited = |node: &NodeInfo| !(rescues && node.state == NodeState::Leaving);
+    without_majority(topology, &groups_on(topology, id), is_awaited)
 }

@@ -31,12 +31,10 @@ use leveret_topology::{PlacementChange, Refusal};
 pub(crate) use self::commands::removal_obstacle;
 pub use self::commands::{GrowSelection, ReplicaError};
 pub(crate) use self::mover::Mover;
-pub use self::planner::{Conditions, Move, Reason, next_move, recreations};
+pub use self::planner::{Conditions, Move, Reason, next_move};
 pub(crate) use self::replicas::LocalReplicas;
-pub(crate) use self::steps::placed_target;
 pub use self::steps::{ReplicaStep, Running, recreation, replica_step, settlement};
-pub(crate) use self::survivor::LostMajorities;
-pub use self::survivor::survivor;
+pub(crate) use self::steps::{has_lost_majority, placed_target};
 pub use self::voters::{METADATA_VOTERS_MAX, MetadataTarget, metadata_target};
 use crate::cluster::ClusterNode;
 

@@ -61,7 +61,7 @@ impl Mover {
     }
 
     /// The move that is due now. `index` is that of the last command that `topology` includes.
-    fn due_move(
+    pub(super) fn due_move(
         &mut self,
         topology: &Topology,
         (index, mut conditions): (u64, Conditions),

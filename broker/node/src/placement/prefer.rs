@@ -9,9 +9,10 @@ use crate::Node;
 
 impl Node {
     /// Makes a client's declare prefer a placed group of its class that this node leads. The
-    /// metadata machine has the last word.
-    pub fn prefer_local_group(&self, declare: &mut DeclareQueue) {
-        let is_local = self.config().queues.leader_locator == LeaderLocator::ClientLocal;
+    /// metadata machine has the last word. See [`Self::reply_queue_group`] for `is_for_replies`.
+    pub fn prefer_local_group(&self, declare: &mut DeclareQueue, is_for_replies: bool) {
+        let is_local = self.config().queues.leader_locator == LeaderLocator::ClientLocal
+            || (is_for_replies && self.leads_reply_queues());
         let Some(cluster) = self.cluster().filter(|_| is_local) else {
             return;
         };

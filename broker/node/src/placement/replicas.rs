@@ -90,7 +90,7 @@ impl ClusterNode {
             let Some(step) = step.filter(|_| is_ready && !self.is_stopping()) else {
                 continue;
             };
-            if matches!(step, ReplicaStep::Recover { .. }) && !self.require_recovery() {
+            if matches!(step, ReplicaStep::Recover(_)) && !self.require_recovery() {
                 continue;
             }
             busy.insert(group);
@@ -116,14 +116,22 @@ impl ClusterNode {
             return false;
         };
         match step {
-            ReplicaStep::Start { member, initial } | ReplicaStep::Recover { member, initial } => {
-                if let Err(error) = self.create_replica(node, group, member, initial).await {
-                    tracing::warn!(
-                        group,
-                        error,
-                        "cannot create this node's replica of a group; retrying. The group has one \
-                         replica less meanwhile. Check the free disk space"
-                    );
+            ReplicaStep::Start { member, initial } => {
+                self.start_replica(node, group, member, initial).await;
+                true
+            }
+            ReplicaStep::Recover(member) => {
+                self.start_replica(node, group, member, BTreeSet::new())
+                    .await;
+                true
+            }
+            ReplicaStep::GiveUp(change) => {
+                let owner = Arc::clone(node);
+                let noted = tokio::task::spawn_blocking(move || owner.note_lost_group(group));
+                // The loss must be on record before the queues are served without their messages.
+                let is_noted = noted.await.is_ok_and(|noted| noted.is_ok());
+                let command = change.into();
+                if !is_noted || self.propose(&command, START_RETRY_INTERVAL).await.is_err() {
                     tokio::time::sleep(START_RETRY_INTERVAL).await;
                 }
                 true
@@ -162,6 +170,25 @@ impl ClusterNode {
             drop(reported);
             self.proposals()
                 .propose_once(&change.into(), Box::new(|_| ()));
+        }
+    }
+
+    /// Starts a replica without data, or pauses before the caller retries.
+    async fn start_replica(
+        self: &Arc<Self>,
+        node: &Arc<Node>,
+        group: GroupId,
+        member: MemberId,
+        initial: BTreeSet<MemberId>,
+    ) {
+        if let Err(error) = self.create_replica(node, group, member, initial).await {
+            tracing::warn!(
+                group,
+                error,
+                "cannot create this node's replica of a group; retrying. The group has one \
+                 replica less meanwhile. Check the free disk space"
+            );
+            tokio::time::sleep(START_RETRY_INTERVAL).await;
         }
     }
 
@@ -252,5 +279,7 @@ async fn remove_files(node: &Arc<Node>, group: GroupId) -> Result<(), String> {
     let store = Arc::clone(node.store());
     let removed = tokio::task::spawn_blocking(move || store.remove_placed_group(group)).await;
     let removed = removed.map_err(|error| error.to_string())?;
-    removed.map_err(|error| format!("cannot delete the replica's checkpoint: {error}"))
+    removed.map_err(|error| format!("cannot delete the replica's checkpoint: {error}"))?;
+    node.bodies().index().forget(group);
+    Ok(())
 }

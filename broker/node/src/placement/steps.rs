@@ -7,7 +7,8 @@ use leveret_cluster::raft::reconcile::Wanted;
 use leveret_cluster::raft::types::{MemberId, admission_of, member_of, node_of, with_admission};
 use leveret_cluster::{GroupId, is_durable};
 use leveret_topology::{
-    Command, FormGroup, InitialMember, PlacedGroup, PlacementChange, ReplicaState, Topology,
+    Command, FormGroup, InitialMember, NodeState, PlacedGroup, PlacementChange, ReplicaState,
+    Topology,
 };
 
 use crate::membership::generations::{generation, member};
@@ -31,13 +32,11 @@ pub enum ReplicaStep {
         /// The membership that its log begins with; empty unless it is an initial member.
         initial: BTreeSet<MemberId>,
     },
-    /// Like `Start`, but the node had this replica and lost it, so it must be recovering first.
-    Recover {
-        /// Its member id.
-        member: MemberId,
-        /// As for `Start`.
-        initial: BTreeSet<MemberId>,
-    },
+    /// Start this member with an empty log. The node had the replica and lost it, so it must be
+    /// recovering first. The initial members must not be seeded: they may be a minority by now.
+    Recover(MemberId),
+    /// The node has lost the group's only replica. Propose this change, and report the loss.
+    GiveUp(PlacementChange),
     /// Make the running replica this member, the only voter of the next generation.
     Inherit(MemberId),
     /// Stop the replica and delete it.
@@ -81,7 +80,14 @@ pub fn replica_step(
         let initial = initial().filter(|_| is_initial).collect();
         return match replica.started {
             _ if is_removed => None,
-            true => Some(ReplicaStep::Recover { member, initial }),
+            true if placed.holders().eq([node]) => {
+                Some(ReplicaStep::GiveUp(PlacementChange::Recreate {
+                    group,
+                    revision: placed.revision,
+                    nodes: vec![node],
+                }))
+            }
+            true => Some(ReplicaStep::Recover(member)),
             false => Some(ReplicaStep::Start { member, initial }),
         };
     };
@@ -142,6 +148,37 @@ pub fn settlement(topology: &Topology, group: GroupId) -> Option<PlacementChange
     Some(PlacementChange::Settle { group, revision })
 }
 
+/// Whether a non-durable placed group can never commit again. `lacks_log` says whether a node
+/// reports that it is no voter by its own log.
+///
+/// That is normal for a holder that is being added or removed, so its report counts only after a
+/// power cut. A forgotten node that is down counts only beside a lost log, as it may be restarting.
+pub(crate) fn has_lost_majority(
+    topology: &Topology,
+    placed: &PlacedGroup,
+    lacks_log: impl Fn(u64) -> bool,
+) -> bool {
+    // Whether each voter is lost, and each member that is being removed.
+    let (mut staying, mut removing, mut any_report) = (Vec::new(), Vec::new(), false);
+    for node in topology.nodes() {
+        let Some(replica) = placed.replica(node.id) else {
+            continue;
+        };
+        let may_have_voted = replica.state == ReplicaState::Voter || node.epoch != replica.epoch;
+        let has_lost_log = may_have_voted && lacks_log(node.id);
+        any_report |= has_lost_log;
+        let is_lost = has_lost_log || (node.state == NodeState::Leaving && !node.up);
+        match replica.state {
+            ReplicaState::Removing => removing.push(is_lost),
+            ReplicaState::Adding if !is_lost => {}
+            _ => staying.push(is_lost),
+        }
+    }
+    let is_half = |all: &[bool]| all.iter().filter(|lost| **lost).count() * 2 >= all.len();
+    // A removal needs a majority of both the old and the new voters.
+    any_report && (is_half(&staying) || is_half(&[staying, removing].concat()))
+}
+
 /// The command that recreates a base group or a placed group as `form` says.
 pub fn recreation(topology: &Topology, form: FormGroup) -> Command {
     let Some(placed) = topology.placed_group(form.group) else {
@@ -163,7 +200,7 @@ pub fn recreation(topology: &Topology, form: FormGroup) -> Command {
 
 #[cfg(test)]
 mod tests {
-    use leveret_topology::{DeclareQueue, DefaultContent, PLACED_DURABLE};
+    use leveret_topology::{ChangeNode, DeclareQueue, DefaultContent, NodeDown, PLACED_DURABLE};
 
     use super::*;
     use crate::cluster::node_up as up;
@@ -253,11 +290,60 @@ mod tests {
     fn replica_that_had_started_and_is_missing_recovers() {
         let mut cluster = Cluster::new();
         cluster.report(2);
-        let step = cluster.step(2, None);
-        assert!(
-            matches!(step, Some(ReplicaStep::Recover { .. })),
-            "{step:?}"
-        );
+        assert_eq!(cluster.step(2, None), Some(ReplicaStep::Recover(id(2, 1))));
+    }
+
+    #[test]
+    fn only_replica_that_is_missing_is_given_up() {
+        let mut cluster = Cluster::new();
+        cluster.report(1);
+        for node in [2, 3] {
+            cluster.change(node, false);
+            assert_eq!(cluster.step(1, None), Some(ReplicaStep::Recover(id(1, 1))));
+            cluster.settle();
+        }
+        let Some(ReplicaStep::GiveUp(change)) = cluster.step(1, None) else {
+            panic!("the group waits for a log that no node has");
+        };
+        cluster.apply(change);
+        let step = cluster.step(1, None);
+        assert!(matches!(step, Some(ReplicaStep::Start { .. })), "{step:?}");
+    }
+
+    #[test]
+    fn holder_that_is_added_or_removed_has_lost_its_log_only_after_a_power_cut() {
+        let is_lost = |cluster: &Cluster, reporters: &[u64]| {
+            let placed = cluster.0.placed_group(GROUP).expect("placed");
+            has_lost_majority(&cluster.0, placed, |node| reporters.contains(&node))
+        };
+        let mut cluster = Cluster::new();
+        cluster.apply(up(4, 1));
+        cluster.change(4, true);
+        assert!(!is_lost(&cluster, &[1, 4]) && is_lost(&cluster, &[1, 2]));
+        cluster.apply(up(4, 2));
+        assert!(is_lost(&cluster, &[1, 4]));
+        cluster.settle();
+        cluster.change(4, false);
+        assert!(!is_lost(&cluster, &[1, 4]) && is_lost(&cluster, &[1, 2]));
+        cluster.apply(up(4, 3));
+        assert!(is_lost(&cluster, &[1, 4]));
+    }
+
+    #[test]
+    fn forgotten_voters_count_as_lost_only_if_down_and_beside_a_lost_log() {
+        let mut cluster = Cluster::new();
+        let is_lost = |cluster: &Cluster, reporter: u64| {
+            let placed = cluster.0.placed_group(GROUP).expect("placed");
+            has_lost_majority(&cluster.0, placed, |node| node == reporter)
+        };
+        for node in [1, 2] {
+            cluster.apply(Command::ForgetNode(ChangeNode { node }));
+        }
+        assert!(!is_lost(&cluster, 3));
+        for (node, incarnation) in [(1, 1), (2, 1)] {
+            cluster.apply(Command::NodeDown(NodeDown { node, incarnation }));
+        }
+        assert!(!is_lost(&cluster, 0) && is_lost(&cluster, 3));
     }
 
     #[test]

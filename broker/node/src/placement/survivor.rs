@@ -1,73 +1,145 @@
-//! Rebuilds a durable placed group from its last replica, after the operator has forgotten so many
-//! of its nodes that it can never commit again.
+//! Continues a placed group after the operator has forgotten its majority.
+//!
+//! Only `forget_cluster_node` calls this, and only for a node that was unreachable when the command
+//! began. Nothing does so automatically, because a node that is down may merely be restarting.
 
-use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use leveret_cluster::raft::types::{LogId, MemberId, Membership, node_of};
+use leveret_cluster::repair::message::{Fetch, Report};
 use leveret_cluster::{GroupId, is_durable};
-use leveret_topology::{NodeState, PlacementChange, ReplicaState, Topology};
+use leveret_topology::{NodeInfo, NodeState, PlacementChange, Topology};
 
+use super::planner::{Conditions, new_members};
+use crate::Node;
 use crate::cluster::ClusterNode;
+use crate::membership::generations::generation;
 
-/// How long such a group must have had no leader. This outlasts several elections.
-const LEADERLESS_DELAY: Duration = Duration::from_secs(10);
+/// The last entry of a holder's log, and the latest members in it.
+pub(super) type LogEnd = (Option<LogId>, Membership);
 
-/// Per group, since when it has lacked both a leader and the nodes for a majority.
-#[derive(Default)]
-pub(crate) struct LostMajorities(BTreeMap<GroupId, Instant>);
-
-/// The change that continues a durable placed group from one running voter, if half of its voters
-/// or more are down and being removed from the cluster.
-pub fn survivor(topology: &Topology, group: GroupId) -> Option<PlacementChange> {
-    let placed = topology.placed_group(group).filter(|_| is_durable(group))?;
-    let may_vote = |node: &u64| {
-        placed
-            .replica(*node)
-            .is_some_and(|r| r.state != ReplicaState::Adding)
+/// The holders of a group that were forgotten and are down, if they may be half of its voters.
+fn lost_holders(
+    topology: &Topology,
+    conditions: &Conditions,
+    group: GroupId,
+) -> Option<BTreeSet<u64>> {
+    let placed = topology.placed_group(group)?;
+    let is_lost = |node: &NodeInfo| {
+        node.state == NodeState::Leaving && !node.up && !conditions.reachable.contains(&node.id)
     };
-    let voters = || {
-        placed
-            .holders()
-            .filter(may_vote)
-            .filter_map(|id| topology.node(id))
-    };
-    let lost = voters().filter(|node| node.state == NodeState::Leaving && !node.up);
-    if lost.count() * 2 < voters().count() {
-        return None;
+    let lost = placed.holders();
+    let lost: BTreeSet<u64> = lost
+        .filter(|id| topology.node(*id).is_some_and(is_lost))
+        .collect();
+    (lost.len() * 2 >= placed.voters().count()).then_some(lost)
+}
+
+/// The change that continues a group which can never commit again. A durable group continues from
+/// its longest log, and any other group starts again empty.
+///
+/// Returns `None` until `logs` has every holder that is not lost: the missing one may have the
+/// longest log. That log also says who votes, which the table does not know during a move.
+pub(super) fn rescue(
+    topology: &Topology,
+    conditions: &Conditions,
+    group: GroupId,
+    logs: &BTreeMap<u64, LogEnd>,
+) -> Option<PlacementChange> {
+    let lost = lost_holders(topology, conditions, group)?;
+    let placed = topology.placed_group(group)?;
+    let survivors = placed.holders().filter(|node| !lost.contains(node));
+    let ends = survivors.map(|node| Some((node, logs.get(&node)?)));
+    let mut ends: Vec<(u64, &LogEnd)> = ends.collect::<Option<_>>()?;
+    ends.retain(|(_, (last, _))| last.is_some());
+    let revision = placed.revision;
+    if let Some((node, (_, members))) = ends.into_iter().max_by_key(|(_, (last, _))| *last) {
+        let is_lost = |id: &&MemberId| {
+            lost.contains(&node_of(**id)) || placed.replica(node_of(**id)).is_none()
+        };
+        let has_majority =
+            |voters: &BTreeSet<MemberId>| voters.iter().filter(is_lost).count() * 2 < voters.len();
+        if members.get_joint_config().iter().all(has_majority) {
+            return None;
+        }
+        if is_durable(group) {
+            return Some(PlacementChange::Inherit {
+                group,
+                revision,
+                node,
+            });
+        }
     }
-    let node = voters().find(|node| node.state == NodeState::Member && node.up)?;
-    Some(PlacementChange::Inherit {
+    let nodes = new_members(topology, conditions, group);
+    (!nodes.is_empty()).then_some(PlacementChange::Recreate {
         group,
-        revision: placed.revision,
-        node: node.id,
+        revision,
+        nodes,
     })
 }
 
 impl ClusterNode {
-    /// On the metadata leader, continues each group that is due from its surviving replica.
-    pub(crate) fn rescue_groups(&self, lost: &mut LostMajorities) {
-        let Some(node) = self.node().filter(|_| self.metadata_leader().is_some()) else {
-            return lost.0.clear();
-        };
-        let mut due: BTreeMap<GroupId, PlacementChange> = {
+    /// Asks the reachable holders of a group where their logs end. Blocks.
+    fn log_ends(self: &Arc<Self>, node: &Node, group: GroupId) -> BTreeMap<u64, LogEnd> {
+        let request = Fetch::Report { group }.encode();
+        let own = self.answer_fetch(&request).ok();
+        let (mut answers, _) = self.ask_members_blocking(group, request);
+        answers.extend(own.map(|own| (self.id(), own.into())));
+        let current = generation(&node.topology(), group);
+        let ends = answers.into_iter().filter_map(|(holder, answer)| {
+            let report = Report::decode(&answer).ok()?;
+            Some((holder, report.into_log_end(current)?))
+        });
+        ends.collect()
+    }
+
+    /// Continues the groups that have lost their majority with the forgotten node `id`, and adds a
+    /// sentence for each to `losses`. Blocks: do not call on a runtime thread.
+    pub(crate) fn rescue_groups(self: &Arc<Self>, node: &Node, id: u64, losses: &mut Vec<String>) {
+        let conditions = self.placement_conditions(node);
+        let groups: Vec<(GroupId, u64)> = {
             let topology = node.topology();
+            let has_lost = |group| lost_holders(&topology, &conditions, group);
             let groups = topology.placed_groups();
-            let of = |(group, _)| Some((group, survivor(&topology, group)?));
-            groups.filter_map(of).collect()
+            let groups =
+                groups.filter(|(group, _)| has_lost(*group).is_some_and(|l| l.contains(&id)));
+            groups.map(|(id, placed)| (id, placed.revision)).collect()
         };
-        due.retain(|group, _| self.session(*group).is_some_and(|s| s.leader().is_none()));
-        lost.0.retain(|group, _| due.contains_key(group));
-        for (group, change) in due {
-            let since = *lost.0.entry(group).or_insert_with(Instant::now);
-            if since.elapsed() >= LEADERLESS_DELAY {
-                lost.0.remove(&group);
+        for (group, revision) in groups {
+            let logs = self.log_ends(node, group);
+            let topology = node.topology();
+            let is_current = topology.placed_group(group).map(|g| g.revision) == Some(revision);
+            let change = rescue(&topology, &conditions, group, &logs).filter(|_| is_current);
+            let queues = topology.queues_in(group);
+            drop(topology);
+            // The caller retries after a refusal.
+            let Some(change) = change.filter(|c| self.change_placement(c.clone()).is_ok()) else {
+                continue;
+            };
+            let outcome = if let PlacementChange::Inherit { node: heir, .. } = change {
+                let heir = self.name_of(heir);
                 tracing::warn!(
                     group,
-                    "the majority of a group was on forgotten nodes; rebuilding it from one \
-                     surviving replica. Messages that were confirmed without that replica are lost"
+                    queues,
+                    peer = %heir,
+                    "the majority of a group was on forgotten nodes; it continues from the longest \
+                     remaining log. Messages that only the forgotten nodes had are lost"
                 );
-                self.report_placement(change);
-            }
+                format!(
+                    "continues from the replica on {heir}. Messages that only the forgotten nodes \
+                     had are lost"
+                )
+            } else {
+                tracing::warn!(
+                    group,
+                    queues,
+                    "the nodes of a group were forgotten while they were down; its queues stay \
+                     declared, and their messages are lost"
+                );
+                "starts again empty. Its queues stay declared, and their messages are lost".into()
+            };
+            losses.push(format!("Group {group} (queues: {queues}) {outcome}."));
         }
     }
 }

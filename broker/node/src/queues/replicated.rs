@@ -139,14 +139,16 @@ impl Node {
     /// The client that declares such a queue consumes from it, so a local leader saves each message
     /// a hop. More groups than workers would add entries and no parallelism.
     pub fn reply_queue_group(&self, name: &str) -> Option<GroupId> {
-        let cluster = self.cluster()?;
-        let mut given = self.config.given.iter();
-        let is_chosen = given.any(|(key, _)| key.ends_with("_locator"));
-        if is_chosen && self.config.queues.leader_locator != LeaderLocator::ClientLocal {
-            return None;
-        }
+        let cluster = self.cluster().filter(|_| self.leads_reply_queues())?;
         let workers = cluster.runtime()?.metrics().num_workers();
         cluster.choose_own_group(FxBuildHasher.hash_one(name) >> 32, false, workers)
+    }
+
+    /// Whether reply queues prefer this node as their leader: no other locator is configured.
+    pub(crate) fn leads_reply_queues(&self) -> bool {
+        let mut given = self.config.given.iter();
+        let is_chosen = given.any(|(key, _)| key.ends_with("_locator"));
+        !is_chosen || self.config.queues.leader_locator == LeaderLocator::ClientLocal
     }
 
     /// Proposes the delete of a replicated queue that this node leads, because it is unused or a

@@ -184,6 +184,12 @@ impl IndexStore {
         }
     }
 
+    /// Drops what is known of a group whose checkpoint and index files were deleted.
+    pub fn forget(&self, group: GroupId) {
+        self.groups.lock().remove(&group);
+        self.damaged.lock().retain(|id| id.group != group);
+    }
+
     /// Makes the next checkpoint replace the damaged index file with the checkpoint name `name`.
     /// Other names are ignored.
     pub fn rewrite(&self, name: &str) {

@@ -42,10 +42,12 @@ pub fn forget(node: &Node, request: &Request) -> Result {
             "a stopped node cannot remove another one: a majority of the cluster has to agree. Run this on a member that runs, without --offline",
         ));
     }
-    mirror(node)?
-        .forget(name, FORGET_TIMEOUT)
-        .map_err(refused)?;
-    Ok(Output::Done.into())
+    let mut lines = Vec::new();
+    match mirror(node)?.forget_reporting(name, FORGET_TIMEOUT, &mut lines) {
+        Ok(()) if lines.is_empty() => Ok(Output::Done.into()),
+        Ok(()) => Ok(Output::Message(lines.join("\n")).into()),
+        Err(reason) => Err(refused([lines, vec![reason]].concat().join("\n"))),
+    }
 }
 
 /// `join_cluster NODE`: restarts the process as a member of that node's cluster.

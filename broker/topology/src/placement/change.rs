@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ADMISSIONS_MAX, PlacedGroup, PlacedReplica, ReplicaState};
 use crate::command::{Command, FormGroup, SetGlobalParameter};
-use crate::model::{Name, NodeState};
+use crate::model::{Name, NodeInfo, NodeState};
 use crate::outcome::Outcome;
 use crate::refusal::Refusal;
 use crate::state::Topology;
@@ -190,8 +190,8 @@ impl Topology {
                 node,
             } => self.revise(index, (group, revision), |_, placed| placed.remove(node))?,
             PlacementChange::Settle { group, revision } => {
-                self.revise(index, (group, revision), |_, placed| {
-                    placed.settle();
+                self.revise(index, (group, revision), |topology, placed| {
+                    placed.settle(topology);
                     Ok(())
                 })?;
             }
@@ -265,9 +265,10 @@ impl Topology {
         Ok(())
     }
 
-    /// The next admission of a node that may be added to a group.
+    /// The next admission of a node that may be added to a group: a full member, or a holder.
     fn next_admission(&self, placed: &PlacedGroup, node: u64) -> Result<u16, Refusal> {
-        let Some(info) = self.node(node).filter(|n| n.state == NodeState::Member) else {
+        let is_fit = |n: &&NodeInfo| n.state == NodeState::Member || placed.replica(node).is_some();
+        let Some(info) = self.node(node).filter(is_fit) else {
             return Err(Refusal::precondition(format!(
                 "node {node} is not a full member of the cluster"
             )));
@@ -289,6 +290,7 @@ impl Topology {
             admission: self.next_admission(placed, node)?,
             state: ReplicaState::Adding,
             started: false,
+            epoch: self.epoch_of(node),
         };
         placed.replicas.insert(node, replica);
         Ok(())
@@ -320,8 +322,9 @@ impl PlacedGroup {
         }
     }
 
-    fn settle(&mut self) {
-        for replica in self.replicas.values_mut() {
+    fn settle(&mut self, topology: &Topology) {
+        for (node, replica) in &mut self.replicas {
+            replica.epoch = topology.epoch_of(*node);
             replica.state = match replica.state {
                 ReplicaState::Adding | ReplicaState::Voter => ReplicaState::Voter,
                 ReplicaState::Removing | ReplicaState::Removed => ReplicaState::Removed,

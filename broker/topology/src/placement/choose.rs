@@ -118,6 +118,10 @@ impl Topology {
         Some(id)
     }
 
+    pub(super) fn epoch_of(&self, node: u64) -> u16 {
+        self.nodes.get(&node).map_or(0, |node| node.epoch)
+    }
+
     /// Makes `nodes` the only voters of a group, each under a new admission.
     pub(super) fn begin_generation(&self, group: &mut PlacedGroup, nodes: &[u64]) {
         for replica in group.replicas.values_mut() {
@@ -127,16 +131,18 @@ impl Topology {
         group.is_inherited = false;
         for &node in nodes {
             let admission = group.replicas.get(&node).map_or(0, |r| r.admission) + 1;
+            let epoch = self.epoch_of(node);
             let replica = PlacedReplica {
                 admission,
                 state: ReplicaState::Voter,
                 started: false,
+                epoch,
             };
             group.replicas.insert(node, replica);
             group.initial.push(InitialMember {
                 node,
                 admission,
-                epoch: self.nodes.get(&node).map_or(0, |node| node.epoch),
+                epoch,
             });
         }
     }

@@ -61,6 +61,8 @@ pub struct PlacedReplica {
     pub state: ReplicaState,
     /// The node has reported a durable log for this admission.
     pub started: bool,
+    /// The node's log epoch when it was admitted, or when the group last settled.
+    pub epoch: u16,
 }
 
 /// A voter with which a placed group's current generation began.

@@ -202,7 +202,7 @@ fn only_replica_stays_until_its_group_is_recreated() {
         revision,
         nodes,
     };
-    assert!(state.refused(recreate(vec![1])).contains("full member"));
+    assert!(state.refused(recreate(vec![9])).contains("full member"));
     state.apply(recreate(vec![2]));
     assert_eq!(state.topology.holders_of(group), BTreeSet::from([2]));
     assert_eq!(state.topology.formed(group).unwrap().generation, 1);

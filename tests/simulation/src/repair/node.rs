@@ -117,6 +117,7 @@ impl Repairer {
             Fetch::Messages { group, queue, seqs } => {
                 Some(find(group)?.0.group.copies(queue, seqs).ok()?.encode())
             }
+            Fetch::Report { .. } => None,
         }
     }
 

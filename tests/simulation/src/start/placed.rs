@@ -298,9 +298,9 @@ impl Member<'_> {
                 return self.run(seat, member, seeded).await;
             }
             // No fault of these runs damages a disk, or destroys the majority of a durable group.
-            Some(ReplicaStep::Recover { member, .. } | ReplicaStep::Inherit(member)) => {
+            Some(ReplicaStep::Recover(_) | ReplicaStep::GiveUp(_) | ReplicaStep::Inherit(_)) => {
                 judge.fail(format_args!(
-                    "group {group}: {member:x} has lost its replica"
+                    "node {node} has lost its replica of group {group}"
                 ));
             }
             Some(ReplicaStep::Stop) => {

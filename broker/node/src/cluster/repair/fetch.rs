@@ -14,7 +14,7 @@ use leveret_cluster::name::NodeAddress;
 use leveret_cluster::peers::{PeerState, Peers};
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
-use leveret_cluster::repair::message::Fetch;
+use leveret_cluster::repair::message::{Fetch, Report};
 use leveret_cluster::repair::{Supplied, Unread, answer_as_outsider, answer_entries};
 use leveret_cluster::version::V3;
 use leveret_queue::{QueueId, Seq};
@@ -75,6 +75,13 @@ impl ClusterNode {
                 }
                 Ok(copies.encode())
             }
+            Fetch::Report { group } => {
+                let (raft, node) = (running(group)?, self.node().ok_or("this node has stopped")?);
+                match self.is_listed(&node.topology(), &raft) {
+                    true => Ok(Report::of(&raft).encode()),
+                    false => Err(format!("the replica of group {group} is being replaced")),
+                }
+            }
         }
     }
 
@@ -105,7 +112,8 @@ impl ClusterNode {
         (answers, is_everyone)
     }
 
-    fn ask_members_blocking(
+    /// Like [`Self::ask_members`]. Blocks: do not call on a runtime thread.
+    pub(crate) fn ask_members_blocking(
         self: &Arc<Self>,
         group: GroupId,
         request: Vec<u8>,

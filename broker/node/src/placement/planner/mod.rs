@@ -11,7 +11,7 @@ mod view;
 
 use std::collections::BTreeSet;
 
-use leveret_cluster::{GroupId, is_durable};
+use leveret_cluster::GroupId;
 use leveret_topology::{PlacementChange, ReplicaState, Topology};
 
 use self::view::{Group, Host, groups, hosts};
@@ -123,18 +123,12 @@ pub fn next_move(topology: &Topology, conditions: &Conditions) -> Option<Move> {
     best.map(|(_, best)| best)
 }
 
-/// The changes that recreate, empty, the groups whose majority has been forgotten while it is down.
-/// A durable group is included only if all its voters have been forgotten; otherwise it has a
-/// [`survivor`](super::survivor()).
-///
-/// Only an operator's command may propose these: a leaving node may merely be restarting.
-pub fn recreations(topology: &Topology, conditions: &Conditions) -> Vec<PlacementChange> {
+/// The nodes on which a group would start again empty. There are none if no node can take it.
+pub(super) fn new_members(topology: &Topology, conditions: &Conditions, id: GroupId) -> Vec<u64> {
     let hosts = hosts(topology, conditions);
-    let is_given_up =
-        |group: &&Group| !is_durable(group.id) || group.voters.iter().all(|host| host.is_leaving());
     let all = groups(topology, &hosts);
-    let given_up = all.iter().filter(is_given_up);
-    given_up.filter_map(recreation).collect()
+    let group = all.iter().filter(|group| group.id == id);
+    group.flat_map(Group::new_members).map(|h| h.id).collect()
 }
 
 /// Cancels an addition that cannot finish, which would block all other changes of its group.
@@ -146,20 +140,6 @@ fn cancellation(group: &Group) -> Option<Move> {
     };
     let host = adding.find(|host| host.is_down || host.is_full || is_unwanted(host))?;
     Some(Move::new(group, host, Reason::Cancel))
-}
-
-/// Recreates a group whose majority is leaving and down.
-fn recreation(group: &Group) -> Option<PlacementChange> {
-    let lost = group.voters.iter().filter(|h| h.is_leaving() && h.is_down);
-    if lost.count() * 2 < group.voters.len() {
-        return None;
-    }
-    let nodes: Vec<u64> = group.new_members().iter().map(|host| host.id).collect();
-    (!nodes.is_empty()).then_some(PlacementChange::Recreate {
-        group: group.id,
-        revision: group.placed.revision,
-        nodes,
-    })
 }
 
 /// Removes a settled group's worst member, if it is surplus or cannot be replaced.

@@ -1,7 +1,10 @@
 //! Runs the planner against the real metadata machine. The test plays the groups' leaders.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
+use leveret_cluster::raft::types::{Membership, log_id, member_id};
+use leveret_config::PlacementSettings;
 use leveret_topology::{
     AdmitNode, ChangeNode, Command, DeclareQueue, DefaultContent, NodeDown, NodeState,
     PLACED_DURABLE, PlacedGroup,
@@ -10,6 +13,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::cluster::node_up;
+use crate::placement::Mover;
+use crate::placement::survivor::rescue;
 
 const FIRST: GroupId = PLACED_DURABLE.start;
 /// More changes than any cluster of these tests needs.
@@ -394,6 +399,29 @@ fn absent_node_is_replaced_only_if_another_can_take_over() {
 }
 
 #[test]
+fn mover_pauses_before_an_optional_move_and_avoids_a_node_that_overflowed() {
+    let mut cluster = Cluster::new(&[""; 3]);
+    cluster.declare(8, 3);
+    cluster.add_node("");
+    let (mut mover, start) = (Mover::new(PlacementSettings::default()), Instant::now());
+    let mut due = |cluster: &Cluster, ms| {
+        let inputs = (cluster.index, cluster.conditions.clone());
+        let now = start + Duration::from_millis(ms);
+        let due = mover.due_move(&cluster.topology, inputs, now);
+        due.map(|due| due.reason)
+    };
+    assert_eq!([0, 999].map(|ms| due(&cluster, ms)), [None, None]);
+    assert_eq!(due(&cluster, 1000), Some(Reason::Balance));
+    cluster.step();
+    cluster.conditions.full.insert(4);
+    assert_eq!(due(&cluster, 2000), Some(Reason::Cancel));
+    cluster.run();
+    cluster.conditions.full.clear();
+    let later = [3000, 301_000, 302_000, 303_000].map(|ms| due(&cluster, ms));
+    assert_eq!(later, [None, None, None, Some(Reason::Balance)]);
+}
+
+#[test]
 fn node_that_is_only_down_keeps_its_replicas() {
     let mut cluster = Cluster::new(&[""; 5]);
     cluster.declare(10, 3);
@@ -464,30 +492,87 @@ fn added_member_is_extra_until_another_is_deleted() {
     assert_eq!(cluster.holders(group).len(), 3);
 }
 
+impl Cluster {
+    /// The change for a group whose holders report logs that end at these terms and indexes, and
+    /// that have these `voters`.
+    fn rescue(
+        &self,
+        group: GroupId,
+        voters: &[u64],
+        ends: &[(u64, u64, u64)],
+    ) -> Option<PlacementChange> {
+        let voters = voters.iter().map(|node| member_id(*node, 0)).collect();
+        let members = Membership::new_with_defaults(vec![voters], []);
+        let end = |&(node, term, index)| (node, (Some(log_id(term, index)), members.clone()));
+        let logs = ends.iter().map(end).collect();
+        rescue(&self.topology, &self.conditions, group, &logs)
+    }
+
+    fn give_up(&mut self, node: u64) {
+        self.kill(node);
+        assert!(self.forget(node));
+    }
+}
+
+fn heir(change: Option<PlacementChange>) -> Option<u64> {
+    change.map(|change| match change {
+        PlacementChange::Inherit { node, .. } => node,
+        other => panic!("{other:?}"),
+    })
+}
+
 #[test]
-fn lost_group_is_recreated_only_on_request_and_blocks_no_other() {
+fn group_with_a_forgotten_majority_continues_from_the_longest_of_all_remaining_logs() {
+    let mut cluster = Cluster::new(&[""; 7]);
+    cluster.declare(1, 5);
+    let (voters, ends) = ([1, 2, 3, 4, 5], [(4, 3, 10), (5, 2, 20)]);
+    [1, 2].into_iter().for_each(|node| cluster.give_up(node));
+    cluster.kill(3);
+    assert_eq!(cluster.rescue(FIRST, &voters, &ends), None);
+    cluster.forget(3);
+    assert_eq!(cluster.plan(), None, "the planner gives up no majority");
+    assert_eq!(cluster.rescue(FIRST, &voters, &ends[1..]), None);
+    assert_eq!(heir(cluster.rescue(FIRST, &voters, &ends)), Some(4));
+    let ends = [(4, 3, 10), (5, 3, 11)];
+    // A forgotten node that still runs hands its replica on.
+    cluster.forget(5);
+    let change = cluster.rescue(FIRST, &voters, &ends);
+    assert_eq!(heir(change.clone()), Some(5));
+    cluster.apply(change.expect("a change"));
+    cluster.run();
+    assert_eq!(cluster.holders(FIRST), [4, 6, 7]);
+}
+
+#[test]
+fn group_in_a_move_is_given_up_only_if_its_log_says_that_it_has_no_majority() {
     let mut cluster = Cluster::new(&[""; 6]);
+    cluster.declare(1, 3);
+    cluster.give_up(1);
+    while cluster.placed(FIRST).voters().any(|node| node == 1) {
+        assert!(cluster.step().is_some() || cluster.settle());
+    }
+    cluster.give_up(2);
+    let ends = [(3, 1, 5), (4, 1, 6)];
+    assert_eq!(cluster.rescue(FIRST, &[2, 3, 4], &ends), None);
+    assert_eq!(heir(cluster.rescue(FIRST, &[1, 2, 3, 4], &ends)), Some(4));
+}
+
+#[test]
+fn lost_group_blocks_no_other_and_starts_empty_without_a_durable_log() {
+    let mut cluster = Cluster::new(&[""; 7]);
     cluster.declare(4, 3);
     let transient = cluster.declare_on(&["n1@h", "n2@h", "n3@h"]);
-    let recreated = |cluster: &Cluster| -> Vec<GroupId> {
-        let group = |change| match change {
-            PlacementChange::Recreate { group, .. } => group,
-            other => panic!("{other:?}"),
-        };
-        let changes = recreations(&cluster.topology, &cluster.conditions);
-        changes.into_iter().map(group).collect()
-    };
-    cluster.kill(1);
-    cluster.kill(2);
-    cluster.forget(1);
-    assert!(recreated(&cluster).is_empty());
-    cluster.forget(2);
-    cluster.add_node("");
+    [1, 2].into_iter().for_each(|node| cluster.give_up(node));
     cluster.forget(4);
     cluster.run();
     assert_eq!(cluster.load(4), 0);
     assert_eq!(cluster.holders(FIRST), [1, 2, 3]);
-    assert_eq!(recreated(&cluster), [transient]);
-    cluster.forget(3);
-    assert_eq!(recreated(&cluster), [FIRST, FIRST + 2, transient]);
+    let is_recreated = |change| matches!(change, Some(PlacementChange::Recreate { .. }));
+    assert!(is_recreated(cluster.rescue(
+        transient,
+        &[1, 2, 3],
+        &[(3, 1, 1)]
+    )));
+    cluster.give_up(3);
+    assert!(is_recreated(cluster.rescue(FIRST, &[], &[])));
 }
