@@ -210,7 +210,13 @@ def test_transaction_to_a_blocked_group_blocks_its_connection(five):
         channel.tx_select()
         channel.basic_publish("", "single", b"committed", PERSISTENT)
         channel.tx_commit()
-        until(lambda: connection.process_data_events(0.05) or events, "the publisher is blocked")
+
+        def publish_until_blocked():
+            channel.basic_publish("", "left", b"never committed", PERSISTENT)
+            connection.process_data_events(0.05)
+            return events
+
+        until(publish_until_blocked, "the publisher is blocked")
     finally:
         ctl(d, *CLEAR_ALARM)
     assert events == ["low on disk"]

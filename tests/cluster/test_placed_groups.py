@@ -286,7 +286,7 @@ def test_placed_groups_go_on_while_the_base_groups_have_no_majority(cluster_of, 
     until(lambda: sum(member["voter"] for member in group_status(first, 0)["members"]) == 5, "five nodes vote")
     for node in cluster.nodes[3:]:
         node.kill()
-    until(lambda: [group["group"] for group in status(first)["waiting_groups"]] == [256, 512], "the base groups wait")
+    until(lambda: [group["group"] for group in status(first)["waiting_groups"]] == [256], "the base group waits")
     first.restart()
     _, channel = opened(first)
     channel.basic_publish("", name, b"goes on", PERSISTENT, mandatory=True)

@@ -163,7 +163,7 @@ def test_members_are_added_and_deleted(cluster_of):
     api.eventually("/queues/%2F/two", lambda queue: (queue["requested_replicas"], len(queue["members"])) == (2, 3))
     last.kill()
     fill(first, ["later"])
-    assert "continues in the background" in ctl(first, "add_member", "later", four, "--timeout", "1", code=75)
+    assert "continues in the background" in ctl(first, "add_member", "later", four, "--timeout", "5", code=75)
     last.start()
     until(lambda: four in members(first)["later"], "the node has its replica")
     assert_kept(first, ["queue"])

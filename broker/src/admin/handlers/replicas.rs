@@ -203,10 +203,10 @@ fn leader_counts(node: &Node) -> BTreeMap<String, [usize; 2]> {
     leader_counts
 }
 
-/// How long a command waits for replicas to move: `--timeout`, or a little less than its default.
+/// How long a command waits for replicas to move: a little less than the CLI waits for its reply.
 fn move_timeout(request: &Request) -> Duration {
     let seconds = request.option("timeout").and_then(|t| t.parse().ok());
-    Duration::from_secs(seconds.filter(|s| *s > 0).unwrap_or(290))
+    Duration::from_secs(seconds.filter(|s| *s > 0).unwrap_or(300)) / 10 * 9
 }
 
 fn moved(reply: std::result::Result<String, ReplicaError>) -> Result {
