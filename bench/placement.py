@@ -106,14 +106,16 @@ def main() -> None:
     parser.add_argument("--rate", type=int, default=2000, help="messages a second")
     parser.add_argument("--time", type=float, default=10, help="seconds of each load")
     parser.add_argument("--idle", action="store_true", help="measure an idle node of seven instead")
+    parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a setting of every node")
     options = parser.parse_args()
+    settings = dict(pair.split("=", 1) for pair in options.set)
     cases = [case.split(":") for case in ("7:3" if options.idle else options.cases).split(",")]
     costs: list[Cost] = []
     for count, policy in cases:
         # The data stays beside the build, because the system's temporary directory may be in memory.
         with (
             tempfile.TemporaryDirectory(dir=ROOT / "target", prefix="placement-") as work,
-            closing(Cluster(options.binary, Path(work), int(count))) as cluster,
+            closing(Cluster(options.binary, Path(work), int(count), **settings)) as cluster,
         ):
             start(cluster, policy)
             if options.idle:

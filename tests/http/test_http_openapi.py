@@ -28,7 +28,7 @@ REFUSED = {
     "/stream/connections/{vhost}/{connection}/publishers": 404,
 }
 # What is never there, or nothing here has made.
-EMPTY = re.compile(r"/(extensions|deprecated-features.*|federation-links.*|stream/.*)$")
+EMPTY = re.compile(r"/(extensions|groups|deprecated-features.*|federation-links.*|stream/.*)$")
 
 
 @pytest.fixture(scope="module")

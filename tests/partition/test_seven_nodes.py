@@ -64,6 +64,7 @@ def test_cluster_grows_from_three_nodes_to_seven_and_back(placed):
         assert loads(first) == dict.fromkeys(map(name_of, run.nodes), 8)
         run.accept()
         pause = max(longest_pause(times, began, ended) for times in run.notes.confirms.values())
+        print(f"longest pause in confirms: {pause:.2f} s")
         assert pause < PAUSE_S or not timing_is_checked()
 
 
