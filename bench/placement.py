@@ -23,7 +23,7 @@ from harness.cluster import Cluster, ctl, name_of  # noqa: E402
 from harness.servers import Leveret, free_port  # noqa: E402
 
 BODY_BYTES = 1024
-# Queues for each group of a cluster of seven nodes, and for each group of a cluster of three, are whole numbers.
+# This divides evenly among the groups of three nodes, and among those of seven.
 QUEUES = 56
 WRITTEN = "leveret_journal_written_bytes_total"
 POLICIES = {"3": {"ha-mode": "exactly", "ha-params": 3}, "all": {"ha-mode": "all"}}
@@ -39,6 +39,7 @@ class Cost(NamedTuple):
 
 
 def cpu_seconds(node: Leveret) -> float:
+    assert node.process is not None
     threads = Path(f"/proc/{node.process.pid}/task").glob("*/schedstat")
     return sum(int(path.read_text().split()[0]) for path in threads) / 1e9
 
@@ -62,7 +63,8 @@ def start(cluster: Cluster, policy: str) -> None:
 
 def load(options: argparse.Namespace, cluster: Cluster, messages: int, *more: str) -> None:
     """Sends persistent messages with confirms at a fixed rate, through all nodes, to consumers on all nodes."""
-    shape = ["--queues", str(QUEUES), "--producers", str(QUEUES), "--consumers", str(QUEUES), "--size", str(BODY_BYTES)]
+    queues = str(options.queues)
+    shape = ["--queues", queues, "--producers", queues, "--consumers", queues, "--size", str(BODY_BYTES)]
     safety = ["--durable", "--persistent", "--confirm-window", "100", "--ack-every", "1", "--prefetch", "100"]
     pace = ["--rate", str(options.rate), "--messages", str(messages), "--quiet", "--keep", *more]
     subprocess.run([options.bench, "run", "--uri", cluster.url(), *shape, *safety, *pace], check=True, stdout=subprocess.DEVNULL)
@@ -70,7 +72,7 @@ def load(options: argparse.Namespace, cluster: Cluster, messages: int, *more: st
 
 def measure_load(options: argparse.Namespace, cluster: Cluster) -> Cost:
     nodes, messages = cluster.nodes, int(options.rate * options.time)
-    load(options, cluster, QUEUES)
+    load(options, cluster, options.queues)
     ctl(nodes[0], "rebalance", "all")
     written = [journal_bytes(node) for node in nodes]
     cpu, network = sum(map(cpu_seconds, nodes)), loopback_bytes()
@@ -91,7 +93,7 @@ def measure_idle(options: argparse.Namespace, cluster: Cluster) -> None:
     last = cluster.nodes[-1]
     ctl(last, "rebalance", "all")
     before = idle_percent(options, last)
-    load(options, cluster, QUEUES)
+    load(options, cluster, options.queues)
     ctl(last, "shrink", name_of(last))
     ctl(last, "rebalance", "all")
     after = idle_percent(options, last)
@@ -103,6 +105,7 @@ def main() -> None:
     parser.add_argument("--binary", default=str(ROOT / "target/release/leveret"))
     parser.add_argument("--bench", default=str(ROOT / "target/release/leveret-bench"))
     parser.add_argument("--cases", default="3:3,7:3,7:all", help="pairs of a node count and the replicas, 3 or all; the first is the reference")
+    parser.add_argument("--queues", type=int, default=QUEUES, help="queues, each with a producer and a consumer")
     parser.add_argument("--rate", type=int, default=2000, help="messages a second")
     parser.add_argument("--time", type=float, default=10, help="seconds of each load")
     parser.add_argument("--idle", action="store_true", help="measure an idle node of seven instead")
