@@ -203,9 +203,9 @@ fn leaves(node: &Node, cluster_node: &ClusterNode) -> bool {
     own.is_some_and(|info| info.state == NodeState::Leaving)
 }
 
-/// The next change that leaves every placed group to node `own` alone. A group in which it had no
-/// vote is recreated empty.
-fn claim_placed_group(topology: &Topology, own: u64) -> Option<PlacementChange> {
+/// The next change that leaves every placed group to node `own` alone. A group of which it has no
+/// replica is recreated empty.
+pub(crate) fn claim_placed_group(topology: &Topology, own: u64) -> Option<PlacementChange> {
     topology.placed_groups().find_map(|(group, placed)| {
         let revision = placed.revision;
         let votes = |r: &PlacedReplica| r.state == ReplicaState::Voter;
@@ -213,6 +213,10 @@ fn claim_placed_group(topology: &Topology, own: u64) -> Option<PlacementChange> 
         if placed.replica(own).is_some_and(|r| votes(r) && (r.started || is_only_initial)) {
             let node = placed.targets().find(|node| *node != own)?;
             return Some(PlacementChange::Remove { group, revision, node });
+        }
+        if placed.replica(own).is_some() {
+            // The replica is being added or removed, and may be complete.
+            return Some(PlacementChange::Inherit { group, revision, node: own });
         }
         tracing::warn!(
             group,

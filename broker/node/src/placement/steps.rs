@@ -204,6 +204,7 @@ mod tests {
 
     use super::*;
     use crate::cluster::node_up as up;
+    use crate::membership::force_standalone::claim_placed_group;
     use crate::membership::target_members;
 
     const GROUP: GroupId = PLACED_DURABLE.start;
@@ -308,6 +309,19 @@ mod tests {
         cluster.apply(change);
         let step = cluster.step(1, None);
         assert!(matches!(step, Some(ReplicaStep::Start { .. })), "{step:?}");
+    }
+
+    #[test]
+    fn forced_standalone_node_keeps_a_replica_that_is_being_moved() {
+        for (node, adds) in [(3, false), (4, true)] {
+            let mut cluster = Cluster::new();
+            cluster.change(node, adds);
+            cluster.report(node);
+            cluster.apply(claim_placed_group(&cluster.0, node).expect("a change"));
+            let step = cluster.step(node, Some(1));
+            assert!(matches!(step, Some(ReplicaStep::Inherit(_))), "{step:?}");
+            assert_eq!(claim_placed_group(&cluster.0, node), None);
+        }
     }
 
     #[test]
