@@ -8,6 +8,8 @@ from harness.servers import serves
 from test_membership import go_on_alone
 from test_nodes import PERSISTENT, bodies, connect, until
 from test_power import cut_power, opened
+from test_repair import await_loss, check, flip_byte, overwrite, wait_for_log
+from test_repair import body as numbered
 
 # Two base groups keep five unoptimised nodes cheap.
 FEW_GROUPS = {"cluster.queue_groups": 1}
@@ -186,6 +188,32 @@ def test_missing_only_replica_is_reported_as_lost_and_its_queue_works_again(clus
     channel.basic_publish("", name, b"new", PERSISTENT, mandatory=True)
     assert bodies(channel, name, 1) == [b"new"]
     assert f"all messages of group {DURABLE}" in ctl(outsider, "check_damage", code=69)
+
+
+@pytest.mark.parametrize("damaged", ["entry", "checkpoint"])
+def test_damaged_only_replica_is_given_up_only_when_an_operator_says_so(cluster_of, name, damaged):
+    cluster = cluster_of({**FEW_GROUPS, "journal.checkpoint_interval_ms": 3_600_000})
+    connection, channel = opened(cluster.nodes[0])
+    channel.queue_declare(name, durable=True, arguments=quorum(1))
+    for number in range(10):
+        channel.basic_publish("", name, numbered(number), PERSISTENT, mandatory=True)
+    connection.close()
+    (holder,), (outsider, _) = split(cluster, DURABLE, replicas=1)
+    holder.kill()
+    if damaged == "entry":
+        flip_byte(holder, 3)
+    else:
+        overwrite(checkpoint(holder, DURABLE), 40, b"damage")
+    holder.start(wait=False)
+    wait_for_log(holder, "leveret check DIR")
+    holder.kill()
+    check(holder, "--repair", "--yes", code=0)
+    holder.start()
+    _, channel = opened(outsider)
+    channel.basic_publish("", name, b"new", PERSISTENT, mandatory=True)
+    kept = [numbered(number) for number in range(10) if number != 3 and damaged == "entry"]
+    assert bodies(channel, name, len(kept) + 1) == [*kept, b"new"]
+    await_loss(outsider, "numbers 4" if damaged == "entry" else f"all messages of group {DURABLE}")
 
 
 def test_non_durable_group_survives_one_power_cut_and_is_recreated_after_two(five, name):

@@ -101,13 +101,19 @@ pub fn answer_entries<R: AsyncRuntime, M: Machine>(
     offered.encode()
 }
 
-/// The answer of a node that is not in the group: it lacks nothing, and has nothing to offer.
+/// The answer of a node that is not in the group.
 pub fn answer_as_outsider() -> Vec<u8> {
-    let offered = Offered {
-        is_whole: true,
-        ..Offered::default()
-    };
-    offered.encode()
+    Vec::new()
+}
+
+/// The answers of a group's other holders, and whether all of them have answered. `answers` are
+/// those of the `peers` nodes that were asked, including nodes outside the group.
+pub(super) fn holders_answers(answers: &[Bytes], peers: usize) -> (Vec<Offered>, bool) {
+    let outsiders = answers.iter().filter(|answer| answer.is_empty()).count();
+    let offered = answers.iter().filter_map(|a| Offered::decode(a).ok());
+    let offered: Vec<Offered> = offered.collect();
+    let is_everyone = offered.len() + outsiders >= peers;
+    (offered, is_everyone)
 }
 
 /// The entries that the readers of a running group wait for.

@@ -217,9 +217,10 @@ impl PiecedLog {
         if !is_everyone {
             return answers.iter().any(|peer| peer.leads && has_all(peer));
         }
-        // A committed entry is on a majority, so on at least one peer.
-        let are_whole = !answers.is_empty() && answers.iter().all(|peer| peer.is_whole);
-        are_whole || answers.iter().any(has_all)
+        // A committed entry is on a majority, so on at least one peer, unless this node votes alone.
+        let voters = self.head.membership.voter_ids();
+        let has_other_voter = !answers.is_empty() && !voters.eq([self.head.member]);
+        has_other_voter && answers.iter().all(|peer| peer.is_whole) || answers.iter().any(has_all)
     }
 
     /// The wanted entry, if this node is the one to replace it: no peer has applied it, and none has

@@ -6,7 +6,8 @@
 //! status     mark of the receiver | own mark | wants reports u8 | count u16 | reports
 //! entries    1 u8 | group u64 | generation u64 | log id of the anchor | lowest index u64
 //!   answer   whole u8 | leads u8 | generation u64 | first index u64 | optional last log id |
-//!            count u16 | of each, descending: log id, length u64, payload (length 0: none)
+//!            count u16 | of each, descending: log id, length u64, payload (length 0: none);
+//!            empty if the sender is not in the group
 //! messages   2 u8 | group u64 | queue u64 | first number u64 | end u64
 //! log        3 u8 | group u64; from version 4, and answered with a report
 //! ```

@@ -25,7 +25,7 @@ use leveret_storage::{
 };
 use parking_lot::{MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard};
 
-use super::entries::{Source, collect};
+use super::entries::{Source, collect, holders_answers};
 use super::log::{Payload, PiecedLog};
 use super::message::{Fetch, Offered, WantedEntries};
 use super::progress::Progress;
@@ -108,6 +108,8 @@ pub struct Salvage {
     logs: RwLock<BTreeMap<GroupId, PiecedLog>>,
     /// Records are lost that may have been votes or the last entries of a group.
     has_unknown_loss: bool,
+    /// The placed groups whose only replica was given up.
+    deleted: Mutex<Vec<GroupId>>,
     outcome: Mutex<Salvaged>,
     lock: Mutex<Option<Box<dyn DirLock>>>,
 }
@@ -268,6 +270,7 @@ impl Salvage {
             covered,
             logs: RwLock::new(replay.logs),
             has_unknown_loss: replay.has_unknown_loss || is_short,
+            deleted: Mutex::default(),
             outcome: Mutex::new(outcome),
             lock: Mutex::new(Some(lock)),
             disk,
@@ -305,15 +308,14 @@ impl Salvage {
         let Some(log) = logs.get_mut(&group) else {
             return false;
         };
-        let answers = answers.iter().filter_map(|a| Offered::decode(a).ok());
-        let answers: Vec<Offered> = answers.collect();
+        let (answers, is_everyone) = holders_answers(answers, peers);
         let wanted = log.wanted();
         let fetched: u64 = answers.iter().map(|offered| log.add(offered)).sum();
         self.outcome.lock().entries += fetched;
         if fetched > 0 || log.wanted() != wanted {
             return true;
         }
-        let gives_up = wanted.is_some() && log.may_give_up(&answers, answers.len() >= peers);
+        let gives_up = wanted.is_some() && log.may_give_up(&answers, is_everyone);
         if gives_up {
             log.give_up();
             self.outcome.lock().cut.push(group);
@@ -323,17 +325,23 @@ impl Salvage {
 
     /// Replaces the entry of a group that none of the `peers` has. Call with the answers for which
     /// [`Salvage::take`] returned `false`. `filler` makes the replacement from the later entries.
-    /// Returns whether it did. Blocks.
+    /// The only replica of a placed group is deleted if it has no checkpoint. Returns whether it
+    /// did either. Blocks.
     pub fn replace_lost(
         &self,
         group: GroupId,
         (answers, peers): (&[Bytes], usize),
         filler: impl FnOnce(&mut dyn Iterator<Item = Bytes>) -> Bytes,
     ) -> bool {
-        let answers = answers.iter().filter_map(|a| Offered::decode(a).ok());
-        let answers: Vec<Offered> = answers.collect();
+        let (answers, is_everyone) = holders_answers(answers, peers);
         let mut logs = self.logs.write();
-        let log = logs.get_mut(&group).filter(|_| answers.len() >= peers);
+        let log = logs.get_mut(&group).filter(|_| is_everyone);
+        let is_only_replica = is_placed(group) && answers.is_empty();
+        if is_only_replica && log.as_ref().is_some_and(|log| log.lacks_checkpoint) {
+            logs.remove(&group);
+            self.deleted.lock().push(group);
+            return true;
+        }
         let Some((id, log)) = log.and_then(|log| Some((log.lost_entry(&answers)?, log))) else {
             return false;
         };
@@ -354,6 +362,14 @@ impl Salvage {
         let logs = self.logs.read();
         let groups = logs.iter().filter(|(_, log)| !log.lacks_checkpoint);
         groups.map(|(group, _)| *group).collect()
+    }
+
+    /// The placed groups whose checkpoint is damaged and has not been given up.
+    pub fn placed_groups_without_checkpoint(&self) -> Vec<GroupId> {
+        let logs = self.logs.read();
+        let groups = logs.iter().filter(|(_, log)| log.lacks_checkpoint);
+        let groups = groups.map(|(group, _)| *group);
+        groups.filter(|group| is_placed(*group)).collect()
     }
 
     /// The state machine's part of a group's checkpoint. Call before [`Salvage::finish`].
@@ -427,6 +443,10 @@ impl Salvage {
             index: id.index,
             term: id.leader_id.term,
         };
+        // The node then finds that the replica is missing, and records the loss.
+        for group in self.deleted.lock().iter() {
+            checkpoint::remove(disk, &checkpoints, &format!("group-{group}"))?;
+        }
         for (group, log) in logs.iter() {
             let head = Head {
                 purged: log.head.applied,

@@ -8,12 +8,13 @@ use leveret_storage::disk::Disk;
 use leveret_storage::disk::sim::SimDisk;
 use leveret_storage::{Location, RecordHeader, RecordKind};
 
+use super::entries::holders_answers;
 use super::log::PiecedLog;
 use super::message::{Fetch, Mark, Offered, Report, Status};
 use super::progress::Progress;
 use super::standing::{Standing, demand};
 use crate::raft::checkpoint::Head;
-use crate::raft::types::{LeaderId, LogId, Membership, Vote, log_id, member_id};
+use crate::raft::types::{LeaderId, LogId, Membership, StoredMembership, Vote, log_id, member_id};
 
 const PAYLOAD: &[u8] = &[1, 42];
 
@@ -103,6 +104,22 @@ fn entries_are_given_up_only_if_the_peers_have_all_that_may_be_committed() {
     assert!(log.may_give_up(&[behind.clone(), behind], true));
     log.give_up();
     assert_eq!(log.chain(), Ok(vec![log_id(1, 2)]));
+}
+
+#[test]
+fn only_voter_does_not_cut_its_log_for_outsiders_or_a_lagging_learner() {
+    let mut log = log();
+    replay(&mut log, 1, 2, None);
+    replay(&mut log, 1, 3, Some(PAYLOAD));
+    let outsider = Bytes::from(super::answer_as_outsider());
+    let (holders, is_everyone) = holders_answers(&[outsider.clone(), outsider], 2);
+    assert!(is_everyone && !log.may_give_up(&holders, true));
+    assert_eq!(log.lost_entry(&holders), Some(log_id(1, 2)));
+
+    log.head.member = member_id(1, 0);
+    log.head.membership = StoredMembership::new(None, report(1, (1, 1), 1).membership);
+    assert!(!log.may_give_up(&[whole(log_id(1, 1))], true));
+    assert!(log.may_give_up(&[whole(log_id(1, 3))], true));
 }
 
 #[test]

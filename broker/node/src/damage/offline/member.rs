@@ -92,6 +92,10 @@ fn losses(disk: &dyn Disk, data_dir: &Path, salvage: &Salvage) -> Vec<Loss> {
         let text = format!("any acknowledgements, so messages may be delivered again: {cause}");
         losses.push(general_loss(text));
     }
+    for group in salvage.placed_groups_without_checkpoint() {
+        let text = format!("all messages of group {group}: its checkpoint is damaged");
+        losses.push(general_loss(text));
+    }
     losses
 }
 
