@@ -47,6 +47,7 @@ def five(placed):
     first = placed.start().nodes[0]
     for node in placed.nodes:
         until(lambda node=node: all(g["leader"] and not g["unreachable"] for g in groups(node).values()), "all groups are led")
+        until(lambda node=node: not any(g["publishers_blocked"] for g in groups(node).values()), "no group is blocked")
     for queue in (*PLACES, "everywhere"):
         ctl(first, "purge_queue", queue)
     yield placed

@@ -162,7 +162,7 @@ def test_members_are_added_and_deleted(cluster_of):
     fill(first, ["two"], quorum(2))
     api.eventually("/queues/%2F/two", lambda queue: (queue["requested_replicas"], len(queue["members"])) == (2, 3))
     last.kill()
-    fill(first, ["later"])
+    fill(first, ["later"], {"x-ha-policy": "nodes", "x-ha-policy-params": [one, two, three]})
     assert "continues in the background" in ctl(first, "add_member", "later", four, "--timeout", "5", code=75)
     last.start()
     until(lambda: four in members(first)["later"], "the node has its replica")

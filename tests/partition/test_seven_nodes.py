@@ -6,7 +6,9 @@ from collections import Counter
 
 import pytest
 from harness.cluster import ctl, name_of, rows
+from harness.servers import serves
 from harness.switches import timing_is_checked
+from nodes import AMQP_PORT
 from verdict import longest_pause
 
 SETTINGS = {"cluster.queue_groups": 1, "cluster.move_interval": "0"}
@@ -91,4 +93,5 @@ def test_zones_are_killed_and_cut_off(placed):
                 run.until(lambda before=before: len(run.notes.confirmed) > before + 300, f"no confirms without zone {zone}")
                 run.nodes.network.heal()
                 run.nodes.start()
+                run.until(lambda: all(serves(AMQP_PORT, host=node.host) for node in run.nodes), f"zone {zone} does not serve again")
         run.accept()
