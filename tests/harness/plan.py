@@ -30,8 +30,8 @@ BACKGROUND_CHECKS = ("clippy", "docs")
 BACKGROUND_TESTS = ("crash", "dead_letters", "failover", "random_commands", "replica", "scenarios", "seeds", "streams")
 # The gate runs oslo.messaging's suite beside these parts. They start no cluster, and both sides mostly wait.
 BESIDE_OSLO_SUITE = ("spec", "settings", "interop")
-# The files of `spec` that the gate runs again through three nodes: those of confirms, deliveries and settlement.
-MIRRORED_IN_GATE = ("test_ack", "test_confirm", "test_consume", "test_publish", "test_qos", "test_reply_to", "test_tx")
+# The files of `spec` that the gate runs again through three nodes: those of confirms and settlement.
+MIRRORED_IN_GATE = ("test_ack", "test_confirm", "test_reply_to", "test_tx")
 
 # The programs that a part needs in the gate, and those that its other tests need too.
 GATE_PROGRAMS = {

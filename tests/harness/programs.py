@@ -5,6 +5,7 @@ user and no running process. A program that cannot be provided is left to its te
 """
 
 import functools
+import hashlib
 import os
 import shlex
 import shutil
@@ -14,7 +15,7 @@ import tempfile
 from collections.abc import Iterable
 from pathlib import Path
 
-from harness.paths import TARGET
+from harness.paths import TARGET, TESTS
 
 TOOLS = TARGET / "tools"
 UNPACKED = TOOLS / "root"
@@ -33,6 +34,17 @@ PRIVATE = {
 }
 # Programs that Debian lacks, and their packages in conda-forge. They are provided only if micromamba is installed.
 FROM_CONDA = {"helm": "kubernetes-helm"}
+
+
+def install_python_packages() -> None:
+    """Installs the pinned packages into this interpreter's environment, unless it has these pins."""
+    files = [TESTS / "requirements.txt", TESTS / "spec" / "requirements.txt"]
+    pins = hashlib.sha256(b"".join(file.read_bytes() for file in files)).hexdigest()
+    installed = Path(sys.prefix) / "pins"
+    if not installed.exists() or installed.read_text() != pins:
+        pip = [sys.executable, "-m", "pip", "install", "-q", "--no-compile", "--disable-pip-version-check"]
+        subprocess.run([*pip, *(f"--requirement={file}" for file in files)], check=True)
+        installed.write_text(pins)
 
 
 def provide(programs: Iterable[str]) -> None:

@@ -24,7 +24,7 @@ from harness.background import Background
 from harness.cluster import Cluster, ctl
 from harness.paths import ROOT, TARGET, TESTS
 from harness.plan import BROKER_PARTS, CHECKS, PARTS, WORKSPACE
-from harness.programs import provide
+from harness.programs import install_python_packages, provide
 from harness.servers import Leveret, RabbitMQ, StartFailed
 
 # Parts that start nothing of their own, and so can use a cluster that is shared.
@@ -62,6 +62,7 @@ class Run:
         self.child = None
         self.server = None
         self.background = Background({})
+        self.early_build = Background({})
         self.early_oslo_suite = None
 
     def command(self, command, **environment):
@@ -106,6 +107,7 @@ class Run:
         signal.alarm(0)
         self.end_child()
         self.background.cancel()
+        self.early_build.cancel()
         if self.early_oslo_suite is not None:
             self.early_oslo_suite.cancel()
         if self.server is not None:
@@ -283,10 +285,20 @@ class Run:
     def binary(self):
         return self.options.binary or TARGET / ("release" if self.options.full else "gate") / "leveret"
 
-    def build(self, parts):
+    def builds(self, parts):
         options = self.options
         needs_binary = bool(parts) and not (options.binary or options.broker or options.server == "rabbitmq")
-        return all(self.command(command)[0] == 0 for command in plan.builds(parts, options.full, needs_binary))
+        return plan.builds(parts, options.full, needs_binary)
+
+    def start_early_build(self, parts):
+        """Builds at idle priority while packages are installed and the sources are checked."""
+        self.early_build = Background({"build": self.builds(parts)})
+        self.early_build.start()
+
+    def build(self, parts):
+        # Cargo keeps the crates that the early build has finished.
+        self.early_build.cancel()
+        return all(self.command(command)[0] == 0 for command in self.builds(parts))
 
     def shared_url(self):
         """The broker that several parts use, started when the first of them asks."""
@@ -405,6 +417,9 @@ def main():
         with_broker = [part for part in parts if part in BROKER_PARTS]
         in_background = plan.background_checks(parts, options.full)
         run.background = Background(in_background)
+        run.start_early_build(with_broker)
+        install_python_packages()
+        note("packages", began)
         for part in parts:
             if part not in with_broker and part not in in_background:
                 run_part(part)
