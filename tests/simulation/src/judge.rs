@@ -285,7 +285,8 @@ impl Judge {
                 return Ok(());
             };
             let (id, purged) = log.with_index(|log| (log.id_of(*index), log.purged()));
-            if purged.is_some_and(|purged| purged.index > *index) {
+            // A deposed leader is seen again when its node starts or deletes another replica.
+            if *applied > term || purged.is_some_and(|purged| purged.index > *index) {
                 return Ok(());
             }
             match id.map(|id| id.leader_id.term) {
