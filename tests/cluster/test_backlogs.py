@@ -225,13 +225,13 @@ def test_reattach_of_cold_unacked_messages_reads_on_the_reader_threads(start):
     holder.consume("q")
     holder.deliveries(total, SLOW_S)
     evict_journals(others)
-    before, by_readers = disk_reads(others), disk_reads(others, "reader")
+    before = {thread: disk_reads(others, thread) for thread in ("leveret", "reader")}
     leader.kill()
     fill(others[0], [[message("q", b"next")]])
     assert holder.deliveries(1, SLOW_S)[0].body == b"next"
-    read, by_readers = disk_reads(others) - before, disk_reads(others, "reader") - by_readers
-    print(f"{read} bytes read, {by_readers} of them by the reader threads")
-    assert by_readers >= read / 2
+    by_workers, by_readers = (disk_reads(others, thread) - read for thread, read in before.items())
+    # A read that refuses to wait still starts the I/O, and the kernel charges those bytes to the worker.
+    assert by_readers > 1 << 20 or by_workers < 1 << 20, (by_workers, by_readers)
     holder.ack(total + 1, multiple=True)
     until(lambda: rows(others[1], "list_queues", "messages") == [{"messages": 0}], "the acks count", SLOW_S)
     leader.start()

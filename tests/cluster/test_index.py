@@ -124,9 +124,9 @@ def test_interleaved_backlog_is_checkpointed_once_and_survives_a_kill(launch):
 def test_index_files_of_a_cluster_serve_a_restart_and_are_replaced_by_a_snapshot(cluster_of):
     cluster = cluster_of({**SETTINGS, "cluster.queue_groups": 1, "cluster.log_keep_bytes": 0, "journal.segment_size_bytes": 4 << 20})
     first, second, late = cluster.nodes
-    queues, turns = [f"q{number}" for number in range(100)], 500
+    queues, turns = [f"q{number}" for number in range(400)], 500
     late.kill()
-    channel = fill(first, queues, turns, 1000)
+    channel = fill(first, queues, turns, 200)
     trickle(channel, first, 3)
     late.start()
     # A snapshot's large records make long runs, so the late node's index fits into its checkpoint.

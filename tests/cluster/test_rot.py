@@ -1,6 +1,6 @@
 """A message that rots on the disk of one node: the others have it."""
 
-from harness.cluster import ctl, name_of, wait_for_voters, wipe
+from harness.cluster import equal_mirrors
 from test_large import leader_of
 from test_nodes import MIRRORED, PERSISTENT, bodies, connect, until
 
@@ -22,7 +22,7 @@ def rot(node, body):
 
 
 def test_a_message_that_rots_on_the_leaders_disk_comes_from_another_node(cluster, name):
-    """The leader stops, and names the file. It is replaced like a node that lost its disk."""
+    """The leader names the file, fetches a good copy and keeps running."""
     channel = connect(cluster.nodes[0]).channel()
     channel.confirm_delivery()
     channel.queue_declare(name, durable=True, arguments=MIRRORED)
@@ -38,10 +38,7 @@ def test_a_message_that_rots_on_the_leaders_disk_comes_from_another_node(cluster
     connection = connect(other)
     assert bodies(connection.channel(), name, MESSAGES) == sent
     connection.close()
-    until(lambda: leader.look() is not None, "the node goes on")
+    until(lambda: "repaired damaged data" in leader.log(), "the repair")
     assert any(file in leader.log() for file in files), files
-    leader.wait()
-    wipe(leader)
-    ctl(other, "forget_cluster_node", name_of(leader))
-    leader.start()
-    wait_for_voters(other, 3)
+    assert leader.look() is None
+    assert equal_mirrors(cluster.nodes)

@@ -857,7 +857,7 @@ def test_a_fanout_to_many_queues_of_a_group_has_its_body_once_in_a_journal(nodes
     assert all(count(channel, queue) == 1 for queue in names)
 
     def copies(node):
-        segments = [path for path in node.data_dir.rglob("*") if path.is_file()]
+        segments = (node.data_dir / "journal").glob("*.journal")
         return sum(path.read_bytes().count(mark) for path in segments)
 
     # Eight groups have durable queues. The confirm waits for two journals, the third has it a little later.
