@@ -5,6 +5,7 @@
 //! ```text
 //! version u32 = 1 | queues u32
 //! queues × { queue_id u64, state }
+//! sections                                         see `sections.rs`
 //!
 //! state := next_seq u64, delivered_end u64, bytes u64, levels u16, ttls u16, returns u32,
 //!          levels × { runs u32, reserved u32, runs × { first u64, location u64, count u32, span u32 } },
@@ -14,10 +15,12 @@
 //! Runs, returns and TTLs ascend by number.
 
 mod compact;
+mod sections;
 
 use std::collections::BTreeMap;
 
 pub use self::compact::{BlockAddress, Load, Locate};
+pub use self::sections::{Sections, append_keys};
 use crate::entry::{EntryError, u32_at, u64_at};
 use crate::{Location, QueueId, QueueState, Run, RunSet, TtlHistory};
 
@@ -228,6 +231,17 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<(QueueId, QueueState)>, EntryError> {
 /// # Errors
 /// An unknown version, lengths that do not add up, or a missing block.
 pub fn decode_with(bytes: &[u8], load: Load<'_>) -> Result<Vec<(QueueId, QueueState)>, EntryError> {
+    Ok(decode_whole(bytes, load)?.0)
+}
+
+/// Like [`decode_with`], and also returns the sections that follow the queues.
+///
+/// # Errors
+/// As [`decode_with`].
+pub fn decode_whole(
+    bytes: &[u8],
+    load: Load<'_>,
+) -> Result<(Vec<(QueueId, QueueState)>, Sections), EntryError> {
     let mut c = Cursor::new(bytes);
     let mut states = StateReader::new(c.u32()?, load)?;
     let queues = c.count(8 + states.bytes_min())?;
@@ -236,8 +250,7 @@ pub fn decode_with(bytes: &[u8], load: Load<'_>) -> Result<Vec<(QueueId, QueueSt
         let id = c.u64()?;
         all.push((id, states.read(&mut c)?));
     }
-    c.end()?;
-    Ok(all)
+    Ok((all, Sections::read(&mut c)?))
 }
 
 fn decode_plain_state(c: &mut Cursor<'_>) -> Result<QueueState, EntryError> {

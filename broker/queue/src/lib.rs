@@ -15,6 +15,7 @@
 pub mod capture;
 pub mod checkpoint;
 mod consumer;
+pub mod dedup;
 pub mod entry;
 #[doc(hidden)]
 pub mod fuzzing;

@@ -167,6 +167,11 @@ pub trait Store: Send + Sync {
         false
     }
 
+    /// Whether deduplication keys use all the memory that they may. Their sets then stop growing.
+    fn keys_are_full(&self) -> bool {
+        false
+    }
+
     /// A hint that the queue will soon read these runs, in this order.
     fn read_ahead(&self, _group: u32, _queue: QueueId, _runs: Vec<Run>) {}
 

@@ -19,9 +19,11 @@ pub enum Area {
     RemoteDeliveries,
     /// Messages that were published in open transactions.
     Transactions,
+    /// The keys that queues have seen, and the leaders' indexes of them.
+    Deduplication,
 }
 
-static BYTES: [AtomicUsize; 5] = [const { AtomicUsize::new(0) }; 5];
+static BYTES: [AtomicUsize; 6] = [const { AtomicUsize::new(0) }; 6];
 
 impl Area {
     /// The sum of this area's charges, in bytes.

@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
 
-use crate::checkpoint::{Cursor, Format, Load, StateReader};
+use crate::checkpoint::{Cursor, Format, Load, Sections, StateReader};
+use crate::dedup::SeenKeys;
 use crate::entry::batch::{self, Part, SessionId};
 use crate::entry::{EntryBuf, EntryError, EntryReader};
 use crate::state::{self, Keeps, Target, Targets};
@@ -24,7 +25,7 @@ pub enum PartOutcome {
     Applied,
     /// Its number was applied before: skipped.
     Repeated,
-    /// An earlier number of its session is missing: skipped. Only a leader with a fault proposes this: it has to step down, and the
+    /// An earlier number of its session is missing, or the original of a duplicate in it: skipped. Only a leader with a fault proposes this: it has to step down, and the
     /// session sends everything from `last + 1` on to the next leader.
     Gap {
         /// The session's last applied number.
@@ -78,6 +79,7 @@ impl Mirrored {
 pub struct Replica {
     queues: FxHashMap<QueueId, Mirrored>,
     sessions: BTreeMap<SessionId, u64>,
+    keys: SeenKeys,
     /// Runs that begin before it came with a checkpoint: what the log between held is not known, so they are not extended.
     floor: Location,
     /// The copy that [`Replica::start_capture`] made.
@@ -133,8 +135,19 @@ impl Replica {
         }
     }
 
+    /// Adds a queue's deduplication keys, from [`crate::Machine::seen_keys`].
+    pub fn adopt_keys(&mut self, id: QueueId, keys: &SeenKeys) {
+        self.keys.adopt(id, keys);
+    }
+
+    /// The deduplication keys of all queues.
+    pub fn seen_keys(&self) -> &SeenKeys {
+        &self.keys
+    }
+
     /// Takes a queue away; says whether it was there. [`Part::Remove`] does this in the order of the log.
     pub fn remove(&mut self, id: QueueId) -> bool {
+        self.keys.remove_queue(id);
         self.queues.remove(&id).is_some()
     }
 
@@ -265,12 +278,16 @@ impl Replica {
         let outcome = match number.checked_sub(last) {
             _ if session == SessionId::LEADER => PartOutcome::Applied,
             None | Some(0) => PartOutcome::Repeated,
-            Some(1) => {
+            Some(1) if self.keys.has_originals(&reader) => {
                 self.sessions.insert(session, number);
                 PartOutcome::Applied
             }
             Some(_) => PartOutcome::Gap { last },
         };
+        if outcome == PartOutcome::Applied {
+            let next_seq = |id| self.queues.get(&id).map(|queue| queue.state.next_seq);
+            self.keys.apply(&reader, next_seq);
+        }
         let mut queues = Queues(&mut self.queues, self.keeps_settled);
         match outcome {
             PartOutcome::Applied => state::apply(&reader, location, barrier, &mut queues)?,
@@ -355,6 +372,7 @@ impl Replica {
             }
             put(u64::MAX);
         }
+        self.keys.digest_words(put);
     }
 
     /// The bytes of a checkpoint. Little-endian:
@@ -362,6 +380,7 @@ impl Replica {
     /// magic u32 = "LVRP" | version u32 = 1 | sessions u32 | queues u32
     /// sessions × { node u64, incarnation u64, last u64 }                     ascending
     /// queues × { queue_id u64, max_priority u32, flags u32, state }           ascending; state: see crate::checkpoint
+    /// sections                                                               see crate::checkpoint
     /// flags: 1 it has had a consumer, 2 it is to be deleted, 4 (with 2) as it is empty
     /// ```
     pub fn encode(&self) -> Vec<u8> {
@@ -390,6 +409,7 @@ impl Replica {
             out.extend_from_slice(&queue.flags().to_le_bytes());
             format.encode_state(&queue.state, &mut out);
         }
+        crate::checkpoint::append_keys(&self.keys, &mut out);
         out
     }
 
@@ -454,7 +474,7 @@ impl Replica {
                 },
             );
         }
-        c.end()?;
+        replica.keys = Sections::read(&mut c)?.keys;
         Ok(replica)
     }
 }

@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
 
+use super::keys::{KeyAction, KeyRecord, RECORD_BYTES};
 use super::{
-    EntryBuf, EntryError, EntryReader, FLAG_AGAIN, FLAG_PERSISTENT, HAS_REFUSED, HEADER,
+    DUPLICATE, EntryBuf, EntryError, EntryReader, FLAG_AGAIN, FLAG_PERSISTENT, HAS_REFUSED, HEADER,
     KIND_DELIVER, KIND_ENQUEUE, KIND_RELOCATED, KIND_RETURN, KIND_SETTLE, KIND_TTL, MESSAGE_HEADER,
     MemoryGauge, OP_HEADER, Op, REFUSED, RESTORES, VERSION, pad8, u16_at, u32_at,
 };
+use crate::dedup::{KeyCheck, Scope};
 use crate::{QueueId, Seq, ttl};
 
 /// A message to be enqueued, borrowed from the publisher's buffers.
@@ -41,6 +43,16 @@ pub(crate) struct Slot {
     pub seq_first: Seq,
 }
 
+/// What a queue does with a message at admission.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Take,
+    /// The publish is nacked.
+    Refuse,
+    /// The message is dropped, and the publish is confirmed.
+    Duplicate,
+}
+
 /// An entry being filled.
 ///
 /// The queue table goes behind the ops, so nothing moves when the entry is finished.
@@ -48,6 +60,7 @@ pub(crate) struct Slot {
 pub struct EntryBuilder {
     buf: Vec<u8>,
     pub(crate) slots: Vec<Slot>,
+    pub(crate) keys: Vec<KeyRecord>,
     index: FxHashMap<QueueId, u16>,
     ops: u32,
     durable: bool,
@@ -81,6 +94,7 @@ impl EntryBuilder {
         EntryBuilder {
             buf,
             slots: Vec::new(),
+            keys: Vec::new(),
             index: FxHashMap::default(),
             ops: 0,
             durable: false,
@@ -90,9 +104,9 @@ impl EntryBuilder {
         }
     }
 
-    /// No op so far.
+    /// No op or key record so far.
     pub fn is_empty(&self) -> bool {
-        self.ops == 0
+        self.ops == 0 && self.keys.is_empty()
     }
 
     /// Ops so far.
@@ -101,7 +115,7 @@ impl EntryBuilder {
     }
     /// Bytes so far.
     pub fn len(&self) -> usize {
-        self.buf.len()
+        self.buf.len() + self.keys.len() * RECORD_BYTES
     }
 
     /// Whether an op in it must be journaled.
@@ -225,6 +239,35 @@ impl EntryBuilder {
         self.end(at);
         self.durable |= journal;
         op
+    }
+
+    /// Makes `queue` check a key of the message that was added last, which must be for that queue.
+    /// Needs cluster version 5.
+    pub fn check_key(&mut self, queue: QueueId, check: &KeyCheck, is_persistent: bool) {
+        let slot = self.slot(queue);
+        self.keys.push(KeyRecord {
+            slot,
+            action: KeyAction::Check,
+            is_transient: !is_persistent,
+            capacity: check.capacity,
+            scope: check.scope,
+            number: self.ops.saturating_sub(1).into(),
+            time_ms: check.ttl_ms.unwrap_or(u64::MAX),
+            key: check.key,
+        });
+    }
+
+    /// Adds that a set's keys of messages below `end` are removed.
+    pub(crate) fn trim_keys(&mut self, queue: QueueId, scope: Scope, end: Seq) {
+        self.durable = true;
+        let slot = self.slot(queue);
+        self.keys.push(KeyRecord {
+            slot,
+            action: KeyAction::Trim,
+            scope,
+            number: end,
+            ..KeyRecord::default()
+        });
     }
 
     /// Adds a message of a backup for held queues ([`crate::Settings::held`]). It keeps its
@@ -453,6 +496,10 @@ impl EntryBuilder {
             }
         }
         let (ops, table) = (reader.ops_len(), reader.table());
+        let keys: Vec<KeyRecord> = reader.keys().collect();
+        if keys.iter().any(|key| key.action != KeyAction::Check) {
+            return Err(EntryError::Malformed(12));
+        }
         let mut buf = EntryBuf::into_vec(entry);
         buf.truncate(table);
         buf[..HEADER].fill(0);
@@ -460,6 +507,7 @@ impl EntryBuilder {
         Ok(EntryBuilder {
             buf,
             slots,
+            keys,
             index: FxHashMap::default(),
             ops,
             durable: true,
@@ -471,6 +519,14 @@ impl EntryBuilder {
 
     /// Calls `refuse` for each (op, its offset, slot, body) of every Enqueue, in order; where it says so, the message is not for that queue.
     pub(crate) fn refuse_where(&mut self, mut refuse: impl FnMut(u32, usize, usize, u32) -> bool) {
+        self.judge(|op, at, slot, body| match refuse(op, at, slot, body) {
+            true => Verdict::Refuse,
+            false => Verdict::Take,
+        });
+    }
+
+    /// Like [`EntryBuilder::refuse_where`], and may also drop a message as a duplicate.
+    pub(crate) fn judge(&mut self, mut judge: impl FnMut(u32, usize, usize, u32) -> Verdict) {
         let mut at = HEADER;
         for op in 0..self.ops {
             let (Some(slots), Some(length)) =
@@ -485,14 +541,17 @@ impl EntryBuilder {
                     let Some(slot) = u16_at(&self.buf, place) else {
                         return;
                     };
-                    if slot == REFUSED {
+                    if slot >= DUPLICATE {
                         continue;
                     }
-                    if refuse(op, at, slot as usize, body) {
-                        self.buf[place..place + 2].copy_from_slice(&REFUSED.to_le_bytes());
-                        self.buf[1] |= HAS_REFUSED;
-                        self.slots[slot as usize].enqueues -= 1;
-                    }
+                    let (mark, flag) = match judge(op, at, slot as usize, body) {
+                        Verdict::Take => continue,
+                        Verdict::Refuse => (REFUSED, HAS_REFUSED),
+                        Verdict::Duplicate => (DUPLICATE, 0),
+                    };
+                    self.buf[place..place + 2].copy_from_slice(&mark.to_le_bytes());
+                    self.buf[1] |= flag;
+                    self.slots[slot as usize].enqueues -= 1;
                 }
             }
             at += length as usize;
@@ -556,15 +615,20 @@ impl EntryBuilder {
     /// Writes header and queue table. The numbers of the table must have been given by `Machine::admit`.
     pub fn finish(mut self, gauge: Option<Arc<MemoryGauge>>) -> Arc<EntryBuf> {
         let table = self.buf.len();
-        self.buf.reserve_exact(self.slots.len() * super::TABLE_ITEM);
+        let tail = self.slots.len() * super::TABLE_ITEM + self.keys.len() * RECORD_BYTES;
+        self.buf.reserve_exact(tail);
         for slot in &self.slots {
             self.buf.extend_from_slice(&slot.queue.to_le_bytes());
             self.buf.extend_from_slice(&slot.seq_first.to_le_bytes());
+        }
+        for key in &self.keys {
+            key.encode(&mut self.buf);
         }
         self.buf[0] = VERSION;
         self.buf[2..4].copy_from_slice(&(self.slots.len() as u16).to_le_bytes());
         self.buf[4..8].copy_from_slice(&self.ops.to_le_bytes());
         self.buf[8..12].copy_from_slice(&(table as u32).to_le_bytes());
+        self.buf[12..16].copy_from_slice(&(self.keys.len() as u32).to_le_bytes());
         if self.buf.capacity() > self.buf.len() + self.buf.len() / 2 + 256 {
             // A small entry must not hold a large buffer.
             let large = std::mem::take(&mut self.buf);

@@ -10,15 +10,16 @@
 //!         2  queues u16               entries of the queue table
 //!         4  ops u32
 //!         8  table_offset u32         where the queue table begins (the ops end there)
-//!        12  reserved u32 = 0
+//!        12  keys u32                 key records; 0 below cluster version 5
 //!        16  ops
 //!         …  queues × { queue_id u64, seq_first u64 }
+//!         …  keys × record            see `keys.rs`
 //!
 //! op      0  kind u8
 //!         1  flags u8
 //!         2  slots u16                how many slots follow the header
 //!         4  length u32               of the whole op, a multiple of 8
-//!         8  body, then slots × u16   (indices of the queue table; 0xFFFF: refused)
+//!         8  body, then slots × u16   (indices of the queue table; 0xFFFF: refused; 0xFFFE: dropped as a duplicate)
 //!
 //! Enqueue (1)   flags: 1 persistent, 2 has expiration, 4 expiration is in seconds, 8 may be in its queues already
 //!         8  body_len u32
@@ -52,10 +53,12 @@
 
 pub mod batch;
 mod builder;
+pub(crate) mod keys;
 mod message;
 mod reader;
 
 pub use batch::{BatchBuilder, Part, SessionId};
+pub(crate) use builder::Verdict;
 pub use builder::{EntryBuilder, NewMessage};
 pub use message::{EntryBuf, MemoryGauge, Message, WeakMessage};
 pub use reader::{EntryReader, Op, OpRef, SeqReturn, SettledRange};
@@ -68,6 +71,8 @@ pub(crate) const MESSAGE_HEADER: usize = 32;
 pub(crate) const TABLE_ITEM: usize = 16;
 /// A slot that was refused at admission.
 pub const REFUSED: u16 = u16::MAX;
+/// A slot whose queue has had the message before. The publish is confirmed.
+pub(crate) const DUPLICATE: u16 = u16::MAX - 1;
 
 pub(crate) const KIND_ENQUEUE: u8 = 1;
 pub(crate) const KIND_SETTLE: u8 = 2;

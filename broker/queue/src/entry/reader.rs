@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
+use super::keys::{KeyRecord, RECORD_BYTES};
 use super::{
-    EntryBuf, EntryError, HAS_REFUSED, HEADER, KIND_DELIVER, KIND_ENQUEUE, KIND_RELOCATED,
-    KIND_RETURN, KIND_SETTLE, KIND_TTL, MESSAGE_HEADER, Message, OP_HEADER, REFUSED, TABLE_ITEM,
-    VERSION, pad8, u16_at, u32_at, u64_at,
+    DUPLICATE, EntryBuf, EntryError, HAS_REFUSED, HEADER, KIND_DELIVER, KIND_ENQUEUE,
+    KIND_RELOCATED, KIND_RETURN, KIND_SETTLE, KIND_TTL, MESSAGE_HEADER, Message, OP_HEADER,
+    REFUSED, TABLE_ITEM, VERSION, pad8, u16_at, u32_at, u64_at,
 };
+use crate::dedup::Scope;
 use crate::{QueueId, Seq, ttl};
 
 /// A settled range.
@@ -58,7 +60,7 @@ pub struct OpRef<'a> {
 }
 
 impl<'a> OpRef<'a> {
-    /// Slots of an Enqueue or Relocated op, refused ones left out.
+    /// Slots of an Enqueue or Relocated op, without the refused ones and the duplicates.
     pub fn slots(&self) -> impl Iterator<Item = u16> + use<'a> {
         let bytes = self.bytes;
         let (at, n) = match self.op {
@@ -67,13 +69,14 @@ impl<'a> OpRef<'a> {
         };
         (0..n)
             .filter_map(move |i| u16_at(bytes, at + i * 2))
-            .filter(|s| *s != REFUSED)
+            .filter(|s| *s < DUPLICATE)
     }
 
     /// How many queues have refused the message of an Enqueue op.
     pub fn refused(&self) -> usize {
+        let is_refused = |i: &usize| u16_at(self.bytes, MESSAGE_HEADER + i * 2) == Some(REFUSED);
         match self.op {
-            Op::Enqueue => self.slots - self.slots().count(),
+            Op::Enqueue => (0..self.slots).filter(is_refused).count(),
             _ => 0,
         }
     }
@@ -174,8 +177,14 @@ impl<'a> EntryReader<'a> {
         let queues = u16_at(head, 2).unwrap_or(0) as usize;
         let ops = u32_at(head, 4).unwrap_or(0);
         let table = u32_at(head, 8).unwrap_or(0) as usize;
-        if table < HEADER || table + queues * TABLE_ITEM != entry.len() {
+        let keys = u32_at(head, 12).unwrap_or(0) as usize;
+        let keys_at = table + queues * TABLE_ITEM;
+        if table < HEADER || keys_at + keys * RECORD_BYTES != entry.len() {
             return Err(EntryError::Malformed(8));
+        }
+        let is_valid = |bytes| KeyRecord::decode(bytes).is_some_and(|r| queues > r.slot.into());
+        if !entry[keys_at..].chunks_exact(RECORD_BYTES).all(is_valid) {
+            return Err(EntryError::Malformed(keys_at));
         }
         Ok(EntryReader {
             entry,
@@ -194,11 +203,27 @@ impl<'a> EntryReader<'a> {
         {
             return Vec::new();
         }
-        let is_refused = |op: &OpRef<'_>| op.op == Op::Enqueue && op.slots().count() < op.slots;
+        let is_refused = |op: &OpRef<'_>| op.refused() > 0;
         let ops = (0..).zip(self.ops().map_while(Result::ok));
         ops.filter(|(_, op)| is_refused(op))
             .map(|(number, _)| number)
             .collect()
+    }
+
+    fn keys_at(&self) -> usize {
+        self.table + self.queues * TABLE_ITEM
+    }
+
+    /// The key records, in order.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = KeyRecord> + use<'a> {
+        let records = self.entry.get(self.keys_at()..).unwrap_or_default();
+        let records = records.chunks_exact(RECORD_BYTES);
+        records.filter_map(KeyRecord::decode)
+    }
+
+    /// Whether a queue may refuse a message of this entry as a duplicate.
+    pub fn may_refuse_duplicates(&self) -> bool {
+        self.keys().any(|key| key.scope == Scope::QUEUED)
     }
 
     /// Where the queue table begins.
@@ -214,7 +239,7 @@ impl<'a> EntryReader<'a> {
     /// The queue table: (queue, first number), in slot order.
     pub fn queues(&self) -> impl Iterator<Item = (QueueId, Seq)> + use<'a> {
         self.entry
-            .get(self.table..)
+            .get(self.table..self.keys_at())
             .unwrap_or_default()
             .chunks_exact(TABLE_ITEM)
             .map(|c| (u64_at(c, 0).unwrap_or(0), u64_at(c, 8).unwrap_or(0)))
@@ -222,7 +247,8 @@ impl<'a> EntryReader<'a> {
 
     /// The queue of a slot.
     pub fn queue(&self, slot: u16) -> Option<QueueId> {
-        u64_at(self.entry, self.table + usize::from(slot) * TABLE_ITEM)
+        let table = self.entry.get(self.table..self.keys_at())?;
+        u64_at(table, usize::from(slot) * TABLE_ITEM)
     }
 
     /// The slot of a queue.

@@ -169,6 +169,9 @@ fn drop_tracked(queue: &mut Queue, run: &Run, ctx: &mut Ctx<'_>) {
 
 fn drop_run(queue: &mut Queue, run: &Run, bytes: u32, ctx: &mut Ctx<'_>) {
     queue.ready.remove_unread(run, bytes.into());
+    if let Some(keys) = &mut queue.keys {
+        keys.release(std::iter::once(run.first..run.end()));
+    }
     if !run.location.is_journaled() {
         return ctx.store.release(run.location, run.count);
     }

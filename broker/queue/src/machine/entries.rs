@@ -9,7 +9,7 @@ use crate::ready::Hot;
 use crate::{DeadReason, Location, Overflow, QueueId, Seq, Store};
 
 impl Machine {
-    /// Decides who refuses what (overflow with reject-publish) and gives the entry its sequence numbers.
+    /// Decides who refuses what (overflow with reject-publish), drops duplicates, and gives the entry its sequence numbers.
     ///
     /// The entry must then be finished, logged, and applied, with no other entry between; if the group is mirrored, proposed and,
     /// once it is committed, applied ([`Machine::apply_batch`]), in the order of admission.
@@ -22,7 +22,7 @@ impl Machine {
     ) -> Outcome {
         let mut outcome = Outcome::default();
         let is_mirrored = self.lead != Lead::Local;
-        let restores = entry.take_restores();
+        let (restores, has_keys) = (entry.take_restores(), !entry.keys.is_empty());
         if is_mirrored {
             if !restores {
                 // Their publisher's node may have another clock than this one, by which they expire.
@@ -32,7 +32,10 @@ impl Machine {
         }
         if restores {
             self.admit_restored(entry, &mut outcome);
-        } else if self.any_may_refuse(entry) {
+            if has_keys {
+                self.admit_keys(entry, true, now_ms, store, |_, _, _, _| false);
+            }
+        } else if has_keys || self.any_may_refuse(entry) {
             self.refuse(entry, now_ms, store, effects, &mut outcome);
         }
         let (mut has_stream, mut has_new_ttl) = (false, false);
@@ -40,7 +43,8 @@ impl Machine {
             if let Some(queue) = self.queues.get_mut(&slot.queue) {
                 slot.seq_first = queue.next_seq;
                 queue.next_seq += u64::from(slot.enqueues);
-                has_stream |= queue.stream.is_some() && slot.enqueues > 0;
+                // The confirm of a duplicate waits for the journal too, and so for its original.
+                has_stream |= queue.stream.is_some() && (slot.enqueues > 0 || has_keys);
                 has_new_ttl |= slot.enqueues > 0 && queue.has_new_ttl(is_mirrored);
             } else if is_mirrored {
                 // Nobody's number: should the queue come to be, a walk must not find these messages.
@@ -176,7 +180,7 @@ impl Machine {
             })
             .collect();
         let mut dead = Vec::new();
-        entry.refuse_where(|op, at, slot, body| {
+        let overflows = |op: u32, at: usize, slot: usize, body: u32| {
             let Some(Some((messages, bytes, takes, dlx))) = left.get_mut(slot) else {
                 return false;
             };
@@ -194,7 +198,14 @@ impl Machine {
                 dead.push((at, slot));
             }
             true
-        });
+        };
+        if entry.keys.is_empty() {
+            entry.refuse_where(overflows);
+        } else {
+            let duplicates = self.admit_keys(entry, false, now_ms, store, overflows);
+            outcome.refused.extend(duplicates);
+            outcome.refused.sort_unstable();
+        }
         for (at, slot) in dead {
             let (Some(message), Some(queue)) = (
                 entry.copy_message(at),

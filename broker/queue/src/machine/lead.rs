@@ -52,6 +52,7 @@ impl Machine {
                 queue.adopt(state.clone(), delivered_end);
             }
         }
+        machine.adopt_keys(replica.seen_keys());
         machine
     }
 

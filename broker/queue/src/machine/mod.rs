@@ -5,6 +5,7 @@
 
 mod backup;
 mod damage;
+mod dedup;
 mod entries;
 mod export;
 mod lead;
@@ -18,11 +19,12 @@ pub use recovery::FrozenQueues;
 pub use shed::Shed;
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
 use std::collections::hash_map::Entry;
+use std::collections::{BTreeSet, BinaryHeap};
 
 use rustc_hash::FxHashMap;
 
+use crate::dedup::SeenKeys;
 use crate::entry::EntryBuilder;
 use crate::queue::{Ahead, Ctx, Queue, REQUEUE_MAX, ReadBudget, Staging};
 use crate::{
@@ -249,6 +251,9 @@ pub struct Machine {
     lead: Lead,
     queues: FxHashMap<QueueId, Box<Queue>>,
     replay: FxHashMap<QueueId, QueueState>,
+    replay_keys: SeenKeys,
+    /// The queues that have deduplication keys.
+    keyed: BTreeSet<QueueId>,
     timers: BinaryHeap<Reverse<(u64, QueueId)>>,
     table: Vec<(QueueId, Seq)>,
     /// Deliveries that their connections have not got yet; empty between calls.
@@ -274,6 +279,8 @@ impl Machine {
             lead: Lead::Local,
             queues: FxHashMap::default(),
             replay: FxHashMap::default(),
+            replay_keys: SeenKeys::default(),
+            keyed: BTreeSet::new(),
             timers: BinaryHeap::new(),
             table: Vec::new(),
             staging: Staging::default(),
@@ -311,6 +318,7 @@ impl Machine {
     /// Takes a queue away; its consumers are told.
     pub fn remove(&mut self, id: QueueId, store: &dyn Store) -> Option<Removed> {
         let mut queue = self.queues.remove(&id)?;
+        self.keyed.remove(&id);
         let depth = queue.depth();
         queue.release_paged(store);
         let mut wakes = Vec::new();
@@ -325,7 +333,7 @@ impl Machine {
                 consumer.spec.link.cancelled(consumer.spec.handle);
             }
         }
-        if depth.ready + depth.unacked > u64::from(REQUEUE_MAX) {
+        if depth.ready + depth.unacked > u64::from(REQUEUE_MAX) || queue.keys.is_some() {
             store.dispose(queue);
         }
         Some(Removed { depth, wakes })

@@ -45,6 +45,10 @@ impl Machine {
     /// The entry is malformed.
     pub fn replay(&mut self, entry: &Arc<EntryBuf>, location: Location) -> Result<(), EntryError> {
         let reader = EntryReader::new(entry)?;
+        self.replay_keys.apply(&reader, |id| {
+            let next_seq = self.replay.get(&id).map_or(0, |state| state.next_seq);
+            self.queues.contains_key(&id).then_some(next_seq)
+        });
         let mut queues = Replaying {
             queues: &self.queues,
             states: &mut self.replay,
@@ -61,6 +65,11 @@ impl Machine {
         store: &dyn Store,
         effects: &mut Effects,
     ) {
+        let mut keys = std::mem::take(&mut self.replay_keys);
+        for (id, state) in &self.replay {
+            keys.keep_live(*id, state);
+        }
+        self.adopt_keys(&keys);
         for (id, state) in std::mem::take(&mut self.replay) {
             let Some(queue) = self.queues.get_mut(&id) else {
                 continue;

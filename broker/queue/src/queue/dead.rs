@@ -197,6 +197,10 @@ impl Queue {
         if !self.settings.dead_letter {
             return self.settled(&hot, reason as u8, ctx);
         }
+        if let Some(keys) = &mut self.keys {
+            // The dead letter may come back to this queue before it is settled here.
+            keys.release_one(hot.seq);
+        }
         let mut letter = Letter {
             hot,
             reason,

@@ -28,6 +28,7 @@ pub(crate) use self::requeue::REQUEUE_MAX;
 use self::requeue::Returning;
 pub(crate) use self::stream::Stream;
 use crate::consumer::Consumers;
+use crate::dedup::QueueKeys;
 use crate::entry::SETTLED_ACKED;
 use crate::machine::{Effects, GetResult, Gone, Settle};
 use crate::ready::{Hot, Ready, Refill};
@@ -120,6 +121,8 @@ pub(crate) struct Queue {
     pub use_noted: bool,
     /// What it has besides if it is a stream.
     pub stream: Option<Box<Stream>>,
+    /// Its deduplication keys, once it has had one.
+    pub keys: Option<Box<QueueKeys>>,
     /// Set while its backlog is read from the disk.
     reading: Option<Box<Reading>>,
     /// Unacked messages that are being requeued in slices.
@@ -173,6 +176,7 @@ impl Queue {
             stream: settings.stream.then(|| Box::new(Stream::new(1))),
             settings,
             ttls: Ttls::new(settings.message_ttl_ms, settings.stream),
+            keys: None,
             reading: None,
             returning: Vec::new(),
             next_seq: 1,
@@ -394,6 +398,9 @@ impl Queue {
             reason,
             at_ms: ctx.now_ms,
         });
+        if let Some(keys) = &mut self.keys {
+            keys.release_one(hot.seq);
+        }
         if hot.location.is_journaled() {
             self.journaled_messages = self.journaled_messages.saturating_sub(1);
             self.journaled_bytes = self.journaled_bytes.saturating_sub(u64::from(hot.size));

@@ -66,6 +66,10 @@ impl Queue {
         let count = self.ready.messages();
         let (hot, tails) = self.ready.drain();
         self.note_purged(&hot, &tails, ctx);
+        if let Some(keys) = &mut self.keys {
+            let in_memory = hot.iter().map(|hot| hot.seq..hot.seq + 1);
+            keys.release(in_memory.chain(tails.iter().flat_map(RunSet::ranges)));
+        }
         release_evicted(hot.iter(), ctx.store);
         let journaled = hot.iter().filter(|hot| hot.location.is_journaled());
         let mut purged = Purged {

@@ -1,0 +1,59 @@
+//! Optional state that follows the queues in a checkpoint or a replica. Needs data version 5.
+//!
+//! ```text
+//! sections := { tag u32, length u64, bytes }*      ascending by tag; none is empty
+//! tag 1: deduplication keys
+//! ```
+
+use super::Cursor;
+use crate::dedup::SeenKeys;
+use crate::entry::EntryError;
+
+const KEYS: u32 = 1;
+/// The size of a tag and a length.
+const HEADER_BYTES: usize = 12;
+
+/// The decoded sections. A missing one leaves its field empty.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Sections {
+    /// The deduplication keys.
+    pub keys: SeenKeys,
+}
+
+impl Sections {
+    /// Decodes the rest of the cursor's bytes.
+    pub(crate) fn read(c: &mut Cursor<'_>) -> Result<Sections, EntryError> {
+        let (mut sections, mut last) = (Sections::default(), 0);
+        while c.end().is_err() {
+            let (tag, length) = (c.u32()?, c.u64()?);
+            if tag <= last || length == 0 {
+                return c.malformed();
+            }
+            last = tag;
+            let bytes = c.bytes(usize::try_from(length).unwrap_or(usize::MAX))?;
+            match tag {
+                KEYS => sections.keys = SeenKeys::decode(&mut Cursor::new(bytes))?,
+                _ => return c.malformed(),
+            }
+        }
+        Ok(sections)
+    }
+}
+
+/// Appends a section with the bytes that `encode` writes, if it writes any.
+fn append(tag: u32, out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
+    let start = out.len();
+    out.extend_from_slice(&tag.to_le_bytes());
+    out.extend_from_slice(&[0; 8]);
+    encode(out);
+    match (out.len() - start - HEADER_BYTES) as u64 {
+        0 => out.truncate(start),
+        length => out[start + 4..start + HEADER_BYTES].copy_from_slice(&length.to_le_bytes()),
+    }
+}
+
+/// Appends the keys of journaled messages to the output of [`super::encode_as`].
+pub fn append_keys(keys: &SeenKeys, out: &mut Vec<u8>) {
+    append(KEYS, out, |out| keys.encode(out));
+}

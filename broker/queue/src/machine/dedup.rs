@@ -1,0 +1,185 @@
+//! The queue machine's part in deduplication: finding duplicates at admission, and removing keys
+//! that have expired.
+
+use super::{Effects, Lead, Machine};
+use crate::dedup::{KeyStats, QueueKeys, Scope, SeenKeys};
+use crate::entry::keys::{KeyAction, KeyRecord};
+use crate::entry::{EntryBuilder, Verdict};
+use crate::queue::Queue;
+use crate::{QueueId, Seq, Store};
+
+/// The most keys that one call of [`Machine::sweep_keys`] removes.
+const SWEPT_MAX: usize = 8192;
+
+/// What the admission of one entry needs to know, and the records that replace its checks.
+struct Admission {
+    now_ms: u64,
+    is_mirrored: bool,
+    /// The node's keys use all the memory that they may.
+    is_full: bool,
+    records: Vec<KeyRecord>,
+}
+
+impl Admission {
+    /// The verdict on a duplicate, or `None` if the queue has seen none of the message's keys.
+    /// `checks` ascend by scope, so a message is refused only if no other scope confirms it.
+    fn find_duplicate(&mut self, queue: &mut Queue, checks: &[KeyRecord]) -> Option<Verdict> {
+        let keys = queue.keys.as_mut()?;
+        checks.iter().find_map(|check| {
+            let original = keys.find_original(check, self.now_ms)?;
+            if check.scope == Scope::QUEUED {
+                return Some(Verdict::Refuse);
+            }
+            // An original in the same entry commits with its duplicate.
+            if self.is_mirrored && original < queue.next_seq {
+                self.records.push(KeyRecord {
+                    action: KeyAction::Duplicate,
+                    number: original,
+                    ..*check
+                });
+            }
+            Some(Verdict::Duplicate)
+        })
+    }
+
+    /// Adds the keys of a message that the queue takes as `seq`.
+    fn insert(&mut self, queue: &mut Queue, checks: &[KeyRecord], seq: Seq) {
+        let is_kept = self.is_mirrored || queue.stream.is_some();
+        for check in checks {
+            let mut record = KeyRecord {
+                action: KeyAction::Insert,
+                is_transient: !is_kept && (check.is_transient || !queue.settings.durable),
+                number: seq,
+                time_ms: self.now_ms.saturating_add(check.time_ms),
+                ..*check
+            };
+            let keys = queue.keys.get_or_insert_default();
+            keys.insert(&mut record, self.is_full, self.now_ms);
+            self.records.push(record);
+        }
+    }
+}
+
+impl Machine {
+    /// Decides on each message of an entry that has key checks, and replaces the checks by records.
+    /// Returns the ops that were refused as duplicates.
+    ///
+    /// `overflows` is asked, like the closure of `refuse_where`, for each message that is no
+    /// duplicate. A message that it refuses leaves no key. With `is_restore`, nothing is a
+    /// duplicate.
+    #[cold]
+    pub(super) fn admit_keys(
+        &mut self,
+        entry: &mut EntryBuilder,
+        is_restore: bool,
+        now_ms: u64,
+        store: &dyn Store,
+        mut overflows: impl FnMut(u32, usize, usize, u32) -> bool,
+    ) -> Vec<u32> {
+        let mut checks = std::mem::take(&mut entry.keys);
+        checks.sort_unstable_by_key(|check| (check.number, check.slot, check.scope));
+        checks.dedup_by_key(|check| (check.number, check.slot, check.scope));
+        let mut admission = Admission {
+            now_ms,
+            is_mirrored: self.lead != Lead::Local,
+            is_full: store.keys_are_full(),
+            records: Vec::with_capacity(checks.len()),
+        };
+        // Each slot's queue, and the messages that it has taken of this entry.
+        let mut slots: Vec<(QueueId, u64)> = entry.slots.iter().map(|s| (s.queue, 0)).collect();
+        let mut refused = Vec::new();
+        entry.judge(|op, at, slot, body| {
+            let Some((id, taken)) = slots.get_mut(slot) else {
+                return Verdict::Take;
+            };
+            let Some(queue) = self.queues.get_mut(id) else {
+                return Verdict::Take;
+            };
+            let place = |check: &KeyRecord| (check.number, usize::from(check.slot));
+            let first = checks.partition_point(|check| place(check) < (op.into(), slot));
+            let end = checks.partition_point(|check| place(check) <= (op.into(), slot));
+            let own = &checks[first..end];
+            if !is_restore && let Some(verdict) = admission.find_duplicate(queue, own) {
+                refused.extend((verdict == Verdict::Refuse).then_some(op));
+                return verdict;
+            }
+            if overflows(op, at, slot, body) {
+                return Verdict::Refuse;
+            }
+            let seq = queue.next_seq + *taken;
+            admission.insert(queue, own, seq);
+            *taken += 1;
+            Verdict::Take
+        });
+        let has_keys = |id: &QueueId| self.queues.get(id).is_some_and(|q| q.keys.is_some());
+        let ids = slots.into_iter().map(|(id, _)| id);
+        self.keyed.extend(ids.filter(has_keys));
+        entry.keys = admission.records;
+        refused
+    }
+
+    /// Gives the queues their keys from a replica or a replay.
+    pub(super) fn adopt_keys(&mut self, keys: &SeenKeys) {
+        for id in keys.queues() {
+            if let Some(queue) = self.queues.get_mut(&id) {
+                queue.keys = Some(Box::new(QueueKeys::adopt(id, keys)));
+                self.keyed.insert(id);
+            }
+        }
+    }
+
+    /// Starts from the keys of a checkpoint, like [`Machine::restore`].
+    pub fn restore_keys(&mut self, keys: SeenKeys) {
+        self.replay_keys = keys;
+    }
+
+    fn queue_keys(&self) -> impl Iterator<Item = (QueueId, &QueueKeys)> {
+        let keys = |id: &QueueId| Some((*id, self.queues.get(id)?.keys.as_deref()?));
+        self.keyed.iter().filter_map(keys)
+    }
+
+    /// The keys of all queues, for a checkpoint. The result shares their memory.
+    pub fn seen_keys(&self) -> SeenKeys {
+        let mut seen = SeenKeys::default();
+        for (id, keys) in self.queue_keys() {
+            keys.share(id, &mut seen);
+        }
+        seen
+    }
+
+    /// The state of every set of keys.
+    pub fn key_stats(&self) -> Vec<KeyStats> {
+        let stats = self.queue_keys().flat_map(|(id, keys)| keys.stats(id));
+        stats.collect()
+    }
+
+    /// Removes expired keys, and those of the exchanges whose ids `is_deleted` accepts. Each call
+    /// does one slice, and returns `true` if there may be more to remove.
+    pub fn sweep_keys(
+        &mut self,
+        is_deleted: &dyn Fn(u64) -> bool,
+        now_ms: u64,
+        effects: &mut Effects,
+    ) -> bool {
+        if self.lead == Lead::Armed {
+            return false;
+        }
+        let mut budget = SWEPT_MAX;
+        self.keyed.retain(|id| {
+            let Some(queue) = self.queues.get_mut(id) else {
+                return false;
+            };
+            let is_logged = self.lead != Lead::Local || queue.settings.durable;
+            if let Some(keys) = &mut queue.keys {
+                keys.sweep(is_deleted, now_ms, &mut budget, |scope, end| {
+                    if is_logged {
+                        effects.make_room();
+                        effects.journal.trim_keys(*id, scope, end);
+                    }
+                });
+            }
+            true
+        });
+        budget == 0
+    }
+}
