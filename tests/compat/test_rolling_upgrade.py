@@ -268,7 +268,7 @@ def test_new_node_that_joins_an_old_cluster_can_go_back(old, new, tmp_path, clos
     first = cluster.nodes[0]
     joiner = cluster.add(alone=True)
     joiner.binary = new
-    assert status(joiner.start())["cluster_version"] == 4
+    assert status(joiner.start())["cluster_version"] == 5
     ctl(joiner, "stop_app")
     ctl(joiner, "join_cluster", f"{name_of(first)}:{cluster.ports[0]}")
     ctl(joiner, "start_app")
@@ -294,12 +294,12 @@ def test_listed_standalone_node_does_not_raise_the_version_of_a_joiner(old, new,
 def test_finalized_cluster_refuses_the_previous_release(old, new, tmp_path, closing):
     cluster = closing(Cluster(new, tmp_path, **{"cluster.queue_groups": 1})).start()
     first, _, third = cluster.nodes
-    until(lambda: status(first)["cluster_version"] == 4, "the version is committed")
+    until(lambda: status(first)["cluster_version"] == 5, "the version is committed")
 
     def check_refused(node):
         node.binary = old
         node.start(wait=False)
-        refusal = f"the cluster requires version 4, and the newest version of {name_of(node)} is 1"
+        refusal = f"the cluster requires version 5, and the newest version of {name_of(node)} is 1"
         until(lambda: refusal in node.log(), "the node is refused")
         node.kill()
 

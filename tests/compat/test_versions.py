@@ -14,7 +14,7 @@ from test_stored_data import check_definitions, unpack  # noqa: F401 (a fixture)
 
 pytestmark = pytest.mark.leveret_only
 
-NEWEST = 4
+NEWEST = 5
 FLAG = f"leveret_cluster_version_{NEWEST}"
 VERSION_FILE = "checkpoints/group-4294967295.checkpoint"
 
@@ -65,7 +65,7 @@ def test_standalone_node_is_finalized_only_on_request(unpack):  # noqa: F811
     nodes.start()
     (node,), (api,) = nodes.nodes, nodes.apis
     version = upgrade_steps.run(node, upgrade_steps.SHOW_VERSION)
-    assert re.fullmatch(r"leveret \d+\.\d+\.\d+ \(commit \w+, protocol versions 1 to 4\)\n", version)
+    assert re.fullmatch(r"leveret \d+\.\d+\.\d+ \(commit \w+, protocol versions 1 to 5\)\n", version)
 
     def state():
         versions = api.get("/cluster-version").json
@@ -87,7 +87,7 @@ def test_standalone_node_is_finalized_only_on_request(unpack):  # noqa: F811
     nodes.stop()
     header = b"LEVCHKP\n" + struct.pack("<I64x", NEWEST + 1)
     (node.data_dir / VERSION_FILE).write_bytes(header + struct.pack("<I", crc32c(header)))
-    with pytest.raises(StartFailed, match="data is at version 5, and the newest version of this build is 4"):
+    with pytest.raises(StartFailed, match="data is at version 6, and the newest version of this build is 5"):
         node.start()
 
 

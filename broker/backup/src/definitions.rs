@@ -209,7 +209,7 @@ fn declare_exchange(exchange: &ExchangeInfo) -> Command {
         arguments: exchange.arguments.clone(),
         user: exchange.declared_by.clone(),
         keep_existing: true,
-        ..DeclareExchange::new(&exchange.vhost, &exchange.name, exchange.kind.as_str())
+        ..DeclareExchange::new(&exchange.vhost, &exchange.name, exchange.type_name())
     })
 }
 

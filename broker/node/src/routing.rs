@@ -30,6 +30,7 @@ impl Node {
         topology.check_permission(&actor, resource, Permission::Read)?;
         let queue = topology.expect_queue(&principal.vhost, name)?;
         check_exclusive_access(queue, Some(connection))?;
+        queue.check_consumable()?;
         Ok(queue.clone())
     }
 

@@ -23,6 +23,7 @@ mod access;
 mod command;
 mod defaults;
 mod definitions;
+mod delay;
 mod durability;
 mod limits;
 mod lookup;
@@ -54,11 +55,13 @@ pub use definitions::{
     arguments_from_json, arguments_to_json, definitions_text, hide_exported, hide_passwords,
     keep_passwords, plan_import,
 };
+pub use delay::{DELAY_HEADER, DelayedRetry, delay_ms};
 pub use limits::VhostLimits;
 pub use model::{
     Arguments, Binding, BindingId, DeadLetterStrategy, Destination, EffectiveQueueSettings,
-    ExchangeInfo, ExchangeType, ForgottenNode, Formed, HaMode, Key, Name, NodeInfo, NodeState,
-    Overflow, OwnerId, QueueId, QueueInfo, QueueType, Resource, ResourceKind, strip_cr_lf,
+    ExchangeInfo, ExchangePlugin, ExchangeType, ForgottenNode, Formed, HaMode, Key, Name, NodeInfo,
+    NodeState, Overflow, OwnerId, QueueId, QueueInfo, QueueType, Resource, ResourceKind,
+    strip_cr_lf,
 };
 pub use ops::arguments::{check_consume_arguments, takes_queue_argument};
 pub use ops::exchanges::check_not_default;

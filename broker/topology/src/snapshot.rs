@@ -15,7 +15,7 @@ use crate::access::{TopicPermissions, User, UserPermissions};
 use crate::limits::VhostLimits;
 use crate::model::{
     Arguments, Binding, Destination, ExchangeInfo, ExchangeType, ForgottenNode, Formed, Name,
-    NodeInfo, OwnerId, QueueId, QueueInfo, QueueType,
+    NodeInfo, OwnerId, PluginRecord, QueueId, QueueInfo, QueueType,
 };
 use crate::outcome::Outcome;
 use crate::placement::GroupTable;
@@ -90,6 +90,8 @@ struct ExchangeRecord {
     name: Name,
     #[serde(rename = "type")]
     kind: ExchangeType,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    plugin: Option<PluginRecord>,
     durable: bool,
     auto_delete: bool,
     internal: bool,
@@ -239,6 +241,7 @@ impl From<&VHost> for VhostRecord {
 impl From<&ExchangeInfo> for ExchangeRecord {
     fn from(info: &ExchangeInfo) -> Self {
         ExchangeRecord {
+            plugin: info.arguments.plugin().copied(),
             name: info.name.clone(),
             kind: info.kind,
             durable: info.durable,
@@ -341,7 +344,7 @@ impl ExchangeRecord {
             durable: self.durable,
             auto_delete: self.auto_delete,
             internal: self.internal,
-            arguments: self.arguments,
+            arguments: self.arguments.with_plugin(self.plugin),
             declared_by: self.declared_by,
             policy: None,
             operator_policy: None,

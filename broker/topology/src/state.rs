@@ -79,6 +79,8 @@ pub(crate) struct ExchangeEntry {
     pub info: Arc<ExchangeInfo>,
     pub matcher: Matcher,
     pub bindings: FxHashSet<ById>,
+    /// The name of the delay queue of a delayed exchange.
+    pub delay_queue: Option<Name>,
 }
 
 /// A binding in a set, found by its [`BindingId`].
@@ -142,6 +144,7 @@ impl VHost {
             info: info.clone(),
             matcher,
             bindings: FxHashSet::default(),
+            delay_queue: info.delay_queue(),
         };
         self.exchanges.insert(info.name.clone(), entry);
         outcome.exchanges_created.push(info);
@@ -166,6 +169,9 @@ impl VHost {
         }
         self.detach_incoming(Destination::Exchange(info.name.clone()), emptied, outcome);
         self.exchanges.remove(name);
+        if let Some(queue) = info.delay_queue() {
+            self.take_queue(&queue, emptied, outcome);
+        }
         outcome.exchanges_deleted.push(info);
         outcome.changed = true;
     }

@@ -33,8 +33,10 @@ pub const V2: Version = 2;
 pub const V3: Version = 3;
 /// Adds placed groups and learners of the metadata group.
 pub const V4: Version = 4;
+/// Adds delayed messages, deduplication and the exchange type of federation.
+pub const V5: Version = 5;
 /// The newest version that this build supports.
-pub const NEWEST: Version = V4;
+pub const NEWEST: Version = V5;
 
 /// The versions that a node can use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

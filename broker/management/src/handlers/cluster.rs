@@ -1,7 +1,7 @@
 //! The cluster and its nodes: overview, names, flags.
 
 use leveret_stats::{Churn, LoginReport, MessageStats, NodeReport, RETENTION_S};
-use leveret_topology::{ExchangeType, RABBITMQ_VERSION};
+use leveret_topology::{ExchangePlugin, ExchangeType, RABBITMQ_VERSION};
 use serde_json::{Map, Value, json};
 
 use super::vhosts::with_samples;
@@ -23,7 +23,11 @@ fn exchange_types() -> Value {
         };
         json!({"name": kind.as_str(), "description": about, "enabled": true})
     };
-    ExchangeType::ALL.into_iter().map(one).collect()
+    let plugins = ExchangePlugin::ALL.iter().map(|plugin| {
+        json!({"name": plugin.as_str(), "description": "RabbitMQ extension", "enabled": true})
+    });
+    let types = ExchangeType::ALL.into_iter().map(one);
+    types.chain(plugins).collect()
 }
 
 fn listeners(nodes: &[NodeReport]) -> Value {

@@ -19,7 +19,7 @@ fn value(exchange: &ExchangeInfo) -> Map<String, Value> {
     let mut out = Map::new();
     out.insert("name".to_owned(), json!(exchange.name));
     out.insert("vhost".to_owned(), json!(exchange.vhost));
-    out.insert("type".to_owned(), json!(exchange.kind.as_str()));
+    out.insert("type".to_owned(), json!(exchange.type_name()));
     out.insert("durable".to_owned(), json!(exchange.durable));
     out.insert("auto_delete".to_owned(), json!(exchange.auto_delete));
     out.insert("internal".to_owned(), json!(exchange.internal));

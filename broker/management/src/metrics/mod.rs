@@ -238,7 +238,7 @@ fn exchanges(
             let labels = labels(&[
                 ("vhost", vhost.name()),
                 ("exchange", &exchange.name),
-                ("type", exchange.kind.as_str()),
+                ("type", exchange.type_name()),
             ]);
             text.line(name, &labels, value(vhost, &exchange.name));
         }

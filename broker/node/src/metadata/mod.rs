@@ -12,6 +12,7 @@ pub(crate) mod local;
 mod proposer;
 pub mod replicated;
 
+use std::borrow::Cow;
 use std::hash::Hasher;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -145,10 +146,11 @@ impl Node {
 
     /// Proposes a client's command. The answer is `Proposed`, at once or later through `reply`.
     pub fn propose_for(&self, command: &Command, reply: &Arc<PendingReply>) -> Option<Answer> {
-        if let Err(refusal) = self.check_count_limits(command, 0) {
+        let allowed = command.check_plugin_version(self.cluster_version());
+        if let Err(refusal) = allowed.and_then(|()| self.check_count_limits(command, 0)) {
             return Some(Answer::Proposed(Err(refusal)));
         }
-        self.metadata_log().propose(command, reply)
+        self.metadata_log().propose(&self.completed(command), reply)
     }
 
     /// Proposes a command without waiting for its outcome.
@@ -177,6 +179,7 @@ impl Node {
     /// the number of objects that may be created before the command is applied.
     pub(crate) fn check_proposal(&self, command: &Command, pending: usize) -> Result<(), Refusal> {
         command.check_keeps_cluster_version()?;
+        command.check_plugin_version(self.cluster_version())?;
         if self.cluster_version() < V2
             && let Some(pattern) = command.pcre_pattern()
         {
@@ -206,7 +209,21 @@ impl Node {
     /// their outcomes are known. Returns a result for at least one command. Only the last result can
     /// be an error, and the commands after it are not applied.
     pub(crate) fn propose_chain(&self, commands: &[&Command]) -> Vec<Proposed> {
-        self.metadata_log().propose_chain(commands)
+        let completed: Vec<_> = commands.iter().map(|it| self.completed(it)).collect();
+        let commands: Vec<&Command> = completed.iter().map(|it| &**it).collect();
+        self.metadata_log().propose_chain(&commands)
+    }
+
+    /// Adds the group of its delay queue to the declare of a delayed exchange.
+    fn completed<'c>(&self, command: &'c Command) -> Cow<'c, Command> {
+        let Command::DeclareExchange(declare) = command else {
+            return Cow::Borrowed(command);
+        };
+        let group = || self.choose_group(&declare.vhost, &declare.name, true, false);
+        match declare.with_delay_group(group) {
+            Some(declare) => Cow::Owned(Command::DeclareExchange(declare)),
+            None => Cow::Borrowed(command),
+        }
     }
 
     /// Blocks until every node that may serve clients has applied what this node has.

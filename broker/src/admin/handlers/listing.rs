@@ -191,7 +191,7 @@ pub fn exchanges(node: &Node, request: &Request) -> Result {
     drop(topology);
     stream(request, exchanges, |_, exchange, column| match column {
         "name" => json!(exchange.name),
-        "type" => json!(exchange.kind.as_str()),
+        "type" => json!(exchange.type_name()),
         "durable" => json!(exchange.durable),
         "auto_delete" => json!(exchange.auto_delete),
         "internal" => json!(exchange.internal),

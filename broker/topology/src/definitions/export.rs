@@ -281,7 +281,7 @@ fn policies(vhost: &VHost) -> Vec<Value> {
 fn objects(vhost: &VHost) -> Objects {
     let (mut queues, mut exchanges, mut bindings) =
         (vhost.queues(), vhost.exchanges(), vhost.bindings());
-    queues.retain(|queue| !queue.is_exclusive());
+    queues.retain(|queue| !queue.is_exclusive() && queue.delayed_exchange().is_none());
     exchanges.retain(|exchange| !exchange.is_default() && !exchange.name.starts_with("amq."));
     bindings.retain(|binding| match &binding.id.destination {
         Destination::Queue(name) => vhost
@@ -313,7 +313,7 @@ fn exchange(vhost: &Name, exchange: &ExchangeInfo) -> Value {
     json!({
         "vhost": vhost,
         "name": exchange.name,
-        "type": exchange.kind.as_str(),
+        "type": exchange.type_name(),
         "durable": exchange.durable,
         "auto_delete": exchange.auto_delete,
         "internal": exchange.internal,

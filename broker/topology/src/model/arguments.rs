@@ -10,6 +10,7 @@ use leveret_protocol::{FieldTable, FieldValue, ShortStr};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::name::Key;
+use super::plugin::PluginRecord;
 
 /// The arguments of a queue, exchange or binding.
 ///
@@ -20,12 +21,17 @@ use super::name::Key;
 /// that one value. So the JSON never nests deeper than the arguments' own list,
 /// however deep a client nests its tables.
 #[derive(Clone, PartialEq, Eq, Default)]
-pub struct Arguments(FieldTable);
+pub struct Arguments(
+    FieldTable,
+    /// The plugin type of an exchange, which the public fields of its record cannot express. It is
+    /// not an argument, and not in the JSON.
+    Option<Box<PluginRecord>>,
+);
 
 impl Arguments {
     /// No arguments.
     pub const fn new() -> Arguments {
-        Arguments(FieldTable::new())
+        Arguments(FieldTable::new(), None)
     }
 
     /// The table.
@@ -49,6 +55,22 @@ impl Arguments {
     pub fn text(&self, name: &str) -> Option<&str> {
         self.0.get(name)?.as_text()
     }
+
+    /// A copy without any argument of this name.
+    pub(crate) fn without(&self, name: &str) -> Arguments {
+        let fields = self.0.iter();
+        let kept = fields.filter(|(other, _)| other.as_bytes() != name.as_bytes());
+        kept.cloned().collect()
+    }
+
+    #[inline]
+    pub(crate) fn plugin(&self) -> Option<&PluginRecord> {
+        self.1.as_deref()
+    }
+
+    pub(crate) fn with_plugin(self, plugin: Option<PluginRecord>) -> Arguments {
+        Arguments(self.0, plugin.map(Box::new))
+    }
 }
 
 impl Deref for Arguments {
@@ -60,7 +82,7 @@ impl Deref for Arguments {
 
 impl From<FieldTable> for Arguments {
     fn from(table: FieldTable) -> Self {
-        Arguments(table)
+        Arguments(table, None)
     }
 }
 
@@ -75,7 +97,7 @@ impl<const N: usize> From<[(&str, FieldValue); N]> for Arguments {
 
 impl FromIterator<(ShortStr, FieldValue)> for Arguments {
     fn from_iter<I: IntoIterator<Item = (ShortStr, FieldValue)>>(fields: I) -> Self {
-        Arguments(fields.into_iter().collect())
+        Arguments(fields.into_iter().collect(), None)
     }
 }
 
@@ -185,7 +207,7 @@ impl<'de> Deserialize<'de> for Arguments {
             let name = ShortStr::new(name.as_bytes()).map_err(serde::de::Error::custom)?;
             table.push((name, value.into_value().map_err(serde::de::Error::custom)?));
         }
-        Ok(Arguments(FieldTable::from(table)))
+        Ok(Arguments(FieldTable::from(table), None))
     }
 }
 

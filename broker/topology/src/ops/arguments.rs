@@ -88,6 +88,9 @@ const ALSO: &[&str] = &[
     "x-queue-leader-locator",
     "x-consumer-timeout",
     "x-ha-policy",
+    "x-delayed-retry-type",
+    "x-delayed-retry-min",
+    "x-delayed-retry-max",
 ];
 
 /// Whether a queue that is no stream keeps its meaning here with this argument.

@@ -6,6 +6,7 @@ use leveret_protocol::FieldValue;
 
 use crate::access::{Actor, Permission};
 use crate::command::ChangeBinding;
+use crate::delay::check_not_delay_queue;
 use crate::model::{Arguments, Binding, Destination, ExchangeType, Resource};
 use crate::ops::exchanges::check_not_default;
 use crate::ops::queues::check_exclusive_access;
@@ -124,7 +125,10 @@ impl VHost {
     fn check_destination_access(&self, change: &ChangeBinding) -> Result<(), Refusal> {
         match &change.destination {
             Destination::Queue(name) => match self.queues.get(name) {
-                Some(queue) => check_exclusive_access(queue, change.connection),
+                Some(queue) => {
+                    check_not_delay_queue(queue.resource())?;
+                    check_exclusive_access(queue, change.connection)
+                }
                 None => Ok(()),
             },
             Destination::Exchange(_) => Ok(()),

@@ -6,7 +6,8 @@ use leveret_protocol::{FieldValue, ReplyCode};
 
 use crate::access::{Actor, Permission};
 use crate::command::{DeclareExchange, DeleteExchange};
-use crate::model::{ExchangeInfo, ExchangeType, Resource};
+use crate::delay;
+use crate::model::{ExchangeInfo, ExchangePlugin, ExchangeType, PluginRecord, Resource};
 use crate::ops::arguments::check_equivalent;
 use crate::ops::queues::{check_equal, check_reserved, exchange_argument, in_use};
 use crate::outcome::Outcome;
@@ -30,7 +31,10 @@ impl Topology {
         actor: Option<&Actor<'_>>,
     ) -> Result<Option<&Arc<ExchangeInfo>>, Refusal> {
         let vhost = self.expect_vhost(&declare.vhost)?;
-        let kind = exchange_type(&declare.kind)?;
+        let plugin = ExchangePlugin::from_name(&declare.kind);
+        if plugin.is_none() {
+            exchange_type(&declare.kind)?;
+        }
         let resource = Resource::exchange(&vhost.name, &declare.name);
         check_not_default(&declare.name)?;
         if let Some(actor) = actor {
@@ -38,13 +42,16 @@ impl Topology {
         }
         if let Some(entry) = vhost.exchanges.get(&declare.name) {
             if !declare.keep_existing {
-                check_equivalent_exchange(&entry.info, declare, kind)?;
+                check_equivalent_exchange(&entry.info, declare)?;
             }
             return Ok(Some(&entry.info));
         }
         check_reserved(resource)?;
         self.check_alternate_exchange(declare, actor)?;
-        check_hash_arguments(declare, kind)?;
+        check_hash_arguments(declare, routing_type(declare)?)?;
+        if plugin == Some(ExchangePlugin::Delayed) {
+            delay::check_name(resource)?;
+        }
         Ok(None)
     }
 
@@ -67,6 +74,7 @@ impl Topology {
 
     pub(super) fn apply_declare_exchange(
         &mut self,
+        index: u64,
         declare: &DeclareExchange,
     ) -> Result<Outcome, Refusal> {
         let existing = self.check_declare_exchange(declare, None)?.cloned();
@@ -75,9 +83,19 @@ impl Topology {
             ..Outcome::default()
         };
         if outcome.exchange.is_none() {
-            let kind = exchange_type(&declare.kind)?;
+            let kind = routing_type(declare)?;
+            let vhost = self.expect_vhost(&declare.vhost)?;
+            let mut exchange = vhost.new_exchange(kind, declare);
+            if let Some(plugin) = ExchangePlugin::from_name(&declare.kind) {
+                let arguments = declare.arguments.without(delay::GROUP_ARGUMENT);
+                let record = PluginRecord { plugin, id: index };
+                exchange.arguments = arguments.with_plugin(Some(record));
+            }
+            if let Some(name) = exchange.delay_queue() {
+                outcome = self.create_delay_queue(index, &name, declare)?;
+            }
+            let exchange = Arc::new(exchange);
             let vhost = self.expect_vhost_mut(&declare.vhost)?;
-            let exchange = Arc::new(vhost.new_exchange(kind, declare));
             vhost.insert_exchange(exchange.clone(), &mut outcome);
             outcome.exchange = Some(exchange);
         }
@@ -136,7 +154,7 @@ impl VHost {
             auto_delete: declare.auto_delete,
             internal: declare.internal,
             alternate_exchange: policies.alternate_exchange(&declare.arguments),
-            arguments: declare.arguments.clone(),
+            arguments: declare.arguments.clone().with_plugin(None),
             declared_by: declare.user.clone(),
             policy,
             operator_policy,
@@ -161,6 +179,15 @@ impl VHost {
             let exchange = Arc::new(self.new_exchange(kind, &declare));
             self.insert_exchange(exchange, outcome);
         }
+    }
+}
+
+/// How a declared exchange matches its bindings.
+fn routing_type(declare: &DeclareExchange) -> Result<ExchangeType, Refusal> {
+    match ExchangePlugin::from_name(&declare.kind) {
+        None => exchange_type(&declare.kind),
+        Some(ExchangePlugin::Delayed) => delay::routing_type(declare),
+        Some(_) => Ok(ExchangeType::Fanout),
     }
 }
 
@@ -194,10 +221,9 @@ pub fn check_not_default(exchange: &str) -> Result<(), Refusal> {
 fn check_equivalent_exchange(
     exchange: &ExchangeInfo,
     declare: &DeclareExchange,
-    kind: ExchangeType,
 ) -> Result<(), Refusal> {
     let resource = exchange.resource();
-    check_equal("type", resource, kind, exchange.kind)?;
+    check_equal("type", resource, &*declare.kind, exchange.type_name())?;
     check_equal("durable", resource, declare.durable, exchange.durable)?;
     check_equal(
         "auto_delete",

@@ -8,6 +8,7 @@ pub(crate) mod exchanges;
 mod nodes;
 mod parameters;
 mod pattern_version;
+mod plugin_version;
 mod policies;
 pub(crate) mod queues;
 mod regroup;
@@ -33,8 +34,9 @@ impl Topology {
     /// A refusal changes nothing.
     pub fn apply(&mut self, index: u64, command: &Command) -> Result<Outcome, Refusal> {
         self.check_pattern_version(command)?;
+        self.check_plugin_version(command)?;
         let mut outcome = match command {
-            Command::DeclareExchange(command) => self.apply_declare_exchange(command),
+            Command::DeclareExchange(command) => self.apply_declare_exchange(index, command),
             Command::DeleteExchange(command) => self.apply_delete_exchange(command),
             Command::Bind(command) => self.apply_bind(index, command),
             Command::Unbind(command) => self.apply_unbind(command),

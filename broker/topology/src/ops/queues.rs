@@ -6,6 +6,7 @@ use leveret_protocol::{FieldValue, ReplyCode};
 
 use crate::access::{Actor, Permission};
 use crate::command::{CloseConnection, DeclareQueue, DeleteQueue};
+use crate::delay::check_not_delay_queue;
 use crate::model::{
     Arguments, EffectiveQueueSettings, OwnerId, QueueId, QueueInfo, QueueType, Resource,
 };
@@ -81,7 +82,7 @@ impl Topology {
         self.check_permission(actor, exchange, Permission::Write)
     }
 
-    pub(super) fn apply_declare_queue(
+    pub(crate) fn apply_declare_queue(
         &mut self,
         index: u64,
         declare: &DeclareQueue,
@@ -125,6 +126,7 @@ impl Topology {
         let queue = self.queue(vhost, name);
         if let Some(queue) = queue {
             check_exclusive_access(queue, actor.connection)?;
+            check_not_delay_queue(queue.resource())?;
         }
         Ok(queue)
     }
@@ -137,6 +139,7 @@ impl Topology {
         let Some(queue) = vhost.queues.get(&delete.name) else {
             return Ok(outcome);
         };
+        check_not_delay_queue(queue.resource())?;
         if delete.id.is_none_or(|id| id == queue.id) {
             vhost.remove_queue(&delete.name, &mut outcome);
         }

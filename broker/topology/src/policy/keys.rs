@@ -31,7 +31,7 @@ pub(crate) const STREAM_UNSUPPORTED: &[&str] = &[
 ];
 
 /// Keys that an operator policy may have: RabbitMQ 3.10's, and those that came
-/// up to 3.13.
+/// up to 4.3.
 const OPERATOR_KEYS: &[&str] = &[
     "expires",
     "message-ttl",
@@ -46,6 +46,9 @@ const OPERATOR_KEYS: &[&str] = &[
     "ha-params",
     "ha-sync-mode",
     "target-group-size",
+    "delayed-retry-type",
+    "delayed-retry-min",
+    "delayed-retry-max",
 ];
 
 /// Largest stream segment in octets (RabbitMQ).
@@ -66,6 +69,7 @@ pub(crate) fn validate_definition(
         }
         validate_key(key, value)?;
     }
+    crate::delay::validate_retry(definition)?;
     validate_ha(definition)
 }
 
@@ -138,6 +142,7 @@ fn validate_key(key: &str, value: &Value) -> Result<(), String> {
         "federation-upstream" => (value.is_string(), "federation upstream name"),
         "federation-upstream-set" => (value.is_string(), "federation upstream set name"),
         "federation-upstream-pattern" => (value.is_string(), "federation upstream pattern name"),
+        "delayed-retry-type" | "delayed-retry-min" | "delayed-retry-max" => return Ok(()),
         "ha-mode"
         | "ha-params"
         | "ha-sync-mode"

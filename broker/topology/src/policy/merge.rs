@@ -190,6 +190,8 @@ fn merge_value<'a>(key: &str, value: &'a Value, limit: &'a Value) -> &'a Value {
                 limit
             }
         }
+        "delayed-retry-min" if value.as_u64() > limit.as_u64() => value,
+        "delayed-retry-max" if value.as_u64() < limit.as_u64() => value,
         "ha-mode" => stronger_ha_mode(value, limit),
         "ha-params" => larger_ha_params(value, limit),
         _ => limit,

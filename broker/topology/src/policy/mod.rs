@@ -100,6 +100,9 @@ impl Policy {
             QueueType::Quorum => &[],
             QueueType::Stream => STREAM_UNSUPPORTED,
         };
+        if crate::delay::is_delay_queue(name) && self.name != crate::HOLD_POLICY {
+            return false;
+        }
         let mut keys = self.definition.keys();
         self.apply_to.covers_queues(kind)
             && !keys.any(|key| unsupported.contains(&key.as_str()))

@@ -51,6 +51,11 @@ pub trait MessageAttributes {
         None
     }
 
+    /// The delay that the header `x-delay` asks for, in milliseconds.
+    fn delay_ms(&self) -> Option<u32> {
+        crate::delay_ms(self.headers()?.get(crate::DELAY_HEADER)?)
+    }
+
     /// A random number, another one for each message: what `x-random` goes by.
     fn random(&self) -> u64 {
         0

@@ -59,14 +59,21 @@ pub(crate) fn walk(
         let exchange = &exchanges[current];
         let mut matched = false;
         stable &= exchange.matcher.goes_by_key();
-        exchange.matcher.route(message, |target| {
-            matched = true;
-            match target {
-                Target::Queue(slot) => out.push(queues[slot].clone()),
-                Target::Exchange(slot) if slot != start => itinerary.add(slot),
-                Target::Exchange(_) => {}
-            }
-        });
+        if let Some(name) = &exchange.delay_queue {
+            stable = false;
+            matched = message.attributes.delay_ms().is_some();
+            out.extend(queues.get(name).filter(|_| matched).cloned());
+        }
+        if !matched {
+            exchange.matcher.route(message, |target| {
+                matched = true;
+                match target {
+                    Target::Queue(slot) => out.push(queues[slot].clone()),
+                    Target::Exchange(slot) if slot != start => itinerary.add(slot),
+                    Target::Exchange(_) => {}
+                }
+            });
+        }
         if !matched && let Some(name) = &exchange.info.alternate_exchange {
             // One that does not exist takes nothing.
             if let Some(slot) = exchanges.slot(name).filter(|slot| *slot != start) {

@@ -1,0 +1,164 @@
+//! Delayed exchanges, and the settings of delayed retry.
+//!
+//! A delayed exchange keeps its waiting messages in a *delay queue*, which is created and deleted
+//! with it. Routing ends at that queue for a message with a positive `x-delay`. Clients cannot
+//! publish to the queue, bind it, consume from it or delete it, and no policy applies to it.
+
+mod retry;
+#[cfg(test)]
+mod tests;
+
+use leveret_protocol::{FieldValue, ReplyCode};
+
+pub use self::retry::DelayedRetry;
+pub(crate) use self::retry::validate_retry;
+use crate::command::{DeclareExchange, DeclareQueue};
+use crate::model::{ExchangeInfo, ExchangePlugin, ExchangeType, Name, QueueInfo, Resource};
+use crate::ops::exchanges::exchange_type;
+use crate::outcome::Outcome;
+use crate::refusal::Refusal;
+use crate::state::Topology;
+
+/// The header with a message's delay in milliseconds.
+pub const DELAY_HEADER: &str = "x-delay";
+/// The argument that says how a delayed exchange routes.
+pub(crate) const TYPE_ARGUMENT: &str = "x-delayed-type";
+/// The argument in which a proposer names the group of the delay queue. It is not stored.
+pub(crate) const GROUP_ARGUMENT: &str = "x-internal-delay-group";
+/// The argument of the exchange that sets the number of its delay queue's replicas.
+const REPLICAS_ARGUMENT: &str = "x-quorum-initial-group-size";
+/// The start of a delay queue's name. The exchange's name follows.
+const QUEUE_PREFIX: &str = "amq.delayed.";
+/// The longest name of a delayed exchange, so that its queue's name is a short string.
+const NAME_BYTES_MAX: usize = 255 - QUEUE_PREFIX.len();
+/// The group that every standalone node has.
+const FIRST_LOCAL_GROUP: u32 = 1;
+
+/// The delay in milliseconds that a value of [`DELAY_HEADER`] asks for. As in RabbitMQ's plugin, it
+/// may be an integer, a float or a string, and a value outside 1 to 2³² − 1 means no delay.
+pub fn delay_ms(value: &FieldValue) -> Option<u32> {
+    let number = match value {
+        FieldValue::Float(number) => *number as i64,
+        FieldValue::Double(number) => *number as i64,
+        FieldValue::LongStr(text) | FieldValue::Binary(text) => {
+            std::str::from_utf8(text).ok()?.parse().ok()?
+        }
+        other => other.as_integer()?,
+    };
+    u32::try_from(number).ok().filter(|ms| *ms > 0)
+}
+
+#[inline]
+pub(crate) fn is_delay_queue(name: &str) -> bool {
+    name.starts_with(QUEUE_PREFIX)
+}
+
+/// Refuses an operation that would take messages from a delay queue or add others.
+pub(crate) fn check_not_delay_queue(queue: Resource<'_>) -> Result<(), Refusal> {
+    match is_delay_queue(queue.name) {
+        false => Ok(()),
+        true => Err(Refusal::access(format!(
+            "{queue} holds the waiting messages of a delayed exchange. It can be listed and \
+             purged, and is deleted with its exchange"
+        ))),
+    }
+}
+
+impl QueueInfo {
+    /// The name of the delayed exchange whose delay queue this is.
+    #[inline]
+    pub fn delayed_exchange(&self) -> Option<&str> {
+        self.name.strip_prefix(QUEUE_PREFIX)
+    }
+
+    /// Checks that clients may consume from the queue.
+    ///
+    /// # Errors
+    /// Refuses with 403 for a delay queue.
+    pub fn check_consumable(&self) -> Result<(), Refusal> {
+        check_not_delay_queue(self.resource())
+    }
+}
+
+impl ExchangeInfo {
+    /// The name of its delay queue, if it is a delayed exchange.
+    pub fn delay_queue(&self) -> Option<Name> {
+        let is_delayed = self.plugin() == Some(ExchangePlugin::Delayed);
+        is_delayed.then(|| format!("{QUEUE_PREFIX}{}", self.name).into())
+    }
+}
+
+impl DeclareExchange {
+    /// The declare of a delayed exchange with the group of its delay queue, which a cluster needs.
+    /// Returns `None` for an exchange of another type.
+    pub fn with_delay_group(&self, group: impl FnOnce() -> u32) -> Option<DeclareExchange> {
+        (self.kind == ExchangePlugin::Delayed.as_str()).then(|| {
+            let mut declare = self.clone();
+            declare.arguments = self.arguments.without(GROUP_ARGUMENT);
+            let group = FieldValue::UnsignedInt(group());
+            declare.arguments.insert(GROUP_ARGUMENT, group);
+            declare
+        })
+    }
+}
+
+/// How a delayed exchange routes.
+///
+/// # Errors
+/// Refuses with the plugin's texts if `x-delayed-type` is missing or invalid.
+pub(crate) fn routing_type(declare: &DeclareExchange) -> Result<ExchangeType, Refusal> {
+    match declare.arguments.text(TYPE_ARGUMENT) {
+        Some(name) if ExchangePlugin::from_name(name).is_some() => Err(Refusal::precondition(
+            format!("Invalid argument, '{name}' can't be used for '{TYPE_ARGUMENT}'"),
+        )),
+        Some(name) => exchange_type(name),
+        None => Err(Refusal::precondition(format!(
+            "Invalid argument, '{TYPE_ARGUMENT}' must be an existing exchange type"
+        ))),
+    }
+}
+
+/// Checks the name of a new delayed exchange.
+pub(crate) fn check_name(exchange: Resource<'_>) -> Result<(), Refusal> {
+    match exchange.name.len() <= NAME_BYTES_MAX {
+        true => Ok(()),
+        false => Err(Refusal::precondition(format!(
+            "the name of a delayed exchange may have at most {NAME_BYTES_MAX} bytes"
+        ))),
+    }
+}
+
+impl Topology {
+    /// Creates the delay queue `name` for the exchange that the command at `index` declares. The
+    /// queue is always durable, so that a confirm means the same for every delayed message.
+    ///
+    /// # Errors
+    /// A refusal changes nothing.
+    pub(crate) fn create_delay_queue(
+        &mut self,
+        index: u64,
+        name: &Name,
+        exchange: &DeclareExchange,
+    ) -> Result<Outcome, Refusal> {
+        let number = |key: &str| exchange.arguments.get(key)?.as_integer();
+        let named = number(GROUP_ARGUMENT).and_then(|group| u32::try_from(group).ok());
+        let Some(group) = named.or(self.nodes.is_empty().then_some(FIRST_LOCAL_GROUP)) else {
+            let text = "the declare of a delayed exchange names no queue group";
+            return Err(Refusal::new(ReplyCode::InternalError, text));
+        };
+        let mut declare = DeclareQueue::new(&exchange.vhost, name);
+        (declare.server_named, declare.durable) = (true, true);
+        (declare.placement.local, declare.placement.mirrored) = (group, group);
+        declare.user.clone_from(&exchange.user);
+        // The virtual host's default type could make it a stream.
+        declare.arguments.insert("x-queue-type", "classic");
+        if let Some(replicas) = exchange.arguments.get(REPLICAS_ARGUMENT) {
+            declare
+                .arguments
+                .insert(REPLICAS_ARGUMENT, replicas.clone());
+        }
+        let mut outcome = self.apply_declare_queue(index, &declare)?;
+        outcome.queue = None;
+        Ok(outcome)
+    }
+}

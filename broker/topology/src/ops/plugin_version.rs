@@ -1,0 +1,63 @@
+//! Keeps the exchange types and policy keys of cluster version 5 out of older metadata.
+
+use leveret_protocol::ReplyCode;
+
+use crate::command::Command;
+use crate::model::ExchangePlugin;
+use crate::ops::parameters::validation_failed;
+use crate::refusal::Refusal;
+use crate::state::Topology;
+
+/// The first cluster version with [`ExchangePlugin`]s and [`POLICY_KEYS`].
+const PLUGIN_VERSION: u16 = 5;
+
+/// The policy keys that earlier versions refuse.
+const POLICY_KEYS: &[&str] = &[
+    "delayed-retry-type",
+    "delayed-retry-min",
+    "delayed-retry-max",
+];
+
+impl Command {
+    /// Checks that a cluster at `version` has the exchange type or the policy keys of this command.
+    ///
+    /// # Errors
+    /// Refuses with the reply code of earlier releases: 503 for a type, and 406 for a key.
+    pub fn check_plugin_version(&self, version: u16) -> Result<(), Refusal> {
+        if version >= PLUGIN_VERSION {
+            return Ok(());
+        }
+        let needs = || {
+            format!(
+                "needs cluster version {PLUGIN_VERSION}, and the cluster is at version {version}. \
+                 Upgrade all nodes, then run `leveret ctl finalize_upgrade`"
+            )
+        };
+        match self {
+            Command::DeclareExchange(it) if ExchangePlugin::from_name(&it.kind).is_some() => {
+                let text = format!("unknown exchange type '{}': it {}", it.kind, needs());
+                Err(Refusal::new(ReplyCode::CommandInvalid, text))
+            }
+            Command::SetPolicy(set) => {
+                let mut keys = set.definition.keys();
+                match keys.find(|key| POLICY_KEYS.contains(&key.as_str())) {
+                    Some(key) => Err(validation_failed(&format!("the key {key} {}", needs()))),
+                    None => Ok(()),
+                }
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Topology {
+    /// Refuses a command that the replicas of earlier releases refuse, because such a release may
+    /// propose it unchecked. A standalone node has no version in its metadata, and checks before it
+    /// proposes.
+    pub(super) fn check_plugin_version(&self, command: &Command) -> Result<(), Refusal> {
+        match self.nodes.is_empty() {
+            true => Ok(()),
+            false => command.check_plugin_version(self.cluster_version()),
+        }
+    }
+}
