@@ -12,6 +12,7 @@ import pytest
 from harness.cluster import equal_mirrors
 from harness.options import passed
 from stored_data import BOOT_ID, DATA, Nodes, digest
+from stored_keys import check_keys
 from wire import Refused
 
 pytestmark = pytest.mark.leveret_only
@@ -206,6 +207,8 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
     check_definitions(nodes, expected)
     check_logins(nodes, expected)
     check_members(nodes, expected)
+    if "deduplication_keys" in expected:
+        check_keys(nodes, expected["deduplication_keys"])
     if len(nodes.nodes) > 1:
         assert equal_mirrors(nodes.nodes)
     # On one channel, so the confirms also prove that the acknowledgements before them are durable.

@@ -22,6 +22,7 @@ from typing import Any
 import methods
 from harness.cluster import ctl, equal_mirrors, name_of
 from stored_data import BOOT_ID, Json, Nodes, digest
+from stored_keys import write_keys
 from wire import Channel
 
 # The cluster stores these ports and dials them while a peer does not answer at its configured one.
@@ -80,6 +81,8 @@ ROUTES = [
 LOGINS = [
     {"user": "nova", "password": "nova-2", "vhost": "openstack", "may_declare": "nova.q", "may_not_declare": "other"},
 ]
+# The deduplication key of each run.
+KEYS = ["in-a-checkpoint", "in-the-journal"]
 # Routes of the HTTP API that list stored definitions and no statistics.
 LISTINGS = ("/definitions", "/operator-policies", "/vhost-limits", "/user-limits", "/cluster-name")
 ALL_PROPERTIES: Json = {
@@ -324,6 +327,7 @@ class Writer:
     def first_run(self) -> None:
         self.connect(0)
         self.first_definitions()
+        write_keys(self.nodes, KEYS[0])
         self.messages()
         entry = self.publish("returned")
         for _ in range(2):
@@ -344,6 +348,7 @@ class Writer:
     def second_run(self) -> None:
         self.connect(1)
         self.second_definitions()
+        write_keys(self.nodes, KEYS[1])
         # It is larger than a segment.
         self.publish("large", 1_200_000)
         self.messages()
@@ -370,6 +375,7 @@ class Writer:
             "listings": {**listings, "/definitions": definitions},
             "logins": LOGINS,
             "routes": ROUTES,
+            "deduplication_keys": KEYS,
             "members": {queue: self.members(queue) for queue in ("one-replica", "three-replicas") if self.clustered},
             "queues": queues,
         }

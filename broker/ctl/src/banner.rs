@@ -127,6 +127,7 @@ pub fn banner(request: &Request, node: &str) -> Option<String> {
         "list_connections" => "Listing connections ...".to_owned(),
         "list_channels" => "Listing channels ...".to_owned(),
         "list_consumers" => format!("Listing consumers in vhost {vhost} ..."),
+        "list_deduplication" => format!("Listing deduplication keys in vhost {vhost} ..."),
         "purge_queue" => format!("Purging queue '{first}' in vhost '{vhost}' ..."),
         "delete_queue" => {
             let mut when = Vec::new();

@@ -44,6 +44,7 @@ pub const BUILT_IN_PLUGINS: &[&str] = &[
     "rabbitmq_consistent_hash_exchange",
     "rabbitmq_management",
     "rabbitmq_management_agent",
+    "rabbitmq_message_deduplication",
     "rabbitmq_peer_discovery_common",
     "rabbitmq_peer_discovery_k8s",
     "rabbitmq_prometheus",

@@ -97,6 +97,7 @@ const SHARED: &[&str] = &[
     "list_channels",
     "list_connections",
     "list_consumers",
+    "list_deduplication",
     "list_exchanges",
     "list_feature_flags",
     "list_global_parameters",

@@ -153,6 +153,14 @@ pub trait Broker: Send + Sync + 'static {
     fn dead_letter_cycles(&self) -> u64 {
         0
     }
+    /// The deduplication keys of a virtual host's queues. The default knows of none.
+    fn dedup_reports(&self, _vhost: &str) -> Vec<leveret_stats::DedupReport> {
+        Vec::new()
+    }
+    /// The deduplication totals of this node.
+    fn dedup_totals(&self) -> leveret_stats::DedupTotals {
+        leveret_stats::DedupTotals::default()
+    }
     /// The configured `cluster_formation.target_cluster_size_hint`.
     fn target_cluster_size(&self) -> Option<usize> {
         None

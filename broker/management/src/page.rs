@@ -52,6 +52,7 @@ pub const FILES: &[File] = files![
     "views/admin.js" SCRIPT "views/admin.js",
     "views/cluster.js" SCRIPT "views/cluster.js",
     "views/connections.js" SCRIPT "views/connections.js",
+    "views/deduplication.js" SCRIPT "views/deduplication.js",
     "views/definitions.js" SCRIPT "views/definitions.js",
     "views/doctor.js" SCRIPT "views/doctor.js",
     "views/exchanges.js" SCRIPT "views/exchanges.js",

@@ -7,7 +7,7 @@ use leveret_topology::{
 };
 
 use crate::auth::Principal;
-use crate::{Attributes, Node};
+use crate::{Attributes, DuplicateChecks, Node};
 
 /// The queues that a message is routed to.
 pub type Route = Arc<[Arc<QueueInfo>]>;
@@ -46,6 +46,22 @@ impl Node {
         extra_keys: &[&[u8]],
         attributes: &Attributes<'_>,
     ) -> Result<(Route, bool), Refusal> {
+        let routed = self.route_checked(principal, exchange, routing_key, extra_keys, attributes);
+        routed.map(|(route, _, stable)| (route, stable))
+    }
+
+    /// Like [`Node::route`], and also returns the checks for duplicates on the route, if it has any.
+    ///
+    /// # Errors
+    /// As [`Node::route`].
+    pub fn route_checked(
+        &self,
+        principal: &Principal,
+        exchange: &[u8],
+        routing_key: &[u8],
+        extra_keys: &[&[u8]],
+        attributes: &Attributes<'_>,
+    ) -> Result<(Route, Option<Arc<DuplicateChecks>>, bool), Refusal> {
         let exchange = String::from_utf8_lossy(exchange);
         let variables: Vec<(&str, &str)> = principal
             .client_id
@@ -67,8 +83,15 @@ impl Node {
             routing_keys: &keys,
             attributes,
         };
-        let stable = topology.route(&principal.vhost, &exchange, &publication, &mut queues)?;
-        Ok((queues.into(), stable))
+        let (vhost, mut rules) = (&principal.vhost, Vec::new());
+        let stable =
+            topology.route_with_rules(vhost, &exchange, &publication, &mut queues, &mut rules)?;
+        drop(topology);
+        let has_rules = !rules.is_empty();
+        let checks = self.duplicate_checks(rules);
+        // Rules without checks wait for the upgrade to be finalized, which empties no route cache.
+        let stable = stable && has_rules == checks.is_some();
+        Ok((queues.into(), checks, stable))
     }
 
     /// Routes a message that the broker itself publishes. A missing exchange yields no queues.
@@ -79,14 +102,29 @@ impl Node {
         keys: &[&[u8]],
         attributes: &Attributes<'_>,
     ) -> Vec<Arc<QueueInfo>> {
-        let mut queues = Vec::new();
+        self.route_own_checked(vhost, exchange, keys, attributes).0
+    }
+
+    /// Like [`Node::route_own`], and also returns the checks for duplicates on the route.
+    pub(crate) fn route_own_checked(
+        &self,
+        vhost: &str,
+        exchange: &str,
+        keys: &[&[u8]],
+        attributes: &Attributes<'_>,
+    ) -> (Vec<Arc<QueueInfo>>, Option<Arc<DuplicateChecks>>) {
+        let (mut queues, mut rules) = (Vec::new(), Vec::new());
         let publication = Publication {
             routing_keys: keys,
             attributes,
         };
-        let _ = self
-            .topology()
-            .route(vhost, exchange, &publication, &mut queues);
-        queues
+        let _ = self.topology().route_with_rules(
+            vhost,
+            exchange,
+            &publication,
+            &mut queues,
+            &mut rules,
+        );
+        (queues, self.duplicate_checks(rules))
     }
 }

@@ -265,6 +265,20 @@ impl Replica {
         Ok(applied)
     }
 
+    /// Whether a part's duplicates may be confirmed. See [`SessionId::FILLER`] for the exception.
+    fn has_originals(&mut self, reader: &EntryReader<'_>) -> bool {
+        if !reader.has_duplicates() {
+            return true;
+        }
+        let Some(unchecked) = self.sessions.remove(&SessionId::FILLER) else {
+            return self.keys.has_originals(reader);
+        };
+        if unchecked > 1 {
+            self.sessions.insert(SessionId::FILLER, unchecked - 1);
+        }
+        true
+    }
+
     fn apply_part(
         &mut self,
         session: SessionId,
@@ -274,11 +288,11 @@ impl Replica {
         barrier: Location,
     ) -> Result<PartOutcome, EntryError> {
         let reader = EntryReader::new(entry)?;
-        let last = self.last_number(session);
+        let (last, has_originals) = (self.last_number(session), self.has_originals(&reader));
         let outcome = match number.checked_sub(last) {
             _ if session == SessionId::LEADER => PartOutcome::Applied,
             None | Some(0) => PartOutcome::Repeated,
-            Some(1) if self.keys.has_originals(&reader) => {
+            Some(1) if has_originals => {
                 self.sessions.insert(session, number);
                 PartOutcome::Applied
             }

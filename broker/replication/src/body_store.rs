@@ -408,4 +408,8 @@ impl Store for BodyStore {
     fn memory_tight(&self) -> bool {
         self.budget.is_exceeded()
     }
+
+    fn keys_are_full(&self) -> bool {
+        self.budget.keys_are_full()
+    }
 }

@@ -10,6 +10,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use leveret_cluster::GroupId;
+use leveret_queue::entry::EntryReader;
 use leveret_queue::entry::batch::{self, BatchBuilder, Part};
 use leveret_queue::{QueueId, Replica, Seq, SessionId};
 use leveret_storage::disk::Disk;
@@ -19,10 +20,7 @@ use crate::index;
 use crate::leader::replica_bytes;
 
 /// A filler starts by forgetting this session, which no node has.
-const FILLER: SessionId = SessionId {
-    node: u64::MAX,
-    incarnation: u64::MAX,
-};
+const FILLER: SessionId = SessionId::FILLER;
 
 fn is_filler(parts: &[Part]) -> bool {
     matches!(parts.first(), Some(Part::Forget(FILLER)))
@@ -31,20 +29,25 @@ fn is_filler(parts: &[Part]) -> bool {
 /// The entry that replaces a lost one, given the entries after it. It lets each session continue
 /// with its next batch. Equal entries give an equal filler.
 pub fn filler(later: &mut dyn Iterator<Item = Bytes>) -> Bytes {
-    let mut firsts = BTreeMap::new();
+    let (mut firsts, mut with_duplicates) = (BTreeMap::new(), 0);
     let later = later.map(|entry| batch::parts(&entry).unwrap_or_default());
     for part in later.take_while(|parts| !is_filler(parts)).flatten() {
         if let Part::Entry {
             session,
             number: number @ 1..,
-            ..
+            entry,
         } = part
         {
             firsts.entry(session).or_insert(number);
+            let has_duplicates = EntryReader::new(&entry).is_ok_and(|it| it.has_duplicates());
+            with_duplicates += u64::from(has_duplicates);
         }
     }
     let mut batch = BatchBuilder::default();
     batch.forget(FILLER);
+    if with_duplicates > 0 {
+        batch.begin(FILLER, with_duplicates);
+    }
     for (session, first) in firsts {
         batch.forget(session);
         if first > 1 {
@@ -131,8 +134,9 @@ impl Gaps {
 
 #[cfg(test)]
 mod tests {
+    use leveret_queue::dedup::{Key, KeyCheck, Scope};
     use leveret_queue::entry::batch::parts;
-    use leveret_queue::{EntryBuilder, Location};
+    use leveret_queue::{Effects, EntryBuilder, Location, Machine, NewMessage, NoStore, Settings};
 
     use super::*;
 
@@ -164,6 +168,49 @@ mod tests {
             assert!(!applied.has_gap());
         }
         assert_eq!(Vec::from_iter(replica.sessions()), [(SESSION, 5)]);
+    }
+
+    #[test]
+    fn session_continues_past_a_duplicate_whose_original_is_lost() {
+        let mut replica = Replica::new();
+        replica.create(1, 0);
+        let queues = [(1, Settings::default())];
+        let mut leader = Machine::lead(256, &replica, queues, Location(0), 0);
+        let [_lost, duplicate, other, unlisted] =
+            [(1, 7), (2, 7), (3, 8), (4, 7)].map(|(number, key)| {
+                let message = NewMessage {
+                    exchange: b"",
+                    routing_key: b"",
+                    properties: &[0, 0],
+                    body: &[],
+                    persistent: true,
+                    expiration_ms: None,
+                    priority: 0,
+                    time_ms: 0,
+                };
+                let check = KeyCheck {
+                    scope: Scope::MESSAGE_ID,
+                    key: Key([key, 0]),
+                    capacity: 10,
+                    ttl_ms: None,
+                };
+                let (mut entry, mut batch) = (EntryBuilder::default(), BatchBuilder::default());
+                entry.enqueue(&[1], &message, true);
+                entry.check_key(1, &check, true);
+                leader.admit(&mut entry, 0, &NoStore, &mut Effects::default());
+                batch.entry(SESSION, number, &entry.finish(None));
+                batch.finish(None)
+            });
+        let filler = filler(&mut [duplicate.clone(), other.clone()].into_iter());
+        let has_gap = |entry| {
+            replica
+                .apply(&entry, Location(8), Location(0))
+                .unwrap()
+                .has_gap()
+        };
+        let gaps = [filler, duplicate, other, unlisted].map(has_gap);
+        assert_eq!(gaps, [false, false, false, true]);
+        assert_eq!(replica.queue(1).unwrap().messages(), 1);
     }
 
     #[test]

@@ -128,6 +128,7 @@ const MONITORING_COMMANDS: &[&str] = &[
     "list_channels",
     "list_connections",
     "list_consumers",
+    "list_deduplication",
     "list_deprecated_features",
     "list_exchanges",
     "list_feature_flags",

@@ -293,6 +293,14 @@ impl Broker for NodeBroker {
         crate::server::dial(&self.node, &self.amqp, caller, trusted)
     }
 
+    fn dedup_reports(&self, vhost: &str) -> Vec<leveret_stats::DedupReport> {
+        self.node.dedup_reports(vhost)
+    }
+
+    fn dedup_totals(&self) -> leveret_stats::DedupTotals {
+        self.node.dedup_totals()
+    }
+
     fn dead_letter_cycles(&self) -> u64 {
         self.node.dead_letter_cycles()
     }

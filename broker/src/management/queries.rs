@@ -75,7 +75,8 @@ pub enum Ask {
 pub fn answer_here(node: &Node, body: &[u8]) -> Option<Vec<u8>> {
     let Ok(ask) = serde_json::from_slice(body) else {
         let damage = node.answer_damage_request(body);
-        return damage.or_else(|| crate::doctor::answer_probe(node, body));
+        let answer = damage.or_else(|| node.answer_dedup_request(body));
+        return answer.or_else(|| crate::doctor::answer_probe(node, body));
     };
     let answer = match ask {
         Ask::Node => serde_json::to_vec(&report::own(node)),

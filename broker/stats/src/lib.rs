@@ -8,6 +8,7 @@
 mod condition;
 mod counters;
 mod damage;
+mod dedup;
 mod groups;
 mod login_throttle;
 mod logins;
@@ -19,6 +20,7 @@ mod versions;
 pub use condition::NodeCondition;
 pub use counters::{Churn, MessageStats};
 pub use damage::{DamageReport, Loss, ScrubReport};
+pub use dedup::{DedupReport, DedupTotals};
 pub use groups::GroupCondition;
 pub use login_throttle::Guesses;
 pub use logins::{Attempts, LoginReport, Logins};

@@ -21,6 +21,7 @@
 
 mod access;
 mod command;
+mod dedup;
 mod defaults;
 mod definitions;
 mod delay;
@@ -49,6 +50,7 @@ pub use access::{
     User, UserLimits, UserPermissions,
 };
 pub use command::*;
+pub use dedup::{DedupBy, DedupRule};
 pub use defaults::DefaultContent;
 pub use definitions::{
     DefinitionsError, Exported, ImportOptions, ImportPlan, ImportStep, RABBITMQ_VERSION,

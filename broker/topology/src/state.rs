@@ -71,6 +71,7 @@ pub struct VHost {
     pub(crate) incoming: FxHashMap<Destination, Vec<Arc<Binding>>>,
     /// The settings that were made last: most queues are like their neighbours.
     pub(crate) recent_settings: Arc<EffectiveQueueSettings>,
+    pub(crate) dedup: crate::dedup::DedupIndex,
 }
 
 /// An exchange with its bindings.
@@ -127,6 +128,7 @@ impl VHost {
             queues: Queues::default(),
             incoming: FxHashMap::default(),
             recent_settings: Arc::default(),
+            dedup: Default::default(),
         }
     }
 
@@ -147,6 +149,7 @@ impl VHost {
             delay_queue: info.delay_queue(),
         };
         self.exchanges.insert(info.name.clone(), entry);
+        self.dedup.add_exchange(&info);
         outcome.exchanges_created.push(info);
         outcome.changed = true;
     }
@@ -172,6 +175,7 @@ impl VHost {
         if let Some(queue) = info.delay_queue() {
             self.take_queue(&queue, emptied, outcome);
         }
+        self.dedup.remove_exchange(&info);
         outcome.exchanges_deleted.push(info);
         outcome.changed = true;
     }
@@ -206,6 +210,7 @@ impl VHost {
     /// Adds a queue that is not there yet.
     pub(crate) fn insert_queue(&mut self, info: Arc<QueueInfo>, outcome: &mut Outcome) {
         self.queues.insert(info.name.clone(), info.clone());
+        self.index_dedup(&info);
         outcome.queues_created.push(info);
         outcome.changed = true;
     }
@@ -224,6 +229,7 @@ impl VHost {
         };
         self.detach_incoming(Destination::Queue(info.name.clone()), emptied, outcome);
         self.queues.remove(name);
+        self.dedup.remove_queue(info.id);
         outcome.queues_deleted.push(info);
         outcome.changed = true;
     }

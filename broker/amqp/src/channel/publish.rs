@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use leveret_node::run_blocking;
-use leveret_node::{Attributes, Route};
+use leveret_node::{Attributes, DuplicateChecks, Route};
 use leveret_protocol::encode::{self, Return};
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef, ReplyCode};
@@ -87,12 +87,12 @@ impl Channel {
         if let Some(token) = reply_to::token(publish.exchange, publish.routing_key) {
             return self.publish_reply(core, token, publish, &message);
         }
-        let route = self.route(core, publish, &[], &properties)?;
+        let (route, checks) = self.route(core, publish, &[], &properties)?;
         if core.tap.is_some() {
             self.tap_publish(core, &route, &message, &[]);
         }
         self.count_publish(core, publish, &route);
-        let enqueue = || self.enqueue_routed(core, &route, &message, publish.mandatory);
+        let enqueue = || self.enqueue_routed(core, &route, checks, &message, publish.mandatory);
         run_blocking(publish.body.len(), enqueue)?;
         core.routes.give_back(route);
         Ok(())
@@ -123,12 +123,12 @@ impl Channel {
             return self.publish_reply(core, token, publish, &message);
         }
         let keys: Vec<&[u8]> = special.extra_keys.iter().map(Vec::as_slice).collect();
-        let route = self.route(core, publish, &keys, &properties)?;
+        let (route, checks) = self.route(core, publish, &keys, &properties)?;
         if core.tap.is_some() {
             self.tap_publish(core, &route, &message, &keys);
         }
         self.count_publish(core, publish, &route);
-        let enqueue = || self.enqueue_routed(core, &route, &message, publish.mandatory);
+        let enqueue = || self.enqueue_routed(core, &route, checks, &message, publish.mandatory);
         run_blocking(publish.body.len(), enqueue)?;
         // A route with extra keys does not come from the cache.
         if keys.is_empty() {
@@ -218,7 +218,8 @@ impl Channel {
         }
     }
 
-    /// Checks the permission to publish and returns the destination queues.
+    /// Checks the permission to publish and returns the destination queues, with their checks for
+    /// duplicates.
     #[inline]
     pub(super) fn route(
         &mut self,
@@ -226,7 +227,7 @@ impl Channel {
         publish: &Publish<'_>,
         extra_keys: &[&[u8]],
         properties: &PropertiesRef<'_>,
-    ) -> Result<Route, Fault> {
+    ) -> Result<(Route, Option<Arc<DuplicateChecks>>), Fault> {
         core.await_metadata()?;
         let version = core.node.version();
         if extra_keys.is_empty()
@@ -234,10 +235,16 @@ impl Channel {
                 .routes
                 .get(version, publish.exchange, publish.routing_key)
         {
-            return Ok(route);
+            return Ok((route, None));
+        }
+        if extra_keys.is_empty()
+            && let Some((route, checks)) =
+                (core.routes).get_checked(publish.exchange, publish.routing_key)
+        {
+            return Ok((route, Some(checks)));
         }
         let attributes = Attributes::new(properties);
-        let (route, cacheable) = core.node.route(
+        let (route, checks, cacheable) = core.node.route_checked(
             &core.session,
             publish.exchange,
             publish.routing_key,
@@ -245,14 +252,13 @@ impl Channel {
             &attributes,
         )?;
         if cacheable && extra_keys.is_empty() {
-            core.routes.put(
-                version,
-                publish.exchange,
-                publish.routing_key,
-                route.clone(),
-            );
+            let (exchange, key, route) = (publish.exchange, publish.routing_key, route.clone());
+            match checks.clone() {
+                None => core.routes.put(version, exchange, key, route),
+                Some(checks) => core.routes.put_checked(exchange, key, (route, checks)),
+            }
         }
-        Ok(route)
+        Ok((route, checks))
     }
 
     /// Counts a publish in the node's and the channel's statistics.
@@ -271,13 +277,14 @@ impl Channel {
         &mut self,
         core: &mut Core,
         queues: &[Arc<QueueInfo>],
+        checks: Option<Arc<DuplicateChecks>>,
         message: &NewMessage<'_>,
         mandatory: bool,
     ) -> Result<(), Fault> {
         core.counts.received(self.confirm.is_some(), queues.len());
         if let Some(tx) = &mut self.tx {
             let bytes_max = core.node.transaction_bytes_max();
-            tx.publish(queues, message, mandatory, bytes_max)?;
+            tx.publish(queues, checks.as_deref(), message, mandatory, bytes_max)?;
             return tx.account(&core.node);
         }
         let mark = self.confirm.as_mut().map(|tag| {
@@ -296,7 +303,7 @@ impl Channel {
             }
             return Ok(());
         }
-        core.enqueue_or_spread(queues, message, mark);
+        core.enqueue_or_spread(queues, checks, message, mark);
         Ok(())
     }
 

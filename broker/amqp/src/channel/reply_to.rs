@@ -174,7 +174,7 @@ impl Channel {
             ..*publish
         };
         let properties = PropertiesRef::new(publish.properties);
-        let route = self.route(core, &to_pseudo_queue, &[], &properties)?;
+        let (route, _) = self.route(core, &to_pseudo_queue, &[], &properties)?;
         let home = core.node.reply_home(token);
         let known = match home.filter(|_| publish.mandatory && self.confirm.is_none()) {
             // Without a confirm, the client knows that no return is coming only from the reply to

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use leveret_node::pending_reply::{Answer, Question};
-use leveret_node::{Node, Transaction};
+use leveret_node::{DuplicateChecks, Node, Transaction};
 use leveret_protocol::method::{TxCommitOk, TxRollbackOk, TxSelectOk};
 use leveret_queue::memory::{Area, Charge};
 use leveret_queue::{NewMessage, Settle, Tags, UnackedRange};
@@ -49,6 +49,7 @@ impl Tx {
     pub fn publish(
         &mut self,
         queues: &[Arc<QueueInfo>],
+        checks: Option<&DuplicateChecks>,
         message: &NewMessage<'_>,
         mandatory: bool,
         bytes_max: usize,
@@ -56,6 +57,7 @@ impl Tx {
         let body: usize = message.body.iter().map(|b| b.len()).sum();
         self.published += 1;
         self.bytes += body + message.properties.len() + 16 * queues.len() + MESSAGE_OVERHEAD;
+        self.bytes += checks.map_or(0, DuplicateChecks::bytes_max);
         if self.bytes > bytes_max {
             return Err(Fault::precondition(format!(
                 "transaction is larger than {bytes_max} bytes"
@@ -73,7 +75,7 @@ impl Tx {
             }
             return Ok(());
         }
-        if !self.transaction.publish(queues, message) {
+        if !self.transaction.publish_checked(queues, checks, message) {
             return Err(Fault::precondition("transaction of too many queues"));
         }
         Ok(())

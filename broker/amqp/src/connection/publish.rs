@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use leveret_node::publisher::{ENTRY_BYTES_MAX, Mark, Pending};
-use leveret_node::{GroupId, Submission};
+use leveret_node::{DuplicateChecks, GroupId, Submission};
 use leveret_protocol::encode;
 use leveret_queue::{EntryBuilder, NewMessage, SettleRange};
 use leveret_topology::QueueInfo;
@@ -41,7 +41,7 @@ impl Core {
             let journal = message.persistent && queue.durable;
             self.enqueue_in(queue.group, &[queue.id.0], message, journal, mark);
         } else {
-            self.enqueue_many(queues, message, mark);
+            self.enqueue_many(queues, None, message, mark);
         }
     }
 
@@ -71,16 +71,18 @@ impl Core {
         }
     }
 
-    /// Adds a message for several queues: one operation for each group that owns any of them.
-    fn enqueue_many(
+    /// Adds a message for several queues, or with checks for duplicates: one operation for each
+    /// group that owns any of the queues.
+    pub(super) fn enqueue_many(
         &mut self,
         queues: &[Arc<QueueInfo>],
+        checks: Option<&DuplicateChecks>,
         message: &NewMessage<'_>,
         mark: Option<(u16, u64)>,
     ) {
         self.places += queues.len();
         for group in groups_of(queues) {
-            self.enqueue_owned(group, queues, message, mark);
+            self.enqueue_owned(group, queues, checks, message, mark);
         }
     }
 
@@ -89,6 +91,7 @@ impl Core {
         &mut self,
         group: GroupId,
         queues: &[Arc<QueueInfo>],
+        checks: Option<&DuplicateChecks>,
         message: &NewMessage<'_>,
         mark: Option<(u16, u64)>,
     ) {
@@ -99,6 +102,11 @@ impl Core {
         let ids: Vec<u64> = owned().map(|q| q.id.0).collect();
         for ids in ids.chunks(QUEUES_MAX) {
             self.enqueue_in(group, ids, message, journal, mark);
+            if let Some(checks) = checks
+                && let Some(entry) = &mut self.batch.part(group).entry
+            {
+                checks.add_to(entry, ids, message);
+            }
         }
     }
 

@@ -1,6 +1,8 @@
 //! A per-connection cache of routing results, valid for one version of the topology.
 
-use leveret_node::Route;
+use std::sync::Arc;
+
+use leveret_node::{DuplicateChecks, Route};
 use rustc_hash::FxHashMap;
 
 /// Maximum number of cached routes. A full cache evicts nothing, so a connection that cycles
@@ -11,6 +13,9 @@ const QUEUES_MAX: usize = 1024;
 /// Maximum number of queues in all cached routes together: about 3 MiB with their keys.
 const TOTAL_QUEUES_MAX: usize = 64 * 1024;
 
+/// A route and its checks for duplicates.
+type Checked = (Route, Arc<DuplicateChecks>);
+
 /// Maps an exchange and a routing key to a route. A key is the length of the exchange name, the
 /// name, and the routing key.
 #[derive(Debug, Default)]
@@ -19,6 +24,8 @@ pub struct RouteCache {
     last_key: Vec<u8>,
     last: Option<Route>,
     routes: FxHashMap<Box<[u8]>, Route>,
+    /// The routes that deduplicate. They are searched after the others, which so pay nothing.
+    checked: FxHashMap<Box<[u8]>, Checked>,
     /// The number of queues in all cached routes.
     total_queues: usize,
 }
@@ -89,11 +96,36 @@ impl RouteCache {
         self.last = None;
     }
 
+    /// Returns a cached route that deduplicates. Call it after a [`RouteCache::get`] that missed.
+    pub(crate) fn get_checked(&mut self, exchange: &[u8], routing_key: &[u8]) -> Option<Checked> {
+        if self.checked.is_empty() {
+            return None;
+        }
+        Self::put_key(&mut self.last_key, exchange, routing_key);
+        let found = self.checked.get(self.last_key.as_slice()).cloned();
+        // `give_back` must not offer the route without its checks.
+        self.last_key.clear();
+        found
+    }
+
+    /// Caches a route that deduplicates, after a [`RouteCache::get`] with the topology version under
+    /// which it was computed.
+    pub(crate) fn put_checked(&mut self, exchange: &[u8], routing_key: &[u8], checked: Checked) {
+        let queues = checked.0.len();
+        if self.checked.len() < ROUTES_MAX && self.total_queues + queues <= TOTAL_QUEUES_MAX {
+            let mut key = Vec::new();
+            Self::put_key(&mut key, exchange, routing_key);
+            self.total_queues += queues;
+            self.checked.insert(key.into(), checked);
+        }
+    }
+
     /// Empties the cache.
     pub fn clear(&mut self) {
         self.last_key.clear();
         self.last = None;
         self.total_queues = 0;
+        self.checked = FxHashMap::default();
         if self.routes.capacity() > 64 {
             self.routes = FxHashMap::default();
         } else {
@@ -104,8 +136,6 @@ impl RouteCache {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
 
     fn route() -> Route {

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use leveret_node::publisher::ENTRY_BYTES_MAX;
-use leveret_node::{GroupId, run_blocking};
+use leveret_node::{DuplicateChecks, GroupId, run_blocking};
 use leveret_queue::{EntryBuilder, Message, NewMessage};
 use leveret_topology::QueueInfo;
 
@@ -23,6 +23,7 @@ const STEP_BYTES_MAX: usize = 4 << 20;
 pub(super) struct Spread {
     message: Message,
     queues: Vec<Arc<QueueInfo>>,
+    checks: Option<Arc<DuplicateChecks>>,
     /// The groups that lack the message.
     groups: Vec<GroupId>,
     mark: Option<(u16, u64)>,
@@ -35,14 +36,18 @@ impl Core {
     pub(crate) fn enqueue_or_spread(
         &mut self,
         queues: &[Arc<QueueInfo>],
+        checks: Option<Arc<DuplicateChecks>>,
         message: &NewMessage<'_>,
         mark: Option<(u16, u64)>,
     ) {
         if queues.len() > 1
-            && let Some(spread) = Spread::new(queues, message, mark)
+            && let Some(mut spread) = Spread::new(queues, message, mark)
         {
+            spread.checks = checks;
             self.finish_spread();
             self.spread = Some(spread);
+        } else if let Some(checks) = checks {
+            self.enqueue_many(queues, Some(&checks), message, mark);
         } else {
             self.enqueue(queues, message, mark);
         }
@@ -66,7 +71,8 @@ impl Core {
         for group in spread.groups.drain(..count.min(spread.groups.len())) {
             run_blocking(bytes, || {
                 spread.message.with_new(|message| {
-                    self.enqueue_owned(group, &spread.queues, message, spread.mark);
+                    let checks = spread.checks.as_deref();
+                    self.enqueue_owned(group, &spread.queues, checks, message, spread.mark);
                 });
                 self.submit_full_entry(group);
             });
@@ -93,6 +99,7 @@ impl Spread {
         Some(Box::new(Spread {
             message: EntryBuilder::single(message)?,
             queues: queues.to_vec(),
+            checks: None,
             groups,
             mark,
         }))

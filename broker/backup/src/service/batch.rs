@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use leveret_node::GroupId;
+use leveret_node::{GroupId, Node};
 use leveret_protocol::PropertiesRef;
 use leveret_queue::{EntryBuilder, NewMessage, QueueId};
 use leveret_topology::{QueueInfo, QueueType};
@@ -26,8 +26,10 @@ struct Sharing {
 pub(super) fn entries(
     mut batch: &[u8],
     queues: &[Arc<QueueInfo>],
-    now_ms: u64,
+    node: &Node,
 ) -> Option<Vec<(GroupId, EntryBuilder)>> {
+    let now_ms = node.now_ms();
+    let by_id: BTreeMap<QueueId, &QueueInfo> = queues.iter().map(|q| (q.id.0, &**q)).collect();
     let mut full = Vec::new();
     let mut open: BTreeMap<GroupId, EntryBuilder> = BTreeMap::new();
     while !batch.is_empty() {
@@ -58,6 +60,9 @@ pub(super) fn entries(
             if !add(entry) {
                 full.push((sharing.group, std::mem::take(entry)));
                 add(entry).then_some(())?;
+            }
+            for (queue, _) in &positions {
+                node.add_restored_keys(entry, by_id.get(queue)?, &message);
             }
         }
     }

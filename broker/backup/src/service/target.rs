@@ -267,7 +267,7 @@ fn write(
         }
         std::thread::sleep(Duration::from_millis(50));
     }
-    let entries = batch::entries(&data, &queues, node.now_ms());
+    let entries = batch::entries(&data, &queues, node);
     drop(data);
     let entries = entries.ok_or_else(|| refused("the batch of messages is malformed"))?;
     match node.fill(entries).map_err(temporary)? {

@@ -13,7 +13,7 @@ const GROUPS: &[(&str, &str)] = &[
     (
         "Queues, exchanges and bindings",
         "list_queues list_exchanges list_bindings list_consumers list_unresponsive_queues peek \
-         purge_queue delete_queue quorum_status stream_status",
+         purge_queue delete_queue list_deduplication quorum_status stream_status",
     ),
     (
         "Connections",

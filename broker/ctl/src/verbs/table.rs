@@ -289,6 +289,12 @@ pub const VERBS: &[Verb] = &[
         "Lists the consumers in a virtual host",
     ),
     verb(
+        "list_deduplication",
+        "[--vhost <vhost>] [--no-table-headers] [--timeout <timeout>]",
+        (0, 0),
+        "Lists the deduplication keys and the duplicates of each queue",
+    ),
+    verb(
         "list_exchanges",
         "[--vhost <vhost>] [--no-table-headers] [<column> ...] [--timeout <timeout>]",
         (0, ANY),

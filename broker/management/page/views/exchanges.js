@@ -7,8 +7,9 @@ import { oneLine, rate, rateOf } from "../format.js";
 import { inVhost, refresh as again, session } from "../main.js";
 import { settingBadges } from "../features.js";
 import { rangeBar, samplesOf } from "../range.js";
+import { deduplicationTable } from "./deduplication.js";
 
-const TYPES = ["direct", "fanout", "topic", "headers", "x-consistent-hash", "x-modulus-hash", "x-random", "x-local-random"];
+const TYPES = ["direct", "fanout", "topic", "headers", "x-consistent-hash", "x-modulus-hash", "x-random", "x-local-random", "x-message-deduplication"];
 
 /** Badges of what an object is. */
 export function features(object) {
@@ -135,7 +136,7 @@ export function exchange(vhost, name) {
   async function refresh() {
     const [x] = await Promise.all([get(`${where}?${samplesOf("msg_rates")}`), out.refresh(), into.refresh()]);
     const lines = [["Type", x.type], ["Virtual host", x.vhost], ["Features", features(x)], ["Arguments", oneLine(x.arguments)], ["Policy", x.policy || ""]];
-    fill(about, facts(lines));
+    fill(about, facts(lines), deduplicationTable(x));
     rates.update([["published in", "publish_in"], ["published out", "publish_out"]].map(([title, field]) =>
       ({ name: title, points: points(x.message_stats?.[`${field}_details`], true) })));
   }

@@ -11,6 +11,7 @@ const KNOWN = [
   ["Queues", { "max-length": "", "max-length-bytes": "", overflow: "reject-publish", "message-ttl": "", expires: "", "dead-letter-exchange": "", "dead-letter-routing-key": "" }],
   ["Classic queues", { "ha-mode": "all", "queue-mode": "lazy" }],
   ["Quorum queues", { "delivery-limit": "", "dead-letter-strategy": "at-least-once" }],
+  ["Deduplication", { "deduplication-window": "", "deduplication-size": "", "x-message-deduplication": "true", "x-cache-size": "", "x-cache-ttl": "" }],
   ["Exchanges", { "alternate-exchange": "" }],
 ];
 const KNOWN_TO_OPERATORS = [

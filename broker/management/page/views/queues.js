@@ -6,6 +6,7 @@ import { form } from "../form.js";
 import { bytes, count, countOrUnknown, oneLine, rate, rateOf, when } from "../format.js";
 import { inVhost, refresh as again, session } from "../main.js";
 import { rangeBar, samplesOf } from "../range.js";
+import { deduplicationTable } from "./deduplication.js";
 import { bindingTable, features, fromSource, publishForm, vhostField } from "./exchanges.js";
 
 const link = (q) => h("a", { href: view("queues", q.vhost, q.name), "data-key": `${q.vhost}/${q.name}` }, q.name);
@@ -190,7 +191,7 @@ export function queue(vhost, name) {
       ["Bytes", known(`${bytes(q.message_bytes_ready)} ready, ${bytes(q.message_bytes_unacknowledged)} unacknowledged`)],
       ["Consumers", known(count(q.consumers))], ["Idle since", known(q.idle_since ? when(Date.parse(q.idle_since) || q.idle_since) : "in use")],
     ];
-    fill(about, facts(lines));
+    fill(about, facts(lines), deduplicationTable(q));
     depth.update([["ready", "messages_ready"], ["unacknowledged", "messages_unacknowledged"]].map(([title, field]) =>
       ({ name: title, points: points(q[`${field}_details`], false) })));
     rates.update([["publish", "publish"], ["deliver", "deliver_get"], ["acknowledge", "ack"], ["redeliver", "redeliver"]].map(([title, field]) =>

@@ -359,7 +359,7 @@ impl Memory {
                     + bytes("read_ahead")
                     + bytes("remote_deliveries")
                     + bytes("transactions"),
-                queues: bytes("queues"),
+                queues: bytes("queues") + bytes("deduplication"),
                 index: bytes("queue_index"),
                 connections: bytes("connections"),
                 other: bytes("other"),

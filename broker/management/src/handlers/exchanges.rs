@@ -9,7 +9,7 @@ use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
 
 use super::amqp::{expect_node, refused, short};
-use super::connections;
+use super::{connections, dedup};
 use crate::broker::Reach;
 use crate::call::Call;
 use crate::reply::{Failure, Reply, Result};
@@ -156,6 +156,7 @@ pub fn get(call: &Call) -> Result {
         }
     }
     item.insert("incoming".to_owned(), json!(incoming));
+    dedup::put(&mut item, call, |set| set.exchange.as_deref() == Some(name));
     call.one(Value::Object(item))
 }
 

@@ -7,6 +7,7 @@ pub mod bindings;
 pub mod cluster;
 pub mod connections;
 pub mod ctl;
+mod dedup;
 pub mod definitions;
 pub mod doctor;
 pub mod exchanges;

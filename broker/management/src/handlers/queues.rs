@@ -9,7 +9,7 @@ use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
 
 use super::amqp::{expect_node, refused, short};
-use super::{connections, exchanges};
+use super::{connections, dedup, exchanges};
 use crate::api::Api;
 use crate::broker::{Broker, Reach};
 use crate::call::Call;
@@ -237,6 +237,7 @@ pub fn get(call: &Call) -> Result {
         let incoming = exchanges::incoming(call, &queue.vhost, queue.id.0, window);
         set(&mut item, "incoming", incoming);
         set(&mut item, "deliveries", deliveries);
+        dedup::put(&mut item, call, |set| set.queue == *queue.name);
     }
     if let Some(owner) = queue.exclusive_owner {
         let all = call.broker().connections(Reach::Everywhere, None);

@@ -4,6 +4,7 @@
 //! with. The metrics of the Erlang runtime are absent but for those that the Overview dashboard asks for.
 
 mod damage;
+mod dedup;
 mod groups;
 mod logs;
 mod node;
@@ -111,6 +112,7 @@ fn of_node(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Named]) {
     space::write(text, api.broker());
     versions::write(text, api.broker());
     damage::write(text, api.broker());
+    dedup::write(text, api.broker());
     slices::write(text, api.broker());
 }
 

@@ -71,7 +71,8 @@ impl Node {
         // As in RabbitMQ, routing sees the updated headers, including `x-death`.
         let properties_ref = PropertiesRef::new(&properties);
         let attributes = Attributes::new(&properties_ref);
-        let mut queues = self.route_own(&source.vhost, &exchange, &key_refs, &attributes);
+        let (mut queues, checks) =
+            self.route_own_checked(&source.vhost, &exchange, &key_refs, &attributes);
         if dead.reason != DeadReason::Rejected {
             let cyclic: Vec<_> = queues
                 .extract_if(.., |queue| {
@@ -108,6 +109,9 @@ impl Node {
             let entry = (!dead.done.contains(&queue)).then(|| {
                 let mut entry = EntryBuilder::with_capacity(256 + body.len() + properties.len());
                 entry.enqueue(&ids, &message, journal);
+                if let Some(checks) = &checks {
+                    checks.add_to_dead_letter(&mut entry, &ids, &message);
+                }
                 entry.set_deaths(deaths);
                 if dead.again {
                     entry.may_be_again();

@@ -283,6 +283,19 @@ impl GroupHandle<'_> {
         }
     }
 
+    /// Runs [`leveret_queue::Machine::sweep_keys`], if this node serves the queues.
+    pub(crate) fn sweep_keys(self, is_deleted: &dyn Fn(u64) -> bool, now_ms: u64) -> bool {
+        match self {
+            Self::Local(node, group) => {
+                let (has_more, follow_up) = group
+                    .with(|machine, _, effects| machine.sweep_keys(is_deleted, now_ms, effects));
+                node.run_follow_up(follow_up, now_ms);
+                has_more
+            }
+            Self::Replicated(group) => group.replica().sweep_keys(is_deleted, now_ms),
+        }
+    }
+
     /// Runs `work` on the queue machine under the group's lock, if this node serves the queues.
     pub(crate) fn with_machine<R>(
         self,

@@ -13,10 +13,10 @@ use leveret_storage::{AppendError, Location};
 use leveret_topology::QueueInfo;
 use parking_lot::Mutex;
 
-use crate::Node;
 use crate::pending_reply::{Answer, PendingReply};
 use crate::queues::local::QueueGroup;
 use crate::queues::settle_slices;
+use crate::{DuplicateChecks, Node};
 
 /// The part of a transaction that belongs to one group.
 #[derive(Debug, Default)]
@@ -36,6 +36,17 @@ impl Transaction {
     /// entry can hold.
     #[must_use]
     pub fn publish(&mut self, queues: &[Arc<QueueInfo>], message: &NewMessage<'_>) -> bool {
+        self.publish_checked(queues, None, message)
+    }
+
+    /// Like [`Transaction::publish`], with the route's checks for duplicates.
+    #[must_use]
+    pub fn publish_checked(
+        &mut self,
+        queues: &[Arc<QueueInfo>],
+        checks: Option<&DuplicateChecks>,
+        message: &NewMessage<'_>,
+    ) -> bool {
         let mut groups: Vec<GroupId> = queues.iter().map(|q| q.group).collect();
         groups.sort_unstable();
         groups.dedup();
@@ -49,6 +60,9 @@ impl Transaction {
                 return false;
             }
             entry.enqueue(&ids, message, journal);
+            if let Some(checks) = checks {
+                checks.add_to(entry, &ids, message);
+            }
         }
         true
     }

@@ -17,6 +17,7 @@ impl Node {
         let counted = [
             ("queues", machines.sum()),
             ("queue_index", Area::Index.bytes()),
+            ("deduplication", Area::Deduplication.bytes()),
             ("message_bodies", bodies),
             ("read_ahead", Area::ReadAhead.bytes()),
             ("remote_deliveries", Area::RemoteDeliveries.bytes()),

@@ -12,6 +12,7 @@ use super::budget::{Evictor, Sampler};
 use super::locators::LocatorWriter;
 use super::reclaim::Reclaimer;
 use crate::Node;
+use crate::dedup::KeySweeper;
 
 /// The background threads: one for checkpoints and reclaim, one that evicts messages from memory,
 /// one that writes locator files, and one each for the memory and disk alarms.
@@ -148,12 +149,15 @@ fn alarm_interval(node: &Node) -> Duration {
     Duration::from_millis(node.config().resources.monitor_interval_ms).min(ALARM_INTERVAL_MAX)
 }
 
-/// Runs the maintenance thread: compacts the pager and writes checkpoints.
+/// Runs the maintenance thread: compacts the pager, removes expired deduplication keys and writes
+/// checkpoints.
 fn maintain(node: &Arc<Node>, shared: &Shared) {
     let mut reclaimer = Reclaimer::new(Arc::clone(node));
+    let mut sweeper = KeySweeper::default();
     while !shared.stop.load(Ordering::Acquire) {
         node.trim_pager();
         node.tracing().tick(node.now_ms());
+        sweeper.run_if_due(node);
         reclaimer.run_if_due();
         shared.sleep(POLL_INTERVAL);
     }

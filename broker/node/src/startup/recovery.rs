@@ -89,13 +89,14 @@ impl Replica for Recovery {
             return Ok(());
         }
         self.missing.remove(&group);
-        let queues = match &self.index_dir {
+        let (queues, sections) = match &self.index_dir {
             Some((disk, dir)) => index::decode(&**disk, dir, group, |load| {
-                checkpoint::decode_with(state, load)
+                checkpoint::decode_whole(state, load)
             })?,
-            None => checkpoint::decode(state)?,
+            None => checkpoint::decode_whole(state, &mut |_| None)?,
         };
         let machine = self.machine(group)?;
+        machine.restore_keys(sections.keys);
         for (id, state) in queues {
             machine.restore(id, state);
         }

@@ -70,6 +70,14 @@ impl SessionId {
         node: 0,
         incarnation: 0,
     };
+
+    /// A session that no node has. The entry that replaces a lost one starts by forgetting it. That
+    /// entry may then begin it with the number of later parts that have duplicates: their originals
+    /// may be lost, so a replica applies so many such parts unchecked.
+    pub const FILLER: SessionId = SessionId {
+        node: u64::MAX,
+        incarnation: u64::MAX,
+    };
 }
 
 /// A part of a batch.

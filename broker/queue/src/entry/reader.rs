@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::keys::{KeyRecord, RECORD_BYTES};
+use super::keys::{KeyAction, KeyRecord, RECORD_BYTES};
 use super::{
     DUPLICATE, EntryBuf, EntryError, HAS_REFUSED, HEADER, KIND_DELIVER, KIND_ENQUEUE,
     KIND_RELOCATED, KIND_RETURN, KIND_SETTLE, KIND_TTL, MESSAGE_HEADER, Message, OP_HEADER,
@@ -219,6 +219,11 @@ impl<'a> EntryReader<'a> {
         let records = self.entry.get(self.keys_at()..).unwrap_or_default();
         let records = records.chunks_exact(RECORD_BYTES);
         records.filter_map(KeyRecord::decode)
+    }
+
+    /// Whether a message was dropped as a duplicate of one in an earlier entry.
+    pub fn has_duplicates(&self) -> bool {
+        self.keys().any(|key| key.action == KeyAction::Duplicate)
     }
 
     /// Whether a queue may refuse a message of this entry as a duplicate.

@@ -24,6 +24,7 @@ mod capture;
 mod check;
 mod checkpoint;
 mod damage;
+mod dedup;
 mod link;
 mod loading;
 mod memory;

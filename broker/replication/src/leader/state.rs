@@ -382,7 +382,10 @@ impl LeaderState {
         };
         let entry = EntryBuf::shared(entry.clone());
         match EntryReader::new(&entry) {
-            Ok(reader) if reader.queues().any(|(queue, _)| refuses(queue)) => {
+            Ok(reader)
+                if reader.queues().any(|(queue, _)| refuses(queue))
+                    || reader.may_refuse_duplicates() =>
+            {
                 (0..reader.ops_len()).collect()
             }
             _ => Vec::new(),

@@ -247,6 +247,7 @@ pub fn handle_local(node: &Node, request: &Request) -> Result {
         "list_global_parameters" => parameters::list_global(node, request),
         "set_cluster_name" => parameters::set_cluster_name(node, request),
         "list_queues" => listing::queues(node, request),
+        "list_deduplication" => queues::deduplication(node, request),
         "list_exchanges" => listing::exchanges(node, request),
         "list_bindings" => listing::bindings(node, request),
         "list_connections" => connections::list(node, request),

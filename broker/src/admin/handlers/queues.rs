@@ -1,11 +1,22 @@
-//! Deleting and purging queues.
+//! Deleting and purging queues, and listing their deduplication keys.
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
 use leveret_node::pending_reply::Answer;
 use leveret_topology::{Command, DeleteQueue, Name, QueueType, Refusal};
+use serde_json::json;
 
-use super::{Handled, Result, arg, propose};
+use super::{Handled, Result, arg, expect_vhost, propose, rows};
+
+/// `list_deduplication`: one row for each set of keys.
+pub fn deduplication(node: &Node, request: &Request) -> Result {
+    const COLUMNS: [&str; 6] = ["queue", "by", "exchange", "keys", "duplicates", "evicted"];
+    expect_vhost(&node.topology(), request.vhost())?;
+    let sets = node.dedup_reports(request.vhost()).into_iter();
+    let sets = sets.map(|set| json!(set));
+    let row = |set: serde_json::Value| COLUMNS.iter().map(|name| set[name].clone()).collect();
+    rows(&COLUMNS, sets.map(row).collect())
+}
 
 pub fn delete(node: &Node, request: &Request) -> Result {
     let (vhost, name) = (request.vhost(), arg(request, 0)?);

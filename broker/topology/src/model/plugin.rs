@@ -24,7 +24,7 @@ pub enum ExchangePlugin {
 
 impl ExchangePlugin {
     /// The types that can be declared.
-    pub const ALL: &[ExchangePlugin] = &[ExchangePlugin::Delayed];
+    pub const ALL: &[ExchangePlugin] = &[ExchangePlugin::Delayed, ExchangePlugin::Deduplication];
 
     /// The name on the wire.
     pub const fn as_str(self) -> &'static str {

@@ -91,6 +91,7 @@ const ALSO: &[&str] = &[
     "x-delayed-retry-type",
     "x-delayed-retry-min",
     "x-delayed-retry-max",
+    crate::dedup::QUEUE_ARGUMENT,
 ];
 
 /// Whether a queue that is no stream keeps its meaning here with this argument.

@@ -52,6 +52,7 @@ impl Topology {
         if plugin == Some(ExchangePlugin::Delayed) {
             delay::check_name(resource)?;
         }
+        crate::dedup::check_exchange(declare)?;
         Ok(None)
     }
 

@@ -16,6 +16,12 @@ const POLICY_KEYS: &[&str] = &[
     "delayed-retry-type",
     "delayed-retry-min",
     "delayed-retry-max",
+    "deduplication-window",
+    "deduplication-size",
+    "x-message-deduplication",
+    "x-cache-size",
+    "x-cache-ttl",
+    "x-cache-persistence",
 ];
 
 impl Command {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::command::{DeletePolicy, SetPolicy};
+use crate::dedup;
 use crate::model::{ExchangeInfo, Name, QueueInfo, QueueType};
 use crate::ops::parameters::{no_such_parameter, validation_failed};
 use crate::ops::queues::is_mirrored;
@@ -196,6 +197,7 @@ impl VHost {
         if policy == previous {
             return;
         }
+        let deduplicates = policy.into_iter().chain(previous).any(dedup::has_keys);
         let priority = |policy: &Policy| policy.priority;
         let change = PolicyChange {
             name,
@@ -232,6 +234,9 @@ impl VHost {
                 entry.info = after.clone();
             }
             outcome.exchanges_changed.push(after);
+        }
+        if deduplicates {
+            self.follow_dedup_policy(name, outcome);
         }
     }
 

@@ -250,6 +250,7 @@ impl VHost {
     ) {
         let after = Arc::new(after);
         self.queues.insert(after.name.clone(), after.clone());
+        self.index_dedup(&after);
         outcome.queues_changed.push(QueueChange { before, after });
         outcome.changed = true;
     }

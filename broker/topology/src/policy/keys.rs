@@ -149,7 +149,10 @@ fn validate_key(key: &str, value: &Value) -> Result<(), String> {
         | "ha-sync-batch-size"
         | "ha-promote-on-shutdown"
         | "ha-promote-on-failure" => return Ok(()),
-        _ => return Err(unknown(key, value)),
+        _ => {
+            let checked = crate::dedup::validate_key(key, value);
+            return checked.unwrap_or_else(|| Err(unknown(key, value)));
+        }
     };
     if valid {
         Ok(())

@@ -19,7 +19,7 @@ use crate::model::{Binding, ExchangeType};
 use crate::registry::Slot;
 
 pub(crate) use hash::weight as binding_weight;
-pub(crate) use walk::{Exchanges, Queues, walk};
+pub(crate) use walk::{Exchanges, Queues, walk, walk_edges};
 
 /// What a binding leads to, by slot in the vhost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

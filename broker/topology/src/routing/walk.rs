@@ -51,6 +51,18 @@ pub(crate) fn walk(
     message: &Publication<'_>,
     out: &mut Vec<Arc<QueueInfo>>,
 ) -> bool {
+    walk_edges(exchanges, queues, start, message, out, |_, _| {})
+}
+
+/// Like [`walk`], and passes each step to `edge`: an exchange, and where it sends the message.
+pub(crate) fn walk_edges(
+    exchanges: &Exchanges,
+    queues: &Queues,
+    start: Slot,
+    message: &Publication<'_>,
+    out: &mut Vec<Arc<QueueInfo>>,
+    mut edge: impl FnMut(Slot, Target),
+) -> bool {
     let mut stable = true;
     let mut itinerary = Itinerary::default();
     let mut next = 0;
@@ -62,11 +74,15 @@ pub(crate) fn walk(
         if let Some(name) = &exchange.delay_queue {
             stable = false;
             matched = message.attributes.delay_ms().is_some();
-            out.extend(queues.get(name).filter(|_| matched).cloned());
+            if let Some(slot) = queues.slot(name).filter(|_| matched) {
+                edge(current, Target::Queue(slot));
+                out.push(queues[slot].clone());
+            }
         }
         if !matched {
             exchange.matcher.route(message, |target| {
                 matched = true;
+                edge(current, target);
                 match target {
                     Target::Queue(slot) => out.push(queues[slot].clone()),
                     Target::Exchange(slot) if slot != start => itinerary.add(slot),
@@ -77,6 +93,7 @@ pub(crate) fn walk(
         if !matched && let Some(name) = &exchange.info.alternate_exchange {
             // One that does not exist takes nothing.
             if let Some(slot) = exchanges.slot(name).filter(|slot| *slot != start) {
+                edge(current, Target::Exchange(slot));
                 itinerary.add(slot);
             }
         }

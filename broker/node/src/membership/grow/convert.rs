@@ -113,9 +113,10 @@ fn queue_states(
         let ids: Vec<u64> = queues.keys().copied().collect();
         let states = machine.export_together(&ids, &**node.bodies(), &mut append);
         let states = states.map_err(|error| failed(&error.0))?;
-        let replica = replicas.entry(group).or_default();
+        let (replica, keys) = (replicas.entry(group).or_default(), machine.seen_keys());
         for ((id, state), max_priority) in states.into_iter().zip(queues.into_values()) {
             replica.adopt(id, max_priority, state);
+            replica.adopt_keys(id, &keys);
         }
     }
     let states = cluster.groups().iter().map(|mirrored| {

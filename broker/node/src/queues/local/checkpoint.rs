@@ -19,7 +19,7 @@ impl Reclaim for QueueGroup {
     fn snapshot(&self) -> Snapshot {
         let no_commit = self.sliced_commit.lock();
         let state = self.state.lock();
-        let frozen = state.machine.freeze();
+        let (frozen, keys) = (state.machine.freeze(), state.machine.seen_keys());
         let covers = state.log.journal().end();
         let next_index = state.log.next_index();
         drop((state, no_commit));
@@ -31,7 +31,9 @@ impl Reclaim for QueueGroup {
         self.store.add_pinned(&mut live);
         let states = queues.iter().map(|(_, queue)| queue);
         let state = self.store.index().encode(self.id, states, |format| {
-            leveret_queue::checkpoint::encode_as(&queues, format)
+            let mut state = leveret_queue::checkpoint::encode_as(&queues, format);
+            leveret_queue::checkpoint::append_keys(&keys, &mut state);
+            state
         });
         Snapshot {
             live,

@@ -1,0 +1,176 @@
+//! Turns the rules of a route and the properties of a message into the key checks of an entry.
+
+use std::sync::Arc;
+
+use leveret_cluster::version::V5;
+use leveret_protocol::PropertiesRef;
+use leveret_protocol::field_table::FieldRef;
+use leveret_queue::dedup::{Key, KeyCheck, Scope};
+use leveret_queue::{EntryBuilder, NewMessage, QueueId};
+use leveret_topology::{DedupBy, DedupRule, QueueInfo};
+use sha2::{Digest, Sha256};
+
+use crate::Node;
+
+const KEY_HEADER: &[u8] = b"x-deduplication-header";
+const TTL_HEADER: &[u8] = b"x-cache-ttl";
+
+/// The first 128 bits of the SHA-256 of a type letter and a value. Stored keys depend on this.
+fn digest(tag: u8, value: &[u8]) -> Key {
+    let digest = Sha256::new().chain_update([tag]).chain_update(value);
+    let digest: [u8; 32] = digest.finalize().into();
+    let (words, _) = digest.as_chunks::<8>();
+    Key([words[0], words[1]].map(u64::from_le_bytes))
+}
+
+fn integer(field: &FieldRef<'_>) -> Option<i64> {
+    let is_integer = b"bBsuIil".contains(&field.tag);
+    is_integer.then(|| field.value().ok()?.as_integer())?
+}
+
+/// The key of a header. As in RabbitMQ, the width of an integer does not matter, and a byte array
+/// equals a string.
+fn header_key(field: FieldRef<'_>) -> Key {
+    match (integer(&field), field.tag) {
+        (Some(number), _) => digest(b'l', &number.to_le_bytes()),
+        (None, b'x') => digest(b'S', field.raw),
+        (None, tag) => digest(tag, field.raw),
+    }
+}
+
+/// The checks for duplicates on one route.
+#[derive(Debug)]
+pub struct DuplicateChecks {
+    /// Ascending by queue, and never empty.
+    rules: Vec<DedupRule>,
+    by_header: bool,
+    by_message_id: bool,
+}
+
+impl DuplicateChecks {
+    fn new(rules: Vec<DedupRule>) -> Option<DuplicateChecks> {
+        let is_by_id = |rule: &DedupRule| rule.by == DedupBy::MessageId;
+        (!rules.is_empty()).then(|| DuplicateChecks {
+            by_header: !rules.iter().all(is_by_id),
+            by_message_id: rules.iter().any(is_by_id),
+            rules,
+        })
+    }
+
+    /// The most bytes that the checks add to the entries of one message.
+    pub fn bytes_max(&self) -> usize {
+        self.rules.len() * leveret_queue::dedup::CHECK_BYTES
+    }
+
+    /// Adds the checks of `message`, which was just added to `entry` for `queues`.
+    pub fn add_to(&self, entry: &mut EntryBuilder, queues: &[QueueId], message: &NewMessage<'_>) {
+        self.add(entry, queues, message, self.by_message_id);
+    }
+
+    /// Like [`DuplicateChecks::add_to`], for a dead letter. Its `message-id` is not checked, because
+    /// a retry loop brings the same message back on purpose.
+    pub(crate) fn add_to_dead_letter(
+        &self,
+        entry: &mut EntryBuilder,
+        queues: &[QueueId],
+        message: &NewMessage<'_>,
+    ) {
+        self.add(entry, queues, message, false);
+    }
+
+    fn add(
+        &self,
+        entry: &mut EntryBuilder,
+        queues: &[QueueId],
+        message: &NewMessage<'_>,
+        by_message_id: bool,
+    ) {
+        let properties = PropertiesRef::new(message.properties);
+        let headers = properties.headers().filter(|_| self.by_header);
+        let header = headers.and_then(|all| all.get(KEY_HEADER)).map(header_key);
+        let own_ttl_ms = headers.and_then(|all| integer(&all.get(TTL_HEADER)?));
+        let own_ttl_ms = own_ttl_ms.map(|ms| u64::try_from(ms).unwrap_or(0));
+        let id = properties.message_id();
+        let id = id.filter(|id| by_message_id && !id.is_empty());
+        let id = id.map(|id| digest(b'S', id));
+        for &queue in queues {
+            let first = self.rules.partition_point(|rule| rule.queue.0 < queue);
+            let rules = self.rules[first..].iter();
+            for rule in rules.take_while(|rule| rule.queue.0 == queue) {
+                let (scope, key, ttl_ms) = match rule.by {
+                    DedupBy::Exchange(id) => (Scope(id), header, own_ttl_ms.or(rule.ttl_ms)),
+                    DedupBy::MessageId => (Scope::MESSAGE_ID, id, rule.ttl_ms),
+                    DedupBy::Queued => {
+                        let ttls = message.expiration_ms.into_iter().chain(rule.ttl_ms);
+                        (Scope::QUEUED, header, ttls.min())
+                    }
+                };
+                if let Some(key) = key {
+                    let check = KeyCheck {
+                        scope,
+                        key,
+                        capacity: rule.capacity,
+                        ttl_ms,
+                    };
+                    entry.check_key(queue, &check, message.persistent);
+                }
+            }
+        }
+    }
+}
+
+impl Node {
+    /// The checks for a route's rules. Returns `None` without rules, and below cluster version 5.
+    /// The caller must not hold the topology lock.
+    #[inline]
+    pub(crate) fn duplicate_checks(&self, rules: Vec<DedupRule>) -> Option<Arc<DuplicateChecks>> {
+        let checks = DuplicateChecks::new(rules);
+        checks
+            .filter(|_| self.cluster_version() >= V5)
+            .map(Arc::new)
+    }
+
+    /// Adds the keys of a message of a backup, which was just added to `entry` for `queue`.
+    pub fn add_restored_keys(
+        &self,
+        entry: &mut EntryBuilder,
+        queue: &QueueInfo,
+        message: &NewMessage<'_>,
+    ) {
+        let topology = self.topology();
+        let vhost = topology.vhost(&queue.vhost).filter(|it| it.deduplicates());
+        let exchange = || String::from_utf8_lossy(message.exchange);
+        let rules = vhost.map(|vhost| vhost.dedup_rules(&exchange(), queue));
+        drop(topology);
+        if let Some(checks) = self.duplicate_checks(rules.unwrap_or_default()) {
+            checks.add_to(entry, &[queue.id.0], message);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn key(tag: u8, raw: &[u8]) -> Key {
+        let name = KEY_HEADER;
+        header_key(FieldRef { name, tag, raw })
+    }
+
+    #[test]
+    fn equal_values_have_one_key_whatever_their_encoding() {
+        assert_eq!(key(b'b', &[7]), key(b'l', &7_i64.to_be_bytes()));
+        assert_eq!(key(b'x', b"7"), key(b'S', b"7"));
+        assert_ne!(key(b'b', b"7"), key(b'S', b"7"));
+        assert_ne!(key(b'b', &[1]), key(b't', &[1]));
+    }
+
+    /// Another digest would not find the keys that are stored.
+    #[test]
+    fn digest_is_fixed() {
+        assert_eq!(
+            key(b'S', b"order-1"),
+            Key([0xcb66_e491_467a_e35a, 0x1209_f442_aac9_0465])
+        );
+    }
+}

@@ -1,0 +1,90 @@
+//! The numbers of keys and duplicates, for operators.
+
+use leveret_queue::dedup::{self, KeyStats, Scope};
+use leveret_stats::{DedupReport, DedupTotals};
+use leveret_topology::{QueueId, VHost};
+use serde::{Deserialize, Serialize};
+
+use crate::Node;
+use crate::cluster::rpc::RequestKind;
+
+/// A request between nodes, in JSON.
+#[derive(Serialize, Deserialize)]
+enum Request {
+    Deduplication { vhost: String },
+}
+
+impl Node {
+    /// The sets of keys of the queues that this node leads.
+    fn key_stats(&self) -> Vec<KeyStats> {
+        let groups = self.group_handles();
+        let stats = groups.filter_map(|group| group.with_machine(|machine| machine.key_stats()));
+        stats.flatten().collect()
+    }
+
+    /// The totals of this node's leaders.
+    pub fn dedup_totals(&self) -> DedupTotals {
+        DedupTotals {
+            keys: self.key_stats().iter().map(|set| set.keys).sum(),
+            duplicates: dedup::duplicates_total(),
+            evicted: dedup::evicted_total(),
+        }
+    }
+
+    fn own_dedup_reports(&self, vhost: &str) -> Vec<DedupReport> {
+        let stats = self.key_stats();
+        let topology = self.topology();
+        let report = |set: KeyStats| {
+            let queue = topology.queue_by_id(QueueId(set.queue));
+            let queue = queue.filter(|queue| queue.vhost.as_str() == vhost)?;
+            let (by, exchange) = match set.scope {
+                Scope::QUEUED => ("queue", None),
+                Scope::MESSAGE_ID => ("message-id", None),
+                Scope(id) => {
+                    let name = topology.vhost(vhost)?.dedup_exchanges().get(&id)?;
+                    ("exchange", Some(name.to_string()))
+                }
+            };
+            Some(DedupReport {
+                queue: queue.name.to_string(),
+                by: by.to_owned(),
+                exchange,
+                keys: set.keys,
+                duplicates: set.duplicates,
+                evicted: set.evicted,
+            })
+        };
+        stats.into_iter().filter_map(report).collect()
+    }
+
+    /// The sets of keys in a virtual host, sorted by queue. Those whose leader does not answer are
+    /// missing. Blocks, so runtime threads must not call it.
+    pub fn dedup_reports(&self, vhost: &str) -> Vec<DedupReport> {
+        let is_used = self
+            .topology()
+            .vhost(vhost)
+            .is_some_and(VHost::deduplicates);
+        if !is_used {
+            return Vec::new();
+        }
+        let mut reports = self.own_dedup_reports(vhost);
+        let vhost = vhost.to_owned();
+        let request = serde_json::to_vec(&Request::Deduplication { vhost });
+        if let (Some(cluster), Ok(request)) = (self.cluster(), request) {
+            for (_, json) in cluster.request_all(RequestKind::Report, &request) {
+                let answer = serde_json::from_slice::<Vec<DedupReport>>(&json);
+                reports.extend(answer.unwrap_or_default());
+            }
+        }
+        reports.sort_unstable();
+        // During a leader change, two nodes may report one queue.
+        reports.dedup_by(|a, b| (&a.queue, &a.by, &a.exchange) == (&b.queue, &b.by, &b.exchange));
+        reports
+    }
+
+    /// Answers a peer's [`Node::dedup_reports`]. Returns `None` for any other request.
+    pub fn answer_dedup_request(&self, request: &[u8]) -> Option<Vec<u8>> {
+        let Request::Deduplication { vhost } = serde_json::from_slice(request).ok()?;
+        serde_json::to_vec(&self.own_dedup_reports(&vhost)).ok()
+    }
+}
