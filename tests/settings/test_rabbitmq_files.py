@@ -96,7 +96,7 @@ def test_leveret_server_takes_the_default_user_from_variables(node):
         ("rabbitmq.conf", "default_user = $(UNSET)", "UNSET"),
         ("rabbitmq.conf", "default_pass = $(c2VjcmV0)", "default_pass"),
         ("rabbitmq.conf", "default_pass = encrypted:c2VjcmV0", "default_pass"),
-        ("advanced.config", "[{rabbit, [{auth_backends, [rabbit_auth_backend_ldap]}]}].", "auth_backends"),
+        ("advanced.config", "[{rabbit, [{auth_backends, [rabbit_auth_backend_amqp]}]}].", "auth_backends"),
     ],
 )
 def test_access_setting_that_cannot_be_followed_stops_the_start(node, file, text, name):

@@ -1,4 +1,4 @@
-//! A client for management APIs: one JSON request per connection, with basic authentication.
+//! A client for management APIs and authentication services: one request per connection.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -104,13 +104,45 @@ impl Server {
         body: Bytes,
         limits: Limits,
     ) -> Result<Response, Error> {
-        let credentials = STANDARD.encode(format!("{}:{}", self.user, self.password));
-        let request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header(HOST, host_and_port(&self.host, self.port))
-            .header(AUTHORIZATION, format!("Basic {credentials}"))
-            .header(CONTENT_TYPE, "application/json")
+        let request = Request::builder().method(method).uri(path);
+        let request = request.header(CONTENT_TYPE, "application/json");
+        self.complete(request, body, limits).await
+    }
+
+    /// Posts a URL-encoded form, or sends GET if there is none.
+    ///
+    /// # Errors
+    /// As [`Server::send`].
+    pub async fn send_form(
+        &self,
+        path: &str,
+        form: Option<String>,
+        limits: Limits,
+    ) -> Result<Response, Error> {
+        let mut request = Request::builder().uri(path);
+        if form.is_some() {
+            request = request.method(Method::POST);
+            request = request.header(CONTENT_TYPE, "application/x-www-form-urlencoded");
+        }
+        self.complete(request, form.unwrap_or_default().into(), limits)
+            .await
+    }
+
+    /// Adds the host, the credentials if there are any, and the body, and sends the request.
+    async fn complete(
+        &self,
+        mut request: hyper::http::request::Builder,
+        body: Bytes,
+        limits: Limits,
+    ) -> Result<Response, Error> {
+        if !self.user.is_empty() || !self.password.is_empty() {
+            let credentials = STANDARD.encode(format!("{}:{}", self.user, self.password));
+            request = request.header(AUTHORIZATION, format!("Basic {credentials}"));
+        }
+        let host = host_and_port(&self.host, self.port);
+        let default_port = if self.tls.is_some() { ":443" } else { ":80" };
+        let request = request
+            .header(HOST, host.strip_suffix(default_port).unwrap_or(&host))
             .body(Full::new(body))
             .map_err(|error| Error::Invalid(error.to_string()))?;
         let socket = self.connect(limits.connect_timeout).await;

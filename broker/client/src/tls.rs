@@ -182,12 +182,19 @@ impl Connector {
     /// # Errors
     /// A file is unreadable or unusable.
     pub async fn load(options: &TlsOptions) -> Result<Connector, String> {
-        let server_name = options.server_name.clone().filter(|name| name != "disable");
         let options = options.clone();
-        let config = tokio::task::spawn_blocking(move || config(&options)).await;
+        let loaded = tokio::task::spawn_blocking(move || Connector::load_blocking(&options)).await;
+        loaded.map_err(|e| e.to_string())?
+    }
+
+    /// Like [`Connector::load`], on the calling thread.
+    ///
+    /// # Errors
+    /// A file is unreadable or unusable.
+    pub fn load_blocking(options: &TlsOptions) -> Result<Connector, String> {
         Ok(Connector {
-            config: Arc::new(config.map_err(|e| e.to_string())??),
-            server_name,
+            config: Arc::new(config(options)?),
+            server_name: options.server_name.clone().filter(|name| name != "disable"),
         })
     }
 
@@ -214,7 +221,11 @@ impl Connector {
         })
     }
 
-    pub(crate) async fn handshake(
+    /// Runs the TLS handshake on an open connection to `host`.
+    ///
+    /// # Errors
+    /// The handshake fails, or the server's certificate is not trusted.
+    pub async fn handshake(
         &self,
         stream: TcpStream,
         host: &str,

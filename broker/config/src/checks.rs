@@ -8,6 +8,7 @@ use crate::reader::is_invisible;
 /// Reports each conflict to `problem`, with the first words of the key at fault and the error.
 pub(crate) fn conflicts(config: &Config, mut problem: impl FnMut(&str, &str)) {
     tls(config, &mut problem);
+    crate::backends::conflicts(config, &mut problem);
     if (1..4096).contains(&config.limits.frame_max) {
         problem(
             "frame_max",

@@ -50,6 +50,8 @@ impl Setting {
 pub(crate) struct Settings {
     pub(crate) all: Vec<Setting>,
     pub(crate) problems: Vec<Problem>,
+    /// Problems that count only if an external backend is enabled, as (origin, message).
+    pub(crate) backend_problems: Vec<(String, String)>,
     /// Erlang parameters and flags without effect.
     pub(crate) ignored: Vec<IgnoredSetting>,
     /// Lines for the log at level WARN.

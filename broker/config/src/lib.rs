@@ -9,6 +9,7 @@
 
 #![forbid(unsafe_code)]
 
+mod backends;
 mod checks;
 mod config;
 mod defaults;
@@ -26,12 +27,15 @@ pub mod reader;
 mod report;
 mod restrictions;
 mod scrub;
+mod section;
 mod sources;
 mod tls_limits;
 mod values;
 mod workers;
 
+pub use backends::{BackendKind, BackendPair, has_url_credentials};
 pub use config::*;
+pub use erlang::Term;
 pub use error::{ConfigError, Problem};
 pub use page::reference;
 pub use placement::PlacementSettings;
@@ -40,5 +44,6 @@ pub use restrictions::{
     PasswordRules, Restrictions,
 };
 pub use scrub::ScrubSettings;
+pub use section::Section;
 pub use sources::{Loaded, Variables, setting_variables};
 pub use tls_limits::TlsLimits;

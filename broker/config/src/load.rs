@@ -11,7 +11,7 @@ use crate::keys::{Effect, KeySpec, find, is_tolerated, similar};
 use crate::kind::Kind;
 use crate::restrictions::Draft;
 use crate::sources::{Loaded, Variables};
-use crate::{checks, values};
+use crate::{backends, checks, values};
 
 /// Unknown keys of one configuration that get a warning. Each costs a search for a similar key.
 const UNKNOWN_WARNINGS_MAX: usize = 20;
@@ -76,7 +76,8 @@ pub(crate) fn apply(mut settings: Settings, variables: Variables) -> Result<Load
     let mut draft = Draft::default();
     let mut known = Vec::new();
     let mut unknown_count = 0;
-    let all = last_of_each_key(std::mem::take(&mut settings.all));
+    let mut all = last_of_each_key(std::mem::take(&mut settings.all));
+    let is_external = backends::set_aside_unused(&mut all, &mut settings);
     for setting in values::resolve(&all, variables, &mut settings) {
         let origin = &setting.origin;
         let mut ignore = |why| {
@@ -93,6 +94,9 @@ pub(crate) fn apply(mut settings: Settings, variables: Variables) -> Result<Load
                         .extend(stray.map(|it| format!("{origin}: {it}"))),
                 }
                 known.push((place, spec, setting));
+            }
+            None if is_external && backends::is_backend_key(&setting.key) => {
+                settings.problem(origin, unknown(&setting));
             }
             None if is_tolerated(&setting.key) => {
                 ignore("Neither RabbitMQ nor Leveret has this key.");

@@ -58,6 +58,7 @@ impl Loaded {
 
 fn line(spec: &KeySpec, key: &str, value: &str) -> String {
     let hidden = matches!(spec.kind, Kind::Text(_)) && is_secret(&Key::dotted(spec.name));
+    let hidden = hidden || crate::has_url_credentials(value);
     format!("{key} = {}", if hidden { HIDDEN } else { value })
 }
 

@@ -29,7 +29,7 @@ const DEFAULT_VARIABLES: [(&str, &str); 3] = [
 ];
 
 const NO_HTTP_LOGIN: &str = "`management.disable_basic_auth` is set; nobody can log in to the \
-    HTTP API or the web page, because Leveret has no OAuth 2 login";
+    HTTP API or the web page, because no OAuth 2 backend is enabled";
 
 /// The environment variables from which [`Loaded::for_server`] takes settings.
 pub fn setting_variables() -> impl Iterator<Item = &'static str> {
@@ -251,7 +251,9 @@ impl Sources {
 
         let mut loaded = load::apply(settings, variables)?;
         loaded.config.files = files.iter().map(|path| load::absolute(path)).collect();
-        if loaded.config.restrictions().api.basic_auth_disabled {
+        if loaded.config.restrictions().api.basic_auth_disabled
+            && !loaded.config.http_accepts_tokens()
+        {
             loaded.warnings.push(NO_HTTP_LOGIN.to_owned());
         }
         Ok(loaded)

@@ -19,6 +19,10 @@ pub fn banner(request: &Request, node: &str) -> Option<String> {
         "delete_user" => format!("Deleting user \"{first}\" ..."),
         "change_password" => format!("Changing password for user \"{first}\" ..."),
         "clear_password" => format!("Clearing password for user \"{first}\" ..."),
+        "clear_auth_backend_cache" => {
+            "Clearing the authentication cache on all nodes ...".to_owned()
+        }
+        "list_auth_backends" => "Listing authentication backends ...".to_owned(),
         "authenticate_user" => format!("Authenticating user \"{first}\" ..."),
         "set_user_tags" => {
             let tags = request.args.get(1..).unwrap_or_default().join(", ");

@@ -40,6 +40,10 @@ pub fn salt() -> [u8; 4] {
 
 /// RabbitMQ's plugins that are built in.
 pub const BUILT_IN_PLUGINS: &[&str] = &[
+    "rabbitmq_auth_backend_cache",
+    "rabbitmq_auth_backend_http",
+    "rabbitmq_auth_backend_ldap",
+    "rabbitmq_auth_backend_oauth2",
     "rabbitmq_auth_mechanism_ssl",
     "rabbitmq_consistent_hash_exchange",
     "rabbitmq_management",

@@ -93,6 +93,7 @@ const SHARED: &[&str] = &[
     "shovel_status",
     "list_deprecated_features",
     "list_unresponsive_queues",
+    "list_auth_backends",
     "list_bindings",
     "list_channels",
     "list_connections",

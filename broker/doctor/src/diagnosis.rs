@@ -37,6 +37,8 @@ pub enum Kind {
     DataLost,
     /// A node has found damaged data.
     DataDamaged,
+    /// The latest request to an authentication backend failed.
+    AuthBackendFailing,
     /// Queues have no leader.
     QueuesUnavailable,
     /// A memory or disk alarm blocks publishers.

@@ -195,6 +195,8 @@ pub struct Probe {
     pub certificates: Vec<(String, Option<u64>)>,
     /// The listeners at which `guest` may log in from another host.
     pub guest_listeners: Vec<String>,
+    /// The authentication backends whose latest request failed, with the reason.
+    pub failing_backends: Vec<(String, String)>,
 }
 
 /// A queue.

@@ -23,6 +23,13 @@ export function logIn(name, password) {
   sessionStorage.setItem(SINCE, String(Date.now()));
 }
 
+/** Logs in with an OAuth 2 token, or replaces the token of the current login. */
+export function useToken(token) {
+  if (!loggedIn()) sessionStorage.setItem(SINCE, String(Date.now()));
+  authorization = `Bearer ${token}`;
+  sessionStorage.setItem(KEY, authorization);
+}
+
 /** Milliseconds since the login. A reload does not reset them. */
 export const loginAge = () => Date.now() - Number(sessionStorage.getItem(SINCE));
 

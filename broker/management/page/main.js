@@ -2,6 +2,7 @@
 
 import { h, fill, say, tell } from "./dom.js";
 import * as api from "./api.js";
+import * as sso from "./sso.js";
 import { overview } from "./views/overview.js";
 import { connections, connection, channels, channel } from "./views/connections.js";
 import { exchanges, exchange } from "./views/exchanges.js";
@@ -158,6 +159,7 @@ function login(message) {
       h(".field", {}, h("label", { for: "password" }, "Password"), password),
       problem,
       h("button.main", { type: "submit" }, "Log in"))));
+  main.firstChild.append(sso.buttons(name.form, problem));
   name.focus();
 }
 
@@ -214,7 +216,7 @@ document.getElementById("vhost").addEventListener("change", (event) => {
   session.vhost = event.target.value;
   show();
 });
-document.getElementById("logout").addEventListener("click", () => leave());
+document.getElementById("logout").addEventListener("click", () => { sso.signOut(); leave(); });
 document.getElementById("theme").addEventListener("click", () => {
   const dark = document.documentElement.dataset.theme
     ? document.documentElement.dataset.theme === "dark"
@@ -225,4 +227,4 @@ document.getElementById("theme").addEventListener("click", () => {
 const theme = localStorage.getItem("leveret-theme");
 if (theme === "light" || theme === "dark") document.documentElement.dataset.theme = theme;
 addEventListener("hashchange", show);
-show();
+sso.finish().then(show, (error) => leave(error.message));

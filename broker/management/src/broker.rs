@@ -78,6 +78,10 @@ pub trait Broker: Send + Sync + 'static {
         static NONE: LazyLock<Restrictions> = LazyLock::new(Restrictions::default);
         &NONE
     }
+    /// The authentication backends. Does not block. The default admits only stored users.
+    fn auth(&self) -> Option<&std::sync::Arc<leveret_auth::Auth>> {
+        None
+    }
     /// Checks a new password against the configured rules. The default accepts every password.
     ///
     /// # Errors

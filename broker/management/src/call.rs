@@ -207,7 +207,7 @@ impl Call {
     /// # Errors
     /// As `work` has them, 401 if the user may not enter the virtual host, and 503 if the node does not answer in time.
     pub fn channel<T>(&self, work: impl AsyncFnOnce(&mut Channel) -> Result<T>) -> Result<T> {
-        let login = Login::User(&self.caller.name, &self.caller.password);
+        let login = Login::User(&self.caller.login_name, &self.caller.password);
         self.runtime.block_on(async {
             let caller = Some(self.caller.peer);
             let opened = Channel::open(self.broker(), caller, login, self.vhost()).await;

@@ -10,7 +10,7 @@
 //! the blocking threads of the caller's runtime and holds no lock of the broker while it writes JSON; no answer holds a password, only
 //! hashes, and those to administrators only.
 //!
-//! Deliberately absent: bearer tokens, BERT.
+//! Deliberately absent: BERT.
 
 #![forbid(unsafe_code)]
 
@@ -20,6 +20,7 @@ mod broker;
 mod call;
 pub mod checks;
 mod compat;
+mod external;
 mod handlers;
 mod json;
 mod list;

@@ -1,10 +1,12 @@
 //! Who asks, and what they may: Basic authentication, and RabbitMQ's tags.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use axum::http::{HeaderMap, header};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use leveret_auth::Identity;
 use leveret_topology::{Topology, User};
 
 use crate::broker::Broker;
@@ -37,15 +39,32 @@ pub enum Access {
 pub struct Caller {
     /// The user's name.
     pub name: String,
+    /// The name that came with the request. It is empty with a bearer token.
+    pub login_name: String,
     /// The password that came with the request, for the connection that does what is asked for.
     pub password: String,
     /// The user's tags.
     pub tags: Vec<String>,
     /// Where the request came from.
     pub peer: SocketAddr,
+    /// The user as the chain of backends knows it; `None` on a node without external backends.
+    pub identity: Option<Arc<Identity>>,
 }
 
 impl Caller {
+    /// Runs `work`, in which the user's permissions are those of its backend.
+    pub fn scope<R>(&self, work: impl FnOnce() -> R) -> R {
+        match &self.identity {
+            Some(identity) => identity.scope(work),
+            None => work(),
+        }
+    }
+
+    /// Whether a check was refused only because the backend has not been asked yet.
+    pub fn has_unresolved(&self) -> bool {
+        self.identity.as_ref().is_some_and(|it| it.has_unresolved())
+    }
+
     fn has(&self, tags: &[&str]) -> bool {
         self.tags.iter().any(|tag| tags.contains(&tag.as_str()))
     }
@@ -113,7 +132,18 @@ pub fn form(body: &[u8]) -> Option<Credentials> {
     Some((field("username")?, field("password")?))
 }
 
-/// Logs a request in.
+/// 401 for missing or wrong credentials.
+pub fn failed() -> Failure {
+    Failure::new(401, "not_authorized", "Login failed")
+}
+
+/// 429 for an address that has tried too many passwords.
+pub fn throttled() -> Failure {
+    let reason = "too many different passwords were tried from this address, wait";
+    Failure::new(429, "too_many_requests", reason)
+}
+
+/// Logs a request in as a stored user.
 ///
 /// # Errors
 /// 401, or 429 for who guessed too many passwords.
@@ -122,8 +152,7 @@ pub fn log_in(
     credentials: Option<Credentials>,
     peer: SocketAddr,
 ) -> Result<Caller> {
-    let login_failed = || Failure::new(401, "not_authorized", "Login failed");
-    let (name, password) = credentials.ok_or_else(login_failed)?;
+    let (name, password) = credentials.ok_or_else(failed)?;
     let from = peer.ip().to_canonical();
     let verify = || {
         let topology = broker.topology();
@@ -134,20 +163,37 @@ pub fn log_in(
         &broker.logins().guesses,
         (from, &*name, password.as_bytes()),
     );
-    let Some(verified) = guesses.verify(tried, broker.now_ms(), verify) else {
-        let reason = "too many different passwords were tried from this address, wait";
-        return Err(Failure::new(429, "too_many_requests", reason));
-    };
-    let caller = verified.map(|tags| Caller {
+    let verified = guesses.verify(tried, broker.now_ms(), verify);
+    let caller = verified.ok_or_else(throttled)?.map(|tags| Caller {
         tags,
         name: name.clone(),
+        login_name: name.clone(),
         password: password.clone(),
         peer,
+        identity: None,
     });
+    admit(broker, &name, peer, caller)
+}
+
+/// Counts a login, and refuses a user who may not use the API. `name` is the one that was given.
+///
+/// # Errors
+/// 401.
+pub fn admit(
+    broker: &dyn Broker,
+    name: &str,
+    peer: SocketAddr,
+    caller: Result<Caller, String>,
+) -> Result<Caller> {
+    let from = peer.ip().to_canonical();
+    let name = caller
+        .as_ref()
+        .map_or(name, |caller| &caller.name)
+        .to_owned();
     let caller = match caller {
         Err(why) => {
             tracing::warn!(%peer, "HTTP access denied: {why}");
-            Err(login_failed())
+            Err(failed())
         }
         Ok(_) if is_shut_out(broker, &name, from) => Err(Failure::not_authorised(
             "User can only log in via localhost",

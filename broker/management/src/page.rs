@@ -48,6 +48,7 @@ pub const FILES: &[File] = files![
     "form.js" SCRIPT "form.js",
     "format.js" SCRIPT "format.js",
     "range.js" SCRIPT "range.js",
+    "sso.js" SCRIPT "sso.js",
     "table.js" SCRIPT "table.js",
     "views/admin.js" SCRIPT "views/admin.js",
     "views/cluster.js" SCRIPT "views/cluster.js",

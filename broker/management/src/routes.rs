@@ -112,6 +112,7 @@ routes! {
     "/ctl" => [post(Monitor, ctl::run, "A verb of the command line, for `leveret ctl --uri`")],
     "/rebalance/queues" => [post(Admin, cluster::rebalance, "Spreads leaders evenly over the nodes at once")],
     "/auth" => [get(Any, cluster::auth, "How to log in")],
+    "/auth/backends" => [get(Monitor, crate::external::backends, "The external authentication backends of the node that answers, and their latest failure")],
     "/auth/attempts/{node}" => [
         get(Monitor, cluster::attempts, "Logins that were tried on a node, by protocol"),
         delete(Admin, cluster::reset_attempts, "Forgets them"),

@@ -10,7 +10,7 @@ use axum::body::Body;
 use axum::extract::{RawPathParams, Request};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method, Response, Uri, header};
-use axum::routing::{any, get};
+use axum::routing::{any, get, post};
 use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::server::conn::http1;
@@ -25,11 +25,11 @@ use tower_service::Service;
 pub use crate::api::Api;
 use crate::call::Call;
 use crate::handlers::health;
-use crate::login::{self, Access, check, log_in};
+use crate::login::{self, Access, Caller, Credentials, check, log_in};
 use crate::metrics::{self, Scope};
 use crate::reply::{Failure, empty, json_response, typed};
 use crate::routes::{ROUTES, Route};
-use crate::{openapi, page, restrictions, text};
+use crate::{external, openapi, page, restrictions, text};
 
 /// Maximum size of a request body, unless `management.http.max_body_size` is set.
 pub const BODY_BYTES_MAX: usize = 20_000_000;
@@ -85,6 +85,7 @@ impl Http {
             };
             router = router.route(&format!("/{}", file.path), get(serve));
         }
+        router = router.merge(single_sign_on(api));
         // Pages' own addresses are relative to them.
         router = router.route("/cli", get(|| async { moved("cli/") }));
         let missing = || async { Failure::missing().into_response() };
@@ -152,6 +153,33 @@ impl Http {
             tracing::debug!(%peer, %error, "HTTP connection ended");
         }
     }
+}
+
+/// The routes of the page's single sign-on. They need no login.
+fn single_sign_on(api: &Arc<Api>) -> Router {
+    let (settings, api) = (external::settings(api.broker()), Arc::clone(api));
+    let step = move |request: Request| async move {
+        if is_foreign(request.headers()) {
+            return empty(403);
+        }
+        let answer =
+            async { external::sign_on(&api, &body_of(request, HEAD_BYTES_MAX).await?).await };
+        let answer = answer.await.map(|value| json_response(200, &value));
+        answer.unwrap_or_else(Failure::into_response)
+    };
+    // Providers are registered with the callback of RabbitMQ's page.
+    let callback = |uri: Uri| async move {
+        let mut response = moved(&format!("../../?{}", uri.query().unwrap_or_default()));
+        *response.status_mut() = axum::http::StatusCode::SEE_OTHER;
+        response
+    };
+    Router::new()
+        .route(
+            "/oauth/settings",
+            get(move || async move { json_response(200, &settings) }),
+        )
+        .route("/oauth/step", post(step))
+        .route("/js/oidc-oauth/login-callback.html", get(callback))
 }
 
 /// 301 to an address, which may be relative to what was asked.
@@ -282,30 +310,31 @@ async fn answer(
     let path = request.uri().path().to_owned();
     let query = text::query(request.uri().query().unwrap_or_default());
     // Log in first: nobody else's body is read, but for a short form that is the login.
+    let rules = &api.broker().restrictions().api;
     let (request, credentials) = match op.access {
         Access::Form => match body_of(request, FORM_BYTES_MAX).await {
-            Ok(body) => (Request::default(), Ok(login::form(&body))),
+            Ok(body) => (
+                Request::default(),
+                restrictions::check_basic_auth(rules).map(|()| login::form(&body)),
+            ),
             Err(failure) => return failure.into_response(),
         },
-        _ => (request, login::basic(&headers)),
+        _ => (
+            request,
+            credentials(&api, &headers, restrictions::check_basic_auth(rules)),
+        ),
     };
-    let logging_in = {
-        let (api, params) = (Arc::clone(&api), params.clone());
-        move || {
-            let rules = &api.broker().restrictions().api;
-            restrictions::check_basic_auth(rules)?;
-            let caller = log_in(api.broker(), credentials?, peer)?;
-            let vhost = params.iter().find(|(name, _)| name == "vhost");
-            let vhost = vhost.map(|(_, value)| value.as_str());
-            check(&caller, op.access, vhost, &api.broker().topology())?;
-            restrictions::check_route(rules, method, route.path)?;
-            let reason = headers
-                .get("x-reason")
-                .and_then(|value| value.to_str().ok());
-            Ok((caller, reason.map(str::to_owned)))
-        }
+    let logging_in = async {
+        let vhost = params.iter().find(|(name, _)| name == "vhost");
+        let vhost = vhost.map(|(_, value)| value.clone());
+        let caller = enter(&api, credentials?, peer, op.access, vhost).await?;
+        restrictions::check_route(rules, method, route.path)?;
+        let reason = headers
+            .get("x-reason")
+            .and_then(|value| value.to_str().ok());
+        Ok::<_, Failure>((caller, reason.map(str::to_owned)))
     };
-    let (caller, reason) = match blocking(logging_in).await {
+    let (caller, reason) = match logging_in.await {
         Ok(logged_in) => logged_in,
         Err(failure) => {
             let Some(probe) = health::probe(route.path) else {
@@ -324,11 +353,6 @@ async fn answer(
         Ok(body) => body,
         Err(failure) => return failure.into_response(),
     };
-    let permit = match is_read_only(route, method) {
-        true if is_long_listing(route) => api.listing_permit().await,
-        true => None,
-        false => api.change_permit().await,
-    };
     let call = Call {
         api,
         caller,
@@ -340,14 +364,80 @@ async fn answer(
         body,
         runtime: Handle::current(),
     };
-    // Writing a long list is work as well.
-    let work = move || {
-        // The permit is held until here even if the client has gone meanwhile.
-        Ok((op.handler)(&call)?.into_response_with(permit))
+    let response = handle(Arc::new(call), route, op.handler).await;
+    response.unwrap_or_else(Failure::into_response)
+}
+
+/// Runs a handler, again if it lacked a backend's decision. A lacking decision is a refusal, so a
+/// handler that changes something has failed before the change.
+async fn handle(
+    call: Arc<Call>,
+    route: &Route,
+    handler: fn(&Call) -> crate::reply::Result,
+) -> Result<Response<Body>, Failure> {
+    loop {
+        let permit = match is_read_only(route, call.method) {
+            true if is_long_listing(route) => call.api.listing_permit().await,
+            true => None,
+            false => call.api.change_permit().await,
+        };
+        let shared = Arc::clone(&call);
+        // Writing a long list is work as well.
+        let work = move || {
+            let reply = shared.caller.scope(|| handler(&shared));
+            if shared.caller.has_unresolved() && (shared.method == "GET" || reply.is_err()) {
+                return Ok(None);
+            }
+            // The permit is held until here even if the client has gone meanwhile.
+            Ok(Some(reply?.into_response_with(permit)))
+        };
+        match blocking(work).await? {
+            Some(response) => return Ok(response),
+            None => external::resolve(&call.api, &call.caller).await?,
+        }
+    }
+}
+
+/// The credentials in the headers. `basic_allowed` is the refusal of passwords, if they are off.
+fn credentials(
+    api: &Api,
+    headers: &HeaderMap,
+    basic_allowed: Result<(), Failure>,
+) -> Result<Option<Credentials>, Failure> {
+    match api.broker().auth().and_then(|_| external::bearer(headers)) {
+        Some(token) => Ok(Some(token)),
+        None => basic_allowed.and_then(|()| login::basic(headers)),
+    }
+}
+
+/// Logs a request in, and checks that it may use a route.
+async fn enter(
+    api: &Arc<Api>,
+    credentials: Option<Credentials>,
+    peer: SocketAddr,
+    access: Access,
+    vhost: Option<String>,
+) -> Result<Caller, Failure> {
+    let Some(auth) = api.broker().auth() else {
+        let api = Arc::clone(api);
+        let work = move || {
+            let caller = log_in(api.broker(), credentials, peer)?;
+            check(&caller, access, vhost.as_deref(), &api.broker().topology())?;
+            Ok(caller)
+        };
+        return blocking(work).await;
     };
-    match blocking(work).await {
-        Ok(response) => response,
-        Err(failure) => failure.into_response(),
+    let caller = external::log_in(api, auth, credentials, peer, vhost.clone()).await?;
+    loop {
+        let (shared, user, vhost) = (Arc::clone(api), caller.clone(), vhost.clone());
+        let work = move || {
+            user.scope(|| check(&user, access, vhost.as_deref(), &shared.broker().topology()))
+        };
+        let checked = blocking(work).await;
+        if !caller.has_unresolved() {
+            return checked.map(|()| caller);
+        }
+        external::resolve(api, &caller).await?;
     }
 }
 
@@ -373,8 +463,13 @@ fn probe_permits(path: &str) -> &'static Semaphore {
     }
 }
 
-/// Logs in a request that has no entry in the route table. Blocks.
-fn admit(api: &Api, request: &Parts, access: Access) -> Result<(), Failure> {
+/// Logs in a request that has no entry in the route table.
+async fn admit(
+    api: &Arc<Api>,
+    request: &Parts,
+    access: Access,
+    basic_allowed: Result<(), Failure>,
+) -> Result<(), Failure> {
     let Some(Peer(peer)) = request.extensions.get().copied() else {
         return Err(Failure::new(
             500,
@@ -382,8 +477,8 @@ fn admit(api: &Api, request: &Parts, access: Access) -> Result<(), Failure> {
             "no peer address",
         ));
     };
-    let caller = log_in(api.broker(), login::basic(&request.headers)?, peer)?;
-    check(&caller, access, None, &api.broker().topology())
+    let credentials = credentials(api, &request.headers, basic_allowed)?;
+    enter(api, credentials, peer, access, None).await.map(drop)
 }
 
 /// Serves a static document. If there is a `guard`, the request must log in to it first.
@@ -396,22 +491,21 @@ async fn reference(
     let Some(api) = guard else {
         return serve(&request.headers);
     };
-    let work = move || {
-        restrictions::check_basic_auth(&api.broker().restrictions().api)?;
-        admit(&api, &request, Access::Any)?;
-        Ok(serve(&request.headers))
-    };
+    let basic_allowed = restrictions::check_basic_auth(&api.broker().restrictions().api);
+    if let Err(failure) = admit(&api, &request, Access::Any, basic_allowed).await {
+        return failure.into_response();
+    }
+    let work = move || Ok(serve(&request.headers));
     blocking(work).await.unwrap_or_else(Failure::into_response)
 }
 
 async fn scrape(api: Arc<Api>, scope: Scope, request: Request) -> Response<Body> {
     let (request, _) = request.into_parts();
     let query = text::query(request.uri.query().unwrap_or_default());
-    if api.broker().restrictions().metrics_need_login {
-        let api = Arc::clone(&api);
-        if let Err(failure) = blocking(move || admit(&api, &request, Access::Monitor)).await {
-            return failure.into_response();
-        }
+    if api.broker().restrictions().metrics_need_login
+        && let Err(failure) = admit(&api, &request, Access::Monitor, Ok(())).await
+    {
+        return failure.into_response();
     }
     let permit = match scope {
         Scope::PerObject | Scope::Detailed => api.scrape_permit().await,

@@ -124,6 +124,7 @@ const MONITORING_COMMANDS: &[&str] = &[
     "discover_peers",
     "is_booting",
     "is_running",
+    "list_auth_backends",
     "list_bindings",
     "list_channels",
     "list_connections",
@@ -161,6 +162,7 @@ pub fn only_shows(verb: &str) -> bool {
 /// Whether the command's output is limited to the virtual host given by `--vhost`.
 pub fn is_of_vhost(verb: &str) -> bool {
     const ACROSS_VHOSTS: &[&str] = &[
+        "list_auth_backends",
         "list_channels",
         "list_connections",
         "list_deprecated_features",

@@ -68,11 +68,14 @@ fn own(node: &Node, window_s: u64) -> Probe {
     let is_confined = config.access.loopback_users.iter().any(|u| u == "guest");
     let open = listeners(node).into_iter();
     let open = open.filter(|listener| !is_confined && takes_remote_logins(listener));
+    let backends = node.auth().into_iter().flat_map(|auth| auth.status());
+    let failing = backends.filter_map(|it| Some((it.backend.to_owned(), it.failure?)));
     Probe {
         syncs: syncs.saturating_sub(syncs_before),
         sync_us: sync_us.saturating_sub(sync_us_before),
         stalled_ms: due_ms.map_or(0, |due_ms| now_ms.saturating_sub(due_ms)),
         certificates: certificates.into_iter().collect(),
+        failing_backends: failing.collect(),
         guest_listeners: open.map(|listener| listener.address.to_string()).collect(),
     }
 }

@@ -175,6 +175,10 @@ impl Broker for NodeBroker {
         self.node.restrictions()
     }
 
+    fn auth(&self) -> Option<&Arc<leveret_auth::Auth>> {
+        self.node.auth()
+    }
+
     fn check_password(&self, password: &str) -> Result<(), String> {
         self.node.check_password(password)
     }

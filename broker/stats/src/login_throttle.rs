@@ -85,7 +85,7 @@ impl Guesses {
     }
 
     /// Whether this attempt may be verified now.
-    fn may_try(&self, from: IpAddr, user: &str, password: &[u8], now_ms: u64) -> bool {
+    pub fn may_try(&self, from: IpAddr, user: &str, password: &[u8], now_ms: u64) -> bool {
         let hash = self.hasher.hash_one(password);
         self.history
             .lock()

@@ -45,6 +45,7 @@ mod testing;
 #[cfg(test)]
 mod tests;
 
+pub use access::{AccessRequest, ExternalPermissions, with_external_permissions};
 pub use access::{
     Actor, HashingAlgorithm, INTERNAL_USER, PasswordHash, Permission, SALT_SIZE, TopicPermissions,
     User, UserLimits, UserPermissions,

@@ -137,7 +137,8 @@ impl Channel {
         let (index, queue) = match self.attaching.take() {
             Some(attaching) => attaching,
             None => {
-                let queue = core.node.queue_to_consume(&core.session, core.id, &name)?;
+                let queue = core
+                    .authorized(|core| core.node.queue_to_consume(&core.session, core.id, &name))?;
                 (self.consumers.reserve(), queue)
             }
         };
@@ -175,7 +176,7 @@ impl Channel {
         }
         let Some(slot) = slot_of(attached?)? else {
             // Report 404 instead if the queue was deleted in the meantime.
-            core.node.queue_to_consume(&core.session, core.id, &name)?;
+            core.authorized(|core| core.node.queue_to_consume(&core.session, core.id, &name))?;
             return Err(Fault::from(Refusal::access(format!(
                 "{} in exclusive use",
                 queue.resource()
@@ -263,7 +264,7 @@ impl Channel {
             Some(queue) => Arc::clone(queue),
             None => {
                 let name = self.queue_name(&m.queue)?;
-                core.node.queue_to_consume(&core.session, core.id, &name)?
+                core.authorized(|core| core.node.queue_to_consume(&core.session, core.id, &name))?
             }
         };
         stream::refuse("basic.get", &queue)?;

@@ -51,11 +51,10 @@ impl Core {
 
     /// Runs a check against the metadata with the user's permissions.
     fn check<R>(
-        &self,
+        &mut self,
         check: impl FnOnce(&leveret_topology::Topology, &Actor<'_>) -> Result<R, Refusal>,
-    ) -> Result<R, Refusal> {
-        let variables = self.variables();
-        check(&self.node.topology(), &self.actor(&variables))
+    ) -> Result<R, Fault> {
+        self.authorized(|core| check(&core.node.topology(), &core.actor(&core.variables())))
     }
 
     /// Proposes a metadata command and sends the reply once the command is durable.
@@ -361,7 +360,8 @@ impl Channel {
         let vhost = core.session.vhost.clone();
         let server_named = m.queue.is_empty();
         let queue = if server_named {
-            Name::from(core.node.new_name("amq.gen-"))
+            let kept = self.declaring.take();
+            kept.unwrap_or_else(|| Name::from(core.node.new_name("amq.gen-")))
         } else {
             clean_name(&m.queue)
         };
@@ -387,6 +387,9 @@ impl Channel {
         };
         core.node.prefer_local_group(&mut declare, is_for_replies);
         let result = Self::find_or_declare(core, &declare);
+        if server_named && result.as_ref().is_err_and(|fault| fault.waits) {
+            self.declaring = Some(queue);
+        }
         // The metadata leader may know of the queue before this node does.
         if let Err(fault) = &result
             && fault.code == ReplyCode::ResourceLocked
@@ -412,8 +415,10 @@ impl Channel {
         declare: &DeclareQueue,
     ) -> Result<(Option<Arc<QueueInfo>>, Option<Location>), Fault> {
         if !core.has_proposed() {
-            let found = core.check(|topology, actor| {
-                let found = topology.check_declare_queue(declare, Some(actor))?;
+            let found = core.authorized(|core| {
+                let (topology, variables) = (core.node.topology(), core.variables());
+                let actor = core.actor(&variables);
+                let found = topology.check_declare_queue(declare, Some(&actor))?;
                 if let Some(found) = found {
                     leveret_topology::check_exclusive_access(found, actor.connection)?;
                     core.node.touch(found, core.now_ms);
@@ -432,9 +437,10 @@ impl Channel {
     fn queue_declare_passive(&mut self, core: &mut Core, m: &QueueDeclare) -> Result<(), Fault> {
         let queue = clean_name(&m.queue);
         let vhost = core.session.vhost.clone();
-        let queue = core.check(|topology, actor| {
+        let queue = core.authorized(|core| {
+            let topology = core.node.topology();
             let queue = topology.expect_queue(&vhost, &queue)?;
-            leveret_topology::check_exclusive_access(queue, actor.connection)?;
+            leveret_topology::check_exclusive_access(queue, Some(core.id))?;
             core.node.touch(queue, core.now_ms);
             Ok(queue.clone())
         })?;

@@ -70,6 +70,8 @@ pub struct Channel {
     attaching: Option<(u32, Arc<QueueInfo>)>,
     /// The queue of a basic.get that waits for an answer.
     fetching: Option<Arc<QueueInfo>>,
+    /// The generated name of a queue.declare that waits for an answer.
+    declaring: Option<leveret_topology::Name>,
     flow: Flow,
 }
 
@@ -101,6 +103,7 @@ impl Channel {
             reply_to: None,
             attaching: None,
             fetching: None,
+            declaring: None,
             flow: Flow::default(),
         }
     }
@@ -159,6 +162,13 @@ impl Channel {
     /// waiting for.
     pub fn has_consumers_or_unacked(&self) -> bool {
         self.consumers.iter().next().is_some() || self.tags.oldest().is_some()
+    }
+
+    /// The queue of each consumer.
+    pub(crate) fn consumed_queues(&self) -> impl Iterator<Item = &QueueInfo> {
+        self.consumers
+            .iter()
+            .map(|consumer| &*consumer.subscription.queue)
     }
 
     /// The number of unacknowledged deliveries, or 0 if a prefetch limit bounds them.

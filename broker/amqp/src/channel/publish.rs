@@ -244,13 +244,11 @@ impl Channel {
             return Ok((route, Some(checks)));
         }
         let attributes = Attributes::new(properties);
-        let (route, checks, cacheable) = core.node.route_checked(
-            &core.session,
-            publish.exchange,
-            publish.routing_key,
-            extra_keys,
-            &attributes,
-        )?;
+        let (route, checks, cacheable) = core.authorized(|core| {
+            let (exchange, key) = (publish.exchange, publish.routing_key);
+            core.node
+                .route_checked(&core.session, exchange, key, extra_keys, &attributes)
+        })?;
         if cacheable && extra_keys.is_empty() {
             let (exchange, key, route) = (publish.exchange, publish.routing_key, route.clone());
             match checks.clone() {

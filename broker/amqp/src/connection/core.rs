@@ -82,6 +82,8 @@ pub struct Core {
     pub tap: Option<Box<Tap>>,
     /// The large message that is being submitted in steps.
     pub(super) spread: Option<Box<super::spread::Spread>>,
+    /// The login state, if the node has external authentication backends.
+    pub(super) external: Option<Box<super::external::External>>,
     /// The current read published a request or a reply.
     pub(crate) has_rpc: bool,
     /// Submits the batch to the node.
@@ -107,6 +109,7 @@ impl Core {
         let confirms = Confirms::new(node.in_flight_budget().clone());
         Core {
             spread: None,
+            external: None,
             publisher: Publisher::new(Arc::clone(&node), Arc::clone(&outbox)),
             node,
             outbox,

@@ -8,7 +8,7 @@ use leveret_protocol::frame::{
 };
 use leveret_protocol::method::{
     self, BasicAck, BasicNack, BasicPublish, BasicReject, ChannelClose, ChannelCloseOk,
-    ChannelOpenOk, ConnectionCloseOk, ConnectionUpdateSecretOk, split_method,
+    ChannelOpenOk, ConnectionCloseOk, split_method,
 };
 use leveret_protocol::{
     BasicPublishRef, FrameKind, FrameRef, Method, MethodError, ReplyCode, parse_frame,
@@ -524,11 +524,9 @@ impl Connection {
                 let id = method::ConnectionClose::ID;
                 self.close_for_client().map_err(Failed::of(id))
             }
-            // Passwords are checked only at login, so any secret is accepted, as for RabbitMQ's
-            // internal users.
-            Method::ConnectionUpdateSecret(_) => {
-                self.core.send(0, ConnectionUpdateSecretOk {});
-                Ok(())
+            Method::ConnectionUpdateSecret(m) => {
+                let id = method::ConnectionUpdateSecret::ID;
+                self.update_secret(&m.new_secret).map_err(Failed::of(id))
             }
             _ => {
                 let id = method::method_id(class_id, method_id);

@@ -19,7 +19,7 @@ use leveret_protocol::method::{
 use leveret_protocol::{FieldTable, FieldValue, Method, ReplyCode};
 use leveret_topology::{INTERNAL_USER, Name, Topology};
 
-use super::{Connection, Fault, Phase};
+use super::{Connection, Core, Fault, Phase};
 
 /// What the transport knows about the client.
 #[derive(Debug, Clone)]
@@ -193,7 +193,7 @@ impl Connection {
     /// Only a fault that waits for an answer. All other errors are handled here.
     pub(super) fn handshake_method(&mut self, method: Method) -> Result<(), Fault> {
         match (self.phase, method) {
-            (Phase::Start, Method::ConnectionStartOk(m)) => self.start_ok(&m),
+            (Phase::Start, Method::ConnectionStartOk(m)) => return self.start_ok(&m),
             (Phase::Start, Method::ConnectionSecureOk(m)) => self.secure_ok(&m),
             (Phase::Tune, Method::ConnectionTuneOk(m)) => self.tune_ok(&m),
             (Phase::Open, Method::ConnectionOpen(m)) => return self.open(&m),
@@ -202,14 +202,14 @@ impl Connection {
         Ok(())
     }
 
-    fn start_ok(&mut self, m: &ConnectionStartOk) {
+    fn start_ok(&mut self, m: &ConnectionStartOk) -> Result<(), Fault> {
         let text = |name: &str| {
             let value = m.client_properties.get(name)?.as_longstr()?;
             Some(String::from_utf8_lossy(value).into_owned())
         };
         let client_name = text("connection_name");
         let Some(handshake) = &mut self.handshake else {
-            return;
+            return Ok(());
         };
         if let Some(FieldValue::Table(capabilities)) = m.client_properties.get("capabilities") {
             handshake.capabilities = capabilities.clone();
@@ -220,13 +220,13 @@ impl Connection {
         let wanted = m.mechanism.to_string_lossy().into_owned();
         let Some(mechanism) = self.mechanisms().find(|known| known.name() == wanted) else {
             self.abort(&format!("unsupported SASL mechanism '{wanted}'"));
-            return;
+            return Ok(());
         };
         if let Some(handshake) = &mut self.handshake {
             handshake.auth_mechanism = mechanism.name();
         }
         match self.credentials(mechanism, &m.response) {
-            Ok(credentials) => self.login(mechanism, credentials),
+            Ok(credentials) => return self.login(mechanism, credentials),
             Err(Malformed::Silent) => self.abort("malformed SASL response"),
             Err(Malformed::Refuse) => self.refuse_login(
                 mechanism,
@@ -237,6 +237,7 @@ impl Connection {
                 },
             ),
         }
+        Ok(())
     }
 
     /// No supported mechanism has a second step.
@@ -283,29 +284,48 @@ impl Connection {
         }
     }
 
-    fn login(&mut self, mechanism: Mechanism, credentials: (String, Option<Vec<u8>>)) {
-        let (user, password) = credentials;
-        let node = Arc::clone(&self.core.node);
-        let topology = node.topology();
-        let internal = user == INTERNAL_USER;
-        let trusted = internal && self.is_trusted();
-        let known = match &password {
-            _ if trusted => Ok(()),
-            Some(password) => self.authenticate(&topology, &user, password),
-            None => match topology.user(&user) {
-                Some(_) if !internal => Ok(()),
-                _ => Err(format!("user '{user}' - invalid credentials")),
-            },
+    fn login(
+        &mut self,
+        mechanism: Mechanism,
+        (user, password): (String, Option<Vec<u8>>),
+    ) -> Result<(), Fault> {
+        let password = password.as_deref();
+        let known = if user == INTERNAL_USER && self.is_trusted() {
+            // A shovel forwards messages that other users published.
+            Ok((user.clone(), true))
+        } else if self.core.external.is_some() {
+            self.core.log_in_externally(&user, password)?
+        } else {
+            self.log_in_stored_user(&user, password)
         };
-        if let Err(why) = known {
-            return self.refuse_login(mechanism, &user, &why);
+        match known {
+            Ok((user, impersonator)) => self.accept_login(mechanism, user, impersonator),
+            Err(why) => self.refuse_login(mechanism, leveret_auth::printable_name(&user), &why),
         }
-        let impersonator = topology
-            .user(&user)
-            .is_some_and(|u| u.has_tag("impersonator"));
-        // A shovel forwards messages that other users published.
-        let impersonator = impersonator || trusted;
-        drop(topology);
+        Ok(())
+    }
+
+    /// Returns the user's name, and whether it is an impersonator.
+    fn log_in_stored_user(
+        &self,
+        user: &str,
+        password: Option<&[u8]>,
+    ) -> Result<(String, bool), String> {
+        let topology = self.core.node.topology();
+        if let Some(password) = password {
+            self.authenticate(&topology, user, password)?;
+        }
+        match topology.user(user) {
+            Some(found) if user != INTERNAL_USER => {
+                Ok((user.to_owned(), found.has_tag("impersonator")))
+            }
+            _ => Err(format!("user '{user}' - invalid credentials")),
+        }
+    }
+
+    /// Sends connection.tune to an authenticated user, unless it is confined to loopback.
+    fn accept_login(&mut self, mechanism: Mechanism, user: String, impersonator: bool) {
+        let node = Arc::clone(&self.core.node);
         let loopback_only = node.config().access.loopback_users.contains(&user);
         let Some(handshake) = &mut self.handshake else {
             return;
@@ -408,6 +428,11 @@ impl Connection {
             true => self.core.in_use_elsewhere(&user, &vhost)?,
             false => InUse::default(),
         };
+        let mut decided = None;
+        if self.core.external.is_some() {
+            let check = |core: &Core| core.node.topology().check_vhost_access(&user, &vhost);
+            decided = Some(self.core.try_authorized(check)?);
+        }
         let Some(handshake) = self.handshake.take() else {
             return Ok(());
         };
@@ -443,7 +468,8 @@ impl Connection {
         // Use one read guard for both checks. A second guard could deadlock behind a writer that
         // waits for the first.
         let topology = node.topology();
-        let admitted = topology.check_vhost_access(&user, &vhost).and_then(|()| {
+        let decided = decided.unwrap_or_else(|| topology.check_vhost_access(&user, &vhost));
+        let admitted = decided.and_then(|()| {
             leveret_node::backup::check_not_held(&topology, &vhost)?;
             node.connections().insert(Arc::clone(&info), |here| {
                 let open = here + elsewhere;
@@ -477,6 +503,7 @@ impl Connection {
         self.core.counts.connections_opened += 1;
         self.core.send(0, ConnectionOpenOk::default());
         self.phase = Phase::Running;
+        self.core.close_at_expiry();
         if self.core.node.tracing().epoch() > 0 {
             self.core.refresh_tap();
         }

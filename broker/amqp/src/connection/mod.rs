@@ -8,6 +8,7 @@
 mod ask;
 mod core;
 mod dispatch;
+mod external;
 mod fault;
 mod handshake;
 mod memory;
@@ -128,9 +129,11 @@ impl Connection {
         let outbox = Arc::new(Outbox::within_budget(budget));
         let session = handshake::anonymous();
         let frame_max = node.config().limits.initial_frame_max.max(4096);
+        let mut core = Core::new(node, outbox, id, session, frame_max);
+        core.use_backends(&peer);
         Connection {
             phase: Phase::Header,
-            core: Core::new(node, outbox, id, session, frame_max),
+            core,
             channels: Vec::new(),
             open_channels: 0,
             channel_max: 0,
@@ -475,6 +478,7 @@ impl Connection {
             return;
         }
         self.checked_s = now_s;
+        self.core.expire_decisions();
         let node = Arc::clone(&self.core.node);
         // The queue's setting overrides the configuration, even if it is longer (RabbitMQ 3.12).
         let timeout_of = |queue| {

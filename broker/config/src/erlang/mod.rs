@@ -4,6 +4,7 @@
 //! A parameter that has a key in `rabbitmq.conf` becomes that setting. Any other parameter stops
 //! the start if it concerns access, and is logged as ignored otherwise.
 
+mod backends;
 mod term;
 mod translate;
 
@@ -13,7 +14,7 @@ use crate::keys::{Effect, find};
 use crate::reader::Key;
 use crate::restrictions::Draft;
 use crate::values::ENCRYPTED;
-use term::Term;
+pub use term::Term;
 pub(crate) use term::looks_like_terms;
 use translate::{Translation, elements, pair};
 
@@ -21,6 +22,10 @@ use translate::{Translation, elements, pair};
 const APPLICATIONS: &[(&str, Option<&str>)] = &[
     ("amqp_client", Some("amqp_client")),
     ("rabbit", None),
+    ("rabbitmq_auth_backend_cache", Some("auth_cache")),
+    ("rabbitmq_auth_backend_http", Some("auth_http")),
+    ("rabbitmq_auth_backend_ldap", Some("auth_ldap")),
+    ("rabbitmq_auth_backend_oauth2", Some("auth_oauth2")),
     ("rabbitmq_management", Some("management")),
     ("rabbitmq_prometheus", Some("prometheus")),
     ("rabbitmq_trust_store", Some("trust_store")),
@@ -233,7 +238,10 @@ impl Settings {
             let message = format!(
                 "`{parameter}` controls access and cannot be followed: {failure}. Change or remove it"
             );
-            self.problem(origin, message);
+            match crate::backends::is_backend_key(key) {
+                true => self.backend_problems.push((origin.to_owned(), message)),
+                false => self.problem(origin, message),
+            }
         } else {
             let warning = format!("{origin}: `{parameter}` has no effect: {failure}");
             self.warnings.push(warning);

@@ -12,17 +12,28 @@ const TERMS_MAX: usize = 20_000;
 
 /// An Erlang term.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Term {
+pub enum Term {
+    /// An atom, without its quotes.
     Atom(String),
     /// An integer or a float in decimal notation.
     Number(String),
     /// A string or a binary.
     Text(String),
+    /// A tuple.
     Tuple(Vec<Term>),
     /// A list, or a map as a list of pairs.
     List(Vec<Term>),
     /// A term that no setting can take: a function, or a binary that is not UTF-8.
     Opaque,
+}
+
+impl std::str::FromStr for Term {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Term, &'static str> {
+        let term = parse(text).map_err(|error| error.reason)?;
+        term.ok_or("expected a term")
+    }
 }
 
 /// The reason why a text is not a term.

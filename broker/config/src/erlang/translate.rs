@@ -67,21 +67,22 @@ impl Translation {
         translation
     }
 
-    fn add(&mut self, path: &Key, term: &Term) {
+    pub(super) fn add(&mut self, path: &Key, term: &Term) {
         let name = path.to_string();
-        let renamed = RENAMED.iter().find(|(from, _)| *from == name);
+        let mut renamings = RENAMED.iter().chain(super::backends::RENAMED);
+        let renamed = renamings.find(|(from, _)| *from == name);
         let path = &renamed.map_or_else(|| path.clone(), |(_, to)| Key::dotted(to));
         let translated = match (name.as_str(), term) {
             _ if matches!(pair(term), Some(("encrypted", _))) => {
                 self.encrypted.push(path.clone());
                 Some(())
             }
+            _ if self.add_backend_parameter(path, term) => Some(()),
             ("tcp_listeners", _) => self.listeners("listeners.tcp", term),
             ("ssl_listeners", _) => self.listeners("listeners.ssl", term),
             ("loopback_users", _) => self.names(path, term, "guest"),
             ("default_user_tags", _) => self.names(path, term, "administrator"),
             ("default_permissions", _) => self.permissions(path, term),
-            ("auth_backends", _) => self.backends(path, term),
             ("cluster_nodes", _) => self.nodes(term),
             ("vm_memory_high_watermark", _) => self.limit(path, term, "relative"),
             ("disk_free_limit", _) => self.limit(path, term, "absolute"),
@@ -195,21 +196,6 @@ impl Translation {
         named.try_for_each(|(name, item)| self.set(path.child(name), &scalar(item)?))
     }
 
-    /// Adds every backend that the term names, for authentication or for authorization.
-    fn backends(&mut self, path: &Key, term: &Term) -> Option<()> {
-        let items = elements(term).filter(|items| !items.is_empty())?;
-        let modules = items.iter().flat_map(|item| match item {
-            Term::Tuple(both) if both.len() == 2 => both.as_slice(),
-            one => std::slice::from_ref(one),
-        });
-        let modules = modules.flat_map(|module| {
-            let several = elements(module).filter(|several| !several.is_empty());
-            several.unwrap_or(std::slice::from_ref(module))
-        });
-        self.numbered(path, modules.map(scalar));
-        Some(())
-    }
-
     /// Adds `{Nodes, disc}`, or a plain list of nodes.
     fn nodes(&mut self, term: &Term) -> Option<()> {
         let nodes = match term {
@@ -317,7 +303,7 @@ pub(super) fn elements(term: &Term) -> Option<&[Term]> {
 }
 
 /// A term as `rabbitmq.conf` would write it. Tuples of four or eight numbers are IP addresses.
-fn scalar(term: &Term) -> Option<String> {
+pub(super) fn scalar(term: &Term) -> Option<String> {
     match term {
         Term::Atom(text) | Term::Number(text) | Term::Text(text) => Some(text.clone()),
         Term::Tuple(parts) => {

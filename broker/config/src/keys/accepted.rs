@@ -252,19 +252,8 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
             "management.cors.max_age"
         ]
     }
-    "Applies only to OAuth 2 logins, which Leveret refuses to enable." => {
-        "management." [
-            "oauth_authorization_endpoint_params.$name" "oauth_client_id" "oauth_client_secret"
-            "oauth_disable_basic_auth" "oauth_initiated_logon_type" "oauth_metadata_url"
-            "oauth_provider_url" "oauth_response_type" "oauth_scopes"
-            "oauth_token_endpoint_params.$name" "uaa_client_id" "uaa_location"
-        ]
-        "management.oauth_resource_servers.$name." [
-            "disabled" "id" "label" "oauth_authorization_endpoint_params.$name" "oauth_client_id"
-            "oauth_client_secret" "oauth_initiated_logon_type" "oauth_metadata_url"
-            "oauth_provider_url" "oauth_response_type" "oauth_scopes"
-            "oauth_token_endpoint_params.$name"
-        ]
+    "Replaced by the `management.oauth_*` keys." => {
+        "management." ["uaa_client_id" "uaa_location"]
     }
     "The web page sets no cookie and keeps no credentials on the server." => {
         "" ["management.credential_encryption_secret"]
@@ -294,62 +283,25 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
             "shutdown_timeout"
         ]
     }
-    "Applies only to an authentication backend, which Leveret refuses to enable." => {
-        "auth_cache." [
-            "cache_module" "cache_refusals" "cache_ttl" "cached_backend" "cached_backend.authn"
-            "cached_backend.authz"
-        ]
-        "auth_http." [
-            "authorization_failure_disclosure" "connection_timeout" "http_method" "request_timeout"
-            "resource_path" "ssl_options" "topic_path" "user_path" "vhost_path"
-        ]
+    "The backends have one cache implementation, and do not log their traffic." => {
+        "" ["auth_cache.cache_module" "auth_ldap.log" "auth_ldap.servers"]
+    }
+    "A backend's TLS client uses rustls' versions, suites and name checks, and unencrypted files." => {
+        "" ["auth_http.ssl_options" "auth_ldap.ssl_options"]
         "auth_http.ssl_options." [
-            "cacertfile" "cacerts.$name" "cert" "certfile" "ciphers.$cipher" "client_renegotiation"
-            "crl_check" "depth" "dh" "dhfile" "fail_if_no_peer_cert" "honor_cipher_order"
-            "honor_ecc_order" "hostname_verification" "key.$type" "keyfile" "log_alert" "password"
-            "psk_identity" "reuse_sessions" "secure_renegotiate" "sni" "verify" "versions.$version"
+            "cert" "ciphers.$cipher" "client_renegotiation" "depth" "dh" "dhfile"
+            "fail_if_no_peer_cert" "honor_cipher_order" "honor_ecc_order" "hostname_verification"
+            "key.$type" "log_alert" "password" "psk_identity" "reuse_sessions"
+            "secure_renegotiate" "versions.$version"
         ]
-        "auth_ldap." [
-            "connection_pool_size" "dn_lookup_attribute" "dn_lookup_base" "dn_lookup_bind"
-            "dn_lookup_bind.password" "dn_lookup_bind.user_dn" "group_lookup_base" "idle_timeout"
-            "log" "other_bind" "other_bind.password" "other_bind.user_dn" "port" "servers"
-            "servers.$server" "ssl_options" "timeout" "use_ssl" "use_starttls" "user_bind_pattern"
-            "user_dn_pattern"
-        ]
-        "auth_ldap.queries." ["resource_access" "tags" "topic_access" "vhost_access"]
         "auth_ldap.ssl_options." [
-            "cacertfile" "cacerts.$name" "cert" "certfile" "ciphers.$cipher" "client_renegotiation"
-            "crl_check" "depth" "dh" "dhfile" "fail_if_no_peer_cert" "honor_cipher_order"
-            "honor_ecc_order" "hostname_verification" "key.$type" "keyfile" "log_alert" "password"
-            "psk_identity" "reuse_sessions" "secure_renegotiate" "sni" "verify" "versions.$version"
+            "cert" "ciphers.$cipher" "client_renegotiation" "depth" "dh" "dhfile"
+            "fail_if_no_peer_cert" "honor_cipher_order" "honor_ecc_order" "hostname_verification"
+            "key.$type" "log_alert" "password" "psk_identity" "reuse_sessions"
+            "secure_renegotiate" "versions.$version"
         ]
-        "auth_oauth2." [
-            "additional_scopes_key" "algorithms.$algorithm" "authorization_endpoint" "default_key"
-            "default_oauth_provider" "discovery_endpoint_params.$param" "discovery_endpoint_path"
-            "end_session_endpoint" "issuer" "jwks_uri" "jwks_url"
-            "preferred_username_claims.$preferred_username_claims" "require_exp"
-            "resource_server_id" "resource_server_type" "scope_aliases.$alias"
-            "scope_aliases.$index.alias" "scope_aliases.$index.scope" "scope_pattern_syntax"
-            "scope_prefix" "signing_keys.$name" "token_endpoint" "verify_aud"
-        ]
-        "auth_oauth2.https." [
-            "cacertfile" "crl_check" "depth" "fail_if_no_peer_cert" "hostname_verification"
-            "peer_verification" "verify"
-        ]
-        "auth_oauth2.oauth_providers.$name." [
-            "algorithms.$algorithm" "authorization_endpoint" "default_key"
-            "discovery_endpoint_params.$param" "discovery_endpoint_path" "end_session_endpoint"
-            "issuer" "jwks_uri" "signing_keys.$id" "token_endpoint"
-        ]
-        "auth_oauth2.oauth_providers.$name.https." [
-            "cacertfile" "crl_check" "depth" "hostname_verification" "verify"
-        ]
-        "auth_oauth2.resource_servers.$name." [
-            "additional_scopes_key" "id" "oauth_provider_id"
-            "preferred_username_claims.$preferred_username_claims" "require_exp"
-            "resource_server_type" "scope_aliases.$alias" "scope_aliases.$index.alias"
-            "scope_aliases.$index.scope" "scope_pattern_syntax" "scope_prefix" "verify_aud"
-        ]
+        "auth_oauth2.https." ["depth" "fail_if_no_peer_cert" "hostname_verification"]
+        "auth_oauth2.oauth_providers.$name.https." ["depth" "hostname_verification"]
     }
     "Applies only to the trust store, which Leveret refuses to enable." => {
         "trust_store." ["https_request_timeout" "refresh_interval" "ssl_options"]

@@ -4,10 +4,6 @@ use super::KeySpec;
 use crate::config::Mechanism;
 use crate::kind::Kind;
 
-/// The names of the node's own user database.
-pub(super) const INTERNAL: &[&str] = &["internal", "rabbit_auth_backend_internal"];
-pub(super) const BACKENDS: &str = "Leveret authenticates and authorizes only its own users; it has no LDAP, OAuth 2 or HTTP backend.";
-
 const SHA256: &str = "rabbit_password_hashing_sha256";
 const SHA512: &str = "rabbit_password_hashing_sha512";
 const MD5: &str = "rabbit_password_hashing_md5";
@@ -41,9 +37,6 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::Text(|_, _| ()),
         "Leveret has no anonymous login.",
     ),
-    KeySpec::absent("auth_backends.$num", INTERNAL, BACKENDS),
-    KeySpec::absent("auth_backends.$num.authn", INTERNAL, BACKENDS),
-    KeySpec::absent("auth_backends.$num.authz", INTERNAL, BACKENDS),
     KeySpec::list(
         "loopback_users.$user",
         "guest",

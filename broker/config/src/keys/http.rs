@@ -1,14 +1,12 @@
 //! Restrictions of the HTTP API and of the metrics endpoint.
 
 use super::KeySpec;
-use super::access::{BACKENDS, INTERNAL};
 use super::net::{CIPHERS, DEPTH, DEPTH_MAX, REVOCATION};
 use crate::config::{ListenHost, TlsVersion};
 use crate::kind::Kind;
 use crate::restrictions::{Draft, lower};
 
 const CONNECTIONS: &str = "Open connections, with and without TLS together. The lower of the two keys applies, and at most 256.";
-const OAUTH: &str = "Leveret has no OAuth 2 login.";
 const OLD_NAME: &str = "The old name of the `management.ssl` key.";
 
 /// The key `$key.$version`, which limits the TLS versions of `$service`.
@@ -58,13 +56,13 @@ pub(super) const KEYS: &[KeySpec] = &[
     flag(
         "management.disable_basic_auth",
         |c, on| c.restrictions.api.basic_auth_disabled = on,
-        "Refuses every login to the HTTP API and the web page, because Leveret has no other way to log in.",
+        "Refuses every login with a password to the HTTP API and the web page. OAuth 2 tokens still work.",
     ),
-    KeySpec::absent("management.oauth_enabled", &["false"], OAUTH),
-    KeySpec::absent("management.enable_uaa", &["false"], OAUTH),
-    KeySpec::absent("http_dispatch.auth_backends.$num", INTERNAL, BACKENDS),
-    KeySpec::absent("http_dispatch.auth_backends.$num.authn", INTERNAL, BACKENDS),
-    KeySpec::absent("http_dispatch.auth_backends.$num.authz", INTERNAL, BACKENDS),
+    KeySpec::absent(
+        "management.enable_uaa",
+        &["false"],
+        "Use `management.oauth_enabled`.",
+    ),
     flag(
         "management.restrictions.operator_policy_changes.disabled",
         |c, on| c.restrictions.api.operator_policies_locked = on,

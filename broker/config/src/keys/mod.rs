@@ -5,6 +5,7 @@
 
 mod accepted;
 mod access;
+mod backends;
 mod cluster;
 mod http;
 mod limits;
@@ -139,7 +140,7 @@ enum Match {
 /// settings take effect in the order of the table, whatever their order in the file.
 pub fn sections() -> [(&'static str, &'static [KeySpec]); 8] {
     static ACCESS: LazyLock<Vec<KeySpec>> =
-        LazyLock::new(|| [access::KEYS, restrictions::KEYS].concat());
+        LazyLock::new(|| [access::KEYS, restrictions::KEYS, &backends::TABLES.concat()].concat());
     static SERVICES: LazyLock<Vec<KeySpec>> =
         LazyLock::new(|| [cluster::KEYS, http::KEYS].concat());
     [

@@ -91,7 +91,12 @@ fn every_sample_is_taken_and_a_used_key_changes_the_configuration() {
             .any(|value| after(spec, value) != before());
         let expected = spec.effect == Effect::Used
             && !matches!(spec.kind, Kind::Absent(_))
-            && !PASSIVE.contains(&spec.name);
+            && !PASSIVE.contains(&spec.name)
+            && !backends::TABLES
+                .iter()
+                .copied()
+                .flatten()
+                .any(|key| key.name == spec.name);
         assert!(changes || !expected, "{} changes nothing", spec.name);
     }
 }

@@ -216,7 +216,7 @@ fn advanced_file_adds_tls_options_and_replaces_lists() {
 #[test]
 fn access_terms_that_cannot_be_followed_stop_the_start_by_name() {
     for (name, value) in [
-        ("auth_backends", "[rabbit_auth_backend_ldap]"),
+        ("auth_backends", "[rabbit_auth_backend_amqp]"),
         (
             "auth_backends",
             "[{rabbit_auth_backend_internal, [rabbit_auth_backend_ip_range]}]",

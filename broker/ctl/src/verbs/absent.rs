@@ -2,11 +2,15 @@
 
 use crate::tools::Tool;
 
+const SIGNING_KEYS: &str = "set auth_oauth2.signing_keys or auth_oauth2.jwks_uri instead";
+
 /// RabbitMQ's tool, the command, and the explanation to print.
 const ABSENT: &[(Tool, &str, &str)] = &[
     (Tool::Ctl, "eval", NO_ERLANG),
     (Tool::Ctl, "eval_file", NO_ERLANG),
     (Tool::Ctl, "exec", NO_ERLANG),
+    (Tool::Ctl, "add_signing_key", SIGNING_KEYS),
+    (Tool::Ctl, "add_uaa_key", SIGNING_KEYS),
     (Tool::Ctl, "hipe_compile", NO_ERLANG),
     (Tool::Ctl, "encode", NO_ENCRYPTION),
     (Tool::Ctl, "decode", NO_ENCRYPTION),

@@ -24,7 +24,8 @@ const GROUPS: &[(&str, &str)] = &[
         "Users",
         "list_users add_user delete_user change_password clear_password authenticate_user \
          hash_password set_user_tags list_user_limits set_user_limits clear_user_limits \
-         list_node_auth_attempt_stats reset_node_auth_attempt_metrics",
+         list_node_auth_attempt_stats reset_node_auth_attempt_metrics list_auth_backends \
+         clear_auth_backend_cache",
     ),
     (
         "Permissions",

@@ -159,6 +159,18 @@ pub const VERBS: &[Verb] = &[
         "Checks a user's password",
     ),
     verb(
+        "list_auth_backends",
+        "",
+        (0, 0),
+        "Lists the node's external authentication backends, with their requests and latest failure",
+    ),
+    verb(
+        "clear_auth_backend_cache",
+        "",
+        (0, 0),
+        "Empties the cache of logins and permissions on all nodes that answer",
+    ),
+    verb(
         "change_password",
         "<username> <password>",
         (1, 2),

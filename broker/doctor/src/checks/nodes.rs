@@ -56,6 +56,12 @@ pub(super) fn check(facts: &Facts, findings: &mut Vec<Finding>) {
             findings.extend(slow_disk(facts, node, probe));
             findings.extend(certificates(facts, node, probe));
             findings.extend(guest(facts, node, probe));
+            findings.extend(
+                probe
+                    .failing_backends
+                    .iter()
+                    .map(|it| failing_backend(node, it)),
+            );
         }
     }
 }
@@ -305,6 +311,16 @@ fn certificates(facts: &Facts, node: &Node, probe: &Probe) -> Vec<Finding> {
         Some(finding.weighing(u64::MAX - expires_ms.unwrap_or(0)))
     };
     probe.certificates.iter().filter_map(one).collect()
+}
+
+fn failing_backend(node: &Node, (backend, reason): &(String, String)) -> Finding {
+    let predicate = format!("cannot use its authentication backend {}", quoted(backend));
+    about(node, Kind::AuthBackendFailing, Serious, &predicate)
+        .because(format!("Latest failure: {}.", quoted(reason)))
+        .fix(
+            "Check the server and the backend's settings. The next answer clears this finding.",
+            on(node, "list_auth_backends"),
+        )
 }
 
 fn guest(facts: &Facts, node: &Node, probe: &Probe) -> Option<Finding> {

@@ -27,14 +27,20 @@ export function users() {
     },
   });
   async function refresh() {
-    const [all, permissions] = await Promise.all([get("users"), get("permissions")]);
+    const [all, permissions, backends] = await Promise.all([get("users"), get("permissions"), get("auth/backends")]);
     const hosts = (name) => permissions.filter((p) => p.user === name).map((p) => p.vhost);
     fill(list, plainTable("Users", [
       { name: "Name", cell: (u) => h("a", { href: view("users", u.name), "data-key": u.name }, u.name) },
       { name: "Tags", cell: (u) => u.tags.map((tag) => h("span.badge", {}, tag)) },
       { name: "Virtual hosts", cell: (u) => hosts(u.name).join(", ") || h("span.warn", {}, "none") },
       { name: "Password", cell: (u) => u.password_hash ? "set" : "none" },
-    ], all));
+    ], all), backends.length > 0 && plainTable("Authentication backends of this node", [
+      { name: "Backend", cell: (b) => b.name },
+      { name: "Allowed", number: true, cell: (b) => count(b.allowed) },
+      { name: "Refused", number: true, cell: (b) => count(b.refused) },
+      { name: "Failed", number: true, cell: (b) => count(b.failed) },
+      { name: "State", cell: (b) => b.failure ? h("span.bad", {}, b.failure) : "ok" },
+    ], backends));
   }
   return { element: h("div", {}, list, add), refresh };
 }

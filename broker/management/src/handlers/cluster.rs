@@ -462,7 +462,9 @@ pub fn version(_: &Call) -> Result {
 
 pub fn whoami(call: &Call) -> Result {
     let caller = &call.caller;
-    let mut user = json!({"name": caller.name, "tags": caller.tags, "is_internal_user": true});
+    let is_internal = caller.identity.as_ref().is_none_or(|it| it.is_internal());
+    let mut user =
+        json!({"name": caller.name, "tags": caller.tags, "is_internal_user": is_internal});
     let minutes = call.broker().restrictions().api.session_minutes;
     if let (Some(fields), Some(minutes)) = (user.as_object_mut(), minutes) {
         fields.insert("login_session_timeout".to_owned(), json!(minutes));
@@ -480,8 +482,8 @@ pub fn rebalance(call: &Call) -> Result {
     Ok(Reply::Done)
 }
 
-pub fn auth(_: &Call) -> Result {
-    Ok(Reply::Json(json!({"oauth_enabled": false})))
+pub fn auth(call: &Call) -> Result {
+    Ok(Reply::Json(crate::external::settings(call.broker())))
 }
 
 /// The node in the path, down or not.

@@ -3,6 +3,7 @@
 //! A node tells of itself; Prometheus scrapes every node. `rabbitmq_identity_info` is what RabbitMQ's dashboards join everything
 //! with. The metrics of the Erlang runtime are absent but for those that the Overview dashboard asks for.
 
+mod backends;
 mod damage;
 mod dedup;
 mod groups;
@@ -114,6 +115,7 @@ fn of_node(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Named]) {
     damage::write(text, api.broker());
     dedup::write(text, api.broker());
     slices::write(text, api.broker());
+    backends::write(text, api.broker());
 }
 
 fn memory(text: &mut Text, api: &Api) {

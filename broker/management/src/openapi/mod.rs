@@ -444,7 +444,7 @@ fn operation(path: &str, op: &Op) -> Value {
     let mut out = json!({
         "summary": op.about, "description": access(op.access), "parameters": parameters,
         "operationId": format!("{}{}", op.method.to_lowercase(), path.replace(['/', '{', '}'], "_")),
-        "responses": responses, "security": [{"basic": []}],
+        "responses": responses, "security": [{"basic": []}, {"bearer": []}],
     });
     if crate::handlers::health::probe(path).is_some() {
         out["description"] = json!("Needs no login.");
@@ -501,7 +501,7 @@ pub fn description() -> Value {
         },
         "paths": paths,
         "components": {
-            "securitySchemes": {"basic": {"type": "http", "scheme": "basic"}},
+            "securitySchemes": {"basic": {"type": "http", "scheme": "basic"}, "bearer": {"type": "http", "scheme": "bearer"}},
             "schemas": schemas,
         },
     })

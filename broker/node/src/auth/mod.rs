@@ -1,6 +1,11 @@
 //! The identity on whose behalf a connection acts.
 
-use leveret_topology::Name;
+use leveret_auth::Host;
+use leveret_stats::Logins;
+use leveret_topology::{Name, Topology};
+use parking_lot::RwLockReadGuard;
+
+use crate::Node;
 
 /// The authenticated client of a connection, and the capabilities that it announced.
 #[derive(Debug, Clone)]
@@ -19,4 +24,18 @@ pub struct Principal {
     pub ignores_alarms: bool,
     /// The value of `{client_id}` in topic permissions.
     pub client_id: Option<String>,
+}
+
+impl Host for Node {
+    fn topology(&self) -> RwLockReadGuard<'_, Topology> {
+        Node::topology(self)
+    }
+
+    fn logins(&self) -> &Logins {
+        Node::logins(self)
+    }
+
+    fn now_ms(&self) -> u64 {
+        Node::now_ms(self)
+    }
 }

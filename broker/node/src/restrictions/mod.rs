@@ -7,6 +7,9 @@ mod counts;
 mod passwords;
 mod vhost_defaults;
 
+use std::sync::Arc;
+
+use leveret_auth::Auth;
 use leveret_config::{Config, Restrictions};
 use leveret_topology::Pattern;
 
@@ -20,6 +23,7 @@ pub(crate) struct Rules {
     configured: Restrictions,
     passwords: PasswordRules,
     vhost_defaults: VhostDefaults,
+    auth: Option<Arc<Auth>>,
 }
 
 impl Rules {
@@ -30,6 +34,7 @@ impl Rules {
         let passwords = PasswordRules::new(&configured)?;
         Ok(Self {
             vhost_defaults: VhostDefaults::new(&configured, &passwords)?,
+            auth: Auth::new(config)?,
             passwords,
             configured,
         })
@@ -54,6 +59,11 @@ impl Node {
     /// The node's configured restrictions.
     pub fn restrictions(&self) -> &Restrictions {
         &self.rules.configured
+    }
+
+    /// The node's authentication backends; `None` if only stored users may log in.
+    pub fn auth(&self) -> Option<&Arc<Auth>> {
+        self.rules.auth.as_ref()
     }
 }
 

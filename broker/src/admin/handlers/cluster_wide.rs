@@ -24,6 +24,7 @@ pub fn is_cluster_wide(verb: &str) -> bool {
             | "close_connection"
             | "close_all_connections"
             | "close_all_user_connections"
+            | "clear_auth_backend_cache"
             | "quorum_status"
     )
 }

@@ -60,7 +60,7 @@ pub(super) fn is_secret(name: &str) -> bool {
 pub fn environment(node: &Node) -> Result {
     let mut all: Vec<(String, String)> = node.config().effective();
     for (name, value) in &mut all {
-        if is_secret(name) {
+        if is_secret(name) || leveret_config::has_url_credentials(value) {
             "********".clone_into(value);
         }
     }

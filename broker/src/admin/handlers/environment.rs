@@ -20,7 +20,9 @@ fn lines(all: &[String]) -> String {
 fn mask_secret(word: &str) -> String {
     let setting = word.strip_prefix("--set=").unwrap_or(word);
     match setting.split_once('=') {
-        Some((key, _)) if is_secret(key) => format!("{key}=********"),
+        Some((key, value)) if is_secret(key) || leveret_config::has_url_credentials(value) => {
+            format!("{key}=********")
+        }
         _ => word.to_owned(),
     }
 }

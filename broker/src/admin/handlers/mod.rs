@@ -4,6 +4,7 @@
 //! Error texts and exit codes are those of rabbitmqctl 3.10.8, oddities included, because tools
 //! match on them.
 
+mod backends;
 mod check_mirrors;
 mod checks;
 mod cluster;
@@ -206,6 +207,8 @@ pub fn handle_local(node: &Node, request: &Request) -> Result {
         "delete_user" => users::delete(node, request),
         "change_password" => users::change_password(node, request),
         "clear_password" => users::clear_password(node, request),
+        "clear_auth_backend_cache" => backends::clear_cache(node),
+        "list_auth_backends" => backends::list(node),
         "authenticate_user" => users::authenticate(node, request),
         "set_user_tags" => users::set_tags(node, request),
         "list_users" => users::list(node),

@@ -96,8 +96,16 @@ pub fn clear_password(node: &Node, request: &Request) -> Result {
 
 pub fn authenticate(node: &Node, request: &Request) -> Result {
     let (name, password) = (arg(request, 0)?, arg(request, 1)?);
-    match node.topology().authenticate(name, password.as_bytes()) {
-        Ok(_) => Ok(Output::Message("Success".to_owned()).into()),
+    let api = node.extension::<leveret_management::ApiSlot>().get();
+    let checked = match node.auth().zip(api) {
+        Some((auth, api)) => api.check_login(auth, name, password),
+        None => node
+            .topology()
+            .authenticate(name, password.as_bytes())
+            .map(drop),
+    };
+    match checked {
+        Ok(()) => Ok(Output::Message("Success".to_owned()).into()),
         Err(why) => {
             let text = format!("Error: failed to authenticate user \"{name}\"\n{why}");
             Err(Failure::new(exit::DATA_ERROR, text))

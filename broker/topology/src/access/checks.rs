@@ -3,6 +3,7 @@
 
 use leveret_protocol::ReplyCode;
 
+use super::external::{self, AccessRequest};
 use super::{HashingAlgorithm, PasswordHash, User};
 use crate::model::{ExchangeInfo, ExchangeType, OwnerId, Resource};
 use crate::refusal::Refusal;
@@ -86,6 +87,9 @@ impl Topology {
             .vhosts
             .get(vhost)
             .ok_or_else(|| Refusal::no_vhost(vhost))?;
+        if let Some(decided) = external::check(user, AccessRequest::Vhost(vhost)) {
+            return decided;
+        }
         let known = self.users.contains_key(user) && entry.permissions.contains_key(user);
         match known || user == INTERNAL_USER {
             true => Ok(()),
@@ -117,6 +121,10 @@ impl Topology {
             },
             false => resource,
         };
+        let request = AccessRequest::Resource(resource, permission);
+        if let Some(decided) = external::check(actor.user, request) {
+            return decided;
+        }
         let permissions = self
             .vhosts
             .get(resource.vhost)
@@ -149,6 +157,10 @@ impl Topology {
     ) -> Result<(), Refusal> {
         if exchange.kind != ExchangeType::Topic {
             return Ok(());
+        }
+        let request = AccessRequest::Topic(exchange.resource(), permission, key);
+        if let Some(decided) = external::check(actor.user, request) {
+            return decided;
         }
         let Some(vhost) = self.vhosts.get(&exchange.vhost) else {
             return Ok(());

@@ -1,0 +1,256 @@
+//! Logins and permission checks that go through external authentication backends.
+//!
+//! A method that needs a backend waits as it does for another node (see [`super::ask`]): the
+//! connection reads no further, and the handler runs again when the answer has arrived.
+
+use std::sync::Arc;
+
+use leveret_auth::{Auth, Denial, Identity, Login, Protocol, Task};
+use leveret_node::outbox::Event;
+use leveret_node::pending_reply::{Answer, PendingReply, Question};
+use leveret_protocol::ReplyCode;
+use leveret_protocol::method::ConnectionUpdateSecretOk;
+use leveret_topology::{Actor, Permission, Refusal, Resource};
+use parking_lot::Mutex;
+
+use super::{Connection, Core, Fault, Peer};
+
+/// How long a connection reuses a backend's decisions.
+const DECISIONS_TTL_MS: u64 = 60_000;
+/// The frame size during the handshake if a token may be sent and none is configured.
+const TOKEN_FRAME_BYTES: u32 = 128 << 10;
+
+/// The state of a connection on a node with external backends.
+#[derive(Debug)]
+pub(crate) struct External {
+    auth: Arc<Auth>,
+    protocol: Protocol,
+    peer: Peer,
+    identity: Option<Arc<Identity>>,
+    /// The request that the current method waits for. Dropping it cancels the request.
+    request: Option<Task<()>>,
+    /// The outcome of a login or of a token's replacement, until the handler takes it.
+    outcome: Arc<Mutex<Option<Result<Identity, Denial>>>>,
+    /// Closes the connection when its token expires.
+    expiry: Option<Task<()>>,
+    decided_since_ms: u64,
+}
+
+impl External {
+    pub(super) fn new(auth: &Arc<Auth>, peer: &Peer) -> Box<External> {
+        Box::new(External {
+            auth: Arc::clone(auth),
+            protocol: if peer.for_http {
+                Protocol::Http
+            } else {
+                Protocol::Amqp
+            },
+            peer: peer.clone(),
+            identity: None,
+            request: None,
+            outcome: Arc::default(),
+            expiry: None,
+            decided_since_ms: 0,
+        })
+    }
+}
+
+impl Core {
+    /// Prepares a new connection for the node's external backends, if it has any.
+    pub(super) fn use_backends(&mut self, peer: &Peer) {
+        let Some(auth) = self.node.auth() else { return };
+        let mut given = self.node.config().given.iter();
+        // The HTTP API has already accepted the secret of an in-process connection.
+        if peer.within || auth.accepts_tokens() && !given.any(|(key, _)| key == "initial_frame_max")
+        {
+            self.frame_max = self.frame_max.max(TOKEN_FRAME_BYTES);
+        }
+        self.external = Some(External::new(auth, peer));
+    }
+
+    fn identity(&self) -> Option<Arc<Identity>> {
+        self.external.as_ref()?.identity.clone()
+    }
+
+    /// Runs `request` on the backends' thread, and suspends the handler until it is done.
+    fn wait_for(&mut self, request: impl Future<Output = ()> + Send + 'static) -> Fault {
+        // After a wait of this kind the handler reads the metadata again.
+        let reply = PendingReply::new(Question::Metadata, Arc::clone(&self.outbox));
+        self.asked.push(Arc::clone(&reply));
+        if let Some(external) = &mut self.external {
+            external.request = Some(external.auth.spawn(async move {
+                request.await;
+                reply.answer(Answer::Ended);
+            }));
+        }
+        Fault::wait()
+    }
+
+    /// Logs in through the chain, or replaces the token of the current identity.
+    fn obtain_identity(
+        &mut self,
+        user: &str,
+        secret: Option<&[u8]>,
+    ) -> Result<Result<Arc<Identity>, Denial>, Fault> {
+        let Some(external) = &mut self.external else {
+            return Ok(Err(Denial::Failed(
+                "the node has no external backend".into(),
+            )));
+        };
+        let outcome = external.outcome.lock().take();
+        if let Some(outcome) = outcome {
+            let outcome = outcome.map(Arc::new);
+            external.identity = outcome.clone().ok().or(external.identity.take());
+            external.decided_since_ms = self.now_ms;
+            return Ok(outcome);
+        }
+        let login = Login {
+            host: self.node.clone(),
+            protocol: external.protocol,
+            user: user.to_owned(),
+            secret: secret.map(<[u8]>::to_vec),
+            peer: external.peer.peer.ip(),
+            vhost: None,
+            is_remote: !external.peer.within,
+        };
+        let (auth, slot) = (Arc::clone(&external.auth), Arc::clone(&external.outcome));
+        let current = external.identity.clone();
+        Err(self.wait_for(async move {
+            let outcome = match current {
+                Some(current) => current.renew(login).await,
+                None => auth.log_in(login).await,
+            };
+            *slot.lock() = Some(outcome);
+        }))
+    }
+
+    /// Logs in through the chain. Returns the user's name, and whether it is an impersonator.
+    pub(super) fn log_in_externally(
+        &mut self,
+        user: &str,
+        secret: Option<&[u8]>,
+    ) -> Result<Result<(String, bool), String>, Fault> {
+        Ok(match self.obtain_identity(user, secret)? {
+            Ok(identity) => Ok((identity.name().to_owned(), is_impersonator(&identity))),
+            Err(denial) => Err(denial.to_string()),
+        })
+    }
+
+    /// Runs permission checks against the metadata. `check` must be safe to repeat.
+    ///
+    /// # Errors
+    /// The refusal, or a fault that waits for a backend.
+    #[inline]
+    pub(crate) fn authorized<R>(
+        &mut self,
+        check: impl FnOnce(&Core) -> Result<R, Refusal>,
+    ) -> Result<R, Fault> {
+        Ok(self.try_authorized(check)??)
+    }
+
+    /// Like [`Core::authorized`], but keeps a refusal apart from a wait.
+    pub(super) fn try_authorized<R>(
+        &mut self,
+        check: impl FnOnce(&Core) -> Result<R, Refusal>,
+    ) -> Result<Result<R, Refusal>, Fault> {
+        let Some(identity) = self.identity() else {
+            return Ok(check(self));
+        };
+        let result = identity.scope(|| check(self));
+        if identity.has_unresolved() {
+            // A failure is logged, and the rerun finds it as a refusal.
+            return Err(self.wait_for(async move { drop(identity.resolve().await) }));
+        }
+        match result {
+            Ok(_) => identity.trim(),
+            // The backend may allow the client's next attempt.
+            Err(_) => identity.forget(),
+        }
+        Ok(result)
+    }
+
+    /// Arranges for the connection to close when its token expires.
+    pub(super) fn close_at_expiry(&mut self) {
+        let Some(external) = &mut self.external else {
+            return;
+        };
+        let outbox = Arc::clone(&self.outbox);
+        let close = move || outbox.push(Event::Close("credential expired".to_owned()));
+        let left = external.identity.as_ref().and_then(|it| it.time_left());
+        external.expiry = left.map(|left| external.auth.after(left, close));
+    }
+
+    /// Forgets old decisions, and the cached routes that rest on them.
+    pub(super) fn expire_decisions(&mut self) {
+        let Some(external) = &mut self.external else {
+            return;
+        };
+        let now_ms = self.node.now_ms();
+        if let Some(identity) = &external.identity
+            && now_ms.saturating_sub(external.decided_since_ms) >= DECISIONS_TTL_MS
+        {
+            external.decided_since_ms = now_ms;
+            identity.forget();
+            self.routes.clear();
+        }
+    }
+}
+
+fn is_impersonator(identity: &Identity) -> bool {
+    identity.tags().iter().any(|tag| tag == "impersonator")
+}
+
+impl Connection {
+    /// Handles connection.update-secret (RabbitMQ extension). Only a token is replaced. A password
+    /// is checked at login alone, so any secret is accepted, as in RabbitMQ.
+    pub(super) fn update_secret(&mut self, secret: &[u8]) -> Result<(), Fault> {
+        if let Some(current) = self.core.identity().filter(|it| it.has_token()) {
+            let renewed = self.core.obtain_identity(current.name(), Some(secret))?;
+            let identity = renewed.map_err(|denial| {
+                tracing::info!(
+                    connection = self.log_name(),
+                    "refused a new token: {denial}"
+                );
+                Fault::hard(
+                    ReplyCode::NotAllowed,
+                    "New secret was refused by one of the backends",
+                )
+            })?;
+            self.core.session.impersonator = is_impersonator(&identity);
+            self.core.routes.clear();
+            self.core.close_at_expiry();
+            // A token's decisions never wait.
+            self.core.authorized(|core| {
+                let session = &core.session;
+                core.node
+                    .topology()
+                    .check_vhost_access(&session.user, &session.vhost)
+            })?;
+            self.close_unauthorized_consumers();
+        }
+        self.core.send(0, ConnectionUpdateSecretOk {});
+        Ok(())
+    }
+
+    /// Closes each channel that consumes from a queue which the user may not read.
+    fn close_unauthorized_consumers(&mut self) {
+        for number in 0..self.channels.len() {
+            let Some(Some(channel)) = self.channels.get(number) else {
+                continue;
+            };
+            let checked = self.core.authorized(|core| {
+                let (topology, actor) = (
+                    core.node.topology(),
+                    Actor::new(&core.session.user, core.id),
+                );
+                channel.consumed_queues().try_for_each(|queue| {
+                    let resource = Resource::queue(&core.session.vhost, &queue.name);
+                    topology.check_permission(&actor, resource, Permission::Read)
+                })
+            });
+            if let Err(fault) = checked {
+                self.close_channel(number as u16, &fault, 0, 0);
+            }
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! The HTTP backend: a web service answers `allow` or `deny`, as for RabbitMQ's plugin.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_config::Section;
+
+use crate::backend::{Authorizer, Backend, Boxed, Denial, Grant, Login, Request, Subject, refused};
+use crate::guard::{self, Guard};
+use crate::web::{self, Endpoint};
+
+const IN_FLIGHT_MAX: usize = 64;
+/// Longest answer, with its tags or its reason.
+const ANSWER_BYTES_MAX: usize = 4096;
+
+struct Service {
+    user: Endpoint,
+    /// For virtual hosts, resources and topics.
+    checks: [Endpoint; 3],
+    posts: bool,
+    discloses_reasons: bool,
+    connect_timeout: Duration,
+    guard: Arc<Guard>,
+}
+
+pub(crate) struct Http(Arc<Service>);
+
+impl Http {
+    pub(crate) fn new(settings: &Section, guards: &mut Vec<Arc<Guard>>) -> Result<Http, String> {
+        let tls = web::load_tls(&settings.section("ssl_options"));
+        let endpoint = |name: &str| {
+            let (key, default) = (
+                format!("{name}_path"),
+                format!("http://localhost:8000/auth/{name}"),
+            );
+            Endpoint::new(settings.get(&key).unwrap_or(&default), &tls)
+                .map_err(|why| format!("`{}`: {why}", settings.key(&key)))
+        };
+        let request_ms = settings.number("request_timeout");
+        let guard = Guard::new("http", guard::timeout(request_ms), IN_FLIGHT_MAX);
+        guards.push(Arc::clone(&guard));
+        Ok(Http(Arc::new(Service {
+            user: endpoint("user")?,
+            checks: [
+                endpoint("vhost")?,
+                endpoint("resource")?,
+                endpoint("topic")?,
+            ],
+            posts: settings.get("http_method") == Some("post"),
+            discloses_reasons: settings
+                .flag("authorization_failure_disclosure")
+                .unwrap_or(false),
+            connect_timeout: guard::timeout(settings.number("connection_timeout").or(request_ms)),
+            guard,
+        })))
+    }
+}
+
+impl Service {
+    /// Returns the words after `allow`. A refusal holds the words after `deny`.
+    async fn ask(&self, endpoint: &Endpoint, parameters: String) -> Result<String, Denial> {
+        let request = async {
+            let response = match self.posts {
+                true => {
+                    endpoint
+                        .send("", Some(parameters), self.connect_timeout)
+                        .await?
+                }
+                false => {
+                    endpoint
+                        .send(&parameters, None, self.connect_timeout)
+                        .await?
+                }
+            };
+            if !matches!(response.status, 200 | 201) {
+                return Err(endpoint.failure(&format!("status {}", response.status)));
+            }
+            let text = std::str::from_utf8(&response.body)
+                .unwrap_or_default()
+                .trim();
+            let (verdict, rest) = text.split_once(' ').unwrap_or((text, ""));
+            match verdict.to_ascii_lowercase().as_str() {
+                "allow" if text.len() <= ANSWER_BYTES_MAX => Ok(rest.to_owned()),
+                "deny" if text.len() <= ANSWER_BYTES_MAX => Err(refused(rest)),
+                _ => Err(endpoint.failure("the answer is neither `allow` nor `deny`")),
+            }
+        };
+        self.guard.run(request).await
+    }
+}
+
+impl Backend for Http {
+    fn authenticate<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
+        Box::pin(async move {
+            if login.user.is_empty() {
+                return Err(refused("the HTTP backend needs a user name"));
+            }
+            let mut parameters = vec![("username", login.user.as_bytes())];
+            parameters.extend(login.secret.as_deref().map(|secret| ("password", secret)));
+            parameters.extend(
+                login
+                    .vhost
+                    .as_ref()
+                    .map(|vhost| ("vhost", vhost.as_bytes())),
+            );
+            let tags = match self.0.ask(&self.0.user, web::form(&parameters)).await {
+                // The service's reason could repeat the password.
+                Err(Denial::Refused(_)) => return Err(refused("denied by the HTTP service")),
+                answer => answer?.to_lowercase(),
+            };
+            let tags = tags.split_whitespace().map(str::to_owned).collect();
+            Ok(Grant::new(&login.user, tags, Some(self.0.clone())))
+        })
+    }
+
+    fn authorize<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
+        Box::pin(async move {
+            let grant = self.authenticate(login).await?;
+            Ok(Grant {
+                tags: Vec::new(),
+                ..grant
+            })
+        })
+    }
+}
+
+impl Authorizer for Service {
+    fn decide<'a>(&'a self, subject: &'a Subject, request: &'a Request) -> Boxed<'a, ()> {
+        Box::pin(async move {
+            let (ip, tags) = (subject.peer.to_string(), subject.tags.join(" "));
+            let mut parameters = request.variables(&subject.user);
+            parameters.extend(request.target.is_none().then_some(("ip", ip.as_str())));
+            parameters.push(("tags", &tags));
+            match self
+                .ask(request.select(&self.checks), web::form(&parameters))
+                .await
+            {
+                Err(Denial::Refused(_)) if !self.discloses_reasons => Err(refused("")),
+                answer => answer.map(drop),
+            }
+        })
+    }
+}

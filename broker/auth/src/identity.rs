@@ -1,0 +1,187 @@
+//! A logged-in user, and the permission decisions that one connection or request has obtained.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_topology::{AccessRequest, ExternalPermissions, with_external_permissions};
+use parking_lot::Mutex;
+
+use crate::backend::{Backend, Denial, Grant, Login, Request, Subject, allow_if, now_ms, refused};
+
+/// Decisions above which [`Identity::trim`] forgets them.
+const DECISIONS_MAX: usize = 4096;
+
+#[derive(Default)]
+struct Decisions {
+    /// A refusal holds the text to append for the client.
+    known: HashMap<Request, Result<(), String>>,
+    unresolved: HashSet<Request>,
+}
+
+/// A logged-in user.
+pub struct Identity {
+    subject: Subject,
+    is_internal: bool,
+    /// The tags from the authenticating backend, if another backend authorizes.
+    authn_tags: Option<Vec<String>>,
+    /// The authorizing backend, and its answer.
+    backend: Arc<dyn Backend>,
+    grant: Grant,
+    decisions: Mutex<Decisions>,
+}
+
+impl std::fmt::Debug for Identity {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Identity({})", self.subject.user)
+    }
+}
+
+impl Identity {
+    /// `grant` is the answer of `backend`. `authn` is that of another authenticating backend.
+    pub(crate) fn new(
+        login: &Login,
+        authn: Option<Grant>,
+        backend: Arc<dyn Backend>,
+        grant: Grant,
+    ) -> Identity {
+        let first = authn.as_ref().unwrap_or(&grant);
+        let mut tags = [first.tags.as_slice(), &grant.tags].concat();
+        tags.sort_unstable();
+        tags.dedup();
+        Identity {
+            subject: Subject {
+                user: first.user.clone(),
+                tags,
+                peer: login.peer.to_canonical(),
+            },
+            is_internal: first.authorizer.is_none(),
+            authn_tags: authn.map(|authn| authn.tags),
+            backend,
+            grant,
+            decisions: Mutex::default(),
+        }
+    }
+
+    /// The user's name. With a token it comes from the claims.
+    pub fn name(&self) -> &str {
+        &self.subject.user
+    }
+
+    /// The user's tags.
+    pub fn tags(&self) -> &[String] {
+        &self.subject.tags
+    }
+
+    /// Whether the broker's stored users authenticated the user.
+    pub fn is_internal(&self) -> bool {
+        self.is_internal
+    }
+
+    /// Whether the permissions come from a token.
+    pub fn has_token(&self) -> bool {
+        self.grant.is_token
+    }
+
+    /// The time until that token expires.
+    pub fn time_left(&self) -> Option<Duration> {
+        let left_ms = self.grant.expires_ms?.saturating_sub(now_ms());
+        Some(Duration::from_millis(left_ms))
+    }
+
+    /// Runs `work`, in which the topology's checks of this user follow the authorizing backend.
+    ///
+    /// If [`Identity::has_unresolved`] is true afterwards, a check was refused only for lack of an
+    /// answer.
+    pub fn scope<R>(self: &Arc<Self>, work: impl FnOnce() -> R) -> R {
+        match self.grant.authorizer {
+            Some(_) => with_external_permissions(self.clone(), work),
+            None => work(),
+        }
+    }
+
+    /// Whether checks wait for [`Identity::resolve`].
+    pub fn has_unresolved(&self) -> bool {
+        !self.decisions.lock().unresolved.is_empty()
+    }
+
+    /// Asks the backend for the answers that checks have lacked. Run it with [`crate::Auth::spawn`].
+    ///
+    /// # Errors
+    /// The backend failed. The remaining checks are then known as refused.
+    pub async fn resolve(&self) -> Result<(), Denial> {
+        let unresolved = std::mem::take(&mut self.decisions.lock().unresolved);
+        let Some(authorizer) = &self.grant.authorizer else {
+            return Ok(());
+        };
+        let mut outcome = Ok(());
+        for request in unresolved {
+            let answer = match outcome {
+                Ok(()) => authorizer.decide(&self.subject, &request).await,
+                Err(_) => outcome.clone(),
+            };
+            let decision = match answer {
+                Ok(()) => Ok(()),
+                Err(Denial::Refused(why)) if why.is_empty() => Err(why),
+                Err(Denial::Refused(why)) => Err(format!(" by the backend: {why}")),
+                Err(failure) => {
+                    outcome = Err(failure);
+                    Err(", backend returned an error".to_owned())
+                }
+            };
+            self.decisions.lock().known.insert(request, decision);
+        }
+        outcome
+    }
+
+    /// Forgets all decisions, so that the backend is asked again.
+    pub fn forget(&self) {
+        self.decisions.lock().known = HashMap::new();
+    }
+
+    /// Bounds the decisions of a long-lived connection.
+    pub fn trim(&self) {
+        if self.decisions.lock().known.len() > DECISIONS_MAX {
+            self.forget();
+        }
+    }
+
+    /// Replaces the token. Run it with [`crate::Auth::spawn`].
+    ///
+    /// # Errors
+    /// The new token is not valid, or belongs to another user.
+    pub async fn renew(&self, login: Login) -> Result<Identity, Denial> {
+        let grant = match self.authn_tags {
+            Some(_) => self.backend.authorize(&login).await?,
+            None => self.backend.authenticate(&login).await?,
+        };
+        if grant.user != self.grant.user {
+            return Err(refused("the new token belongs to another user"));
+        }
+        let tags = self.authn_tags.clone();
+        let authn = tags.map(|tags| Grant::new(self.name(), tags, None));
+        let backend = Arc::clone(&self.backend);
+        Ok(Identity::new(&login, authn, backend, grant.unexpired()?))
+    }
+}
+
+impl ExternalPermissions for Identity {
+    fn user(&self) -> &str {
+        self.name()
+    }
+
+    fn check(&self, request: AccessRequest<'_>) -> Result<(), String> {
+        let (request, mut decisions) = (Request::from(request), self.decisions.lock());
+        if let Some(known) = decisions.known.get(&request) {
+            return known.clone();
+        }
+        let authorizer = self.grant.authorizer.as_ref();
+        let Some(is_allowed) = authorizer.and_then(|it| it.decide_now(&request)) else {
+            decisions.unresolved.insert(request);
+            return Err(String::new());
+        };
+        let decision = allow_if(is_allowed).map_err(|_| String::new());
+        decisions.known.insert(request, decision.clone());
+        decision
+    }
+}

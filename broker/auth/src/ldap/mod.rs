@@ -1,0 +1,266 @@
+//! The LDAP backend: a bind checks the password, and queries decide tags and permissions.
+
+mod pool;
+mod query;
+mod variables;
+mod wire;
+
+use std::sync::Arc;
+
+use leveret_config::{Section, Term};
+
+use crate::backend::{
+    Authorizer, Backend, Boxed, Denial, Grant, Login, Request, Subject, allow_if, refused,
+};
+use crate::guard::{self, Guard};
+use pool::{Account, Pool, Session};
+use query::Query;
+use variables::Variables;
+use wire::{Scope, Search};
+
+const POOL_SIZE: u64 = 64;
+
+/// The search for a user's DN.
+struct Lookup {
+    base: String,
+    attribute: String,
+    /// `None` searches as the user, after the user's bind.
+    account: Option<Account>,
+}
+
+struct Directory {
+    pool: Arc<Pool>,
+    guard: Arc<Guard>,
+    dn_pattern: String,
+    bind_pattern: String,
+    lookup: Option<Lookup>,
+    /// The account of queries; `None` is the user's.
+    query_account: Option<Account>,
+    /// For virtual hosts, resources and topics.
+    checks: [Query; 3],
+    tags: Vec<(String, Query)>,
+}
+
+pub(crate) struct Ldap(Arc<Directory>);
+
+/// Reads `dn_lookup_bind` or `other_bind`. Returns `None` for `as_user`.
+fn account(settings: &Section) -> Result<Option<Account>, String> {
+    match (
+        settings.get(""),
+        settings.get("user_dn"),
+        settings.get("password"),
+    ) {
+        (Some("anon"), ..) => Ok(Some(Account::default())),
+        (Some(_), ..) | (None, None, None) => Ok(None),
+        (None, Some(name), Some(password)) => Ok(Some(Account {
+            name: name.to_owned(),
+            password: password.into(),
+            is_user: false,
+        })),
+        _ => Err(format!(
+            "`{}` needs both `user_dn` and `password`",
+            settings.key("")
+        )),
+    }
+}
+
+fn tag_queries(term: &Term, base: Option<&str>) -> Result<Vec<(String, Query)>, String> {
+    const FORM: &str = "expected a list of `{tag, Query}`";
+    let Term::List(items) = term else {
+        return Err(FORM.to_owned());
+    };
+    let parse = |item: &Term| match query::tagged(item)? {
+        (tag, [query]) => Ok((tag.to_owned(), Query::parse(query, base)?)),
+        _ => Err(FORM.to_owned()),
+    };
+    items.iter().map(parse).collect()
+}
+
+/// Parses the query at `key` with `parse`.
+fn read_query<T>(
+    settings: &Section,
+    (key, default): (&str, &str),
+    parse: impl FnOnce(&Term) -> Result<T, String>,
+) -> Result<T, String> {
+    let term = settings.get(key).unwrap_or(default).parse::<Term>();
+    let parsed = term.map_err(str::to_owned).and_then(|term| parse(&term));
+    parsed.map_err(|why| format!("`{}`: {why}", settings.key(key)))
+}
+
+impl Ldap {
+    pub(crate) fn new(settings: &Section, guards: &mut Vec<Arc<Guard>>) -> Result<Ldap, String> {
+        let optional = |key| settings.get(key).filter(|value| *value != "none");
+        let base = optional("group_lookup_base").or(optional("dn_lookup_base"));
+        let check = |key| {
+            read_query(settings, (key, "{constant, true}"), |term| {
+                Query::parse(term, base)
+            })
+        };
+        let lookup = match (optional("dn_lookup_attribute"), optional("dn_lookup_base")) {
+            (None, _) => None,
+            (Some(attribute), Some(base)) => Some(Lookup {
+                base: base.to_owned(),
+                attribute: attribute.to_owned(),
+                account: account(&settings.section("dn_lookup_bind"))?,
+            }),
+            (Some(_), None) => {
+                return Err(
+                    "`auth_ldap.dn_lookup_attribute` needs `auth_ldap.dn_lookup_base`".into(),
+                );
+            }
+        };
+        let size = settings.number("connection_pool_size").unwrap_or(POOL_SIZE);
+        let guard = Guard::new(
+            "ldap",
+            guard::timeout(settings.number("timeout")),
+            size as usize,
+        );
+        guards.push(Arc::clone(&guard));
+        let dn_pattern = settings.get("user_dn_pattern").unwrap_or("${username}");
+        Ok(Ldap(Arc::new(Directory {
+            pool: Arc::new(Pool::new(settings, guard.timeout)?),
+            guard,
+            dn_pattern: dn_pattern.to_owned(),
+            bind_pattern: optional("user_bind_pattern")
+                .unwrap_or(dn_pattern)
+                .to_owned(),
+            lookup,
+            query_account: account(&settings.section("other_bind"))?,
+            checks: [
+                check("queries.vhost_access")?,
+                check("queries.resource_access")?,
+                check("queries.topic_access")?,
+            ],
+            tags: read_query(settings, ("queries.tags", "[]"), |term| {
+                tag_queries(term, base)
+            })?,
+        })))
+    }
+
+    /// Binds with `password` if there is one, and evaluates the tags.
+    async fn log_in(&self, login: &Login, password: Option<&[u8]>) -> Result<Grant, Denial> {
+        let directory = &self.0;
+        // A bind without a password is anonymous, and succeeds for any name (RFC 4513, 5.1.2).
+        if login.user.is_empty() || password.is_some_and(<[u8]>::is_empty) {
+            return Err(refused("LDAP needs a user name and a password"));
+        }
+        let request = async {
+            let (dn, account, mut session) = directory.find_user(&login.user, password).await?;
+            let mut given = vec![("username", login.user.as_str()), ("user_dn", &dn)];
+            given.extend(login.vhost.as_deref().map(|vhost| ("vhost", vhost)));
+            let (variables, mut tags) = (Variables::new(&given), Vec::new());
+            for (tag, query) in &directory.tags {
+                if query.evaluate(&mut session, &variables).await? == Some(true) {
+                    tags.push(tag.clone());
+                }
+            }
+            let directory = Arc::clone(directory);
+            Ok(Grant::new(
+                &login.user,
+                tags,
+                Some(Arc::new(User {
+                    directory,
+                    dn,
+                    account,
+                })),
+            ))
+        };
+        directory.guard.run(request).await
+    }
+}
+
+impl Directory {
+    /// Returns the user's DN, the account of its queries, and a session of that account.
+    async fn find_user(
+        &self,
+        user: &str,
+        password: Option<&[u8]>,
+    ) -> Result<(String, Account, Session), Denial> {
+        let variables = Variables::new(&[("username", user)]);
+        let mut dn = None;
+        if let Some(account) = self.lookup.as_ref().and_then(|it| it.account.clone()) {
+            dn = Some(
+                self.dn(&mut Session::new(&self.pool, account), &variables)
+                    .await?,
+            );
+        }
+        let own = password.map(|password| Account {
+            name: dn
+                .clone()
+                .unwrap_or_else(|| variables.dn(&self.bind_pattern)),
+            password: password.to_vec(),
+            is_user: true,
+        });
+        let Some(account) = self.query_account.clone().or_else(|| own.clone()) else {
+            return Err(refused(
+                "a login without a password needs `auth_ldap.other_bind`",
+            ));
+        };
+        let mut session = Session::new(&self.pool, own.unwrap_or_else(|| account.clone()));
+        session.bind().await?;
+        let dn = match dn {
+            Some(dn) => dn,
+            None => self.dn(&mut session, &variables).await?,
+        };
+        if password.is_some() && !account.is_user {
+            session = Session::new(&self.pool, account.clone());
+        }
+        Ok((dn, account, session))
+    }
+
+    /// The user's DN. As in RabbitMQ, the pattern applies unless the lookup finds exactly one entry.
+    async fn dn(&self, session: &mut Session, variables: &Variables) -> Result<String, Denial> {
+        if let Some(lookup) = &self.lookup {
+            let value = variables.text(&self.dn_pattern);
+            let search = Search {
+                base: &lookup.base,
+                scope: Scope::Subtree,
+                equals: Some((&lookup.attribute, &value)),
+                attribute: None,
+            };
+            if let Some([only]) = session.search(search).await?.as_deref() {
+                return Ok(only.dn.clone());
+            }
+        }
+        Ok(variables.dn(&self.dn_pattern))
+    }
+}
+
+impl Backend for Ldap {
+    fn authenticate<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
+        Box::pin(self.log_in(login, login.secret.as_deref()))
+    }
+
+    fn authorize<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
+        // The password is another backend's. It is tried only if queries need the user's bind.
+        let password = login.secret.as_deref();
+        Box::pin(self.log_in(login, password.filter(|_| self.0.query_account.is_none())))
+    }
+}
+
+/// A logged-in user of the directory.
+struct User {
+    directory: Arc<Directory>,
+    dn: String,
+    account: Account,
+}
+
+impl Authorizer for User {
+    fn decide_now(&self, request: &Request) -> Option<bool> {
+        match request.select(&self.directory.checks) {
+            Query::Constant(value) => Some(*value),
+            _ => None,
+        }
+    }
+
+    fn decide<'a>(&'a self, subject: &'a Subject, request: &'a Request) -> Boxed<'a, ()> {
+        Box::pin(self.directory.guard.run(async move {
+            let mut given = request.variables(&subject.user);
+            given.push(("user_dn", &self.dn));
+            let variables = Variables::new(&given);
+            let mut session = Session::new(&self.directory.pool, self.account.clone());
+            let query = request.select(&self.directory.checks);
+            allow_if(query.evaluate(&mut session, &variables).await? == Some(true))
+        }))
+    }
+}

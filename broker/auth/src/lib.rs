@@ -1,0 +1,37 @@
+//! External logins: OAuth 2, LDAP and HTTP backends and their cache, chained by `auth_backends`.
+//!
+//! [`Auth::log_in`] tries the chain and returns an [`Identity`]. Permission checks run inside
+//! [`Identity::scope`], under the topology lock, so they cannot wait for a backend. A check whose
+//! answer is unknown is refused and recorded. The caller then awaits [`Identity::resolve`] and runs
+//! its checks again.
+//!
+//! All backends run on one thread of their own, and each request has a timeout. A node that uses
+//! only stored users has no [`Auth`]. No error text contains a password, a token or a response
+//! body.
+//!
+//! Signatures are verified with ring and BER is parsed with asn1-rs, which TLS already links.
+//! `jsonwebtoken` 12 has no ring backend. `ldap3` 0.12 panics on malformed responses, and bounds
+//! neither their size nor their nesting.
+
+#![forbid(unsafe_code)]
+
+mod backend;
+mod cache;
+mod chain;
+mod guard;
+mod http;
+mod identity;
+mod internal;
+mod ldap;
+mod oauth;
+mod task;
+#[cfg(test)]
+mod tests;
+mod web;
+
+pub use backend::{Denial, Host, Login, Protocol};
+pub use chain::{Auth, printable_name};
+pub use guard::BackendStatus;
+pub use identity::Identity;
+pub use oauth::sso::SingleSignOn;
+pub use task::Task;

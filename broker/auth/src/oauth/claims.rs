@@ -1,0 +1,209 @@
+//! A resource server's rules for reading a token's claims: expiry, user name and scopes.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use leveret_config::Section;
+use serde_json::Value;
+
+use super::jwt::Claims;
+use super::scopes::{Scopes, wildcard_matches};
+use crate::backend::{Denial, Grant, now_ms, refused};
+
+const SCOPES_MAX: usize = 2048;
+/// How far the provider's clock may be ahead, for `nbf`.
+const CLOCK_SKEW_MS: u64 = 60_000;
+/// The scopes of Keycloak's requesting party tokens.
+const PARTY_SCOPES: &str = "authorization.permissions.scopes";
+const TAGS: [&str; 4] = ["administrator", "monitoring", "management", "policymaker"];
+
+pub(super) struct ResourceServer {
+    pub(super) id: String,
+    pub(super) verifies_audience: bool,
+    requires_expiry: bool,
+    prefix: String,
+    uses_regex: bool,
+    /// The `type` of the rich authorization requests that count.
+    details_type: Option<String>,
+    scope_paths: Vec<String>,
+    aliases: HashMap<String, String>,
+    name_claims: Vec<String>,
+}
+
+/// The strings of a list, or the words of a string.
+pub(super) fn words(value: Option<&Value>) -> Vec<&str> {
+    match value {
+        Some(Value::String(text)) => text.split_whitespace().collect(),
+        Some(Value::Array(items)) => items.iter().filter_map(Value::as_str).collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// A time claim in milliseconds.
+fn time_ms(claims: &Claims, name: &str) -> Result<Option<u64>, Denial> {
+    let seconds = claims.get(name).map(|value| {
+        value
+            .as_f64()
+            .ok_or_else(|| refused(format!("the token's `{name}` is not a number")))
+    });
+    Ok(seconds
+        .transpose()?
+        .map(|seconds| (seconds * 1000.0) as u64))
+}
+
+impl ResourceServer {
+    /// A key that `own` lacks comes from `root`.
+    pub(super) fn new(id: &str, own: &Section, root: &Section) -> ResourceServer {
+        let with = |key: &str| {
+            if own.section(key).is_empty() {
+                root
+            } else {
+                own
+            }
+        };
+        let get = |key| with(key).get(key);
+        let flag = |key| with(key).flag(key).unwrap_or(true);
+        let alias = |(name, entry): (String, Section)| {
+            let name = entry.get("alias").map_or(name, str::to_owned);
+            Some((name, entry.get("scope").or(entry.get(""))?.to_owned()))
+        };
+        let mut name_claims = with("preferred_username_claims").list("preferred_username_claims");
+        name_claims.extend(["sub", "client_id"].map(str::to_owned));
+        let paths = get("additional_scopes_key")
+            .unwrap_or_default()
+            .split_whitespace();
+        let aliases = with("scope_aliases").children("scope_aliases").into_iter();
+        ResourceServer {
+            id: id.to_owned(),
+            verifies_audience: flag("verify_aud"),
+            requires_expiry: flag("require_exp"),
+            prefix: get("scope_prefix").map_or_else(|| format!("{id}."), str::to_owned),
+            uses_regex: get("scope_pattern_syntax") == Some("regex"),
+            details_type: get("resource_server_type").map(str::to_owned),
+            scope_paths: paths.chain([PARTY_SCOPES]).map(str::to_owned).collect(),
+            aliases: aliases.filter_map(alias).collect(),
+            name_claims,
+        }
+    }
+
+    /// Reads the claims of a token whose signature is valid.
+    pub(super) fn grant(&self, claims: &Claims) -> Result<Grant, Denial> {
+        let expires_ms = time_ms(claims, "exp")?;
+        if expires_ms.is_none() && self.requires_expiry {
+            return Err(refused("the token has no `exp`"));
+        }
+        if time_ms(claims, "nbf")?.is_some_and(|ms| ms > now_ms() + CLOCK_SKEW_MS) {
+            return Err(refused("the token is not valid yet"));
+        }
+        let scopes = self.scopes(claims);
+        if scopes.len() > SCOPES_MAX {
+            return Err(refused(format!(
+                "the token has more than {SCOPES_MAX} scopes"
+            )));
+        }
+        let tags = scopes.iter().filter_map(|scope| scope.strip_prefix("tag:"));
+        let mut names = self
+            .name_claims
+            .iter()
+            .filter_map(|name| claims.get(name)?.as_str());
+        let grant = Grant {
+            user: names.next().unwrap_or("unknown").to_owned(),
+            tags: tags.map(str::to_owned).collect(),
+            authorizer: Some(Arc::new(Scopes::new(&scopes, claims, self.uses_regex))),
+            expires_ms,
+            is_token: true,
+        };
+        grant.unexpired()
+    }
+
+    /// The scopes of this resource server, without their prefix.
+    fn scopes(&self, claims: &Claims) -> BTreeSet<String> {
+        let mut all: Vec<String> = words(claims.get("scope"))
+            .into_iter()
+            .map(str::to_owned)
+            .collect();
+        for path in &self.scope_paths {
+            // A claim's own name may contain dots, as the URLs of Auth0 do.
+            let steps: Vec<&str> = match claims.contains_key(path) {
+                true => vec![path],
+                false => path.split('.').collect(),
+            };
+            if let Some((first, rest)) = steps.split_first()
+                && let Some(value) = claims.get(*first)
+            {
+                self.collect(value, rest, &mut all);
+            }
+        }
+        let aliased = all.iter().filter_map(|scope| self.aliases.get(scope));
+        let aliased = aliased.flat_map(|scopes| scopes.split_whitespace());
+        let own = all.iter().map(String::as_str).chain(aliased);
+        let own = own.filter_map(|scope| scope.strip_prefix(&self.prefix));
+        own.map(str::to_owned)
+            .chain(self.detailed_scopes(claims))
+            .collect()
+    }
+
+    /// Adds the scopes at `path` below `value`. A list on the way stands for each of its items.
+    fn collect(&self, value: &Value, path: &[&str], scopes: &mut Vec<String>) {
+        match (value, path) {
+            (Value::Object(by_server), []) => {
+                let own = words(by_server.get(&self.id)).into_iter();
+                scopes.extend(own.map(|scope| format!("{}.{scope}", self.id)));
+            }
+            (_, []) => scopes.extend(words(Some(value)).into_iter().map(str::to_owned)),
+            (Value::Array(items), _) => items
+                .iter()
+                .for_each(|item| self.collect(item, path, scopes)),
+            (_, [first, rest @ ..]) => {
+                if let Some(inner) = value.get(first) {
+                    self.collect(inner, rest, scopes);
+                }
+            }
+        }
+    }
+
+    /// The scopes of a rich authorization request (RFC 9396), in RabbitMQ's format.
+    fn detailed_scopes(&self, claims: &Claims) -> Vec<String> {
+        let details = claims
+            .get("authorization_details")
+            .and_then(Value::as_array);
+        let mut scopes = Vec::new();
+        for detail in details.into_iter().flatten() {
+            let kind = detail.get("type").and_then(Value::as_str);
+            if kind.is_none() || kind != self.details_type.as_deref() {
+                continue;
+            }
+            let locations = match detail.get("locations") {
+                Some(Value::String(only)) => vec![only.as_str()],
+                several => words(several),
+            };
+            for pattern in locations.into_iter().filter_map(|it| self.location(it)) {
+                for action in words(detail.get("actions")) {
+                    match action {
+                        "configure" | "write" | "read" => {
+                            scopes.push(format!("{action}:{pattern}"))
+                        }
+                        tag if TAGS.contains(&tag) => scopes.push(format!("tag:{tag}")),
+                        _ => {}
+                    }
+                }
+            }
+        }
+        scopes
+    }
+
+    /// Turns `cluster:c/vhost:v/queue:q` into `v/q/*`, if the cluster is this resource server.
+    fn location(&self, location: &str) -> Option<String> {
+        let parts: HashMap<&str, &str> = location
+            .split('/')
+            .filter_map(|it| it.split_once(':'))
+            .collect();
+        let part = |name: &str| parts.get(name).copied();
+        let name = match (part("queue"), part("exchange")) {
+            (Some(queue), Some(exchange)) if queue != exchange => return None,
+            (queue, exchange) => queue.or(exchange),
+        };
+        let pattern = [part("vhost"), name, part("routing-key")].map(|it| it.unwrap_or("*"));
+        wildcard_matches(part("cluster")?, &self.id).then(|| pattern.join("/"))
+    }
+}

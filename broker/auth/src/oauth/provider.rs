@@ -1,0 +1,308 @@
+//! An identity provider: its discovery document, and its signing keys with their rotation.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_config::Section;
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::jwt::{ALGORITHMS, Jwt, Key};
+use crate::backend::{Denial, failed, refused};
+use crate::web::{self, Endpoint, Tls};
+
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+/// The age at which keys and the discovery document are fetched again.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
+/// How long a login waits for a refresh if its key is known.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause after a failed refresh.
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// The shortest time between two downloads, because any client can name an unknown key.
+const DOWNLOAD_INTERVAL_MIN: Duration = Duration::from_secs(1);
+const ENDPOINTS: [&str; 4] = [
+    "jwks_uri",
+    "authorization_endpoint",
+    "token_endpoint",
+    "end_session_endpoint",
+];
+
+/// The URLs of a provider.
+pub(super) struct Discovery {
+    tls: Tls,
+    configured: HashMap<&'static str, String>,
+    document: Option<Endpoint>,
+    cached: Mutex<Option<(Instant, Arc<Value>)>>,
+}
+
+impl Discovery {
+    /// `issuer` and `document` replace the provider's own issuer and discovery URL.
+    pub(super) fn new(
+        settings: &Section,
+        issuer: Option<&str>,
+        document: Option<&str>,
+    ) -> Result<Discovery, String> {
+        let tls = web::load_tls(&settings.section("https"));
+        let endpoint = |key: &str, url: &str| {
+            Endpoint::secure(url, &tls).map_err(|why| format!("`{}`: {why}", settings.key(key)))
+        };
+        let mut configured = HashMap::new();
+        for name in ENDPOINTS {
+            let old = settings.get("jwks_url").filter(|_| name == "jwks_uri");
+            if let Some(url) = settings.get(name).or(old) {
+                endpoint(name, url)?;
+                configured.insert(name, url.to_owned());
+            }
+        }
+        let below_issuer = issuer.or(settings.get("issuer")).map(|issuer| {
+            let path = settings.get("discovery_endpoint_path");
+            let path = path.unwrap_or(".well-known/openid-configuration");
+            let url = format!(
+                "{}/{}",
+                issuer.trim_end_matches('/'),
+                path.trim_start_matches('/')
+            );
+            web::with_query(
+                &url,
+                &web::form(&settings.pairs("discovery_endpoint_params")),
+            )
+        });
+        let document = document.or(below_issuer.as_deref());
+        Ok(Discovery {
+            document: document.map(|url| endpoint("issuer", url)).transpose()?,
+            tls,
+            configured,
+            cached: Mutex::default(),
+        })
+    }
+
+    /// Whether the endpoint `name` is configured or can be discovered.
+    pub(super) fn may_have(&self, name: &str) -> bool {
+        self.document.is_some() || self.configured.contains_key(name)
+    }
+
+    async fn discover(&self, name: &str) -> Result<Option<String>, Denial> {
+        let Some(endpoint) = &self.document else {
+            return Ok(None);
+        };
+        let cached = self.cached.lock().clone();
+        let document = match cached.filter(|(at, _)| at.elapsed() < REFRESH_INTERVAL) {
+            Some((_, document)) => document,
+            None => Arc::new(endpoint.json(CONNECT_TIMEOUT).await?),
+        };
+        let url = document
+            .get(name)
+            .and_then(Value::as_str)
+            .map(str::to_owned);
+        let mut cached = self.cached.lock();
+        if url.is_some()
+            && !cached
+                .as_ref()
+                .is_some_and(|(_, old)| Arc::ptr_eq(old, &document))
+        {
+            *cached = Some((Instant::now(), document));
+        }
+        Ok(url)
+    }
+
+    /// The URL of the endpoint `name`, as text and parsed.
+    pub(super) async fn endpoint(&self, name: &str) -> Result<(String, Endpoint), Denial> {
+        let url = match self.configured.get(name) {
+            Some(url) => Some(url.clone()),
+            None => self.discover(name).await?,
+        };
+        let url = url.ok_or_else(|| failed(format!("the provider names no `{name}`")))?;
+        let endpoint = Endpoint::secure(&url, &self.tls);
+        let endpoint = endpoint.map_err(|why| failed(format!("the provider's `{name}`: {why}")))?;
+        Ok((url, endpoint))
+    }
+}
+
+/// The keys of the latest successful download.
+struct Downloaded {
+    keys: HashMap<String, Key>,
+    refresh_at: Instant,
+}
+
+/// The start and the outcome of the latest download.
+type Attempt = Option<(Instant, Result<(), Denial>)>;
+
+pub(super) struct Provider {
+    discovery: Discovery,
+    algorithms: Vec<String>,
+    default_key: String,
+    configured: HashMap<String, Key>,
+    downloaded: Mutex<Downloaded>,
+    /// Locked during a download, so that concurrent logins share it.
+    attempt: tokio::sync::Mutex<Attempt>,
+}
+
+impl Provider {
+    pub(super) fn new(settings: &Section) -> Result<Provider, String> {
+        let mut configured = HashMap::new();
+        for (id, path) in settings.pairs("signing_keys") {
+            let wrong = |why: String| format!("`{}.{id}`: {why}", settings.key("signing_keys"));
+            let content = std::fs::read(&path).map_err(|error| wrong(error.to_string()))?;
+            let key = Key::from_file(&content);
+            let key = key.ok_or_else(|| {
+                wrong("expected a public key or certificate in PEM, or a JWK".into())
+            })?;
+            configured.insert(id, key);
+        }
+        let discovery = Discovery::new(settings, None, None)?;
+        if configured.is_empty() && !discovery.may_have("jwks_uri") {
+            return Err(format!(
+                "`{}` needs `issuer`, `jwks_uri` or `signing_keys`",
+                settings.key("")
+            ));
+        }
+        let mut algorithms = settings.list("algorithms");
+        if algorithms.is_empty() {
+            algorithms = ALGORITHMS.map(str::to_owned).into();
+        }
+        algorithms.retain(|name| ALGORITHMS.contains(&name.as_str()));
+        if algorithms.is_empty() {
+            let (key, all) = (settings.key("algorithms"), ALGORITHMS.join(", "));
+            return Err(format!("`{key}` names none of {all}"));
+        }
+        Ok(Provider {
+            discovery,
+            algorithms,
+            default_key: settings.get("default_key").unwrap_or_default().to_owned(),
+            configured,
+            downloaded: Mutex::new(Downloaded {
+                keys: HashMap::new(),
+                refresh_at: Instant::now(),
+            }),
+            attempt: tokio::sync::Mutex::default(),
+        })
+    }
+
+    /// Checks the token's signature.
+    pub(super) async fn verify(&self, token: &Jwt<'_>) -> Result<(), Denial> {
+        if !self.algorithms.contains(&token.algorithm) {
+            return Err(refused(
+                "the token is unsigned, or its algorithm is not accepted",
+            ));
+        }
+        let key = self
+            .key(token.key_id.as_ref().unwrap_or(&self.default_key))
+            .await?;
+        match key.map(|key| token.is_signed_by(&key)) {
+            Some(true) => Ok(()),
+            Some(false) => Err(refused("the token's signature is invalid")),
+            None => Err(refused("the token's signing key is unknown")),
+        }
+    }
+
+    async fn key(&self, id: &str) -> Result<Option<Key>, Denial> {
+        if self.configured.contains_key(id) || !self.discovery.may_have("jwks_uri") {
+            return Ok(self.configured.get(id).cloned());
+        }
+        let is_known = self.downloaded.lock().keys.contains_key(id);
+        if !is_known {
+            self.download().await?;
+        } else if self.claim_refresh() {
+            let refreshed = timeout(REFRESH_TIMEOUT, self.download()).await;
+            if let Err(reason) = refreshed.unwrap_or_else(|_| Err(failed("timed out"))) {
+                tracing::warn!(
+                    %reason,
+                    "cannot refresh the OAuth 2 signing keys; the known keys stay valid. Check \
+                     the provider"
+                );
+            }
+        }
+        Ok(self.downloaded.lock().keys.get(id).cloned())
+    }
+
+    /// Whether a refresh is due. Only one caller is told so; the others use the known keys.
+    fn claim_refresh(&self) -> bool {
+        let (mut downloaded, now) = (self.downloaded.lock(), Instant::now());
+        let is_due = now >= downloaded.refresh_at;
+        if is_due {
+            downloaded.refresh_at = now + RETRY_INTERVAL;
+        }
+        is_due
+    }
+
+    /// Returns the outcome of a download that started after this call.
+    async fn download(&self) -> Result<(), Denial> {
+        let asked = Instant::now();
+        let mut attempt = self.attempt.lock().await;
+        match &*attempt {
+            Some((started, outcome)) if *started > asked => return outcome.clone(),
+            Some((started, _)) => sleep_until(*started + DOWNLOAD_INTERVAL_MIN).await,
+            None => {}
+        }
+        let started = Instant::now();
+        // This outcome stays if the download is cancelled.
+        *attempt = Some((
+            started,
+            Err(failed("the download of the signing keys did not finish")),
+        ));
+        let outcome = self.fetch().await.map(|keys| {
+            let refresh_at = started + REFRESH_INTERVAL;
+            *self.downloaded.lock() = Downloaded { keys, refresh_at };
+        });
+        *attempt = Some((started, outcome.clone()));
+        outcome
+    }
+
+    async fn fetch(&self) -> Result<HashMap<String, Key>, Denial> {
+        let (_, endpoint) = self.discovery.endpoint("jwks_uri").await?;
+        let set = endpoint.json(CONNECT_TIMEOUT).await?;
+        let listed = set
+            .get("keys")
+            .and_then(Value::as_array)
+            .into_iter()
+            .flatten();
+        let usable = listed.filter_map(|jwk| {
+            let id = jwk.get("kid").and_then(Value::as_str).unwrap_or_default();
+            // Anyone could sign with a shared secret that is published.
+            let key = Key::from_jwk(jwk).filter(|key| !matches!(key, Key::Secret(_)))?;
+            Some((id.to_owned(), key))
+        });
+        let keys: HashMap<String, Key> = usable.collect();
+        match keys.is_empty() {
+            true => Err(endpoint.failure("the key set has no usable key")),
+            false => Ok(keys),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::tests::{Service, Signer, config};
+
+    #[tokio::test]
+    async fn refresh_drops_a_withdrawn_key_and_keeps_known_keys_if_it_fails() {
+        let (old, new) = (Signer::new("old"), Signer::new("new"));
+        let service = Service::start(json!({"keys": [old.jwk()]}).to_string());
+        let text = format!(
+            "auth_backends.1 = oauth2\nauth_oauth2.jwks_uri = {}",
+            service.url
+        );
+        let provider = Provider::new(&config(&text).section("auth_oauth2")).unwrap();
+        let token = old.sign(&json!({}));
+        let token = Jwt::parse(token.as_bytes()).unwrap();
+        let age = async || {
+            provider.downloaded.lock().refresh_at = Instant::now();
+            *provider.attempt.lock().await = None;
+        };
+        assert_eq!(provider.verify(&token).await, Ok(()));
+        service.answer("nonsense");
+        age().await;
+        assert_eq!(provider.verify(&token).await, Ok(()));
+        service.answer(json!({"keys": [new.jwk()]}).to_string());
+        age().await;
+        // A refresh that times out on a loaded machine keeps the key, so the download is awaited.
+        assert!(provider.claim_refresh() && !provider.claim_refresh());
+        provider.download().await.unwrap();
+        assert!(!provider.downloaded.lock().keys.contains_key("old"));
+    }
+}

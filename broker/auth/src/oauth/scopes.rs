@@ -1,0 +1,158 @@
+//! Permissions from RabbitMQ's scopes: `permission:vhost/name` or `permission:vhost/name/key`.
+
+use std::collections::{BTreeSet, HashMap};
+use std::future::ready;
+
+use leveret_topology::Pattern;
+use percent_encoding::percent_decode_str;
+
+use super::jwt::Claims;
+use crate::backend::{Authorizer, Boxed, Request, Subject, allow_if, escape_regex, fill};
+use crate::web;
+
+/// Longest regular expression, as in RabbitMQ.
+const REGEX_BYTES_MAX: usize = 2048;
+
+struct Scope {
+    permission: String,
+    vhost: String,
+    name: String,
+    /// Without it the scope allows nothing on a topic exchange, as in RabbitMQ.
+    routing_key: Option<String>,
+}
+
+impl Scope {
+    fn parse(scope: &str) -> Option<Scope> {
+        let (permission, patterns) = scope.split_once(':')?;
+        let mut patterns = patterns.split('/').map(str::to_owned);
+        let scope = Scope {
+            permission: permission.to_owned(),
+            vhost: patterns.next()?,
+            name: patterns.next()?,
+            routing_key: patterns.next(),
+        };
+        let is_permission = matches!(permission, "configure" | "write" | "read");
+        (is_permission && patterns.next().is_none()).then_some(scope)
+    }
+}
+
+/// The permissions in one token.
+pub(super) struct Scopes {
+    scopes: Vec<Scope>,
+    /// The claims that are strings. A pattern names them as `{claim}`.
+    claims: HashMap<String, String>,
+    uses_regex: bool,
+}
+
+impl Scopes {
+    pub(super) fn new(scopes: &BTreeSet<String>, claims: &Claims, uses_regex: bool) -> Scopes {
+        let strings = claims
+            .iter()
+            .filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned())));
+        Scopes {
+            scopes: scopes
+                .iter()
+                .filter_map(|scope| Scope::parse(scope))
+                .collect(),
+            claims: strings.collect(),
+            uses_regex,
+        }
+    }
+
+    /// A variable's value matches only itself, whatever characters it has.
+    fn matches(&self, pattern: &str, subject: &str, vhost: &str) -> bool {
+        let pattern = fill(pattern, "{", |name| {
+            let value = if name == "vhost" {
+                vhost
+            } else {
+                self.claims.get(name)?
+            };
+            Some(if self.uses_regex {
+                escape_regex(value)
+            } else {
+                web::encode(value)
+            })
+        });
+        match self.uses_regex {
+            true if pattern.len() > REGEX_BYTES_MAX => false,
+            true => {
+                Pattern::new(&format!(r"\A(?:{pattern})\z")).is_ok_and(|it| it.is_match(subject))
+            }
+            false => wildcard_matches(&pattern, subject),
+        }
+    }
+
+    fn allows(&self, request: &Request) -> bool {
+        let matches = |pattern: &str, subject: &str| self.matches(pattern, subject, &request.vhost);
+        self.scopes.iter().any(|scope| {
+            let covers_target = request.target.as_ref().is_none_or(|target| {
+                scope.permission == target.permission
+                    && matches(&scope.name, &target.name)
+                    && target.routing_key.as_ref().is_none_or(|key| {
+                        scope
+                            .routing_key
+                            .as_ref()
+                            .is_some_and(|pattern| matches(pattern, key))
+                    })
+            });
+            covers_target && matches(&scope.vhost, &request.vhost)
+        })
+    }
+}
+
+impl Authorizer for Scopes {
+    fn decide_now(&self, request: &Request) -> Option<bool> {
+        Some(self.allows(request))
+    }
+
+    fn decide<'a>(&'a self, _: &'a Subject, request: &'a Request) -> Boxed<'a, ()> {
+        Box::pin(ready(allow_if(self.allows(request))))
+    }
+}
+
+/// Matches a URL-encoded pattern in which `*` stands for any text.
+pub(super) fn wildcard_matches(pattern: &str, subject: &str) -> bool {
+    let decode = |part: &str| {
+        percent_decode_str(&part.replace('+', " "))
+            .decode_utf8_lossy()
+            .into_owned()
+    };
+    let parts: Vec<String> = pattern.split('*').map(decode).collect();
+    let [first, middle @ .., last] = parts.as_slice() else {
+        return parts == [subject];
+    };
+    let inner = subject
+        .strip_prefix(first.as_str())
+        .and_then(|rest| rest.strip_suffix(last.as_str()));
+    let skip = |rest, part: &String| str::split_once(rest, part.as_str()).map(|(_, after)| after);
+    inner
+        .and_then(|inner| middle.iter().try_fold(inner, skip))
+        .is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wildcards_match_any_text_and_escapes_match_themselves() {
+        for (pattern, subject, expected) in [
+            ("*", "", true),
+            ("%2F", "/", true),
+            ("a", "ab", false),
+            ("a*", "ba", false),
+            ("*a", "aba", true),
+            ("a*a", "a", false),
+            ("a*b*c", "a-c-b-c", true),
+            ("a*b*c", "a-c", false),
+            ("a%2A", "a*", true),
+            ("a%2A", "ab", false),
+        ] {
+            assert_eq!(
+                wildcard_matches(pattern, subject),
+                expected,
+                "{pattern} {subject}"
+            );
+        }
+    }
+}

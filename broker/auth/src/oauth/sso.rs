@@ -1,0 +1,213 @@
+//! Single sign-on for the web page: the authorization code flow with PKCE (RFC 6749, RFC 7636).
+//!
+//! The node exchanges the code, so the client secret stays on it and the page contacts no other
+//! origin. The node keeps no state: the browser holds the `state`, the verifier and the tokens.
+
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use leveret_config::{Config, Section};
+use ring::digest::{SHA256, digest};
+use ring::rand::{SecureRandom, SystemRandom};
+use serde_json::{Map, Value, json};
+
+use super::provider::{CONNECT_TIMEOUT, Discovery};
+use super::{Declared, declared};
+use crate::backend::{Denial, failed, refused};
+use crate::guard::{self, Guard};
+use crate::web;
+
+const IN_FLIGHT_MAX: usize = 16;
+
+/// The page's registration for one resource server.
+struct Client {
+    resource: String,
+    label: String,
+    id: String,
+    secret: Option<String>,
+    scopes: String,
+    authorization_parameters: Vec<(String, String)>,
+    token_parameters: Vec<(String, String)>,
+    discovery: Discovery,
+}
+
+impl Client {
+    /// Returns `None` if the resource server is disabled or has no client id.
+    fn new(server: Declared, management: &Section) -> Result<Option<Client>, String> {
+        let mut entries = management.children("oauth_resource_servers").into_iter();
+        let own = entries.find(|(name, entry)| entry.get("id").unwrap_or(name) == server.id);
+        let own = own.as_ref().map_or(management, |(_, entry)| entry);
+        let with = |key: &str| {
+            if own.section(key).is_empty() {
+                management
+            } else {
+                own
+            }
+        };
+        let get = |key| with(key).get(key);
+        let pairs = |key| with(key).pairs(key);
+        let Some(id) = get("oauth_client_id").filter(|_| own.flag("disabled") != Some(true)) else {
+            return Ok(None);
+        };
+        let discovery = Discovery::new(
+            &server.provider,
+            get("oauth_provider_url"),
+            get("oauth_metadata_url"),
+        )?;
+        if !discovery.may_have("authorization_endpoint") || !discovery.may_have("token_endpoint") {
+            return Err(format!(
+                "`management.oauth_enabled` needs `{}`",
+                server.provider.key("issuer")
+            ));
+        }
+        Ok(Some(Client {
+            label: own.get("label").unwrap_or(&server.id).to_owned(),
+            resource: server.id,
+            id: id.to_owned(),
+            secret: get("oauth_client_secret").map(str::to_owned),
+            scopes: get("oauth_scopes").unwrap_or("openid profile").to_owned(),
+            authorization_parameters: pairs("oauth_authorization_endpoint_params"),
+            token_parameters: pairs("oauth_token_endpoint_params"),
+            discovery,
+        }))
+    }
+
+    async fn start(&self, redirect_uri: &str) -> Result<Value, Denial> {
+        let (url, _) = self.discovery.endpoint("authorization_endpoint").await?;
+        let (state, verifier) = (random()?, random()?);
+        let challenge = URL_SAFE_NO_PAD.encode(digest(&SHA256, verifier.as_bytes()));
+        let query = web::form(&[
+            ("response_type", "code"),
+            ("client_id", &self.id),
+            ("redirect_uri", redirect_uri),
+            ("scope", &self.scopes),
+            ("state", &state),
+            ("code_challenge", &challenge),
+            ("code_challenge_method", "S256"),
+        ]);
+        let url = web::with_query(
+            &web::with_query(&url, &query),
+            &web::form(&self.authorization_parameters),
+        );
+        Ok(json!({"url": url, "state": state, "verifier": verifier}))
+    }
+
+    async fn tokens<'a>(&'a self, mut form: Vec<(&'a str, &'a str)>) -> Result<Value, Denial> {
+        let (_, endpoint) = self.discovery.endpoint("token_endpoint").await?;
+        form.push(("client_id", &self.id));
+        form.extend(
+            self.secret
+                .as_deref()
+                .map(|secret| ("client_secret", secret)),
+        );
+        form.extend(
+            self.token_parameters
+                .iter()
+                .map(|(name, value)| (name.as_str(), value.as_str())),
+        );
+        let response = endpoint
+            .send("", Some(web::form(&form)), CONNECT_TIMEOUT)
+            .await?;
+        let mut tokens: Map<String, Value> = match response.status {
+            200 => serde_json::from_slice(&response.body).unwrap_or_default(),
+            400 | 401 | 403 => return Err(refused("the provider refused to issue a token")),
+            status => return Err(endpoint.failure(&format!("status {status}"))),
+        };
+        if !tokens.get("access_token").is_some_and(Value::is_string) {
+            return Err(endpoint.failure("the response has no access token"));
+        }
+        tokens.retain(|name, _| {
+            ["access_token", "refresh_token", "id_token", "expires_in"].contains(&name.as_str())
+        });
+        if let Ok((url, _)) = self.discovery.endpoint("end_session_endpoint").await {
+            let url = web::with_query(&url, &web::form(&[("client_id", &self.id)]));
+            tokens.insert("end_session_url".to_owned(), url.into());
+        }
+        Ok(tokens.into())
+    }
+}
+
+fn random() -> Result<String, Denial> {
+    let mut bytes = [0; 32];
+    let filled = SystemRandom::new().fill(&mut bytes);
+    filled.map_err(|_| failed("the system provides no random numbers"))?;
+    Ok(URL_SAFE_NO_PAD.encode(bytes))
+}
+
+/// The web page's single sign-on.
+pub struct SingleSignOn {
+    clients: Vec<Client>,
+    hides_password_form: bool,
+    guard: Arc<Guard>,
+}
+
+impl SingleSignOn {
+    pub(crate) fn new(
+        config: &Config,
+        guards: &mut Vec<Arc<Guard>>,
+    ) -> Result<Option<Self>, String> {
+        let management = config.section("management");
+        if management.flag("oauth_enabled") != Some(true) {
+            return Ok(None);
+        }
+        let mut clients = Vec::new();
+        for server in declared(&config.section("auth_oauth2"))? {
+            clients.extend(Client::new(server, &management)?);
+        }
+        if clients.is_empty() {
+            return Err("`management.oauth_enabled` needs `management.oauth_client_id`".to_owned());
+        }
+        let guard = Guard::new("sso", guard::timeout(None), IN_FLIGHT_MAX);
+        guards.push(Arc::clone(&guard));
+        Ok(Some(SingleSignOn {
+            clients,
+            hides_password_form: management.flag("oauth_disable_basic_auth").unwrap_or(true)
+                || management.flag("disable_basic_auth").unwrap_or(false),
+            guard,
+        }))
+    }
+
+    /// The settings that the login page needs. They hold no secret.
+    pub fn settings(&self) -> Value {
+        let entry = |client: &Client| {
+            let entry =
+                json!({"id": client.resource, "label": client.label, "oauth_client_id": client.id});
+            (client.resource.clone(), entry)
+        };
+        json!({
+            "oauth_enabled": true,
+            "oauth_disable_basic_auth": self.hides_password_form,
+            "oauth_resource_servers": self.clients.iter().map(entry).collect::<Map<_, _>>(),
+        })
+    }
+
+    /// Takes one step for the page. Run it with [`crate::Auth::spawn`].
+    ///
+    /// `request` names a `resource`. With a `refresh_token`, or a `code` with its `verifier` and
+    /// `redirect_uri`, the result holds tokens. With only a `redirect_uri` it holds the `url` to
+    /// visit, the `state` and the `verifier`.
+    ///
+    /// # Errors
+    /// The request is incomplete, or the provider refuses it or fails.
+    pub async fn step(&self, request: &Value) -> Result<Value, Denial> {
+        let field = |name: &str| request.get(name).and_then(Value::as_str);
+        let client = self
+            .clients
+            .iter()
+            .find(|client| Some(client.resource.as_str()) == field("resource"));
+        let client = client.ok_or_else(|| refused("unknown resource server"))?;
+        let form = match ["refresh_token", "code", "verifier", "redirect_uri"].map(field) {
+            [Some(token), ..] => vec![("grant_type", "refresh_token"), ("refresh_token", token)],
+            [_, Some(code), Some(verifier), Some(uri)] => vec![
+                ("grant_type", "authorization_code"),
+                ("code", code),
+                ("code_verifier", verifier),
+                ("redirect_uri", uri),
+            ],
+            [_, None, _, Some(uri)] => return self.guard.run(client.start(uri)).await,
+            _ => return Err(refused("the request is incomplete")),
+        };
+        self.guard.run(client.tokens(form)).await
+    }
+}

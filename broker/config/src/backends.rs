@@ -1,0 +1,255 @@
+//! The chains of authentication backends. The crate `leveret-auth` reads each backend's settings.
+
+use crate::config::{Config, IgnoredSetting};
+use crate::files::{Setting, Settings};
+use crate::keys::find;
+use crate::reader::Key;
+use crate::section::Section;
+
+const AMQP_CHAIN: &str = "auth_backends";
+const HTTP_CHAIN: &str = "http_dispatch.auth_backends";
+const UNUSED: &str = "Applies only to an external authentication backend, and none is enabled.";
+
+/// A source of users and permissions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum BackendKind {
+    /// The users that the broker stores.
+    Internal,
+    /// An LDAP directory.
+    Ldap,
+    /// A web service.
+    Http,
+    /// OAuth 2 access tokens.
+    OAuth2,
+    /// A cache in front of another backend.
+    Cache,
+}
+
+impl BackendKind {
+    fn named(name: &str) -> Option<BackendKind> {
+        Some(match name.trim_start_matches("rabbit_auth_backend_") {
+            "internal" => BackendKind::Internal,
+            "ldap" => BackendKind::Ldap,
+            "http" => BackendKind::Http,
+            "oauth" | "oauth2" => BackendKind::OAuth2,
+            "cache" => BackendKind::Cache,
+            _ => return None,
+        })
+    }
+}
+
+/// One step of a chain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BackendPair {
+    /// The backend that checks the credentials.
+    pub authn: BackendKind,
+    /// The backend that decides what the user may do.
+    pub authz: BackendKind,
+}
+
+impl BackendPair {
+    /// The default: the broker's own users.
+    pub const INTERNAL: BackendPair = BackendPair {
+        authn: BackendKind::Internal,
+        authz: BackendKind::Internal,
+    };
+
+    /// Reads `key`, `key.authn` and `key.authz`. As in RabbitMQ, a missing half equals the other.
+    fn of(section: &Section) -> Option<BackendPair> {
+        let [both, authn, authz] =
+            ["", "authn", "authz"].map(|path| section.get(path).and_then(BackendKind::named));
+        Some(BackendPair {
+            authn: authn.or(both).or(authz)?,
+            authz: authz.or(both).or(authn)?,
+        })
+    }
+}
+
+impl Config {
+    fn chain(&self, key: &str) -> Option<Vec<BackendPair>> {
+        let steps = self.section(key).children("");
+        let steps = steps.iter().filter_map(|(_, step)| BackendPair::of(step));
+        Some(steps.collect::<Vec<_>>()).filter(|chain| !chain.is_empty())
+    }
+
+    /// The backends of AMQP logins, in the order in which they are tried.
+    pub fn auth_backends(&self) -> Vec<BackendPair> {
+        let chain = self.chain(AMQP_CHAIN);
+        chain.unwrap_or_else(|| vec![BackendPair::INTERNAL])
+    }
+
+    /// The backends of HTTP logins.
+    pub fn http_auth_backends(&self) -> Vec<BackendPair> {
+        let chain = self.chain(HTTP_CHAIN);
+        chain.unwrap_or_else(|| self.auth_backends())
+    }
+
+    /// The backends behind the cache.
+    pub fn cached_backend(&self) -> BackendPair {
+        let pair = BackendPair::of(&self.section("auth_cache.cached_backend"));
+        pair.unwrap_or(BackendPair::INTERNAL)
+    }
+
+    /// Whether the HTTP API accepts OAuth 2 tokens.
+    pub(crate) fn http_accepts_tokens(&self) -> bool {
+        self.http_auth_backends()
+            .iter()
+            .any(|step| match step.authn {
+                BackendKind::Cache => self.cached_backend().authn == BackendKind::OAuth2,
+                kind => kind == BackendKind::OAuth2,
+            })
+    }
+}
+
+fn is_chain_key(key: &Key) -> bool {
+    key.starts_with(&Key::dotted(AMQP_CHAIN)) || key.starts_with(&Key::dotted(HTTP_CHAIN))
+}
+
+/// Whether `key` matters only if an external backend is enabled.
+pub(crate) fn is_backend_key(key: &Key) -> bool {
+    match key.words() {
+        [first, second, ..] if first == "management" => {
+            second.starts_with("oauth_") && second != "oauth_enabled"
+        }
+        [first, ..] => ["auth_cache", "auth_http", "auth_ldap", "auth_oauth2"].contains(&&**first),
+        [] => false,
+    }
+}
+
+/// Returns whether an external backend is enabled. If none is, the backends' settings move to the
+/// ignored ones unread, so that leftovers of a former setup never stop a start.
+pub(crate) fn set_aside_unused(all: &mut Vec<Setting>, settings: &mut Settings) -> bool {
+    let is_external = all.iter().any(|setting| {
+        is_chain_key(&setting.key)
+            && BackendKind::named(&setting.value) != Some(BackendKind::Internal)
+    });
+    let deferred = std::mem::take(&mut settings.backend_problems);
+    if is_external {
+        for (origin, message) in deferred {
+            settings.problem(&origin, message);
+        }
+        return true;
+    }
+    let is_unused = |set: &mut Setting| is_backend_key(&set.key) && find(&set.key).is_some();
+    let unused = all.extract_if(.., is_unused).map(|setting| IgnoredSetting {
+        key: setting.key.to_string(),
+        origin: setting.origin,
+        why: UNUSED,
+    });
+    settings.ignored.extend(unused);
+    false
+}
+
+/// Reports settings that need another one.
+pub(crate) fn conflicts(config: &Config, problem: &mut impl FnMut(&str, &str)) {
+    let ldap = config.given.iter().find(|(key, value)| {
+        BackendKind::named(value) == Some(BackendKind::Ldap) && is_chain_key(&Key::from_shown(key))
+    });
+    if let Some((key, value)) = ldap
+        && config.section("auth_ldap").list("servers").is_empty()
+    {
+        let chain = if key.starts_with(AMQP_CHAIN) {
+            AMQP_CHAIN
+        } else {
+            HTTP_CHAIN
+        };
+        problem(
+            chain,
+            &format!("`{key} = {value}` needs `auth_ldap.servers.1`"),
+        );
+    }
+    let key = "management.oauth_enabled";
+    if config.section(key).flag("") == Some(true) && !config.http_accepts_tokens() {
+        problem(
+            key,
+            &format!("`{key} = true` needs `oauth2` in `auth_backends`"),
+        );
+    }
+}
+
+/// Whether a value is a URL with a user name or a password in it.
+pub fn has_url_credentials(value: &str) -> bool {
+    let after_scheme = value.split_once("://");
+    after_scheme.is_some_and(|(_, rest)| rest.contains('@'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::BackendKind::{Cache, Http, Internal, Ldap, OAuth2};
+    use super::*;
+
+    fn pairs(chain: Vec<BackendPair>) -> Vec<(BackendKind, BackendKind)> {
+        chain.iter().map(|step| (step.authn, step.authz)).collect()
+    }
+
+    fn advanced(text: &str) -> Result<Config, String> {
+        let mut settings = Settings::text_only();
+        settings.add_terms(text, "advanced.config");
+        let loaded = crate::load::apply(settings, &|_| None);
+        loaded.map(|it| it.config).map_err(|e| e.to_string())
+    }
+
+    #[test]
+    fn chain_is_in_numerical_order_and_http_follows_amqp() {
+        let text = "auth_backends.10 = cache\nauth_backends.2.authn = http\n\
+                    auth_backends.2.authz = internal\nauth_backends.1.authz = oauth2";
+        let config = Config::from_text(text, "test").unwrap();
+        let expected = [(OAuth2, OAuth2), (Http, Internal), (Cache, Cache)];
+        assert_eq!(pairs(config.auth_backends()), expected);
+        assert_eq!(pairs(config.http_auth_backends()), expected);
+        let config = Config::from_text("http_dispatch.auth_backends.1 = http", "test").unwrap();
+        assert_eq!(pairs(config.auth_backends()), [(Internal, Internal)]);
+        assert_eq!(pairs(config.http_auth_backends()), [(Http, Http)]);
+    }
+
+    #[test]
+    fn bad_backend_setting_stops_the_start_only_if_a_backend_is_enabled() {
+        for line in [
+            "auth_ldap.port = many",
+            "auth_ldap.queries.vhost_acess = {constant, false}",
+            "auth_ldap.other_bind.password = encrypted:abc",
+            "auth_http.ssl_options.crl_check = true",
+            "management.oauth_initiated_logon_type = idp_initiated",
+        ] {
+            assert_eq!(Config::from_text(line, "test").unwrap().ignored.len(), 1);
+            let text = format!("auth_backends.1 = http\n{line}");
+            let error = Config::from_text(&text, "test").unwrap_err().to_string();
+            assert!(error.contains(line.split(' ').next().unwrap()), "{error}");
+        }
+        let unknown = "{rabbitmq_auth_backend_ldap, [{ssl_options, [{verify_fun, {m, f}}]}]}";
+        assert!(advanced(&format!("[{unknown}].")).is_ok());
+        let enabled = "{rabbit, [{auth_backends, [rabbit_auth_backend_http]}]}";
+        let error = advanced(&format!("[{enabled}, {unknown}].")).unwrap_err();
+        assert!(error.contains("verify_fun"), "{error}");
+    }
+
+    #[test]
+    fn backends_and_queries_are_read_from_erlang_terms() {
+        let config = advanced(
+            r#"[{rabbit, [{auth_backends, [{rabbit_auth_backend_ldap, rabbit_auth_backend_internal},
+                                           rabbit_auth_backend_cache]}]},
+                {rabbitmq_auth_backend_cache, [{cached_backend, rabbit_auth_backend_oauth2}]},
+                {rabbitmq_auth_backend_oauth2, [
+                  {extra_scopes_source, <<"roles">>},
+                  {scope_aliases, #{<<"a.b">> => [<<"x">>, <<"y">>]}},
+                  {key_config, [{jwks_url, "https://id/keys"}, {peer_verification, verify_peer}]}]},
+                {rabbitmq_auth_backend_ldap, [
+                  {servers, ["a", "b"]}, {other_bind, {"cn=me", "pw"}},
+                  {vhost_access_query, {'not', {in_group, "cn=\"${vhost}\""}}}]}]."#,
+        )
+        .unwrap();
+        assert_eq!(
+            pairs(config.auth_backends()),
+            [(Ldap, Internal), (Cache, Cache)]
+        );
+        assert_eq!(config.cached_backend().authz, OAuth2);
+        let (ldap, oauth) = (config.section("auth_ldap"), config.section("auth_oauth2"));
+        assert_eq!(ldap.list("servers"), ["a", "b"]);
+        assert_eq!(ldap.get("other_bind.password"), Some("pw"));
+        let query = r#"{'not', {'in_group', "cn=\"${vhost}\""}}"#;
+        assert_eq!(ldap.get("queries.vhost_access"), Some(query));
+        assert_eq!(oauth.get("additional_scopes_key"), Some("roles"));
+        assert_eq!(oauth.get("jwks_uri"), Some("https://id/keys"));
+        assert_eq!(oauth.pairs("scope_aliases"), [("a.b".into(), "x y".into())]);
+    }
+}
