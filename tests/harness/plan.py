@@ -44,7 +44,7 @@ GATE_PROGRAMS = {
 FULL_PROGRAMS = {
     "interop": ["epmd"],
     "cluster": ["haproxy", "ip"],
-    "http": ["prometheus", "epmd"],
+    "http": ["prometheus", "epmd", "slapd", "oauth2-mock-server"],
     "partition": ["haproxy", "keepalived", "helm"],
 }
 

@@ -31,9 +31,12 @@ PRIVATE = {
     "keepalived": "keepalived",
     "prometheus": "prometheus",
     "shellcheck": "shellcheck",
+    "slapd": "slapd",
 }
 # Programs that Debian lacks, and their packages in conda-forge. They are provided only if micromamba is installed.
 FROM_CONDA = {"helm": "kubernetes-helm"}
+# Programs of npm packages, with their versions.
+FROM_NPM = {"oauth2-mock-server": "oauth2-mock-server@8.2.3"}
 
 
 def install_python_packages() -> None:
@@ -62,13 +65,15 @@ def provide(programs: Iterable[str]) -> None:
                 wrap(program)
             elif program in FROM_CONDA:
                 link_from_conda(program)
+            elif program in FROM_NPM:
+                link_from_npm(program)
             elif program == "chromium" and not shutil.which("dbus-daemon"):
                 # Chromium depends on a session bus. The default one brings the system's D-Bus service with it.
                 apt("install", "-y", "chromium", "dbus-x11")
             else:
                 apt("install", "-y", INSTALLED[program])
         except (OSError, subprocess.CalledProcessError) as error:
-            package = (INSTALLED | PRIVATE | FROM_CONDA)[program]
+            package = (INSTALLED | PRIVATE | FROM_CONDA | FROM_NPM)[program]
             print(f"tests/run: cannot provide {program} (package {package}): {error}", file=sys.stderr, flush=True)
     rabbitmq = UNPACKED / "usr/lib/rabbitmq"
     if rabbitmq.is_dir():
@@ -103,6 +108,15 @@ def link_from_conda(program: str) -> None:
     subprocess.run(["micromamba", "create", "-qy", "-p", prefix, "-c", "conda-forge", FROM_CONDA[program]], check=True)
     WRAPPERS.mkdir(exist_ok=True)
     (WRAPPERS / program).symlink_to(prefix / "bin" / program)
+
+
+def link_from_npm(program: str) -> None:
+    provide(["npm"])
+    prefix = TOOLS / program
+    options = ["--ignore-scripts", "--no-audit", "--no-fund", "--prefix", str(prefix)]
+    subprocess.run(["npm", "install", *options, FROM_NPM[program]], check=True)
+    WRAPPERS.mkdir(exist_ok=True)
+    (WRAPPERS / program).symlink_to(prefix / "node_modules" / ".bin" / program)
 
 
 def relocate_erlang() -> None:

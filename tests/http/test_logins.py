@@ -1,0 +1,242 @@
+"""Logins with tokens and through the HTTP backend, against a web service on loopback."""
+
+import base64
+import hmac
+import json
+import socketserver
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import parse_qsl
+
+import pytest
+from harness.cluster import ctl
+from harness.logins import broker, code
+from harness.management import DEADLINE_S
+from harness.servers import free_port
+from wire import Wire
+
+pytestmark = pytest.mark.leveret_only
+
+KEY = b"0123456789abcdef0123456789abcdef"
+USER, PASSWORD = "ann&x=1 ü", "pass-w0rd"
+
+
+def encoded(value):
+    data = value if isinstance(value, bytes) else json.dumps(value).encode()
+    return base64.urlsafe_b64encode(data).decode().rstrip("=")
+
+
+def token(*scopes, alg="HS256", **claims):
+    claims = {"sub": "tom", "aud": "mq", "exp": time.time() + 3600, "scope": [f"mq.{s}" for s in scopes], **claims}
+    signed = f"{encoded({'alg': alg, 'kid': 'k'})}.{encoded(claims)}"
+    return f"{signed}.{encoded(hmac.digest(KEY, signed.encode(), 'sha256')) if alg == 'HS256' else ''}"
+
+
+@contextmanager
+def running(server):
+    server.daemon_threads = True
+    threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+    with server:
+        try:
+            yield server
+        finally:
+            server.shutdown()
+
+
+class Service(BaseHTTPRequestHandler):
+    """Knows one user, who may use `/`, the names that start with `ann` or `amq.`, and the routing key `ann`."""
+
+    def do_POST(self):
+        asked = dict(parse_qsl(self.rfile.read(int(self.headers["Content-Length"])).decode()))
+        self.server.asked.append((self.path, asked))
+        if asked["username"] == "slow":
+            self.server.holding.set()
+            self.server.release.wait(DEADLINE_S)
+        allowed = asked["username"] == USER and {
+            "/user": asked.get("password") == PASSWORD,
+            "/vhost": asked.get("vhost") == "/",
+            "/resource": asked.get("name", "").startswith(("ann", "amq.")),
+            "/topic": asked.get("routing_key") == "ann",
+        }[self.path]
+        self.send_response(500 if asked.get("name") == "broken" else 200)
+        self.end_headers()
+        self.wfile.write(b"deny" if not allowed else b"allow policymaker" if self.path == "/user" else b"allow")
+
+    def log_message(self, *_):
+        pass
+
+
+@pytest.fixture(scope="module")
+def service():
+    with running(ThreadingHTTPServer(("127.0.0.1", 0), Service)) as server:
+        server.asked, server.holding, server.release = [], threading.Event(), threading.Event()
+        yield server
+
+
+def paths(port):
+    return {f"auth_http.{n}_path": f"http://127.0.0.1:{port}/{n}" for n in ("user", "vhost", "resource", "topic")}
+
+
+@pytest.fixture(scope="module")
+def node(launch, service, tmp_path_factory):
+    key = tmp_path_factory.mktemp("keys") / "k.json"
+    key.write_text(json.dumps({"kty": "oct", "k": encoded(KEY)}))
+    settings = {
+        "auth_backends.2": "oauth2",
+        "auth_oauth2.resource_server_id": "mq",
+        "auth_oauth2.signing_keys.k": key,
+        "auth_backends.3": "cache",
+        "auth_cache.cached_backend": "http",
+        "auth_cache.cache_ttl": 3_600_000,
+        "auth_http.http_method": "post",
+        "auth_http.request_timeout": 60_000,
+        "handshake_timeout": 120_000,
+        **paths(service.server_port),
+    }
+    with broker(launch, settings) as node:
+        node.api.put("/vhosts/other")
+        yield node
+        assert "eyJ" not in node.server.log() and PASSWORD not in node.server.log()
+
+
+def test_web_service_decides_every_amqp_permission(node):
+    assert [node.login(USER, PASSWORD + "x"), node.login(USER, PASSWORD, "other")] == [403, 530]
+    wire = node.open(USER, PASSWORD)
+    ch = wire.channel()
+    ch.confirm()
+    ch.declare("ann-1")
+    assert ch.declare().queue != ch.declare().queue
+    ch.bind("ann-1", "amq.topic", "ann")
+    ch.publish("amq.topic", "ann", b"one")
+    ch.settled()
+    assert ch.bodies("ann-1") == [b"one"]
+    for action in (
+        lambda ch: ch.declare("bob"),
+        lambda ch: ch.declare("ann-2", arguments={"x-dead-letter-exchange": "bob"}),
+        lambda ch: ch.exchange("bob"),
+        lambda ch: ch.bind("ann-1", "amq.topic", "bob"),
+        lambda ch: ch.consume("bob"),
+        lambda ch: ch.get("bob"),
+        lambda ch: ch.delete("bob"),
+        lambda ch: (ch.publish("amq.topic", "bob"), ch.next()),
+    ):
+        assert code(lambda action=action: action(wire.channel())) == 403
+    wire.close()
+
+
+def test_web_service_decides_for_the_http_api(node):
+    api = node.api.user(USER, PASSWORD)
+    assert api.get("/whoami").json == {"name": USER, "tags": ["policymaker"], "is_internal_user": False}
+    assert [vhost["name"] for vhost in api.get("/vhosts").json] == ["/"]
+    assert [api.put(f"/queues/{path}").status for path in ("%2F/ann-3", "%2F/bob", "other/ann")] == [201, 401, 401]
+    shovel = {"src-uri": "amqp:///other", "src-queue": "a", "dest-uri": "amqp://", "dest-queue": "b"}
+    assert "may not connect" in api.put("/parameters/shovel/%2F/s", {"value": shovel}).json["reason"]
+    assert node.api.user(USER, PASSWORD + "x").get("/whoami").status == 401
+
+
+def test_cache_answers_until_it_is_cleared(node, service):
+    assert node.login(USER, PASSWORD) == 200
+    service.asked.clear()
+    assert (node.login(USER, PASSWORD), service.asked) == (200, [])
+    ctl(node.server, "clear_auth_backend_cache")
+    ctl(node.server, "authenticate_user", USER, PASSWORD)
+    assert service.asked == [("/user", {"username": USER, "password": PASSWORD})]
+
+
+def test_failure_is_refused_and_reported(node):
+    wire = node.open(USER, PASSWORD)
+    assert code(lambda: wire.channel().declare("broken")) == 403
+    assert "status 500" in node.backend("http")["failure"] and "status 500" in ctl(node.server, "list_auth_backends")
+    assert 'leveret_auth_backend_failing{backend="http"} 1' in node.metrics.send("GET", "/metrics").body.decode()
+    assert "auth_backend_failing" in [finding["kind"] for finding in node.api.get("/doctor").json["findings"]]
+    wire.channel().declare("ann-4")
+    assert node.backend("http")["failure"] is None
+    wire.close()
+
+
+def test_slow_backend_holds_up_no_other_login(node, service):
+    with ThreadPoolExecutor(12) as pool:
+        slow = [pool.submit(node.login, "slow", "x") for _ in range(2)]
+        slow += [pool.submit(lambda: node.api.user("slow").get("/whoami").status) for _ in range(10)]
+        try:
+            assert service.holding.wait(DEADLINE_S)
+            logins = [("guest", "guest"), ("", token("read:*/*")), (USER, PASSWORD)]
+            assert [node.login(*login) for login in logins] == [200] * 3
+            assert node.api.get("/overview").status == 200
+            assert not any(login.done() for login in slow)
+        finally:
+            service.release.set()
+        assert [login.result() for login in slow] == [403] * 2 + [401] * 10
+
+
+def test_tokens_log_in_with_their_scopes(node):
+    scopes = ("configure:%2F/{sub}-*", "tag:management")
+    for bad in (token(*scopes, exp=1), token(*scopes, alg="none"), token(*scopes, aud="other")):
+        assert (node.login(bad, bad), node.bearer(bad, "GET", "/whoami").status) == (403, 401)
+    good = token(*scopes, padding="x" * 10_000)
+    assert [node.login("", good), node.login("", good, "other")] == [200, 530]
+    assert node.bearer(good, "GET", "/whoami").json["name"] == "tom"
+    assert [node.bearer(good, "PUT", f"/queues/%2F/{name}", {}).status for name in ("tom-1", "bob")] == [201, 401]
+    # A stored user of the same name lends a token no permission.
+    assert node.login("", token(sub="guest")) == 530
+
+
+def update(wire, secret):
+    return code(lambda: wire.call(0, "connection.update-secret", new_secret=secret, reason="test"))
+
+
+def test_update_secret_replaces_the_permissions(node):
+    wire = node.open("", token("configure:*/*", "read:*/*", "write:*/*"))
+    consumer, publisher = wire.channel(), wire.channel()
+    publisher.confirm()
+    consumer.consume(consumer.declare("tom-2").queue)
+    publisher.put("nowhere", b"")
+    assert update(wire, token("configure:*/*")) == 200
+    assert [code(consumer.next), code(lambda: publisher.put("nowhere", b""))] == [403, 403]
+    wire.channel().declare("tom-2")
+    wire.close()
+    for bad in (token("read:*/*", sub="bob"), token("read:*/*", exp=1), token("read:other/*"), "password"):
+        assert update(node.open("", token("read:*/*")), bad) == 530
+
+
+def test_connection_closes_when_its_token_expires_unless_it_is_renewed(node):
+    expires = time.time() + 5
+    renewed, left = (node.open("", token("configure:*/*", exp=expires + ahead)) for ahead in (0, 1))
+    assert update(renewed, token("configure:*/*")) == 200
+    assert code(lambda: left.next(0, timeout=DEADLINE_S)) == 320
+    assert time.time() > expires
+    renewed.channel().declare("tom-3")
+    renewed.close()
+
+
+@pytest.mark.parametrize("backend", ["http", "ldap", "oauth2"])
+def test_backend_that_is_down_silent_or_wrong_refuses_in_time(launch, backend):
+    class Faulty(socketserver.BaseRequestHandler):
+        def handle(self):
+            self.request.recv(65536)
+            self.request.sendall(self.server.reply)
+            self.request.recv(1)
+
+    port = free_port()
+    settings = {
+        "auth_backends.2": backend,
+        **paths(port),
+        "auth_http.request_timeout": 500,
+        "auth_ldap.servers.1": "127.0.0.1",
+        "auth_ldap.port": port,
+        "auth_ldap.timeout": 500,
+        "auth_oauth2.resource_server_id": "mq",
+        "auth_oauth2.jwks_uri": f"http://127.0.0.1:{port}/keys",
+    }
+    replies = [b"", b"\x30\x00", b"\x30\x84\x7f\xff\xff\xff", b"HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nmaybe"]
+    with broker(launch, settings) as node:
+        # A refusal with 403 shows that the backend's timeout came before that of the handshake.
+        assert code(lambda: Wire.tuned(node.address("ann", token()))) == 403
+        with running(socketserver.ThreadingTCPServer(("127.0.0.1", port), Faulty)) as server:
+            for server.reply in replies:
+                assert code(lambda: Wire.tuned(node.address("ann", token()))) == 403
+        assert node.backend(backend)["failed"] == 1 + len(replies)
+        assert "eyJ" not in node.server.log()

@@ -1,0 +1,156 @@
+"""Logins through OpenLDAP's slapd."""
+
+import subprocess
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+from harness.authority import Authority
+from harness.logins import broker, code, serving
+from harness.management import q
+from harness.programs import UNPACKED
+from harness.servers import free_port, have
+from harness.switches import missing_tool
+
+pytestmark = pytest.mark.leveret_only
+
+BASE, PEOPLE, GROUPS = "dc=test", "ou=people,dc=test", "ou=groups,dc=test"
+PASSWORD = "pass-w0rd"
+ODD = "o,d*d)(+"
+USERS = {"ann": "ann", "bob": "bob", "service": "service", ODD: r"o\,d*d)(\+"}
+MEMBERS = {
+    "admins": [f"cn=operators,{GROUPS}"],
+    "operators": [f"cn=ann,{PEOPLE}", f"cn=admins,{GROUPS}"],
+    "vhost-one": [f"cn={USERS[name]},{PEOPLE}" for name in ("ann", "bob", ODD)],
+    "vhost-two": [f"cn=ann,{PEOPLE}"],
+}
+PATTERN = {"auth_ldap.user_dn_pattern": f"cn=${{username}},{PEOPLE}"}
+LOOKUP = {
+    "auth_ldap.dn_lookup_attribute": "cn",
+    "auth_ldap.dn_lookup_base": PEOPLE,
+    **{f"auth_ldap.{bind}.user_dn": f"cn=service,{PEOPLE}" for bind in ("dn_lookup_bind", "other_bind")},
+    **{f"auth_ldap.{bind}.password": PASSWORD for bind in ("dn_lookup_bind", "other_bind")},
+}
+QUERIES = {
+    "auth_ldap.group_lookup_base": GROUPS,
+    "auth_ldap.queries.tags": f"""[{{administrator, {{in_group_nested, "cn=admins,{GROUPS}"}}}},
+        {{monitoring, {{'not', {{in_group, "cn=missing,{GROUPS}"}}}}}},
+        {{management, {{equals, {{attribute, "${{user_dn}}", "sn"}}, "Staff"}}}}]""",
+    "auth_ldap.queries.vhost_access": f"""{{in_group, "cn=vhost-${{vhost}},{GROUPS}"}}""",
+    "auth_ldap.queries.resource_access": """{'or', [{match, "${name}", "^${username}-"},
+        {for, [{resource, exchange, {exists, "${user_dn}"}}]}]}""",
+    "auth_ldap.queries.topic_access": """{equals, "${routing_key}", "${username}"}""",
+}
+
+
+def entries():
+    yield f"dn: {BASE}\nobjectClass: dcObject\nobjectClass: organization\ndc: test\no: test"
+    for unit in ("people", "groups"):
+        yield f"dn: ou={unit},{BASE}\nobjectClass: organizationalUnit\nou: {unit}"
+    for name, escaped in USERS.items():
+        yield f"dn: cn={escaped},{PEOPLE}\nobjectClass: person\ncn: {name}\nsn: Staff\nuserPassword: {PASSWORD}"
+    for group, members in MEMBERS.items():
+        listed = "".join(f"\nmember: {member}" for member in members)
+        yield f"dn: cn={group},{GROUPS}\nobjectClass: groupOfNames\ncn: {group}{listed}"
+
+
+class Directory:
+    def __init__(self, folder):
+        root = UNPACKED if (UNPACKED / "usr/lib/ldap").is_dir() else Path("/")
+        self.authority = Authority(folder / "authority", "directory")
+        certificate, key = self.authority.server()
+        self.file, self.port, self.tls_port = folder / "slapd.conf", free_port(), free_port()
+        self.file.write_text(
+            f"include {root}/etc/ldap/schema/core.schema\nmodulepath {root}/usr/lib/ldap\nmoduleload back_mdb\n"
+            f"TLSCertificateFile {certificate}\nTLSCertificateKeyFile {key}\nallow bind_anon_dn\n"
+            f"database mdb\nsuffix {BASE}\ndirectory {folder}\n"
+        )
+        content = "\n\n".join(entries()) + "\n"
+        subprocess.run(["slapd", "-T", "add", "-f", self.file], input=content, text=True, check=True)
+
+    def running(self):
+        urls = f"ldap://127.0.0.1:{self.port} ldaps://127.0.0.1:{self.tls_port}"
+        return serving(["slapd", "-d", "0", "-f", self.file, "-h", urls], self.tls_port)
+
+    @contextmanager
+    def broker(self, launch, settings):
+        servers = {"auth_ldap.servers.1": "127.0.0.1", "auth_ldap.port": self.port, "auth_ldap.timeout": 60_000}
+        if "auth_backends.2.authn" not in settings:
+            servers["auth_backends.2"] = "ldap"
+        with broker(launch, {**servers, **settings}) as node:
+            for vhost in ("one", "two"):
+                node.api.put(f"/vhosts/{vhost}")
+            yield node
+            assert PASSWORD not in node.server.log()
+
+
+@pytest.fixture
+def stopped(tmp_path):
+    if not have("slapd"):
+        missing_tool("slapd is not installed")
+    return Directory(tmp_path)
+
+
+@pytest.fixture
+def directory(stopped):
+    with stopped.running():
+        yield stopped
+
+
+@pytest.mark.parametrize("finding", [PATTERN, LOOKUP], ids=["pattern", "lookup"])
+def test_groups_decide_tags_virtual_hosts_and_resources(launch, directory, finding):
+    with directory.broker(launch, {**finding, **QUERIES}) as node:
+        assert [node.login("bob", PASSWORD, vhost) for vhost in ("one", "two", "/")] == [200, 530, 530]
+        assert node.login("ann", PASSWORD, "two") == 200
+        # This directory takes a name without a password as an anonymous bind.
+        assert [node.login("bob", wrong, "one") for wrong in (PASSWORD + "x", "")] == [403, 403]
+        ann, bob = (node.api.user(name, PASSWORD) for name in ("ann", "bob"))
+        assert ann.get("/whoami").json["tags"] == ["administrator", "management"]
+        assert bob.get("/whoami").json["tags"] == ["management"]
+        assert [vhost["name"] for vhost in bob.get("/vhosts").json] == ["one"]
+        wire = node.open("bob", PASSWORD, "one")
+        assert [code(lambda n=n: wire.channel().declare(n)) for n in ("bob-1", "ann-1")] == [200, 403]
+        assert [code(lambda k=k: wire.channel().bind("bob-1", "amq.topic", k)) for k in ("bob", "ann")] == [200, 403]
+        assert node.backend("ldap")["failed"] == 0
+
+
+@pytest.mark.parametrize("finding", [PATTERN, LOOKUP], ids=["pattern", "lookup"])
+def test_user_name_stays_text(launch, directory, finding):
+    with directory.broker(launch, {**finding, **QUERIES}) as node:
+        assert node.login(ODD, PASSWORD, "one") == 200
+        api = node.api.user(ODD, PASSWORD)
+        assert [api.put(f"/queues/one/{q(name)}").status for name in (f"{ODD}-1", "o,d)(-1")] == [201, 401]
+        for name in ("*", "an*", "ann)(cn=*", r"\61nn", f"ann,{PEOPLE}", f"cn=ann,{PEOPLE}"):
+            assert node.login(name, PASSWORD, "one") == 403, name
+
+
+@pytest.mark.parametrize("mode", ["use_ssl", "use_starttls"])
+def test_tls_verifies_the_server(launch, directory, tmp_path, mode):
+    port = directory.tls_port if mode == "use_ssl" else directory.port
+    for authority, expected in ((directory.authority, 200), (Authority(tmp_path / "other", "other"), 403)):
+        tls = {f"auth_ldap.{mode}": "true", "auth_ldap.port": port, "auth_ldap.ssl_options.cacertfile": authority.pem}
+        with directory.broker(launch, {**PATTERN, **tls}) as node:
+            assert node.login("ann", PASSWORD) == expected
+            assert ("certificate" in (node.backend("ldap")["failure"] or "")) == (expected == 403)
+
+
+def test_directory_authenticates_and_the_broker_authorizes(launch, directory):
+    chain = {"auth_backends.2.authn": "ldap", "auth_backends.2.authz": "internal"}
+    with directory.broker(launch, {**PATTERN, **chain}) as node:
+        node.api.put("/users/ann", {"password_hash": "", "tags": "monitoring"})
+        node.api.put("/permissions/one/ann", {"configure": "^a$", "write": "", "read": ""})
+        logins = [("ann", PASSWORD, "two"), ("ann", "wrong", "one"), ("bob", PASSWORD, "one")]
+        assert [node.login(*login) for login in logins] == [530, 403, 403]
+        wire = node.open("ann", PASSWORD, "one")
+        assert [code(lambda n=n: wire.channel().declare(n)) for n in "ab"] == [200, 403]
+        assert node.api.user("ann", PASSWORD).get("/whoami").json["tags"] == ["monitoring"]
+
+
+def test_logins_survive_a_dead_server_and_a_restart(launch, stopped):
+    servers = {"auth_ldap.servers.1": "127.0.0.2", "auth_ldap.servers.2": "127.0.0.1"}
+    with stopped.broker(launch, {**PATTERN, **servers}) as node:
+        for _ in range(2):
+            with stopped.running():
+                assert node.login("ann", PASSWORD) == 200
+        assert node.backend("ldap")["failed"] == 0
+        assert node.login("ann", PASSWORD) == 403
