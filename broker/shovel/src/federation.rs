@@ -1,11 +1,17 @@
-//! Validates federation parameters as RabbitMQ does. Leveret stores them without effect, and a
-//! valid one can be exported to RabbitMQ again.
+//! Validates the parameters of federation as RabbitMQ does.
 
+use leveret_client::amqp::uri::Uri;
 use serde_json::Value;
 
 use crate::validate::{
-    Check, Wrong, ack_mode, boolean, hidden, number, one_of, pair, should, term, text, unrecognised,
+    Check, MayEnter, Wrong, ack_mode, boolean, hidden, number, one_of, pair, should, term, text,
+    unrecognised,
 };
+
+/// The component name of upstreams.
+pub const UPSTREAM: &str = "federation-upstream";
+/// The component name of upstream sets.
+pub const UPSTREAM_SET: &str = "federation-upstream-set";
 
 /// The optional fields of an upstream and of a member of an upstream set.
 const FIELDS: &[(&str, Check)] = &[
@@ -32,17 +38,45 @@ const FIELDS: &[(&str, Check)] = &[
     }),
 ];
 
-/// Returns one line for each error in a parameter. Other components have none.
-pub(crate) fn validate(component: &str, name: &str, value: &Value) -> Vec<String> {
+/// Returns one line for each error in a parameter. Other components have none. A line may quote a
+/// password.
+pub fn validate(component: &str, name: &str, value: &Value) -> Vec<String> {
     match (component, value) {
-        ("federation-upstream", _) => upstream(name, value, ("uri", uris)),
-        ("federation-upstream-set", Value::Array(members)) => members
+        (UPSTREAM, _) => upstream(name, value, ("uri", uris)),
+        (UPSTREAM_SET, Value::Array(members)) => members
             .iter()
             .flat_map(|member| upstream(name, member, ("upstream", text)))
             .collect(),
-        ("federation-upstream-set", _) => should(name, "list", value).into_iter().collect(),
+        (UPSTREAM_SET, _) => should(name, "list", value).into_iter().collect(),
         _ => Vec::new(),
     }
+}
+
+/// Parses the URIs of an upstream, and leaves out those that the client cannot use.
+pub fn upstream_uris(value: &Value) -> Vec<Uri> {
+    let texts = match value.get("uri") {
+        Some(Value::Array(list)) => list.as_slice(),
+        Some(one) => std::slice::from_ref(one),
+        None => &[],
+    };
+    let parse = |text: &Value| {
+        let text = text.as_str()?;
+        let mut uri = Uri::parse(text).ok()?;
+        // An unescaped `/` or `?` in a password makes it look like a port and a path.
+        if uri.user.is_none() && uri.host.is_some() && text.contains('@') {
+            uri.shown = hidden(&uri.shown);
+        }
+        Some(uri)
+    };
+    texts.iter().filter_map(parse).collect()
+}
+
+/// Checks that the user may enter the virtual hosts of this broker that an upstream names. A URI
+/// without a host needs no password; without a virtual host it means `own_vhost`.
+pub(crate) fn check_access(own_vhost: &str, value: &Value, may_enter: MayEnter<'_>) -> Wrong {
+    let uris = upstream_uris(value);
+    let mut local = uris.iter().filter(|uri| uri.host.is_none());
+    local.find_map(|uri| may_enter(uri.vhost.as_deref().unwrap_or(own_vhost)).err())
 }
 
 fn upstream(name: &str, value: &Value, required: (&str, Check)) -> Vec<String> {
@@ -84,6 +118,26 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn local_upstream_needs_access_to_its_virtual_host() {
+        let only_mine = |vhost: &str| match vhost {
+            "mine" => Ok(()),
+            other => Err(other.to_owned()),
+        };
+        let refused = |uri: Value| check_access("mine", &json!({"uri": uri}), &only_mine);
+        assert_eq!(refused(json!(["amqp://", "amqp://host/other"])), None);
+        let other = Some("other".to_owned());
+        assert_eq!(refused(json!("amqp:///other")), other);
+        assert_eq!(refused(json!(["amqp://host", "amqp:///other"])), other);
+    }
+
+    #[test]
+    fn unescaped_password_is_not_shown() {
+        let uris = upstream_uris(&json!({"uri": ["amqp://u:12/34@h", "amqp://u:ab/cd@h"]}));
+        let shown: Vec<&str> = uris.iter().map(|uri| uri.shown.as_str()).collect();
+        assert_eq!(shown, ["amqp://h"]);
+    }
 
     #[test]
     fn upstreams_are_validated_with_rabbitmqs_texts() {

@@ -5,6 +5,8 @@
 //! - [`definition`] and [`validate`] parse a shovel's runtime parameter and report errors in
 //!   RabbitMQ's wording.
 //! - [`shovel`] runs and reconnects a shovel. It reaches the local broker through [`shovel::Host`].
+//! - [`connect`] opens the connections of shovels and federation links, and [`federation`]
+//!   validates the parameters of links.
 //! - [`migrate`] copies the definitions and messages of a RabbitMQ broker, queue by queue, for the
 //!   command line.
 //!
@@ -15,8 +17,9 @@
 #![forbid(unsafe_code)]
 
 mod compat;
+pub mod connect;
 pub mod definition;
-mod federation;
+pub mod federation;
 pub mod migrate;
 pub mod registry;
 pub mod shovel;

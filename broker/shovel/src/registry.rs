@@ -10,6 +10,7 @@ use serde_json::Value;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
+use crate::federation;
 use crate::shovel::Status;
 use crate::validate::validate;
 
@@ -106,7 +107,12 @@ pub fn check(
     };
     let errors = match set.component.as_str() {
         COMPONENT => validate(&set.name, &set.value, may_enter),
-        other => crate::federation::validate(other, &set.name, &set.value),
+        federation::UPSTREAM => {
+            let mut errors = federation::validate(&set.component, &set.name, &set.value);
+            errors.extend(federation::check_access(&set.vhost, &set.value, may_enter));
+            errors
+        }
+        other => federation::validate(other, &set.name, &set.value),
     };
     match errors.is_empty() {
         true => Ok(()),

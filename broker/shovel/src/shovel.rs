@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
-use leveret_client::amqp::uri::{Mechanism, Uri, VHOST};
-use leveret_client::amqp::{Client, Closed, Delivery, Login, short};
+use leveret_client::amqp::uri::{Uri, VHOST};
+use leveret_client::amqp::{Client, Closed, Delivery, short};
 use leveret_protocol::method::{QueueBind, QueueDeclare};
 use leveret_protocol::{FieldTable, Method, ReplyCode};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::io::DuplexStream;
 
+use crate::connect::Connector;
 use crate::definition::{AckMode, Definition, DeleteAfter, Forward, Queue, Source, Target, Way};
 use crate::transfer::{Failure, Plan, Watch, transfer};
 
@@ -198,12 +199,17 @@ impl Shovel {
 
     async fn once(&self, attempt: usize) -> Result<(), Failure> {
         let definition = &self.definition;
-        let (dest_uri, mut destination) = self
-            .connect(&definition.dest_uris, attempt)
+        let connector = Connector {
+            host: &*self.host,
+            vhost: VHOST,
+            name: &format!("Shovel {}", definition.name),
+        };
+        let (dest_uri, mut destination) = connector
+            .first_of(&definition.dest_uris, attempt)
             .await
             .map_err(Failure::Destination)?;
-        let (src_uri, mut source) = self
-            .connect(&definition.src_uris, attempt)
+        let (src_uri, mut source) = connector
+            .first_of(&definition.src_uris, attempt)
             .await
             .map_err(Failure::Source)?;
         if let Target::Queue(queue) = &definition.target {
@@ -261,48 +267,6 @@ impl Shovel {
         // The source first: what was acknowledged is so then.
         source.close().await.map_err(Failure::Source)?;
         destination.close().await.map_err(Failure::Destination)
-    }
-
-    /// The first of the URIs that can be connected to, beginning with another one each time.
-    async fn connect<'u>(
-        &self,
-        uris: &'u [Uri],
-        attempt: usize,
-    ) -> Result<(&'u Uri, Client), Closed> {
-        let mut failure = Closed::Lost("no URI".to_owned());
-        let first = attempt % uris.len().max(1);
-        let turned = uris.iter().skip(first).chain(uris.iter().take(first));
-        for uri in turned {
-            match self.connect_to(uri).await {
-                Ok(client) => return Ok((uri, client)),
-                Err(closed) => failure = closed,
-            }
-        }
-        Err(failure)
-    }
-
-    async fn connect_to(&self, uri: &Uri) -> Result<Client, Closed> {
-        let name = format!("Shovel {}", self.definition.name);
-        if uri.host.is_some() {
-            return Client::connect(uri, VHOST, &name).await;
-        }
-        let vhost = uri.vhost.as_deref().unwrap_or(VHOST);
-        let trusted = uri.user.is_none();
-        let (user, password) = match trusted {
-            true => (leveret_topology::INTERNAL_USER, ""),
-            false => uri.login(),
-        };
-        let login = Login {
-            user,
-            password,
-            mechanisms: &[Mechanism::Plain],
-            vhost,
-            name: &name,
-            heartbeat_s: 0,
-            frame_max: uri.frame_max,
-            channel_max: 1,
-        };
-        Client::open(Box::new(self.host.dial(trusted)), &login).await
     }
 }
 

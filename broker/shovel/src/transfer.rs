@@ -83,6 +83,10 @@ pub trait Watch {
     fn moved(&mut self, messages: u64);
     /// Whether the destination has said that it takes nothing for now.
     fn blocked(&mut self, blocked: bool);
+    /// Whether a message is acknowledged at the source without being published.
+    fn skips(&mut self, _delivery: &Delivery) -> bool {
+        false
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -133,7 +137,8 @@ impl OnTheWay {
     }
 }
 
-struct Run<'a, W> {
+/// A transfer that its owner drives step by step, and whose consumer the owner starts and cancels.
+pub struct Transfer<'a, W> {
     source: &'a mut Client,
     destination: &'a mut Client,
     plan: &'a Plan<'a>,
@@ -160,48 +165,83 @@ pub async fn transfer(
     plan: &Plan<'_>,
     watch: &mut impl Watch,
 ) -> Result<(), Failure> {
-    if plan.ack_mode == AckMode::OnConfirm {
-        let select = destination.call(ConfirmSelect { no_wait: false }).await;
-        select.map_err(Failure::Destination)?;
-    }
+    let mut transfer = Transfer::open(source, destination, plan, watch).await?;
     if plan.limit == Some(0) {
         return Ok(());
     }
-    if plan.ack_mode != AckMode::NoAck {
-        let qos = BasicQos {
-            prefetch_count: plan.prefetch,
-            ..Default::default()
-        };
-        source.call(qos).await.map_err(Failure::Source)?;
-    }
-    let consume = BasicConsume {
-        queue: short(plan.queue).map_err(Failure::Source)?,
-        consumer_tag: short(CONSUMER_TAG).map_err(Failure::Source)?,
-        no_ack: plan.ack_mode == AckMode::NoAck,
-        arguments: plan.arguments.clone(),
-        ..Default::default()
-    };
-    source.call(consume).await.map_err(Failure::Source)?;
-    Run {
-        source,
-        destination,
-        plan,
-        watch,
-        on_the_way: OnTheWay {
-            messages: VecDeque::new(),
-            first: 1,
-        },
-        published: None,
-        to_take: plan.limit,
-        pause: None,
-        heard: Instant::now(),
-        was_blocked: false,
-    }
-    .go()
-    .await
+    let consume = transfer.consume(CONSUMER_TAG)?;
+    transfer
+        .source
+        .call(consume)
+        .await
+        .map_err(Failure::Source)?;
+    transfer.heard = Instant::now();
+    transfer.finish().await
 }
 
-impl<W: Watch> Run<'_, W> {
+impl<'a, W: Watch> Transfer<'a, W> {
+    /// Turns on confirms and sets the prefetch count. The destination's channel must be fresh.
+    ///
+    /// # Errors
+    /// A connection or a channel is closed.
+    pub async fn open(
+        source: &'a mut Client,
+        destination: &'a mut Client,
+        plan: &'a Plan<'a>,
+        watch: &'a mut W,
+    ) -> Result<Self, Failure> {
+        if plan.ack_mode == AckMode::OnConfirm {
+            let select = destination.call(ConfirmSelect { no_wait: false }).await;
+            select.map_err(Failure::Destination)?;
+        }
+        if plan.ack_mode != AckMode::NoAck {
+            let qos = BasicQos {
+                prefetch_count: plan.prefetch,
+                ..Default::default()
+            };
+            source.call(qos).await.map_err(Failure::Source)?;
+        }
+        Ok(Transfer {
+            source,
+            destination,
+            plan,
+            watch,
+            on_the_way: OnTheWay {
+                messages: VecDeque::new(),
+                first: 1,
+            },
+            published: None,
+            to_take: plan.limit,
+            pause: None,
+            heard: Instant::now(),
+            was_blocked: false,
+        })
+    }
+
+    /// The method that starts the plan's consumer. The caller sends it to the source.
+    ///
+    /// # Errors
+    /// The queue's name or the tag is too long.
+    pub fn consume(&self, tag: &str) -> Result<BasicConsume, Failure> {
+        Ok(BasicConsume {
+            queue: short(self.plan.queue).map_err(Failure::Source)?,
+            consumer_tag: short(tag).map_err(Failure::Source)?,
+            no_ack: self.plan.ack_mode == AckMode::NoAck,
+            arguments: self.plan.arguments.clone(),
+            ..Default::default()
+        })
+    }
+
+    /// The source's connection, for further methods. [`Transfer::step`] ignores their replies.
+    pub fn source(&mut self) -> &mut Client {
+        self.source
+    }
+
+    /// The transfer's observer.
+    pub fn watch(&mut self) -> &mut W {
+        self.watch
+    }
+
     /// Whether the source may give more.
     fn takes(&self) -> bool {
         self.to_take != Some(0)
@@ -220,37 +260,46 @@ impl<W: Watch> Run<'_, W> {
         can_come.then(|| self.heard + patience)
     }
 
-    async fn go(mut self) -> Result<(), Failure> {
+    /// Handles one event of either connection. Cancel-safe.
+    ///
+    /// # Errors
+    /// See [`Failure`].
+    pub async fn step(&mut self) -> Result<(), Failure> {
+        let takes = self.takes();
+        let wake = self.pause.or_else(|| self.patient_until(takes));
+        let timer = async {
+            match wake {
+                Some(at) => sleep_until(at).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            event = self.destination.step(true) => {
+                let event = event.map_err(Failure::Destination)?;
+                self.destination_says(event)?;
+            }
+            event = self.source.step(takes) => {
+                let event = event.map_err(Failure::Source)?;
+                self.source_says(event)?;
+            }
+            () = timer => match self.pause.take() {
+                Some(_) => self.heard = Instant::now(),
+                None => return Err(Failure::Silent),
+            },
+        }
+        self.ack_written();
+        let blocked = self.destination.is_blocked();
+        if blocked != self.was_blocked {
+            self.was_blocked = blocked;
+            self.watch.blocked(blocked);
+        }
+        Ok(())
+    }
+
+    async fn finish(mut self) -> Result<(), Failure> {
         while self.to_take != Some(0) || !self.on_the_way.messages.is_empty() {
-            let takes = self.takes();
-            let wake = self.pause.or_else(|| self.patient_until(takes));
-            let timer = async {
-                match wake {
-                    Some(at) => sleep_until(at).await,
-                    None => std::future::pending().await,
-                }
-            };
-            tokio::select! {
-                biased;
-                event = self.destination.step(true) => {
-                    let event = event.map_err(Failure::Destination)?;
-                    self.destination_says(event)?;
-                }
-                event = self.source.step(takes) => {
-                    let event = event.map_err(Failure::Source)?;
-                    self.source_says(event)?;
-                }
-                () = timer => match self.pause.take() {
-                    Some(_) => self.heard = Instant::now(),
-                    None => return Err(Failure::Silent),
-                },
-            }
-            self.ack_written();
-            let blocked = self.destination.is_blocked();
-            if blocked != self.was_blocked {
-                self.was_blocked = blocked;
-                self.watch.blocked(blocked);
-            }
+            self.step().await?;
         }
         // What is not acknowledged is written by then; whoever closes the connection waits for the rest.
         while !self.destination.is_written() {
@@ -274,6 +323,16 @@ impl<W: Watch> Run<'_, W> {
 
     fn publish(&mut self, delivery: &Delivery) -> Result<(), Failure> {
         self.heard = Instant::now();
+        if self.watch.skips(delivery) {
+            if self.plan.ack_mode != AckMode::NoAck {
+                // Earlier messages may still await their confirms.
+                self.source.put(BasicAck {
+                    delivery_tag: delivery.tag,
+                    multiple: false,
+                });
+            }
+            return Ok(());
+        }
         let (publish, properties) = self.watch.forward(delivery).map_err(Failure::Source)?;
         let properties = properties
             .as_deref()
@@ -418,7 +477,7 @@ mod tests {
             patience: None,
         };
         let mut watch = Moved(0);
-        let mut run = Run {
+        let mut run = Transfer {
             source: &mut source,
             destination: &mut destination,
             plan: &plan,
@@ -471,7 +530,7 @@ mod tests {
             refusal_fails: true,
             patience: Some(Duration::from_secs(3)),
         };
-        let mut run = Run {
+        let mut run = Transfer {
             source: &mut client(),
             destination: &mut client(),
             plan: &plan,

@@ -151,6 +151,10 @@ impl Client {
             Method::ConnectionStart(start) => start,
             other => return Err(unexpected(&other)),
         };
+        let cluster_name = start.server_properties.get("cluster_name");
+        self.cluster_name = cluster_name
+            .and_then(FieldValue::as_text)
+            .map(str::to_owned);
         let offered = String::from_utf8_lossy(&start.mechanisms).into_owned();
         let mut wanted = login.mechanisms.iter().copied();
         let mechanism = wanted

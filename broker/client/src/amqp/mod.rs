@@ -152,6 +152,7 @@ pub struct Client {
     unflushed: bool,
     /// A write failed. Input that the peer sent before is still read.
     write_failed: bool,
+    cluster_name: Option<String>,
 }
 
 impl std::fmt::Debug for Client {
@@ -189,7 +190,13 @@ impl Client {
             blocked: false,
             unflushed: false,
             write_failed: false,
+            cluster_name: None,
         }
+    }
+
+    /// The `cluster_name` in the peer's server properties.
+    pub fn cluster_name(&self) -> Option<&str> {
+        self.cluster_name.as_deref()
     }
 
     /// Bytes that wait to be written.

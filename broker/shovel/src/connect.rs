@@ -1,0 +1,80 @@
+//! Opens the connections of shovels and federation links.
+
+use leveret_client::amqp::uri::{Mechanism, Uri};
+use leveret_client::amqp::{Client, Closed, Login};
+
+use crate::shovel::Host;
+
+/// The settings of a connection that its URI does not give.
+#[derive(Clone, Copy)]
+pub struct Connector<'a> {
+    /// The local broker, which serves URIs without a host.
+    pub host: &'a dyn Host,
+    /// The virtual host for a URI that names none.
+    pub vhost: &'a str,
+    /// The `connection_name` client property.
+    pub name: &'a str,
+}
+
+impl Connector<'_> {
+    /// Connects to the first URI that accepts. Each `attempt` starts with another one.
+    ///
+    /// # Errors
+    /// The failure of the last URI.
+    pub async fn first_of<'u>(
+        &self,
+        uris: &'u [Uri],
+        attempt: usize,
+    ) -> Result<(&'u Uri, Client), Closed> {
+        let mut failure = Closed::Lost("no URI".to_owned());
+        let first = attempt % uris.len().max(1);
+        for uri in uris.iter().cycle().skip(first).take(uris.len()) {
+            match self.connect(uri).await {
+                Ok(client) => return Ok((uri, client)),
+                Err(closed) => failure = closed,
+            }
+        }
+        Err(failure)
+    }
+
+    /// Connects to one URI.
+    ///
+    /// # Errors
+    /// The broker is unreachable or refuses the connection.
+    pub async fn connect(&self, uri: &Uri) -> Result<Client, Closed> {
+        if uri.host.is_some() {
+            return Client::connect(uri, self.vhost, self.name).await;
+        }
+        let vhost = uri.vhost.as_deref().unwrap_or(self.vhost);
+        let credentials = uri.user.is_some().then(|| uri.login());
+        self.in_process(vhost, credentials, uri.frame_max).await
+    }
+
+    /// Connects to the local broker as the broker itself.
+    ///
+    /// # Errors
+    /// The node serves no clients, or the virtual host is missing.
+    pub async fn local(&self) -> Result<Client, Closed> {
+        self.in_process(self.vhost, None, 0).await
+    }
+
+    async fn in_process(
+        &self,
+        vhost: &str,
+        credentials: Option<(&str, &str)>,
+        frame_max: u32,
+    ) -> Result<Client, Closed> {
+        let (user, password) = credentials.unwrap_or((leveret_topology::INTERNAL_USER, ""));
+        let login = Login {
+            user,
+            password,
+            mechanisms: &[Mechanism::Plain],
+            vhost,
+            name: self.name,
+            heartbeat_s: 0,
+            frame_max,
+            channel_max: 1,
+        };
+        Client::open(Box::new(self.host.dial(credentials.is_none())), &login).await
+    }
+}
