@@ -78,6 +78,7 @@ pub use placement::{
 };
 pub use policy::{ApplyTo, Policy, parse_max_age};
 pub use refusal::Refusal;
+pub use routing::{HopLimit, RECEIVED_FROM, has_visited};
 pub use routing::{MessageAttributes, NoAttributes, Publication};
 pub use snapshot::SnapshotError;
 pub use state::{Topology, VHost};

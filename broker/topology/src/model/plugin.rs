@@ -24,7 +24,11 @@ pub enum ExchangePlugin {
 
 impl ExchangePlugin {
     /// The types that can be declared.
-    pub const ALL: &[ExchangePlugin] = &[ExchangePlugin::Delayed, ExchangePlugin::Deduplication];
+    pub const ALL: &[ExchangePlugin] = &[
+        ExchangePlugin::Delayed,
+        ExchangePlugin::Deduplication,
+        ExchangePlugin::FederationUpstream,
+    ];
 
     /// The name on the wire.
     pub const fn as_str(self) -> &'static str {

@@ -53,6 +53,9 @@ impl Topology {
             delay::check_name(resource)?;
         }
         crate::dedup::check_exchange(declare)?;
+        if plugin == Some(ExchangePlugin::FederationUpstream) {
+            crate::HopLimit::check_arguments(&declare.arguments)?;
+        }
         Ok(None)
     }
 

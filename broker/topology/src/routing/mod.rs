@@ -9,16 +9,18 @@ mod direct;
 mod fanout;
 mod hash;
 mod headers;
+mod hops;
 mod targets;
 mod topic;
 mod walk;
 
 use leveret_protocol::FieldTable;
 
-use crate::model::{Binding, ExchangeType};
+use crate::model::{Arguments, Binding, ExchangePlugin, ExchangeType};
 use crate::registry::Slot;
 
 pub(crate) use hash::weight as binding_weight;
+pub use hops::{HopLimit, RECEIVED_FROM, has_visited};
 pub(crate) use walk::{Exchanges, Queues, walk, walk_edges};
 
 /// What a binding leads to, by slot in the vhost.
@@ -82,6 +84,8 @@ pub struct Publication<'a> {
 pub(crate) enum Matcher {
     Direct(direct::Direct),
     Fanout(fanout::Fanout),
+    /// A fanout for the messages that may cross a federation link.
+    Federation(fanout::Fanout, Box<HopLimit>),
     Topic(topic::Topic),
     Headers(headers::Headers),
     ConsistentHash(hash::ConsistentHash),
@@ -91,8 +95,13 @@ pub(crate) enum Matcher {
 
 impl Matcher {
     /// The empty table of an exchange of this type.
-    pub fn new(kind: ExchangeType, arguments: &FieldTable) -> Matcher {
+    pub fn new(kind: ExchangeType, arguments: &Arguments) -> Matcher {
+        let plugin = arguments.plugin().map(|record| record.plugin);
         match kind {
+            _ if plugin == Some(ExchangePlugin::FederationUpstream) => {
+                let limit = HopLimit::from_arguments(arguments);
+                Matcher::Federation(Default::default(), Box::new(limit))
+            }
             ExchangeType::Direct => Matcher::Direct(Default::default()),
             ExchangeType::Fanout => Matcher::Fanout(Default::default()),
             ExchangeType::Topic => Matcher::Topic(Default::default()),
@@ -118,7 +127,7 @@ impl Matcher {
         let key = binding.id.routing_key.as_bytes();
         match self {
             Matcher::Direct(table) => table.add(key, target),
-            Matcher::Fanout(table) => table.add(target),
+            Matcher::Fanout(table) | Matcher::Federation(table, _) => table.add(target),
             Matcher::Topic(table) => table.add(key, target),
             Matcher::Headers(table) => table.add(&binding.id.arguments, target),
             Matcher::ConsistentHash(table) => table.add(binding, target),
@@ -131,7 +140,7 @@ impl Matcher {
         let key = binding.id.routing_key.as_bytes();
         match self {
             Matcher::Direct(table) => table.remove(key, target),
-            Matcher::Fanout(table) => table.remove(target),
+            Matcher::Fanout(table) | Matcher::Federation(table, _) => table.remove(target),
             Matcher::Topic(table) => table.remove(key, target),
             Matcher::Headers(table) => table.remove(&binding.id.arguments, target),
             Matcher::ConsistentHash(table) => table.remove(binding, target),
@@ -149,6 +158,12 @@ impl Matcher {
                     .for_each(|key| table.route(key, &mut found));
             }
             Matcher::Fanout(table) => table.route(&mut found),
+            Matcher::Federation(table, limit) => {
+                let headers = message.attributes.headers();
+                if limit.allows(headers.and_then(|headers| headers.get(RECEIVED_FROM))) {
+                    table.route(&mut found);
+                }
+            }
             Matcher::Topic(table) => {
                 message
                     .routing_keys
