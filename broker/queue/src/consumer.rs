@@ -436,6 +436,12 @@ impl Consumers {
         })
     }
 
+    /// Whether a consumer of priority 0 or higher could take a message now.
+    pub fn is_any_ready(&self) -> bool {
+        let mut active = self.iter().filter(|(_, c)| c.state == State::Active);
+        active.any(|(_, consumer)| consumer.spec.priority >= 0 && !consumer.window_full())
+    }
+
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Consumer> {
         self.slots.iter_mut().filter_map(|c| c.as_deref_mut())
     }

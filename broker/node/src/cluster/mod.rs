@@ -14,6 +14,7 @@
 //! order. A leader announces itself. A session sends to the leader that announced itself last, and
 //! resynchronises when that leader announces itself again.
 
+mod assignment;
 mod checkpoint;
 mod clocks;
 pub mod compare;
@@ -43,6 +44,7 @@ mod stats;
 mod tests;
 mod tick;
 
+pub use assignment::Assignment;
 pub use rpc::frames::SessionService;
 pub use runtime::{ClusterNode, Mirrored};
 

@@ -7,6 +7,7 @@
 
 mod cycles;
 pub(crate) mod dead_letter;
+mod demand;
 pub(crate) mod follow_up;
 pub(crate) mod local;
 mod replicated;

@@ -136,7 +136,7 @@ impl Node {
                 }
             }
             let mut checked = (self.validate_parameter)(&step.command);
-            // Release 0.1.0 stores and exports any federation parameter, and none has an effect.
+            // Release 0.1.0 stores and exports any federation parameter, valid or not.
             // The warning omits the reason, which can quote a password.
             if let Command::SetParameter(set) = &step.command
                 && set.component.starts_with("federation-")

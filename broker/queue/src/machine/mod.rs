@@ -192,6 +192,11 @@ impl QueueRef<'_> {
         self.0.view()
     }
 
+    /// Whether the queue is empty and a consumer of priority 0 or higher could take a message.
+    pub fn has_demand(&self) -> bool {
+        self.depth().ready == 0 && self.0.consumers.is_any_ready()
+    }
+
     /// Its consumers, for listings.
     pub fn consumers(&self) -> impl Iterator<Item = ConsumerView> {
         self.0.consumers.views()

@@ -1,0 +1,120 @@
+//! Assigns background jobs, such as shovels and federation links, to nodes.
+//!
+//! The technique is rendezvous hashing: of the available nodes, the one with the highest hash of
+//! job and node runs the job. A node that leaves or returns therefore moves only its own jobs.
+//! Each node decides from its own view, so during a failover a job may briefly run on two nodes or
+//! on none.
+
+use leveret_cluster::GroupId;
+use leveret_cluster::version::V5;
+use sha2::{Digest, Sha256};
+
+use crate::cluster::ClusterNode;
+use crate::{Node, Presence};
+
+/// One node's view of which nodes run jobs. Equal values assign all jobs alike.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Assignment {
+    own: u64,
+    /// Empty if this node serves no clients.
+    available: Vec<u64>,
+}
+
+impl Assignment {
+    /// Whether this node runs the job that `key` identifies.
+    pub fn is_mine(&self, key: &[&str]) -> bool {
+        // Part of the protocol between nodes: all builds must compute the same weights.
+        let weight = |node: &&u64| {
+            let mut hash = Sha256::new_with_prefix(node.to_le_bytes());
+            for part in key {
+                hash.update(part);
+                hash.update([0]);
+            }
+            hash.finalize()
+        };
+        self.available.iter().max_by_key(weight) == Some(&self.own)
+    }
+}
+
+impl Node {
+    /// The current assignment of jobs. Before cluster version 5 the metadata leader runs all of
+    /// them, as older builds expect.
+    pub fn assignment(&self) -> Assignment {
+        if !self.serves_jobs() {
+            return Assignment::default();
+        }
+        let own = self.cluster().map_or(0, |cluster| cluster.id());
+        let available = match self.cluster() {
+            None => vec![own],
+            Some(cluster) if self.cluster_version() >= V5 => cluster.available_nodes(),
+            Some(cluster) => {
+                let leader = cluster.proposals().leader();
+                leader.map(|leader| leader.node).into_iter().collect()
+            }
+        };
+        Assignment { own, available }
+    }
+
+    /// Whether this node serves the queues of a group, and runs the jobs that follow a queue.
+    pub fn runs_jobs_of_group(&self, group: GroupId) -> bool {
+        let leads = |id| self.leader_id(group) == Some(id);
+        self.serves_jobs() && self.cluster().is_none_or(|cluster| leads(cluster.id()))
+    }
+
+    fn serves_jobs(&self) -> bool {
+        let state = self.serving_state();
+        // Suspended listeners refuse only new clients, and jobs connect in process.
+        let serves = state.is_listening() || state.is_suspended();
+        serves && state.presence() == Presence::Here && self.has_quorum()
+    }
+}
+
+impl ClusterNode {
+    /// The reachable nodes that are not drained or leaving. Nodes that decline leaderships, because
+    /// they are starting, stopping or sick, count only if all do.
+    fn available_nodes(&self) -> Vec<u64> {
+        let up = self.up_nodes();
+        let accepts = |node: &u64| match *node == self.id() {
+            true => self.reachability_report(&up).contains(node),
+            false => self.accepts_leadership(*node),
+        };
+        let members = up.iter().copied().filter(|node| !self.must_not_lead(*node));
+        let (accepting, declining): (Vec<u64>, Vec<u64>) = members.partition(accepts);
+        match accepting.is_empty() {
+            true => declining,
+            false => accepting,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The node that runs each of 300 jobs. Fails unless exactly one does.
+    fn runners(available: &[u64]) -> Vec<u64> {
+        let runner = |job: u32| {
+            let runs = |own: &u64| {
+                let (own, available) = (*own, available.to_vec());
+                Assignment { own, available }.is_mine(&["/", &job.to_string()])
+            };
+            let runners: Vec<u64> = (1..=3).filter(runs).collect();
+            assert_eq!(runners.len(), 1, "job {job}");
+            runners[0]
+        };
+        (0..300).map(runner).collect()
+    }
+
+    #[test]
+    fn jobs_are_spread_and_only_those_of_a_lost_node_move() {
+        let before = runners(&[1, 2, 3]);
+        for node in 1..=3 {
+            let share = before.iter().filter(|runner| **runner == node).count();
+            assert!((70..=130).contains(&share), "node {node} runs {share}");
+        }
+        for (before, after) in before.into_iter().zip(runners(&[1, 3])) {
+            assert!(before == after || before == 2);
+        }
+        assert!(!Assignment::default().is_mine(&["/", "job"]));
+    }
+}
