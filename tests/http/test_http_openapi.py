@@ -19,7 +19,6 @@ SETTINGS = Path(__file__).with_name("schemathesis.toml")
 # Of what there is not.
 REFUSED = {
     "/process/{pid}": 404,
-    "/federation-links/vhost/{vhost}/{id}/{node}/restart": 404,
     "/connections/{connection}/sessions": 400,
     "/stream/connections/{vhost}/{connection}": 404,
     "/stream/{vhost}/{queue}/tracking": 503,
@@ -28,7 +27,7 @@ REFUSED = {
     "/stream/connections/{vhost}/{connection}/publishers": 404,
 }
 # What is never there, or nothing here has made.
-EMPTY = re.compile(r"/(extensions|groups|deprecated-features.*|federation-links.*|stream/.*)$")
+EMPTY = re.compile(r"/(extensions|groups|deprecated-features.*|federation-links.*/down|stream/.*)$")
 
 
 @pytest.fixture(scope="module")
@@ -73,6 +72,8 @@ def things(managed, api, vhost, name, tmp_path):
         api.put(f"/permissions/{vhost}/{q(name)}", permissions),
         api.put(f"/topic-permissions/{vhost}/{q(name)}", {"exchange": "amq.topic", "write": ".*", "read": ".*"}),
         api.put(f"/parameters/shovel/{vhost}/s", {"value": shovel}),
+        api.put(f"/parameters/federation-upstream/{vhost}/u", {"value": {"uri": "amqp://", "exchange": "amq.match"}}),
+        api.put(f"/policies/{vhost}/f", {"pattern": "^amq.headers$", "definition": {"federation-upstream": "u"}}),
         api.put(f"/global-parameters/{q(name)}", {"value": [1]}),
         api.put(f"/vhost-limits/{vhost}/max-queues", {"value": 100}),
         api.put(f"/user-limits/{q(name)}/max-connections", {"value": 100}),
@@ -91,12 +92,13 @@ def things(managed, api, vhost, name, tmp_path):
         consumers = api.eventually("/consumers", lambda found: own in [consumer["queue"]["name"] for consumer in found])
         of_own = next(consumer for consumer in consumers if consumer["queue"]["name"] == own)["channel_details"]
         api.eventually(f"/shovels/{vhost}", lambda found: found and found[0]["state"] == "running")
+        (link,) = api.eventually(f"/federation-links/{vhost}", lambda found: found and found[0]["status"] == "running")
         api.eventually(f"/queues/{vhost}/q", lambda queue: queue.get("messages") == 1)
         yield {
             "vhost": vhost, "queue": "q", "exchange": "amq.topic", "source": "amq.topic", "dtype": "q", "destination": "q", "props": "k",
             "node": q(api.get("/overview").json["node"]), "user": q(name), "username": "guest", "connection": q(of_own["connection_name"]),
             "channel": q(of_own["name"]), "component": "shovel", "password": "x", "port": str(managed.server.port), "protocol": "amqp",
-            "within": "1", "unit": "weeks", "pattern": "^q", "filter": "x", "pid": "x", "id": "x",
+            "within": "1", "unit": "weeks", "pattern": "^q", "filter": "x", "pid": "x", "id": link["id"],
             # By what is before it in the path.
             "name": {"parameters": "s", "shovels": "s", "traces": "t", "trace-files": "t.log", "global-parameters": q(name), "policies": "p",
                      "operator-policies": "p"},

@@ -121,6 +121,8 @@ pub fn banner(request: &Request, node: &str) -> Option<String> {
         "restart_shovel" => {
             format!("Restarting dynamic Shovel {first} in virtual host {vhost} on node {node}")
         }
+        "federation_status" => format!("Listing federation links on node {node}..."),
+        "restart_federation_link" => format!("Restarting federation link {first} on node {node}"),
         "list_global_parameters" => "Listing global runtime parameters ...".to_owned(),
         "list_queues" => {
             let timeout = request.option("timeout").unwrap_or("60");

@@ -91,6 +91,7 @@ const SHARED: &[&str] = &[
     "environment",
     "report",
     "shovel_status",
+    "federation_status",
     "list_deprecated_features",
     "list_unresponsive_queues",
     "list_auth_backends",

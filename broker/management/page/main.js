@@ -12,6 +12,7 @@ import { users, user, vhosts, vhost } from "./views/admin.js";
 import { policies } from "./views/policies.js";
 import { limits } from "./views/limits.js";
 import { shovels } from "./views/shovels.js";
+import { federation } from "./views/federation.js";
 import { tracing } from "./views/tracing.js";
 import { definitions } from "./views/definitions.js";
 
@@ -25,6 +26,7 @@ const PAGES = [
   ["cluster", "Cluster", cluster],
   ["policies", "Policies", policies],
   ["shovels", "Shovels", shovels],
+  ["federation", "Federation", federation],
   ["tracing", "Tracing", tracing],
   ["users", "Users", users],
   ["vhosts", "Virtual hosts", vhosts],
@@ -33,10 +35,10 @@ const PAGES = [
 ];
 /** Pages that only some may see: the others would find nothing but refusals there. */
 const ADMINISTRATORS = ["tracing", "users", "limits", "definitions"];
-const MONITORS = ["cluster", "shovels"];
+const MONITORS = ["cluster", "shovels", "federation"];
 const DETAILS = { connections: connection, channels: channel, exchanges: exchange, queues: queue, cluster: node, users: user, vhosts: vhost };
 /** Bookmarks of RabbitMQ's page whose first word is another one here. */
-const ALIASES = { nodes: "cluster", "feature-flags": "cluster", "dynamic-shovels": "shovels" };
+const ALIASES = { nodes: "cluster", "feature-flags": "cluster", "dynamic-shovels": "shovels", "federation-upstreams": "federation" };
 
 const main = document.getElementById("main");
 const alarms = document.getElementById("alarms");

@@ -173,6 +173,14 @@ pub trait Broker: Send + Sync + 'static {
     fn shovels(&self) -> Vec<ShovelReport>;
     /// Has a shovel begin anew, on whichever node it runs; false: it runs on none that answers.
     fn restart_shovel(&self, vhost: &str, name: &str) -> bool;
+    /// The federation links. The default knows of none.
+    fn federation_links(&self, _reach: Reach) -> Vec<leveret_stats::LinkReport> {
+        Vec::new()
+    }
+    /// Makes a federation link reconnect. Returns false if no node that answers runs it.
+    fn restart_federation_link(&self, _vhost: &str, _id: &str) -> bool {
+        false
+    }
     /// RabbitMQ's feature flags, all of them on: names and what they stand for.
     fn feature_flags(&self) -> &'static [(&'static str, &'static str)];
     /// The disk space of this node's journal.

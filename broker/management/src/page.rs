@@ -57,6 +57,7 @@ pub const FILES: &[File] = files![
     "views/definitions.js" SCRIPT "views/definitions.js",
     "views/doctor.js" SCRIPT "views/doctor.js",
     "views/exchanges.js" SCRIPT "views/exchanges.js",
+    "views/federation.js" SCRIPT "views/federation.js",
     "views/limits.js" SCRIPT "views/limits.js",
     "views/overview.js" SCRIPT "views/overview.js",
     "views/policies.js" SCRIPT "views/policies.js",

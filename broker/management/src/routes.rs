@@ -1,6 +1,7 @@
 //! The routes: path, verbs, who may, what is done. One table for the router, for 405, and for the description in OpenAPI.
 
 use crate::call::Call;
+use crate::handlers::federation;
 use crate::handlers::{
     absent, access, bindings, cluster, connections, ctl, definitions, doctor, exchanges, health,
     limits, messages, parameters, policies, queues, replicas, shovels, traces, users, vhosts,
@@ -101,13 +102,13 @@ routes! {
     "/feature-flags/{name}/enable" => [put(Admin, crate::handlers::upgrade::enable_feature_flag, "Enables a feature flag; `all` finalizes an upgrade if that is due")],
     "/deprecated-features" => [get(Any, absent::deprecated_features, "Deprecated features of RabbitMQ that are absent")],
     "/deprecated-features/used" => [get(Any, cluster::deprecated_features, "Deprecated features in use: none")],
-    "/federation-links" => [get(Monitor, absent::nothing, "Links of federation: none")],
-    "/federation-links/{vhost}" => [get(Monitor, absent::nothing, "Links of a virtual host: none")],
-    "/federation-links/state/down" => [get(Monitor, absent::nothing, "Links that are down: none")],
-    "/federation-links/{vhost}/state/down" => [get(Monitor, absent::nothing, "Links of a virtual host that are down: none")],
+    "/federation-links" => [get(Monitor, federation::list, "Federation links")],
+    "/federation-links/{vhost}" => [get(Monitor, federation::list, "Federation links of a virtual host")],
+    "/federation-links/state/down" => [get(Monitor, federation::list_down, "Federation links that have failed")],
+    "/federation-links/{vhost}/state/down" => [get(Monitor, federation::list_down, "Federation links of a virtual host that have failed")],
     "/federation-links/vhost/{vhost}/{id}/{node}/restart" => [
-        get(Monitor, absent::missing, "A link: there is none"),
-        delete(Policies, absent::missing, "Restarts a federation link; Leveret has none"),
+        get(Monitor, federation::get, "A federation link"),
+        delete(Policies, federation::restart, "Restarts a federation link"),
     ],
     "/ctl" => [post(Monitor, ctl::run, "A verb of the command line, for `leveret ctl --uri`")],
     "/rebalance/queues" => [post(Admin, cluster::rebalance, "Spreads leaders evenly over the nodes at once")],

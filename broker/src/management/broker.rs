@@ -331,6 +331,17 @@ impl Broker for NodeBroker {
         queries::restart_shovel(&self.node, vhost, name)
     }
 
+    fn federation_links(&self, reach: Reach) -> Vec<leveret_stats::LinkReport> {
+        match reach {
+            Reach::Here => leveret_federation::local_links(&self.node),
+            Reach::Everywhere => leveret_federation::all_links(&self.node),
+        }
+    }
+
+    fn restart_federation_link(&self, vhost: &str, id: &str) -> bool {
+        leveret_federation::restart_link(&self.node, id, Some(vhost))
+    }
+
     fn feature_flags(&self) -> &'static [(&'static str, &'static str)] {
         FEATURE_FLAGS
     }

@@ -1,8 +1,8 @@
 //! The shovel supervisor: starts and stops shovels to match the `shovel` runtime parameters.
 //!
-//! A standalone node runs all shovels. In a cluster the metadata leader runs them, as long as it
-//! serves clients. During a leader change a shovel may briefly run on two nodes or on none. Neither
-//! loses messages, because a shovel acknowledges at the source only after the destination confirms.
+//! [`Node::assignment`] spreads the shovels over the nodes. During a failover a shovel may briefly
+//! run on two nodes or on none. Neither loses messages, because a shovel acknowledges at the source
+//! only after the destination confirms.
 //!
 //! Shovels run on their own single-worker runtime. Their connections to this node are served like
 //! any other. `leveret_shovel::transfer` bounds the messages that they hold.
@@ -17,8 +17,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_node::Node;
 use leveret_node::backup::is_held;
-use leveret_node::{Node, Presence};
 use leveret_shovel::definition::Definition;
 use leveret_shovel::registry::{Key, Running};
 use leveret_shovel::shovel::{End, Shovel, State, Status};
@@ -29,7 +29,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 
 use host::InProcess;
 
-/// Interval between checks of the parameters and of leadership.
+/// Interval between checks of the parameters and of the assignment.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay before retrying to delete the parameter of a finished shovel.
 const CLEAR_RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -57,7 +57,7 @@ impl Drop for Supervisor {
     }
 }
 
-/// Starts the supervisor. `amqp` is the runtime that serves AMQP connections.
+/// Starts the supervisors of shovels and federation. `amqp` is the runtime that serves AMQP.
 ///
 /// # Errors
 /// Fails if the runtime cannot be started.
@@ -69,26 +69,13 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Supervisor, String> {
         .enable_all()
         .build()
         .map_err(|e| format!("cannot start the runtime of shovels: {e}"))?;
-    runtime.spawn(supervise(Arc::clone(node), amqp.clone()));
+    let host = Arc::new(InProcess::new(Arc::clone(node), amqp.clone()));
+    runtime.spawn(leveret_federation::supervise(node.clone(), host.clone()));
+    runtime.spawn(supervise(Arc::clone(node), host));
     Ok(Supervisor {
         node: Arc::clone(node),
         runtime: Some(runtime),
     })
-}
-
-/// Whether shovels are to run on this node.
-fn runs_shovels(node: &Node) -> bool {
-    let leads = match node.cluster() {
-        Some(mirror) => {
-            let leader = mirror.proposals().leader();
-            leader.is_some_and(|leader| leader.node == mirror.id())
-        }
-        None => true,
-    };
-    let away = node.serving_state();
-    // Suspended listeners refuse only new clients, which shovels are not.
-    let serves = away.is_listening() || away.is_suspended();
-    leads && away.presence() == Presence::Here && serves
 }
 
 /// The parameters of all shovels, except in virtual hosts that are being restored.
@@ -105,14 +92,14 @@ fn all(node: &Node) -> BTreeMap<Key, Value> {
     all.collect()
 }
 
-async fn supervise(node: Arc<Node>, amqp: Handle) {
-    let host = Arc::new(InProcess::new(Arc::clone(&node), amqp));
+async fn supervise(node: Arc<Node>, host: Arc<InProcess>) {
     let mut seen = None;
     loop {
-        let now = (runs_shovels(&node), node.metadata_index());
-        if seen != Some(now) {
+        let now = (node.assignment(), node.metadata_index());
+        if seen.as_ref() != Some(&now) {
+            let mut wanted = all(&node);
+            wanted.retain(|(vhost, name), _| now.0.is_mine(&[vhost, name]));
             seen = Some(now);
-            let wanted = if now.0 { all(&node) } else { BTreeMap::new() };
             of(&node).reconcile(wanted, |(vhost, name), value| {
                 spawn_shovel(&node, &host, vhost, name, value)
             });

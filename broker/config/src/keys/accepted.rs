@@ -321,6 +321,17 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
             "delete_after_duration_floor" "local.max_credit" "operating_mode" "topology.predeclared"
         ]
     }
+    "A federation link stops at once with its node, and keeps its queue on the upstream." => {
+        "federation.exchanges." [
+            "connection_close_timeout" "shutdown.link_batch_size" "shutdown.throttle_delay"
+            "shutdown.timeout"
+        ]
+        "federation.queues." [
+            "connection_close_timeout" "shutdown.link_batch_size" "shutdown.throttle_delay"
+            "shutdown.timeout"
+        ]
+        "federation." ["shutdown.link_batch_size" "shutdown.throttle_delay" "shutdown.timeout"]
+    }
     "Traces run inside the node, and write to its data directory." => {
         "" ["tracing.dir" "tracing.password" "tracing.username"]
     }
@@ -339,15 +350,6 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
             "aws.prefer_imdsv2" "event_exchange.protocol" "event_exchange.vhost"
             "link_max_per_session" "session_max_per_connection"
         ]
-        "federation.exchanges." [
-            "connection_close_timeout" "shutdown.link_batch_size" "shutdown.throttle_delay"
-            "shutdown.timeout"
-        ]
-        "federation.queues." [
-            "connection_close_timeout" "shutdown.link_batch_size" "shutdown.throttle_delay"
-            "shutdown.timeout"
-        ]
-        "federation." ["shutdown.link_batch_size" "shutdown.throttle_delay" "shutdown.timeout"]
         "mqtt." [
             "allow_anonymous" "default_pass" "default_user" "disconnect_on_unauthorized"
             "durable_queue_type" "exchange" "login_timeout" "mailbox_soft_limit" "max_connections"

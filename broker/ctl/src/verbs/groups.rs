@@ -47,10 +47,10 @@ const GROUPS: &[(&str, &str)] = &[
          remove_classic_queue_mirroring_from_policies",
     ),
     (
-        "Definitions, parameters and shovels",
+        "Definitions, parameters, shovels and federation",
         "export_definitions import_definitions list_parameters set_parameter clear_parameter \
          list_global_parameters set_global_parameter clear_global_parameter shovel_status \
-         restart_shovel delete_shovel",
+         restart_shovel delete_shovel federation_status restart_federation_link",
     ),
     (
         "Node",

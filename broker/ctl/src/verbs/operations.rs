@@ -5,6 +5,7 @@ use crate::args::{Switch, Takes, switch};
 
 const WAIT: &[Switch] = &[switch("pid", Some('P'), Takes::Integer)];
 const USED: &[Switch] = &[switch("used", None, Takes::Nothing)];
+const ONLY_DOWN: &[Switch] = &[switch("only-down", None, Takes::Nothing)];
 const UNRESPONSIVE: &[Switch] = &[
     switch("local", None, Takes::Nothing),
     switch("queue-timeout", None, Takes::Integer),
@@ -266,6 +267,21 @@ pub const VERBS: &[Verb] = &[
         "[--vhost <vhost>] <name>",
         (1, 1),
         "Restarts a shovel",
+    ),
+    with(
+        verb(
+            "federation_status",
+            "[--only-down]",
+            (0, 0),
+            "Displays the state of every federation link in the cluster",
+        ),
+        ONLY_DOWN,
+    ),
+    verb(
+        "restart_federation_link",
+        "<link_id>",
+        (1, 1),
+        "Restarts a federation link",
     ),
     with(
         verb(

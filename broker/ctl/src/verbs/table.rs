@@ -500,7 +500,7 @@ pub const VERBS: &[Verb] = &[
             "export_definitions",
             "<file_path | \"-\"> [--secrets] [--format <json>] [--timeout <timeout>]",
             (1, 1),
-            "Exports definitions as JSON; --secrets includes the passwords in shovel URIs",
+            "Exports definitions as JSON; --secrets includes the passwords in the URIs of parameters",
         ),
         EXPORT,
     ),

@@ -13,6 +13,7 @@ const KNOWN = [
   ["Quorum queues", { "delivery-limit": "", "dead-letter-strategy": "at-least-once" }],
   ["Deduplication", { "deduplication-window": "", "deduplication-size": "", "x-message-deduplication": "true", "x-cache-size": "", "x-cache-ttl": "" }],
   ["Exchanges", { "alternate-exchange": "" }],
+  ["Federation", { "federation-upstream-set": "all", "federation-upstream": "" }],
 ];
 const KNOWN_TO_OPERATORS = [
   ["Queues", { "max-length": "", "max-length-bytes": "", overflow: "reject-publish", "message-ttl": "", expires: "" }],

@@ -1,4 +1,4 @@
-//! What RabbitMQ has and Leveret has not: streams, federation, and Erlang's processes and tables. The answers are RabbitMQ's where there is none.
+//! What RabbitMQ has and Leveret has not: streams, and Erlang's processes and tables. The answers are RabbitMQ's where there is none.
 
 use serde_json::{Value, json};
 

@@ -244,6 +244,8 @@ fn node_value(call: &Call, nodes: &[NodeReport], node: &NodeReport) -> Result<Va
     set(
         "enabled_plugins",
         json!([
+            "rabbitmq_federation",
+            "rabbitmq_federation_management",
             "rabbitmq_management",
             "rabbitmq_prometheus",
             "rabbitmq_shovel",

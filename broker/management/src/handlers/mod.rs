@@ -11,6 +11,7 @@ mod dedup;
 pub mod definitions;
 pub mod doctor;
 pub mod exchanges;
+pub mod federation;
 pub mod groups;
 pub mod health;
 pub mod limits;

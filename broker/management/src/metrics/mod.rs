@@ -6,6 +6,7 @@
 mod backends;
 mod damage;
 mod dedup;
+mod federation;
 mod groups;
 mod logs;
 mod node;
@@ -116,6 +117,7 @@ fn of_node(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Named]) {
     dedup::write(text, api.broker());
     slices::write(text, api.broker());
     backends::write(text, api.broker());
+    federation::write(text, api.broker());
 }
 
 fn memory(text: &mut Text, api: &Api) {

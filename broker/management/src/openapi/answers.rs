@@ -140,7 +140,6 @@ mod tests {
     /// What there never is.
     const NOTHING: &[&str] = &[
         "/process/{pid}",
-        "/federation-links/vhost/{vhost}/{id}/{node}/restart",
         "/connections/{connection}/sessions",
         "/stream/connections/{vhost}/{connection}",
         "/stream/{vhost}/{queue}/tracking",

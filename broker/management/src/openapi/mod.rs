@@ -403,7 +403,7 @@ fn operation(path: &str, op: &Op) -> Value {
         parameters.extend(peeking());
     }
     if op.method == "GET" && answers::kind_of(op.method, path) == Some("Definitions") {
-        let about = "`true`: with the passwords in the URIs of shovels.";
+        let about = "`true`: with the passwords in the URIs of shovels and federation upstreams.";
         let schema = json!({"type": "string"});
         parameters.push(
             json!({"name": "secrets", "in": "query", "description": about, "schema": schema}),

@@ -9,12 +9,7 @@ use super::http::{Http, quote};
 use super::{queues, text};
 
 /// Parameters that are kept here.
-const COMPONENTS: &[&str] = &[
-    "federation-upstream",
-    "federation-upstream-set",
-    "operator_policy",
-    "vhost-limits",
-];
+const COMPONENTS: &[&str] = &["federation-upstream-set", "operator_policy", "vhost-limits"];
 
 /// Remarks of one kind that are shown; of more only the number.
 const REMARKS_MAX: usize = 200;
@@ -115,6 +110,9 @@ impl Definitions {
                 known if COMPONENTS.contains(&known) => kept.push(parameter),
                 "shovel" => remarks.push(format!(
                     "shovel {vhost}/{name} is left out, as it would run at both brokers: set it here when it has ended there"
+                )),
+                "federation-upstream" => remarks.push(format!(
+                    "federation upstream {vhost}/{name} is left out, as its links would run at both brokers: set it here when they have ended there"
                 )),
                 other => remarks.push(format!(
                     "parameter {vhost}/{name} is left out: there is no component {other} here"

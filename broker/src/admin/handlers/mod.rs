@@ -16,6 +16,7 @@ mod diagnostics;
 mod dist_port;
 mod doctor;
 pub(crate) mod environment;
+mod federation;
 pub(crate) mod listing;
 pub(crate) mod node;
 mod parameters;
@@ -245,6 +246,8 @@ pub fn handle_local(node: &Node, request: &Request) -> Result {
         "shovel_status" => shovels::status(node),
         "delete_shovel" => shovels::delete(node, request),
         "restart_shovel" => shovels::restart(node, request),
+        "federation_status" => federation::status(node, request),
+        "restart_federation_link" => federation::restart(node, request),
         "set_global_parameter" => parameters::set_global(node, request),
         "clear_global_parameter" => parameters::clear_global(node, request),
         "list_global_parameters" => parameters::list_global(node, request),

@@ -74,7 +74,7 @@ fn plugin_is_enabled(node: &Node, name: &str) -> bool {
         })
     };
     match name {
-        "rabbitmq_management" | "rabbitmq_shovel_management" => serves("http"),
+        _ if name.ends_with("_management") => serves("http"),
         "rabbitmq_prometheus" => serves("http/prometheus"),
         "rabbitmq_web_dispatch" => !node.http_listeners().is_empty(),
         _ => true,

@@ -1,0 +1,123 @@
+//! Exchange links: copy the messages of an exchange on the upstream that local bindings want.
+//!
+//! ```text
+//! upstream:   exchange ─(copies of the local bindings)─▶ internal exchange ─▶ queue
+//! downstream: link ─▶ exchange ─▶ queues
+//! ```
+//!
+//! The queue on the upstream is durable, and holds the messages while the link is down.
+
+mod bindings;
+mod setup;
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::time::Duration;
+
+use leveret_client::amqp::uri::Uri;
+use leveret_client::amqp::{BACKLOG_BYTES, Client, Closed, Delivery, short};
+use leveret_protocol::method::BasicPublish;
+use leveret_protocol::{FieldTable, PropertiesRef};
+use leveret_shovel::definition::Forward;
+use leveret_shovel::transfer::{Failure, Transfer, Watch};
+use leveret_topology::{ExchangeInfo, HopLimit, RECEIVED_FROM};
+use tokio::time::{Instant, sleep};
+
+use crate::headers::{add_exchange_hop, forwarded_properties};
+use crate::link::Link;
+use bindings::Route;
+pub(crate) use setup::clean_up;
+
+/// The interval between checks that the exchanges on the upstream still exist.
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Runs an exchange link over one connection to the upstream.
+pub(crate) async fn run(
+    link: &Link,
+    exchange: &ExchangeInfo,
+    uri: &Uri,
+    source: Client,
+) -> Result<Infallible, Failure> {
+    let route = Route::new(
+        &link.spec,
+        link.host.cluster_name(),
+        uri,
+        source.cluster_name(),
+    );
+    let mut changes = link.bindings.subscribe();
+    let prepared = setup::prepare(link, exchange, &route, uri, source).await;
+    let (mut source, mut bound) = prepared.map_err(Failure::Source)?;
+    let local = link.connector().local().await;
+    let mut local = local.map_err(Failure::Destination)?;
+
+    let mut hop = link.hop(uri);
+    if let Some(name) = &route.upstream_cluster {
+        hop.insert("cluster-name", name.as_str());
+    }
+    hop.insert("vhost", route.upstream_vhost.as_str());
+    let limit = route.hop_limit();
+    let mut forwarder = Forwarder { link, hop, limit };
+    let (queue, arguments) = (route.queue(), FieldTable::new());
+    let plan = link.transfer_plan(&queue, &arguments);
+    let mut transfer = Transfer::open(&mut source, &mut local, &plan, &mut forwarder).await?;
+    let consume = transfer.consume(&link.spec.upstream.consumer_tag)?;
+    let consumed = transfer.source().call(consume).await;
+    consumed.map_err(Failure::Source)?;
+    link.set_running(uri);
+
+    // A method that the upstream refuses closes the channel, which fails the next step.
+    let mut check = pin!(sleep(CHECK_INTERVAL));
+    loop {
+        let can_send = transfer.source().backlog() < BACKLOG_BYTES;
+        tokio::select! {
+            biased;
+            Ok(()) = changes.changed(), if can_send => {
+                let bindings = changes.borrow_and_update().clone();
+                for method in bound.update(&route, &bindings) {
+                    transfer.source().put(method);
+                }
+            }
+            () = &mut check, if can_send => {
+                for declare in bound.checks() {
+                    transfer.source().put(declare);
+                }
+                check.as_mut().reset(Instant::now() + CHECK_INTERVAL);
+            }
+            stepped = transfer.step() => stepped?,
+        }
+    }
+}
+
+struct Forwarder<'a> {
+    link: &'a Link,
+    hop: FieldTable,
+    limit: HopLimit,
+}
+
+impl Watch for Forwarder<'_> {
+    /// An upstream without the exchange type `x-federation-upstream` does not apply the limit.
+    fn skips(&mut self, delivery: &Delivery) -> bool {
+        let headers = PropertiesRef::new(&delivery.content.properties).headers();
+        let path = headers.and_then(|table| table.get(RECEIVED_FROM.as_bytes())?.value().ok());
+        !self.limit.allows(path.as_ref())
+    }
+
+    fn forward(&mut self, delivery: &Delivery) -> Result<Forward, Closed> {
+        let spec = &self.link.spec;
+        let publish = BasicPublish {
+            exchange: short(&spec.key.name)?,
+            routing_key: delivery.routing_key.clone(),
+            ..Default::default()
+        };
+        let properties = forwarded_properties(delivery, spec.upstream.trust_user_id, |headers| {
+            add_exchange_hop(headers, &self.hop, delivery);
+        });
+        Ok((publish, Some(properties)))
+    }
+
+    fn moved(&mut self, messages: u64) {
+        self.link.report.lock().moved += messages;
+    }
+
+    fn blocked(&mut self, _: bool) {}
+}

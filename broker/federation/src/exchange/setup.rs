@@ -1,0 +1,260 @@
+//! Creates and deletes an exchange link's objects on the upstream.
+//!
+//! AMQP cannot list bindings, so a link that connects cannot know which of its earlier ones are
+//! stale. It therefore alternates between two internal exchanges, `A` and `B`: it fills a new one
+//! and then deletes the old one. The queue is bound to a complete one at every moment, so no
+//! message is missed. The link finds the old one by asking the upstream, and stores nothing.
+//!
+//! Two nodes that briefly run the same link could each delete the exchange that the other has just
+//! filled. An exclusive queue on the upstream excludes that: it is a lock that ends with the
+//! connection on which its holder sends.
+
+use std::time::Duration;
+
+use leveret_client::amqp::uri::Uri;
+use leveret_client::amqp::{Client, Closed, short};
+use leveret_protocol::method::{
+    ExchangeDeclare, ExchangeDelete, QueueBind, QueueDeclare, QueueDelete,
+};
+use leveret_protocol::{FieldTable, Method, ReplyCode, ShortStr};
+use leveret_topology::{ExchangeInfo, ExchangePlugin};
+
+use super::bindings::{Bound, Route};
+use crate::link::{Link, exists};
+use crate::upstream::INTERNAL_PURPOSE;
+
+/// Binds that are sent before the link waits for a reply.
+const BINDS_PER_REPLY: usize = 100;
+/// Attempts to take the lock. The upstream releases it shortly after a connection has ended.
+const LOCK_ATTEMPTS: u32 = 10;
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(250);
+/// Timeout for deleting the objects of a removed link.
+const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Makes the upstream route the wanted messages into the link's queue. Returns the connection,
+/// which may be a new one, and the bindings.
+pub(super) async fn prepare(
+    link: &Link,
+    exchange: &ExchangeInfo,
+    route: &Route,
+    uri: &Uri,
+    client: Client,
+) -> Result<(Client, Bound), Closed> {
+    let mut setup = Setup {
+        link,
+        route,
+        client,
+        lacks_type: false,
+    };
+    let bound = match setup.run(exchange).await {
+        // Some brokers close the whole connection for an unknown exchange type.
+        Err(_) if setup.lacks_type => {
+            setup.client = link.connector().connect(uri).await?;
+            setup.run(exchange).await?
+        }
+        result => result?,
+    };
+    Ok((setup.client, bound))
+}
+
+struct Setup<'a> {
+    link: &'a Link,
+    route: &'a Route,
+    client: Client,
+    /// The upstream has refused the exchange type `x-federation-upstream`.
+    lacks_type: bool,
+}
+
+impl Setup<'_> {
+    async fn run(&mut self, exchange: &ExchangeInfo) -> Result<Bound, Closed> {
+        let lock = self.route.name_with("lock")?;
+        self.lock(&lock).await?;
+        self.ensure_exchange(exchange).await?;
+        self.ensure_queue().await?;
+        let (a, b) = (Bound::new(self.route, "A")?, Bound::new(self.route, "B")?);
+        let has_a = self.has_exchange(&a.internal).await?;
+        let has_b = self.has_exchange(&b.internal).await?;
+        let (mut old, mut new) = if has_b && !has_a { (b, a) } else { (a, b) };
+        if has_a && has_b {
+            // An earlier switch was interrupted, and either exchange may be the incomplete one.
+            self.fill(&mut old).await?;
+            delete_exchange(&mut self.client, &new.internal).await?;
+        }
+        self.declare_internal(&new.internal).await?;
+        self.fill(&mut new).await?;
+        delete_exchange(&mut self.client, &old.internal).await?;
+        delete_queue(&mut self.client, lock).await?;
+        Ok(new)
+    }
+
+    async fn lock(&mut self, name: &ShortStr) -> Result<(), Closed> {
+        let mut arguments = FieldTable::new();
+        arguments.insert(INTERNAL_PURPOSE, "federation");
+        let declare = QueueDeclare {
+            queue: name.clone(),
+            exclusive: true,
+            arguments,
+            ..Default::default()
+        };
+        for _ in 1..LOCK_ATTEMPTS {
+            match self.client.call(declare.clone()).await {
+                Err(closed) if closed.is(ReplyCode::ResourceLocked) => {
+                    self.client.open_again().await?;
+                    tokio::time::sleep(LOCK_RETRY_DELAY).await;
+                }
+                result => return result.map(drop),
+            }
+        }
+        self.client.call(declare).await.map(drop)
+    }
+
+    async fn has_exchange(&mut self, name: &ShortStr) -> Result<bool, Closed> {
+        let passive = ExchangeDeclare {
+            exchange: name.clone(),
+            passive: true,
+            ..Default::default()
+        };
+        exists(&mut self.client, passive).await
+    }
+
+    /// Declares the upstream's exchange like the local one, unless it exists.
+    async fn ensure_exchange(&mut self, local: &ExchangeInfo) -> Result<(), Closed> {
+        let exchange = short(&self.route.key.upstream_name)?;
+        if self.has_exchange(&exchange).await? {
+            return Ok(());
+        }
+        let declare = ExchangeDeclare {
+            exchange,
+            kind: short(local.type_name())?,
+            durable: local.durable,
+            auto_delete: local.auto_delete,
+            arguments: local.arguments.as_table().clone(),
+            ..Default::default()
+        };
+        self.client.call(declare).await.map(drop)
+    }
+
+    /// Declares the link's queue. One with other arguments is kept, since it may hold messages.
+    async fn ensure_queue(&mut self) -> Result<(), Closed> {
+        let name = self.route.queue();
+        let declare = QueueDeclare {
+            queue: short(&name)?,
+            durable: true,
+            arguments: self.link.spec.upstream.queue_arguments.clone(),
+            ..Default::default()
+        };
+        let refusal = match self.client.call(declare.clone()).await {
+            Err(closed) if closed.is(ReplyCode::PreconditionFailed) => closed,
+            result => return result.map(drop),
+        };
+        self.client.open_again().await?;
+        let passive = QueueDeclare {
+            passive: true,
+            ..declare
+        };
+        if !exists(&mut self.client, passive).await? {
+            return Err(refusal);
+        }
+        tracing::warn!(
+            upstream = self.route.key.upstream,
+            queue = name,
+            reason = refusal.to_string(),
+            "a federation link's queue on the upstream has other arguments; the link uses it as \
+             it is. To apply the new ones, delete that queue when it is empty"
+        );
+        Ok(())
+    }
+
+    async fn declare_internal(&mut self, name: &ShortStr) -> Result<(), Closed> {
+        let (kind, mut arguments) = match self.lacks_type {
+            false => (
+                ExchangePlugin::FederationUpstream.as_str(),
+                self.route.hop_limit().to_arguments(),
+            ),
+            true => ("fanout", FieldTable::new()),
+        };
+        arguments.insert(INTERNAL_PURPOSE, "federation");
+        let declare = ExchangeDeclare {
+            exchange: name.clone(),
+            kind: short(kind)?,
+            durable: true,
+            auto_delete: true,
+            internal: true,
+            arguments,
+            ..Default::default()
+        };
+        let result = self.client.call(declare).await;
+        self.lacks_type |= result.as_ref().is_err_and(|closed| {
+            closed.is(ReplyCode::CommandInvalid) || closed.is(ReplyCode::PreconditionFailed)
+        });
+        result.map(drop)
+    }
+
+    /// Binds the queue to an internal exchange, and that exchange to the upstream's.
+    async fn fill(&mut self, bound: &mut Bound) -> Result<(), Closed> {
+        let bind = QueueBind {
+            queue: short(&self.route.queue())?,
+            exchange: bound.internal.clone(),
+            ..Default::default()
+        };
+        self.client.call(bind).await?;
+        let bindings = self.link.bindings.borrow().clone();
+        let methods = bound.update(self.route, &bindings);
+        for (remaining, method) in (0..methods.len()).rev().zip(methods) {
+            match method {
+                Method::ExchangeBind(mut bind) if remaining.is_multiple_of(BINDS_PER_REPLY) => {
+                    bind.no_wait = false;
+                    self.client.call(bind).await?;
+                }
+                method => self.client.put(method),
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn delete_exchange(client: &mut Client, name: &ShortStr) -> Result<(), Closed> {
+    let delete = ExchangeDelete {
+        exchange: name.clone(),
+        ..Default::default()
+    };
+    client.call(delete).await.map(drop)
+}
+
+async fn delete_queue(client: &mut Client, queue: ShortStr) -> Result<(), Closed> {
+    let delete = QueueDelete {
+        queue,
+        ..Default::default()
+    };
+    client.call(delete).await.map(drop)
+}
+
+/// Deletes the objects of a link that has been removed, with the messages in its queue.
+pub(crate) async fn clean_up(link: &Link) {
+    let deleted = tokio::time::timeout(CLEAN_UP_TIMEOUT, delete_objects(link)).await;
+    let timed_out = |_| Err(Closed::Lost("timed out".to_owned()));
+    if let Err(closed) = deleted.unwrap_or_else(timed_out) {
+        let key = &link.spec.key;
+        tracing::warn!(
+            vhost = key.vhost.as_str(),
+            exchange = key.name.as_str(),
+            upstream = key.upstream,
+            reason = closed.to_string(),
+            "cannot delete the queue of a removed federation link; it keeps collecting messages. \
+             Delete it on the upstream"
+        );
+    }
+}
+
+async fn delete_objects(link: &Link) -> Result<(), Closed> {
+    let connector = link.connector();
+    let (uri, mut client) = connector.first_of(&link.spec.upstream.uris, 0).await?;
+    let route = Route::new(&link.spec, link.host.cluster_name(), uri, None);
+    delete_queue(&mut client, short(&route.queue())?).await?;
+    for suffix in ["A", "B"] {
+        delete_exchange(&mut client, &route.name_with(suffix)?).await?;
+    }
+    // The objects are gone, whatever becomes of the connection.
+    let _ = client.close().await;
+    Ok(())
+}

@@ -1,0 +1,165 @@
+//! One link: connects, runs, reports its status, and reconnects after a failure.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use leveret_client::amqp::uri::Uri;
+use leveret_client::amqp::{Client, Closed};
+use leveret_node::Node;
+use leveret_protocol::{FieldTable, Method, ReplyCode};
+use leveret_shovel::connect::Connector;
+use leveret_shovel::shovel::Host;
+use leveret_shovel::transfer::{Failure, Plan};
+use leveret_stats::{LinkReport, LinkState};
+use leveret_topology::Binding;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+
+use crate::plan::{Downstream, LinkSpec};
+use crate::{exchange, queue};
+
+/// A link that runs on this node. Its task and the supervisor share it.
+pub(crate) struct Link {
+    pub spec: Arc<LinkSpec>,
+    pub report: Mutex<LinkReport>,
+    /// The bindings of an exchange link's local exchange. The supervisor keeps them current.
+    pub bindings: watch::Sender<Vec<Arc<Binding>>>,
+    pub restart: Notify,
+    pub host: Arc<dyn Host>,
+    connection_name: String,
+}
+
+impl Link {
+    pub fn new(spec: Arc<LinkSpec>, node_name: &str, host: Arc<dyn Host>) -> Link {
+        Link {
+            report: Mutex::new(spec.report(node_name, host.now_ms())),
+            bindings: watch::Sender::new(Vec::new()),
+            restart: Notify::new(),
+            connection_name: format!(
+                "Federation link (upstream: {}, policy: {})",
+                spec.upstream.name, spec.policy
+            ),
+            spec,
+            host,
+        }
+    }
+
+    /// Runs the link until the future is dropped. Unacknowledged messages stay on the upstream.
+    pub async fn run(&self, node: &Node) {
+        if let Some(problem) = self.spec.upstream.problem {
+            return self.set_failed(problem.to_owned());
+        }
+        loop {
+            tokio::select! {
+                never = self.keep_connected(node) => match never {},
+                () = self.restart.notified() => self.set_state(LinkState::Starting, None),
+            }
+        }
+    }
+
+    async fn keep_connected(&self, node: &Node) -> Infallible {
+        let mut attempt: usize = 0;
+        loop {
+            let Err(failure) = self.connect_and_move(node, attempt).await;
+            self.set_failed(match failure {
+                Failure::Source(closed) => format!("upstream: {closed}"),
+                Failure::Cancelled => "upstream: the consumer was cancelled".to_owned(),
+                Failure::Destination(closed) => format!("local connection: {closed}"),
+                other => other.to_string(),
+            });
+            attempt = attempt.wrapping_add(1);
+            tokio::time::sleep(self.spec.upstream.reconnect_delay).await;
+        }
+    }
+
+    async fn connect_and_move(&self, node: &Node, attempt: usize) -> Result<Infallible, Failure> {
+        let connector = self.connector();
+        let connected = connector.first_of(&self.spec.upstream.uris, attempt).await;
+        let (uri, source) = connected.map_err(Failure::Source)?;
+        self.report.lock().uri.clone_from(&uri.shown);
+        match &self.spec.downstream {
+            Downstream::Exchange(info) => exchange::run(self, info, uri, source).await,
+            Downstream::Queue(info) => queue::run(self, node, info, uri, source).await,
+        }
+    }
+
+    /// Opens connections. As in RabbitMQ, a URI without a virtual host means the link's own.
+    pub fn connector(&self) -> Connector<'_> {
+        Connector {
+            host: &*self.host,
+            vhost: &self.spec.key.vhost,
+            name: &self.connection_name,
+        }
+    }
+
+    /// The settings for a transfer from `queue` on the upstream.
+    pub fn transfer_plan<'a>(&self, queue: &'a str, arguments: &'a FieldTable) -> Plan<'a> {
+        Plan {
+            queue,
+            arguments,
+            ack_mode: self.spec.upstream.ack_mode,
+            prefetch: self.spec.upstream.prefetch,
+            limit: None,
+            refusal_fails: false,
+            patience: None,
+        }
+    }
+
+    /// The fields that begin this link's entry in `x-received-from`. Like RabbitMQ's, it names the
+    /// local exchange or queue.
+    pub fn hop(&self, uri: &Uri) -> FieldTable {
+        let mut hop = FieldTable::new();
+        hop.insert("uri", uri.shown.as_str());
+        hop.insert(self.spec.key.kind, self.spec.key.name.as_str());
+        hop
+    }
+
+    pub fn set_running(&self, uri: &Uri) {
+        let key = &self.spec.key;
+        tracing::info!(
+            vhost = key.vhost.as_str(),
+            kind = key.kind,
+            name = key.name.as_str(),
+            upstream = key.upstream,
+            uri = uri.shown,
+            "federation link started"
+        );
+        self.set_state(LinkState::Running, None);
+    }
+
+    /// Records a failure. A retry that fails for the same reason is not logged again.
+    fn set_failed(&self, reason: String) {
+        if self.report.lock().error.as_ref() == Some(&reason) {
+            return;
+        }
+        let key = &self.spec.key;
+        tracing::warn!(
+            vhost = key.vhost.as_str(),
+            kind = key.kind,
+            name = key.name.as_str(),
+            upstream = key.upstream,
+            reason,
+            "federation link failed; unacknowledged messages stay on the upstream. It retries \
+             after its reconnect-delay, unless its parameter is invalid"
+        );
+        self.set_state(LinkState::Error, Some(reason));
+    }
+
+    fn set_state(&self, state: LinkState, error: Option<String>) {
+        let mut report = self.report.lock();
+        (report.state, report.error) = (state, error);
+        report.changed_ms = self.host.now_ms();
+    }
+}
+
+/// Sends a passive declare. Returns whether the object exists, and leaves the channel open.
+pub(crate) async fn exists(
+    client: &mut Client,
+    passive_declare: impl Into<Method>,
+) -> Result<bool, Closed> {
+    match client.call(passive_declare).await {
+        Ok(_) => Ok(true),
+        Err(closed) if closed.is(ReplyCode::NotFound) => client.open_again().await.map(|()| false),
+        Err(closed) => Err(closed),
+    }
+}

@@ -1,0 +1,139 @@
+//! Queue links: fetch from a queue on the upstream while the local queue's consumers wait.
+//!
+//! The link consumes with priority -1, so the upstream's own consumers come first. That priority
+//! also keeps a link from counting as demand, so queues that are federated in a ring do not pass
+//! messages around. The link runs on the leader of the local queue, which knows the demand.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::time::Duration;
+
+use leveret_client::amqp::uri::Uri;
+use leveret_client::amqp::{Client, Closed, Delivery, short};
+use leveret_node::Node;
+use leveret_protocol::FieldTable;
+use leveret_protocol::method::{BasicCancel, BasicConsume, BasicPublish, QueueDeclare};
+use leveret_shovel::definition::{AckMode, Forward};
+use leveret_shovel::transfer::{Failure, Transfer, Watch};
+use leveret_topology::QueueInfo;
+use tokio::time::{Instant, sleep};
+
+use crate::headers::{add_queue_hop, forwarded_properties};
+use crate::link::{Link, exists};
+
+/// The interval between checks of the demand right after it has changed.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
+/// The interval doubles up to this while the demand stays the same.
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
+/// The demand is also checked after this many messages, or after a smaller prefetch count.
+const MESSAGES_PER_CHECK: u16 = 64;
+
+/// Runs a queue link over one connection to the upstream.
+pub(crate) async fn run(
+    link: &Link,
+    node: &Node,
+    queue: &QueueInfo,
+    uri: &Uri,
+    mut source: Client,
+) -> Result<Infallible, Failure> {
+    let (upstream, name) = (&link.spec.upstream, &link.spec.key.upstream_name);
+    let declared = ensure_queue(&mut source, name, queue).await;
+    declared.map_err(Failure::Source)?;
+    let local = link.connector().local().await;
+    let mut local = local.map_err(Failure::Destination)?;
+    let mut arguments = FieldTable::new();
+    arguments.insert("x-priority", -1_i64);
+    let plan = link.transfer_plan(name, &arguments);
+    let mut forwarder = Forwarder {
+        link,
+        hop: link.hop(uri),
+        moved_since_check: 0,
+    };
+    let mut transfer = Transfer::open(&mut source, &mut local, &plan, &mut forwarder).await?;
+    let consume = BasicConsume {
+        no_wait: true,
+        ..transfer.consume(&upstream.consumer_tag)?
+    };
+    let cancel = BasicCancel {
+        consumer_tag: consume.consumer_tag.clone(),
+        no_wait: true,
+    };
+    link.set_running(uri);
+
+    let messages_per_check = u64::from(match upstream.prefetch {
+        0 => MESSAGES_PER_CHECK,
+        prefetch => prefetch.min(MESSAGES_PER_CHECK),
+    });
+    let (mut is_consuming, mut interval) = (false, POLL_INTERVAL_MIN);
+    let mut timer = pin!(sleep(Duration::ZERO));
+    loop {
+        tokio::select! {
+            biased;
+            () = &mut timer => {}
+            stepped = transfer.step() => {
+                stepped?;
+                if transfer.watch().moved_since_check < messages_per_check {
+                    continue;
+                }
+            }
+        }
+        transfer.watch().moved_since_check = 0;
+        interval = (interval * 2).min(POLL_INTERVAL_MAX);
+        if node.has_demand(queue) != is_consuming {
+            (is_consuming, interval) = (!is_consuming, POLL_INTERVAL_MIN);
+            match is_consuming {
+                true => transfer.source().put(consume.clone()),
+                false => transfer.source().put(cancel.clone()),
+            }
+        }
+        timer.as_mut().reset(Instant::now() + interval);
+    }
+}
+
+/// Declares the upstream's queue like the local one, unless it exists.
+async fn ensure_queue(source: &mut Client, name: &str, local: &QueueInfo) -> Result<(), Closed> {
+    let declare = QueueDeclare {
+        queue: short(name)?,
+        durable: local.durable,
+        auto_delete: local.auto_delete,
+        arguments: local.arguments.as_table().clone(),
+        ..Default::default()
+    };
+    let passive = QueueDeclare {
+        passive: true,
+        ..declare.clone()
+    };
+    if !exists(source, passive).await? {
+        source.call(declare).await?;
+    }
+    Ok(())
+}
+
+struct Forwarder<'a> {
+    link: &'a Link,
+    hop: FieldTable,
+    moved_since_check: u64,
+}
+
+impl Watch for Forwarder<'_> {
+    fn forward(&mut self, delivery: &Delivery) -> Result<Forward, Closed> {
+        let spec = &self.link.spec;
+        let publish = BasicPublish {
+            routing_key: short(&spec.key.name)?,
+            // If the local queue was deleted, the message stays on the upstream.
+            mandatory: spec.upstream.ack_mode == AckMode::OnConfirm,
+            ..Default::default()
+        };
+        let properties = forwarded_properties(delivery, spec.upstream.trust_user_id, |headers| {
+            add_queue_hop(headers, &self.hop, delivery);
+        });
+        Ok((publish, Some(properties)))
+    }
+
+    fn moved(&mut self, messages: u64) {
+        self.moved_since_check += messages;
+        self.link.report.lock().moved += messages;
+    }
+
+    fn blocked(&mut self, _: bool) {}
+}

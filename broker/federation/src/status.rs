@@ -1,0 +1,88 @@
+//! Lists and restarts links, on whichever node they run.
+
+use leveret_cluster::version::V5;
+use leveret_node::Node;
+use leveret_node::cluster::rpc::RequestKind;
+use leveret_stats::{LinkReport, LinkState};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::plan::plan;
+use crate::supervisor::Links;
+
+/// A request to a peer, in JSON. The variant names are part of the wire format.
+#[derive(Serialize, Deserialize)]
+enum Request {
+    /// Returns a list of [`LinkReport`].
+    FederationLinks,
+    /// Restarts the link with this id, if it is in this virtual host. Returns whether the node runs
+    /// it.
+    RestartFederationLink(String, Option<String>),
+}
+
+/// Answers a peer's request. Returns `None` if it is not about federation.
+pub fn answer_request(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
+    let answer = match serde_json::from_slice(request).ok()? {
+        Request::FederationLinks => serde_json::to_vec(&local_links(node)),
+        Request::RestartFederationLink(id, vhost) => {
+            serde_json::to_vec(&restart_local(node, &id, vhost.as_deref()))
+        }
+    };
+    answer.ok()
+}
+
+fn ask_peers<T: DeserializeOwned>(node: &Node, request: &Request) -> Vec<T> {
+    let cluster = node.cluster().filter(|_| node.cluster_version() >= V5);
+    let (Some(cluster), Ok(request)) = (cluster, serde_json::to_vec(request)) else {
+        return Vec::new();
+    };
+    let answers = cluster.request_all(RequestKind::Report, &request);
+    let decoded = answers.iter().map(|(_, json)| serde_json::from_slice(json));
+    decoded.filter_map(Result::ok).collect()
+}
+
+/// The links that run on this node.
+pub fn local_links(node: &Node) -> Vec<LinkReport> {
+    let links = node.extension::<Links>().0.lock();
+    links
+        .iter()
+        .map(|link| link.report.lock().clone())
+        .collect()
+}
+
+/// The links of all nodes that answer, sorted. Before an upgrade is finalized, the links that would
+/// run are listed as failed. Blocks.
+pub fn all_links(node: &Node) -> Vec<LinkReport> {
+    let mut links = local_links(node);
+    let others: Vec<Vec<LinkReport>> = ask_peers(node, &Request::FederationLinks);
+    links.extend(others.into_iter().flatten());
+    if let Err(refusal) = node.require_version(V5, "federation") {
+        let planned = plan(&node.topology());
+        links.extend(planned.values().map(|spec| LinkReport {
+            state: LinkState::Error,
+            error: Some(refusal.text.clone()),
+            ..spec.report(node.name(), node.now_ms())
+        }));
+    }
+    links.sort_by(|a, b| (&a.vhost, &a.name, &a.upstream).cmp(&(&b.vhost, &b.name, &b.upstream)));
+    links
+}
+
+fn restart_local(node: &Node, id: &str, vhost: Option<&str>) -> bool {
+    let mut found = false;
+    for link in node.extension::<Links>().0.lock().iter() {
+        let is_in_vhost = vhost.is_none_or(|vhost| link.spec.key.vhost == vhost);
+        if is_in_vhost && link.report.lock().id == id {
+            link.restart.notify_one();
+            found = true;
+        }
+    }
+    found
+}
+
+/// Makes a link reconnect. `vhost` restricts the search. Returns false if no node that answers runs
+/// the link. Blocks.
+pub fn restart_link(node: &Node, id: &str, vhost: Option<&str>) -> bool {
+    let request = Request::RestartFederationLink(id.to_owned(), vhost.map(str::to_owned));
+    restart_local(node, id, vhost) || ask_peers(node, &request).contains(&true)
+}

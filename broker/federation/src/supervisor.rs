@@ -1,0 +1,215 @@
+//! Starts and stops this node's links to match the metadata.
+//!
+//! An exchange link runs on the node that [`Node::assignment`] picks, and a queue link on the
+//! leader of its queue. During a failover a link may briefly run on two nodes, which loses nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_cluster::version::V5;
+use leveret_node::backup::is_held;
+use leveret_node::cluster::Assignment;
+use leveret_node::{GroupId, Node};
+use leveret_shovel::shovel::Host;
+use leveret_topology::Topology;
+use parking_lot::Mutex;
+use tokio::task::JoinHandle;
+
+use crate::exchange::clean_up;
+use crate::link::Link;
+use crate::plan::{Downstream, LinkKey, LinkSpec, Plan, plan};
+
+/// The interval between checks while the cluster has links. It bounds the delay of a new binding.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval between checks while the cluster has none.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The links that run on this node, for the status commands.
+#[derive(Default)]
+pub(crate) struct Links(pub Mutex<Vec<Arc<Link>>>);
+
+/// Runs this node's links for as long as the runtime lives. Links need cluster version 5.
+pub async fn supervise(node: Arc<Node>, host: Arc<dyn Host>) {
+    let mut supervisor = Supervisor {
+        node,
+        host,
+        plan: Plan::new(),
+        planned_at: None,
+        groups: BTreeSet::new(),
+        duties: Duties::default(),
+        running: BTreeMap::new(),
+        clean_ups: BTreeMap::new(),
+    };
+    loop {
+        if supervisor.node.cluster_version() >= V5 {
+            supervisor.tick();
+        }
+        let interval = match supervisor.plan.is_empty() {
+            true => IDLE_POLL_INTERVAL,
+            false => POLL_INTERVAL,
+        };
+        tokio::time::sleep(interval).await;
+    }
+}
+
+/// Decides which links run on this node.
+#[derive(Default, PartialEq)]
+struct Duties {
+    assignment: Assignment,
+    /// The groups with federated queues that this node leads.
+    led: BTreeSet<GroupId>,
+}
+
+impl Duties {
+    fn include(&self, spec: &LinkSpec) -> bool {
+        match &spec.downstream {
+            Downstream::Exchange(_) => self.assignment.is_mine(&spec.key.parts()),
+            Downstream::Queue(queue) => self.led.contains(&queue.group),
+        }
+    }
+}
+
+struct Supervisor {
+    node: Arc<Node>,
+    host: Arc<dyn Host>,
+    plan: Plan,
+    /// The metadata index from which `plan` was derived.
+    planned_at: Option<u64>,
+    /// The groups of the federated queues.
+    groups: BTreeSet<GroupId>,
+    duties: Duties,
+    running: BTreeMap<LinkKey, (Arc<Link>, JoinHandle<()>)>,
+    /// Tasks that delete the objects of removed links. A link that returns waits for its own.
+    clean_ups: BTreeMap<LinkKey, JoinHandle<()>>,
+}
+
+impl Supervisor {
+    fn tick(&mut self) {
+        let node = Arc::clone(&self.node);
+        let index = Some(node.metadata_index());
+        let is_replanned = std::mem::replace(&mut self.planned_at, index) != index;
+        if is_replanned {
+            self.plan = plan(&node.topology());
+            let group = |spec: &Arc<LinkSpec>| match &spec.downstream {
+                Downstream::Queue(queue) => Some(queue.group),
+                Downstream::Exchange(_) => None,
+            };
+            self.groups = self.plan.values().filter_map(group).collect();
+        }
+        let groups = self.groups.iter().copied();
+        let duties = Duties {
+            assignment: node.assignment(),
+            led: groups.filter(|id| node.runs_jobs_of_group(*id)).collect(),
+        };
+        if is_replanned || duties != self.duties {
+            self.duties = duties;
+            self.reconcile();
+        }
+    }
+
+    fn reconcile(&mut self) {
+        let node = Arc::clone(&self.node);
+        let mine = self.plan.values().filter(|spec| self.duties.include(spec));
+        let mut mine: Vec<Arc<LinkSpec>> = mine.cloned().collect();
+        let topology = node.topology();
+        mine.retain(|spec| !topology.vhost(&spec.key.vhost).is_some_and(is_held));
+
+        self.clean_ups.retain(|_, task| !task.is_finished());
+        let mut before = std::mem::take(&mut self.running);
+        for spec in mine {
+            let running = match before.remove(&spec.key) {
+                Some((link, task)) if link.spec == spec => {
+                    refresh_bindings(&link, &topology);
+                    (link, task)
+                }
+                changed => {
+                    changed.inspect(|(_, task)| task.abort());
+                    self.start(Arc::clone(&spec), &topology)
+                }
+            };
+            self.running.insert(spec.key.clone(), running);
+        }
+        drop(topology);
+        for (key, (link, task)) in before {
+            task.abort();
+            if leaves_objects(&link.spec, &self.plan) {
+                let task = tokio::spawn(async move { clean_up(&link).await });
+                self.clean_ups.insert(key, task);
+            }
+        }
+        let links = self.running.values().map(|(link, _)| Arc::clone(link));
+        *node.extension::<Links>().0.lock() = links.collect();
+    }
+
+    fn start(&mut self, spec: Arc<LinkSpec>, topology: &Topology) -> (Arc<Link>, JoinHandle<()>) {
+        let clean_up = self.clean_ups.remove(&spec.key);
+        let link = Arc::new(Link::new(spec, self.node.name(), Arc::clone(&self.host)));
+        refresh_bindings(&link, topology);
+        let (node, own) = (Arc::clone(&self.node), Arc::clone(&link));
+        let task = tokio::spawn(async move {
+            if let Some(task) = clean_up {
+                // The task logs its own failure.
+                let _ = task.await;
+            }
+            own.run(&node).await;
+        });
+        (link, task)
+    }
+}
+
+/// Hands an exchange link the current bindings of its exchange, if they have changed.
+fn refresh_bindings(link: &Link, topology: &Topology) {
+    let LinkKey { vhost, name, .. } = &link.spec.key;
+    if let (Downstream::Exchange(_), Some(vhost)) = (&link.spec.downstream, topology.vhost(vhost)) {
+        let bindings = vhost.bindings_from(name);
+        if *link.bindings.borrow() != bindings {
+            link.bindings.send_replace(bindings);
+        }
+    }
+}
+
+/// Whether a link that stops here leaves objects on its upstream that no link of `plan` uses. A
+/// link that only moves, or whose upstream is renamed, keeps its queue and the messages in it.
+fn leaves_objects(stopped: &LinkSpec, plan: &Plan) -> bool {
+    let (key, upstream) = (&stopped.key, &stopped.upstream);
+    let first = LinkKey {
+        upstream: String::new(),
+        upstream_name: String::new(),
+        ..key.clone()
+    };
+    let mut of_exchange = plan
+        .range(first..)
+        .take_while(|(other, _)| other.parts()[..3] == key.parts()[..3]);
+    let is_used = of_exchange.any(|(other, spec)| {
+        let shares = |shown: &String| upstream.uris.iter().any(|uri| uri.shown == *shown);
+        let is_same_broker = spec.upstream.uris.iter().any(|uri| shares(&uri.shown));
+        other == key || other.upstream_name == key.upstream_name && is_same_broker
+    });
+    let is_exchange = matches!(stopped.downstream, Downstream::Exchange(_));
+    is_exchange && upstream.cleans_up && upstream.problem.is_none() && !is_used
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::plan::tests::plan_of;
+
+    #[test]
+    fn only_a_removed_link_deletes_its_queue() {
+        let plan = |upstreams: Value| plan_of(upstreams, json!({"federation-upstream-set": "all"}));
+        let leaves = |before: Value, after: Value| {
+            leaves_objects(plan(before).values().next().unwrap(), &plan(after))
+        };
+        let (a, b) = (json!({"uri": "amqp:///a"}), json!({"uri": "amqp:///b"}));
+        assert!(leaves(json!({"u": a}), json!({})));
+        assert!(leaves(json!({"u": a}), json!({"other": b})));
+        assert!(!leaves(json!({"u": a}), json!({"u": a})));
+        assert!(!leaves(json!({"u": a}), json!({"u": b})));
+        assert!(!leaves(json!({"u": a}), json!({"renamed": a})));
+        let never = json!({"uri": "amqp://", "resource-cleanup-mode": "never"});
+        assert!(!leaves(json!({"u": never}), json!({})));
+    }
+}

@@ -1,0 +1,72 @@
+//! The status of federation links. Upstreams are runtime parameters.
+
+use leveret_stats::{LinkReport, LinkState};
+use serde_json::{Map, Value, json};
+
+use crate::broker::Reach;
+use crate::call::Call;
+use crate::reply::{Failure, Reply, Result};
+use crate::text::plain_time;
+
+fn item(link: &LinkReport) -> Value {
+    let mut fields = Map::new();
+    for (name, value) in [
+        ("id", link.id.as_str()),
+        ("node", &link.node),
+        ("vhost", &link.vhost),
+        ("type", &link.kind),
+        (&link.kind, &link.name),
+        ("upstream", &link.upstream),
+        (&format!("upstream_{}", link.kind), &link.upstream_name),
+        ("uri", &link.uri),
+        ("status", link.state.as_str()),
+        ("timestamp", &plain_time(link.changed_ms)),
+    ] {
+        fields.insert(name.to_owned(), json!(value));
+    }
+    for (name, value) in [("consumer_tag", &link.consumer_tag), ("error", &link.error)] {
+        if let Some(value) = value {
+            fields.insert(name.to_owned(), json!(value));
+        }
+    }
+    fields.insert("messages_moved".to_owned(), json!(link.moved));
+    Value::Object(fields)
+}
+
+/// The links of the path's virtual host, or of all, as far as the user may see them.
+fn visible(call: &Call) -> Result<Vec<LinkReport>> {
+    let mut links = call.broker().federation_links(Reach::Everywhere);
+    let topology = call.topology();
+    match call.optional("vhost") {
+        Some(name) if topology.vhost(name).is_none() => return Err(Failure::missing()),
+        Some(name) => links.retain(|link| link.vhost == name),
+        None => {}
+    }
+    links.retain(|link| call.caller.is_admin() || call.caller.enters(&topology, &link.vhost));
+    Ok(links)
+}
+
+pub fn list(call: &Call) -> Result {
+    call.list(visible(call)?.iter().map(item).collect(), &["vhost"])
+}
+
+pub fn list_down(call: &Call) -> Result {
+    let mut links = visible(call)?;
+    links.retain(|link| link.state == LinkState::Error);
+    call.list(links.iter().map(item).collect(), &["vhost"])
+}
+
+pub fn get(call: &Call) -> Result {
+    let links = visible(call)?;
+    let link = links.iter().find(|link| link.id == call.param("id"));
+    call.one(item(link.ok_or_else(Failure::missing)?))
+}
+
+/// The node in the path is ignored, because the link may have moved since it was listed.
+pub fn restart(call: &Call) -> Result {
+    let broker = call.broker();
+    match broker.restart_federation_link(call.vhost(), call.param("id")) {
+        true => Ok(Reply::Done),
+        false => Err(Failure::missing()),
+    }
+}

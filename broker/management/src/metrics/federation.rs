@@ -1,0 +1,16 @@
+//! Metrics of the federation links that run on this node.
+
+use leveret_stats::LinkState;
+
+use super::text::{Text, labels};
+use crate::broker::{Broker, Reach};
+
+pub(super) fn write(text: &mut Text, broker: &dyn Broker) {
+    let links = broker.federation_links(Reach::Here);
+    let name = "federation_links";
+    text.head(name, "gauge", "Number of federation links");
+    for state in LinkState::ALL {
+        let count = links.iter().filter(|link| link.state == state).count();
+        text.line(name, &labels(&[("status", state.as_str())]), count);
+    }
+}

@@ -1,0 +1,188 @@
+"""Federation between virtual hosts of one node. interop/test_federation_peers.py has RabbitMQ, clusters and faults."""
+
+import json
+
+import pika
+import pytest
+from harness.cluster import ctl, rows
+from harness.federation import bound, channel_to, federate, running, set_upstream, take, until
+from harness.management import q
+
+pytestmark = pytest.mark.leveret_only
+
+
+@pytest.fixture
+def site(managed, api, name):
+    """Makes a virtual host with the topic exchange `fed` and the queue `inbox`. Returns its name in a path, and a channel."""
+    made = []
+
+    def make(suffix):
+        vhost = q(f"{name}-{suffix}")
+        assert api.put(f"/vhosts/{vhost}").status == 201
+        channel = channel_to(managed.server.url(vhost))
+        made.append((vhost, channel))
+        channel.exchange_declare("fed", "topic")
+        channel.queue_declare("inbox")
+        return vhost, channel
+
+    yield make
+    for vhost, channel in made:
+        channel.connection.close()
+        api.delete(f"/vhosts/{vhost}")
+
+
+def link_queues(api, vhost):
+    return [queue for queue in api.get(f"/queues/{vhost}").json if queue["name"].startswith("federation: ")]
+
+
+def depth(channel, queue):
+    return channel.queue_declare(queue, passive=True).method.message_count
+
+
+def test_exchange_link_follows_bindings_and_cleans_up(managed, api, site):
+    (up, upstream), (down, downstream) = site("up"), site("down")
+    downstream.queue_bind("inbox", "fed", "a.*")
+    federate(api, down, managed.server.url(up))
+    (link,) = running(api, down)
+    uri = f"amqp://127.0.0.1:{managed.server.port}/{up}"
+    assert (link["type"], link["exchange"], link["upstream"], link["upstream_exchange"], link["uri"]) == ("exchange", "fed", "up", "fed", uri)
+    upstream.basic_publish("fed", "b.1", b"unwanted")
+    upstream.basic_publish("fed", "a.1", b"wanted", pika.BasicProperties(user_id="guest", headers={"mine": 1}))
+    method, properties, body = take(downstream, "inbox")
+    assert (method.exchange, method.routing_key, body, properties.user_id) == ("fed", "a.1", b"wanted", None)
+    hop = {"uri": uri, "exchange": "fed", "redelivered": False, "cluster-name": api.get("/cluster-name").json["name"], "vhost": up}
+    assert properties.headers == {"mine": 1, "x-received-from": [hop]}
+
+    downstream.queue_bind("inbox", "fed", "b.*")
+    downstream.queue_unbind("inbox", "fed", "a.*")
+    (copy,) = bound(api, up, "fed", ["b.*"])
+    assert api.get(f"/exchanges/{up}/{q(copy['destination'])}").json["type"] == "x-federation-upstream"
+    assert b'rabbitmq_federation_links{status="running"} 1\n' in managed.metrics.send("GET", "/metrics").body
+
+    assert api.delete(f"/policies/{down}/fed").status == 204
+    running(api, down, 0)
+    until(lambda: not link_queues(api, up), "the link's queue is deleted")
+
+
+def test_queue_link_fetches_only_for_waiting_consumers(api, site):
+    (up, upstream), (down, downstream) = site("up"), site("down")
+    downstream.exchange_delete("fed")
+    downstream.queue_declare("fed.q", durable=True)
+    federate(api, down, f"amqp:///{up}", prefetch_count=5)
+    running(api, down)
+    for n in range(100):
+        upstream.basic_publish("", "fed.q", b"%d" % n)
+    assert depth(upstream, "fed.q") == 100
+
+    downstream.basic_qos(prefetch_count=1)
+    messages = downstream.consume("fed.q", inactivity_timeout=60)
+    method, properties, body = next(messages)
+    assert (body, properties.headers["x-original-routing-key"]) == (b"0", "fed.q")
+    assert properties.headers["x-received-from"] == [{"uri": f"amqp:///{up}", "queue": "fed.q", "redelivered": False, "visit-count": 1}]
+    until(lambda: upstream.queue_declare("fed.q", passive=True).method.consumer_count == 0, "the link pauses")
+    assert depth(upstream, "fed.q") >= 50
+    for n in range(1, 100):
+        downstream.basic_ack(method.delivery_tag)
+        method, _, body = next(messages)
+        assert body == b"%d" % n
+
+
+@pytest.mark.parametrize("max_hops", [1, 2, 5])
+def test_message_goes_round_a_ring_once_and_no_further_than_max_hops(api, site, max_hops):
+    sites = [site(n) for n in range(3)]
+    for at, (vhost, channel) in enumerate(sites):
+        channel.queue_bind("inbox", "fed", "k")
+        federate(api, vhost, f"amqp:///{sites[at - 1][0]}", max_hops=max_hops)
+    for vhost, _ in sites:
+        running(api, vhost)
+        bound(api, vhost, "fed", ["k"] * min(max_hops, 2))
+    sites[0][1].basic_publish("fed", "k", b"first")
+    for hops, (_, channel) in enumerate(sites[: max_hops + 1]):
+        _, properties, body = take(channel, "inbox")
+        assert (body, len((properties.headers or {}).get("x-received-from", []))) == (b"first", hops)
+    # Links keep the order, so a copy too many would arrive before this message.
+    last = min(max_hops, 2)
+    sites[last][1].basic_publish("fed", "k", b"second")
+    assert take(sites[(last + 1) % 3][1], "inbox")[2] == b"second"
+
+
+@pytest.mark.parametrize("ack_mode", ["on-confirm", "on-publish", "no-ack"])
+def test_upstream_set_overrides_its_upstreams(api, site, ack_mode):
+    (one, first), (two, second), (down, downstream) = site("one"), site("two"), site("down")
+    downstream.queue_bind("inbox", "fed", "#")
+    set_upstream(api, down, f"amqp:///{one}", "one", ack_mode=ack_mode)
+    set_upstream(api, down, f"amqp:///{two}", "two", ack_mode=ack_mode)
+    members = [{"upstream": "one"}, {"upstream": "two", "exchange": "other", "trust-user-id": True}]
+    assert api.put(f"/parameters/federation-upstream-set/{down}/both", {"value": members}).status == 201
+    assert api.put(f"/policies/{down}/fed", {"pattern": "^fed", "definition": {"federation-upstream-set": "both"}}).status == 201
+    running(api, down, 2)
+    for channel, exchange, user in ((first, "fed", None), (second, "other", "guest")):
+        channel.basic_publish(exchange, "k", b"", pika.BasicProperties(user_id="guest"))
+        assert take(downstream, "inbox")[1].user_id == user
+    for vhost in (one, two):
+        until(lambda vhost=vhost: link_queues(api, vhost)[0].get("messages") == 0, "the message is acknowledged")
+
+
+def test_failed_link_shows_no_password_and_keeps_its_messages(managed, api, site):
+    (up, upstream), (down, downstream) = site("up"), site("down")
+    downstream.queue_bind("inbox", "fed", "k")
+    downstream.queue_bind("inbox", "fed", "stale")
+    federate(api, down, managed.server.url(up))
+    running(api, down)
+
+    set_upstream(api, down, managed.server.url(up, "nobody:s3cret") + "?password=s3cret")
+    (link,) = api.eventually(f"/federation-links/{down}/state/down", bool)
+    assert "ACCESS_REFUSED" in link["error"]
+    (row,) = [row for row in rows(managed.server, "federation_status", "--only-down") if row["vhost"] == down]
+    assert (row["id"], row["status"], row["exchange"], row["queue"]) == (link["id"], "error", "fed", "")
+    assert "s3cret" not in json.dumps([link, row, api.get(f"/definitions/{down}").json]) + managed.server.log()
+    upstream.basic_publish("fed", "k", b"waited")
+    downstream.queue_unbind("inbox", "fed", "stale")
+
+    set_upstream(api, down, managed.server.url(up), message_ttl=600_000)
+    assert take(downstream, "inbox")[2] == b"waited"
+    bound(api, up, "fed", ["k"])
+
+
+def test_restart_completes_an_interrupted_switch(managed, api, site):
+    (up, upstream), (down, downstream) = site("up"), site("down")
+    downstream.queue_bind("inbox", "fed", "k")
+    federate(api, down, f"amqp:///{up}")
+    (link,) = running(api, down)
+    (copy,) = bound(api, up, "fed", ["k"])
+    other = copy["destination"].removesuffix(" B") + " A"
+    upstream.exchange_declare(other, "fanout")
+    upstream.exchange_bind(other, "fed", "stale")
+    ctl(managed.server, "restart_federation_link", link["id"])
+    bound(api, up, "fed", ["k"])
+    running(api, down)
+    assert api.get(f"/exchanges/{up}/{q(other)}").status == 404
+
+    path = f"{link['id']}/{q(link['node'])}/restart"
+    assert api.delete(f"/federation-links/vhost/{up}/{path}").status == 404
+    assert api.delete(f"/federation-links/vhost/{down}/{path}").status == 204
+    upstream.basic_publish("fed", "k", b"after")
+    assert take(downstream, "inbox")[2] == b"after"
+    api.eventually(f"/exchanges/{up}/{q(other)}", bool)
+    assert "not found" in ctl(managed.server, "restart_federation_link", "none", code=69)
+
+
+def test_upstream_exchange_type_holds_back_messages_that_went_too_far(site):
+    _, channel = site("up")
+    arguments = {"x-max-hops": 2, "x-downstream-name": "paris", "x-downstream-vhost": "/"}
+    channel.exchange_declare("link", "x-federation-upstream", arguments=arguments)
+    channel.queue_bind("inbox", "link")
+    rome, paris = ({"cluster-name": cluster, "vhost": "/"} for cluster in ("rome", "paris"))
+    for path, queued in (([], 1), ([rome], 2), ([paris], 2), ([rome, rome], 2)):
+        channel.basic_publish("link", "", b"", pika.BasicProperties(headers={"x-received-from": path}))
+        assert depth(channel, "inbox") == queued, path
+
+
+def test_policymaker_cannot_federate_from_a_foreign_virtual_host(api, site, name):
+    (up, _), (down, _) = site("up"), site("down")
+    assert api.put(f"/users/{q(name)}", {"password": "secret", "tags": "policymaker"}).status == 201
+    assert api.put(f"/permissions/{down}/{q(name)}", dict.fromkeys(("configure", "write", "read"), ".*")).status == 201
+    path = f"/parameters/federation-upstream/{down}/up"
+    assert "may not connect to vhost" in api.user(name).put(path, {"value": {"uri": f"amqp:///{up}"}}).refusal[2]
+    assert api.user(name).put(path, {"value": {"uri": "amqp://"}}).status == 201
+    api.delete(f"/users/{q(name)}")
