@@ -9,6 +9,7 @@ import tarfile
 import time
 
 import pytest
+import stored_delays
 from harness.cluster import equal_mirrors
 from harness.options import passed
 from stored_data import BOOT_ID, DATA, Nodes, digest
@@ -207,6 +208,8 @@ def test_stored_data_opens_whole_and_takes_new_messages(unpack, version, fixture
     check_definitions(nodes, expected)
     check_logins(nodes, expected)
     check_members(nodes, expected)
+    if "delays" in expected:
+        stored_delays.check(nodes, expected["delays"])
     if "deduplication_keys" in expected:
         check_keys(nodes, expected["deduplication_keys"])
     if len(nodes.nodes) > 1:

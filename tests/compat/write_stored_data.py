@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any
 
 import methods
+import stored_delays
 from harness.cluster import ctl, equal_mirrors, name_of
 from stored_data import BOOT_ID, Json, Nodes, digest
 from stored_keys import write_keys
@@ -328,6 +329,7 @@ class Writer:
         self.connect(0)
         self.first_definitions()
         write_keys(self.nodes, KEYS[0])
+        stored_delays.write(self.nodes)
         self.messages()
         entry = self.publish("returned")
         for _ in range(2):
@@ -349,6 +351,7 @@ class Writer:
         self.connect(1)
         self.second_definitions()
         write_keys(self.nodes, KEYS[1])
+        stored_delays.write(self.nodes)
         # It is larger than a segment.
         self.publish("large", 1_200_000)
         self.messages()
@@ -376,6 +379,7 @@ class Writer:
             "logins": LOGINS,
             "routes": ROUTES,
             "deduplication_keys": KEYS,
+            "delays": stored_delays.expected(self.started_s),
             "members": {queue: self.members(queue) for queue in ("one-replica", "three-replicas") if self.clustered},
             "queues": queues,
         }

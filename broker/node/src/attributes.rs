@@ -3,7 +3,7 @@
 use std::cell::OnceCell;
 
 use leveret_protocol::{FieldTable, PropertiesRef};
-use leveret_topology::MessageAttributes;
+use leveret_topology::{DELAY_HEADER, MessageAttributes};
 
 /// A message's routing attributes. Headers are decoded on first use.
 #[derive(Debug)]
@@ -42,6 +42,11 @@ impl MessageAttributes for Attributes<'_> {
 
     fn timestamp(&self) -> Option<u64> {
         self.properties.timestamp()
+    }
+
+    fn delay_ms(&self) -> Option<u32> {
+        let header = self.properties.headers()?.get(DELAY_HEADER.as_bytes())?;
+        leveret_topology::delay_ms(&header.value().ok()?)
     }
 
     fn random(&self) -> u64 {

@@ -63,6 +63,7 @@ pub use node::Node;
 pub use peers::OwnerStatus;
 pub use publisher::{Publisher, Receipt, Submission};
 pub use queues::CommitPoint;
+pub use queues::delayed::Delayed;
 pub use queues::follow_up::FollowUp;
 pub use queues::local::{QueueGroup, Submitted};
 pub use queues::transaction::{Committed, Transaction};

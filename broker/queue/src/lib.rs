@@ -16,6 +16,7 @@ pub mod capture;
 pub mod checkpoint;
 mod consumer;
 pub mod dedup;
+mod delay;
 pub mod entry;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -33,6 +34,7 @@ mod ttl;
 pub mod varint;
 
 pub use consumer::{ConsumerSlot, ConsumerSpec, ConsumerView, Standing, Start, UnackedRange};
+pub use delay::{FAILED, Retry};
 pub use entry::{
     BatchBuilder, EntryBuf, EntryBuilder, EntryError, Message, NewMessage, Part, SessionId,
 };

@@ -203,6 +203,11 @@ pub trait Store: Send + Sync {
         true
     }
 
+    /// The delayed retry of a queue. It is asked for when messages are requeued.
+    fn retry(&self, _queue: QueueId) -> Option<crate::Retry> {
+        None
+    }
+
     /// Counts the dead letters of all queues that are under way; without it only each queue has a bound.
     fn under_way(&self) -> Option<&Arc<UnderWay>> {
         None

@@ -174,6 +174,14 @@ impl Ready {
         Some(hot)
     }
 
+    /// Takes the message that [`Ready::fronts`] showed for `level`.
+    pub fn pop_level(&mut self, level: u8) -> Option<Hot> {
+        let hot = self.levels.get_mut(usize::from(level))?.pop()?;
+        self.messages -= 1;
+        self.bytes = self.bytes.saturating_sub(u64::from(hot.size));
+        Some(hot)
+    }
+
     /// Takes the first message of any level for which `expired` holds.
     pub fn pop_expired(
         &mut self,

@@ -76,7 +76,29 @@ pub struct Settings {
 /// The `expires_ms` that marks held settings. No other settings may have this value.
 const HELD_EXPIRES_MS: u64 = u64::MAX;
 
+/// The `max_length_bytes` that marks a delay queue. No other settings may have this value.
+const DELAY_QUEUE_BYTES: u64 = u64::MAX;
+
 impl Settings {
+    /// The settings of the queue that keeps a delayed exchange's messages. It takes those of
+    /// [`crate::NewMessage::delayed`], and reports each as a dead letter when it is due or is to be
+    /// enqueued again.
+    pub fn delay_queue() -> Settings {
+        Settings {
+            durable: true,
+            max_length_bytes: Some(DELAY_QUEUE_BYTES),
+            dead_letter: true,
+            max_priority: crate::delay::LANE_MAX,
+            ..Settings::default()
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_delay_queue(&self) -> bool {
+        self.max_priority == crate::delay::LANE_MAX
+            && self.max_length_bytes == Some(DELAY_QUEUE_BYTES)
+    }
+
     /// The settings of this queue while a restore fills it.
     ///
     /// A held queue refuses publishes and takes only [`crate::EntryBuilder::restore`]. It delivers,

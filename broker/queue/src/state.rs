@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::delay::RETRY_TIME;
 use crate::entry::{EntryError, EntryReader, Op, OpRef, SettledRange};
 use crate::{Location, QueueId, RunSet, Seq, TtlHistory};
 
@@ -19,7 +20,7 @@ pub struct QueueState {
     pub bytes: u64,
     /// Live messages by priority level.
     pub levels: Vec<RunSet>,
-    /// Delivery counts above zero, by number.
+    /// Delivery counts above zero, by number. With bit 63 set in the number, the message's retry time.
     pub returns: BTreeMap<Seq, u32>,
     /// Which TTLs the messages have; none of a stream, whose messages go by what holds now.
     pub ttls: TtlHistory,
@@ -96,11 +97,10 @@ impl QueueState {
             self.bytes = 0;
         }
         if !self.returns.is_empty() {
-            let gone: Vec<Seq> = self
-                .returns
-                .range(range.first..end)
-                .map(|(seq, _)| *seq)
-                .collect();
+            let times = range.first.saturating_add(RETRY_TIME)..end.saturating_add(RETRY_TIME);
+            let gone = self.returns.range(range.first..end);
+            let gone = gone.chain(self.returns.range(times));
+            let gone: Vec<Seq> = gone.map(|(seq, _)| *seq).collect();
             for seq in gone {
                 self.returns.remove(&seq);
             }
@@ -185,7 +185,9 @@ pub(crate) fn apply(
             Op::Return(slot) => {
                 if let Some(target) = named(&table, slot).and_then(|id| queues.target(id)) {
                     for back in op.seqs() {
-                        if back.delivery_count > 0 && target.state.contains(back.seq) {
+                        if back.delivery_count == 0 {
+                            target.state.returns.remove(&back.seq);
+                        } else if target.state.contains(back.seq & !RETRY_TIME) {
                             target.state.returns.insert(back.seq, back.delivery_count);
                         }
                     }

@@ -1,6 +1,8 @@
 //! Dead letters: how many are under way at once, and what becomes of those that are refused.
 
 mod common;
+#[path = "common/delays.rs"]
+mod delays;
 
 use std::collections::VecDeque;
 use std::sync::LazyLock;

@@ -12,10 +12,11 @@ use std::time::Instant;
 use bytes::Bytes;
 use leveret_cluster::log::compactor::{Compactable, Compactor};
 use leveret_cluster::reclaim::{LIVE_SHARE, Live, RELOCATE_BYTES_MAX, ReclaimError};
-use leveret_cluster::version::V3;
+use leveret_cluster::version::{V3, V5};
 use leveret_queue::entry::MemoryGauge;
 use leveret_queue::{
-    EntryBuilder, Location, Message, QueueId, QueueState, Seq, Store, StoreError, Stored, UnderWay,
+    EntryBuilder, Location, Message, QueueId, QueueState, Retry, Seq, Store, StoreError, Stored,
+    UnderWay,
 };
 use leveret_storage::{AppendError, Journal, RecordKind, SegmentInfo};
 use parking_lot::Mutex;
@@ -25,6 +26,7 @@ use crate::budget::MemoryBudget;
 use crate::damage::ReadFailures;
 use crate::index::IndexStore;
 use crate::reader::Reader;
+use crate::retries::Retries;
 
 /// The group id of all records in the pager.
 const PAGER_GROUP: u32 = 1;
@@ -53,6 +55,7 @@ pub struct BodyStore {
     index: IndexStore,
     /// Caches that [`Store::counts_deliveries_ahead`] holds, which never ends.
     counts_ahead: AtomicBool,
+    retries: Retries,
 }
 
 /// What was written to one pager segment. A message counts once for each queue that holds it.
@@ -113,6 +116,7 @@ impl BodyStore {
             gauge,
             failed: AtomicBool::new(false),
             counts_ahead: AtomicBool::new(false),
+            retries: Retries::default(),
             fatal,
             read_failures: ReadFailures::default(),
             paged: Mutex::default(),
@@ -123,6 +127,11 @@ impl BodyStore {
             pins: Pins::default(),
             index: IndexStore::default(),
         }
+    }
+
+    /// The queues' settings of delayed retry.
+    pub fn retries(&self) -> &Retries {
+        &self.retries
     }
 
     /// Adds a queue's live messages and their estimated bytes to `live`, by segment.
@@ -347,6 +356,15 @@ impl Store for BodyStore {
         let counts = !store.mode().clustered || store.data_version() >= V3;
         self.counts_ahead.fetch_or(counts, Ordering::Relaxed);
         counts
+    }
+
+    fn retry(&self, queue: QueueId) -> Option<Retry> {
+        let retry = self.retries.get(queue)?;
+        // A member at data version 5 has no peer that would misread a retry time.
+        let store = self.index.store();
+        store
+            .is_none_or(|it| it.data_version() >= V5)
+            .then_some(retry)
     }
 
     fn under_way(&self) -> Option<&Arc<UnderWay>> {

@@ -82,6 +82,7 @@ pub mod proposals;
 mod reader;
 mod relocate;
 mod reply;
+pub mod retries;
 pub mod session;
 pub mod slices;
 mod staging;

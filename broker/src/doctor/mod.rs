@@ -167,9 +167,12 @@ fn queues(node: &Node, scope: &Scope, past: [&Past; 2]) -> Vec<facts::Queue> {
             group: info.group,
             vhost: info.vhost.to_string(),
             name: info.name.to_string(),
-            stream: info.kind == QueueType::Stream,
+            // A delay queue also has a backlog and no consumer by design.
+            stream: info.kind == QueueType::Stream || info.delayed_exchange().is_some(),
             quorum: info.kind == QueueType::Quorum,
-            bounded: length_limits != (None, None) || age_limit.is_some(),
+            bounded: length_limits != (None, None)
+                || age_limit.is_some()
+                || info.delayed_exchange().is_some(),
             rejects_at: match settings.overflow {
                 Overflow::DropHead => (None, None),
                 Overflow::RejectPublish | Overflow::RejectPublishDlx => length_limits,

@@ -232,6 +232,13 @@ impl Broker for NodeBroker {
         Some(report::queue(&view))
     }
 
+    fn retry_counts(&self, reach: Reach) -> FxHashMap<u64, u64> {
+        match reach {
+            Reach::Here => self.node.retry_counts(),
+            Reach::Everywhere => self.node.retry_counts_everywhere(),
+        }
+    }
+
     fn place(&self, queue: &QueueInfo) -> Place {
         report::place(&self.node, queue)
     }

@@ -231,6 +231,11 @@ fn peek_local(node: &Node, group: u32, queue: u64, peek: &Peek) -> Option<Vec<se
             return None;
         }
     };
+    let info = node
+        .topology()
+        .queue_by_id(leveret_topology::QueueId(queue))
+        .cloned();
+    let is_delay_queue = info.is_some_and(|info| info.delayed_exchange().is_some());
     let value = |got: &GetResult| {
         let mut properties = BasicProperties::decode(got.message.properties()).unwrap_or_default();
         if let Some(count) = got.delivery_count {
@@ -245,7 +250,11 @@ fn peek_local(node: &Node, group: u32, queue: u64, peek: &Peek) -> Option<Vec<se
             redelivered: got.redelivered,
             remaining: got.remaining,
         };
-        shown.value(peek.truncate, peek.auto)
+        let mut value = shown.value(peek.truncate, peek.auto);
+        if is_delay_queue {
+            value["due_at"] = got.message.due_ms().into();
+        }
+        value
     };
     Some(found.iter().map(value).collect())
 }

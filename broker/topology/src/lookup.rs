@@ -210,6 +210,11 @@ impl VHost {
         queues
     }
 
+    /// The queues in no particular order.
+    pub fn unsorted_queues(&self) -> impl Iterator<Item = &Arc<QueueInfo>> {
+        self.queues.iter()
+    }
+
     /// The names of all queues and exchanges, in no particular order.
     pub fn resource_names(&self) -> impl Iterator<Item = &Name> {
         let exchanges = self.exchanges.iter().map(|entry| &entry.info.name);

@@ -72,6 +72,8 @@ pub struct Channel {
     fetching: Option<Arc<QueueInfo>>,
     /// The generated name of a queue.declare that waits for an answer.
     declaring: Option<leveret_topology::Name>,
+    /// The route that was computed last may have delay queues.
+    may_delay: bool,
     flow: Flow,
 }
 
@@ -104,6 +106,7 @@ impl Channel {
             attaching: None,
             fetching: None,
             declaring: None,
+            may_delay: false,
             flow: Flow::default(),
         }
     }
@@ -256,6 +259,9 @@ impl Channel {
 
     /// Handles basic.reject.
     pub fn reject(&mut self, core: &mut Core, m: BasicReject) -> Result<(), Fault> {
+        if m.requeue && core.node.bodies().retries().was_used() {
+            return self.requeue_failed(core, m.delivery_tag);
+        }
         self.settle(core, m.delivery_tag, false, Self::rejection(m.requeue))
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use leveret_node::run_blocking;
-use leveret_node::{Attributes, DuplicateChecks, Route};
+use leveret_node::{Attributes, Delayed, DuplicateChecks, Route};
 use leveret_protocol::encode::{self, Return};
 use leveret_protocol::properties::{PropertiesEdit, Property};
 use leveret_protocol::{FieldTable, FieldValue, PropertiesRef, ReplyCode};
@@ -128,6 +128,12 @@ impl Channel {
             self.tap_publish(core, &route, &message, &keys);
         }
         self.count_publish(core, publish, &route);
+        if std::mem::take(&mut self.may_delay)
+            && let Some(delayed) = Delayed::split(&route, message.properties, &keys)
+        {
+            let enqueue = || self.enqueue_delayed(core, &delayed, checks, &message);
+            return run_blocking(publish.body.len(), enqueue);
+        }
         let enqueue = || self.enqueue_routed(core, &route, checks, &message, publish.mandatory);
         run_blocking(publish.body.len(), enqueue)?;
         // A route with extra keys does not come from the cache.
@@ -249,6 +255,8 @@ impl Channel {
             core.node
                 .route_checked(&core.session, exchange, key, extra_keys, &attributes)
         })?;
+        // No route through a delayed exchange can be cached.
+        self.may_delay = !cacheable;
         if cacheable && extra_keys.is_empty() {
             let (exchange, key, route) = (publish.exchange, publish.routing_key, route.clone());
             match checks.clone() {
@@ -302,6 +310,35 @@ impl Channel {
             return Ok(());
         }
         core.enqueue_or_spread(queues, checks, message, mark);
+        Ok(())
+    }
+
+    /// Like [`Channel::enqueue_routed`], for a route that has delay queues.
+    fn enqueue_delayed(
+        &mut self,
+        core: &mut Core,
+        delayed: &Delayed<'_>,
+        checks: Option<Arc<DuplicateChecks>>,
+        message: &NewMessage<'_>,
+    ) -> Result<(), Fault> {
+        let waiting = delayed.message(message, core.node.now_ms());
+        self.enqueue_routed(core, &delayed.queues, checks.clone(), &waiting, false)?;
+        if delayed.others.is_empty() {
+            return Ok(());
+        }
+        if let Some(tx) = &mut self.tx {
+            let bytes_max = core.node.transaction_bytes_max();
+            tx.publish(
+                &delayed.others,
+                checks.as_deref(),
+                message,
+                false,
+                bytes_max,
+            )?;
+            return tx.account(&core.node);
+        }
+        let mark = self.confirm.map(|tag| (self.number, tag));
+        core.enqueue_or_spread(&delayed.others, checks, message, mark);
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 
 use leveret_node::GroupId;
 use leveret_node::traffic::channel::Flow;
-use leveret_queue::{ConsumerSlot, QueueId, Settle, UnackedRange};
+use leveret_queue::{ConsumerSlot, FAILED, QueueId, Settle, Store, UnackedRange};
 
 use super::{Channel, tap};
 use crate::connection::{Core, Fault};
@@ -14,7 +14,7 @@ pub(super) struct Unacked {
     pub queue: QueueId,
     /// The consumer slot that holds it in the queue.
     pub slot: ConsumerSlot,
-    /// The delivery's number within that slot.
+    /// The delivery's number within that slot. Once the delivery is rejected, it may have [`FAILED`].
     pub number: u64,
     /// The queue's group.
     pub group: GroupId,
@@ -52,6 +52,20 @@ impl Channel {
             add_to_batch(core, flow, number, how, &unacked)
         });
         if known { Ok(()) } else { Err(unknown_tag(tag)) }
+    }
+
+    /// Requeues a delivery for basic.reject. A queue with delayed retry learns that it failed.
+    pub(super) fn requeue_failed(&mut self, core: &mut Core, tag: u64) -> Result<(), Fault> {
+        self.refuse_stream_nack(tag, false)?;
+        let mut unacked = self.tags.take(tag).ok_or_else(|| unknown_tag(tag))?;
+        if core.node.bodies().retry(unacked.queue).is_some() {
+            unacked.number |= FAILED;
+        }
+        match &mut self.tx {
+            Some(tx) => tx.requeue(tag, unacked),
+            None => add_to_batch(core, &mut self.flow, self.number, Settle::Requeue, &unacked),
+        }
+        Ok(())
     }
 
     /// Handles basic.recover: requeues all unacknowledged deliveries. Like RabbitMQ, supports only

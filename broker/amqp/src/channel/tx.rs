@@ -9,7 +9,7 @@ use leveret_node::pending_reply::{Answer, Question};
 use leveret_node::{DuplicateChecks, Node, Transaction};
 use leveret_protocol::method::{TxCommitOk, TxRollbackOk, TxSelectOk};
 use leveret_queue::memory::{Area, Charge};
-use leveret_queue::{NewMessage, Settle, Tags, UnackedRange};
+use leveret_queue::{FAILED, NewMessage, Settle, Tags, UnackedRange};
 use leveret_topology::QueueInfo;
 
 use super::settle::{Unacked, count_ack, unknown_tag};
@@ -124,10 +124,18 @@ impl Tx {
         if known { Ok(()) } else { Err(unknown_tag(tag)) }
     }
 
+    /// Adds the requeue of a delivery that the caller has taken from the channel's tags.
+    pub fn requeue(&mut self, tag: u64, unacked: Unacked) {
+        self.settled.push((Settle::Requeue, tag, unacked));
+    }
+
     /// Restores the deliveries that the transaction would have settled, under their original tags.
     pub fn restore_settled(&self, tags: &mut Tags<Unacked>) {
         let settled = self.settled.iter();
-        tags.restore(settled.map(|(_, tag, unacked)| (*tag, *unacked)));
+        tags.restore(settled.map(|(_, tag, unacked)| {
+            let number = unacked.number & !FAILED;
+            (*tag, Unacked { number, ..*unacked })
+        }));
     }
 }
 

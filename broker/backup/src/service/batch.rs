@@ -20,6 +20,7 @@ struct Sharing {
     time_ms: u64,
     ttl_ms: Option<u64>,
     redelivered: bool,
+    is_delayed: bool,
 }
 
 /// Builds the entries, which are in order within each group. Returns `None` for a malformed batch.
@@ -51,6 +52,13 @@ pub(super) fn entries(
                     .priority()
                     .unwrap_or(0),
                 time_ms: sharing.time_ms,
+            };
+            let message = match sharing.is_delayed {
+                true => {
+                    let due_ms = record.time_ms.saturating_add(sharing.ttl_ms.unwrap_or(0));
+                    message.delayed(due_ms.saturating_sub(now_ms), now_ms)
+                }
+                false => message,
             };
             let add = |entry: &mut EntryBuilder| {
                 entry.len() < ENTRY_BYTES
@@ -88,6 +96,7 @@ fn copies(
             },
             ttl_ms: place.ttl_ms,
             redelivered: place.redelivered,
+            is_delayed: queue.delayed_exchange().is_some(),
         };
         let position = (queue.id.0, place.position.checked_add(1)?);
         copies.entry(sharing).or_default().push(position);

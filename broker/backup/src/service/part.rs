@@ -94,6 +94,7 @@ impl Part {
 struct Numbered {
     number: u32,
     is_stream: bool,
+    is_delay_queue: bool,
     /// Its messages written so far.
     written: u64,
 }
@@ -117,9 +118,12 @@ impl Messages {
         created_ms: u64,
     ) -> Messages {
         let numbered = |(id, number, is_stream)| {
+            let topology = node.topology();
+            let info = topology.queue_by_id(leveret_topology::QueueId(id));
             let queue = Numbered {
                 number,
                 is_stream,
+                is_delay_queue: info.is_some_and(|info| info.delayed_exchange().is_some()),
                 written: 0,
             };
             (id, queue)
@@ -180,6 +184,12 @@ impl Messages {
 
     /// Appends the length of a message's payload, and the payload up to the body.
     fn begin_message(&mut self, message: Message, positions: &[Position], out: &mut Vec<u8>) {
+        let first = positions.first().and_then(|at| self.numbers.get(&at.queue));
+        // A delayed message is due at the sum of its record's time and its remaining time.
+        let time_ms = match first.is_some_and(|queue| queue.is_delay_queue) {
+            true => self.created_ms,
+            false => message.time_ms(),
+        };
         let place = |at: &Position| {
             let queue = self.numbers.get_mut(&at.queue)?;
             queue.written += 1;
@@ -197,7 +207,7 @@ impl Messages {
         };
         let (exchange, routing_key, properties, body) = message.content();
         let record = MessageRecord {
-            time_ms: message.time_ms(),
+            time_ms,
             places: positions.iter().filter_map(place).collect(),
             exchange,
             routing_key,

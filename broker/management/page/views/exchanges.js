@@ -3,13 +3,13 @@ import { get, put, post, del, path, view } from "../api.js";
 import { pagedTable } from "../table.js";
 import { form } from "../form.js";
 import { chart, points } from "../chart.js";
-import { oneLine, rate, rateOf } from "../format.js";
+import { countOrUnknown, oneLine, rate, rateOf } from "../format.js";
 import { inVhost, refresh as again, session } from "../main.js";
 import { settingBadges } from "../features.js";
 import { rangeBar, samplesOf } from "../range.js";
 import { deduplicationTable } from "./deduplication.js";
 
-const TYPES = ["direct", "fanout", "topic", "headers", "x-consistent-hash", "x-modulus-hash", "x-random", "x-local-random", "x-message-deduplication"];
+const TYPES = ["direct", "fanout", "topic", "headers", "x-consistent-hash", "x-modulus-hash", "x-random", "x-local-random", "x-delayed-message", "x-message-deduplication"];
 
 /** Badges of what an object is. */
 export function features(object) {
@@ -50,7 +50,7 @@ export function exchanges() {
       { name: "durable", label: "Durable", type: "checkbox", value: true },
       { name: "auto_delete", label: "Deleted with its last binding", type: "checkbox" },
       { name: "internal", label: "Internal: nobody publishes to it", type: "checkbox" },
-      { name: "arguments", label: "Arguments", type: "json", hint: "JSON, or one key = value a line; alternate-exchange = name" },
+      { name: "arguments", label: "Arguments", type: "json", hint: "JSON, or one key = value a line; alternate-exchange = name, x-delayed-type = direct" },
     ],
     submit: async ({ vhost, name, ...rest }) => {
       await put(`exchanges/${path(vhost, name)}`, rest);
@@ -136,6 +136,7 @@ export function exchange(vhost, name) {
   async function refresh() {
     const [x] = await Promise.all([get(`${where}?${samplesOf("msg_rates")}`), out.refresh(), into.refresh()]);
     const lines = [["Type", x.type], ["Virtual host", x.vhost], ["Features", features(x)], ["Arguments", oneLine(x.arguments)], ["Policy", x.policy || ""]];
+    if (x.delay_queue) lines.push(["Waiting messages", h("a", { href: view("queues", x.vhost, x.delay_queue), "data-key": "delayed" }, `${countOrUnknown(x.messages_delayed)} in ${x.delay_queue}`)]);
     fill(about, facts(lines), deduplicationTable(x));
     rates.update([["published in", "publish_in"], ["published out", "publish_out"]].map(([title, field]) =>
       ({ name: title, points: points(x.message_stats?.[`${field}_details`], true) })));

@@ -12,6 +12,7 @@ const KNOWN = [
   ["Classic queues", { "ha-mode": "all", "queue-mode": "lazy" }],
   ["Quorum queues", { "delivery-limit": "", "dead-letter-strategy": "at-least-once" }],
   ["Deduplication", { "deduplication-window": "", "deduplication-size": "", "x-message-deduplication": "true", "x-cache-size": "", "x-cache-ttl": "" }],
+  ["Delayed retry", { "delayed-retry-type": "all", "delayed-retry-min": "", "delayed-retry-max": "" }],
   ["Exchanges", { "alternate-exchange": "" }],
   ["Federation", { "federation-upstream-set": "all", "federation-upstream": "" }],
 ];

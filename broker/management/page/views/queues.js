@@ -66,7 +66,7 @@ function messageCard(message, number) {
     h("dl", {},
       [["Exchange", message.exchange || "(the default exchange)"], ["Routing key", message.routing_key], ["Redelivered", message.redelivered ? "yes" : "no"],
         ["Behind it in the queue", count(message.message_count)], ["Properties", oneLine(properties)], ["Size", bytes(message.payload_bytes)],
-        ["Encoding", message.payload_encoding]].map(([key, value]) => [h("dt", {}, key), h("dd", {}, value)])),
+        ["Encoding", message.payload_encoding], ...message.due_at ? [["Due", when(message.due_at)]] : []].map(([key, value]) => [h("dt", {}, key), h("dd", {}, value)])),
     h("pre", { tabindex: "0", "aria-label": "Payload" }, message.payload));
 }
 
@@ -187,7 +187,7 @@ export function queue(vhost, name) {
       ["Mirrors", several ? `${online.length} of ${members.length} are there` : "none"],
       ["Replicas asked for", String(q.requested_replicas ?? "") || "the default"],
       ["On disk", several ? "see its mirrors" : `${count(q.messages_persistent)} of ${count(q.messages)} messages`],
-      ["Messages", known(`${count(q.messages_ready)} ready, ${count(q.messages_unacknowledged)} unacknowledged`)],
+      ["Messages", known(`${count(q.messages_ready)} ready, ${count(q.messages_unacknowledged)} unacknowledged${q.messages_delayed ? `, ${count(q.messages_delayed)} delayed` : ""}`)],
       ["Bytes", known(`${bytes(q.message_bytes_ready)} ready, ${bytes(q.message_bytes_unacknowledged)} unacknowledged`)],
       ["Consumers", known(count(q.consumers))], ["Idle since", known(q.idle_since ? when(Date.parse(q.idle_since) || q.idle_since) : "in use")],
     ];

@@ -33,6 +33,9 @@ fn value(exchange: &ExchangeInfo) -> Map<String, Value> {
     if let Some(policy) = &exchange.policy {
         out.insert("policy".to_owned(), json!(policy));
     }
+    if let Some(queue) = exchange.delay_queue() {
+        out.insert("delay_queue".to_owned(), json!(queue));
+    }
     out
 }
 
@@ -93,8 +96,16 @@ pub fn list(call: &Call) -> Result {
     let vhosts = call.visible(&topology)?;
     let exchanges: Vec<_> = vhosts.into_iter().flat_map(|v| v.exchanges()).collect();
     drop(topology);
-    let item = |exchange: &ExchangeInfo, known: &Flows, window: Option<Window>| {
+    let queues = match with_stats && exchanges.iter().any(|it| it.delay_queue().is_some()) {
+        true => call.broker().queues(Reach::Everywhere),
+        false => FxHashMap::default(),
+    };
+    let item = move |exchange: &ExchangeInfo, known: &Flows, window: Option<Window>| {
         let mut item = value(exchange);
+        // A delay queue has the identity of its exchange.
+        if let Some(queue) = exchange.plugin_id().and_then(|id| queues.get(&id)) {
+            item.insert("messages_delayed".to_owned(), json!(queue.ready));
+        }
         let key = (exchange.vhost.to_string(), exchange.name.to_string());
         if let Some(flow) = known.get(&key) {
             put_stats(&mut item, flow, window);
@@ -121,7 +132,14 @@ pub fn get(call: &Call) -> Result {
     let window = call.window()?;
     let name = call.exchange("exchange");
     let found = call.topology().exchange(call.vhost(), name).cloned();
-    let mut item = value(&*found.ok_or_else(Failure::missing)?);
+    let found = found.ok_or_else(Failure::missing)?;
+    let mut item = value(&found);
+    let queue = found
+        .plugin_id()
+        .and_then(|id| call.topology().queue_by_id(QueueId(id)).cloned());
+    if let Some(report) = queue.and_then(|queue| call.broker().queue(&queue)) {
+        item.insert("messages_delayed".to_owned(), json!(report.ready));
+    }
     let key = (call.vhost().to_owned(), name.to_owned());
     let which = Exchanges::Named(key.0.clone(), key.1.clone());
     let flow = flows(call, which, window).remove(&key);

@@ -136,6 +136,25 @@ fn put_more(
     }
 }
 
+/// Adds a queue's delayed retry, and the messages that wait for one. They count in `messages`.
+fn put_retry(
+    out: &mut Map<String, Value>,
+    topology: &Topology,
+    queue: &QueueInfo,
+    counts: &FxHashMap<u64, u64>,
+) {
+    let (retry, count) = (topology.delayed_retry(queue), counts.get(&queue.id.0));
+    if let Some(retry) = retry {
+        set(out, "delayed_retry", retry.to_string());
+    }
+    let messages = out.get("messages").and_then(Value::as_u64);
+    if let Some(messages) = messages.filter(|_| retry.is_some() || count.is_some()) {
+        let count = count.copied().unwrap_or(0);
+        set(out, "messages_delayed", count);
+        set(out, "messages", messages + count);
+    }
+}
+
 /// What its policies come to.
 fn definition(topology: &Topology, queue: &QueueInfo) -> Map<String, Value> {
     let vhost = topology.vhost(&queue.vhost);
@@ -179,6 +198,10 @@ pub fn list(call: &Call) -> Result {
             true => call.broker().queues(Reach::Everywhere),
             false => FxHashMap::default(),
         },
+        retrying: match sorts_by_stats || shows_stats {
+            true => call.broker().retry_counts(Reach::Everywhere),
+            false => FxHashMap::default(),
+        },
     };
     let for_sorting = sorts_by_stats.then(|| ranges.for_each(queues.len()));
     let selection = view.select(queues, &["vhost", "name"], |q| items.of(q, for_sorting))?;
@@ -191,6 +214,7 @@ struct Items {
     api: Arc<Api>,
     places: Places,
     reports: FxHashMap<u64, QueueReport>,
+    retrying: FxHashMap<u64, u64>,
 }
 
 impl Items {
@@ -204,6 +228,7 @@ impl Items {
             set(&mut item, "effective_policy_definition", definition);
             let report = self.reports.get(&queue.id.0);
             put_more(&mut item, queue, place, report, &self.api.samples(), ranges);
+            put_retry(&mut item, &broker.topology(), queue, &self.retrying);
         }
         Value::Object(item)
     }
@@ -231,6 +256,8 @@ pub fn get(call: &Call) -> Result {
             &call.api.samples(),
             ranges,
         );
+        let retrying = call.broker().retry_counts(Reach::Everywhere);
+        put_retry(&mut item, &call.topology(), &queue, &retrying);
         let window = call.window()?;
         let (consumers, deliveries) = connections::of_queue(call, queue.id.0, window);
         set(&mut item, "consumer_details", consumers);

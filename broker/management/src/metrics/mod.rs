@@ -6,6 +6,7 @@
 mod backends;
 mod damage;
 mod dedup;
+mod delays;
 mod federation;
 mod groups;
 mod logs;
@@ -117,6 +118,7 @@ fn of_node(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Named]) {
     dedup::write(text, api.broker());
     slices::write(text, api.broker());
     backends::write(text, api.broker());
+    delays::write(text, api.broker(), queues);
     federation::write(text, api.broker());
 }
 

@@ -26,7 +26,8 @@ pub(crate) fn settings(queue: &QueueInfo) -> Settings {
         // `u64::MAX` is reserved for held settings.
         expires_ms: s.expires_ms.map(|ms| ms.min(u64::MAX - 1)),
         max_length: s.max_length,
-        max_length_bytes: s.max_length_bytes,
+        // `u64::MAX` is reserved for delay queues.
+        max_length_bytes: s.max_length_bytes.map(|bytes| bytes.min(u64::MAX - 1)),
         overflow: match s.overflow {
             leveret_topology::Overflow::DropHead => Overflow::DropHead,
             leveret_topology::Overflow::RejectPublish => Overflow::RejectPublish,
@@ -42,6 +43,9 @@ pub(crate) fn settings(queue: &QueueInfo) -> Settings {
         single_active_consumer: s.single_active_consumer,
         stream: is_stream,
     };
+    let settings = queue
+        .delayed_exchange()
+        .map_or(settings, |_| Settings::delay_queue());
     match queue.operator_policy.as_deref() {
         Some(HOLD_POLICY) => settings.held(),
         _ => settings,
@@ -133,6 +137,7 @@ impl Node {
         self.latest_command.store(index, Ordering::Release);
         // Invalidate every cached route and permission.
         self.version_epoch.fetch_add(1 << 40, Ordering::AcqRel);
+        self.load_retries(&current);
         self.set_version(&current);
     }
 
@@ -182,6 +187,7 @@ impl Node {
 
     /// Like [`Node::set_version`], but visits the virtual hosts only if `command` changed one.
     pub(super) fn set_version_after(&self, command: &Command, topology: &Topology) {
+        self.update_retries(command, topology);
         match command {
             Command::PutVhost(_) | Command::DeleteVhost(_) => self.set_version(topology),
             _ => self.store_version(topology),
@@ -217,6 +223,7 @@ impl Node {
         }
         for queue in &outcome.queues_deleted {
             self.tracing().queue_deleted(queue.id.0, now_ms);
+            self.bodies.retries().set(queue.id.0, None);
             self.counters.add(&mut Counts {
                 queues_deleted: 1,
                 ..Default::default()

@@ -13,12 +13,13 @@ use leveret_topology::{QueueId, QueueInfo};
 use leveret_trace::event::{EventKind, Ids, QUEUES_MAX};
 use parking_lot::Mutex;
 
+use super::delayed::Delayed;
 use super::x_death::{add_death, is_cycle, original_keys};
-use crate::{Attributes, Counts, FollowUp, Node};
+use crate::{Attributes, Counts, DuplicateChecks, FollowUp, Node};
 
 impl Node {
     /// Publishes a local queue's dead letter to its targets, then settles it at its source.
-    pub(super) fn dead_letter(&self, dead: DeadLetter, now_ms: u64) -> FollowUp {
+    pub(super) fn dead_letter(&self, mut dead: DeadLetter, now_ms: u64) -> FollowUp {
         let source = self.topology().queue_by_id(QueueId(dead.queue)).cloned();
         // A deleted queue has nothing to settle, and RabbitMQ does not dead-letter its messages.
         let Some(source) = source else {
@@ -29,7 +30,7 @@ impl Node {
         let (missed, mut follow_up) = match is_journaled && !journal.has_room(bytes) {
             // The message stays in its source queue and is retried when the disk has space.
             true => (Some(dead.done.clone()), FollowUp::default()),
-            false => self.publish_dead(&source, &dead, now_ms),
+            false => self.publish_dead(&source, &mut dead, now_ms),
         };
         if dead.held
             && let Some(group) = self.group(source.group)
@@ -42,9 +43,16 @@ impl Node {
         follow_up
     }
 
-    /// Routes a dead letter and builds one entry per target group. An at-least-once dead letter
-    /// gets one entry per target queue, so that a refusal identifies the queue.
-    fn dead_entries(&self, source: &QueueInfo, dead: &DeadLetter, now_ms: u64) -> Vec<DeadEntry> {
+    /// Routes a dead letter and builds the entries for its targets.
+    fn dead_entries(
+        &self,
+        source: &Arc<QueueInfo>,
+        dead: &mut DeadLetter,
+        now_ms: u64,
+    ) -> Vec<DeadEntry> {
+        if let Some(exchange) = source.delayed_exchange() {
+            return self.due_entries((source, exchange), dead, now_ms);
+        }
         let Some(exchange) = source.settings.dead_letter_exchange.clone() else {
             return Vec::new();
         };
@@ -96,34 +104,19 @@ impl Node {
             priority: dead.message.priority(),
             time_ms: now_ms,
         };
-        let single_target = |q: &QueueInfo| if dead.sure { q.id.0 } else { 0 };
-        let part = |q: &Arc<QueueInfo>| (q.group, single_target(q));
-        queues.sort_by_key(part);
-        let mut entries = Vec::new();
-        for targets in queues.chunk_by(|a, b| part(a) == part(b)) {
-            let Some((group, queue)) = targets.first().map(part) else {
-                continue;
-            };
-            let ids: Vec<u64> = targets.iter().map(|q| q.id.0).collect();
-            let journal = message.persistent && targets.iter().any(|q| q.durable);
-            let entry = (!dead.done.contains(&queue)).then(|| {
-                let mut entry = EntryBuilder::with_capacity(256 + body.len() + properties.len());
-                entry.enqueue(&ids, &message, journal);
-                if let Some(checks) = &checks {
-                    checks.add_to_dead_letter(&mut entry, &ids, &message);
-                }
-                entry.set_deaths(deaths);
-                if dead.again {
-                    entry.may_be_again();
-                }
-                entry
-            });
-            entries.push(DeadEntry {
-                group,
-                queue,
-                entry,
-            });
-        }
+        let checks = checks.as_deref();
+        let Some(delayed) = Delayed::split(&queues, &properties, &[]) else {
+            return entries_for(queues, checks, &message, dead, deaths);
+        };
+        let waiting = delayed.message(&message, self.now_ms());
+        let mut entries = entries_for(delayed.queues.clone(), checks, &waiting, dead, deaths);
+        entries.extend(entries_for(
+            delayed.others.clone(),
+            checks,
+            &message,
+            dead,
+            deaths,
+        ));
         entries
     }
 
@@ -139,7 +132,7 @@ impl Node {
     }
 
     /// Records the dead letter's targets for message tracing.
-    fn trace_dead(
+    pub(super) fn trace_dead(
         &self,
         source: &QueueInfo,
         dead: &DeadLetter,
@@ -157,7 +150,10 @@ impl Node {
         }
         let names = queues.iter().take(QUEUES_MAX);
         let what = EventKind::DeadLettered {
-            why: dead.reason.as_str().to_owned(),
+            why: source
+                .delayed_exchange()
+                .map_or(dead.reason.as_str(), |_| "due")
+                .to_owned(),
             exchange: exchange.to_owned(),
             queues: names.map(|queue| queue.name.to_string()).collect(),
             queue: dead.queue,
@@ -170,8 +166,8 @@ impl Node {
     /// is at-least-once and missed a target or had none.
     fn publish_dead(
         &self,
-        source: &QueueInfo,
-        dead: &DeadLetter,
+        source: &Arc<QueueInfo>,
+        dead: &mut DeadLetter,
         now_ms: u64,
     ) -> (Option<Vec<u64>>, FollowUp) {
         let mut follow_up = FollowUp::default();
@@ -198,6 +194,11 @@ impl Node {
                 false => missed = true,
             }
         }
+        let bytes = dead.message.encoded_len() as u64;
+        if missed && source.delayed_exchange().is_some() && !self.store.journal().has_room(bytes) {
+            // The disk filled up since the caller's check, which must not cost a delayed message.
+            return (Some(Vec::new()), follow_up);
+        }
         let missed = dead.sure && (missed || is_unroutable);
         (missed.then_some(done), follow_up)
     }
@@ -208,6 +209,7 @@ impl Node {
         let now_ms = self.now_ms();
         let source = self.topology().queue_by_id(QueueId(dead.queue)).cloned();
         let Some(source) = source else { return };
+        let entries = self.dead_entries(&source, &mut dead, now_ms);
         let pending = Arc::new(PendingDeadLetter {
             node: Arc::downgrade(self),
             group,
@@ -219,7 +221,7 @@ impl Node {
             targets: Mutex::new(None),
         });
         let mut targets = Vec::new();
-        for target in self.dead_entries(&source, &dead, now_ms) {
+        for target in entries {
             let refused = dead.sure.then(Refused::default);
             let mut number = 0;
             if let Some(entry) = target.entry
@@ -242,8 +244,52 @@ impl Node {
     }
 }
 
+/// Builds one entry per target group. An at-least-once dead letter gets one entry per target queue,
+/// so that a refusal identifies the queue.
+pub(super) fn entries_for(
+    mut queues: Vec<Arc<QueueInfo>>,
+    checks: Option<&DuplicateChecks>,
+    message: &NewMessage<'_>,
+    dead: &DeadLetter,
+    deaths: u8,
+) -> Vec<DeadEntry> {
+    let bytes = dead.message.body_len() as usize + message.properties.len();
+    let single_target = |q: &QueueInfo| if dead.sure { q.id.0 } else { 0 };
+    let part = |q: &Arc<QueueInfo>| (q.group, single_target(q));
+    queues.sort_by_key(part);
+    let mut entries = Vec::new();
+    for targets in queues.chunk_by(|a, b| part(a) == part(b)) {
+        let Some((group, queue)) = targets.first().map(part) else {
+            continue;
+        };
+        let ids: Vec<u64> = targets.iter().map(|q| q.id.0).collect();
+        let journal = message.persistent && targets.iter().any(|q| q.durable);
+        let entry = (!dead.done.contains(&queue)).then(|| {
+            let mut entry = EntryBuilder::with_capacity(256 + bytes);
+            entry.enqueue(&ids, message, journal);
+            match checks {
+                // A delayed message without a death is checked like the publish that it is.
+                Some(checks) if deaths == 0 => checks.add_to(&mut entry, &ids, message),
+                Some(checks) => checks.add_to_dead_letter(&mut entry, &ids, message),
+                None => {}
+            }
+            entry.set_deaths(deaths);
+            if dead.again {
+                entry.may_be_again();
+            }
+            entry
+        });
+        entries.push(DeadEntry {
+            group,
+            queue,
+            entry,
+        });
+    }
+    entries
+}
+
 /// A dead letter's entry for one target group, or for one target queue.
-struct DeadEntry {
+pub(super) struct DeadEntry {
     group: u32,
     /// The single target queue of an at-least-once dead letter; otherwise 0.
     queue: u64,

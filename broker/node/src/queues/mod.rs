@@ -7,11 +7,13 @@
 
 mod cycles;
 pub(crate) mod dead_letter;
+pub(crate) mod delayed;
 mod demand;
 pub(crate) mod follow_up;
 pub(crate) mod local;
 mod replicated;
 mod requests;
+pub(crate) mod retries;
 mod settle_slices;
 mod stats;
 mod stats_codec;

@@ -260,6 +260,7 @@ impl Node {
         };
         node.bodies.index().attach(&node.store);
         node.tracing.sync_firehose(&node.topology.read());
+        node.load_retries(&node.topology.read());
         let report = StartReport {
             recovery: recovered.report.clone(),
             queues,

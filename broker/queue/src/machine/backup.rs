@@ -25,6 +25,9 @@ impl Machine {
         for hot in queue.dead.iter().flat_map(|dead| dead.hot()) {
             capture.add_hot(hot, true);
         }
+        for hot in queue.parked_hot() {
+            capture.add_hot(hot, hot.redelivered);
+        }
         for (level, in_memory, tail) in queue.ready.parts() {
             in_memory.for_each(|hot| capture.add_hot(hot, hot.redelivered));
             capture.add_runs(level, tail);

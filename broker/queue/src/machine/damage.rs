@@ -12,6 +12,7 @@ use crate::{Message, QueueId, QueueState, Run, Seq, Store};
 /// The messages that are tracked one by one and wait to be delivered or dead-lettered.
 fn waiting(queue: &Queue) -> impl Iterator<Item = &Hot> {
     let ready = queue.ready.parts().flat_map(|(_, hot, _)| hot);
+    let ready = ready.chain(queue.parked_hot());
     ready.chain(queue.dead.iter().flat_map(|dead| dead.unread()))
 }
 
@@ -129,7 +130,8 @@ impl Machine {
     /// Makes the timer run every queue that has messages, because some wait after a failed read.
     pub fn resume_all(&mut self, now_ms: u64) {
         for queue in self.queues.values_mut() {
-            let has_messages = !queue.ready.is_empty() || queue.dead.is_some();
+            let has_messages =
+                !queue.ready.is_empty() || queue.dead.is_some() || queue.parked.is_some();
             if has_messages && queue.timer_ms > now_ms {
                 queue.timer_ms = now_ms;
                 self.timers.push(std::cmp::Reverse((now_ms, queue.id)));
@@ -159,6 +161,7 @@ fn drop_tracked(queue: &mut Queue, run: &Run, ctx: &mut Ctx<'_>) {
             .as_mut()
             .and_then(|dead| dead.take_unread(run.first)),
     );
+    taken.extend(queue.parked.as_mut().and_then(|it| it.remove(run.first)));
     for hot in &taken {
         queue.settled(hot, SETTLED_PURGED, ctx);
     }

@@ -129,10 +129,11 @@ impl Machine {
 /// The live messages that are tracked one by one instead of in runs.
 fn in_memory(queue: &Queue) -> impl Iterator<Item = &Hot> {
     let held = queue.consumers.iter().flat_map(|(_, c)| c.held());
-    let dead = queue.dead.iter().flat_map(|dead| dead.hot());
     let waiting = queue.ready.parts().flat_map(|(_, hot, _)| hot);
     // Number 0 is a dead letter that the queue refused and never held.
-    held.chain(dead).chain(waiting).filter(|hot| hot.seq > 0)
+    held.chain(queue.aside())
+        .chain(waiting)
+        .filter(|hot| hot.seq > 0)
 }
 
 /// Captures the live messages that are not in the journal, and adds their delivery counts to

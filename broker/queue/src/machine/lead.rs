@@ -279,6 +279,7 @@ impl Queue {
             .map(|(seq, n)| (*seq, *n))
             .collect();
         self.restore_marks();
+        self.restore_retries(&state.returns);
         for (level, runs) in state.levels.into_iter().enumerate() {
             self.ready.restore(level, runs);
         }

@@ -7,7 +7,7 @@ use super::{Effects, GetResult, Lead, MOVED_AT_ONCE, Machine};
 use crate::consumer::UnackedRange;
 use crate::entry::SETTLED_ACKED;
 use crate::{
-    ConsumerSlot, ConsumerSpec, DeadReason, EntryBuilder, Limiter, Location, QueueId, Seq,
+    ConsumerSlot, ConsumerSpec, DeadReason, EntryBuilder, FAILED, Limiter, Location, QueueId, Seq,
     SettleRange, Standing, Store, Waiter,
 };
 
@@ -194,14 +194,27 @@ impl Machine {
         effects: &mut Effects,
     ) {
         self.with(id, now_ms, store, effects, |queue, ctx| {
-            let mut held = Vec::new();
+            let (mut held, mut failed) = (Vec::new(), Vec::new());
             for range in ranges {
+                if range.first & FAILED != 0 && how == Settle::Requeue {
+                    queue.take_held(
+                        range.slot,
+                        range.first - FAILED,
+                        range.count,
+                        ctx,
+                        &mut failed,
+                    );
+                    continue;
+                }
                 match how == Settle::Requeue && queue.requeues_in_slices(range.count, ctx) {
                     true => queue.requeue_range(range.slot, range.first, range.count),
                     false => queue.take_held(range.slot, range.first, range.count, ctx, &mut held),
                 }
             }
             queue.settle(held, how, ctx);
+            if !failed.is_empty() {
+                queue.come_back(failed, true, ctx);
+            }
             queue.run(ctx);
         });
     }
@@ -245,21 +258,29 @@ impl Machine {
         let settled = self.with(id, now_ms, store, effects, |queue, ctx| {
             let consumer = slot.and_then(|slot| queue.consumers.find(slot));
             let no_ack = consumer.is_some_and(|c| c.spec.no_ack);
-            let mut taken = Vec::new();
+            let (mut taken, mut failed) = (Vec::new(), Vec::new());
             for item in items {
+                let has_failed = item.number & FAILED != 0 && how == Settle::Requeue;
+                let taken = if has_failed { &mut failed } else { &mut taken };
                 let before = taken.len();
                 if let Some(slot) = slot {
-                    queue.take_held_seqs(slot, *item, ctx, &mut taken);
+                    let number = item.number & !FAILED;
+                    queue.take_held_seqs(slot, SeqRange { number, ..*item }, ctx, taken);
                 }
                 if taken.len() - before < item.count as usize {
-                    let result = queue.take_waiting(item.first, item.count, ctx, &mut taken);
+                    let result = queue.take_waiting(item.first, item.count, ctx, taken);
                     if let Err(error) = result {
                         ctx.effects.failure.get_or_insert(error);
                     }
                 }
             }
-            let settled = taken.len() as u64;
+            let settled = (taken.len() + failed.len()) as u64;
             queue.settle(taken, how, ctx);
+            if !failed.is_empty() {
+                // A resent reject may name restored messages, which nobody is to claim now.
+                failed.iter_mut().for_each(|hot| hot.claimable = false);
+                queue.come_back(failed, true, ctx);
+            }
             if no_ack && how == Settle::Ack {
                 // No client has acknowledged these.
                 queue.counters.acked -= settled;

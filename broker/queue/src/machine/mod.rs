@@ -233,6 +233,11 @@ impl QueueRef<'_> {
         self.0.ahead.covers(seq)
     }
 
+    /// Messages that wait for a delayed retry. They are not in [`QueueRef::depth`].
+    pub fn retrying(&self) -> u64 {
+        self.0.retrying().0
+    }
+
     /// Messages that were admitted and wait to be committed.
     pub fn admitted(&self) -> u64 {
         self.0.admitted.0

@@ -212,7 +212,7 @@ fn freeze_queue(q: &Queue) -> FrozenQueue {
     let held = q.consumers.iter().flat_map(|(_, c)| c.held());
     let waiting = q.ready.parts().flat_map(|(_, hot, _)| hot);
     for hot in held
-        .chain(q.dead.iter().flat_map(|dead| dead.hot()))
+        .chain(q.aside())
         .chain(waiting)
         .filter(|h| journaled(h))
     {
@@ -225,6 +225,7 @@ fn freeze_queue(q: &Queue) -> FrozenQueue {
             *count = hot.returns.max(*count);
         }
     }
+    returns.extend(q.retry_times());
     let state = QueueState {
         next_seq: q.next_seq,
         delivered_end: q.delivered_end,

@@ -63,7 +63,8 @@ impl Slice {
             return;
         }
         let held = queue.consumers.iter_mut().flat_map(|c| c.held_mut());
-        for hot in held.chain(queue.ready.hot_mut()) {
+        let parked = queue.parked.iter_mut().flat_map(|it| it.hot_mut());
+        for hot in held.chain(parked).chain(queue.ready.hot_mut()) {
             self.evict(queue.id, hot, store);
         }
         let packed = queue.ready.pack_heads(queue.redelivered_below);

@@ -108,16 +108,26 @@ impl Queue {
             ctx.effects.wakes.extend(limiter.settled(held.len() as u32));
         }
         self.detach(slot, ctx);
-        self.come_back(held, ctx);
+        self.come_back(held, true, ctx);
     }
 
-    /// Messages that come back: to their places, or out if they came back too often.
-    pub fn come_back(&mut self, mut held: Vec<Hot>, ctx: &mut Ctx<'_>) {
+    /// Messages that come back: to their places, or out if they came back too often. `has_failed` says that they were
+    /// rejected or lost their channel.
+    pub fn come_back(&mut self, mut held: Vec<Hot>, has_failed: bool, ctx: &mut Ctx<'_>) {
         if self.stream.is_some() {
             return self.let_go(&held);
         }
         let limit = self.settings.delivery_limit;
-        let counts = self.settings.count_deliveries || limit.is_some();
+        // The consumer of a claimable message may still have it, so that one does not wait.
+        let may_wait = held
+            .first()
+            .is_some_and(|hot| !(has_failed && hot.claimable));
+        let retry = may_wait.then(|| ctx.store.retry(self.id)).flatten();
+        let counts = match retry {
+            // As in RabbitMQ 4.3, only failed deliveries count.
+            Some(_) => has_failed,
+            None => self.settings.count_deliveries || limit.is_some(),
+        };
         let mut counted = Vec::new();
         held.sort_unstable_by_key(|hot| hot.seq);
         // In place: a consumer without a window may have held a million.
@@ -126,6 +136,10 @@ impl Queue {
             self.unacked_bytes = self.unacked_bytes.saturating_sub(u64::from(hot.size));
             hot.redelivered = true;
             if !counts {
+                if limit.is_some() && hot.location.is_journaled() {
+                    // The log counted this delivery in advance.
+                    counted.push((hot.seq, hot.returns));
+                }
                 return false;
             }
             hot.returns = hot.returns.saturating_add(1);
@@ -137,7 +151,10 @@ impl Queue {
             over
         });
         let dead: Vec<Hot> = dead.collect();
-        self.ready.put_all_back(held);
+        match retry.filter(|retry| retry.applies(has_failed)) {
+            Some(retry) => self.delay_retries(held, retry, &mut counted, ctx),
+            None => self.ready.put_all_back(held),
+        }
         ctx.effects.journal.returned(self.id, &counted);
         // Behind their counts, in place of which they may have a mark.
         for hot in dead {
@@ -212,6 +229,9 @@ impl Queue {
         self.finish_requeue(ctx);
         let end = first.saturating_add(u64::from(count));
         let before = out.len();
+        if let Some(parked) = &mut self.parked {
+            parked.take(first..end, out);
+        }
         let (ready, refill, _) = self.refill(ctx.store);
         let result = ready.take(&refill, first, end, &|_| true, out);
         for hot in out.iter().skip(before) {

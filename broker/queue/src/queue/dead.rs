@@ -393,12 +393,13 @@ impl Queue {
         !self.settings.sure_dead_letters && dead.is_some_and(|d| d.letters.len() >= LETTERS_MAX)
     }
 
-    /// Whether deliveries pause, because their rejection would add to very many dead letters while
-    /// memory is tight. It then sets the timer to check again.
+    /// Whether deliveries pause, because their rejection would add to very many dead letters or retries
+    /// while memory is tight. It then sets the timer to check again.
     #[inline]
     pub(super) fn pauses_for_letters(&mut self, ctx: &mut Ctx<'_>) -> bool {
         let letters = self.dead.as_ref().map_or(0, |dead| dead.letters.len());
-        let pauses = letters >= LETTERS_MAX && ctx.store.memory_tight();
+        let pauses =
+            (letters >= LETTERS_MAX || self.has_many_retries()) && ctx.store.memory_tight();
         if pauses {
             self.ring(ctx.now_ms.saturating_add(NODE_WAIT_MS), ctx);
         }
@@ -522,13 +523,14 @@ impl Queue {
         self.dead.as_ref().is_some_and(|d| !d.marked.is_empty())
     }
 
-    /// Messages and bytes that count for the length limit, as they cannot leave before their targets take them.
+    /// Messages and bytes that count for the length limit, as they cannot leave before their targets take them, or wait for a retry.
     pub fn stuck(&self) -> (u64, u64) {
+        let (messages, bytes) = self.retrying();
         match &self.dead {
             Some(dead) if self.settings.sure_dead_letters => {
-                (dead.letters.len() as u64, dead.bodies)
+                (messages + dead.letters.len() as u64, bytes + dead.bodies)
             }
-            _ => (0, 0),
+            _ => (messages, bytes),
         }
     }
 }

@@ -215,8 +215,10 @@ impl Queue {
 
     /// Drops from the front what is over the limits. `false`: there is more.
     pub(super) fn drop_excess(&mut self, ctx: &mut Ctx<'_>) -> Result<bool, StoreError> {
-        let max = self.settings.max_length.unwrap_or(u64::MAX);
-        let max_bytes = self.settings.max_length_bytes.unwrap_or(u64::MAX);
+        let (retrying, retrying_bytes) = self.retrying();
+        let left = |max: Option<u64>, used| max.unwrap_or(u64::MAX).saturating_sub(used);
+        let max = left(self.settings.max_length, retrying);
+        let max_bytes = left(self.settings.max_length_bytes, retrying_bytes);
         let mut quota = match self.fresh_from {
             Seq::MAX => Quota::backlog(),
             _ => Quota::surplus(),

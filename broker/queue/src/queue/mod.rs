@@ -2,17 +2,21 @@
 //!
 //! `deliver`: from what waits to consumers; `ahead`: how far that may go; `expiry`: what leaves undelivered; `dead`: what of that has to arrive
 //! elsewhere; `consumers`: attach, release, what comes back; `stream`: what is read and stays; `reading`: reads that do not
-//! wait for the disk; `requeue`: large requeues in slices; `purge`: dropping all ready messages.
+//! wait for the disk; `requeue`: large requeues in slices; `purge`: dropping all ready messages; `parked`: messages
+//! that wait for a time, in a `delay_queue` or for a `retry`.
 
 mod ahead;
 mod consumers;
 mod dead;
+mod delay_queue;
 mod deliver;
 mod delivery_limit;
 mod expiry;
+mod parked;
 mod purge;
 mod reading;
 mod requeue;
+mod retry;
 mod stream;
 
 use rustc_hash::FxHashMap;
@@ -22,6 +26,7 @@ use self::dead::Dead;
 pub use self::dead::{Share, UnderWay};
 pub(crate) use self::deliver::{Place, Staging};
 use self::expiry::{Expire, Quota, Ttls};
+use self::parked::Parked;
 pub(crate) use self::reading::ReadBudget;
 use self::reading::Reading;
 pub(crate) use self::requeue::REQUEUE_MAX;
@@ -125,6 +130,8 @@ pub(crate) struct Queue {
     pub keys: Option<Box<QueueKeys>>,
     /// Set while its backlog is read from the disk.
     reading: Option<Box<Reading>>,
+    /// Messages that wait for a time.
+    pub parked: Option<Box<Parked>>,
     /// Unacked messages that are being requeued in slices.
     returning: Vec<Returning>,
     ttls: Ttls,
@@ -178,6 +185,7 @@ impl Queue {
             ttls: Ttls::new(settings.message_ttl_ms, settings.stream),
             keys: None,
             reading: None,
+            parked: None,
             returning: Vec::new(),
             next_seq: 1,
             admitted: (0, 0),
@@ -221,10 +229,11 @@ impl Queue {
             None => (self.unacked, self.unacked_bytes),
         };
         let returning = self.returning_messages().min(unacked);
+        let (parked, parked_bytes) = self.parked_ready();
         Depth {
-            ready: self.ready.messages() + returning,
+            ready: self.ready.messages() + returning + parked,
             unacked: unacked - returning,
-            ready_bytes: self.ready.bytes(),
+            ready_bytes: self.ready.bytes() + parked_bytes,
             unacked_bytes,
             consumers: self.consumers.attached,
         }
@@ -323,6 +332,12 @@ impl Queue {
 
     fn try_run(&mut self, ctx: &mut Ctx<'_>) -> Result<(), StoreError> {
         self.send_waiting(ctx)?;
+        if self.settings.is_delay_queue() {
+            return self.run_delay_queue(ctx);
+        }
+        if self.parked.is_some() && !self.run_retries(ctx)? {
+            return Ok(());
+        }
         let mut finished = match self.stream {
             Some(_) => self.read_out(ctx)?,
             None => self.deliver(ctx)?,
@@ -360,6 +375,10 @@ impl Queue {
             && match reason {
                 // One that was held all the time is rejected for the first time: what was rejected before is not held.
                 DeadReason::Rejected | DeadReason::DeliveryLimit => hot.redelivered,
+                DeadReason::Expired if self.settings.is_delay_queue() => {
+                    let message = hot.message.as_ref();
+                    message.is_none_or(|message| message.leaves_lane_ms() <= until_ms)
+                }
                 DeadReason::Expired => self.ttls.deadline(hot).is_none_or(|at| at <= until_ms),
                 DeadReason::MaxLen => now_ms <= until_ms,
             }
@@ -439,13 +458,16 @@ impl Queue {
                     self.discard(hot, DeadReason::Rejected, ctx);
                 }
             }
-            Settle::Requeue => self.come_back(taken, ctx),
+            Settle::Requeue => self.come_back(taken, false, ctx),
         }
     }
 
     /// Removes expired messages and reads the first other one. Returns `false` if more have expired
     /// than one slice removes.
     fn load_front(&mut self, ctx: &mut Ctx<'_>) -> Result<bool, StoreError> {
+        if self.parked.is_some() && !self.run_retries(ctx)? {
+            return Ok(false);
+        }
         if self.expires() && !self.expire(ctx, Expire::ForGet, &mut Quota::expired())? {
             return Ok(false);
         }
@@ -456,7 +478,7 @@ impl Queue {
 
     /// Takes the first waiting message for basic.get; of a stream there is none to take.
     pub fn get(&mut self, ctx: &mut Ctx<'_>) -> Result<Option<Hot>, StoreError> {
-        if self.stream.is_some() || self.settings.is_held() {
+        if self.stream.is_some() || self.settings.is_held() || self.settings.is_delay_queue() {
             return Ok(None);
         }
         self.used(ctx.now_ms);
@@ -494,7 +516,7 @@ impl Queue {
     }
 
     /// A look at what waits: see [`Ready::peek`].
-    pub fn peek(
+    fn peek_ready(
         &self,
         skip: u64,
         messages_max: usize,
@@ -529,8 +551,18 @@ impl Queue {
     /// Messages in the journal that are not waiting.
     fn held(&self) -> impl Iterator<Item = &Hot> {
         let held = self.consumers.iter().flat_map(|(_, c)| c.held());
-        held.chain(self.dead.iter().flat_map(|dead| dead.hot()))
+        held.chain(self.aside())
             .filter(|hot| hot.location.is_journaled())
+    }
+
+    /// The live messages that are neither ready nor with a consumer: dead letters and parked ones.
+    pub fn aside(&self) -> impl Iterator<Item = &Hot> {
+        let dead = self.dead.iter().flat_map(|dead| dead.hot());
+        dead.chain(self.parked_hot())
+    }
+
+    pub fn parked_hot(&self) -> impl Iterator<Item = &Hot> {
+        self.parked.iter().flat_map(|parked| parked.hot())
     }
 
     /// Messages in the journal, one by one: what `journaled_messages` has to be.
@@ -549,7 +581,9 @@ impl Queue {
             self.ready.relocate(seq, to);
             return true;
         }
-        self.ready.relocate(seq, to) || self.dead.as_mut().is_some_and(|d| d.relocate(seq, to))
+        self.ready.relocate(seq, to)
+            || self.dead.as_mut().is_some_and(|d| d.relocate(seq, to))
+            || self.parked.as_mut().is_some_and(|p| p.relocate(seq, to))
     }
 
     /// The same for messages that consumers may hold, in order.

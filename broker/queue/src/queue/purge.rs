@@ -63,6 +63,7 @@ impl Queue {
     /// settled messages have left. Its size therefore does not depend on the backlog.
     pub fn purge(&mut self, ctx: &mut Ctx<'_>) -> u64 {
         self.finish_requeue(ctx);
+        self.unpark_all();
         let count = self.ready.messages();
         let (hot, tails) = self.ready.drain();
         self.note_purged(&hot, &tails, ctx);
@@ -146,7 +147,7 @@ impl Queue {
         // A stream's consumers hold copies of messages that stay in its runs.
         if self.stream.is_none() {
             release_evicted(self.consumers.iter().flat_map(|(_, c)| c.held()), store);
-            release_evicted(self.dead.iter().flat_map(|dead| dead.hot()), store);
+            release_evicted(self.aside(), store);
         }
     }
 }

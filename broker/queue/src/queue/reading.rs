@@ -131,6 +131,10 @@ impl Store for Bounded<'_> {
         self.store.counts_deliveries_ahead()
     }
 
+    fn retry(&self, queue: QueueId) -> Option<crate::Retry> {
+        self.store.retry(queue)
+    }
+
     fn memory_tight(&self) -> bool {
         self.store.memory_tight()
     }

@@ -78,7 +78,7 @@ impl Queue {
         }
         let taken = held.len() as u32;
         self.gave_up(range.slot, taken, ctx);
-        self.come_back(held, ctx);
+        self.come_back(held, range.is_released, ctx);
         if from > range.first {
             (range.end, range.count) = (from, range.count.saturating_sub(taken));
             self.returning.push(range);

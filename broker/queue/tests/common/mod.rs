@@ -57,6 +57,8 @@ pub struct FakeStore {
     pub read_cost: AtomicU64,
     /// Runs that were requested ahead.
     pub read_ahead: AtomicUsize,
+    /// The delayed retry of all queues.
+    pub retry: std::sync::OnceLock<leveret_queue::Retry>,
 }
 
 fn reserve(next: &mut u64, bytes: usize) -> u64 {
@@ -251,6 +253,10 @@ impl Store for FakeStore {
             disk.pages
                 .retain(|at, _| Location(*at).segment() != segment);
         }
+    }
+
+    fn retry(&self, _: QueueId) -> Option<leveret_queue::Retry> {
+        self.retry.get().copied()
     }
 
     fn counts_deliveries_ahead(&self) -> bool {

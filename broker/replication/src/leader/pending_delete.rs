@@ -54,10 +54,13 @@ impl PendingDelete {
 }
 
 /// Returns a queue's message and consumer counts. Publishes that await their commit count as
-/// messages.
+/// messages, and so do those that wait for a retry.
 fn counts(queue: &QueueRef<'_>) -> (u64, u32) {
     let depth = queue.depth();
-    (depth.ready + queue.admitted(), depth.consumers)
+    (
+        depth.ready + queue.admitted() + queue.retrying(),
+        depth.consumers,
+    )
 }
 
 impl LeaderState {

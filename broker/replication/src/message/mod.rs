@@ -37,7 +37,7 @@ pub struct SettleSeqs {
     /// Whether to ack, drop or requeue the messages.
     pub how: Settle,
     /// Ranges of (first delivery number, first sequence number, count). Both numbers are
-    /// consecutive within a range.
+    /// consecutive within a range. The delivery number of a reject has [`leveret_queue::FAILED`].
     pub items: Vec<(u64, Seq, u32)>,
 }
 

@@ -8,7 +8,7 @@ use crate::Reply;
 use bytes::Bytes;
 use leveret_cluster::{GroupId, Notify};
 use leveret_queue::{
-    ConsumerSlot, EntryBuilder, Limiter, PLACES_MAX, QueueId, Seq, Settle, SettleRange,
+    ConsumerSlot, EntryBuilder, FAILED, Limiter, PLACES_MAX, QueueId, Seq, Settle, SettleRange,
     UnackedRange, Waiter,
 };
 use rustc_hash::FxHashSet;
@@ -324,6 +324,7 @@ impl SessionState {
         let mut settles: Vec<SettleSeqs> = Vec::new();
         for SettleRange { queue, how, range } in ranges {
             let UnackedRange { slot, first, count } = *range;
+            let (first, failed) = (first & !FAILED, first & FAILED);
             let key = slot.key();
             let Some(consumer) = self.consumer(key) else {
                 continue;
@@ -350,6 +351,7 @@ impl SessionState {
             if items.is_empty() {
                 continue;
             }
+            items.iter_mut().for_each(|(number, ..)| *number |= failed);
             let settle = SettleSeqs {
                 queue: *queue,
                 consumer: Some(key),

@@ -86,8 +86,15 @@ pub fn queues(node: &Node, request: &Request) -> Result {
         .into_iter()
         .map(|view| (view.id, view))
         .collect();
+    let retrying = node.retry_counts_everywhere();
     stream(request, queues, move |node, queue, column| {
-        queue_cell(node, queue, views.get(&queue.id.0), column)
+        let view = views.get(&queue.id.0);
+        let delayed = retrying.get(&queue.id.0).copied().unwrap_or(0);
+        match (column, view.map(|view| view.depth)) {
+            ("messages_delayed", Some(_)) => json!(delayed),
+            ("messages", Some(depth)) => json!(depth.ready + depth.unacked + delayed),
+            _ => queue_cell(node, queue, view, column),
+        }
     })
 }
 
@@ -143,7 +150,6 @@ fn queue_cell(node: &Node, queue: &QueueInfo, view: Option<&QueueView>, column: 
             Some(owner) => json!(pid(node, owner, 0)),
             None => json!(""),
         },
-        "messages" => json!(depth.ready + depth.unacked),
         "messages_ready" => json!(depth.ready),
         "messages_unacknowledged" => json!(depth.unacked),
         "messages_persistent" => {
@@ -189,7 +195,14 @@ pub fn exchanges(node: &Node, request: &Request) -> Result {
     let vhost = topology.vhost(request.vhost());
     let exchanges = vhost.map(VHost::exchanges).unwrap_or_default();
     drop(topology);
-    stream(request, exchanges, |_, exchange, column| match column {
+    stream(request, exchanges, |node, exchange, column| match column {
+        "messages_delayed" => {
+            let name = exchange.delay_queue();
+            let queue =
+                name.and_then(|name| node.topology().queue(&exchange.vhost, &name).cloned());
+            let view = queue.and_then(|queue| node.view_everywhere(&queue));
+            view.map_or(json!(""), |view| json!(view.depth.ready))
+        }
         "name" => json!(exchange.name),
         "type" => json!(exchange.type_name()),
         "durable" => json!(exchange.durable),

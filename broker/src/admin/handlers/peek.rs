@@ -26,6 +26,9 @@ fn lines(message: &Value) -> Vec<(String, Value)> {
     let mut add = |name: &str, value: Value| lines.push((name.to_owned(), value));
     add("routing_keys", json!([message["routing_key"]]));
     add("exchange", message["exchange"].clone());
+    if let Some(due_at) = message.get("due_at") {
+        add("due_at", due_at.clone());
+    }
     add("payload (max 64 bytes)", message["payload"].clone());
     let headers = headers.into_iter();
     lines.extend(headers.map(|(name, value)| (format!("header.{name}"), value.clone())));

@@ -108,6 +108,11 @@ impl ClusterNode {
                 Some(kind @ (RequestKind::Verb | RequestKind::Report)) => {
                     read_only(|| node.handle_admin(kind, &body))
                 }
+                Some(RequestKind::Views)
+                    if body[..] == *crate::queues::retries::RETRY_COUNTS_REQUEST =>
+                {
+                    Some(read_only(|| node.encode_retry_counts()))
+                }
                 Some(RequestKind::Views) => Some(read_only(|| node.encode_views())),
                 Some(RequestKind::View) => read_only(|| node.encode_view(&body)),
                 Some(RequestKind::Command) => node.handle_admin(RequestKind::Command, &body),

@@ -204,8 +204,12 @@ impl Node {
         let mut messages = 0;
         let (_, at) = self.propose_if(&command, || {
             let (ready, consumers) = self.counts(queue);
-            messages = ready;
-            check(ready, consumers)
+            let retrying = |machine: &mut leveret_queue::Machine| {
+                machine.queue(queue.id.0).map_or(0, |it| it.retrying())
+            };
+            let group = self.group(queue.group);
+            messages = ready + group.map_or(0, |group| group.with_machine(retrying));
+            check(messages, consumers)
         })?;
         Ok((messages, at))
     }

@@ -1,0 +1,28 @@
+//! The metrics of messages that wait in a delayed exchange or for a retry, on the queues that this
+//! node leads.
+
+use super::objects::Named;
+use super::text::{Text, labels};
+use crate::broker::{Broker, Reach};
+
+pub(super) fn write(text: &mut Text, broker: &dyn Broker, queues: &[Named]) {
+    let retrying = broker.retry_counts(Reach::Here);
+    let topology = broker.topology();
+    let name = "leveret_exchange_messages_delayed";
+    text.head(name, "gauge", "Messages that wait in a delayed exchange");
+    for queue in queues {
+        let info = topology.queue_by_id(leveret_topology::QueueId(queue.report.id));
+        if let Some(exchange) = info.and_then(|info| info.delayed_exchange()) {
+            let labels = labels(&[("vhost", &queue.vhost), ("exchange", exchange)]);
+            text.line(name, &labels, queue.report.ready);
+        }
+    }
+    let name = "leveret_queue_messages_delayed";
+    text.head(name, "gauge", "Messages that wait for a delayed retry");
+    for queue in queues {
+        if let Some(count) = retrying.get(&queue.report.id) {
+            let labels = labels(&[("vhost", &queue.vhost), ("queue", &queue.name)]);
+            text.line(name, &labels, *count);
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Delayed exchanges: putting a routed message into delay queues, and routing it when it is due.
+//!
+//! A delay queue hands its messages over as dead letters, so they are in their targets before they
+//! leave it. `docs/internals/delays.md` has the design.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use leveret_protocol::properties::PropertiesEdit;
+use leveret_protocol::{FieldValue, PropertiesRef};
+use leveret_queue::{DeadLetter, NewMessage};
+use leveret_topology::{DELAY_HEADER, MessageAttributes, QueueInfo, delay_ms};
+
+use super::dead_letter::{DeadEntry, entries_for};
+use super::x_death::original_keys;
+use crate::{Attributes, Counts, Node};
+
+/// The part of a route that ends at delay queues.
+#[derive(Debug)]
+pub struct Delayed<'a> {
+    /// The delay queues.
+    pub queues: Vec<Arc<QueueInfo>>,
+    /// The other queues of the route.
+    pub others: Vec<Arc<QueueInfo>>,
+    properties: Cow<'a, [u8]>,
+    delay_ms: u64,
+}
+
+impl<'a> Delayed<'a> {
+    /// Splits a route. Returns `None` if it has no delay queue. `extra_keys` are the routing keys
+    /// from the headers CC and BCC.
+    pub fn split(
+        route: &[Arc<QueueInfo>],
+        properties: &'a [u8],
+        extra_keys: &[&[u8]],
+    ) -> Option<Delayed<'a>> {
+        let is_delay_queue = |queue: &Arc<QueueInfo>| queue.delayed_exchange().is_some();
+        if !route.iter().any(is_delay_queue) {
+            return None;
+        }
+        let (queues, others) = route.iter().cloned().partition(is_delay_queue);
+        let encoded = PropertiesRef::new(properties);
+        let delay_ms = Attributes::new(&encoded).delay_ms().unwrap_or(0);
+        let mut stored = Cow::Borrowed(properties);
+        if !extra_keys.is_empty() {
+            // The keys of BCC have left the headers, and are needed when the message is due.
+            let mut headers = encoded.decode_headers().unwrap_or_default();
+            let keys = extra_keys
+                .iter()
+                .map(|key| FieldValue::LongStr(key.to_vec()));
+            headers.insert("BCC", FieldValue::Array(keys.collect()));
+            stored = PropertiesEdit::new(properties)
+                .headers(&headers)
+                .to_bytes()
+                .into();
+        }
+        Some(Delayed {
+            queues,
+            others,
+            properties: stored,
+            delay_ms: delay_ms.into(),
+        })
+    }
+
+    /// The copy of `message` for the delay queues. `now_ms` must be read after the message arrived.
+    pub fn message<'b>(&'b self, message: &NewMessage<'b>, now_ms: u64) -> NewMessage<'b> {
+        NewMessage {
+            properties: &self.properties,
+            // The clock is rounded down, so a millisecond more keeps the message from being early.
+            ..message.delayed(self.delay_ms + 1, now_ms)
+        }
+    }
+}
+
+impl Node {
+    /// The entries for a message that leaves the delay queue `source` of `exchange`. Sets
+    /// `dead.sure` if the message is to stay unless they are accepted.
+    pub(super) fn due_entries(
+        &self,
+        (source, exchange): (&Arc<QueueInfo>, &str),
+        dead: &mut DeadLetter,
+        now_ms: u64,
+    ) -> Vec<DeadEntry> {
+        let (message, deaths) = (dead.message.clone(), dead.message.deaths());
+        if let left_ms @ 1.. = message.due_ms().saturating_sub(now_ms) {
+            dead.sure = true;
+            let queues = vec![Arc::clone(source)];
+            return message.with_new(|it| {
+                entries_for(queues, None, &it.delayed(left_ms, now_ms), dead, deaths)
+            });
+        }
+        if !self.metadata_is_current(now_ms) {
+            // A binding may be missing here. Without a target, the message is tried again later.
+            dead.sure = true;
+            return Vec::new();
+        }
+        let (published_to, routing_key, raw, body) = message.content();
+        let stored = PropertiesRef::new(raw);
+        let mut headers = stored.decode_headers().unwrap_or_default();
+        let mut keys = original_keys(routing_key, &headers);
+        if let Some(FieldValue::Array(hidden)) = headers.remove("BCC") {
+            let hidden = hidden.iter().filter_map(FieldValue::as_longstr);
+            keys.extend(hidden.map(<[u8]>::to_vec));
+        }
+        // As in RabbitMQ's plugin, the negative value tells consumers of the delay and prevents
+        // another.
+        if let Some(delay_ms) = headers.get(DELAY_HEADER).and_then(delay_ms) {
+            headers.insert(DELAY_HEADER, FieldValue::Long(-i64::from(delay_ms)));
+        }
+        let properties = PropertiesEdit::new(raw).headers(&headers).to_bytes();
+        let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
+        let encoded = PropertiesRef::new(&properties);
+        let (queues, checks) =
+            self.route_own_checked(&source.vhost, exchange, &keys, &Attributes::new(&encoded));
+        if queues.is_empty() {
+            let mut counts = Counts::default();
+            counts.unroutable(false);
+            self.counters().add(&mut counts);
+        }
+        if self.tracing().has_watches() {
+            self.trace_dead(source, dead, exchange, &queues, now_ms);
+        }
+        let due = NewMessage {
+            exchange: published_to,
+            routing_key,
+            properties: &properties,
+            body: &[body],
+            persistent: stored.is_persistent(),
+            expiration_ms: stored.expiration().and_then(parse_expiration),
+            priority: stored.priority().unwrap_or(0),
+            time_ms: now_ms,
+        };
+        entries_for(queues, checks.as_deref(), &due, dead, deaths)
+    }
+}
+
+/// Parses an `expiration` property that was accepted at the publish.
+fn parse_expiration(text: &[u8]) -> Option<u64> {
+    let ms: i64 = std::str::from_utf8(text).ok()?.parse().ok()?;
+    ms.try_into().ok()
+}

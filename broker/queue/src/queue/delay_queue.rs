@@ -1,0 +1,132 @@
+//! The queue of a delayed exchange: it hands each message to the node, as a dead letter, when the
+//! message is due.
+//!
+//! A message waits in a lane, which is a FIFO on disk, for most of its delay. It is then parked for
+//! the rest. If too many are parked, the one that is due last leaves early, and the node enqueues it
+//! again in the lane of its remaining delay.
+
+use super::expiry::Quota;
+use super::{Ctx, Queue};
+use crate::ready::Hot;
+use crate::{DeadReason, GetResult, Message, Store, StoreError};
+
+/// The memory of a delay queue's parked messages.
+const PARKED_BYTES_MAX: usize = 8 << 20;
+/// The same while the node exceeds its memory budget.
+const PARKED_BYTES_MAX_TIGHT: usize = 256 << 10;
+
+impl Queue {
+    /// Does one slice of what is due in a delay queue, and sets the timer.
+    pub(super) fn run_delay_queue(&mut self, ctx: &mut Ctx<'_>) -> Result<(), StoreError> {
+        let (now_ms, mut quota) = (ctx.now_ms, Quota::expired());
+        let next_ms = loop {
+            if self.holds_back(ctx) {
+                // Dead letters that arrive set the timer.
+                break u64::MAX;
+            }
+            if quota.is_over() {
+                break now_ms;
+            }
+            match self.step(&mut quota, ctx)? {
+                Some(next_ms) => break next_ms,
+                None => self.counters.expired += 1,
+            }
+        };
+        let at_ms = next_ms.max(now_ms.saturating_add(1));
+        self.ring(at_ms.min(self.held_until_ms(now_ms)), ctx);
+        Ok(())
+    }
+
+    /// Moves one message on: of those that are due or leave their lane, the one that is due first.
+    /// If there is none, it returns when there will be one.
+    fn step(&mut self, quota: &mut Quota, ctx: &mut Ctx<'_>) -> Result<Option<u64>, StoreError> {
+        let now_ms = ctx.now_ms;
+        let (ready, refill, _) = self.refill(ctx.store);
+        let (mut first, mut next_ms) = (None, u64::MAX);
+        for hot in ready.fronts(&refill)? {
+            let Some(message) = &hot.message else {
+                continue;
+            };
+            let candidate = (message.due_ms(), hot.seq, hot.level);
+            match message.leaves_lane_ms() {
+                at_ms if at_ms > now_ms => next_ms = next_ms.min(at_ms),
+                _ => first = Some(first.map_or(candidate, |other| candidate.min(other))),
+            }
+        }
+        let parked = self.parked.get_or_insert_default();
+        let until_ms = first.map_or(now_ms, |(due_ms, ..)| due_ms.min(now_ms));
+        let leaving = if let Some(hot) = parked.pop_due(until_ms) {
+            quota.take(&hot);
+            Some(hot)
+        } else if let Some((due_ms, _, level)) = first
+            && let Some(hot) = self.ready.pop_level(level)
+        {
+            quota.take(&hot);
+            let bytes_max = match ctx.store.memory_tight() {
+                true => PARKED_BYTES_MAX_TIGHT,
+                false => PARKED_BYTES_MAX,
+            };
+            if due_ms <= now_ms {
+                Some(hot)
+            } else {
+                parked.insert(hot, due_ms, ctx.store);
+                let is_full = parked.memory_bytes() > bytes_max;
+                is_full.then(|| parked.pop_last()).flatten()
+            }
+        } else {
+            return Ok(Some(next_ms.min(parked.first_due_ms().unwrap_or(u64::MAX))));
+        };
+        if let Some(hot) = leaving {
+            self.discard(hot, DeadReason::Expired, ctx);
+        }
+        Ok(None)
+    }
+
+    /// The parked messages that count as ready. Those of a delay queue do.
+    pub(super) fn parked_ready(&self) -> (u64, u64) {
+        match &self.parked {
+            Some(parked) if self.settings.is_delay_queue() => (parked.len(), parked.body_bytes()),
+            _ => (0, 0),
+        }
+    }
+
+    /// Like [`Queue::peek_ready`], but a delay queue's parked messages come first.
+    pub fn peek(
+        &self,
+        skip: u64,
+        messages_max: usize,
+        mut bytes_max: u64,
+        store: &dyn Store,
+    ) -> Result<Vec<GetResult>, StoreError> {
+        let (count, _) = self.parked_ready();
+        let parked = self.parked.iter().filter(|_| count > 0);
+        let parked = (1..).zip(parked.flat_map(|parked| parked.by_due_time()));
+        let mut found = Vec::new();
+        for (position, hot) in parked.skip(usize::try_from(skip).unwrap_or(usize::MAX)) {
+            if found.len() >= messages_max || bytes_max == 0 {
+                return Ok(found);
+            }
+            bytes_max = bytes_max.saturating_sub(hot.size.into());
+            found.extend(self.read_parked(hot, store)?.map(|message| GetResult {
+                message,
+                seq: hot.seq,
+                number: 0,
+                redelivered: false,
+                delivery_count: None,
+                remaining: self.ready.messages() + count - position,
+            }));
+        }
+        let (skip, left) = (skip.saturating_sub(count), messages_max - found.len());
+        found.extend(self.peek_ready(skip, left, bytes_max, store)?);
+        Ok(found)
+    }
+
+    fn read_parked(&self, hot: &Hot, store: &dyn Store) -> Result<Option<Message>, StoreError> {
+        if hot.message.is_some() {
+            return Ok(hot.message.clone());
+        }
+        let mut out = Vec::new();
+        store.read(self.id, hot.seq, 1, hot.location, 1, &mut out)?;
+        Ok(out.pop().map(|stored| stored.message))
+    }
+}

@@ -1,0 +1,135 @@
+//! Delayed retry: a requeued message is parked before it is ready again.
+//!
+//! The log has its retry time beside its delivery count, rounded up to a second. The next leader, or
+//! the restarted node, parks the message again before it delivers anything.
+
+use std::collections::BTreeMap;
+
+use super::{Ctx, Queue};
+use crate::delay::{RETRY_TIME, Retry};
+use crate::ready::Hot;
+use crate::{Seq, StoreError};
+
+/// Messages that one slice parks after a restore, or makes ready.
+const SLICE_MESSAGES: usize = 4096;
+/// Parked messages from which deliveries pause while memory is tight.
+const PARKED_MAX: u64 = 128 * 1024;
+
+/// A retry time as the log and checkpoints have it.
+fn logged(seq: Seq, due_ms: u64) -> (Seq, u32) {
+    let due_s = u32::try_from(due_ms.div_ceil(1000)).unwrap_or(u32::MAX);
+    (seq | RETRY_TIME, due_s)
+}
+
+impl Queue {
+    /// Parks requeued messages, and adds their retry times to `log`.
+    pub(super) fn delay_retries(
+        &mut self,
+        held: Vec<Hot>,
+        retry: Retry,
+        log: &mut Vec<(Seq, u32)>,
+        ctx: &Ctx<'_>,
+    ) {
+        let parked = self.parked.get_or_insert_default();
+        for hot in held {
+            // The clock is rounded down, so a millisecond more keeps the message from being early.
+            let due_ms = (ctx.now_ms + 1).saturating_add(retry.delay_ms(hot.returns));
+            log.extend(hot.location.is_journaled().then(|| logged(hot.seq, due_ms)));
+            parked.insert(hot, due_ms, ctx.store);
+        }
+    }
+
+    /// Makes the due messages ready, and sets the timer for the others. Returns `false` while
+    /// restored messages remain to be parked; nothing may be delivered until then.
+    pub(super) fn run_retries(&mut self, ctx: &mut Ctx<'_>) -> Result<bool, StoreError> {
+        let soon_ms = ctx.now_ms.saturating_add(1);
+        if !self.park_restored(ctx)? {
+            self.ring(soon_ms, ctx);
+            return Ok(false);
+        }
+        let Some(parked) = &mut self.parked else {
+            return Ok(true);
+        };
+        let due = std::iter::from_fn(|| parked.pop_due(ctx.now_ms));
+        let mut due: Vec<Hot> = due.take(SLICE_MESSAGES).collect();
+        match parked.first_due_ms() {
+            Some(at_ms) => self.ring(at_ms.max(soon_ms), ctx),
+            None => self.parked = None,
+        }
+        if !due.is_empty() {
+            due.sort_unstable_by_key(|hot| hot.seq);
+            self.ready.put_all_back(due);
+        }
+        Ok(true)
+    }
+
+    /// Parks one slice of the restored messages. Returns `true` if none is left.
+    fn park_restored(&mut self, ctx: &mut Ctx<'_>) -> Result<bool, StoreError> {
+        let Some(mut parked) = self.parked.take() else {
+            return Ok(true);
+        };
+        let (mut taken, mut result) = (Vec::new(), Ok(()));
+        for _ in 0..SLICE_MESSAGES {
+            let Some(&(seq, due_ms)) = parked.restored.last() else {
+                break;
+            };
+            if due_ms > ctx.now_ms {
+                let (ready, refill, _) = self.refill(ctx.store);
+                // A message that was delivered since the restore is not claimable.
+                result = ready.take(&refill, seq, seq + 1, &|hot| hot.claimable, &mut taken);
+                for hot in taken.drain(..) {
+                    parked.insert(hot, due_ms, ctx.store);
+                }
+                if result.is_err() {
+                    break;
+                }
+            }
+            parked.restored.pop();
+        }
+        let is_done = parked.restored.is_empty();
+        self.parked = Some(parked);
+        result.map(|()| is_done)
+    }
+
+    /// Takes over the retry times among restored delivery counts.
+    pub fn restore_retries(&mut self, returns: &BTreeMap<Seq, u32>) {
+        let times = returns.range(RETRY_TIME..).rev();
+        let times = times.map(|(key, due_s)| (key - RETRY_TIME, u64::from(*due_s) * 1000));
+        let restored: Vec<_> = times.collect();
+        if !restored.is_empty() {
+            self.parked.get_or_insert_default().restored = restored;
+        }
+    }
+
+    /// The retry times for a checkpoint, in the form of delivery counts.
+    pub fn retry_times(&self) -> impl Iterator<Item = (Seq, u32)> {
+        let parked = self.parked.iter();
+        let parked = parked.filter(|_| !self.settings.is_delay_queue());
+        let times = parked.flat_map(|it| it.due_times().chain(it.restored.iter().copied()));
+        times.map(|(seq, due_ms)| logged(seq, due_ms))
+    }
+
+    /// The messages that wait for a retry, and the bytes of their bodies.
+    #[inline]
+    pub fn retrying(&self) -> (u64, u64) {
+        match &self.parked {
+            Some(parked) if !self.settings.is_delay_queue() => (parked.len(), parked.body_bytes()),
+            _ => (0, 0),
+        }
+    }
+
+    /// Whether so many messages wait for a retry that tight memory is to stop further deliveries.
+    #[inline]
+    pub(super) fn has_many_retries(&self) -> bool {
+        self.retrying().0 >= PARKED_MAX
+    }
+
+    /// Returns all parked messages to the ready list, for a purge.
+    pub(super) fn unpark_all(&mut self) {
+        if let Some(mut parked) = self.parked.take() {
+            let mut all = Vec::new();
+            parked.take(0..Seq::MAX, &mut all);
+            self.ready.put_all_back(all);
+        }
+    }
+}
