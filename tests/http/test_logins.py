@@ -146,6 +146,11 @@ def test_cache_answers_until_it_is_cleared(node, service):
     assert service.asked == [("/user", {"username": USER, "password": PASSWORD})]
 
 
+def test_backend_in_use_is_an_enabled_plugin(node):
+    status = ctl(node.server, "status")
+    assert [n for n in ("cache", "http", "ldap", "oauth2") if f"_auth_backend_{n}" not in status] == ["ldap"]
+
+
 def test_failure_is_refused_and_reported(node):
     wire = node.open(USER, PASSWORD)
     assert code(lambda: wire.channel().declare("broken")) == 403

@@ -4,30 +4,24 @@ use leveret_ctl::protocol::Output;
 use leveret_node::Node;
 use serde_json::json;
 
-use super::Result;
-
-pub fn list(node: &Node) -> Result {
-    let all = node.auth().map(|auth| auth.status()).unwrap_or_default();
-    let rows = all.into_iter().map(|it| {
-        let counts = [it.allowed, it.refused, it.failed].map(|count| json!(count));
-        [
-            &[json!(it.backend)][..],
-            &counts,
-            &[json!(it.failure.unwrap_or_default())],
-        ]
-        .concat()
-    });
+pub fn list(node: &Node) -> super::Result {
     let columns = ["name", "allowed", "refused", "failed", "failure"].map(str::to_owned);
-    Ok(Output::Rows {
-        columns: columns.into(),
-        rows: rows.collect(),
+    let (columns, mut rows) = (columns.into(), Vec::new());
+    for it in node.auth().into_iter().flat_map(|auth| auth.status()) {
+        let failure = it.failure.unwrap_or_default();
+        let row = json!([it.backend, it.allowed, it.refused, it.failed, failure]);
+        rows.extend(row.as_array().cloned());
     }
-    .into())
+    Ok(Output::Rows { columns, rows }.into())
 }
 
-pub fn clear_cache(node: &Node) -> Result {
-    if let Some(auth) = node.auth() {
-        auth.clear_cache();
-    }
+pub fn clear_cache(node: &Node) -> super::Result {
+    node.auth().inspect(|auth| auth.clear_cache());
     Ok(Output::Done.into())
+}
+
+/// Whether `plugin` is that of a backend which the configuration enables.
+pub fn is_in_use(node: &Node, plugin: &str) -> bool {
+    let mut all = node.auth().into_iter().flat_map(|auth| auth.status());
+    all.any(|it| plugin.strip_prefix("rabbitmq_auth_backend_") == Some(it.backend))
 }

@@ -13,7 +13,7 @@ use leveret_topology::{Pattern, RABBITMQ_VERSION};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::{Result, arg};
+use super::{Result, arg, backends::is_in_use};
 use leveret_ctl::offline::{BUILT_IN_PLUGINS, check_plugins_exist};
 
 /// The file in the data directory that lists the explicitly enabled plugins, one on each line. It
@@ -77,6 +77,9 @@ fn plugin_is_enabled(node: &Node, name: &str) -> bool {
         _ if name.ends_with("_management") => serves("http"),
         "rabbitmq_prometheus" => serves("http/prometheus"),
         "rabbitmq_web_dispatch" => !node.http_listeners().is_empty(),
+        _ if name.starts_with("rabbitmq_auth_backend_") => {
+            is_in_use(node, name) || explicit(node).is_ok_and(|names| names.contains(name))
+        }
         _ => true,
     }
 }
@@ -184,7 +187,7 @@ fn check_enabled(node: &Node, request: &Request) -> Result<()> {
         .args
         .iter()
         .map(String::as_str)
-        .filter(|name| !plugin_is_enabled(node, name))
+        .filter(|name| !plugin_is_enabled(node, name) && !name.contains("_auth_backend_"))
         .collect();
     if off.is_empty() {
         return Ok(());
@@ -210,7 +213,7 @@ pub fn disable(node: &Node, request: &Request) -> Result {
                 | "rabbitmq_management"
                 | "rabbitmq_prometheus"
                 | "rabbitmq_web_dispatch"
-        );
+        ) || is_in_use(node, name);
         enabled(node).contains(&name.as_str()) && (admits_clients || !explicit.contains(*name))
     };
     match request.args.iter().find(is_refused) {
