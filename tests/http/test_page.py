@@ -298,6 +298,28 @@ def test_messages_move_to_another_queue(host, page, api):
     api.eventually(f"/parameters/shovel/{q(host)}", lambda shovels: shovels == [])
 
 
+def test_upstream_is_set_and_its_link_is_shown(managed, host, page, api):
+    assert api.put(f"/exchanges/{q(host)}/fed", {"type": "fanout"}).status == 201
+    assert api.put(f"/policies/{q(host)}/fed", {"pattern": "^fed", "definition": {"federation-upstream-set": "all"}}).status == 201
+    page.open("federation")
+    form = page.unfold("Add or change an upstream")
+    form.get_by_label("Virtual host").select_option(host)
+    form.get_by_label("Name").fill(HOSTILE)
+    form.get_by_label("URI").fill(managed.server.url(q(host)))
+    form.get_by_label("Other settings").fill("exchange = amq.fanout")
+    form.get_by_role("button", name="Set upstream").click()
+    page.says("is set")
+    links, upstreams = (page.tab.get_by_role("table", name=caption) for caption in ("Links", "Upstreams"))
+    expect(links.get_by_role("cell", name="running")).to_be_visible()
+    expect(upstreams).to_contain_text(f"amqp://127.0.0.1:{managed.server.port}")
+    links.get_by_role("button", name="Restart").click()
+    page.says("restarts")
+    upstreams.get_by_role("button", name="Delete").click()
+    page.agree("Delete it")
+    page.says("Deleted")
+    assert api.get(f"/parameters/federation-upstream/{q(host)}").json == []
+
+
 def test_a_shovel_is_made_and_taken_away(host, page, api):
     for queue in ("here", "there"):
         assert api.put(f"/queues/{q(host)}/{queue}", {"durable": True}).status == 201
