@@ -120,3 +120,18 @@ def test_keys_expire_and_leave_with_their_exchange(own):
     declare()
     assert is_acked(channel, "cache", "", "long")
     assert channel.bodies("queue") == [b"long"]
+
+
+def test_delayed_messages_are_checked_before_and_after_their_delay(own):
+    channel = confirming(own.server)
+    ctl(own.server, "set_policy", "once", "^queue$", json.dumps({"deduplication-window": HOUR_MS}))
+    channel.declare("queue", durable=True)
+    channel.exchange("cache", TYPE, arguments={"x-cache-size": 100})
+    channel.exchange("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
+    channel.call("exchange.bind", source="cache", destination="later")
+    channel.bind("queue", "later")
+    for key, message_id in (("a", "1"), ("a", "2"), ("b", "1"), ("c", "3")):
+        assert is_acked(channel, "cache", "", key, {"x-delay": 1}, message_id=message_id)
+    wait_count(channel, "amq.delayed.later", 0)
+    wait_until(lambda: count(channel, "queue") >= 2, "the messages are due")
+    assert sorted(channel.bodies("queue")) == [b"1", b"3"]
