@@ -48,7 +48,8 @@ def measure_lateness(nodes: list[Leveret], count: int) -> None:
             sent += 1
             continue
         try:
-            late_ms.append((time.monotonic() - struct.unpack("d", consumer.next(wait_s).body)[0]) * 1000)
+            (due_s,) = struct.unpack("d", consumer.next(wait_s).body)
+            late_ms.append((time.monotonic() - due_s) * 1000)
         except Silence:
             if sent == count:
                 raise

@@ -72,8 +72,9 @@ def retry_arguments(kind, min_ms):
 
 
 def test_messages_wait_are_shown_and_survive_a_kill(launch):
-    port = free_port()
-    with launch("node", **{"management.tcp.ip": "127.0.0.1", "management.tcp.port": port}).start() as node:
+    port, metrics_port = free_port(), free_port()
+    listeners = {"management.tcp.ip": "127.0.0.1", "management.tcp.port": port, "prometheus.tcp.ip": "127.0.0.1", "prometheus.tcp.port": metrics_port}
+    with launch("node", **listeners).start() as node:
         api, channel = Api(port), channel_of(node)
         declare(channel)
         delay(channel, [HOUR_MS, 150, 1], expiration="600000", priority=3)
@@ -100,6 +101,9 @@ def test_messages_wait_are_shown_and_survive_a_kill(launch):
         exchange = api.get("/exchanges/%2F/later").json
         assert (exchange["type"], exchange["messages_delayed"]) == ("x-delayed-message", 1)
         assert cell(node, "list_exchanges", "later", "messages_delayed") == 1
+        metrics = Api(metrics_port).send("GET", "/metrics").body.decode().splitlines()
+        assert 'leveret_exchange_messages_delayed{vhost="/",exchange="later"} 1' in metrics
+        assert 'leveret_queue_messages_delayed{vhost="/",queue="work"} 1' in metrics
         (waiting,) = api.get(f"/queues/%2F/{WAITING}/peek").json
         assert waiting["due_at"] >= int(waiting["payload"].split()[1])
         assert WAITING not in json.dumps(api.get("/definitions").json)
