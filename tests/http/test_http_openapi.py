@@ -27,7 +27,7 @@ REFUSED = {
     "/stream/connections/{vhost}/{connection}/publishers": 404,
 }
 # What is never there, or nothing here has made.
-EMPTY = re.compile(r"/(extensions|groups|deprecated-features.*|federation-links.*/down|stream/.*)$")
+EMPTY = re.compile(r"/(auth/backends|extensions|groups|deprecated-features.*|federation-links.*/down|stream/.*)$")
 
 
 @pytest.fixture(scope="module")
