@@ -174,7 +174,23 @@ impl Ready {
         Some(hot)
     }
 
-    /// Takes the message that [`Ready::fronts`] showed for `level`.
+    /// The number of the first message of `level`. It reads nothing.
+    #[inline]
+    pub fn next_seq_of(&self, level: u8) -> Option<Seq> {
+        let level = self.levels.get(usize::from(level));
+        level.filter(|level| level.len() > 0)?.next_seq()
+    }
+
+    /// The first message of `level`, with its body.
+    pub fn front_of(&mut self, level: u8, ctx: &Refill<'_>) -> Result<Option<&Hot>, StoreError> {
+        let Some(found) = self.levels.get_mut(usize::from(level)) else {
+            return Ok(None);
+        };
+        found.fill(ctx, level)?;
+        Ok(found.head.front())
+    }
+
+    /// Takes the message that [`Ready::front_of`] showed.
     pub fn pop_level(&mut self, level: u8) -> Option<Hot> {
         let hot = self.levels.get_mut(usize::from(level))?.pop()?;
         self.messages -= 1;

@@ -7,15 +7,48 @@
 
 use super::expiry::Quota;
 use super::{Ctx, Queue};
+use crate::delay::LANE_MAX;
 use crate::ready::Hot;
-use crate::{DeadReason, GetResult, Message, Store, StoreError};
+use crate::{DeadReason, GetResult, Message, Seq, Store, StoreError};
 
 /// The memory of a delay queue's parked messages.
 const PARKED_BYTES_MAX: usize = 8 << 20;
 /// The same while the node exceeds its memory budget.
 const PARKED_BYTES_MAX_TIGHT: usize = 256 << 10;
 
+/// The times of a lane's first message. The queue remembers them, because the bodies of all first
+/// messages need not fit into memory together.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Front {
+    seq: Seq,
+    leaves_lane_ms: u64,
+    due_ms: u64,
+}
+
 impl Queue {
+    /// The first message of a lane. It is read only if it is new there.
+    fn front(&mut self, lane: u8, store: &dyn Store) -> Result<Option<Front>, StoreError> {
+        let Some(seq) = self.ready.next_seq_of(lane) else {
+            return Ok(None);
+        };
+        let known = self.parked.as_ref().and_then(|it| it.fronts.get(&lane));
+        if let Some(front) = known.filter(|front| front.seq == seq) {
+            return Ok(Some(*front));
+        }
+        let (ready, refill, _) = self.refill(store);
+        let front = ready.front_of(lane, &refill)?.and_then(|hot| {
+            let message = hot.message.as_ref()?;
+            Some(Front {
+                seq: hot.seq,
+                leaves_lane_ms: message.leaves_lane_ms(),
+                due_ms: message.due_ms(),
+            })
+        });
+        let fronts = &mut self.parked.get_or_insert_default().fronts;
+        fronts.extend(front.map(|front| (lane, front)));
+        Ok(front)
+    }
+
     /// Does one slice of what is due in a delay queue, and sets the timer.
     pub(super) fn run_delay_queue(&mut self, ctx: &mut Ctx<'_>) -> Result<(), StoreError> {
         let (now_ms, mut quota) = (ctx.now_ms, Quota::expired());
@@ -41,25 +74,29 @@ impl Queue {
     /// If there is none, it returns when there will be one.
     fn step(&mut self, quota: &mut Quota, ctx: &mut Ctx<'_>) -> Result<Option<u64>, StoreError> {
         let now_ms = ctx.now_ms;
-        let (ready, refill, _) = self.refill(ctx.store);
         let (mut first, mut next_ms) = (None, u64::MAX);
-        for hot in ready.fronts(&refill)? {
-            let Some(message) = &hot.message else {
+        for lane in 0..=LANE_MAX {
+            let Some(front) = self.front(lane, ctx.store)? else {
                 continue;
             };
-            let candidate = (message.due_ms(), hot.seq, hot.level);
-            match message.leaves_lane_ms() {
+            let candidate = (front.due_ms, front.seq, lane);
+            match front.leaves_lane_ms {
                 at_ms if at_ms > now_ms => next_ms = next_ms.min(at_ms),
                 _ => first = Some(first.map_or(candidate, |other| candidate.min(other))),
             }
+        }
+        if let Some((.., lane)) = first {
+            // Eviction may have dropped the body, or put the message back into a run.
+            let (ready, refill, _) = self.refill(ctx.store);
+            ready.front_of(lane, &refill)?;
         }
         let parked = self.parked.get_or_insert_default();
         let until_ms = first.map_or(now_ms, |(due_ms, ..)| due_ms.min(now_ms));
         let leaving = if let Some(hot) = parked.pop_due(until_ms) {
             quota.take(&hot);
             Some(hot)
-        } else if let Some((due_ms, _, level)) = first
-            && let Some(hot) = self.ready.pop_level(level)
+        } else if let Some((due_ms, _, lane)) = first
+            && let Some(hot) = self.ready.pop_level(lane)
         {
             quota.take(&hot);
             let bytes_max = match ctx.store.memory_tight() {

@@ -4,6 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use rustc_hash::FxHashMap;
+
+use super::delay_queue::Front;
 use crate::ready::Hot;
 use crate::{Location, Seq, Store};
 
@@ -29,6 +32,8 @@ pub(crate) struct Parked {
     /// Restored messages that are still in the ready list, and their retry times. The lowest
     /// sequence number is last.
     pub(super) restored: Vec<(Seq, u64)>,
+    /// The message that was last seen at the front of each lane of a delay queue.
+    pub(super) fronts: FxHashMap<u8, Front>,
 }
 
 impl Parked {
@@ -86,6 +91,11 @@ impl Parked {
     /// The earliest due time.
     pub(super) fn first_due_ms(&self) -> Option<u64> {
         self.order.first().map(|(due_ms, _)| *due_ms)
+    }
+
+    /// The earliest and the latest due time.
+    pub fn due_span_ms(&self) -> Option<(u64, u64)> {
+        Some((self.order.first()?.0, self.order.last()?.0))
     }
 
     /// Takes the message that is due first, if that is no later than `until_ms`.
