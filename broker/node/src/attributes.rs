@@ -44,7 +44,7 @@ impl MessageAttributes for Attributes<'_> {
         self.properties.timestamp()
     }
 
-    fn delay_ms(&self) -> Option<u32> {
+    fn delay_ms(&self) -> Option<u64> {
         let header = self.properties.headers()?.get(DELAY_HEADER.as_bytes())?;
         leveret_topology::delay_ms(&header.value().ok()?)
     }

@@ -58,7 +58,7 @@ pub use definitions::{
     arguments_from_json, arguments_to_json, definitions_text, hide_exported, hide_passwords,
     keep_passwords, plan_import,
 };
-pub use delay::{DELAY_HEADER, DelayedRetry, delay_ms};
+pub use delay::{DELAY_HEADER, DELAY_QUEUE_PATTERN, DelayedRetry, delay_ms};
 pub use limits::VhostLimits;
 pub use model::{
     Arguments, Binding, BindingId, DeadLetterStrategy, Destination, EffectiveQueueSettings,

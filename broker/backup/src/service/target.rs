@@ -15,8 +15,9 @@ use leveret_node::backup::is_held;
 use leveret_protocol::ReplyCode;
 use leveret_queue::{EntryBuilder, NewMessage};
 use leveret_topology::{
-    ApplyTo, ClearGlobalParameter, Command, DeclareQueue, DeletePolicy, DeleteUser, HOLD_POLICY,
-    Name, QueueInfo, QueueType, SetGlobalParameter, SetPolicy, Topology, VHost,
+    ApplyTo, ClearGlobalParameter, Command, DELAY_QUEUE_PATTERN, DeclareQueue, DeletePolicy,
+    DeleteUser, HOLD_POLICY, Name, QueueInfo, QueueType, SetGlobalParameter, SetPolicy, Topology,
+    VHost,
 };
 use serde::{Deserialize, Serialize};
 
@@ -161,7 +162,7 @@ fn define(node: &Node, commands: Vec<Command>) -> Result<(), Failure> {
             Command::PutVhost(put) => {
                 let vhost = put.name.clone();
                 apply(node, &command)?;
-                command = hold(vhost);
+                command = hold(vhost, ".*");
             }
             Command::DeclareQueue(declare) => adapt(node, declare),
             other => expect_phase(other, Phase::Early)?,
@@ -180,15 +181,15 @@ fn expect_phase(command: &Command, expected: Phase) -> Result<(), Failure> {
     }
 }
 
-/// The policy that holds a virtual host. Only its name matters; its key is one that applies to
-/// every queue type.
-fn hold(vhost: Name) -> Command {
+/// The policy that holds a virtual host, and those of its queues that match `pattern`. Its key is
+/// one that applies to every queue type, and has no effect.
+fn hold(vhost: Name, pattern: &str) -> Command {
     let definition = [("max-length-bytes".to_owned(), i64::MAX.into())];
     Command::SetPolicy(SetPolicy {
         vhost,
         name: HOLD_POLICY.into(),
         operator: true,
-        pattern: ".*".to_owned(),
+        pattern: pattern.to_owned(),
         definition: definition.into_iter().collect(),
         priority: i64::MAX,
         apply_to: ApplyTo::Queues,
@@ -321,12 +322,22 @@ fn finish(node: &Node, id: &RestoreId, commands: &[Command]) -> Result<(), Failu
         remove_default_user(node, commands)?;
     }
     set_marker(node, id, true)?;
-    let held: Vec<Name> = {
+    let has_delays = |vhost: &VHost| {
+        let mut queues = vhost.unsorted_queues();
+        queues.any(|queue| queue.delayed_exchange().is_some())
+    };
+    let held: Vec<(Name, bool)> = {
         let topology = node.topology();
         let held = topology.vhosts().filter(|vhost| is_held(vhost));
-        held.map(|vhost| vhost.name().clone()).collect()
+        held.map(|vhost| (vhost.name().clone(), has_delays(vhost)))
+            .collect()
     };
-    for vhost in held {
+    for (vhost, has_delays) in held {
+        if has_delays {
+            // A delay queue routes its overdue messages as soon as it is released, and a target
+            // that is still held would drop them. All nodes therefore release the targets first.
+            apply(node, &hold(vhost.clone(), DELAY_QUEUE_PATTERN))?;
+        }
         let release = DeletePolicy {
             vhost,
             name: HOLD_POLICY.into(),

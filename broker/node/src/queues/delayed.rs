@@ -58,7 +58,7 @@ impl<'a> Delayed<'a> {
             queues,
             others,
             properties: stored,
-            delay_ms: delay_ms.into(),
+            delay_ms,
         })
     }
 
@@ -105,7 +105,7 @@ impl Node {
         // As in RabbitMQ's plugin, the negative value tells consumers of the delay and prevents
         // another.
         if let Some(delay_ms) = headers.get(DELAY_HEADER).and_then(delay_ms) {
-            headers.insert(DELAY_HEADER, FieldValue::Long(-i64::from(delay_ms)));
+            headers.insert(DELAY_HEADER, FieldValue::Long(-delay_ms.cast_signed()));
         }
         let properties = PropertiesEdit::new(raw).headers(&headers).to_bytes();
         let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();

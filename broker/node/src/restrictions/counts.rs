@@ -4,7 +4,7 @@
 //! a limit. The error texts are RabbitMQ's.
 
 use leveret_protocol::ReplyCode;
-use leveret_topology::{Command, Refusal, VHost};
+use leveret_topology::{Command, DeclareQueue, Refusal, VHost};
 
 use crate::Node;
 
@@ -26,6 +26,12 @@ impl Node {
         pending: usize,
     ) -> Result<(), Refusal> {
         let limits = &self.restrictions().counts;
+        if let Command::DeclareExchange(declare) = command
+            && let Some(name) = declare.delay_queue()
+        {
+            let queue = DeclareQueue::new(&declare.vhost, &name);
+            self.check_count_limits(&Command::DeclareQueue(queue), pending)?;
+        }
         // Each count is `None` if the object exists, because the command then creates nothing.
         let refusal = match command {
             Command::PutVhost(put) => reached(limits.vhosts.map(|limit| limit.max(1)), pending, || {

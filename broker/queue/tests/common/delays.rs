@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use leveret_queue::{
     ConsumerSlot, Effects, EntryBuilder, FAILED, NewMessage, Overflow, QueueId, Retry, SeqRange,
-    Settings, Settle,
+    Settings, Settle, Shed,
 };
 
 use crate::common::{FakeLink, Node, body_of, durable, holder, id_of, message};
@@ -138,6 +138,32 @@ fn parked_messages_survive_restarts_and_relocation_and_wait_for_the_disk() {
 }
 
 #[test]
+fn evicted_fronts_of_other_lanes_are_not_read_again() {
+    let mut exchange = Exchange::new();
+    exchange.publish((10..30).map(|bit| 1 << bit), 5000);
+    let node = &mut exchange.node;
+    let mut queues = node.machine.begin_shed();
+    assert_eq!(
+        node.machine.shed(&mut queues, Shed::Messages, &*node.store),
+        20
+    );
+    exchange.publish([5], 16);
+    exchange.run_until(exchange.node.now + 5);
+    let walked = exchange.node.store.walked.load(Ordering::SeqCst);
+    assert_eq!((exchange.routed.len(), walked), (1, 0));
+    exchange.run_until(u64::MAX);
+    exchange.assert_all_on_time(21);
+}
+
+#[test]
+fn delay_beyond_the_longest_lane_is_kept() {
+    let mut exchange = Exchange::new();
+    exchange.publish([60, 3650].map(|days| days * 86_400_000), 16);
+    exchange.run_until(u64::MAX);
+    exchange.assert_all_on_time(2);
+}
+
+#[test]
 fn purge_removes_parked_and_laned_messages_for_good() {
     let mut exchange = Exchange::new();
     exchange.publish([1000, 90_000], 16);
@@ -242,7 +268,7 @@ fn retry_time_and_count_survive_a_restart() {
 }
 
 #[test]
-fn waiting_retry_counts_for_the_length_limit_and_is_purged() {
+fn waiting_retry_reports_for_the_length_limit_and_is_purged() {
     let settings = Settings {
         max_length: Some(1),
         overflow: Overflow::RejectPublish,

@@ -29,14 +29,17 @@ pub(crate) const GROUP_ARGUMENT: &str = "x-internal-delay-group";
 const REPLICAS_ARGUMENT: &str = "x-quorum-initial-group-size";
 /// The start of a delay queue's name. The exchange's name follows.
 const QUEUE_PREFIX: &str = "amq.delayed.";
+/// A policy pattern that matches the names of all delay queues.
+pub const DELAY_QUEUE_PATTERN: &str = r"^amq\.delayed\.";
 /// The longest name of a delayed exchange, so that its queue's name is a short string.
 const NAME_BYTES_MAX: usize = 255 - QUEUE_PREFIX.len();
 /// The group that every standalone node has.
 const FIRST_LOCAL_GROUP: u32 = 1;
 
 /// The delay in milliseconds that a value of [`DELAY_HEADER`] asks for. As in RabbitMQ's plugin, it
-/// may be an integer, a float or a string, and a value outside 1 to 2³² − 1 means no delay.
-pub fn delay_ms(value: &FieldValue) -> Option<u32> {
+/// may be an integer, a float or a string, and a value below 1 means no delay. The plugin also routes
+/// a message with a delay of 2³² or more at once, which is early; here it waits.
+pub fn delay_ms(value: &FieldValue) -> Option<u64> {
     let number = match value {
         FieldValue::Float(number) => *number as i64,
         FieldValue::Double(number) => *number as i64,
@@ -45,7 +48,7 @@ pub fn delay_ms(value: &FieldValue) -> Option<u32> {
         }
         other => other.as_integer()?,
     };
-    u32::try_from(number).ok().filter(|ms| *ms > 0)
+    u64::try_from(number).ok().filter(|ms| *ms > 0)
 }
 
 #[inline]
@@ -89,6 +92,12 @@ impl ExchangeInfo {
 }
 
 impl DeclareExchange {
+    /// The name of its delay queue, if it declares a delayed exchange.
+    pub fn delay_queue(&self) -> Option<Name> {
+        let is_delayed = self.kind == ExchangePlugin::Delayed.as_str();
+        is_delayed.then(|| format!("{QUEUE_PREFIX}{}", self.name).into())
+    }
+
     /// The declare of a delayed exchange with the group of its delay queue, which a cluster needs.
     /// Returns `None` for an exchange of another type.
     pub fn with_delay_group(&self, group: impl FnOnce() -> u32) -> Option<DeclareExchange> {

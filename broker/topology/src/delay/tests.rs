@@ -34,11 +34,12 @@ fn routing_ends_at_the_delay_queue_only_for_a_valid_delay() {
     state.apply(Command::Bind(bind("later", "q", "a.*")));
     state.apply(Command::Bind(bind_exchange("amq.fanout", "later", "")));
     let route = |from, by: FieldValue| state.route_with(from, &["a.b"], &delayed(by));
-    for by in [FieldValue::Byte(1), "7".into(), FieldValue::Double(2.5)] {
+    let (float, long) = (FieldValue::Double(2.5), FieldValue::Long(1 << 32));
+    for by in [FieldValue::Byte(1), "7".into(), float, long] {
         assert_eq!(route("later", by.clone()), [QUEUE]);
         assert_eq!(route("amq.fanout", by), [QUEUE]);
     }
-    for by in [0, -5, 1 << 32].map(FieldValue::Long) {
+    for by in [0, -5, i64::MIN].map(FieldValue::Long) {
         assert_eq!(route("later", by), ["q"]);
     }
     assert_eq!(route("later", "soon".into()), ["q"]);

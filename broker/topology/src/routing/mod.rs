@@ -54,7 +54,7 @@ pub trait MessageAttributes {
     }
 
     /// The delay that the header `x-delay` asks for, in milliseconds.
-    fn delay_ms(&self) -> Option<u32> {
+    fn delay_ms(&self) -> Option<u64> {
         crate::delay_ms(self.headers()?.get(crate::DELAY_HEADER)?)
     }
 
