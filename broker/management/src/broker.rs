@@ -123,9 +123,9 @@ pub trait Broker: Send + Sync + 'static {
     fn queues(&self, reach: Reach) -> FxHashMap<u64, QueueReport>;
     /// Numbers of one queue, of which nobody but the node that leads it is asked; `None`: it does not answer, or nobody leads it.
     fn queue(&self, queue: &QueueInfo) -> Option<QueueReport>;
-    /// The number of messages that wait for a delayed retry, in each queue that has any. The default
-    /// knows of none.
-    fn retry_counts(&self, _reach: Reach) -> FxHashMap<u64, u64> {
+    /// The messages that wait for a delayed retry, in each queue that has any. The default knows of
+    /// none.
+    fn retry_reports(&self, _reach: Reach) -> FxHashMap<u64, leveret_stats::RetryReport> {
         FxHashMap::default()
     }
     /// Where a queue is.

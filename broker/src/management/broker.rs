@@ -232,10 +232,10 @@ impl Broker for NodeBroker {
         Some(report::queue(&view))
     }
 
-    fn retry_counts(&self, reach: Reach) -> FxHashMap<u64, u64> {
+    fn retry_reports(&self, reach: Reach) -> FxHashMap<u64, leveret_stats::RetryReport> {
         match reach {
-            Reach::Here => self.node.retry_counts(),
-            Reach::Everywhere => self.node.retry_counts_everywhere(),
+            Reach::Here => self.node.retry_reports(),
+            Reach::Everywhere => self.node.retry_reports_everywhere(),
         }
     }
 

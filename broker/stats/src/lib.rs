@@ -14,6 +14,7 @@ mod groups;
 mod login_throttle;
 mod logins;
 mod reports;
+mod retries;
 mod series;
 mod space;
 mod versions;
@@ -31,6 +32,7 @@ pub use reports::{
     Exchanges, Flow, GroupReport, Histogram, ListenerReport, NodeReport, Numbers, Place,
     QueueReport, Samples, ShovelReport, VhostReport,
 };
+pub use retries::RetryReport;
 pub use series::{
     Counted, DAY_SAMPLES_MAX, INTERVAL_MS, InvalidRange, Look, RETENTION_S, Range, Ranges,
     SAMPLES_MAX, Series, Window,

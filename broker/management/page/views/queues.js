@@ -191,6 +191,7 @@ export function queue(vhost, name) {
       ["Bytes", known(`${bytes(q.message_bytes_ready)} ready, ${bytes(q.message_bytes_unacknowledged)} unacknowledged`)],
       ["Consumers", known(count(q.consumers))], ["Idle since", known(q.idle_since ? when(Date.parse(q.idle_since) || q.idle_since) : "in use")],
     ];
+    if (q.next_delayed_at) lines.push(["Next retry", when(q.next_delayed_at)], ["Last retry", when(q.last_delayed_at)]);
     fill(about, facts(lines), deduplicationTable(q));
     depth.update([["ready", "messages_ready"], ["unacknowledged", "messages_unacknowledged"]].map(([title, field]) =>
       ({ name: title, points: points(q[`${field}_details`], false) })));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use leveret_protocol::method::{QueueDeclare, QueueDelete, QueuePurge};
-use leveret_stats::{MessageStats, Place, QueueReport, Ranges};
+use leveret_stats::{MessageStats, Place, QueueReport, Ranges, RetryReport};
 use leveret_topology::{QueueInfo, QueueType, Topology, arguments_to_json};
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
@@ -141,15 +141,19 @@ fn put_retry(
     out: &mut Map<String, Value>,
     topology: &Topology,
     queue: &QueueInfo,
-    counts: &FxHashMap<u64, u64>,
+    reports: &FxHashMap<u64, RetryReport>,
 ) {
-    let (retry, count) = (topology.delayed_retry(queue), counts.get(&queue.id.0));
+    let (retry, report) = (topology.delayed_retry(queue), reports.get(&queue.id.0));
     if let Some(retry) = retry {
         set(out, "delayed_retry", retry.to_string());
     }
+    if let Some(report) = report {
+        set(out, "next_delayed_at", report.next_ms);
+        set(out, "last_delayed_at", report.last_ms);
+    }
     let messages = out.get("messages").and_then(Value::as_u64);
-    if let Some(messages) = messages.filter(|_| retry.is_some() || count.is_some()) {
-        let count = count.copied().unwrap_or(0);
+    if let Some(messages) = messages.filter(|_| retry.is_some() || report.is_some()) {
+        let count = report.map_or(0, |report| report.messages);
         set(out, "messages_delayed", count);
         set(out, "messages", messages + count);
     }
@@ -199,7 +203,7 @@ pub fn list(call: &Call) -> Result {
             false => FxHashMap::default(),
         },
         retrying: match sorts_by_stats || shows_stats {
-            true => call.broker().retry_counts(Reach::Everywhere),
+            true => call.broker().retry_reports(Reach::Everywhere),
             false => FxHashMap::default(),
         },
     };
@@ -214,7 +218,7 @@ struct Items {
     api: Arc<Api>,
     places: Places,
     reports: FxHashMap<u64, QueueReport>,
-    retrying: FxHashMap<u64, u64>,
+    retrying: FxHashMap<u64, RetryReport>,
 }
 
 impl Items {
@@ -256,7 +260,7 @@ pub fn get(call: &Call) -> Result {
             &call.api.samples(),
             ranges,
         );
-        let retrying = call.broker().retry_counts(Reach::Everywhere);
+        let retrying = call.broker().retry_reports(Reach::Everywhere);
         put_retry(&mut item, &call.topology(), &queue, &retrying);
         let window = call.window()?;
         let (consumers, deliveries) = connections::of_queue(call, queue.id.0, window);

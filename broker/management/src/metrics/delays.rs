@@ -6,7 +6,7 @@ use super::text::{Text, labels};
 use crate::broker::{Broker, Reach};
 
 pub(super) fn write(text: &mut Text, broker: &dyn Broker, queues: &[Named]) {
-    let retrying = broker.retry_counts(Reach::Here);
+    let retrying = broker.retry_reports(Reach::Here);
     let topology = broker.topology();
     let name = "leveret_exchange_messages_delayed";
     text.head(name, "gauge", "Messages that wait in a delayed exchange");
@@ -20,9 +20,9 @@ pub(super) fn write(text: &mut Text, broker: &dyn Broker, queues: &[Named]) {
     let name = "leveret_queue_messages_delayed";
     text.head(name, "gauge", "Messages that wait for a delayed retry");
     for queue in queues {
-        if let Some(count) = retrying.get(&queue.report.id) {
+        if let Some(report) = retrying.get(&queue.report.id) {
             let labels = labels(&[("vhost", &queue.vhost), ("queue", &queue.name)]);
-            text.line(name, &labels, *count);
+            text.line(name, &labels, report.messages);
         }
     }
 }

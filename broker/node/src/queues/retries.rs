@@ -2,15 +2,16 @@
 //! messages that wait.
 
 use leveret_cluster::version::V5;
-use leveret_queue::{QueueId, Retry};
+use leveret_queue::{QueueId, QueueRef, Retry};
+use leveret_stats::RetryReport;
 use leveret_topology::{Command, QueueInfo, Topology};
 use rustc_hash::FxHashMap;
 
 use crate::Node;
 use crate::cluster::rpc::RequestKind;
 
-/// The body of a `Views` request that asks for [`Node::retry_counts`] instead of views.
-pub(crate) const RETRY_COUNTS_REQUEST: &[u8] = &[1];
+/// The body of a `Views` request that asks for [`Node::retry_reports`] instead of views.
+pub(crate) const RETRY_REPORTS_REQUEST: &[u8] = &[1];
 
 fn retry_of(topology: &Topology, queue: &QueueInfo) -> Option<Retry> {
     topology.delayed_retry(queue).map(|retry| Retry {
@@ -46,39 +47,52 @@ impl Node {
         queues.into_iter().flatten().for_each(|queue| update(queue));
     }
 
-    /// The number of messages that wait for a retry, in each queue that this node serves and that
-    /// has any.
-    pub fn retry_counts(&self) -> FxHashMap<QueueId, u64> {
-        let mut counts = FxHashMap::default();
+    /// The messages that wait for a retry, in each queue that this node serves and that has any.
+    pub fn retry_reports(&self) -> FxHashMap<QueueId, RetryReport> {
+        let report = |queue: QueueRef<'_>| {
+            let (next_ms, last_ms) = queue.retry_span_ms()?;
+            let report = RetryReport {
+                messages: queue.retrying(),
+                next_ms,
+                last_ms,
+            };
+            Some((queue.id(), report))
+        };
+        let mut reports = FxHashMap::default();
         if self.bodies.retries().was_used() {
             for group in self.group_handles() {
-                group.with_machine(|machine| {
-                    let all = machine.queues().map(|queue| (queue.id(), queue.retrying()));
-                    counts.extend(all.filter(|(_, count)| *count > 0));
-                });
+                group.with_machine(|machine| reports.extend(machine.queues().filter_map(report)));
             }
         }
-        counts
+        reports
     }
 
-    /// Like [`Node::retry_counts`], for all queues of the cluster. Blocks, so runtime threads must
+    /// Like [`Node::retry_reports`], for all queues of the cluster. Blocks, so runtime threads must
     /// not call it.
-    pub fn retry_counts_everywhere(&self) -> FxHashMap<QueueId, u64> {
-        let mut counts = self.retry_counts();
+    pub fn retry_reports_everywhere(&self) -> FxHashMap<QueueId, RetryReport> {
+        let mut reports = self.retry_reports();
         let is_used = self.bodies.retries().was_used() && self.cluster_version() >= V5;
         if let Some(cluster) = self.cluster().filter(|_| is_used) {
-            for (_, bytes) in cluster.request_all(RequestKind::Views, RETRY_COUNTS_REQUEST) {
-                let pairs = bytes.as_chunks::<8>().0.as_chunks::<2>().0;
-                let words = pairs.iter().map(|pair| pair.map(u64::from_le_bytes));
-                counts.extend(words.map(|[queue, count]| (queue, count)));
+            for (_, bytes) in cluster.request_all(RequestKind::Views, RETRY_REPORTS_REQUEST) {
+                for words in bytes.as_chunks::<8>().0.as_chunks::<4>().0 {
+                    let [queue, messages, next_ms, last_ms] = words.map(u64::from_le_bytes);
+                    let report = RetryReport {
+                        messages,
+                        next_ms,
+                        last_ms,
+                    };
+                    reports.insert(queue, report);
+                }
             }
         }
-        counts
+        reports
     }
 
-    /// Encodes [`Node::retry_counts`] for a peer: `queue u64, count u64`, little-endian.
-    pub(crate) fn encode_retry_counts(&self) -> Vec<u8> {
-        let words = self.retry_counts().into_iter().flat_map(<[u64; 2]>::from);
+    /// Encodes [`Node::retry_reports`] for a peer: each queue's id and the report's three fields, as
+    /// little-endian `u64`.
+    pub(crate) fn encode_retry_reports(&self) -> Vec<u8> {
+        let reports = self.retry_reports().into_iter();
+        let words = reports.flat_map(|(queue, it)| [queue, it.messages, it.next_ms, it.last_ms]);
         words.flat_map(u64::to_le_bytes).collect()
     }
 }

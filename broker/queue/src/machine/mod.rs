@@ -238,6 +238,12 @@ impl QueueRef<'_> {
         self.0.retrying().0
     }
 
+    /// When the first and the last message that waits for a delayed retry are due.
+    pub fn retry_span_ms(&self) -> Option<(u64, u64)> {
+        let parked = self.0.parked.as_ref().filter(|_| self.retrying() > 0);
+        parked?.due_span_ms()
+    }
+
     /// Messages that were admitted and wait to be committed.
     pub fn admitted(&self) -> u64 {
         self.0.admitted.0

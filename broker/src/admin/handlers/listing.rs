@@ -86,10 +86,10 @@ pub fn queues(node: &Node, request: &Request) -> Result {
         .into_iter()
         .map(|view| (view.id, view))
         .collect();
-    let retrying = node.retry_counts_everywhere();
+    let retrying = node.retry_reports_everywhere();
     stream(request, queues, move |node, queue, column| {
         let view = views.get(&queue.id.0);
-        let delayed = retrying.get(&queue.id.0).copied().unwrap_or(0);
+        let delayed = retrying.get(&queue.id.0).map_or(0, |it| it.messages);
         match (column, view.map(|view| view.depth)) {
             ("messages_delayed", Some(_)) => json!(delayed),
             ("messages", Some(depth)) => json!(depth.ready + depth.unacked + delayed),

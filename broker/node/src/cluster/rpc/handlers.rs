@@ -109,9 +109,9 @@ impl ClusterNode {
                     read_only(|| node.handle_admin(kind, &body))
                 }
                 Some(RequestKind::Views)
-                    if body[..] == *crate::queues::retries::RETRY_COUNTS_REQUEST =>
+                    if body[..] == *crate::queues::retries::RETRY_REPORTS_REQUEST =>
                 {
-                    Some(read_only(|| node.encode_retry_counts()))
+                    Some(read_only(|| node.encode_retry_reports()))
                 }
                 Some(RequestKind::Views) => Some(read_only(|| node.encode_views())),
                 Some(RequestKind::View) => read_only(|| node.encode_view(&body)),
