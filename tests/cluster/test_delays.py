@@ -38,7 +38,7 @@ def delay(channel, delays_ms, padding=0, **properties):
     """Publishes a message for each delay, and waits for the confirms. A body has its number and its earliest time."""
     for number, delay_ms in enumerate(delays_ms):
         body = b"%d %d " % (number, now_ms() + delay_ms) + bytes(padding)
-        channel.publish("later", "job.a", body, headers={"x-delay": delay_ms}, **properties)
+        channel.publish("later", "job.a", body, headers={"x-delay": ("l", delay_ms)}, **properties)
     confirmed = 0
     while confirmed < len(delays_ms):
         confirmed += channel.settled()
@@ -75,9 +75,10 @@ def test_messages_wait_are_shown_and_survive_a_kill(launch):
     port, metrics_port = free_port(), free_port()
     listeners = {"management.tcp.ip": "127.0.0.1", "management.tcp.port": port, "prometheus.tcp.ip": "127.0.0.1", "prometheus.tcp.port": metrics_port}
     with launch("node", **listeners).start() as node:
-        api, channel = Api(port), channel_of(node)
+        api, channel, start_ms = Api(port), channel_of(node), now_ms()
         declare(channel)
-        delay(channel, [HOUR_MS, 150, 1], expiration="600000", priority=3)
+        # RabbitMQ's plugin would route the first at once, because it exceeds 32 bits.
+        delay(channel, [60 * 24 * HOUR_MS, 150, 1], expiration="600000", priority=3)
         received = receive(channel, 2)
         assert (received[1].exchange, received[1].routing_key, received[1].redelivered) == ("later", "job.a", False)
         assert received[1].properties == {"headers": {"x-delay": -150}, "expiration": "600000", "priority": 3}
@@ -97,6 +98,7 @@ def test_messages_wait_are_shown_and_survive_a_kill(launch):
         api.eventually("/queues/%2F/work", lambda queue: queue["messages_delayed"] == 1)
         work = api.get("/queues/%2F/work").json
         assert (work["messages"], work["messages_ready"]) == (1, 0)
+        assert start_ms + HOUR_MS <= work["next_delayed_at"] == work["last_delayed_at"] <= now_ms() + HOUR_MS + 2000
         assert work["delayed_retry"] == f"failed (min: {HOUR_MS}ms, max: {HOUR_MS}ms)"
         exchange = api.get("/exchanges/%2F/later").json
         assert (exchange["type"], exchange["messages_delayed"]) == ("x-delayed-message", 1)
@@ -146,6 +148,79 @@ def test_message_is_routed_when_it_is_due(nodes_of, size):  # noqa: F811
     channel.call("exchange.delete", exchange="later")
     with pytest.raises(Refused, match="404"):
         channel.declare(WAITING, passive=True)
+
+
+@BOTH_SIZES
+def test_masstransit_topology(nodes_of, size):  # noqa: F811
+    """MassTransit puts `NAME_delay` in front of an endpoint's exchange, with the same type and flags."""
+    nodes = nodes_of(size)
+    for flags in ({"durable": True}, {"auto_delete": True}):
+        channel, name = channel_of(nodes[-1]), f"Orders:{min(flags)}"
+        channel.exchange(name, "fanout", **flags)
+        channel.declare(name, **flags)
+        channel.bind(name, name)
+        for _ in range(2):
+            channel.exchange(f"{name}_delay", "x-delayed-message", arguments={"x-delayed-type": "fanout"}, **flags)
+            channel.call("exchange.bind", destination=name, source=f"{name}_delay")
+        tag = channel.consume(name, no_ack=True)
+        publisher, headers = channel_of(nodes[0]), {"MT-Redelivery-Count": 1}
+        # A redelivery replaces the negated header, and a forwarded message keeps it.
+        for delay_ms, seen_ms in ((200, -200), (300, -300), (-HOUR_MS, -HOUR_MS)):
+            headers["x-delay"], start_ms = ("l", delay_ms), now_ms()
+            publisher.publish(f"{name}_delay", "", b"order", mandatory=True, delivery_mode=2, message_id="1", headers=headers)
+            publisher.settled()
+            (message,) = channel.deliveries(1, timeout=60)
+            assert now_ms() - start_ms >= delay_ms
+            assert (message.exchange, message.headers) == (f"{name}_delay", {"MT-Redelivery-Count": 1, "x-delay": seen_ms})
+        publisher.publish(f"{name}_delay", "", b"left", headers={"x-delay": HOUR_MS})
+        publisher.settled()
+        channel.call("basic.cancel", consumer_tag=tag)
+    # The temporary endpoint's queue takes both exchanges and the delay queue with it.
+    left = ["Orders:durable", "amq.delayed.Orders:durable_delay"]
+    until(lambda: sorted(row["name"] for row in rows(nodes[0], "list_queues", "name")) == left, "a temporary queue is left")
+
+
+@BOTH_SIZES
+def test_messages_that_fall_due_while_all_nodes_are_down_are_routed(nodes_of, size):  # noqa: F811
+    nodes = nodes_of(size)
+    channel = channel_of(nodes[0])
+    declare(channel)
+    delay(channel, range(2000, 2200), delivery_mode=2)
+    due_ms = now_ms() + 2200
+    for node in nodes:
+        node.kill()
+    until(lambda: now_ms() > due_ms, "the clock stands still")
+    for node in nodes:
+        node.start(wait=False)
+    for node in nodes:
+        node.wait_serving()
+    assert sorted(receive(channel_of(nodes[-1]), 200)) == list(range(200))
+
+
+@BOTH_SIZES
+def test_reject_in_a_transaction_waits_only_after_the_commit(nodes_of, size):  # noqa: F811
+    node = nodes_of(size)[-1]
+    channel = channel_of(node)
+    channel.declare("work", arguments=retry_arguments("failed", HOUR_MS))
+    channel.put("work", b"committed", b"rolled back")
+    transaction = channel.wire.channel()
+    transaction.call("tx.select")
+    for end in ("tx.commit", "tx.rollback"):
+        tag = transaction.get("work", no_ack=False).delivery_tag
+        transaction.reject(tag)
+        transaction.call(end)
+    transaction.nack(tag)
+    transaction.call("tx.commit")
+    assert channel.bodies("work") == [b"rolled back"]
+    assert cell(node, "list_queues", "work", "messages_delayed") == 1
+
+
+def test_delay_queue_counts_for_the_queue_limit(launch):
+    with launch("node", cluster_queue_limit=2).start() as node:
+        for _ in range(2):
+            declare(channel_of(node))
+        with pytest.raises(Refused, match="queue limit"):
+            channel_of(node).exchange("other", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
 
 
 @pytest.mark.parametrize("replicas", ({}, {"x-quorum-initial-group-size": 3}), ids=("base", "placed"))
@@ -220,3 +295,27 @@ def test_restored_messages_keep_their_due_times(nodes_of, launch, tmp_path, size
         assert sorted(receive(channel_of(target), 2)) == [0, 2]
         assert cell(target, "list_exchanges", "later", "messages_delayed") == 1
         assert due_at(target) == due_at(source)
+
+
+@BOTH_SIZES
+def test_overdue_messages_of_a_backup_reach_their_queues(nodes_of, launch, tmp_path, size):  # noqa: F811
+    """The restore must release the targets, which have other leaders, before the delay queue."""
+    queues = [f"copy-{number}" for number in range(16)]
+    with launch("source").start() as source:
+        channel = channel_of(source)
+        declare(channel)
+        for queue in queues:
+            channel.declare(queue, durable=True)
+            channel.bind(queue, "later", "#")
+        delay(channel, [3000] * 50, delivery_mode=2)
+        due_ms = now_ms() + 3000
+        run(source, "backup", tmp_path / "backup")
+    target = nodes_of(size)[0]
+    until(lambda: now_ms() > due_ms, "the clock stands still")
+    run(target, "restore", tmp_path / "backup")
+    channel = channel_of(target)
+
+    def counts():
+        return [channel.declare(queue, passive=True).message_count for queue in queues]
+
+    until(lambda: min(counts()) >= 50, "a queue lacks messages")

@@ -245,6 +245,34 @@ def test_a_queue_from_its_making_to_its_end(host, page, api):
     assert api.get(f"/queues/{q(host)}/{q(HOSTILE)}").status == 404
 
 
+def test_delayed_messages_and_retries_are_shown(host, page, api):
+    page.open("exchanges")
+    form = page.unfold("Add an exchange")
+    form.get_by_label("Virtual host").select_option(host)
+    form.get_by_label("Name").fill(HOSTILE)
+    form.get_by_label("Type").select_option("x-delayed-message")
+    form.get_by_label("Arguments").fill("x-delayed-type = fanout")
+    form.get_by_role("button", name="Add exchange").click()
+    page.says("is there")
+    message = {"properties": {"headers": {"x-delay": 3_600_000}}, "routing_key": "work", "payload": "later", "payload_encoding": "string"}
+    assert api.post(f"/exchanges/{q(host)}/{q(HOSTILE)}/publish", message).json == {"routed": True}
+    page.open(f"exchanges/{q(host)}/{q(HOSTILE)}")
+    page.tab.get_by_role("link", name=f"1 in amq.delayed.{HOSTILE}").click()
+    expect(page.tab.get_by_role("heading", level=1)).to_have_text(f"Queue amq.delayed.{HOSTILE}")
+    form = page.unfold("Get messages")
+    form.get_by_role("button", name="Get messages").click()
+    expect(form.get_by_label("Payload")).to_have_text("later")
+    expect(form.get_by_text("Due", exact=True)).to_be_visible()
+
+    retry = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 3_600_000}
+    assert api.put(f"/queues/{q(host)}/work", {"durable": True, "arguments": retry}).status == 201
+    assert api.post(f"/exchanges/{q(host)}/amq.default/publish", message).json == {"routed": True}
+    assert api.post(f"/queues/{q(host)}/work/get", {"count": 1, "ackmode": "reject_requeue_true", "encoding": "auto"}).status == 200
+    page.open(f"queues/{q(host)}/work")
+    expect(page.tab.get_by_text("0 ready, 0 unacknowledged, 1 delayed")).to_be_visible()
+    expect(page.tab.get_by_text("Next retry")).to_be_visible()
+
+
 def test_what_browsers_cannot_name_is_refused(host, page, api):
     """They make `/queues/%2F/./contents` the queue `contents`: to purge the queue `.` was to delete that one."""
     assert api.put(f"/queues/{q(host)}/contents", {"durable": True}).status == 201
