@@ -10,7 +10,7 @@ use leveret_topology::Pattern;
 
 use super::pool::Session;
 use super::variables::Variables;
-use super::wire::{Scope, Search};
+use super::wire::{Entry, Scope, Search};
 use crate::backend::{Boxed, Denial, failed};
 
 /// Limit on the groups that one `in_group_nested` visits.
@@ -81,24 +81,19 @@ impl Strings {
         }
     }
 
+    /// Returns `None` if the entry is missing or hidden.
     async fn values(
         &self,
         session: &mut Session,
         variables: &Variables,
         is_regex: bool,
-    ) -> Result<Vec<String>, Denial> {
+    ) -> Result<Option<Vec<String>>, Denial> {
         match self {
-            Strings::Pattern(pattern) if is_regex => Ok(vec![variables.regex(pattern)]),
-            Strings::Pattern(pattern) => Ok(vec![variables.text(pattern)]),
+            Strings::Pattern(pattern) if is_regex => Ok(Some(vec![variables.regex(pattern)])),
+            Strings::Pattern(pattern) => Ok(Some(vec![variables.text(pattern)])),
             Strings::Attribute { dn, name } => {
-                let search = Search {
-                    base: &variables.dn(dn),
-                    scope: Scope::Base,
-                    equals: None,
-                    attribute: Some(name),
-                };
-                let entries = session.search(search).await?.unwrap_or_default();
-                Ok(entries.into_iter().flat_map(|entry| entry.values).collect())
+                let entry = read(session, &variables.dn(dn), Some(name)).await?;
+                Ok(entry.map(|entry| entry.values))
             }
         }
     }
@@ -205,12 +200,15 @@ impl Query {
                 Query::Equals(a, b) => {
                     let a = a.values(session, variables, false).await?;
                     let b = b.values(session, variables, false).await?;
-                    Ok(Some(a.iter().any(|value| b.contains(value))))
+                    Ok(a.zip(b)
+                        .map(|(a, b)| a.iter().any(|value| b.contains(value))))
                 }
                 Query::Match(subjects, patterns) => {
                     let subjects = subjects.values(session, variables, false).await?;
                     let patterns = patterns.values(session, variables, true).await?;
-                    Ok(matches_any(&subjects, &patterns))
+                    Ok(subjects
+                        .zip(patterns)
+                        .and_then(|(a, b)| matches_any(&a, &b)))
                 }
             }
         })
@@ -226,6 +224,24 @@ fn matches_any(subjects: &[String], patterns: &[String]) -> Option<bool> {
         }
     }
     Some(false)
+}
+
+/// Reads one entry. Returns `None` if it is missing or hidden.
+async fn read(
+    session: &mut Session,
+    dn: &str,
+    attribute: Option<&str>,
+) -> Result<Option<Entry>, Denial> {
+    let search = Search {
+        base: dn,
+        scope: Scope::Base,
+        equals: None,
+        attribute,
+    };
+    Ok(session
+        .search(search)
+        .await?
+        .and_then(|mut entries| entries.pop()))
 }
 
 async fn exists(
@@ -253,7 +269,11 @@ async fn is_nested(
     attribute: &str,
     (base, scope): (&str, Scope),
 ) -> Result<Option<bool>, Denial> {
-    let (group, mut seen) = (group.to_lowercase(), HashSet::new());
+    // The directory's spelling of the DN may differ from that of the query.
+    let Some(group) = read(session, group, None).await? else {
+        return Ok(None);
+    };
+    let (group, mut seen) = (group.dn.to_lowercase(), HashSet::new());
     let mut members = vec![user_dn.to_owned()];
     while let Some(member) = members.pop() {
         let equals = Some((attribute, member.as_str()));
