@@ -9,9 +9,10 @@
 //! only stored users has no [`Auth`]. No error text contains a password, a token or a response
 //! body.
 //!
-//! Signatures are verified with ring and BER is parsed with asn1-rs, which TLS already links.
-//! `jsonwebtoken` 12 has no ring backend. `ldap3` 0.12 panics on malformed responses, and bounds
-//! neither their size nor their nesting.
+//! `jsonwebtoken` reads and verifies tokens, on the ring that TLS already links. `ldap-parser`
+//! decodes LDAP responses, and this crate encodes the three requests. The client `ldap3` 0.12 is
+//! not used because it panics on malformed responses and does not bound their nesting, so a faulty
+//! directory could abort the broker.
 
 #![forbid(unsafe_code)]
 

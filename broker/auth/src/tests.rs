@@ -230,15 +230,16 @@ fn expired_unsigned_forged_and_wrong_audience_tokens_are_refused() {
     };
     for (token, reason) in [
         (signed(json!({"exp": 1})), "expired"),
+        (signed(json!({"exp": now_ms() / 1000 - 1})), "expired"),
         (signed(json!({"exp": null})), "no `exp`"),
-        (signed(json!({"exp": "never"})), "not a number"),
+        (signed(json!({"exp": "never"})), "no `exp`"),
         (signed(json!({"nbf": now_ms()})), "not valid yet"),
         (signed(json!({"aud": "mq2"})), "audience"),
         (signed(json!({"aud": null})), "audience"),
         (signed(json!({"sub": "rmq-internal"})), "reserved"),
         (
             unsigned(&json!({"alg": "none", "kid": "k"}), &valid) + ".",
-            "unsigned",
+            "not a signed token",
         ),
         (
             unsigned(&json!({"alg": "EdDSA", "kid": "k"}), &valid) + ".",
@@ -257,6 +258,29 @@ fn expired_unsigned_forged_and_wrong_audience_tokens_are_refused() {
             "{reason}: {denial}"
         );
     }
+}
+
+#[test]
+fn each_resource_server_trusts_only_its_own_provider() {
+    let other = Signer("k", Signer::new("other").1);
+    let service = Service::start(json!({"keys": [other.jwk()]}).to_string());
+    let broker = Broker::with_key(&format!(
+        "auth_oauth2.resource_servers.b.oauth_provider_id = p\n\
+         auth_oauth2.oauth_providers.p.jwks_uri = {}",
+        service.url
+    ));
+    let scope = "mq.read:v/a b.read:v/b";
+    let log_in = |signer: &Signer, aud: Value| {
+        broker.log_in(
+            "",
+            &signer.sign(&claims(json!({"aud": aud, "scope": scope}))),
+        )
+    };
+    let identity = log_in(&other, json!("b")).unwrap();
+    assert!(reads(&identity, "v", "b") && !reads(&identity, "v", "a"));
+    assert!(log_in(&Signer::new("k"), json!("mq")).is_ok());
+    assert!(log_in(&Signer::new("k"), json!("b")).is_err());
+    assert!(log_in(&other, json!("mq")).is_err() && log_in(&other, json!(["b", "mq"])).is_err());
 }
 
 #[test]

@@ -5,8 +5,9 @@
 
 use std::io::{self, ErrorKind};
 
+use ldap_parser::asn1_rs::{Any, FromBer, Header, Tag, ToStatic};
+use ldap_parser::ldap::{LdapMessage, ProtocolOp, SearchResultEntry};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use x509_parser::asn1_rs::{Any, FromBer};
 
 /// Limit on all messages of one response together.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
@@ -18,13 +19,8 @@ const OCTETS: u8 = 0x04;
 const ENUMERATED: u8 = 0x0a;
 const SEQUENCE: u8 = 0x30;
 const BIND_REQUEST: u8 = 0x60;
-const BIND_RESPONSE: u8 = 0x61;
 const SEARCH_REQUEST: u8 = 0x63;
-const SEARCH_ENTRY: u8 = 0x64;
-const SEARCH_DONE: u8 = 0x65;
-const SEARCH_REFERENCE: u8 = 0x73;
 const EXTENDED_REQUEST: u8 = 0x77;
-const EXTENDED_RESPONSE: u8 = 0x78;
 /// The password of a simple bind, and the name of an extended request.
 const CONTEXT_0: u8 = 0x80;
 const FILTER_PRESENT: u8 = 0x87;
@@ -79,43 +75,22 @@ fn malformed() -> io::Error {
     )
 }
 
-/// Splits the first element off `bytes`, and returns its tag and content.
-fn take<'a>(bytes: &mut &'a [u8]) -> io::Result<(u8, &'a [u8])> {
-    let tag = *bytes.first().ok_or_else(malformed)?;
-    let (rest, element) = Any::from_ber(bytes).map_err(|_| malformed())?;
-    *bytes = rest;
-    Ok((tag, element.data))
+/// Whether the operation in a message's `content` starts with an empty result code, which the
+/// parser reads as success.
+fn lacks_result_code(content: &[u8]) -> bool {
+    let operation = Any::from_ber(content).and_then(|(after_id, _)| Any::from_ber(after_id));
+    let first = operation.and_then(|(_, operation)| Any::from_ber(operation.data));
+    first.is_ok_and(|(_, first)| first.tag() == Tag::Enumerated && first.data.is_empty())
 }
 
-fn take_text(bytes: &mut &[u8]) -> io::Result<String> {
-    match take(bytes)? {
-        (OCTETS, text) => Ok(String::from_utf8_lossy(text).into_owned()),
-        _ => Err(malformed()),
+fn entry(found: &SearchResultEntry<'_>) -> Entry {
+    let values = found.attributes.iter().flat_map(|it| &it.attr_vals);
+    Entry {
+        dn: found.object_name.0.to_string(),
+        values: values
+            .map(|it| String::from_utf8_lossy(&it.0).into_owned())
+            .collect(),
     }
-}
-
-/// The result code at the start of a response.
-fn result_code(mut response: &[u8]) -> io::Result<u32> {
-    match take(&mut response)? {
-        (ENUMERATED, digits) if (1..=4).contains(&digits.len()) => Ok(digits
-            .iter()
-            .fold(0, |code, byte| code << 8 | u32::from(*byte))),
-        _ => Err(malformed()),
-    }
-}
-
-fn entry(mut bytes: &[u8]) -> io::Result<Entry> {
-    let (dn, mut values) = (take_text(&mut bytes)?, Vec::new());
-    let (_, mut attributes) = take(&mut bytes)?;
-    while !attributes.is_empty() {
-        let (_, mut attribute) = take(&mut attributes)?;
-        take_text(&mut attribute)?;
-        let (_, mut set) = take(&mut attribute)?;
-        while !set.is_empty() {
-            values.push(take_text(&mut set)?);
-        }
-    }
-    Ok(Entry { dn, values })
 }
 
 /// A connection to a directory server. It buffers nothing, so no plain text outlives StartTLS.
@@ -148,35 +123,27 @@ impl<S: Stream> Connection<S> {
         self.stream.flush().await
     }
 
-    /// Reads one message, and returns the tag and the content of its operation.
-    async fn receive(&mut self) -> io::Result<(u8, Vec<u8>)> {
-        if self.stream.read_u8().await? != SEQUENCE {
-            return Err(malformed());
-        }
-        let mut length = 0;
-        match self.stream.read_u8().await? {
-            short @ ..=0x7f => length = usize::from(short),
-            long @ 0x81..=0x84 => {
-                for _ in 0x80..long {
-                    length = length << 8 | usize::from(self.stream.read_u8().await?);
+    /// Reads one message. The parser bounds its nesting.
+    async fn receive(&mut self) -> io::Result<ProtocolOp<'static>> {
+        let mut bytes = Vec::new();
+        let length = loop {
+            bytes.push(self.stream.read_u8().await?);
+            match Header::from_ber(&bytes) {
+                Err(ldap_parser::Err::Incomplete(_)) => {}
+                Ok((_, header)) if header.tag() == Tag::Sequence => {
+                    break header.length().definite().map_err(|_| malformed())?;
                 }
+                _ => return Err(malformed()),
             }
-            _ => return Err(malformed()),
-        }
+        };
         self.budget = self.budget.checked_sub(length).ok_or_else(malformed)?;
-        let mut message = vec![0; length];
-        self.stream.read_exact(&mut message).await?;
-        let mut rest = message.as_slice();
-        if take(&mut rest)? != (INTEGER, &[self.id][..]) {
-            return Err(malformed());
-        }
-        take(&mut rest).map(|(tag, content)| (tag, content.to_vec()))
-    }
-
-    async fn result(&mut self, expected: u8) -> io::Result<u32> {
-        match self.receive().await? {
-            (tag, response) if tag == expected => result_code(&response),
-            _ => Err(malformed()),
+        let start = bytes.len();
+        bytes.resize(start + length, 0);
+        self.stream.read_exact(&mut bytes[start..]).await?;
+        let (_, message) = LdapMessage::from_ber(&bytes).map_err(|_| malformed())?;
+        match message.message_id.0 == u32::from(self.id) && !lacks_result_code(&bytes[start..]) {
+            true => Ok(message.protocol_op.to_static()),
+            false => Err(malformed()),
         }
     }
 
@@ -184,7 +151,10 @@ impl<S: Stream> Connection<S> {
     pub(super) async fn start_tls(&mut self) -> io::Result<()> {
         self.send(EXTENDED_REQUEST, &[encode(CONTEXT_0, START_TLS)])
             .await?;
-        match self.result(EXTENDED_RESPONSE).await? {
+        let ProtocolOp::ExtendedResponse(response) = self.receive().await? else {
+            return Err(malformed());
+        };
+        match response.result.result_code.0 {
             0 => Ok(()),
             code => Err(io::Error::other(format!(
                 "StartTLS ended with result code {code}"
@@ -201,7 +171,10 @@ impl<S: Stream> Connection<S> {
             encode(CONTEXT_0, password),
         ];
         self.send(BIND_REQUEST, &fields).await?;
-        self.result(BIND_RESPONSE).await
+        match self.receive().await? {
+            ProtocolOp::BindResponse(response) => Ok(response.result.result_code.0),
+            _ => Err(malformed()),
+        }
     }
 
     /// Returns the result code and the entries. References to other servers are not followed.
@@ -228,9 +201,9 @@ impl<S: Stream> Connection<S> {
         let mut entries = Vec::new();
         loop {
             match self.receive().await? {
-                (SEARCH_ENTRY, content) => entries.push(entry(&content)?),
-                (SEARCH_REFERENCE, _) => {}
-                (SEARCH_DONE, content) => return Ok((result_code(&content)?, entries)),
+                ProtocolOp::SearchResultEntry(found) => entries.push(entry(&found)),
+                ProtocolOp::SearchResultReference(_) => {}
+                ProtocolOp::SearchResultDone(done) => return Ok((done.result_code.0, entries)),
                 _ => return Err(malformed()),
             }
         }
@@ -240,6 +213,10 @@ impl<S: Stream> Connection<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const BIND_RESPONSE: u8 = 0x61;
+    const SEARCH_ENTRY: u8 = 0x64;
+    const SEARCH_DONE: u8 = 0x65;
 
     fn message(operation: u8, content: &[u8]) -> Vec<u8> {
         encode(
@@ -286,13 +263,16 @@ mod tests {
     #[tokio::test]
     async fn malformed_truncated_and_oversized_responses_are_errors() {
         let nested = [0x30, 0x80].repeat(20_000);
+        let filter = (0..2000).fold(Vec::new(), |inner, _| encode(0xa2, &inner));
+        let request = b"\x04\x00\x0a\x01\x00\x0a\x01\x00\x02\x01\x00\x02\x01\x00\x01\x01\x00";
         for response in [
             &b"HTTP/1.1 200 OK\r\n\r\n"[..],
             b"\x30\x00",
             b"\x30\x84\x7f\xff\xff\xff",
             &encode(SEQUENCE, &nested),
-            &message(SEARCH_DONE, b"\x0a\x00"),
-            &message(BIND_RESPONSE, b"\x0a\x01\x00"),
+            &message(SEARCH_REQUEST, &[&request[..], &filter].concat()),
+            &message(SEARCH_DONE, b"\x0a\x00\x04\x00\x04\x00"),
+            &message(BIND_RESPONSE, b"\x0a\x01\x00\x04\x00\x04\x00"),
         ] {
             let error = search("a", response).await.1.unwrap_err();
             assert_eq!(error.kind(), ErrorKind::InvalidData);
@@ -301,5 +281,37 @@ mod tests {
         for length in 0..whole.len() {
             assert!(search("a", &whole[..length]).await.1.is_err());
         }
+    }
+
+    #[tokio::test]
+    async fn no_changed_byte_turns_a_refused_bind_into_a_success_but_the_code() {
+        let refusal = message(BIND_RESPONSE, b"\x0a\x01\x31\x04\x00\x04\x00");
+        for (at, byte) in (0..refusal.len()).flat_map(|at| (0..=255).map(move |it| (at, it))) {
+            let mut response = refusal.clone();
+            let is_success = (std::mem::replace(&mut response[at], byte), byte) == (0x31, 0);
+            let mut connection = Connection::new(tokio::io::join(&response[..], Vec::new()));
+            let code = connection.bind("a", b"b").await.ok();
+            assert_eq!(code == Some(0), is_success, "{response:x?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn referrals_and_controls_are_skipped() {
+        let referral = encode(OCTETS, b"ldap://other");
+        let done = [
+            &b"\x0a\x01\x0a\x04\x00\x04\x00"[..],
+            &encode(0xa3, &referral),
+        ];
+        let controls = encode(0xa0, &encode(SEQUENCE, &encode(OCTETS, b"1.2")));
+        let done = [
+            encode(INTEGER, &[1]),
+            encode(SEARCH_DONE, &done.concat()),
+            controls,
+        ];
+        let response = [message(0x73, &referral), encode(SEQUENCE, &done.concat())];
+        assert_eq!(
+            search("a", &response.concat()).await.1.unwrap(),
+            (10, vec![])
+        );
     }
 }

@@ -8,11 +8,9 @@ use serde_json::Value;
 
 use super::jwt::Claims;
 use super::scopes::{Scopes, wildcard_matches};
-use crate::backend::{Denial, Grant, now_ms, refused};
+use crate::backend::{Denial, Grant, refused};
 
 const SCOPES_MAX: usize = 2048;
-/// How far the provider's clock may be ahead, for `nbf`.
-const CLOCK_SKEW_MS: u64 = 60_000;
 /// The scopes of Keycloak's requesting party tokens.
 const PARTY_SCOPES: &str = "authorization.permissions.scopes";
 const TAGS: [&str; 4] = ["administrator", "monitoring", "management", "policymaker"];
@@ -20,7 +18,7 @@ const TAGS: [&str; 4] = ["administrator", "monitoring", "management", "policymak
 pub(super) struct ResourceServer {
     pub(super) id: String,
     pub(super) verifies_audience: bool,
-    requires_expiry: bool,
+    pub(super) requires_expiry: bool,
     prefix: String,
     uses_regex: bool,
     /// The `type` of the rich authorization requests that count.
@@ -37,18 +35,6 @@ pub(super) fn words(value: Option<&Value>) -> Vec<&str> {
         Some(Value::Array(items)) => items.iter().filter_map(Value::as_str).collect(),
         _ => Vec::new(),
     }
-}
-
-/// A time claim in milliseconds.
-fn time_ms(claims: &Claims, name: &str) -> Result<Option<u64>, Denial> {
-    let seconds = claims.get(name).map(|value| {
-        value
-            .as_f64()
-            .ok_or_else(|| refused(format!("the token's `{name}` is not a number")))
-    });
-    Ok(seconds
-        .transpose()?
-        .map(|seconds| (seconds * 1000.0) as u64))
 }
 
 impl ResourceServer {
@@ -86,15 +72,9 @@ impl ResourceServer {
         }
     }
 
-    /// Reads the claims of a token whose signature is valid.
+    /// Reads the claims of a verified token.
     pub(super) fn grant(&self, claims: &Claims) -> Result<Grant, Denial> {
-        let expires_ms = time_ms(claims, "exp")?;
-        if expires_ms.is_none() && self.requires_expiry {
-            return Err(refused("the token has no `exp`"));
-        }
-        if time_ms(claims, "nbf")?.is_some_and(|ms| ms > now_ms() + CLOCK_SKEW_MS) {
-            return Err(refused("the token is not valid yet"));
-        }
+        let expires_s = claims.get("exp").and_then(Value::as_f64);
         let scopes = self.scopes(claims);
         if scopes.len() > SCOPES_MAX {
             return Err(refused(format!(
@@ -110,7 +90,7 @@ impl ResourceServer {
             user: names.next().unwrap_or("unknown").to_owned(),
             tags: tags.map(str::to_owned).collect(),
             authorizer: Some(Arc::new(Scopes::new(&scopes, claims, self.uses_regex))),
-            expires_ms,
+            expires_ms: expires_s.map(|seconds| (seconds * 1000.0) as u64),
             is_token: true,
         };
         grant.unexpired()

@@ -1,166 +1,156 @@
-//! Signed tokens in compact form (RFC 7515), and the keys that verify them (RFC 7517).
+//! Signed tokens (RFC 7519), and the keys that verify them.
 
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ring::hmac;
-use ring::signature::{self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey};
+use jsonwebtoken::dangerous::insecure_decode;
+use jsonwebtoken::errors::ErrorKind;
+use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, PublicKeyUse};
+use jsonwebtoken::{DecodingKey, Header, TokenData, Validation};
 use serde_json::{Map, Value};
-use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo, X509Certificate};
+use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
+
+use crate::backend::{Denial, refused};
 
 const TOKEN_BYTES_MAX: usize = 64 << 10;
-
-/// The supported values of `alg`.
-pub(super) const ALGORITHMS: [&str; 12] = [
-    "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA", "HS256",
-    "HS384", "HS512",
-];
+/// How far the provider's clock may be ahead, for `nbf`. A grant's own expiry has no leeway.
+const CLOCK_SKEW_S: u64 = 60;
 
 pub(super) type Claims = Map<String, Value>;
 
-fn decode(text: &str) -> Option<Vec<u8>> {
-    URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).ok()
-}
-
-/// A token whose signature is not verified yet.
+/// A token. Until it is verified, its header and claims only select the key.
 pub(super) struct Jwt<'a> {
-    pub(super) algorithm: String,
-    pub(super) key_id: Option<String>,
+    pub(super) header: Header,
     pub(super) claims: Claims,
-    /// The encoded header and claims.
-    signed: &'a str,
-    signature: Vec<u8>,
+    encoded: &'a [u8],
 }
 
 impl Jwt<'_> {
+    /// Returns `None` if the token is malformed or unsigned, or has an unsupported algorithm.
     pub(super) fn parse(token: &[u8]) -> Option<Jwt<'_>> {
-        let token = std::str::from_utf8(token)
-            .ok()
-            .filter(|text| text.len() <= TOKEN_BYTES_MAX)?;
-        let (signed, signature) = token.trim().rsplit_once('.')?;
-        let (header, claims) = signed.split_once('.')?;
-        let object = |part| serde_json::from_slice::<Claims>(&decode(part)?).ok();
-        // `crit` names extensions that a verifier must understand, and this one knows none.
-        let header = object(header).filter(|header| !header.contains_key("crit"))?;
-        let text = |name| header.get(name).and_then(Value::as_str).map(str::to_owned);
+        let encoded = Some(token.trim_ascii()).filter(|it| it.len() <= TOKEN_BYTES_MAX)?;
+        let TokenData { header, claims } = insecure_decode(encoded).ok()?;
         Some(Jwt {
-            algorithm: text("alg")?,
-            key_id: text("kid"),
-            claims: object(claims)?,
-            signed,
-            signature: decode(signature)?,
+            header,
+            claims,
+            encoded,
         })
     }
 
-    /// Whether `key` signed the token. The algorithm must belong to the key's type, so a public key
-    /// never serves as a shared secret.
-    pub(super) fn is_signed_by(&self, key: &Key) -> bool {
-        let (signed, signature) = (self.signed.as_bytes(), self.signature.as_slice());
-        let public = |algorithm: &'static dyn signature::VerificationAlgorithm, key: &[u8]| {
-            UnparsedPublicKey::new(algorithm, key)
-                .verify(signed, signature)
-                .is_ok()
+    /// Checks the signature, `exp` and `nbf`.
+    pub(super) fn verify(&self, key: &DecodingKey, requires_expiry: bool) -> Result<(), Denial> {
+        super::crypto::install();
+        let mut rules = Validation::new(self.header.alg);
+        rules.required_spec_claims.retain(|_| requires_expiry);
+        // The audience has selected the resource server.
+        (rules.validate_aud, rules.validate_nbf, rules.leeway) = (false, true, CLOCK_SKEW_S);
+        let Err(error) = jsonwebtoken::decode::<Claims>(self.encoded, key, &rules) else {
+            return Ok(());
         };
-        let shared = |algorithm, secret: &[u8]| {
-            hmac::verify(&hmac::Key::new(algorithm, secret), signed, signature).is_ok()
-        };
-        match (key, self.algorithm.as_str()) {
-            (Key::Rsa { n, e }, name) => rsa(name).is_some_and(|algorithm| {
-                let key = RsaPublicKeyComponents { n, e };
-                key.verify(algorithm, signed, signature).is_ok()
-            }),
-            (Key::RsaDer(key), name) => rsa(name).is_some_and(|algorithm| public(algorithm, key)),
-            (Key::Ec(point), "ES256") => public(&signature::ECDSA_P256_SHA256_FIXED, point),
-            (Key::Ec(point), "ES384") => public(&signature::ECDSA_P384_SHA384_FIXED, point),
-            (Key::Ed25519(key), "EdDSA") => public(&signature::ED25519, key),
-            (Key::Secret(secret), "HS256") => shared(hmac::HMAC_SHA256, secret),
-            (Key::Secret(secret), "HS384") => shared(hmac::HMAC_SHA384, secret),
-            (Key::Secret(secret), "HS512") => shared(hmac::HMAC_SHA512, secret),
-            _ => false,
-        }
+        // The library's own texts may quote the token.
+        Err(refused(match error.kind() {
+            ErrorKind::InvalidSignature => "the token's signature is invalid",
+            ErrorKind::ExpiredSignature => "the token has expired",
+            ErrorKind::ImmatureSignature => "the token is not valid yet",
+            ErrorKind::MissingRequiredClaim(_) => "the token has no `exp` that is a number",
+            _ => "the token is malformed",
+        }))
     }
 }
 
-fn rsa(algorithm: &str) -> Option<&'static RsaParameters> {
-    Some(match algorithm {
-        "RS256" => &signature::RSA_PKCS1_2048_8192_SHA256,
-        "RS384" => &signature::RSA_PKCS1_2048_8192_SHA384,
-        "RS512" => &signature::RSA_PKCS1_2048_8192_SHA512,
-        "PS256" => &signature::RSA_PSS_2048_8192_SHA256,
-        "PS384" => &signature::RSA_PSS_2048_8192_SHA384,
-        "PS512" => &signature::RSA_PSS_2048_8192_SHA512,
-        _ => return None,
-    })
-}
-
-/// A key that verifies signatures.
-#[derive(Clone)]
-pub(super) enum Key {
-    Rsa {
-        n: Vec<u8>,
-        e: Vec<u8>,
-    },
-    /// PKCS #1.
-    RsaDer(Vec<u8>),
-    /// An uncompressed point.
-    Ec(Vec<u8>),
-    Ed25519(Vec<u8>),
-    Secret(Vec<u8>),
-}
-
-impl Key {
-    /// Returns `None` for a malformed key, an unsupported type, or a key for encryption.
-    pub(super) fn from_jwk(jwk: &Value) -> Option<Key> {
-        let text = |name| jwk.get(name).and_then(Value::as_str);
-        let bytes = |name| decode(text(name)?).filter(|bytes| !bytes.is_empty());
-        // Some providers write a leading zero, which ring refuses.
-        let number = |name| {
-            Some(
-                bytes(name)?
-                    .into_iter()
-                    .skip_while(|byte| *byte == 0)
-                    .collect(),
-            )
-        };
-        if text("use").is_some_and(|purpose| purpose != "sig") {
-            return None;
+/// Returns `None` for a malformed key, an unsupported type, or a key for encryption.
+pub(super) fn key_from_jwk(mut jwk: Value) -> Option<DecodingKey> {
+    // Some providers pad their base64.
+    for field in jwk.as_object_mut()?.values_mut() {
+        if let Value::String(text) = field {
+            text.truncate(text.trim_end_matches('=').len());
         }
-        Some(match (text("kty")?, text("crv")) {
-            ("RSA", _) => Key::Rsa {
-                n: number("n")?,
-                e: number("e")?,
-            },
-            ("EC", Some("P-256" | "P-384")) => {
-                Key::Ec([vec![4], bytes("x")?, bytes("y")?].concat())
+    }
+    let jwk: Jwk = serde_json::from_value(jwk).ok()?;
+    let signs = matches!(
+        jwk.common.public_key_use,
+        None | Some(PublicKeyUse::Signature)
+    );
+    let is_p521 = matches!(&jwk.algorithm, AlgorithmParameters::EllipticCurve(key) if key.curve == EllipticCurve::P521);
+    DecodingKey::from_jwk(&jwk)
+        .ok()
+        .filter(|_| signs && !is_p521)
+}
+
+/// Reads a JWK, or a public key or certificate in PEM.
+pub(super) fn key_from_file(content: &[u8]) -> Option<DecodingKey> {
+    // Editors and shells on Windows write UTF-16 and byte order marks.
+    let text = leveret_topology::definitions_text(content).ok()?;
+    if let Ok(jwk) = serde_json::from_str(&text) {
+        return key_from_jwk(jwk);
+    }
+    let lines: Vec<&str> = text.split(['\r', '\n']).map(str::trim).collect();
+    let (_, pem) = x509_parser::pem::parse_x509_pem(lines.join("\n").as_bytes()).ok()?;
+    match pem.label.as_str() {
+        "RSA PUBLIC KEY" => Some(DecodingKey::from_rsa_der(&pem.contents)),
+        "CERTIFICATE" => key_from_info(pem.parse_x509().ok()?.public_key()),
+        _ => key_from_info(&SubjectPublicKeyInfo::from_der(&pem.contents).ok()?.1),
+    }
+}
+
+fn key_from_info(info: &SubjectPublicKeyInfo<'_>) -> Option<DecodingKey> {
+    let key = &info.subject_public_key.data;
+    match info.algorithm.algorithm.to_id_string().as_str() {
+        "1.2.840.113549.1.1.1" => Some(DecodingKey::from_rsa_der(key)),
+        "1.2.840.10045.2.1" => Some(DecodingKey::from_ec_der(key)),
+        "1.3.101.112" => Some(DecodingKey::from_ed_der(key)),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use base64::Engine;
+    use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+    use serde_json::json;
+
+    use super::*;
+    use crate::tests::Signer;
+
+    #[test]
+    fn key_file_is_read_however_it_was_saved() {
+        let signer = Signer::new("k");
+        let (token, mut jwk) = (signer.sign(&json!({})), signer.jwk());
+        let x = jwk["x"].as_str().unwrap().to_owned();
+        let key = STANDARD.encode(URL_SAFE_NO_PAD.decode(&x).unwrap());
+        let pem = format!(
+            "-----BEGIN PUBLIC KEY-----\nMCowBQYDK2VwAyEA{key}\n-----END PUBLIC KEY-----\n"
+        );
+        jwk["x"] = json!(x + "=");
+        for text in [pem, format!("{jwk:#}")] {
+            let marked = format!("\u{feff}{text}");
+            for file in [
+                marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+                marked.into_bytes(),
+                text.replace('\n', "\r").into_bytes(),
+                text.replace('\n', " \r\n  ").into_bytes(),
+            ] {
+                let key = key_from_file(&file).unwrap();
+                let token = Jwt::parse(token.as_bytes()).unwrap();
+                assert_eq!(token.verify(&key, false), Ok(()));
             }
-            ("OKP", Some("Ed25519")) => Key::Ed25519(bytes("x")?),
-            ("oct", _) => Key::Secret(bytes("k")?),
-            _ => return None,
-        })
+        }
     }
 
-    /// Reads a JWK, or a public key or certificate in PEM.
-    pub(super) fn from_file(content: &[u8]) -> Option<Key> {
-        if let Ok(jwk) = serde_json::from_slice(content) {
-            return Key::from_jwk(&jwk);
-        }
-        let (_, pem) = x509_parser::pem::parse_x509_pem(content).ok()?;
-        match pem.label.as_str() {
-            "RSA PUBLIC KEY" => Some(Key::RsaDer(pem.contents)),
-            "CERTIFICATE" => {
-                let (_, certificate) = X509Certificate::from_der(&pem.contents).ok()?;
-                Key::from_info(certificate.public_key())
+    #[test]
+    fn degenerate_keys_verify_nothing_with_any_algorithm() {
+        let keys = [
+            json!({"kty": "RSA", "n": "", "e": ""}),
+            json!({"kty": "RSA", "n": "AAAA", "e": "AA"}),
+            json!({"kty": "EC", "crv": "P-256", "x": "", "y": "AA"}),
+            json!({"kty": "OKP", "crv": "Ed25519", "x": ""}),
+        ];
+        for key in keys.map(|jwk| key_from_jwk(jwk).unwrap()) {
+            for alg in ["HS256", "RS256", "PS512", "ES256", "ES384", "EdDSA"] {
+                let signed = URL_SAFE_NO_PAD.encode(json!({"alg": alg}).to_string()) + ".e30";
+                let empty = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, b"");
+                let tag = URL_SAFE_NO_PAD.encode(ring::hmac::sign(&empty, signed.as_bytes()));
+                let token = format!("{signed}.{tag}");
+                let verified = Jwt::parse(token.as_bytes()).unwrap().verify(&key, false);
+                assert_eq!(verified, Err(refused("the token's signature is invalid")));
             }
-            _ => Key::from_info(&SubjectPublicKeyInfo::from_der(&pem.contents).ok()?.1),
-        }
-    }
-
-    fn from_info(info: &SubjectPublicKeyInfo<'_>) -> Option<Key> {
-        let key = info.subject_public_key.data.to_vec();
-        match info.algorithm.algorithm.to_id_string().as_str() {
-            "1.2.840.113549.1.1.1" => Some(Key::RsaDer(key)),
-            "1.2.840.10045.2.1" => Some(Key::Ec(key)),
-            "1.3.101.112" => Some(Key::Ed25519(key)),
-            _ => None,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The OAuth 2 backend: the password is a signed access token, whose scopes are the permissions.
 
 mod claims;
+mod crypto;
 mod jwt;
 mod provider;
 mod scopes;
@@ -99,10 +100,10 @@ impl Backend for OAuth {
     fn authenticate<'a>(&'a self, login: &'a Login) -> Boxed<'a, Grant> {
         Box::pin(async move {
             let token = login.secret.as_deref().and_then(Jwt::parse);
-            let token = token.ok_or_else(|| refused("the password is not a token"))?;
+            let token = token.ok_or_else(|| refused("the password is not a signed token"))?;
             let request = async {
                 let (server, provider) = self.server(&token)?;
-                provider.verify(&token).await?;
+                token.verify(&provider.key_of(&token).await?, server.requires_expiry)?;
                 server.grant(&token.claims)
             };
             self.guard.run(request).await

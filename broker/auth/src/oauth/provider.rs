@@ -4,12 +4,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
 use leveret_config::Section;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::jwt::{ALGORITHMS, Jwt, Key};
+use super::jwt::{Jwt, key_from_file, key_from_jwk};
 use crate::backend::{Denial, failed, refused};
 use crate::web::{self, Endpoint, Tls};
 
@@ -122,18 +123,19 @@ impl Discovery {
 
 /// The keys of the latest successful download.
 struct Downloaded {
-    keys: HashMap<String, Key>,
+    keys: HashMap<String, DecodingKey>,
     refresh_at: Instant,
 }
 
-/// The start and the outcome of the latest download.
-type Attempt = Option<(Instant, Result<(), Denial>)>;
+/// The start and the outcome of the latest download. A cancelled one has no outcome.
+type Attempt = Option<(Instant, Option<Result<(), Denial>>)>;
 
 pub(super) struct Provider {
     discovery: Discovery,
-    algorithms: Vec<String>,
+    /// The accepted algorithms; all if it is empty.
+    algorithms: Vec<Algorithm>,
     default_key: String,
-    configured: HashMap<String, Key>,
+    configured: HashMap<String, DecodingKey>,
     downloaded: Mutex<Downloaded>,
     /// Locked during a download, so that concurrent logins share it.
     attempt: tokio::sync::Mutex<Attempt>,
@@ -145,7 +147,7 @@ impl Provider {
         for (id, path) in settings.pairs("signing_keys") {
             let wrong = |why: String| format!("`{}.{id}`: {why}", settings.key("signing_keys"));
             let content = std::fs::read(&path).map_err(|error| wrong(error.to_string()))?;
-            let key = Key::from_file(&content);
+            let key = key_from_file(&content);
             let key = key.ok_or_else(|| {
                 wrong("expected a public key or certificate in PEM, or a JWK".into())
             })?;
@@ -158,14 +160,13 @@ impl Provider {
                 settings.key("")
             ));
         }
-        let mut algorithms = settings.list("algorithms");
-        if algorithms.is_empty() {
-            algorithms = ALGORITHMS.map(str::to_owned).into();
-        }
-        algorithms.retain(|name| ALGORITHMS.contains(&name.as_str()));
-        if algorithms.is_empty() {
-            let (key, all) = (settings.key("algorithms"), ALGORITHMS.join(", "));
-            return Err(format!("`{key}` names none of {all}"));
+        let named = settings.list("algorithms");
+        let algorithms: Vec<Algorithm> = named.iter().filter_map(|it| it.parse().ok()).collect();
+        if algorithms.is_empty() && !named.is_empty() {
+            let key = settings.key("algorithms");
+            return Err(format!(
+                "`{key}` names no supported algorithm, such as RS256"
+            ));
         }
         Ok(Provider {
             discovery,
@@ -180,24 +181,17 @@ impl Provider {
         })
     }
 
-    /// Checks the token's signature.
-    pub(super) async fn verify(&self, token: &Jwt<'_>) -> Result<(), Denial> {
-        if !self.algorithms.contains(&token.algorithm) {
-            return Err(refused(
-                "the token is unsigned, or its algorithm is not accepted",
-            ));
+    /// The key that must have signed the token.
+    pub(super) async fn key_of(&self, token: &Jwt<'_>) -> Result<DecodingKey, Denial> {
+        if !self.algorithms.is_empty() && !self.algorithms.contains(&token.header.alg) {
+            return Err(refused("the token's algorithm is not accepted"));
         }
-        let key = self
-            .key(token.key_id.as_ref().unwrap_or(&self.default_key))
-            .await?;
-        match key.map(|key| token.is_signed_by(&key)) {
-            Some(true) => Ok(()),
-            Some(false) => Err(refused("the token's signature is invalid")),
-            None => Err(refused("the token's signing key is unknown")),
-        }
+        let id = token.header.kid.as_ref().unwrap_or(&self.default_key);
+        let key = self.key(id).await?;
+        key.ok_or_else(|| refused("the token's signing key is unknown"))
     }
 
-    async fn key(&self, id: &str) -> Result<Option<Key>, Denial> {
+    async fn key(&self, id: &str) -> Result<Option<DecodingKey>, Denial> {
         if self.configured.contains_key(id) || !self.discovery.may_have("jwks_uri") {
             return Ok(self.configured.get(id).cloned());
         }
@@ -232,25 +226,21 @@ impl Provider {
         let asked = Instant::now();
         let mut attempt = self.attempt.lock().await;
         match &*attempt {
-            Some((started, outcome)) if *started > asked => return outcome.clone(),
+            Some((started, Some(outcome))) if *started > asked => return outcome.clone(),
             Some((started, _)) => sleep_until(*started + DOWNLOAD_INTERVAL_MIN).await,
             None => {}
         }
         let started = Instant::now();
-        // This outcome stays if the download is cancelled.
-        *attempt = Some((
-            started,
-            Err(failed("the download of the signing keys did not finish")),
-        ));
+        *attempt = Some((started, None));
         let outcome = self.fetch().await.map(|keys| {
             let refresh_at = started + REFRESH_INTERVAL;
             *self.downloaded.lock() = Downloaded { keys, refresh_at };
         });
-        *attempt = Some((started, outcome.clone()));
+        *attempt = Some((started, Some(outcome.clone())));
         outcome
     }
 
-    async fn fetch(&self) -> Result<HashMap<String, Key>, Denial> {
+    async fn fetch(&self) -> Result<HashMap<String, DecodingKey>, Denial> {
         let (_, endpoint) = self.discovery.endpoint("jwks_uri").await?;
         let set = endpoint.json(CONNECT_TIMEOUT).await?;
         let listed = set
@@ -261,10 +251,11 @@ impl Provider {
         let usable = listed.filter_map(|jwk| {
             let id = jwk.get("kid").and_then(Value::as_str).unwrap_or_default();
             // Anyone could sign with a shared secret that is published.
-            let key = Key::from_jwk(jwk).filter(|key| !matches!(key, Key::Secret(_)))?;
+            let key =
+                key_from_jwk(jwk.clone()).filter(|key| key.family() != AlgorithmFamily::Hmac)?;
             Some((id.to_owned(), key))
         });
-        let keys: HashMap<String, Key> = usable.collect();
+        let keys: HashMap<String, DecodingKey> = usable.collect();
         match keys.is_empty() {
             true => Err(endpoint.failure("the key set has no usable key")),
             false => Ok(keys),
@@ -294,15 +285,35 @@ mod tests {
             provider.downloaded.lock().refresh_at = Instant::now();
             *provider.attempt.lock().await = None;
         };
-        assert_eq!(provider.verify(&token).await, Ok(()));
+        assert!(provider.key_of(&token).await.is_ok());
         service.answer("nonsense");
         age().await;
-        assert_eq!(provider.verify(&token).await, Ok(()));
+        assert!(provider.key_of(&token).await.is_ok());
         service.answer(json!({"keys": [new.jwk()]}).to_string());
         age().await;
         // A refresh that times out on a loaded machine keeps the key, so the download is awaited.
         assert!(provider.claim_refresh() && !provider.claim_refresh());
         provider.download().await.unwrap();
         assert!(!provider.downloaded.lock().keys.contains_key("old"));
+    }
+
+    #[tokio::test]
+    async fn cancelled_download_does_not_fail_the_logins_that_wait_for_it() {
+        let service = Service::start(json!({"keys": [Signer::new("k").jwk()]}).to_string());
+        let text = format!(
+            "auth_backends.1 = oauth2\nauth_oauth2.jwks_uri = {}",
+            service.url
+        );
+        let provider = Provider::new(&config(&text).section("auth_oauth2")).unwrap();
+        let (mut first, mut second) =
+            (Box::pin(provider.download()), Box::pin(provider.download()));
+        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+        let earlier = provider.attempt.lock().await;
+        assert!(first.as_mut().poll(&mut context).is_pending());
+        assert!(second.as_mut().poll(&mut context).is_pending());
+        drop(earlier);
+        assert!(first.as_mut().poll(&mut context).is_pending());
+        drop(first);
+        assert_eq!(second.await, Ok(()));
     }
 }
