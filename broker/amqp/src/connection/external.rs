@@ -136,6 +136,14 @@ impl Core {
         })
     }
 
+    /// Runs `check` with the decisions that the connection already has. It never waits.
+    pub(super) fn with_known_decisions<R>(&self, check: impl FnOnce() -> R) -> R {
+        match self.identity() {
+            Some(identity) => identity.scope(check),
+            None => check(),
+        }
+    }
+
     /// Runs permission checks against the metadata. `check` must be safe to repeat.
     ///
     /// # Errors

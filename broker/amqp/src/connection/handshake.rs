@@ -428,10 +428,10 @@ impl Connection {
             true => self.core.in_use_elsewhere(&user, &vhost)?,
             false => InUse::default(),
         };
-        let mut decided = None;
+        let mut decided = Ok(());
         if self.core.external.is_some() {
             let check = |core: &Core| core.node.topology().check_vhost_access(&user, &vhost);
-            decided = Some(self.core.try_authorized(check)?);
+            decided = self.core.try_authorized(check)?;
         }
         let Some(handshake) = self.handshake.take() else {
             return Ok(());
@@ -468,7 +468,9 @@ impl Connection {
         // Use one read guard for both checks. A second guard could deadlock behind a writer that
         // waits for the first.
         let topology = node.topology();
-        let decided = decided.unwrap_or_else(|| topology.check_vhost_access(&user, &vhost));
+        // The virtual host or a stored user may have been deleted since a backend's decision.
+        let check = || topology.check_vhost_access(&user, &vhost);
+        let decided = decided.and_then(|()| self.core.with_known_decisions(check));
         let admitted = decided.and_then(|()| {
             leveret_node::backup::check_not_held(&topology, &vhost)?;
             node.connections().insert(Arc::clone(&info), |here| {
