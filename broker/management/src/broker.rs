@@ -82,6 +82,15 @@ pub trait Broker: Send + Sync + 'static {
     fn auth(&self) -> Option<&std::sync::Arc<leveret_auth::Auth>> {
         None
     }
+    /// The enabled plugins of this node, by RabbitMQ's names.
+    fn enabled_plugins(&self) -> Vec<&'static str> {
+        vec![
+            "rabbitmq_management",
+            "rabbitmq_prometheus",
+            "rabbitmq_shovel",
+            "rabbitmq_shovel_management",
+        ]
+    }
     /// Checks a new password against the configured rules. The default accepts every password.
     ///
     /// # Errors

@@ -90,7 +90,8 @@ impl Caller {
 
     /// Whether the user may enter a virtual host.
     pub fn enters(&self, topology: &Topology, vhost: &str) -> bool {
-        topology.check_vhost_access(&self.name, vhost).is_ok()
+        // A streamed reply is written outside of the handler's scope.
+        self.scope(|| topology.check_vhost_access(&self.name, vhost).is_ok())
     }
 
     /// Whether the user sees that a virtual host exists.

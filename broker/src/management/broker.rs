@@ -179,6 +179,10 @@ impl Broker for NodeBroker {
         self.node.auth()
     }
 
+    fn enabled_plugins(&self) -> Vec<&'static str> {
+        crate::admin::enabled_plugins(&self.node)
+    }
+
     fn check_password(&self, password: &str) -> Result<(), String> {
         self.node.check_password(password)
     }

@@ -241,17 +241,8 @@ fn node_value(call: &Call, nodes: &[NodeReport], node: &NodeReport) -> Result<Va
     set("db_dir", json!(node.db_dir));
     set("config_files", json!(node.config_files));
     set("log_files", json!([]));
-    set(
-        "enabled_plugins",
-        json!([
-            "rabbitmq_federation",
-            "rabbitmq_federation_management",
-            "rabbitmq_management",
-            "rabbitmq_prometheus",
-            "rabbitmq_shovel",
-            "rabbitmq_shovel_management",
-        ]),
-    );
+    // Peers do not report their plugins; the nodes of a cluster are configured alike.
+    set("enabled_plugins", json!(call.broker().enabled_plugins()));
     let application = json!({
         "name": "leveret", "description": "Leveret", "version": env!("CARGO_PKG_VERSION"),
     });

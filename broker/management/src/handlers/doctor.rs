@@ -22,6 +22,10 @@ fn run(call: &Call, mut options: Map<String, Value>) -> Result<Value> {
         });
         options.insert("scope".to_owned(), json!(scope.to_string()));
     }
+    if call.caller.has_unresolved() {
+        // The handler runs again once the backend has decided on the virtual hosts.
+        return Err(Failure::not_authorised("Access refused."));
+    }
     let request = json!({"v": 1, "verb": "doctor", "options": options});
     let reply = call.broker().command(request.to_string().as_bytes());
     reply.ok_or_else(|| Failure::bad_request("not a request of the command line"))

@@ -22,7 +22,7 @@ pub(crate) mod node;
 mod parameters;
 mod peek;
 mod permissions;
-mod plugins;
+pub(super) mod plugins;
 mod policies;
 mod queues;
 mod replicas;
