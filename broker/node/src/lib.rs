@@ -83,4 +83,4 @@ pub use stop::Stop;
 pub use subscription::Subscription;
 pub use traffic::counters::{Counters, Counts};
 pub use traffic::exchange::{ExchangeFlow, ExchangeFlows};
-pub use upgrade::set_build;
+pub use upgrade::{NEEDS_REVIEW, set_build};

@@ -14,7 +14,7 @@ use leveret_cluster::LogStore;
 use leveret_config::Config;
 use leveret_stats::Logins;
 use leveret_storage::Location;
-use leveret_topology::Topology;
+use leveret_topology::{Command, SetGlobalParameter, Topology};
 use leveret_trace::Tracing;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::Notify;
@@ -28,6 +28,10 @@ use crate::{
     AdminLock, Alarms, Connections, Counters, ExchangeFlows, InFlightBudget, Metadata, QueueGroup,
     ReplyRoutes, ServingState,
 };
+
+/// The global parameter that holds the default name of the cluster. Its prefix keeps it out of
+/// exports and backups.
+const KEPT_CLUSTER_NAME: &str = "internal_default_cluster_name";
 use leveret_replication::BodyStore;
 
 /// The error text for a client's change that is refused because the disk is full.
@@ -112,16 +116,31 @@ impl Node {
     }
 
     /// The cluster's name: the one an operator set, else the configured one, else the name of the
-    /// first node, so that all nodes agree.
+    /// first node, so that all nodes agree. [`Node::keep_cluster_name`] fixes that default.
     pub fn cluster_name(&self) -> String {
         let topology = self.topology();
         let set = topology.global_parameter("cluster_name");
         let name = set.and_then(|name| name.as_str());
+        let kept = topology.global_parameter(KEPT_CLUSTER_NAME);
         let first = topology.nodes().next().map(|node| &*node.name);
         name.or(self.config.node.cluster_name.as_deref())
+            .or(kept.and_then(|name| name.as_str()))
             .or(first)
             .unwrap_or(&self.name)
             .to_owned()
+    }
+
+    /// Stores the cluster's name if it is the default, so that it outlasts the first node. Needs
+    /// cluster version 5, and does not wait for the outcome.
+    pub fn keep_cluster_name(&self) {
+        let is_stored = |name| self.topology().global_parameter(name).is_some();
+        let is_given = is_stored("cluster_name") || self.config.node.cluster_name.is_some();
+        if !is_given && !is_stored(KEPT_CLUSTER_NAME) {
+            self.propose_quietly(&Command::SetGlobalParameter(SetGlobalParameter {
+                name: KEPT_CLUSTER_NAME.into(),
+                value: self.cluster_name().into(),
+            }));
+        }
     }
 
     /// Milliseconds since the Unix epoch.

@@ -4,17 +4,19 @@
 //! version. A cluster member takes it from the metadata, and `member` carries a finalize through.
 
 mod member;
+mod upstreams;
 
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use leveret_cluster::version::{NEWEST, Version, VersionRange, supported_by_all};
+use leveret_cluster::version::{NEWEST, V5, Version, VersionRange, supported_by_all};
 use leveret_stats::{NodeVersion, VersionReport};
 use leveret_topology::Refusal;
 
 use crate::Node;
 
 pub(crate) use member::{adopt_version, await_initial_version};
+pub use upstreams::NEEDS_REVIEW;
 
 /// How long a finalize waits for all members to store the new version.
 const FINALIZE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -141,6 +143,9 @@ impl Node {
             return Err(report.upgrade_status);
         }
         let target = finalize_target(&report.nodes);
+        if report.cluster_version < V5 && target >= V5 {
+            self.mark_unchecked_upstreams()?;
+        }
         self.raise_data_version(target)?;
         let deadline = Instant::now() + FINALIZE_TIMEOUT;
         while self.cluster_version() < target {
