@@ -55,6 +55,8 @@ pub enum Kind {
     Certificate,
     /// Memory, disk space or file descriptors are close to their limit.
     NearLimit,
+    /// The federation links of an upstream have failed.
+    FederationLinkDown,
     /// A client holds messages and acknowledges none.
     ConsumerStuck,
     /// A queue delivers the same messages again and again.

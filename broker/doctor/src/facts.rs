@@ -60,6 +60,21 @@ pub struct Facts {
     pub groups: BTreeMap<u32, Group>,
     /// The number of different zones that the nodes are in.
     pub zones: usize,
+    /// The federation links that have failed.
+    pub failed_links: Vec<FailedLink>,
+}
+
+/// A federation link that has failed.
+#[derive(Debug, Clone, Default)]
+pub struct FailedLink {
+    /// The virtual host.
+    pub vhost: String,
+    /// The name of the upstream's parameter.
+    pub upstream: String,
+    /// The local exchange or queue.
+    pub name: String,
+    /// The latest failure. It has no password.
+    pub error: String,
 }
 
 /// A queue group with its own members.

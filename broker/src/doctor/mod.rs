@@ -45,6 +45,8 @@ pub(crate) fn diagnose(node: &Node, scope: &Scope, window_s: u64) -> Diagnosis {
     // A node that is still starting may have outdated metadata.
     if facts.not_started.is_none() {
         facts.queues = queues(node, scope, [&start, &middle]);
+        let links = leveret_federation::all_links(node).into_iter();
+        facts.failed_links = links.filter_map(failed_link).collect();
     }
     facts.now_ms = node.now_ms();
     facts.past_age_ms = start.at_ms.map(|ms| facts.now_ms.saturating_sub(ms));
@@ -62,6 +64,15 @@ fn damage(report: leveret_stats::DamageReport) -> facts::Damage {
         waiting_messages: report.waiting_messages,
         recent: report.recent,
     }
+}
+
+fn failed_link(link: leveret_stats::LinkReport) -> Option<facts::FailedLink> {
+    Some(facts::FailedLink {
+        error: link.error?,
+        vhost: link.vhost,
+        upstream: link.upstream,
+        name: link.name,
+    })
 }
 
 fn group(condition: leveret_stats::GroupCondition) -> Option<(u32, facts::Group)> {

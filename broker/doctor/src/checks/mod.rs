@@ -2,6 +2,7 @@
 
 mod clients;
 mod damage;
+mod federation;
 mod groups;
 mod nodes;
 mod queues;
@@ -17,6 +18,7 @@ pub(crate) fn run(facts: &Facts, scope: &Scope) -> Vec<Finding> {
         nodes::check(facts, &mut findings);
     }
     damage::check(facts, scope, &mut findings);
+    federation::check(facts, scope, &mut findings);
     groups::check(facts, scope, &mut findings);
     queues::check(facts, scope, &mut findings);
     clients::check(facts, scope, &mut findings);

@@ -1,0 +1,67 @@
+//! Findings about federation links.
+
+use std::collections::BTreeMap;
+
+use crate::diagnosis::Severity::Warning;
+use crate::diagnosis::{Finding, Kind};
+use crate::facts::{Facts, FailedLink, Scope};
+use crate::shell::ctl;
+use crate::text::{counted, quoted, some_of};
+
+/// Adds one finding for each upstream with failed links. As in the HTTP API, a user who sees only
+/// its own connections sees no links.
+pub(super) fn check(facts: &Facts, scope: &Scope, findings: &mut Vec<Finding>) {
+    let is_visible = |link: &&FailedLink| scope.user.is_none() && scope.has(&link.vhost);
+    let mut by_upstream: BTreeMap<_, Vec<&FailedLink>> = BTreeMap::new();
+    for link in facts.failed_links.iter().filter(is_visible) {
+        let links = by_upstream.entry((&link.vhost, &link.upstream));
+        links.or_default().push(link);
+    }
+    for ((vhost, upstream), links) in by_upstream {
+        let count = links.len() as u64;
+        let subject = format!("Upstream {} in vhost {}", quoted(upstream), quoted(vhost));
+        let predicate = format!("has {}", counted(count, "failed federation link"));
+        let names = some_of(links.iter().map(|link| quoted(&link.name)));
+        let failure = |link: &&FailedLink| format!("Failure: {}.", quoted(&link.error));
+        let mut finding = Finding::new(Kind::FederationLinkDown, Warning, subject, &predicate)
+            .because(format!("Nothing arrives from it at {names}."))
+            .because(links.first().map(failure))
+            .fix(
+                "Check the upstream broker and the upstream's parameter. This lists each failure.",
+                ctl("federation_status --only-down", None, &[]),
+            );
+        finding.vhost = Some(vhost.clone());
+        findings.push(finding.weighing(count));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn links_are_grouped_by_upstream_and_shown_only_to_their_monitors() {
+        let link = |vhost: &str| FailedLink {
+            vhost: vhost.to_owned(),
+            upstream: "u\n".to_owned(),
+            ..FailedLink::default()
+        };
+        let facts = Facts {
+            failed_links: vec![link("a"), link("b"), link("a")],
+            ..Facts::default()
+        };
+        let summaries = |vhost: &str, user: Option<&str>| {
+            let scope = Scope {
+                vhosts: Some([vhost.to_owned()].into()),
+                nodes: false,
+                user: user.map(str::to_owned),
+            };
+            let mut findings = Vec::new();
+            check(&facts, &scope, &mut findings);
+            Vec::from_iter(findings.into_iter().map(|finding| finding.summary))
+        };
+        let both = r"Upstream 'u\n' in vhost 'a' has 2 failed federation links";
+        assert_eq!(summaries("a", None), [both]);
+        assert!(summaries("a", Some("ann")).is_empty() && summaries("c", None).is_empty());
+    }
+}
