@@ -36,7 +36,7 @@ def old(pytestconfig, tmp_path_factory):
         "stream.listeners.tcp.1": f"127.0.0.1:{ports[1]}",
     }
     server = RabbitMQ(tmp_path_factory.mktemp("old") / "rabbitmq", settings=settings)
-    server.plugins = ("rabbitmq_management", "rabbitmq_stream", "rabbitmq_shovel")
+    server.plugins = ("rabbitmq_management", "rabbitmq_stream", "rabbitmq_shovel", "rabbitmq_federation")
     with server:
         server.start()
         api = Api(ports[0])
@@ -121,6 +121,8 @@ def test_everything_that_can_be_here_comes(old, new, vhost, name, tmp_path):
     assert old.api.put(f"/policies/{v}/p", policy).status == 201
     value = {"src-uri": "amqp://", "dest-uri": "amqp://u:s3cret@127.0.0.1:1", "src-queue": "s", "dest-queue": "t"}
     assert old.api.put(f"/parameters/shovel/{v}/sh", {"value": value}).status == 201
+    assert old.api.put(f"/parameters/federation-upstream/{v}/up", {"value": {"uri": "amqp://u:s3cret@127.0.0.1:1"}}).status == 201
+    assert old.api.put(f"/parameters/federation-upstream-set/{v}/set", {"value": [{"upstream": "up"}]}).status == 201
     bodies = [os.urandom(200) for _ in range(1200)]
     publish(channel, "plain", bodies, delivery_mode=2, headers={"deep": {"list": [1, "x", True]}}, correlation_id="c", timestamp=9)
     publish(channel, "quorum", [b"%d" % n for n in range(300)], delivery_mode=2)
@@ -152,9 +154,11 @@ def test_everything_that_can_be_here_comes(old, new, vhost, name, tmp_path):
         "exclusive",
         "argument x-odd is kept and has no effect",
         f"shovel {vhost}/sh is left out",
+        f"federation upstream {vhost}/up is left out",
         f"{vhost}/plain: {len(bodies)} messages moved",
     ):
         assert words in said, (words, said)
+    assert [parameter["name"] for parameter in new.api.get("/parameters").json if parameter["vhost"] == vhost] == ["set"]
     here = channel_of(new, vhost)
     assert [name for name in ("history", REPLY, "mine") if new.api.get(f"/queues/{v}/{name}").status != 404] == []
     got = drain(here, "plain")

@@ -277,6 +277,18 @@ mod tests {
     }
 
     #[test]
+    fn upstream_is_left_out_without_its_password_and_its_set_is_kept() {
+        let parameter = |component: &str, value: Value| json!({"vhost": "/", "component": component, "name": "u", "value": value});
+        let set = parameter("federation-upstream-set", json!([{"upstream": "u"}]));
+        let upstream = parameter("federation-upstream", json!({"uri": "amqp://a:s3cret@h"}));
+        let definitions = Definitions::of(json!({"parameters": [upstream, set]}));
+        assert_eq!(definitions.value["parameters"], json!([set]));
+        let remarks = definitions.remarks().join("\n");
+        assert!(remarks.starts_with("federation upstream //u is left out"));
+        assert!(!remarks.contains("s3cret"));
+    }
+
+    #[test]
     fn a_bound_exchange_that_the_export_omits_is_named_once() {
         let bound = |source: &str, to: &str| json!({"vhost": "/", "source": source, "destination": to, "destination_type": "exchange"});
         let remarks = Definitions::of(json!({
