@@ -1,12 +1,13 @@
 """Federation between virtual hosts of one node. interop/test_federation_peers.py has RabbitMQ, clusters and faults."""
 
 import json
+import subprocess
 
 import pika
 import pytest
 from harness.cluster import ctl, rows
 from harness.federation import bound, channel_to, federate, running, set_upstream, take, until
-from harness.management import q
+from harness.management import q, start
 
 pytestmark = pytest.mark.leveret_only
 
@@ -39,7 +40,7 @@ def depth(channel, queue):
     return channel.queue_declare(queue, passive=True).method.message_count
 
 
-def test_exchange_link_follows_bindings_and_cleans_up(managed, api, site):
+def test_exchange_link_follows_bindings(managed, api, site):
     (up, upstream), (down, downstream) = site("up"), site("down")
     downstream.queue_bind("inbox", "fed", "a.*")
     federate(api, down, managed.server.url(up))
@@ -61,7 +62,79 @@ def test_exchange_link_follows_bindings_and_cleans_up(managed, api, site):
 
     assert api.delete(f"/policies/{down}/fed").status == 204
     running(api, down, 0)
+
+
+def build_backlog(api, up, upstream, down, downstream):
+    """Starts a link whose local queue refuses everything, and leaves one message on the upstream."""
+    assert api.put(f"/policies/{down}/full", {"pattern": "^inbox$", "definition": {"max-length": 0, "overflow": "reject-publish"}}).status == 201
+    downstream.queue_bind("inbox", "fed", "k")
+    federate(api, down, f"amqp:///{up}")
+    running(api, down)
+    upstream.basic_publish("fed", "k", b"waited")
+
+
+def test_removed_link_deletes_its_queue_only_if_it_is_empty(api, site):
+    (up, upstream), (down, downstream) = site("up"), site("down")
+    build_backlog(api, up, upstream, down, downstream)
+    assert api.delete(f"/policies/{down}/fed").status == 204
+    bound(api, up, "fed", [])
+    until(lambda: len(link_queues(api, up)) < 2, "the lock is released")
+    (queue,) = link_queues(api, up)
+    assert depth(upstream, queue["name"]) == 1
+
+    assert api.delete(f"/policies/{down}/full").status == 204
+    federate(api, down, f"amqp:///{up}")
+    assert take(downstream, "inbox")[2] == b"waited"
+    until(lambda: link_queues(api, up)[0].get("messages") == 0, "the message is acknowledged")
+    assert api.delete(f"/parameters/federation-upstream/{down}/up").status == 204
     until(lambda: not link_queues(api, up), "the link's queue is deleted")
+
+
+def test_deleted_exchange_takes_its_backlog_with_it(api, site):
+    (up, upstream), (down, downstream) = site("up"), site("down")
+    build_backlog(api, up, upstream, down, downstream)
+    downstream.exchange_delete("fed")
+    until(lambda: not link_queues(api, up), "the link's queue is deleted")
+
+
+def test_removed_link_leaves_a_queue_that_another_link_uses(managed, api, site):
+    (up, upstream), (down, downstream) = site("up"), site("down")
+    build_backlog(api, up, upstream, down, downstream)
+    set_upstream(api, down, managed.server.url(up), "other-address")
+    running(api, down, 2)
+    assert api.delete(f"/parameters/federation-upstream/{down}/up").status == 204
+    until(lambda: any("the queue has a consumer" in line and down in line for line in managed.server.log().splitlines()), "the clean-up has ended")
+    bound(api, up, "fed", ["k"])
+    assert api.delete(f"/policies/{down}/full").status == 204
+    assert take(downstream, "inbox")[2] == b"waited"
+
+
+def test_restored_link_fetches_what_waited_on_the_upstream(launch, managed, site, tmp_path):
+    up, upstream = site("up")
+    original, copy = start(launch, "original"), start(launch, "copy")
+
+    def run(verb, node):
+        subprocess.run([node.server.binary, verb, tmp_path / "backup", "--data-dir", node.server.data_dir], capture_output=True, timeout=150, check=True)
+
+    with original.server, copy.server:
+        ctl(original.server, "set_cluster_name", "paris")
+        channel = channel_to(original.server.url())
+        channel.exchange_declare("fed", "topic")
+        channel.queue_declare("inbox")
+        channel.queue_declare("fed.q")
+        channel.queue_bind("inbox", "fed", "k")
+        federate(original.api, "%2F", managed.server.url(up))
+        before = running(original.api, "%2F", 2)
+        run("backup", original)
+        original.server.stop()
+        upstream.basic_publish("fed", "k", b"for the exchange")
+        upstream.basic_publish("", "fed.q", b"for the queue")
+
+        run("restore", copy)
+        assert {link["id"] for link in running(copy.api, "%2F", 2)} == {link["id"] for link in before}
+        channel = channel_to(copy.server.url())
+        assert take(channel, "inbox")[2] == b"for the exchange"
+        assert next(channel.consume("fed.q", inactivity_timeout=60))[2] == b"for the queue"
 
 
 def test_queue_link_fetches_only_for_waiting_consumers(api, site):
@@ -135,7 +208,9 @@ def test_failed_link_shows_no_password_and_keeps_its_messages(managed, api, site
     assert "ACCESS_REFUSED" in link["error"]
     (row,) = [row for row in rows(managed.server, "federation_status", "--only-down") if row["vhost"] == down]
     assert (row["id"], row["status"], row["exchange"], row["queue"]) == (link["id"], "error", "fed", "")
-    assert "s3cret" not in json.dumps([link, row, api.get(f"/definitions/{down}").json]) + managed.server.log()
+    (finding,) = [finding for finding in api.get(f"/doctor/{down}").json["findings"] if finding["kind"] == "federation_link_down"]
+    assert "ACCESS_REFUSED" in finding["evidence"][1]
+    assert "s3cret" not in json.dumps([link, row, finding, api.get(f"/definitions/{down}").json]) + managed.server.log()
     upstream.basic_publish("fed", "k", b"waited")
     downstream.queue_unbind("inbox", "fed", "stale")
 

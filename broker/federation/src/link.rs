@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{Client, Closed};
@@ -11,12 +12,15 @@ use leveret_shovel::connect::Connector;
 use leveret_shovel::shovel::Host;
 use leveret_shovel::transfer::{Failure, Plan};
 use leveret_stats::{LinkReport, LinkState};
-use leveret_topology::Binding;
+use leveret_topology::{Binding, Topology};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use crate::plan::{Downstream, LinkSpec};
 use crate::{exchange, queue};
+
+/// The interval between checks while the node lacks its metadata lease.
+const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A link that runs on this node. Its task and the supervisor share it.
 pub(crate) struct Link {
@@ -78,9 +82,29 @@ impl Link {
         let (uri, source) = connected.map_err(Failure::Source)?;
         self.report.lock().uri.clone_from(&uri.shown);
         match &self.spec.downstream {
-            Downstream::Exchange(info) => exchange::run(self, info, uri, source).await,
+            Downstream::Exchange(info) => exchange::run(self, node, info, uri, source).await,
             Downstream::Queue(info) => queue::run(self, node, info, uri, source).await,
         }
+    }
+
+    /// Hands an exchange link the bindings of its exchange, if they have changed.
+    pub fn refresh_bindings(&self, topology: &Topology) {
+        let (key, downstream) = (&self.spec.key, &self.spec.downstream);
+        if let (Downstream::Exchange(_), Some(vhost)) = (downstream, topology.vhost(&key.vhost)) {
+            let bindings = vhost.bindings_from(&key.name);
+            if *self.bindings.borrow() != bindings {
+                self.bindings.send_replace(bindings);
+            }
+        }
+    }
+
+    /// The bindings of an exchange link, once this node has every confirmed change.
+    pub async fn current_bindings(&self, node: &Node) -> Vec<Arc<Binding>> {
+        while !node.metadata_is_current(node.now_ms()) {
+            tokio::time::sleep(LEASE_POLL_INTERVAL).await;
+        }
+        self.refresh_bindings(&node.topology());
+        self.bindings.borrow().clone()
     }
 
     /// Opens connections. As in RabbitMQ, a URI without a virtual host means the link's own.
@@ -152,14 +176,14 @@ impl Link {
     }
 }
 
-/// Sends a passive declare. Returns whether the object exists, and leaves the channel open.
-pub(crate) async fn exists(
+/// Sends a passive declare. Returns the reply if the object exists, and leaves the channel open.
+pub(crate) async fn find(
     client: &mut Client,
     passive_declare: impl Into<Method>,
-) -> Result<bool, Closed> {
+) -> Result<Option<Method>, Closed> {
     match client.call(passive_declare).await {
-        Ok(_) => Ok(true),
-        Err(closed) if closed.is(ReplyCode::NotFound) => client.open_again().await.map(|()| false),
+        Ok(reply) => Ok(Some(reply)),
+        Err(closed) if closed.is(ReplyCode::NotFound) => client.open_again().await.map(|()| None),
         Err(closed) => Err(closed),
     }
 }

@@ -19,7 +19,7 @@ use leveret_topology::QueueInfo;
 use tokio::time::{Instant, sleep};
 
 use crate::headers::{add_queue_hop, forwarded_properties};
-use crate::link::{Link, exists};
+use crate::link::{Link, find};
 
 /// The interval between checks of the demand right after it has changed.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
@@ -103,7 +103,7 @@ async fn ensure_queue(source: &mut Client, name: &str, local: &QueueInfo) -> Res
         passive: true,
         ..declare.clone()
     };
-    if !exists(source, passive).await? {
+    if find(source, passive).await?.is_none() {
         source.call(declare).await?;
     }
     Ok(())

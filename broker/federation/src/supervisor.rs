@@ -2,6 +2,9 @@
 //!
 //! An exchange link runs on the node that [`Node::assignment`] picks, and a queue link on the
 //! leader of its queue. During a failover a link may briefly run on two nodes, which loses nothing.
+//!
+//! Links and bindings are read only under the metadata lease. A node that catches up passes through
+//! earlier states, in which a link or a binding may be missing that exists now.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,9 +15,9 @@ use leveret_node::backup::is_held;
 use leveret_node::cluster::Assignment;
 use leveret_node::{GroupId, Node};
 use leveret_shovel::shovel::Host;
-use leveret_topology::Topology;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 use crate::exchange::clean_up;
 use crate::link::Link;
@@ -24,6 +27,9 @@ use crate::plan::{Downstream, LinkKey, LinkSpec, Plan, plan};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between checks while the cluster has none.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a removed link's objects stay on the upstream. A link whose policy, parameter or
+/// exchange is replaced within this time misses no message.
+const CLEAN_UP_DELAY: Duration = Duration::from_secs(5);
 
 /// The links that run on this node, for the status commands.
 #[derive(Default)]
@@ -39,7 +45,9 @@ pub async fn supervise(node: Arc<Node>, host: Arc<dyn Host>) {
         groups: BTreeSet::new(),
         duties: Duties::default(),
         running: BTreeMap::new(),
+        removed: BTreeMap::new(),
         clean_ups: BTreeMap::new(),
+        has_kept_name: false,
     };
     loop {
         if supervisor.node.cluster_version() >= V5 {
@@ -80,15 +88,20 @@ struct Supervisor {
     groups: BTreeSet<GroupId>,
     duties: Duties,
     running: BTreeMap<LinkKey, (Arc<Link>, JoinHandle<()>)>,
+    /// Removed links, and when their objects are to be deleted.
+    removed: BTreeMap<LinkKey, (Arc<Link>, Instant)>,
     /// Tasks that delete the objects of removed links. A link that returns waits for its own.
     clean_ups: BTreeMap<LinkKey, JoinHandle<()>>,
+    /// Whether this process has called [`Node::keep_cluster_name`].
+    has_kept_name: bool,
 }
 
 impl Supervisor {
     fn tick(&mut self) {
         let node = Arc::clone(&self.node);
+        let is_current = node.metadata_is_current(node.now_ms());
         let index = Some(node.metadata_index());
-        let is_replanned = std::mem::replace(&mut self.planned_at, index) != index;
+        let is_replanned = is_current && std::mem::replace(&mut self.planned_at, index) != index;
         if is_replanned {
             self.plan = plan(&node.topology());
             let group = |spec: &Arc<LinkSpec>| match &spec.downstream {
@@ -96,6 +109,11 @@ impl Supervisor {
                 Downstream::Exchange(_) => None,
             };
             self.groups = self.plan.values().filter_map(group).collect();
+            // The cluster's name is part of the name of an exchange link's queue.
+            if !self.has_kept_name && self.plan.values().any(|spec| group(spec).is_none()) {
+                self.has_kept_name = true;
+                node.keep_cluster_name();
+            }
         }
         let groups = self.groups.iter().copied();
         let duties = Duties {
@@ -106,6 +124,29 @@ impl Supervisor {
             self.duties = duties;
             self.reconcile();
         }
+        if is_replanned {
+            for (link, _) in self.running.values() {
+                link.refresh_bindings(&node.topology());
+            }
+        }
+        if is_current {
+            self.start_clean_ups();
+        }
+    }
+
+    /// Deletes the objects of the links that have stayed removed for [`CLEAN_UP_DELAY`].
+    fn start_clean_ups(&mut self) {
+        self.clean_ups.retain(|_, task| !task.is_finished());
+        let now = Instant::now();
+        self.removed.retain(|key, (link, due)| {
+            if now >= *due && leaves_objects(&link.spec, &self.plan) {
+                let topology = self.node.topology();
+                let has_exchange = topology.exchange(&key.vhost, &key.name).is_some();
+                let task = tokio::spawn(clean_up(Arc::clone(link), has_exchange));
+                self.clean_ups.insert(key.clone(), task);
+            }
+            now < *due
+        });
     }
 
     fn reconcile(&mut self) {
@@ -114,38 +155,33 @@ impl Supervisor {
         let mut mine: Vec<Arc<LinkSpec>> = mine.cloned().collect();
         let topology = node.topology();
         mine.retain(|spec| !topology.vhost(&spec.key.vhost).is_some_and(is_held));
+        drop(topology);
 
-        self.clean_ups.retain(|_, task| !task.is_finished());
         let mut before = std::mem::take(&mut self.running);
         for spec in mine {
             let running = match before.remove(&spec.key) {
-                Some((link, task)) if link.spec == spec => {
-                    refresh_bindings(&link, &topology);
-                    (link, task)
-                }
+                Some((link, task)) if link.spec == spec => (link, task),
                 changed => {
                     changed.inspect(|(_, task)| task.abort());
-                    self.start(Arc::clone(&spec), &topology)
+                    self.start(Arc::clone(&spec))
                 }
             };
             self.running.insert(spec.key.clone(), running);
         }
-        drop(topology);
         for (key, (link, task)) in before {
             task.abort();
             if leaves_objects(&link.spec, &self.plan) {
-                let task = tokio::spawn(async move { clean_up(&link).await });
-                self.clean_ups.insert(key, task);
+                let due = Instant::now() + CLEAN_UP_DELAY;
+                self.removed.insert(key, (link, due));
             }
         }
         let links = self.running.values().map(|(link, _)| Arc::clone(link));
         *node.extension::<Links>().0.lock() = links.collect();
     }
 
-    fn start(&mut self, spec: Arc<LinkSpec>, topology: &Topology) -> (Arc<Link>, JoinHandle<()>) {
+    fn start(&mut self, spec: Arc<LinkSpec>) -> (Arc<Link>, JoinHandle<()>) {
         let clean_up = self.clean_ups.remove(&spec.key);
         let link = Arc::new(Link::new(spec, self.node.name(), Arc::clone(&self.host)));
-        refresh_bindings(&link, topology);
         let (node, own) = (Arc::clone(&self.node), Arc::clone(&link));
         let task = tokio::spawn(async move {
             if let Some(task) = clean_up {
@@ -155,17 +191,6 @@ impl Supervisor {
             own.run(&node).await;
         });
         (link, task)
-    }
-}
-
-/// Hands an exchange link the current bindings of its exchange, if they have changed.
-fn refresh_bindings(link: &Link, topology: &Topology) {
-    let LinkKey { vhost, name, .. } = &link.spec.key;
-    if let (Downstream::Exchange(_), Some(vhost)) = (&link.spec.downstream, topology.vhost(vhost)) {
-        let bindings = vhost.bindings_from(name);
-        if *link.bindings.borrow() != bindings {
-            link.bindings.send_replace(bindings);
-        }
     }
 }
 

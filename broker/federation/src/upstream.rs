@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use leveret_client::amqp::uri::Uri;
+use leveret_node::NEEDS_REVIEW;
 use leveret_protocol::FieldTable;
 use leveret_shovel::definition::AckMode;
 use leveret_shovel::federation::{UPSTREAM, UPSTREAM_SET, upstream_uris, validate};
@@ -16,6 +17,8 @@ pub(crate) const INTERNAL_PURPOSE: &str = "x-internal-purpose";
 
 // These texts omit the validation errors, which can quote a password.
 const INVALID: &str = "the upstream or its upstream set is invalid; set it again to see why";
+const UNREVIEWED: &str = "the upstream reads another virtual host without a password, and was set \
+                          before the upgrade; if that is intended, set it again without needs-review";
 const NO_URI: &str = "the upstream has no valid URI";
 const INVALID_PATTERN: &str = "federation-upstream-pattern is not a valid regular expression";
 
@@ -61,6 +64,7 @@ impl Upstream {
         queue_arguments.insert("x-queue-type", text("queue-type").unwrap_or("classic"));
         let uris = upstream_uris(value);
         let problem = match validate(UPSTREAM, name, value).is_empty() {
+            _ if value.get(NEEDS_REVIEW).is_some() => Some(UNREVIEWED),
             true => uris.is_empty().then_some(NO_URI),
             false => Some(INVALID),
         };

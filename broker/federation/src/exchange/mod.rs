@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{BACKLOG_BYTES, Client, Closed, Delivery, short};
+use leveret_node::Node;
 use leveret_protocol::method::BasicPublish;
 use leveret_protocol::{FieldTable, PropertiesRef};
 use leveret_shovel::definition::Forward;
@@ -28,12 +29,14 @@ use crate::link::Link;
 use bindings::Route;
 pub(crate) use setup::clean_up;
 
-/// The interval between checks that the exchanges on the upstream still exist.
-const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// The interval between checks that the exchanges on the upstream still exist. Another node that
+/// briefly ran the link has replaced the internal one.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs an exchange link over one connection to the upstream.
 pub(crate) async fn run(
     link: &Link,
+    node: &Node,
     exchange: &ExchangeInfo,
     uri: &Uri,
     source: Client,
@@ -45,10 +48,10 @@ pub(crate) async fn run(
         source.cluster_name(),
     );
     let mut changes = link.bindings.subscribe();
-    let prepared = setup::prepare(link, exchange, &route, uri, source).await;
-    let (mut source, mut bound) = prepared.map_err(Failure::Source)?;
     let local = link.connector().local().await;
     let mut local = local.map_err(Failure::Destination)?;
+    let prepared = setup::prepare(link, node, exchange, &route, uri, source).await;
+    let (mut source, mut bound) = prepared.map_err(Failure::Source)?;
 
     let mut hop = link.hop(uri);
     if let Some(name) = &route.upstream_cluster {
@@ -63,6 +66,7 @@ pub(crate) async fn run(
     let consume = transfer.consume(&link.spec.upstream.consumer_tag)?;
     let consumed = transfer.source().call(consume).await;
     consumed.map_err(Failure::Source)?;
+    setup::unlock(transfer.source(), &route).map_err(Failure::Source)?;
     link.set_running(uri);
 
     // A method that the upstream refuses closes the channel, which fails the next step.

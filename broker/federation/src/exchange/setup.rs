@@ -7,12 +7,15 @@
 //!
 //! Two nodes that briefly run the same link could each delete the exchange that the other has just
 //! filled. An exclusive queue on the upstream excludes that: it is a lock that ends with the
-//! connection on which its holder sends.
+//! connection on which its holder sends. A link holds it until it consumes, so a clean-up that holds
+//! it sees whether any link uses the queue.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_client::amqp::uri::Uri;
 use leveret_client::amqp::{Client, Closed, short};
+use leveret_node::Node;
 use leveret_protocol::method::{
     ExchangeDeclare, ExchangeDelete, QueueBind, QueueDeclare, QueueDelete,
 };
@@ -20,7 +23,7 @@ use leveret_protocol::{FieldTable, Method, ReplyCode, ShortStr};
 use leveret_topology::{ExchangeInfo, ExchangePlugin};
 
 use super::bindings::{Bound, Route};
-use crate::link::{Link, exists};
+use crate::link::{Link, find};
 use crate::upstream::INTERNAL_PURPOSE;
 
 /// Binds that are sent before the link waits for a reply.
@@ -29,12 +32,13 @@ const BINDS_PER_REPLY: usize = 100;
 const LOCK_ATTEMPTS: u32 = 10;
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Timeout for deleting the objects of a removed link.
-const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(10);
+const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Makes the upstream route the wanted messages into the link's queue. Returns the connection,
-/// which may be a new one, and the bindings.
+/// which may be a new one and holds the lock, and the bindings.
 pub(super) async fn prepare(
     link: &Link,
+    node: &Node,
     exchange: &ExchangeInfo,
     route: &Route,
     uri: &Uri,
@@ -42,6 +46,7 @@ pub(super) async fn prepare(
 ) -> Result<(Client, Bound), Closed> {
     let mut setup = Setup {
         link,
+        node,
         route,
         client,
         lacks_type: false,
@@ -59,6 +64,7 @@ pub(super) async fn prepare(
 
 struct Setup<'a> {
     link: &'a Link,
+    node: &'a Node,
     route: &'a Route,
     client: Client,
     /// The upstream has refused the exchange type `x-federation-upstream`.
@@ -67,8 +73,7 @@ struct Setup<'a> {
 
 impl Setup<'_> {
     async fn run(&mut self, exchange: &ExchangeInfo) -> Result<Bound, Closed> {
-        let lock = self.route.name_with("lock")?;
-        self.lock(&lock).await?;
+        lock(&mut self.client, self.route).await?;
         self.ensure_exchange(exchange).await?;
         self.ensure_queue().await?;
         let (a, b) = (Bound::new(self.route, "A")?, Bound::new(self.route, "B")?);
@@ -83,29 +88,7 @@ impl Setup<'_> {
         self.declare_internal(&new.internal).await?;
         self.fill(&mut new).await?;
         delete_exchange(&mut self.client, &old.internal).await?;
-        delete_queue(&mut self.client, lock).await?;
         Ok(new)
-    }
-
-    async fn lock(&mut self, name: &ShortStr) -> Result<(), Closed> {
-        let mut arguments = FieldTable::new();
-        arguments.insert(INTERNAL_PURPOSE, "federation");
-        let declare = QueueDeclare {
-            queue: name.clone(),
-            exclusive: true,
-            arguments,
-            ..Default::default()
-        };
-        for _ in 1..LOCK_ATTEMPTS {
-            match self.client.call(declare.clone()).await {
-                Err(closed) if closed.is(ReplyCode::ResourceLocked) => {
-                    self.client.open_again().await?;
-                    tokio::time::sleep(LOCK_RETRY_DELAY).await;
-                }
-                result => return result.map(drop),
-            }
-        }
-        self.client.call(declare).await.map(drop)
     }
 
     async fn has_exchange(&mut self, name: &ShortStr) -> Result<bool, Closed> {
@@ -114,7 +97,7 @@ impl Setup<'_> {
             passive: true,
             ..Default::default()
         };
-        exists(&mut self.client, passive).await
+        Ok(find(&mut self.client, passive).await?.is_some())
     }
 
     /// Declares the upstream's exchange like the local one, unless it exists.
@@ -152,7 +135,7 @@ impl Setup<'_> {
             passive: true,
             ..declare
         };
-        if !exists(&mut self.client, passive).await? {
+        if find(&mut self.client, passive).await?.is_none() {
             return Err(refusal);
         }
         tracing::warn!(
@@ -198,7 +181,7 @@ impl Setup<'_> {
             ..Default::default()
         };
         self.client.call(bind).await?;
-        let bindings = self.link.bindings.borrow().clone();
+        let bindings = self.link.current_bindings(self.node).await;
         let methods = bound.update(self.route, &bindings);
         for (remaining, method) in (0..methods.len()).rev().zip(methods) {
             match method {
@@ -213,6 +196,39 @@ impl Setup<'_> {
     }
 }
 
+async fn lock(client: &mut Client, route: &Route) -> Result<(), Closed> {
+    let mut arguments = FieldTable::new();
+    arguments.insert(INTERNAL_PURPOSE, "federation");
+    // The upstream's default type may be one that cannot be exclusive.
+    arguments.insert("x-queue-type", "classic");
+    let declare = QueueDeclare {
+        queue: route.name_with("lock")?,
+        exclusive: true,
+        arguments,
+        ..Default::default()
+    };
+    for _ in 1..LOCK_ATTEMPTS {
+        match client.call(declare.clone()).await {
+            Err(closed) if closed.is(ReplyCode::ResourceLocked) => {
+                client.open_again().await?;
+                tokio::time::sleep(LOCK_RETRY_DELAY).await;
+            }
+            result => return result.map(drop),
+        }
+    }
+    client.call(declare).await.map(drop)
+}
+
+/// Releases the lock. It waits for no reply, which would come behind the first deliveries.
+pub(super) fn unlock(client: &mut Client, route: &Route) -> Result<(), Closed> {
+    client.put(QueueDelete {
+        queue: route.name_with("lock")?,
+        no_wait: true,
+        ..Default::default()
+    });
+    Ok(())
+}
+
 async fn delete_exchange(client: &mut Client, name: &ShortStr) -> Result<(), Closed> {
     let delete = ExchangeDelete {
         exchange: name.clone(),
@@ -221,40 +237,63 @@ async fn delete_exchange(client: &mut Client, name: &ShortStr) -> Result<(), Clo
     client.call(delete).await.map(drop)
 }
 
-async fn delete_queue(client: &mut Client, queue: ShortStr) -> Result<(), Closed> {
-    let delete = QueueDelete {
-        queue,
-        ..Default::default()
+/// Deletes the objects of a link that has been removed. If `keeps_messages` is set, a queue with
+/// messages is only unbound: the link may return, and these may be the only copies.
+pub(crate) async fn clean_up(link: Arc<Link>, keeps_messages: bool) {
+    let deleting = delete_objects(&link, keeps_messages);
+    let reason = match tokio::time::timeout(CLEAN_UP_TIMEOUT, deleting).await {
+        Ok(Ok(None)) => return,
+        Ok(Ok(Some(reason))) => reason,
+        Ok(Err(closed)) => format!("{closed}; the queue may still collect messages"),
+        Err(_) => "timed out; the queue may still collect messages".to_owned(),
     };
-    client.call(delete).await.map(drop)
+    let key = &link.spec.key;
+    tracing::warn!(
+        vhost = key.vhost.as_str(),
+        exchange = key.name.as_str(),
+        upstream = key.upstream,
+        reason,
+        "the queue of a removed federation link stays on the upstream. Delete it there, unless a \
+         link uses it or will"
+    );
 }
 
-/// Deletes the objects of a link that has been removed, with the messages in its queue.
-pub(crate) async fn clean_up(link: &Link) {
-    let deleted = tokio::time::timeout(CLEAN_UP_TIMEOUT, delete_objects(link)).await;
-    let timed_out = |_| Err(Closed::Lost("timed out".to_owned()));
-    if let Err(closed) = deleted.unwrap_or_else(timed_out) {
-        let key = &link.spec.key;
-        tracing::warn!(
-            vhost = key.vhost.as_str(),
-            exchange = key.name.as_str(),
-            upstream = key.upstream,
-            reason = closed.to_string(),
-            "cannot delete the queue of a removed federation link; it keeps collecting messages. \
-             Delete it on the upstream"
-        );
-    }
-}
-
-async fn delete_objects(link: &Link) -> Result<(), Closed> {
+/// Returns why the queue stays, if it does.
+async fn delete_objects(link: &Link, keeps_messages: bool) -> Result<Option<String>, Closed> {
     let connector = link.connector();
     let (uri, mut client) = connector.first_of(&link.spec.upstream.uris, 0).await?;
     let route = Route::new(&link.spec, link.host.cluster_name(), uri, None);
-    delete_queue(&mut client, short(&route.queue())?).await?;
-    for suffix in ["A", "B"] {
-        delete_exchange(&mut client, &route.name_with(suffix)?).await?;
+    let queue = short(&route.queue())?;
+    lock(&mut client, &route).await?;
+    // RabbitMQ's quorum queues support neither `if_unused` nor `if_empty`.
+    let passive = QueueDeclare {
+        queue: queue.clone(),
+        passive: true,
+        ..Default::default()
+    };
+    let (consumers, messages) = match find(&mut client, passive).await? {
+        Some(Method::QueueDeclareOk(ok)) => (ok.consumer_count, ok.message_count),
+        _ => (0, 0),
+    };
+    let mut reason = None;
+    if consumers > 0 {
+        // The link of another upstream may reach the same broker at another address.
+        reason = Some("the queue has a consumer".to_owned());
+    } else {
+        for suffix in ["A", "B"] {
+            delete_exchange(&mut client, &route.name_with(suffix)?).await?;
+        }
+        if keeps_messages && messages > 0 {
+            reason = Some("the queue has messages; it collects no more".to_owned());
+        } else {
+            let delete = QueueDelete {
+                queue,
+                ..Default::default()
+            };
+            client.call(delete).await?;
+        }
     }
-    // The objects are gone, whatever becomes of the connection.
+    // The lock ends with the connection, however that ends.
     let _ = client.close().await;
-    Ok(())
+    Ok(reason)
 }

@@ -55,7 +55,7 @@ async function restart(link) {
 
 /** @param {Upstream} upstream */
 async function remove({ vhost, name }) {
-  if (!await sure(`Delete the upstream ${name}? Its exchange links delete their queues on it, with the messages that wait there.`, "Delete it")) return;
+  if (!await sure(`Delete the upstream ${name}? Its links stop. Messages that wait on it stay there.`, "Delete it")) return;
   await attempt(() => del(`${PARAMETERS}/${path(vhost, name)}`), "Deleted.");
   again();
 }
