@@ -181,7 +181,7 @@ def check_expiry(channel, expected):
 
 def cases(selects):
     """Parametrizes a test with the fixtures for which `selects(version, fixture)` holds."""
-    chosen = [(v, f, r) for v in VERSIONS for f, r in CASES if selects(v, f) and (v, f) != ("v5", "cluster-killed")]
+    chosen = [(v, f, r) for v in VERSIONS for f, r in CASES if selects(v, f)]
     ids = [f"{v}-{f}" + "-rebooted" * r for v, f, r in chosen]
     return pytest.mark.parametrize(("version", "fixture", "rebooted"), chosen, ids=ids)
 

@@ -77,6 +77,8 @@ ROUTES = [
     {"exchange": "topic", "key": "all.hosts", "headers": {}, "queues": ["routed-a", "routed-b"]},
     {"exchange": "headers", "key": "", "headers": {"zone": "a", "rack": 7}, "queues": ["routed-b"]},
     {"exchange": "headers", "key": "", "headers": {"zone": "a"}, "queues": []},
+    {"exchange": "link-1", "key": "", "headers": {}, "queues": ["routed-a"]},
+    {"exchange": "link-2", "key": "", "headers": {"x-received-from": [{"cluster-name": "rome"}]}, "queues": []},
     {"exchange": "hash", "key": "any", "headers": {}, "queues": ["routed-a"]},
 ]
 LOGINS = [
@@ -185,6 +187,14 @@ class Writer:
         channel.bind("routed-a", "fanout")
         channel.bind("routed-b", "fanout")
         channel.bind("routed-a", "topic", "compute.*.up")
+
+    def federation(self, run: int) -> None:
+        """Stores an upstream, which no policy uses, and the exchange that a downstream's link declares."""
+        upstream = {"uri": "amqp:///openstack", "max-hops": 2, "ack-mode": "on-confirm"}
+        self.http("PUT", f"/parameters/federation-upstream/%2F/upstream-{run}", {"value": upstream})
+        arguments = {"x-max-hops": 1, "x-downstream-name": "paris", "x-downstream-vhost": "/"}
+        self.channel.exchange(f"link-{run}", "x-federation-upstream", durable=True, arguments=arguments)
+        self.channel.bind("routed-a", f"link-{run}")
 
     def declare_queues(self) -> None:
         for name, arguments in (WORK_QUEUES | OTHER_QUEUES).items():
@@ -328,6 +338,7 @@ class Writer:
     def first_run(self) -> None:
         self.connect(0)
         self.first_definitions()
+        self.federation(1)
         write_keys(self.nodes, KEYS[0])
         stored_delays.write(self.nodes)
         self.messages()
@@ -350,6 +361,7 @@ class Writer:
     def second_run(self) -> None:
         self.connect(1)
         self.second_definitions()
+        self.federation(2)
         write_keys(self.nodes, KEYS[1])
         stored_delays.write(self.nodes)
         # It is larger than a segment.
@@ -412,6 +424,9 @@ def write_folders(binary: str, folder: Path, count: int, killed: bool) -> Json:
         nodes.stop()
 
         start(86_400_000)
+        # The node that stopped first may lack entries that the others have purged. It serves clients
+        # while it receives a snapshot, which becomes its checkpoint.
+        assert count == 1 or equal_mirrors(nodes.nodes)
         before = checkpoints(folder)
         writer.second_run()
         expected = writer.expected()
