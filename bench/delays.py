@@ -23,6 +23,7 @@ from wire import BODY, HEADER, METHOD, Broker, Channel, Silence, Wire, frame  # 
 
 HOUR_MS = 3_600_000
 BATCH = 2000
+BURST_DELAY_MS = 10_000
 
 
 def connect(node: Leveret) -> Channel:
@@ -65,14 +66,19 @@ def memory_mib(node: Leveret, field: str) -> int:
     return next(int(line.split()[1]) for line in lines if line.startswith(field)) >> 10
 
 
-def fill(nodes: list[Leveret], count: int, size: int) -> None:
-    """Publishes messages with random delays of 1 to 25 hours, and samples the nodes' anonymous memory."""
+def memory_now_mib(nodes: list[Leveret]) -> int:
+    """The anonymous memory of the largest node."""
+    return max(memory_mib(node, "RssAnon") for node in nodes)
+
+
+def fill(nodes: list[Leveret], count: int, size: int, delays_ms: tuple[int, int]) -> None:
+    """Publishes messages with random delays, and samples the nodes' anonymous memory."""
     channel = connect(nodes[0])
     channel.confirm()
     publish = frame(METHOD, channel.number, methods.encode("basic.publish", {"exchange": "later"}))
 
     def message() -> bytes:
-        properties = methods.encode_properties({"headers": {"x-delay": random.randint(HOUR_MS, 25 * HOUR_MS)}})
+        properties = methods.encode_properties({"delivery_mode": 2, "headers": {"x-delay": random.randint(*delays_ms)}})
         header = frame(HEADER, channel.number, struct.pack(">HHQ", 60, 0, size) + properties)
         return bytes(publish + header + frame(BODY, channel.number, bytes(size)))
 
@@ -80,22 +86,46 @@ def fill(nodes: list[Leveret], count: int, size: int) -> None:
     start, sent, confirmed, peak = time.monotonic(), 0, 0, 0
     while confirmed < count:
         if sent < count and sent - confirmed < 4 * BATCH:
-            batch = random.sample(messages, min(BATCH, count - sent))
+            batch = random.choices(messages, k=min(BATCH, count - sent))
             channel.wire.send_raw(b"".join(batch))
             sent += len(batch)
-            peak = max(peak, *(memory_mib(node, "RssAnon") for node in nodes))
+            peak = max(peak, memory_now_mib(nodes))
         else:
             confirmed = channel.expect("basic.ack", timeout=120).delivery_tag
-    waiting = channel.declare("amq.delayed.later", passive=True).message_count
-    print(f"{waiting} messages wait after {time.monotonic() - start:.0f} s; the most memory of a node was {peak} MiB")
+    print(f"{count} messages were confirmed in {time.monotonic() - start:.1f} s; the most memory of a node was {peak} MiB")
+
+
+def restart(nodes: list[Leveret]) -> None:
+    """Kills all nodes, starts them and counts the waiting messages."""
+    for node in nodes:
+        node.kill()
+    start = time.monotonic()
+    for node in nodes:
+        node.start(wait=False)
+    for node in nodes:
+        node.wait_serving()
+    waiting = connect(nodes[0]).declare("amq.delayed.later", passive=True).message_count
+    peak = max(memory_mib(node, "VmHWM") for node in nodes)
+    print(f"{waiting} messages wait {time.monotonic() - start:.1f} s after a kill; the most resident memory of a node was {peak} MiB")
+
+
+def measure_burst(nodes: list[Leveret], count: int, size: int) -> None:
+    """Publishes messages with one delay as fast as possible, and waits until all are routed."""
+    fill(nodes, count, size, (BURST_DELAY_MS, BURST_DELAY_MS))
+    due, channel, peak = time.monotonic() + BURST_DELAY_MS / 1000, connect(nodes[0]), 0
+    while channel.declare("due", passive=True).message_count < count:
+        peak = max(peak, memory_now_mib(nodes))
+        time.sleep(0.05)
+    print(f"the last was routed {time.monotonic() - due:.1f} s late; the most memory of a node was {peak} MiB")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--binary", default=str(ROOT / "target/release/leveret"))
     parser.add_argument("--nodes", type=int, default=3)
-    parser.add_argument("--samples", type=int, default=2000, help="messages whose lateness is measured, before and after the backlog")
-    parser.add_argument("--backlog", type=int, default=10_000_000, help="waiting messages")
+    parser.add_argument("--samples", type=int, default=2000, help="messages whose lateness is measured while the backlog waits")
+    parser.add_argument("--backlog", type=int, default=10_000_000, help="messages that wait for 1 to 25 hours")
+    parser.add_argument("--burst", type=int, default=0, help="messages that fall due as fast as they were published")
     parser.add_argument("--size", type=int, default=16, help="bytes of a waiting message's body")
     parser.add_argument("--budget", default="128MiB", help="the memory budget of each node")
     options = parser.parse_args()
@@ -107,11 +137,14 @@ def main() -> None:
         with closing(broker):
             broker.start()
             nodes = broker.nodes if isinstance(broker, Cluster) else [broker]
-            measure_lateness(nodes, options.samples)
             if options.backlog:
-                fill(nodes, options.backlog, options.size)
+                fill(nodes, options.backlog, options.size, (HOUR_MS, 25 * HOUR_MS))
+                restart(nodes)
+            if options.samples:
                 measure_lateness(nodes, options.samples)
-                print("Memory of the nodes now, MiB:", *(memory_mib(node, "RssAnon") for node in nodes))
+            print(f"the largest node now has {memory_now_mib(nodes)} MiB")
+            if options.burst:
+                measure_burst(nodes, options.burst, options.size)
 
 
 if __name__ == "__main__":
