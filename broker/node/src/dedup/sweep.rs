@@ -1,4 +1,5 @@
-//! Removes the keys that have expired, or whose exchange is deleted.
+//! Removes the keys that have expired, or whose exchange is deleted, and completes a new leader's
+//! index.
 
 use leveret_queue::memory::Area;
 use rustc_hash::FxHashSet;

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
-use rustc_hash::FxHashMap;
+use rustc_hash::FxHashSet;
 
 use super::log::{KeyLog, Seen};
+use super::table::KeyTable;
 use super::{DUPLICATES, EVICTED, Key, KeyStats, Scope, SeenKeys};
 use crate::entry::keys::KeyRecord;
 use crate::memory::{Area, Charge};
@@ -16,64 +17,54 @@ use crate::{QueueId, Seq};
 /// The size to which a set may grow although the node's keys use all the memory that they may.
 const KEYS_WHEN_FULL: u32 = 256;
 
-/// The newest message of each key.
-type Index = FxHashMap<Key, Seq>;
-
 /// One set of keys.
 #[derive(Debug)]
 struct KeySet {
     log: KeyLog,
-    /// Built at the first lookup, so that a new leader pays only for the sets that are in use.
-    index: Option<Index>,
+    table: KeyTable,
+    /// The sequence number from which `table` may lack keys. A new leader fills it in slices.
+    unindexed: Option<Seq>,
     charge: Charge,
     duplicates: u64,
     evicted: u64,
 }
 
-/// Removes a key from the index, unless a later message has it too. Returns whether it did.
-fn unindex(index: &mut Option<Index>, seen: &Seen) -> bool {
-    let index = index.as_mut();
-    let index = index.filter(|index| index.get(&seen.key) == Some(&seen.seq));
-    index.is_some_and(|index| index.remove(&seen.key).is_some())
-}
-
 impl KeySet {
     fn new(log: KeyLog) -> KeySet {
         KeySet {
+            unindexed: (!log.is_empty()).then_some(0),
             log,
-            index: None,
+            table: KeyTable::default(),
             charge: Charge::new(Area::Deduplication, 0),
             duplicates: 0,
             evicted: 0,
         }
     }
 
-    fn index(&mut self) -> &mut Index {
-        self.index.get_or_insert_with(|| {
-            let mut index = Index::with_capacity_and_hasher(self.log.len(), Default::default());
-            index.extend(self.log.iter().map(|seen| (seen.key, seen.seq)));
-            index
-        })
+    /// See [`QueueKeys::index`].
+    fn index(&mut self, wanted: &FxHashSet<Key>, budget: &mut usize) {
+        let Some(first) = self.unindexed else { return };
+        let mut keys = self.log.iter_from(first).peekable();
+        for seen in keys.by_ref().take(*budget) {
+            self.table.add(seen.key, seen.seq);
+            *budget -= 1;
+        }
+        self.unindexed = keys.peek().map(|seen| seen.seq);
+        let rest = (!wanted.is_empty()).then_some(keys).into_iter().flatten();
+        let found = rest.filter(|seen| wanted.contains(&seen.key));
+        found.for_each(|seen| self.table.add(seen.key, seen.seq));
+        self.recharge();
     }
 
     fn recharge(&mut self) {
         if self.log.is_empty() {
-            self.index = None;
-            self.charge.set(0);
-        } else if let Some(index) = &mut self.index {
-            if index.len() * 8 + 64 < index.capacity() {
-                index.shrink_to(index.len() * 2);
-            }
-            // A table is at most 7/8 full, and has one control byte for each bucket.
-            let buckets = index.capacity() * 8 / 7;
-            self.charge.set(buckets * (size_of::<(Key, Seq)>() + 1));
+            (self.table, self.unindexed) = (KeyTable::default(), None);
         }
+        self.charge.set(self.table.memory_bytes());
     }
 
     fn find_original(&mut self, key: Key, now_ms: u64) -> Option<Seq> {
-        let seq = self.index().get(&key).copied();
-        self.recharge();
-        let seen = self.log.get(seq?)?;
+        let seen = self.log.get(self.table.get(key)?)?;
         if seen.expires_ms() <= now_ms {
             return None;
         }
@@ -84,11 +75,11 @@ impl KeySet {
 
     /// Adds a key, as a replica does for an Insert record with this capacity.
     fn insert(&mut self, seen: Seen, capacity: u32, now_ms: u64) {
-        self.index().insert(seen.key, seen.seq);
+        self.table.add(seen.key, seen.seq);
         self.log.push(seen);
         let mut evicted = 0;
         self.log.evict(capacity, |old| {
-            evicted += u64::from(unindex(&mut self.index, old) && old.expires_ms() > now_ms);
+            evicted += u64::from(self.table.remove(old) && old.expires_ms() > now_ms);
         });
         if evicted > 0 {
             self.evicted += evicted;
@@ -99,7 +90,7 @@ impl KeySet {
 
     fn remove(&mut self, seqs: Range<Seq>) {
         self.log.remove(seqs, |old| {
-            unindex(&mut self.index, old);
+            self.table.remove(old);
         });
         self.recharge();
     }
@@ -123,7 +114,21 @@ impl QueueKeys {
         }
     }
 
-    /// Returns the message of which the checked one is a duplicate, and counts the duplicate.
+    /// Whether every key is in the index.
+    pub fn is_indexed(&self) -> bool {
+        self.0.values().all(|set| set.unindexed.is_none())
+    }
+
+    /// Adds up to `budget` of the missing keys to the index, and then those that are `wanted`.
+    /// Searching a key is far cheaper than indexing it.
+    pub fn index(&mut self, wanted: &FxHashSet<Key>, budget: &mut usize) {
+        for set in self.0.values_mut() {
+            set.index(wanted, budget);
+        }
+    }
+
+    /// Returns the message of which the checked one is a duplicate, and counts the duplicate. Unless
+    /// every key is indexed, the checked key must have been passed to [`QueueKeys::index`].
     pub fn find_original(&mut self, check: &KeyRecord, now_ms: u64) -> Option<Seq> {
         let set = self.0.get_mut(&check.scope)?;
         set.find_original(check.key, now_ms)
@@ -148,6 +153,17 @@ impl QueueKeys {
         if let Some(set) = self.0.get_mut(&Scope::QUEUED) {
             left.into_iter().for_each(|seqs| set.remove(seqs));
         }
+    }
+
+    /// Like [`QueueKeys::release`], for a purge. Indexing the few remaining keys again is faster
+    /// than removing the others from the index.
+    #[cold]
+    pub fn release_purged(&mut self, left: impl IntoIterator<Item = Range<Seq>>) {
+        if let Some(set) = self.0.get_mut(&Scope::QUEUED) {
+            (set.table, set.unindexed) = (KeyTable::default(), Some(0));
+            set.recharge();
+        }
+        self.release(left);
     }
 
     /// Releases the key of one message, like [`QueueKeys::release`].

@@ -96,6 +96,12 @@ impl KeyLog {
         self.chunks.iter().flat_map(|chunk| &chunk.keys)
     }
 
+    /// The keys of the messages from `first` on.
+    pub fn iter_from(&self, first: Seq) -> impl Iterator<Item = &Seen> {
+        let chunks = self.chunks.range(self.position(first)..);
+        chunks.flat_map(move |chunk| chunk.keys.range(chunk.position(first)..))
+    }
+
     /// The position of the first chunk with a key at or after `seq`.
     fn position(&self, seq: Seq) -> usize {
         let is_before = |chunk: &Arc<Chunk>| chunk.keys.back().is_some_and(|last| last.seq < seq);

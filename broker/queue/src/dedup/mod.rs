@@ -4,11 +4,12 @@
 //! the duplicates and rewrites the checks into records that every replica applies.
 //!
 //! `log`: keys in the order of their messages; `seen`: the replicated state; `index`: the leader's
-//! lookup by key.
+//! lookup by key, in a `table`.
 
 mod index;
 mod log;
 mod seen;
+mod table;
 #[cfg(test)]
 mod tests;
 

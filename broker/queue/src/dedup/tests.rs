@@ -8,8 +8,9 @@ use super::{Key, KeyCheck, Scope, SeenKeys};
 use crate::checkpoint::{self, Format};
 use crate::entry::EntryReader;
 use crate::{
-    BatchBuilder, Effects, EntryBuf, EntryBuilder, Location, Machine, Message, NewMessage, NoStore,
-    Overflow, PartOutcome, QueueId, Replica, Seq, SessionId, Settings, Store, StoreError, Stored,
+    BatchBuilder, ConsumerSpec, Effects, EntryBuf, EntryBuilder, Location, Machine, Message,
+    NewMessage, NoStore, Overflow, PartOutcome, QueueId, Replica, Seq, SessionId, Settings, Store,
+    StoreError, Stored,
 };
 
 const NOW_MS: u64 = 1_000_000;
@@ -295,6 +296,40 @@ fn restart_keeps_the_keys_of_journaled_messages_only() {
         assert_eq!(node.publish(&kept), (0, vec![3]));
         assert_eq!(node.publish(&[id(2), queued(1), queued(3)]), (3, vec![]));
     }
+}
+
+#[test]
+fn keys_are_found_while_they_are_indexed_in_slices() {
+    const KEYS: u64 = 34_000;
+    let mut node = Standalone::new(durable());
+    let cached = |key| check(EXCHANGE, key, u32::MAX, None);
+    let seen = |key| Seen::new(key, cached(key).key, u64::MAX, false);
+    let mut keys = SeenKeys::default();
+    keys.set(QUEUE, EXCHANGE, (1..=KEYS).map(seen).collect());
+    node.machine.restore_keys(keys);
+    node.machine.number_from(KEYS + 1);
+    (node.machine).finish_replay(true, NOW_MS, &NoStore, &mut node.effects);
+    assert_eq!(node.publish(&[1, KEYS, KEYS + 1].map(cached)).0, 1);
+    // The entry has left more than one slice to the sweep.
+    assert!((node.machine).sweep_keys(&|_| false, NOW_MS, &mut node.effects));
+    node.sweep(&|_| false);
+    let known = Vec::from_iter((1..=KEYS + 1).step_by(100).map(cached));
+    assert_eq!(node.publish(&known).0, 0);
+}
+
+#[test]
+fn purge_keeps_the_key_of_an_unacknowledged_message() {
+    let mut node = Standalone::new(durable());
+    let both = [queued(1), queued(2)];
+    node.publish(&both);
+    let spec = ConsumerSpec {
+        passive: true,
+        ..ConsumerSpec::new(Arc::new(()), 0)
+    };
+    let holder = node.machine.consume(QUEUE, spec, NOW_MS);
+    (node.machine).get(QUEUE, holder, NOW_MS, &NoStore, &mut node.effects);
+    (node.machine).purge(QUEUE, NOW_MS, &NoStore, &mut node.effects);
+    assert_eq!(node.publish(&both), (1, vec![0]));
 }
 
 #[test]

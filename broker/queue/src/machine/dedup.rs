@@ -1,6 +1,8 @@
 //! The queue machine's part in deduplication: finding duplicates at admission, and removing keys
 //! that have expired.
 
+use rustc_hash::FxHashSet;
+
 use super::{Effects, Lead, Machine};
 use crate::dedup::{KeyStats, QueueKeys, Scope, SeenKeys};
 use crate::entry::keys::{KeyAction, KeyRecord};
@@ -8,8 +10,10 @@ use crate::entry::{EntryBuilder, Verdict};
 use crate::queue::Queue;
 use crate::{QueueId, Seq, Store};
 
-/// The most keys that one call of [`Machine::sweep_keys`] removes.
+/// The most keys that one call of [`Machine::sweep_keys`] removes or indexes.
 const SWEPT_MAX: usize = 8192;
+/// The most keys that the admission of one entry indexes, besides its own.
+const INDEXED_MAX: usize = 16_384;
 
 /// What the admission of one entry needs to know, and the records that replace its checks.
 struct Admission {
@@ -79,6 +83,7 @@ impl Machine {
         let mut checks = std::mem::take(&mut entry.keys);
         checks.sort_unstable_by_key(|check| (check.number, check.slot, check.scope));
         checks.dedup_by_key(|check| (check.number, check.slot, check.scope));
+        self.index_keys(entry, &checks);
         let mut admission = Admission {
             now_ms,
             is_mirrored: self.lead != Lead::Local,
@@ -118,6 +123,22 @@ impl Machine {
         refused
     }
 
+    /// Prepares the lookups of `checks` in those queues of the entry whose index is incomplete.
+    fn index_keys(&mut self, entry: &EntryBuilder, checks: &[KeyRecord]) {
+        let (mut wanted, mut budget) = (FxHashSet::default(), INDEXED_MAX);
+        for slot in &entry.slots {
+            let queue = self.queues.get_mut(&slot.queue);
+            if let Some(keys) = queue.and_then(|queue| queue.keys.as_mut())
+                && !keys.is_indexed()
+            {
+                if wanted.is_empty() {
+                    wanted.extend(checks.iter().map(|check| check.key));
+                }
+                keys.index(&wanted, &mut budget);
+            }
+        }
+    }
+
     /// Gives the queues their keys from a replica or a replay.
     pub(super) fn adopt_keys(&mut self, keys: &SeenKeys) {
         for id in keys.queues() {
@@ -153,8 +174,8 @@ impl Machine {
         stats.collect()
     }
 
-    /// Removes expired keys, and those of the exchanges whose ids `is_deleted` accepts. Each call
-    /// does one slice, and returns `true` if there may be more to remove.
+    /// Removes expired keys, and those of the exchanges whose ids `is_deleted` accepts, and
+    /// completes the index. Each call does one slice, and returns `true` if there may be more.
     pub fn sweep_keys(
         &mut self,
         is_deleted: &dyn Fn(u64) -> bool,
@@ -177,6 +198,7 @@ impl Machine {
                         effects.journal.trim_keys(*id, scope, end);
                     }
                 });
+                keys.index(&FxHashSet::default(), &mut budget);
             }
             true
         });

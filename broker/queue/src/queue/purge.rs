@@ -69,7 +69,7 @@ impl Queue {
         self.note_purged(&hot, &tails, ctx);
         if let Some(keys) = &mut self.keys {
             let in_memory = hot.iter().map(|hot| hot.seq..hot.seq + 1);
-            keys.release(in_memory.chain(tails.iter().flat_map(RunSet::ranges)));
+            keys.release_purged(in_memory.chain(tails.iter().flat_map(RunSet::ranges)));
         }
         release_evicted(hot.iter(), ctx.store);
         let journaled = hot.iter().filter(|hot| hot.location.is_journaled());

@@ -4,7 +4,7 @@ use super::ReplicatedGroup;
 
 impl ReplicatedGroup {
     /// Runs [`leveret_queue::Machine::sweep_keys`] and proposes the removals, if this node leads.
-    /// Returns `true` if there may be more keys to remove.
+    /// Returns `true` if there may be more work.
     pub fn sweep_keys(&self, is_deleted: &dyn Fn(u64) -> bool, now_ms: u64) -> bool {
         let mut guard = self.state.lock_for("timers");
         let Some(leading) = guard.leading.as_deref_mut() else {
