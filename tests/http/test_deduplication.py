@@ -135,3 +135,19 @@ def test_delayed_messages_are_checked_before_and_after_their_delay(own):
     wait_count(channel, "amq.delayed.later", 0)
     wait_until(lambda: count(channel, "queue") >= 2, "the messages are due")
     assert sorted(channel.bodies("queue")) == [b"1", b"3"]
+
+
+def test_dead_letter_that_is_moved_back_is_enqueued_once(own):
+    channel = confirming(own.server)
+    ctl(own.server, "set_policy", "once", "^work$", json.dumps({"deduplication-window": HOUR_MS}))
+    channel.declare("work", durable=True, arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"})
+    channel.declare("dead", durable=True)
+    assert is_acked(channel, "", "work", message_id="job")
+    for _ in range(2):
+        channel.reject(channel.get("work", no_ack=False).delivery_tag, requeue=False)
+        wait_count(channel, "dead", 1)
+        letter = channel.get("dead")
+        for _ in range(2):
+            channel.publish_raw(letter.raw_properties, letter.body, routing_key="work")
+            channel.expect("basic.ack")
+        assert count(channel, "work") == 1

@@ -14,6 +14,7 @@ use crate::Node;
 
 const KEY_HEADER: &[u8] = b"x-deduplication-header";
 const TTL_HEADER: &[u8] = b"x-cache-ttl";
+const DEATH_HEADER: &[u8] = b"x-death";
 
 /// The first 128 bits of the SHA-256 of a type letter and a value. Stored keys depend on this.
 fn digest(tag: u8, value: &[u8]) -> Key {
@@ -35,6 +36,15 @@ fn header_key(field: FieldRef<'_>) -> Key {
         (Some(number), _) => digest(b'l', &number.to_le_bytes()),
         (None, b'x') => digest(b'S', field.raw),
         (None, tag) => digest(tag, field.raw),
+    }
+}
+
+/// The key of a `message-id`. A dead letter that a client or a shovel moves back to its queue still
+/// has its id, so the key includes the history of its deaths.
+fn id_key(id: &[u8], deaths: Option<FieldRef<'_>>) -> Key {
+    match deaths {
+        None => digest(b'S', id),
+        Some(deaths) => digest(b'D', &[&[id.len() as u8], id, deaths.raw].concat()),
     }
 }
 
@@ -92,7 +102,12 @@ impl DuplicateChecks {
         let own_ttl_ms = own_ttl_ms.map(|ms| u64::try_from(ms).unwrap_or(0));
         let id = properties.message_id();
         let id = id.filter(|id| by_message_id && !id.is_empty());
-        let id = id.map(|id| digest(b'S', id));
+        let id = id.map(|id| {
+            id_key(
+                id,
+                properties.headers().and_then(|all| all.get(DEATH_HEADER)),
+            )
+        });
         for &queue in queues {
             let first = self.rules.partition_point(|rule| rule.queue.0 < queue);
             let rules = self.rules[first..].iter();
@@ -163,6 +178,16 @@ mod tests {
         assert_eq!(key(b'x', b"7"), key(b'S', b"7"));
         assert_ne!(key(b'b', b"7"), key(b'S', b"7"));
         assert_ne!(key(b'b', &[1]), key(b't', &[1]));
+    }
+
+    #[test]
+    fn each_history_of_deaths_gives_an_id_another_key() {
+        let (name, tag) = (DEATH_HEADER, b'A');
+        let died = |id: &[u8], raw: &[u8]| id_key(id, Some(FieldRef { name, tag, raw }));
+        assert_eq!(id_key(b"id", None), key(b'S', b"id"));
+        assert_ne!(died(b"id", b""), id_key(b"id", None));
+        assert_ne!(died(b"id", b"1"), died(b"id", b"2"));
+        assert_ne!(died(b"id", b"12"), died(b"id1", b"2"));
     }
 
     /// Another digest would not find the keys that are stored.
