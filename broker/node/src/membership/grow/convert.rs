@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use leveret_cluster::name::NodeName;
+use leveret_cluster::version::V1;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_queue::{Location, Machine, Replica, StoreError};
 use leveret_replication::proposals::Applied;
@@ -56,6 +57,11 @@ fn prepare(node: &Node, disk: &dyn Disk) -> Result<NodeName, String> {
     check_space(node, machines.iter().map(|m| m.unjournaled_bytes()).sum())?;
     let index = metadata.next_index.max(FIRST_INDEX_MIN);
     delete_exclusive_queues(&mut topology, index)?;
+    // The features that the node uses must work from the cluster's first moment.
+    if node.cluster_version() > V1 {
+        let keep_version = Command::set_cluster_version(node.cluster_version());
+        topology.apply(index, &keep_version).map_err(|e| e.text)?;
+    }
     let machines_by_id: Vec<&Machine> = machines.iter().map(|machine| &**machine).collect();
     let mut states = queue_states(node, &mut topology, &machines_by_id)?;
     let mut state = index.to_le_bytes().to_vec();

@@ -126,6 +126,7 @@ fn recover(disk: &SimDisk) -> (bool, Content) {
             states.extend(queues.into_iter().map(|(id, q)| ((group.id(), id), q)));
         }
     }
+    assert_eq!(node.cluster_version(), leveret_cluster::version::NEWEST);
     let topology = node.topology();
     assert!(topology.authenticate("guest", b"guest").is_ok());
     let content = topology.queues().map(|queue| {
