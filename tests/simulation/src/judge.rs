@@ -25,6 +25,7 @@ use openraft::rt::{AsyncRuntime, Instant as _};
 use parking_lot::Mutex;
 
 use crate::deliveries::Given;
+use crate::resends::Resends;
 use crate::runtime::NodeRuntime;
 
 type Instant = <NodeRuntime as AsyncRuntime>::Instant;
@@ -119,6 +120,8 @@ pub struct Judge {
     start: Instant,
     inner: Mutex<Inner>,
     pub(crate) waits: Mutex<crate::slow::ConfirmWaits>,
+    /// Set if clients publish with keys, and resend.
+    pub(crate) resends: Option<Resends>,
 }
 
 /// A hash of bytes, eight at a time.
@@ -157,6 +160,7 @@ impl Judge {
         Judge {
             start: Instant::now(),
             waits: Mutex::default(),
+            resends: None,
             inner: Mutex::new(Inner {
                 hash: 0,
                 events: 0,
@@ -401,7 +405,7 @@ impl Judge {
         } else if known_state != state {
             Some(format!("the replica of node {node} differs at {index}"))
         } else if is_new {
-            let result = history.model.apply(applied, sent);
+            let result = history.model.apply(applied, sent, self.resends.as_ref());
             for id in history.model.again.drain(..) {
                 history.given.comes_again(id);
             }
@@ -584,15 +588,25 @@ impl Judge {
 }
 
 impl Model {
-    fn apply(&mut self, applied: &Applied, sent: &BTreeMap<u64, SessionId>) -> Result<(), String> {
+    fn apply(
+        &mut self,
+        applied: &Applied,
+        sent: &BTreeMap<u64, SessionId>,
+        resends: Option<&Resends>,
+    ) -> Result<(), String> {
         for (part, outcome) in &applied.parts {
             if let Part::Entry {
-                session, number, ..
+                session,
+                number,
+                entry,
             } = part
                 && *session != SessionId::LEADER
             {
                 let last = self.numbers.entry(*session).or_default();
-                let is_next = *number == *last + 1;
+                // A batch is skipped if Raft dropped the original of one of its duplicates.
+                let lacks_original = matches!(outcome, PartOutcome::Gap { .. })
+                    && EntryReader::new(entry).is_ok_and(|reader| reader.has_duplicates());
+                let is_next = *number == *last + 1 && !lacks_original;
                 if is_next != (*outcome == PartOutcome::Applied) {
                     return Err(format!(
                         "number {number} of {session:?} is {outcome:?}, and its last one was {last}"
@@ -602,7 +616,7 @@ impl Model {
             }
             match part {
                 Part::Entry { session, entry, .. } if *outcome == PartOutcome::Applied => {
-                    self.entry(*session, entry, sent)?;
+                    self.entry(*session, entry, sent, resends)?;
                 }
                 Part::Begin { session, number } => {
                     self.numbers.entry(*session).or_insert(*number);
@@ -625,6 +639,7 @@ impl Model {
         session: SessionId,
         entry: &Arc<EntryBuf>,
         sent: &BTreeMap<u64, SessionId>,
+        resends: Option<&Resends>,
     ) -> Result<(), String> {
         let text = |error: leveret_queue::EntryError| error.to_string();
         let reader = EntryReader::new(entry).map_err(text)?;
@@ -635,7 +650,8 @@ impl Model {
                 Op::Enqueue => {
                     let message = reader.message(&op);
                     let id = id_of(message.content().3).ok_or("a message is not as it was sent")?;
-                    if sent.get(&id) != Some(&session) {
+                    let is_resent = resends.is_some_and(|resends| resends.has(id));
+                    if !is_resent && sent.get(&id) != Some(&session) {
                         return Err(format!("message {id} was not sent by {session:?}"));
                     }
                     for slot in op.slots() {
@@ -655,7 +671,7 @@ impl Model {
                         if self.before.remove(&id) {
                             self.again.push(id);
                         }
-                        if self.last.insert((session, at.0), id) > Some(id) {
+                        if !is_resent && self.last.insert((session, at.0), id) > Some(id) {
                             return Err(format!("message {id} came after one that was sent later"));
                         }
                         self.live.insert(at, id);

@@ -28,6 +28,7 @@ pub mod network;
 pub mod node;
 pub mod random;
 pub mod repair;
+mod resends;
 pub mod run;
 pub mod runtime;
 pub mod session;

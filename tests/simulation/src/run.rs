@@ -29,6 +29,7 @@ use crate::network::Net;
 use crate::node::{Common, Level, Node};
 use crate::random::Random;
 use crate::repair::{self, Repairs, Sickness};
+use crate::resends::Resends;
 use crate::runtime::NodeRuntime;
 use crate::slow::Slowness;
 use crate::snapshot;
@@ -76,6 +77,8 @@ pub struct Report {
     pub messages: (usize, usize, usize),
     /// Deliveries to clients, and how many of them were marked as redelivered.
     pub deliveries: (u64, u64),
+    /// Messages that clients sent more than once.
+    pub resent: usize,
     /// Changes of the metadata that clients asked for and were answered.
     pub changes: u64,
     /// Entries applied.
@@ -98,6 +101,7 @@ impl Report {
         self.trace.1 += other.trace.1;
         self.deliveries.0 += other.deliveries.0;
         self.deliveries.1 += other.deliveries.1;
+        self.resent += other.resent;
         self.changes += other.changes;
         self.entries += other.entries;
         self.snapshots += other.snapshots;
@@ -534,6 +538,20 @@ pub fn run(level: Level, seed: u64, loud: bool) -> Result<Report, Box<Violation>
     runtime.block_on(simulate(level, seed, loud, None, None, None))
 }
 
+/// Runs a seed of the broker's level in which messages have deduplication keys, and clients resend
+/// them through any node.
+///
+/// # Errors
+/// As for [`run`].
+pub fn run_resends(seed: u64, loud: bool) -> Result<Report, Box<Violation>> {
+    name_seed_in_panics(seed);
+    NodeRuntime::with_seed(seed).block_on(async {
+        let mut judge = Judge::new(loud);
+        judge.resends = Some(Resends::default());
+        simulate_with(judge, Level::Broker, seed, None, None, None).await
+    })
+}
+
 /// Runs a seed of the broker's level in which nothing fails, but something is slow.
 ///
 /// # Errors
@@ -598,6 +616,17 @@ async fn simulate(
     sickness: Option<Sickness>,
     episode: Option<sick::Episode>,
 ) -> Result<Report, Box<Violation>> {
+    simulate_with(Judge::new(loud), level, seed, slowness, sickness, episode).await
+}
+
+async fn simulate_with(
+    judge: Judge,
+    level: Level,
+    seed: u64,
+    slowness: Option<Slowness>,
+    sickness: Option<Sickness>,
+    episode: Option<sick::Episode>,
+) -> Result<Report, Box<Violation>> {
     let mut random = Random::new(seed);
     let mut plan = Plan::new(level, &mut random);
     if episode.is_some() {
@@ -617,7 +646,7 @@ async fn simulate(
             plan.log_keep_bytes = 1 << 30;
         }
     }
-    let judge = Arc::new(Judge::new(loud));
+    let judge = Arc::new(judge);
     let net = Net::new(random.fork(), Arc::clone(&judge));
     let directory = Directory::founded(1..=plan.nodes);
     let directory = Arc::new(match level {
@@ -711,6 +740,7 @@ async fn simulate(
         trace: judge.trace(),
         messages: judge.counts(),
         deliveries: judge.deliveries(),
+        resent: judge.resends.as_ref().map_or(0, Resends::count),
         changes: truth.answered_count(),
         entries: groups.iter().map(|group| judge.last_applied(*group)).sum(),
         snapshots: world.net.snapshots(),

@@ -63,7 +63,7 @@ use leveret_simulation::node::Level;
 use leveret_simulation::repair::Sickness;
 use leveret_simulation::run::placed::{NODES_MAX, run_placed};
 use leveret_simulation::run::sick::{Episode, run_episode};
-use leveret_simulation::run::{Report, Violation, run, run_repair, run_slow};
+use leveret_simulation::run::{Report, Violation, run, run_repair, run_resends, run_slow};
 use leveret_simulation::slow::Slowness;
 
 /// Seeds of the default test at most.
@@ -76,6 +76,8 @@ fn seeds_max(level: Level) -> u64 {
 }
 /// The default test begins no further seed after so long.
 const LASTS: Duration = Duration::from_secs(60);
+/// The default number of seeds in which clients resend.
+const RESEND_SEEDS: u64 = 40;
 /// Each level has all cores to itself.
 static ONE: Mutex<()> = Mutex::new(());
 
@@ -212,6 +214,28 @@ fn seeds_of_repairs() {
             }
         }
     }
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "simulates minutes; runs in release")]
+fn seeds_of_resends() {
+    let _one = ONE.lock();
+    let first = number("LEVERET_SIM_FIRST").unwrap_or(1);
+    let count = number("LEVERET_SIM_RESENDS").unwrap_or(RESEND_SEEDS);
+    let (one, mut sum) = (number("LEVERET_SIM_SEED"), Report::default());
+    for seed in one.map_or(first..first + count, |seed| seed..seed + 1) {
+        sum.add(
+            &run_resends(seed, one.is_some()).unwrap_or_else(|violation| {
+                let text = violation.to_string();
+                panic!(
+                    "{}",
+                    text.replace("seeds_of_the_broker", "seeds_of_resends")
+                );
+            }),
+        );
+    }
+    println!("{sum:?}");
+    assert!(one.is_some() || sum.resent > 0);
 }
 
 /// Seed `n` starts with `4 + n % 12` nodes. Without optimisation, one seed with five nodes runs.

@@ -526,7 +526,9 @@ impl OfGroup {
             let Some((queue, _)) = random.pick(&queues) else {
                 return;
             };
-            let id = judge.new_message(host.id);
+            let resends = judge.resends.as_ref();
+            let resent = resends.and_then(|resends| resends.pick(*queue, random));
+            let id = resent.unwrap_or_else(|| judge.new_message(host.id));
             let body = body_of(id, random.skewed(8, 3000) as usize);
             let message = NewMessage {
                 exchange: b"",
@@ -539,6 +541,9 @@ impl OfGroup {
                 time_ms: host.now_ms(),
             };
             entry.enqueue(&[*queue], &message, true);
+            if let Some(resends) = resends {
+                resends.add_key(&mut entry, *queue, id);
+            }
             published.push(id);
         }
         let entry = publishes.then_some(entry);
