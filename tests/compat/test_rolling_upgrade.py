@@ -9,6 +9,7 @@ import threading
 import time
 from types import SimpleNamespace
 
+import below_version_5
 import pika
 import pytest
 import upgrade_steps
@@ -203,7 +204,7 @@ def test_cluster_goes_up_back_up_and_is_finalized_under_load(old, new, tmp_path,
         assert status(nodes[0])["cluster_version"] == 1
         with step(trial, calls, pauses, "finalize"):
             upgrade_steps.run(nodes[0], upgrade_steps.FINALIZE)
-        assert [status(node)["cluster_version"] for node in nodes] == [4, 4, 4]
+        assert [status(node)["cluster_version"] for node in nodes] == [5, 5, 5]
 
         with step(trial, calls, pauses, "refused rollback of node 3", 2):
             assert nodes[2].stop() == 0
@@ -362,3 +363,38 @@ def test_pcre_pattern_waits_for_the_finalize(old, new, tmp_path, closing):
     upgrade_steps.run(current, upgrade_steps.FINALIZE)
     ctl(current, *set_policy)
     assert "max-length" in ctl(previous, "list_policies")
+
+
+def test_arguments_of_version_5_leave_a_standalone_node_able_to_go_back(old, new, tmp_path, closing):
+    node = closing(Leveret(old, tmp_path / "node")).start()
+    # After a kill the previous release reads the journal, and after a stop the checkpoints.
+    for end, binary in ((node.stop, new), (node.kill, old), (node.stop, new), (node.stop, old), (node.stop, new)):
+        below_version_5.check_ignored(node)
+        below_version_5.check_refused(node)
+        end()
+        node.binary = binary
+        node.start()
+    ctl(node, "finalize_upgrade")
+    below_version_5.check_finalized(node, below_version_5.confirming(node))
+
+
+def test_arguments_of_version_5_do_nothing_beside_the_previous_release(old, new, tmp_path, closing):
+    cluster = closing(Cluster(old, tmp_path)).start()
+    nodes = cluster.nodes
+    below_version_5.check_ignored(nodes[0])
+    for node in nodes[1:]:
+        upgrade_steps.replace_binary(node, new)
+    # The previous release proposes an exchange or a policy unchecked, so every replica has to refuse it.
+    for node in nodes[:2]:
+        below_version_5.check_ignored(node)
+        below_version_5.check_refused(node)
+    assert equal_mirrors(nodes)
+    upgrade_steps.replace_binary(nodes[1], old)
+    below_version_5.check_ignored(nodes[1])
+    assert equal_mirrors(nodes)
+    for node in nodes[:2]:
+        upgrade_steps.replace_binary(node, new)
+    until(lambda: status(nodes[0])["finalize_due"], "a finalize is due")
+    upgrade_steps.run(nodes[0], upgrade_steps.FINALIZE)
+    below_version_5.check_finalized(nodes[0], below_version_5.confirming(nodes[0]))
+    assert equal_mirrors(nodes)

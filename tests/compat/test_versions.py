@@ -5,6 +5,7 @@ import shutil
 import struct
 import time
 
+import below_version_5
 import pytest
 import upgrade_steps
 from harness.cluster import Cluster, ctl, equal_mirrors, name_of, rows, status
@@ -224,3 +225,18 @@ def test_imports_are_batched_only_after_the_finalize(unpack):  # noqa: F811
     nodes.start()
     assert entries_of_import("restarted") < 20
     assert equal_mirrors(nodes.nodes)
+
+
+@pytest.mark.parametrize("stored", [("v1", "standalone-stopped"), ("v4", "cluster-stopped")], ids="-".join)
+def test_delays_and_deduplication_wait_for_the_finalize(unpack, stored):  # noqa: F811
+    nodes, _ = unpack(*stored, False)
+    nodes.start()
+    node = nodes.nodes[0]
+    below_version_5.check_ignored(node)
+    below_version_5.check_refused(node)
+    assert rows(node, "list_deduplication") == []
+    channel = below_version_5.confirming(node)
+    assert all(below_version_5.is_acked(channel, queue) for queue in below_version_5.QUEUES)
+    nodes.apis[0].eventually("/cluster-version", lambda versions: versions["finalize_due"])
+    upgrade_steps.run(node, upgrade_steps.FINALIZE)
+    below_version_5.check_finalized(node, channel)

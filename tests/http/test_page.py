@@ -308,6 +308,27 @@ def test_a_bare_percent_sign_in_the_address_is_one(host, page, api):
     expect(page.tab.get_by_role("table", name="Consumers")).to_be_visible()
 
 
+def test_deduplication_keys_are_shown(host, page, api):
+    assert api.put(f"/queues/{q(host)}/{q(HOSTILE)}", {"arguments": {"x-message-deduplication": True}}).status == 201
+    page.open("exchanges")
+    form = page.unfold("Add an exchange")
+    form.get_by_label("Virtual host").select_option(host)
+    form.get_by_label("Name").fill("cache")
+    form.get_by_label("Type").select_option("x-message-deduplication")
+    form.get_by_label("Arguments").fill("x-cache-size = 2")
+    form.get_by_role("button", name="Add exchange").click()
+    api.eventually(f"/exchanges/{q(host)}", lambda found: any(it["name"] == "cache" for it in found))
+    assert api.post(f"/bindings/{q(host)}/e/cache/q/{q(HOSTILE)}", {}).status == 201
+    for key in "abbbbc":
+        message = {"properties": {"headers": {"x-deduplication-header": key}}, "routing_key": "", "payload": "", "payload_encoding": "string"}
+        assert api.post(f"/exchanges/{q(host)}/cache/publish", message).json == {"routed": True}
+    cells = page.tab.get_by_role("table", name="Deduplication").get_by_role("cell")
+    page.open(f"exchanges/{q(host)}/cache")
+    expect(cells).to_have_text([HOSTILE, "exchange cache", "2", "3", "1"])
+    cells.get_by_role("link", name=HOSTILE).click()
+    expect(cells).to_have_text([HOSTILE, "exchange cache", "2", "3", "1", HOSTILE, "queue", "3", "0", "0"])
+
+
 def test_messages_move_to_another_queue(host, page, api):
     assert api.put(f"/queues/{q(host)}/{q(HOSTILE)}", {"durable": True}).status == 201
     message = {"properties": {}, "routing_key": HOSTILE, "payload": "moved", "payload_encoding": "string"}

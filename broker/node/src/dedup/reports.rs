@@ -1,5 +1,6 @@
 //! The numbers of keys and duplicates, for operators.
 
+use leveret_cluster::version::V5;
 use leveret_queue::dedup::{self, KeyStats, Scope};
 use leveret_stats::{DedupReport, DedupTotals};
 use leveret_topology::{QueueId, VHost};
@@ -64,7 +65,8 @@ impl Node {
             .topology()
             .vhost(vhost)
             .is_some_and(VHost::deduplicates);
-        if !is_used {
+        // Older builds do not know the request.
+        if !is_used || self.cluster_version() < V5 {
             return Vec::new();
         }
         let mut reports = self.own_dedup_reports(vhost);
