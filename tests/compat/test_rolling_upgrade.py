@@ -32,7 +32,7 @@ pytestmark = [pytest.mark.leveret_only, pytest.mark.timeout(3600)]
 
 PAUSE_MAX_S = 1
 DEADLINE_S = 90
-REFUSED_DATA = "has checkpoint format 4, this version of leveret reads format 1"
+REFUSED_DATA = "has checkpoint format 5, this version of leveret reads format 1"
 
 
 @pytest.fixture(scope="module")
