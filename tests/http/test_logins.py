@@ -7,14 +7,15 @@ import socketserver
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import parse_qsl
 
 import pytest
+from harness.authority import Authority
 from harness.cluster import ctl
-from harness.logins import broker, code
-from harness.management import DEADLINE_S
+from harness.logins import Node, broker, code
+from harness.management import DEADLINE_S, Three
 from harness.servers import free_port
 from wire import Wire
 
@@ -50,13 +51,13 @@ class Service(BaseHTTPRequestHandler):
     """Knows one user, who may use `/`, the names that start with `ann` or `amq.`, and the routing key `ann`."""
 
     def do_POST(self):
-        asked = dict(parse_qsl(self.rfile.read(int(self.headers["Content-Length"])).decode()))
+        asked = dict(parse_qsl(self.rfile.read(int(self.headers["Content-Length"])).decode(), keep_blank_values=True))
         self.server.asked.append((self.path, asked))
         if asked["username"] == "slow":
             self.server.holding.set()
             self.server.release.wait(DEADLINE_S)
         allowed = asked["username"] == USER and {
-            "/user": asked.get("password") == PASSWORD,
+            "/user": asked.get("password", PASSWORD) == PASSWORD,
             "/vhost": asked.get("vhost") == "/",
             "/resource": asked.get("name", "").startswith(("ann", "amq.")),
             "/topic": asked.get("routing_key") == "ann",
@@ -81,10 +82,10 @@ def paths(port):
 
 
 @pytest.fixture(scope="module")
-def node(launch, service, tmp_path_factory):
+def settings(service, tmp_path_factory):
     key = tmp_path_factory.mktemp("keys") / "k.json"
     key.write_text(json.dumps({"kty": "oct", "k": encoded(KEY)}))
-    settings = {
+    return {
         "auth_backends.2": "oauth2",
         "auth_oauth2.resource_server_id": "mq",
         "auth_oauth2.signing_keys.k": key,
@@ -96,6 +97,10 @@ def node(launch, service, tmp_path_factory):
         "handshake_timeout": 120_000,
         **paths(service.server_port),
     }
+
+
+@pytest.fixture(scope="module")
+def node(launch, settings):
     with broker(launch, settings) as node:
         node.api.put("/vhosts/other")
         yield node
@@ -117,6 +122,8 @@ def test_web_service_decides_every_amqp_permission(node):
         lambda ch: ch.declare("bob"),
         lambda ch: ch.declare("ann-2", arguments={"x-dead-letter-exchange": "bob"}),
         lambda ch: ch.exchange("bob"),
+        lambda ch: ch.exchange("ann-x", arguments={"alternate-exchange": "bob"}),
+        lambda ch: ch.call("queue.purge", queue="bob"),
         lambda ch: ch.bind("ann-1", "amq.topic", "bob"),
         lambda ch: ch.consume("bob"),
         lambda ch: ch.get("bob"),
@@ -134,6 +141,8 @@ def test_web_service_decides_for_the_http_api(node):
     assert [api.put(f"/queues/{path}").status for path in ("%2F/ann-3", "%2F/bob", "other/ann")] == [201, 401, 401]
     shovel = {"src-uri": "amqp:///other", "src-queue": "a", "dest-uri": "amqp://", "dest-queue": "b"}
     assert "may not connect" in api.put("/parameters/shovel/%2F/s", {"value": shovel}).json["reason"]
+    upstream = {"value": {"uri": "amqp:///other"}}
+    assert "may not connect" in api.put("/parameters/federation-upstream/%2F/u", upstream).json["reason"]
     assert node.api.user(USER, PASSWORD + "x").get("/whoami").status == 401
 
 
@@ -149,6 +158,8 @@ def test_cache_answers_until_it_is_cleared(node, service):
 def test_backend_in_use_is_an_enabled_plugin(node):
     status = ctl(node.server, "status")
     assert [n for n in ("cache", "http", "ldap", "oauth2") if f"_auth_backend_{n}" not in status] == ["ldap"]
+    listed = json.loads(ctl(node.server, "status", "--formatter", "json"))["active_plugins"]
+    assert node.api.get("/nodes").json[0]["enabled_plugins"] == listed
 
 
 def test_failure_is_refused_and_reported(node):
@@ -187,6 +198,10 @@ def test_tokens_log_in_with_their_scopes(node):
     assert [node.bearer(good, "PUT", f"/queues/%2F/{name}", {}).status for name in ("tom-1", "bob")] == [201, 401]
     # A stored user of the same name lends a token no permission.
     assert node.login("", token(sub="guest")) == 530
+    guest = token("tag:policymaker", "read:other/none", sub="guest")
+    assert [vhost["name"] for vhost in node.bearer(guest, "GET", "/vhosts").json] == ["other"]
+    assert node.bearer(guest, "GET", "/queues").json == []
+    assert [node.bearer(guest, "GET", path).status for path in ("/users", "/queues/%2F/tom-1/peek")] == [401, 401]
 
 
 def update(wire, secret):
@@ -245,3 +260,83 @@ def test_backend_that_is_down_silent_or_wrong_refuses_in_time(launch, backend):
                 assert code(lambda: Wire.tuned(node.address("ann", token()))) == 403
         assert node.backend(backend)["failed"] == 1 + len(replies)
         assert "eyJ" not in node.server.log()
+
+
+def test_web_service_authorizes_a_stored_user(launch, service):
+    chain = {"auth_backends.1.authz": "http", "auth_backends.2": "internal"}
+    with broker(launch, {**chain, **paths(service.server_port), "auth_http.http_method": "post"}) as node:
+        ctl(node.server, "add_user", USER, PASSWORD)
+        ctl(node.server, "set_user_tags", USER, "monitoring")
+        ctl(node.server, "add_vhost", "other")
+        ctl(node.server, "set_permissions", "-p", "other", USER, ".*", ".*", ".*")
+        assert [node.login(USER, "wrong"), node.login(USER, PASSWORD, "other")] == [403, 530]
+        wire = node.open(USER, PASSWORD)
+        assert [code(lambda n=n: wire.channel().declare(n)) for n in ("ann", "bob")] == [200, 403]
+        api = node.api.user(USER, PASSWORD)
+        assert api.get("/whoami").json["tags"] == ["monitoring"]
+        asked = [{"v": 1, "verb": "doctor", "options": {"vhost": vhost}} for vhost in ("/", "other")]
+        assert ["ok" in api.post("/ctl", request).json for request in asked] == [True, False]
+
+
+def test_certificate_logs_in_through_a_backend(launch, settings, service, tmp_path):
+    authority, port = Authority(tmp_path, "clients"), free_port()
+    certificate, key = authority.server()
+    tls = {
+        "listeners.ssl.test": f"127.0.0.1:{port}",
+        "ssl_options.cacertfile": authority.pem,
+        "ssl_options.certfile": certificate,
+        "ssl_options.keyfile": key,
+        "ssl_options.verify": "verify_peer",
+        "ssl_cert_login_from": "common_name",
+        "auth_mechanisms.1": "EXTERNAL",
+        "auth_mechanisms.2": "PLAIN",
+    }
+    with broker(launch, {**settings, **tls}) as node:
+
+        def opened(name):
+            context = authority.trust(authority.sign(f"/CN={name}"))
+
+            class Secured(Wire):
+                @classmethod
+                def dialled(cls, address):
+                    return cls(context.wrap_socket(Wire.dialled(address).sock, server_hostname="127.0.0.1"))
+
+            return Secured.opened(node.address("", "")._replace(port=port), mechanism="EXTERNAL", response="")
+
+        service.asked.clear()
+        wire = opened(USER)
+        assert service.asked[0] == ("/user", {"username": USER})
+        assert [code(lambda n=n: wire.channel().declare(n)) for n in ("ann", "bob")] == [200, 403]
+        assert [code(lambda n=n: opened(n)) for n in ("bob", "rmq-internal")] == [403, 403]
+        # The cached login without a password admits no password.
+        assert [node.login(USER, wrong) for wrong in ("wrong", "")] == [403, 403]
+        assert service.asked[-1] == ("/user", {"username": USER, "password": ""})
+
+
+def test_logins_work_on_every_node_and_after_a_kill(pytestconfig, settings, service, tmp_path):
+    with closing(Three(pytestconfig.getoption("--binary"), tmp_path)) as cluster:
+        for server in cluster.nodes:
+            server.settings.update({"auth_backends.1": "internal", **settings})
+        cluster.start().whole()
+        nodes = [Node(cluster.managed(at)) for at in range(3)]
+        logins = [(USER, PASSWORD), ("", token(*(f"{it}:%2F/a*" for it in ("configure", "write", "read"))))]
+        for _ in range(2):
+            service.asked.clear()
+            assert [node.login(USER, PASSWORD) for node in nodes * 2] == [200] * 6
+            assert [path for path, _ in service.asked].count("/user") == 3
+            ctl(nodes[0].server, "clear_auth_backend_cache")
+        for login in logins:
+            with closing(nodes[0].open(*login)) as wire:
+                ch = wire.channel()
+                ch.confirm()
+                ch.put(ch.declare("ann", durable=True).queue, b"kept", delivery_mode=2)
+        wires = [node.open(*login) for node, login in zip(nodes[1:], logins, strict=True)]
+        nodes[0].server.kill()
+        for wire in wires:
+            assert wire.channel().get("ann").body == b"kept"
+            assert code(lambda wire=wire: wire.channel().declare("bob")) == 403
+        for node in nodes[1:]:
+            assert [node.login(*login) for login in (*logins, (USER, "wrong"), ("", token(exp=1)))] == [200, 200, 403, 403]
+            assert node.api.user(USER, PASSWORD).put("/queues/%2F/ann", {"durable": True}).status == 204
+        cluster.start()
+        assert [nodes[0].login(*login) for login in logins] == [200, 200]

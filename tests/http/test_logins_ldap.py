@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 from harness.authority import Authority
+from harness.cluster import ctl
 from harness.logins import broker, code, serving
 from harness.management import q
 from harness.programs import UNPACKED
@@ -33,8 +34,10 @@ LOOKUP = {
 }
 QUERIES = {
     "auth_ldap.group_lookup_base": GROUPS,
-    "auth_ldap.queries.tags": f"""[{{administrator, {{in_group_nested, "cn=admins,{GROUPS}"}}}},
+    "auth_ldap.queries.tags": f"""[{{administrator, {{in_group_nested, "cn=admins, {GROUPS}"}}}},
         {{monitoring, {{'not', {{in_group, "cn=missing,{GROUPS}"}}}}}},
+        {{policymaker, {{'not', {{in_group_nested, "cn=missing,{GROUPS}"}}}}}},
+        {{impersonator, {{'not', {{equals, {{attribute, "cn=missing,{PEOPLE}", "sn"}}, "x"}}}}}},
         {{management, {{equals, {{attribute, "${{user_dn}}", "sn"}}, "Staff"}}}}]""",
     "auth_ldap.queries.vhost_access": f"""{{in_group, "cn=vhost-${{vhost}},{GROUPS}"}}""",
     "auth_ldap.queries.resource_access": """{'or', [{match, "${name}", "^${username}-"},
@@ -144,6 +147,16 @@ def test_directory_authenticates_and_the_broker_authorizes(launch, directory):
         wire = node.open("ann", PASSWORD, "one")
         assert [code(lambda n=n: wire.channel().declare(n)) for n in "ab"] == [200, 403]
         assert node.api.user("ann", PASSWORD).get("/whoami").json["tags"] == ["monitoring"]
+
+
+def test_broker_authenticates_and_the_directory_authorizes(launch, directory):
+    chain = {"auth_backends.1.authz": "ldap", "auth_backends.2.authn": "internal"}
+    with directory.broker(launch, {**LOOKUP, **QUERIES, **chain}) as node:
+        ctl(node.server, "add_user", "bob", "stored")
+        ctl(node.server, "set_permissions", "-p", "two", "bob", ".*", ".*", ".*")
+        logins = [("bob", "stored", "one"), ("bob", "stored", "two"), ("bob", PASSWORD, "one"), ("ann", PASSWORD, "one")]
+        assert [node.login(*login) for login in logins] == [200, 530, 403, 403]
+        assert node.api.user("bob", "stored").get("/whoami").json["tags"] == ["management"]
 
 
 def test_logins_survive_a_dead_server_and_a_restart(launch, stopped):
