@@ -96,5 +96,7 @@ def environment(full: bool, long: bool) -> dict[str, str]:
     variables = {"LEVERET_SEED": seed, "PYTHONHASHSEED": seed}
     if not long:
         variables["PROPTEST_RNG_SEED"] = seed
+    # rustc, clippy and rustdoc allocate with jemalloc, and need less processor time on huge pages. The broker ignores this variable.
+    variables["MALLOC_CONF"] = "thp:always,metadata_thp:always"
     variables["LEVERET_TEST_TIMING" if full else "LEVERET_TEST_GATE"] = "1"
     return {name: os.environ.get(name, value) for name, value in variables.items()}
