@@ -552,6 +552,34 @@ def test_hold_closes_connections_and_is_not_exported(nodes_of, size, tmp_path):
     assert json.loads((tmp_path / "definitions").read_text())["parameters"] == []
 
 
+@BOTH_SIZES
+def test_messages_that_expire_during_a_restore_reach_their_dead_letter_queues(nodes_of, launch, tmp_path, size):
+    sources, targets, count = [f"source-{n}" for n in range(16)], [f"dead-{n}" for n in range(16)], 10
+    with launch("source").start() as source, connect(source) as connection:
+        channel, delivered = connection.channel(), []
+        for queue in targets:
+            channel.queue_declare(queue, durable=True)
+            channel.queue_bind(queue, "amq.fanout")
+        for queue in sources:
+            channel.queue_declare(queue, durable=True, arguments={"x-message-ttl": 0, "x-dead-letter-exchange": "amq.fanout"})
+            # Unacknowledged messages do not expire, so the backup has them with no time left.
+            channel.basic_consume(queue, lambda *delivery: delivered.append(delivery))
+            for _ in range(count):
+                channel.basic_publish("", queue, b"m", PERSISTENT)
+        until(lambda: connection.process_data_events(0.05) or len(delivered) == len(sources) * count, "deliveries are missing")
+        run(source, "backup", tmp_path / "backup")
+    target = nodes_of(size)[0]
+    run(target, "restore", tmp_path / "backup")
+    with connect(target) as connection:
+        channel = connection.channel()
+
+        def counts(queues):
+            return {channel.queue_declare(queue, passive=True).method.message_count for queue in queues}
+
+        until(lambda: counts(targets) == {len(delivered)}, "a dead-letter queue lacks messages")
+        assert counts(sources) == {0}
+
+
 def test_step_is_refused_under_another_verb(node):
     assert "do not understand" in send_step(node, "backup_read", {"Begin": {"body_bytes_max": 0}})
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use leveret_protocol::ReplyCode;
 use leveret_topology::{
     Binding, ChangeBinding, Command, DeclareExchange, DeclareQueue, Destination, ExchangeInfo,
-    Exported, HOLD_POLICY, ImportOptions, Name, PutVhost, QueueInfo, Refusal, Topology,
+    Exported, ImportOptions, Name, PutVhost, QueueInfo, Refusal, Topology, is_restore_policy,
     plan_import,
 };
 use serde_json::Value;
@@ -27,7 +27,7 @@ pub(crate) enum Phase {
 pub(crate) fn phase(command: &Command) -> Option<Phase> {
     match command {
         // These would change the restore's own state, or the cluster version.
-        Command::SetPolicy(set) if set.operator && set.name == HOLD_POLICY => None,
+        Command::SetPolicy(set) if set.operator && is_restore_policy(&set.name) => None,
         Command::SetGlobalParameter(set) if set.name.starts_with("internal_") => None,
         Command::SetPolicy(_)
         | Command::DeclareExchange(_)

@@ -108,9 +108,18 @@ impl Settings {
     pub fn held(self) -> Settings {
         Settings {
             message_ttl_ms: None,
-            expires_ms: Some(HELD_EXPIRES_MS),
             max_length: Some(0),
             overflow: Overflow::RejectPublish,
+            ..self.paused()
+        }
+    }
+
+    /// The settings of this queue between [`Settings::held`] and its release. It accepts publishes,
+    /// and still delivers, expires and drops nothing.
+    #[must_use]
+    pub fn paused(self) -> Settings {
+        Settings {
+            expires_ms: Some(HELD_EXPIRES_MS),
             ..self
         }
     }

@@ -58,7 +58,7 @@ pub use definitions::{
     arguments_from_json, arguments_to_json, definitions_text, hide_exported, hide_passwords,
     keep_passwords, plan_import,
 };
-pub use delay::{DELAY_HEADER, DELAY_QUEUE_PATTERN, DelayedRetry, delay_ms};
+pub use delay::{DELAY_HEADER, DelayedRetry, delay_ms};
 pub use limits::VhostLimits;
 pub use model::{
     Arguments, Binding, BindingId, DeadLetterStrategy, Destination, EffectiveQueueSettings,
@@ -85,3 +85,11 @@ pub use state::{Topology, VHost};
 
 /// The name of the operator policy with which a restore holds a virtual host's queues.
 pub const HOLD_POLICY: &str = "internal_restore";
+/// The name of the operator policy that replaces [`HOLD_POLICY`] in the last step of a restore. Its
+/// queues accept messages, but still pass none on.
+pub const PAUSE_POLICY: &str = "internal_restore_end";
+
+/// Whether an operator policy with this name belongs to a restore.
+pub fn is_restore_policy(name: &str) -> bool {
+    name == HOLD_POLICY || name == PAUSE_POLICY
+}

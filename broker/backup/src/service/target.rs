@@ -15,9 +15,8 @@ use leveret_node::backup::is_held;
 use leveret_protocol::ReplyCode;
 use leveret_queue::{EntryBuilder, NewMessage};
 use leveret_topology::{
-    ApplyTo, ClearGlobalParameter, Command, DELAY_QUEUE_PATTERN, DeclareQueue, DeletePolicy,
-    DeleteUser, HOLD_POLICY, Name, QueueInfo, QueueType, SetGlobalParameter, SetPolicy, Topology,
-    VHost,
+    ApplyTo, ClearGlobalParameter, Command, DeclareQueue, DeletePolicy, DeleteUser, HOLD_POLICY,
+    Name, PAUSE_POLICY, QueueInfo, QueueType, SetGlobalParameter, SetPolicy, Topology, VHost,
 };
 use serde::{Deserialize, Serialize};
 
@@ -162,7 +161,7 @@ fn define(node: &Node, commands: Vec<Command>) -> Result<(), Failure> {
             Command::PutVhost(put) => {
                 let vhost = put.name.clone();
                 apply(node, &command)?;
-                command = hold(vhost, ".*");
+                command = restore_policy(vhost, HOLD_POLICY);
             }
             Command::DeclareQueue(declare) => adapt(node, declare),
             other => expect_phase(other, Phase::Early)?,
@@ -181,15 +180,15 @@ fn expect_phase(command: &Command, expected: Phase) -> Result<(), Failure> {
     }
 }
 
-/// The policy that holds a virtual host, and those of its queues that match `pattern`. Its key is
-/// one that applies to every queue type, and has no effect.
-fn hold(vhost: Name, pattern: &str) -> Command {
+/// The policy that holds or pauses a virtual host. Only its name matters; its key is one that
+/// applies to every queue type.
+fn restore_policy(vhost: Name, name: &str) -> Command {
     let definition = [("max-length-bytes".to_owned(), i64::MAX.into())];
     Command::SetPolicy(SetPolicy {
         vhost,
-        name: HOLD_POLICY.into(),
+        name: name.into(),
         operator: true,
-        pattern: pattern.to_owned(),
+        pattern: ".*".to_owned(),
         definition: definition.into_iter().collect(),
         priority: i64::MAX,
         apply_to: ApplyTo::Queues,
@@ -322,34 +321,38 @@ fn finish(node: &Node, id: &RestoreId, commands: &[Command]) -> Result<(), Failu
         remove_default_user(node, commands)?;
     }
     set_marker(node, id, true)?;
-    let has_delays = |vhost: &VHost| {
-        let mut queues = vhost.unsorted_queues();
-        queues.any(|queue| queue.delayed_exchange().is_some())
-    };
-    let held: Vec<(Name, bool)> = {
+    let held: Vec<Name> = {
         let topology = node.topology();
         let held = topology.vhosts().filter(|vhost| is_held(vhost));
-        held.map(|vhost| (vhost.name().clone(), has_delays(vhost)))
-            .collect()
+        held.map(|vhost| vhost.name().clone()).collect()
     };
-    for (vhost, has_delays) in held {
-        if has_delays {
-            // A delay queue routes its overdue messages as soon as it is released, and a target
-            // that is still held would drop them. All nodes therefore release the targets first.
-            apply(node, &hold(vhost.clone(), DELAY_QUEUE_PATTERN))?;
-        }
-        let release = DeletePolicy {
-            vhost,
-            name: HOLD_POLICY.into(),
-            operator: true,
-        };
-        apply(node, &Command::DeletePolicy(release))?;
+    for vhost in held {
+        release(node, &vhost)?;
     }
     let name = MARKER.into();
     apply(
         node,
         &Command::ClearGlobalParameter(ClearGlobalParameter { name }),
     )
+}
+
+/// Releases a virtual host's queues. A released queue passes on its expired and overdue messages at
+/// once, and a target that is still held would drop them. All queues are therefore paused first.
+fn release(node: &Node, vhost: &Name) -> Result<(), Failure> {
+    apply(node, &restore_policy(vhost.clone(), PAUSE_POLICY))?;
+    for name in [HOLD_POLICY, PAUSE_POLICY] {
+        let has_policy = |vhost: &VHost| vhost.operator_policies().any(|p| p.name == name);
+        // An interrupted release may have deleted the first policy.
+        if node.topology().vhost(vhost).is_some_and(has_policy) {
+            let delete = DeletePolicy {
+                vhost: vhost.clone(),
+                name: name.into(),
+                operator: true,
+            };
+            apply(node, &Command::DeletePolicy(delete))?;
+        }
+    }
+    Ok(())
 }
 
 /// Deletes the target's `guest` if the backup lacks it and its password is still `guest`. The

@@ -1,8 +1,8 @@
 //! Fills held queues with the messages of a backup.
 //!
-//! A restore *holds* a virtual host with the operator policy [`HOLD_POLICY`]. Its queues then take
-//! only restored messages, and nothing leaves them (`Settings::held`). Because the policy is
-//! metadata, the hold survives restarts and leader changes.
+//! A restore *holds* a virtual host with the operator policy [`leveret_topology::HOLD_POLICY`]. Its
+//! queues then take only restored messages, and nothing leaves them (`Settings::held`). Because the
+//! policy is metadata, the hold survives restarts and leader changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use leveret_cluster::GroupId;
 use leveret_protocol::ReplyCode;
 use leveret_queue::EntryBuilder;
-use leveret_topology::{HOLD_POLICY, QueueInfo, Refusal, Topology, VHost};
+use leveret_topology::{QueueInfo, Refusal, Topology, VHost, is_restore_policy};
 
 use super::await_cluster;
 use crate::pending_reply::{Answer, PendingReply, Question};
@@ -18,7 +18,9 @@ use crate::{Node, Refused};
 
 /// Whether an unfinished restore holds this virtual host.
 pub fn is_held(vhost: &VHost) -> bool {
-    vhost.operator_policies().any(|p| p.name == HOLD_POLICY)
+    vhost
+        .operator_policies()
+        .any(|p| is_restore_policy(&p.name))
 }
 
 /// Checks that clients may connect to a virtual host.

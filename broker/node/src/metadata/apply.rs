@@ -8,7 +8,9 @@ use leveret_cluster::GroupId;
 use leveret_cluster::version::V3;
 use leveret_queue::{Overflow, SessionId, Settings};
 use leveret_replication::proposals::NumberedCommand;
-use leveret_topology::{Command, HOLD_POLICY, NodeInfo, Outcome, QueueInfo, QueueType, Topology};
+use leveret_topology::{
+    Command, HOLD_POLICY, NodeInfo, Outcome, PAUSE_POLICY, QueueInfo, QueueType, Topology,
+};
 
 use crate::{Counts, FollowUp, Node};
 
@@ -48,6 +50,7 @@ pub(crate) fn settings(queue: &QueueInfo) -> Settings {
         .map_or(settings, |_| Settings::delay_queue());
     match queue.operator_policy.as_deref() {
         Some(HOLD_POLICY) => settings.held(),
+        Some(PAUSE_POLICY) => settings.paused(),
         _ => settings,
     }
 }

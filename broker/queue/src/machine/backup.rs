@@ -144,6 +144,24 @@ mod tests {
     }
 
     #[test]
+    fn paused_queue_accepts_publishes_and_expires_nothing() {
+        let mut machine = Machine::new(1);
+        machine.create(1, Settings::default().held(), NOW_MS);
+        assert!(restore(&mut machine, 1, NOW_MS));
+        let later_ms = NOW_MS * 10;
+        machine.update(1, Settings::default().paused(), later_ms);
+        let mut publish = EntryBuilder::default();
+        publish.enqueue(&[1], &message(&[b"dead letter"], 0, None), false);
+        assert!(submit(&mut machine, publish, later_ms));
+        machine.run(1, later_ms, &NoStore, &mut Effects::default());
+        assert_eq!(ready(&machine), 2);
+
+        machine.update(1, Settings::default(), later_ms);
+        machine.run(1, later_ms, &NoStore, &mut Effects::default());
+        assert_eq!(ready(&machine), 1, "the restored message expires");
+    }
+
+    #[test]
     fn held_stream_takes_rising_positions_as_sequence_numbers() {
         let stream = Settings {
             stream: true,

@@ -236,7 +236,7 @@ fn parameters(vhost: &VHost) -> Vec<Value> {
     let mut all: Vec<Value> = vhost
         .operator_policies()
         // An import of the hold would lock the clients out, with no restore to release it.
-        .filter(|policy| policy.name != crate::HOLD_POLICY)
+        .filter(|policy| !crate::is_restore_policy(&policy.name))
         .map(|policy| {
             let Policy {
                 pattern,

@@ -29,8 +29,6 @@ pub(crate) const GROUP_ARGUMENT: &str = "x-internal-delay-group";
 const REPLICAS_ARGUMENT: &str = "x-quorum-initial-group-size";
 /// The start of a delay queue's name. The exchange's name follows.
 const QUEUE_PREFIX: &str = "amq.delayed.";
-/// A policy pattern that matches the names of all delay queues.
-pub const DELAY_QUEUE_PATTERN: &str = r"^amq\.delayed\.";
 /// The longest name of a delayed exchange, so that its queue's name is a short string.
 const NAME_BYTES_MAX: usize = 255 - QUEUE_PREFIX.len();
 /// The group that every standalone node has.

@@ -100,7 +100,7 @@ impl Policy {
             QueueType::Quorum => &[],
             QueueType::Stream => STREAM_UNSUPPORTED,
         };
-        if crate::delay::is_delay_queue(name) && self.name != crate::HOLD_POLICY {
+        if crate::delay::is_delay_queue(name) && !crate::is_restore_policy(&self.name) {
             return false;
         }
         let mut keys = self.definition.keys();
