@@ -15,7 +15,7 @@ from test_stored_data import check_definitions, unpack  # noqa: F401 (a fixture)
 
 pytestmark = pytest.mark.leveret_only
 
-NEWEST = 5
+NEWEST = 6
 FLAG = f"leveret_cluster_version_{NEWEST}"
 VERSION_FILE = "checkpoints/group-4294967295.checkpoint"
 
@@ -66,7 +66,7 @@ def test_standalone_node_is_finalized_only_on_request(unpack):  # noqa: F811
     nodes.start()
     (node,), (api,) = nodes.nodes, nodes.apis
     version = upgrade_steps.run(node, upgrade_steps.SHOW_VERSION)
-    assert re.fullmatch(r"leveret \d+\.\d+\.\d+ \(commit \w+, protocol versions 1 to 5\)\n", version)
+    assert re.fullmatch(r"leveret \d+\.\d+\.\d+ \(commit \w+, protocol versions 1 to 6\)\n", version)
 
     def state():
         versions = api.get("/cluster-version").json

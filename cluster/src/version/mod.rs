@@ -29,14 +29,16 @@ pub type Version = u16;
 pub const V1: Version = 1;
 /// Adds the data version, the restore of backups and PCRE patterns.
 pub const V2: Version = 2;
-/// The version of release 0.2.0.
+/// Adds pulses between nodes and paused replicas.
 pub const V3: Version = 3;
 /// Adds placed groups and learners of the metadata group.
 pub const V4: Version = 4;
-/// Adds delayed messages, deduplication and the exchange type of federation.
+/// Adds delayed messages, deduplication and the exchange type of federation. Release 0.2.0.
 pub const V5: Version = 5;
+/// The version of release 0.3.0. `storage/FORMAT.md` lists what it adds.
+pub const V6: Version = 6;
 /// The newest version that this build supports.
-pub const NEWEST: Version = V5;
+pub const NEWEST: Version = V6;
 
 /// The versions that a node can use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
