@@ -66,6 +66,7 @@ pub use queues::CommitPoint;
 pub use queues::delayed::Delayed;
 pub use queues::follow_up::FollowUp;
 pub use queues::local::{QueueGroup, Submitted};
+pub use queues::route_entries::{EntrySink, enqueue_route, groups_of};
 pub use queues::transaction::{Committed, Transaction};
 pub use reply_routes::{ReplyRoutes, Taken};
 pub use resources::alarms::{Alarms, Limits};

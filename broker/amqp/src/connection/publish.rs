@@ -12,19 +12,34 @@
 use std::sync::Arc;
 
 use leveret_node::publisher::{ENTRY_BYTES_MAX, Mark, Pending};
-use leveret_node::{DuplicateChecks, GroupId, Submission};
+use leveret_node::{DuplicateChecks, EntrySink, GroupId, Submission, enqueue_route};
 use leveret_protocol::encode;
-use leveret_queue::{EntryBuilder, NewMessage, SettleRange};
+use leveret_queue::{EntryBuilder, NewMessage, QueueId, SettleRange};
 use leveret_topology::QueueInfo;
 
 use super::{Connection, Core};
 
-/// The groups of `queues`, each once.
-pub(super) fn groups_of(queues: &[Arc<QueueInfo>]) -> Vec<GroupId> {
-    let mut groups: Vec<GroupId> = queues.iter().map(|q| q.group).collect();
-    groups.sort_unstable();
-    groups.dedup();
-    groups
+/// The connection's batch, for one publish.
+struct BatchSink<'a> {
+    core: &'a mut Core,
+    mark: Option<(u16, u64)>,
+}
+
+impl EntrySink for BatchSink<'_> {
+    #[inline]
+    fn entry_for(&mut self, group: GroupId, queues: &[QueueId]) -> &mut EntryBuilder {
+        let core = &mut *self.core;
+        let is_full = |e: &EntryBuilder| e.len() >= ENTRY_BYTES_MAX || !e.has_slots(queues.len());
+        if core.batch.group(group).entry.as_ref().is_some_and(is_full) {
+            core.submit_full_entry(group);
+        }
+        let part = core.batch.group(group);
+        if let Some((channel, tag)) = self.mark {
+            let op = part.entry.as_ref().map_or(0, EntryBuilder::ops);
+            part.marks.push(Mark { op, channel, tag });
+        }
+        part.entry(core.node.bodies().gauge())
+    }
 }
 
 impl Core {
@@ -37,77 +52,22 @@ impl Core {
         message: &NewMessage<'_>,
         mark: Option<(u16, u64)>,
     ) {
-        if let [queue] = queues {
-            let journal = message.persistent && queue.durable;
-            self.enqueue_in(queue.group, &[queue.id.0], message, journal, mark);
-        } else {
-            self.enqueue_many(queues, None, message, mark);
-        }
+        self.enqueue_checked(queues, None, message, mark);
     }
 
-    /// Adds one enqueue operation to a group's entry. `journal` marks it for the disk.
+    /// Like [`Core::enqueue`], with the route's checks for duplicates.
     #[inline]
-    fn enqueue_in(
-        &mut self,
-        group: GroupId,
-        queues: &[u64],
-        message: &NewMessage<'_>,
-        journal: bool,
-        mark: Option<(u16, u64)>,
-    ) {
-        let batch = self.batch.group(group);
-        if batch
-            .entry
-            .as_ref()
-            .is_some_and(|e| e.len() >= ENTRY_BYTES_MAX || !e.has_slots(queues.len()))
-        {
-            self.submit_full_entry(group);
-        }
-        let batch = self.batch.group(group);
-        let gauge = self.node.bodies().gauge();
-        let op = batch.entry(gauge).enqueue(queues, message, journal);
-        if let Some((channel, tag)) = mark {
-            batch.marks.push(Mark { op, channel, tag });
-        }
-    }
-
-    /// Adds a message for several queues, or with checks for duplicates: one operation for each
-    /// group that owns any of the queues.
-    pub(super) fn enqueue_many(
+    pub(super) fn enqueue_checked(
         &mut self,
         queues: &[Arc<QueueInfo>],
         checks: Option<&DuplicateChecks>,
         message: &NewMessage<'_>,
         mark: Option<(u16, u64)>,
     ) {
-        self.places += queues.len();
-        for group in groups_of(queues) {
-            self.enqueue_owned(group, queues, checks, message, mark);
+        if queues.len() > 1 || checks.is_some() {
+            self.places += queues.len();
         }
-    }
-
-    /// Adds a message for those of `queues` that `group` owns.
-    pub(super) fn enqueue_owned(
-        &mut self,
-        group: GroupId,
-        queues: &[Arc<QueueInfo>],
-        checks: Option<&DuplicateChecks>,
-        message: &NewMessage<'_>,
-        mark: Option<(u16, u64)>,
-    ) {
-        /// Maximum number of queues in one enqueue operation.
-        const QUEUES_MAX: usize = 0x4000;
-        let owned = || queues.iter().filter(|q| q.group == group);
-        let journal = message.persistent && owned().any(|q| q.durable);
-        let ids: Vec<u64> = owned().map(|q| q.id.0).collect();
-        for ids in ids.chunks(QUEUES_MAX) {
-            self.enqueue_in(group, ids, message, journal, mark);
-            if let Some(checks) = checks
-                && let Some(entry) = &mut self.batch.part(group).entry
-            {
-                checks.add_to(entry, ids, message);
-            }
-        }
+        enqueue_route(&mut BatchSink { core: self, mark }, queues, checks, message);
     }
 
     /// Submits a group's full entry ahead of the rest of the batch. Its confirms are queued with

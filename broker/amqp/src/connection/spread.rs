@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use leveret_node::publisher::ENTRY_BYTES_MAX;
-use leveret_node::{DuplicateChecks, GroupId, run_blocking};
+use leveret_node::{DuplicateChecks, GroupId, groups_of, run_blocking};
 use leveret_queue::{EntryBuilder, Message, NewMessage};
 use leveret_topology::QueueInfo;
 
@@ -46,10 +46,8 @@ impl Core {
             spread.checks = checks;
             self.finish_spread();
             self.spread = Some(spread);
-        } else if let Some(checks) = checks {
-            self.enqueue_many(queues, Some(&checks), message, mark);
         } else {
-            self.enqueue(queues, message, mark);
+            self.enqueue_checked(queues, checks.as_deref(), message, mark);
         }
     }
 
@@ -69,10 +67,12 @@ impl Core {
         let bytes = spread.message.body_len() as usize;
         let count = (bytes_max / bytes.max(1)).max(1);
         for group in spread.groups.drain(..count.min(spread.groups.len())) {
+            let owned = spread.queues.extract_if(.., |queue| queue.group == group);
+            let owned: Vec<_> = owned.collect();
             run_blocking(bytes, || {
                 spread.message.with_new(|message| {
                     let checks = spread.checks.as_deref();
-                    self.enqueue_owned(group, &spread.queues, checks, message, spread.mark);
+                    self.enqueue_checked(&owned, checks, message, spread.mark);
                 });
                 self.submit_full_entry(group);
             });
@@ -92,7 +92,7 @@ impl Spread {
         if bytes < ENTRY_BYTES_MAX {
             return None;
         }
-        let groups = super::publish::groups_of(queues);
+        let groups = groups_of(queues);
         if groups.len() < 2 || groups.len() * bytes <= STEP_BYTES_MAX {
             return None;
         }

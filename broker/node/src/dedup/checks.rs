@@ -72,36 +72,25 @@ impl DuplicateChecks {
         self.rules.len() * leveret_queue::dedup::CHECK_BYTES
     }
 
+    /// The checks for a dead letter. Its `message-id` is not checked, because a retry loop brings
+    /// the same message back on purpose.
+    pub(crate) fn for_dead_letter(&self) -> DuplicateChecks {
+        DuplicateChecks {
+            rules: self.rules.clone(),
+            by_header: self.by_header,
+            by_message_id: false,
+        }
+    }
+
     /// Adds the checks of `message`, which was just added to `entry` for `queues`.
     pub fn add_to(&self, entry: &mut EntryBuilder, queues: &[QueueId], message: &NewMessage<'_>) {
-        self.add(entry, queues, message, self.by_message_id);
-    }
-
-    /// Like [`DuplicateChecks::add_to`], for a dead letter. Its `message-id` is not checked, because
-    /// a retry loop brings the same message back on purpose.
-    pub(crate) fn add_to_dead_letter(
-        &self,
-        entry: &mut EntryBuilder,
-        queues: &[QueueId],
-        message: &NewMessage<'_>,
-    ) {
-        self.add(entry, queues, message, false);
-    }
-
-    fn add(
-        &self,
-        entry: &mut EntryBuilder,
-        queues: &[QueueId],
-        message: &NewMessage<'_>,
-        by_message_id: bool,
-    ) {
         let properties = PropertiesRef::new(message.properties);
         let headers = properties.headers().filter(|_| self.by_header);
         let header = headers.and_then(|all| all.get(KEY_HEADER)).map(header_key);
         let own_ttl_ms = headers.and_then(|all| integer(&all.get(TTL_HEADER)?));
         let own_ttl_ms = own_ttl_ms.map(|ms| u64::try_from(ms).unwrap_or(0));
         let id = properties.message_id();
-        let id = id.filter(|id| by_message_id && !id.is_empty());
+        let id = id.filter(|id| self.by_message_id && !id.is_empty());
         let id = id.map(|id| {
             id_key(
                 id,

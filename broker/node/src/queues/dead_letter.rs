@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 use super::delayed::Delayed;
 use super::x_death::{add_death, is_cycle, original_keys};
-use crate::{Attributes, Counts, DuplicateChecks, FollowUp, Node};
+use crate::{Attributes, Counts, DuplicateChecks, EntrySink, FollowUp, Node, enqueue_route};
 
 impl Node {
     /// Publishes a local queue's dead letter to its targets, then settles it at its source.
@@ -253,45 +253,47 @@ pub(super) fn entries_for(
     dead: &DeadLetter,
     deaths: u8,
 ) -> Vec<DeadEntry> {
-    let bytes = dead.message.body_len() as usize + message.properties.len();
-    let single_target = |q: &QueueInfo| if dead.sure { q.id.0 } else { 0 };
-    let part = |q: &Arc<QueueInfo>| (q.group, single_target(q));
-    queues.sort_by_key(part);
+    // A delayed message without a death is checked like the publish that it is.
+    let of_dead_letter = checks
+        .filter(|_| deaths > 0)
+        .map(DuplicateChecks::for_dead_letter);
+    let checks = of_dead_letter.as_ref().or(checks);
     let mut entries = Vec::new();
-    for targets in queues.chunk_by(|a, b| part(a) == part(b)) {
-        let Some((group, queue)) = targets.first().map(part) else {
-            continue;
-        };
-        let ids: Vec<u64> = targets.iter().map(|q| q.id.0).collect();
-        let journal = message.persistent && targets.iter().any(|q| q.durable);
-        let entry = (!dead.done.contains(&queue)).then(|| {
-            let mut entry = EntryBuilder::with_capacity(256 + bytes);
-            entry.enqueue(&ids, message, journal);
-            match checks {
-                // A delayed message without a death is checked like the publish that it is.
-                Some(checks) if deaths == 0 => checks.add_to(&mut entry, &ids, message),
-                Some(checks) => checks.add_to_dead_letter(&mut entry, &ids, message),
-                None => {}
-            }
-            entry.set_deaths(deaths);
-            if dead.again {
-                entry.may_be_again();
-            }
-            entry
-        });
+    for queue in queues.extract_if(.., |queue| dead.done.contains(&queue.id.0)) {
         entries.push(DeadEntry {
-            group,
-            queue,
-            entry,
+            group: queue.group,
+            queue: queue.id.0,
+            entry: None,
         });
     }
+    for route in queues.chunks(if dead.sure { 1 } else { usize::MAX }) {
+        enqueue_route(&mut entries, route, checks, message);
+    }
+    for entry in entries.iter_mut().filter_map(|it| it.entry.as_mut()) {
+        entry.set_deaths(deaths);
+        if dead.again {
+            entry.may_be_again();
+        }
+    }
     entries
+}
+
+impl EntrySink for Vec<DeadEntry> {
+    fn entry_for(&mut self, group: u32, queues: &[u64]) -> &mut EntryBuilder {
+        let (at, queue) = (self.len(), queues.first().copied().unwrap_or(0));
+        self.push(DeadEntry {
+            group,
+            queue,
+            entry: None,
+        });
+        self[at].entry.get_or_insert_default()
+    }
 }
 
 /// A dead letter's entry for one target group, or for one target queue.
 pub(super) struct DeadEntry {
     group: u32,
-    /// The single target queue of an at-least-once dead letter; otherwise 0.
+    /// The first target queue. An at-least-once dead letter has no other.
     queue: u64,
     /// `None` if the target accepted the message in an earlier attempt.
     entry: Option<EntryBuilder>,

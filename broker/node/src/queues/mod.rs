@@ -14,6 +14,7 @@ pub(crate) mod local;
 mod replicated;
 mod requests;
 pub(crate) mod retries;
+pub(crate) mod route_entries;
 mod settle_slices;
 mod stats;
 mod stats_codec;

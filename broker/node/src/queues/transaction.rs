@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 
 use leveret_cluster::{GroupId, Notify};
 use leveret_queue::memory::Area;
-use leveret_queue::{EntryBuilder, NewMessage, Settle, SettleRange, UnackedRange};
+use leveret_queue::{EntryBuilder, NewMessage, QueueId, Settle, SettleRange, UnackedRange};
 use leveret_replication::blocking::{LONG_BYTES, run_blocking};
 use leveret_replication::session::Refused;
 use leveret_storage::{AppendError, Location};
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use crate::pending_reply::{Answer, PendingReply};
 use crate::queues::local::QueueGroup;
 use crate::queues::settle_slices;
-use crate::{DuplicateChecks, Node};
+use crate::{DuplicateChecks, EntrySink, Node, enqueue_route};
 
 /// The part of a transaction that belongs to one group.
 #[derive(Debug, Default)]
@@ -29,6 +29,14 @@ pub(super) struct Part {
 #[derive(Debug, Default)]
 pub struct Transaction {
     parts: BTreeMap<GroupId, Part>,
+}
+
+impl EntrySink for Transaction {
+    /// A group commits one entry atomically, so a transaction never starts a second one.
+    fn entry_for(&mut self, group: GroupId, _: &[QueueId]) -> &mut EntryBuilder {
+        let part = self.parts.entry(group).or_default();
+        part.entry.get_or_insert_default()
+    }
 }
 
 impl Transaction {
@@ -47,24 +55,7 @@ impl Transaction {
         checks: Option<&DuplicateChecks>,
         message: &NewMessage<'_>,
     ) -> bool {
-        let mut groups: Vec<GroupId> = queues.iter().map(|q| q.group).collect();
-        groups.sort_unstable();
-        groups.dedup();
-        for group in groups {
-            let in_group = || queues.iter().filter(|q| q.group == group);
-            let ids: Vec<u64> = in_group().map(|q| q.id.0).collect();
-            let journal = message.persistent && in_group().any(|q| q.durable);
-            let part = self.parts.entry(group).or_default();
-            let entry = part.entry.get_or_insert_default();
-            if !entry.has_slots(ids.len()) {
-                return false;
-            }
-            entry.enqueue(&ids, message, journal);
-            if let Some(checks) = checks {
-                checks.add_to(entry, &ids, message);
-            }
-        }
-        true
+        enqueue_route(self, queues, checks, message)
     }
 
     /// Adds the settlement of a range of deliveries.

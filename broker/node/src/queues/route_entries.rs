@@ -1,0 +1,88 @@
+//! Turns a route into entries. Publishes, transactions, dead letters and due messages all enter
+//! their queues through [`enqueue_route`], and differ only in where they collect the entries.
+
+use std::sync::Arc;
+
+use leveret_cluster::GroupId;
+use leveret_queue::{EntryBuilder, NewMessage, QueueId};
+use leveret_topology::QueueInfo;
+
+use crate::DuplicateChecks;
+
+/// The maximum number of queues in one enqueue operation.
+const QUEUES_MAX: usize = 0x4000;
+
+/// Collects the entries that [`enqueue_route`] fills.
+pub trait EntrySink {
+    /// The entry for the next operation, which names `queues` of `group`. A sink that can do so
+    /// starts a new entry if the current one lacks [slots](EntryBuilder::has_slots).
+    fn entry_for(&mut self, group: GroupId, queues: &[QueueId]) -> &mut EntryBuilder;
+}
+
+/// Adds `message` to `sink` for all queues of a route, with the route's checks for duplicates.
+///
+/// Returns `false` if the sink gave an entry without enough slots. Some queues then lack the
+/// message.
+#[inline]
+pub fn enqueue_route(
+    sink: &mut impl EntrySink,
+    route: &[Arc<QueueInfo>],
+    checks: Option<&DuplicateChecks>,
+    message: &NewMessage<'_>,
+) -> bool {
+    match route {
+        [queue] => {
+            let ids = [queue.id.0];
+            let entry = sink.entry_for(queue.group, &ids);
+            add_op(entry, &ids, queue.durable, checks, message)
+        }
+        _ => enqueue_by_group(sink, route, checks, message),
+    }
+}
+
+/// The groups of a route, each once and in ascending order.
+pub fn groups_of(route: &[Arc<QueueInfo>]) -> Vec<GroupId> {
+    let mut groups: Vec<GroupId> = route.iter().map(|queue| queue.group).collect();
+    groups.sort_unstable();
+    groups.dedup();
+    groups
+}
+
+#[inline(never)]
+fn enqueue_by_group(
+    sink: &mut impl EntrySink,
+    route: &[Arc<QueueInfo>],
+    checks: Option<&DuplicateChecks>,
+    message: &NewMessage<'_>,
+) -> bool {
+    let mut ids = Vec::with_capacity(route.len());
+    groups_of(route).into_iter().all(|group| {
+        let mut is_durable = false;
+        ids.clear();
+        for queue in route.iter().filter(|queue| queue.group == group) {
+            ids.push(queue.id.0);
+            is_durable |= queue.durable;
+        }
+        ids.chunks(QUEUES_MAX)
+            .all(|ids| add_op(sink.entry_for(group, ids), ids, is_durable, checks, message))
+    })
+}
+
+/// `is_durable` says whether any of the queues is.
+#[inline]
+fn add_op(
+    entry: &mut EntryBuilder,
+    queues: &[QueueId],
+    is_durable: bool,
+    checks: Option<&DuplicateChecks>,
+    message: &NewMessage<'_>,
+) -> bool {
+    if !entry.has_slots(queues.len()) {
+        return false;
+    }
+    entry.enqueue(queues, message, message.persistent && is_durable);
+    if let Some(checks) = checks {
+        checks.add_to(entry, queues, message);
+    }
+    true
+}
