@@ -37,7 +37,7 @@ MIRRORED_IN_GATE = ("test_ack", "test_confirm", "test_reply_to", "test_tx")
 GATE_PROGRAMS = {
     "settings": ["openssl"],
     "crash": ["strace"],
-    "cluster": ["openssl", "ip", "curl"],
+    "cluster": ["openssl", "ip", "curl", "faketime"],
     "http": ["openssl", "chromium"],
     "partition": ["ip"],
 }

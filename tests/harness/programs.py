@@ -23,7 +23,7 @@ ERLANG = UNPACKED / "usr/lib/erlang"
 WRAPPERS = TOOLS / "bin"
 
 # Programs and their packages, installed with apt-get if the user is root.
-INSTALLED = {"chromium": "chromium", "curl": "curl", "ip": "iproute2", "npm": "npm", "openssl": "openssl", "strace": "strace"}
+INSTALLED = {"ip": "iproute2", **{name: name for name in ("chromium", "curl", "faketime", "npm", "openssl", "strace")}}
 # Programs and their packages, unpacked with the dependencies that the machine lacks.
 PRIVATE = {
     "epmd": "rabbitmq-server",

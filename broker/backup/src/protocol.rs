@@ -57,7 +57,11 @@ pub(crate) enum PartStep {
     /// Selects the queues to read. Each comes with its number in the file, and whether it is a stream.
     Select {
         queues: Vec<(QueueId, u32, bool)>,
+        /// The queue time of the capture.
         created_ms: u64,
+        /// Wall time minus queue time. The file has wall times.
+        #[serde(default)]
+        wall_offset_ms: i64,
     },
     /// Reads the next bytes of a sequence of message payloads, each after its length as `u32`. A
     /// length is never split between two reads. There are no bytes at the end.

@@ -11,6 +11,7 @@
 
 mod backends;
 mod checks;
+mod clock;
 mod config;
 mod defaults;
 mod erlang;

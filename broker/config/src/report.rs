@@ -87,6 +87,7 @@ fn defaults(config: &Config) -> Vec<String> {
     let actual = Draft {
         config: config.clone(),
         restrictions: config.restrictions(),
+        clock_settle_ms: crate::clock::SettleMs(config.clock_settle_ms()),
         scrub: config.scrub(),
         never_busy_polls: !config.busy_polls(),
         placement: config.placement(),

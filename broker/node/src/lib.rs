@@ -47,6 +47,7 @@ mod upgrade;
 
 pub use admin_lock::{AdminGuard, AdminLock};
 pub use attributes::Attributes;
+pub use clock::{QueueTime, wall_ms};
 pub use config_check::check_config;
 pub use connections::{ConnectionInfo, Connections, Traffic};
 pub use dedup::DuplicateChecks;

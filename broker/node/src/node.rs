@@ -45,6 +45,7 @@ pub struct Node {
     pub(crate) config: Config,
     pub(crate) rules: crate::restrictions::Rules,
     pub(crate) clock: Clock,
+    pub(crate) queue_time: crate::QueueTime,
     pub(crate) name: String,
     pub(crate) store: Arc<LogStore>,
     pub(crate) bodies: Arc<BodyStore>,
@@ -143,7 +144,13 @@ impl Node {
         }
     }
 
-    /// Milliseconds since the Unix epoch.
+    /// The time by which messages age.
+    pub fn queue_time(&self) -> &crate::QueueTime {
+        &self.queue_time
+    }
+
+    /// Steady time, in milliseconds since the Unix epoch. It ignores steps of the host's clock; use
+    /// [`wall_ms`](crate::wall_ms) for a date.
     #[inline]
     pub fn now_ms(&self) -> u64 {
         self.clock.now_ms()

@@ -51,9 +51,10 @@ impl Message {
     }
 
     /// When a message of a delay queue leaves its lane.
-    pub(crate) fn leaves_lane_ms(&self) -> u64 {
-        let at_ms = self.time_ms().saturating_add(lane_ms(self.priority()));
-        at_ms.min(self.due_ms())
+    pub(crate) fn leaves_lane_ms(&self, clock: &crate::QueueClock, now_ms: u64) -> u64 {
+        let published_ms = clock.published_ms(self.time_ms(), now_ms);
+        let at_ms = published_ms.saturating_add(lane_ms(self.priority()));
+        at_ms.min(clock.due_ms(self, now_ms))
     }
 }
 

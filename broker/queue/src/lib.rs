@@ -14,6 +14,7 @@
 
 pub mod capture;
 pub mod checkpoint;
+mod clock;
 mod consumer;
 pub mod dedup;
 mod delay;
@@ -33,6 +34,7 @@ mod tags;
 mod ttl;
 pub mod varint;
 
+pub use clock::{QueueClock, Rewind};
 pub use consumer::{ConsumerSlot, ConsumerSpec, ConsumerView, Standing, Start, UnackedRange};
 pub use delay::{FAILED, Retry};
 pub use entry::{

@@ -203,6 +203,11 @@ pub trait Store: Send + Sync {
         true
     }
 
+    /// How the times in the log relate to the `now_ms` that the machine is given.
+    fn clock(&self) -> crate::QueueClock {
+        crate::QueueClock::default()
+    }
+
     /// The delayed retry of a queue. It is asked for when messages are requeued.
     fn retry(&self, _queue: QueueId) -> Option<crate::Retry> {
         None

@@ -10,13 +10,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
 use bytes::Bytes;
+use crossbeam_utils::atomic::AtomicCell;
 use leveret_cluster::log::compactor::{Compactable, Compactor};
 use leveret_cluster::reclaim::{LIVE_SHARE, Live, RELOCATE_BYTES_MAX, ReclaimError};
 use leveret_cluster::version::{V3, V5};
 use leveret_queue::entry::MemoryGauge;
 use leveret_queue::{
-    EntryBuilder, Location, Message, QueueId, QueueState, Retry, Seq, Store, StoreError, Stored,
-    UnderWay,
+    EntryBuilder, Location, Message, QueueClock, QueueId, QueueState, Retry, Seq, Store,
+    StoreError, Stored, UnderWay,
 };
 use leveret_storage::{AppendError, Journal, RecordKind, SegmentInfo};
 use parking_lot::Mutex;
@@ -51,6 +52,7 @@ pub struct BodyStore {
     pager_pause: Mutex<Instant>,
     under_way: Arc<UnderWay>,
     pins: Pins,
+    clock: AtomicCell<QueueClock>,
     pub(crate) reader: Reader,
     index: IndexStore,
     /// Caches that [`Store::counts_deliveries_ahead`] holds, which never ends.
@@ -124,9 +126,15 @@ impl BodyStore {
             pager_compactor: Compactor::default(),
             pager_pause: Mutex::new(Instant::now()),
             under_way: Arc::default(),
+            clock: AtomicCell::default(),
             pins: Pins::default(),
             index: IndexStore::default(),
         }
+    }
+
+    /// Sets the result of [`Store::clock`].
+    pub fn set_clock(&self, clock: QueueClock) {
+        self.clock.store(clock);
     }
 
     /// The queues' settings of delayed retry.
@@ -421,6 +429,10 @@ impl Store for BodyStore {
         if let Some(pages) = self.paged.lock().get_mut(&segment) {
             pages.live = pages.live.saturating_sub(u64::from(count));
         }
+    }
+
+    fn clock(&self) -> QueueClock {
+        self.clock.load()
     }
 
     fn memory_tight(&self) -> bool {

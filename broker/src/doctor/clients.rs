@@ -25,7 +25,7 @@ type Clients = BTreeMap<(String, String), Connection>;
 /// Fills in the connections and the unroutable publishes. Needs the time and the queues.
 pub(super) fn gather(node: &Node, scope: &Scope, facts: &mut Facts) {
     let start_ms = facts.now_ms.saturating_sub(facts.window_s * 1000);
-    let window = Window::at(start_ms);
+    let window = Window::at(node.now_ms().saturating_sub(facts.window_s * 1000));
     facts.unroutable = unroutable(node, scope, window);
     let own = report::connections(node, None);
     let mut reports = queries::gather(node, &Ask::Connections(None), own);

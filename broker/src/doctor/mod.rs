@@ -48,8 +48,8 @@ pub(crate) fn diagnose(node: &Node, scope: &Scope, window_s: u64) -> Diagnosis {
         let links = leveret_federation::all_links(node).into_iter();
         facts.failed_links = links.filter_map(failed_link).collect();
     }
-    facts.now_ms = node.now_ms();
-    facts.past_age_ms = start.at_ms.map(|ms| facts.now_ms.saturating_sub(ms));
+    facts.now_ms = leveret_node::wall_ms();
+    facts.past_age_ms = start.at_ms.map(|ms| node.now_ms().saturating_sub(ms));
     clients::gather(node, scope, &mut facts);
     leveret_doctor::diagnose(facts, scope)
 }
@@ -131,15 +131,18 @@ fn nodes(node: &Node, start: &Past, window_s: u64) -> Vec<facts::Node> {
     reports.iter().map(one).collect()
 }
 
-/// Measures a peer's clock against this node's.
+/// Measures the clock of a peer's host against that of this host.
 fn clock_offset(node: &Node, peer: &str) -> Option<ClockOffset> {
     let cluster = node.cluster()?;
     let id = node.topology().nodes().find(|n| *n.name == *peer)?.id;
     let asked_ms = node.now_ms();
     let answer = cluster.request_blocking(id, RequestKind::Clock, &[], CLOCK_TIMEOUT)?;
     let error_ms = node.now_ms().saturating_sub(asked_ms) / 2;
-    let clock_ms = u64::from_le_bytes(*answer.first_chunk()?);
-    let ahead_ms = clock_ms.wrapping_sub(asked_ms + error_ms).cast_signed();
+    // The third word is the wall time. Releases up to 0.2.0 send only their steady time.
+    let (words, _) = answer.as_chunks();
+    let clock_ms = u64::from_le_bytes(*words.get(2).or(words.first())?);
+    let own_ms = node.queue_time().steady_to_wall(asked_ms + error_ms);
+    let ahead_ms = clock_ms.wrapping_sub(own_ms).cast_signed();
     Some(ClockOffset { ahead_ms, error_ms })
 }
 

@@ -252,7 +252,7 @@ fn peek_local(node: &Node, group: u32, queue: u64, peek: &Peek) -> Option<Vec<se
         };
         let mut value = shown.value(peek.truncate, peek.auto);
         if is_delay_queue {
-            value["due_at"] = got.message.due_ms().into();
+            value["due_at"] = node.queue_time().to_wall(got.message.due_ms()).into();
         }
         value
     };

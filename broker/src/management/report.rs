@@ -112,7 +112,7 @@ pub fn connections(node: &Node, samples: Option<&Samples>) -> Vec<ConnectionRepo
             frame_max: c.frame_max,
             heartbeat_s: c.heartbeat_s,
             channels: c.channels.load(Ordering::Relaxed),
-            connected_at_ms: c.opened_ms,
+            connected_at_ms: node.queue_time().steady_to_wall(c.opened_ms),
         }
     };
     node.connections().sorted().iter().map(of).collect()

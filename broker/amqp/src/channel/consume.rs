@@ -145,7 +145,7 @@ impl Channel {
         leveret_topology::check_consume_arguments(&queue, &m.arguments)?;
         let priority = priority(&m.arguments);
         let failover = cancel_on_failover(&m.arguments);
-        let start = self.start(&queue, &m, core.now_ms)?;
+        let start = self.start(&queue, &m, core.node.queue_time())?;
         let spec = ConsumerSpec {
             link: core.outbox.clone() as Arc<dyn Link>,
             handle: self.handle_of(index),

@@ -36,11 +36,14 @@ fn not_supported(what: &str, stream: &QueueInfo) -> Fault {
     Fault::new(ReplyCode::NotImplemented, text)
 }
 
-/// Reads the start position from arguments that have been validated.
-fn start(arguments: &FieldTable, now_ms: u64) -> Start {
+/// Reads the start position from arguments that have been validated. `now_ms` is the queue time,
+/// and `at_wall` converts a date to it.
+fn start(arguments: &FieldTable, now_ms: u64, at_wall: impl Fn(u64) -> u64) -> Start {
     let value = match arguments.get(OFFSET) {
         None => return Start::Next,
-        Some(FieldValue::Timestamp(seconds)) => return Start::Since(seconds.saturating_mul(1000)),
+        Some(FieldValue::Timestamp(seconds)) => {
+            return Start::Since(at_wall(seconds.saturating_mul(1000)));
+        }
         Some(value) => value,
     };
     if let Some(offset) = value.as_integer() {
@@ -63,7 +66,7 @@ impl Channel {
         &self,
         queue: &QueueInfo,
         m: &BasicConsume,
-        now_ms: u64,
+        time: &leveret_node::QueueTime,
     ) -> Result<Option<Start>, Fault> {
         if !is_stream(queue) {
             return Ok(None);
@@ -80,7 +83,9 @@ impl Channel {
             let text = format!("{stream} does not support global qos");
             return Err(Fault::new(ReplyCode::NotImplemented, text));
         }
-        Ok(Some(start(&m.arguments, now_ms)))
+        Ok(Some(start(&m.arguments, time.now_ms(), |ms| {
+            time.at_wall(ms)
+        })))
     }
 
     /// Refuses basic.nack, basic.reject and basic.recover if they cover a delivery from a stream.
@@ -125,7 +130,7 @@ mod tests {
         let start = |value: FieldValue| {
             let mut arguments = FieldTable::new();
             arguments.insert(OFFSET, value);
-            start(&arguments, NOW_MS)
+            start(&arguments, NOW_MS, |ms| ms)
         };
         let cases = [
             (FieldValue::from("first"), Start::First),
@@ -141,7 +146,10 @@ mod tests {
         for (value, expected) in cases {
             assert_eq!(start(value.clone()), expected, "{value:?}");
         }
-        assert_eq!(super::start(&FieldTable::new(), NOW_MS), Start::Next);
+        assert_eq!(
+            super::start(&FieldTable::new(), NOW_MS, |ms| ms),
+            Start::Next
+        );
         assert_eq!((offset(1), offset(100)), (0, 99));
     }
 }

@@ -29,7 +29,9 @@ pub(super) fn entries(
     queues: &[Arc<QueueInfo>],
     node: &Node,
 ) -> Option<Vec<(GroupId, EntryBuilder)>> {
-    let now_ms = node.now_ms();
+    // The leader stores the times of restored messages as they are, so they are queue times.
+    let time = node.queue_time();
+    let (now_ms, from_wall_ms) = (time.now_ms(), time.wall_offset_ms().saturating_neg());
     let by_id: BTreeMap<QueueId, &QueueInfo> = queues.iter().map(|q| (q.id.0, &**q)).collect();
     let mut full = Vec::new();
     let mut open: BTreeMap<GroupId, EntryBuilder> = BTreeMap::new();
@@ -37,7 +39,8 @@ pub(super) fn entries(
         let (length, rest) = batch.split_first_chunk()?;
         let (payload, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
         batch = rest;
-        let record = MessageRecord::decode(payload)?;
+        let mut record = MessageRecord::decode(payload)?;
+        record.time_ms = record.time_ms.saturating_add_signed(from_wall_ms);
         for (sharing, positions) in copies(&record, queues, now_ms)? {
             let message = NewMessage {
                 exchange: record.exchange,

@@ -77,9 +77,20 @@ impl Part {
                 done.queues = capture.groups.iter().flatten().map(listed).collect();
                 Part::Captured(capture)
             }
-            (Part::Captured(capture), PartStep::Select { queues, created_ms }) => {
-                Part::Reading(Box::new(Messages::new(node, capture, queues, created_ms)))
-            }
+            (
+                Part::Captured(capture),
+                PartStep::Select {
+                    queues,
+                    created_ms,
+                    wall_offset_ms,
+                },
+            ) => Part::Reading(Box::new(Messages::new(
+                node,
+                capture,
+                queues,
+                created_ms,
+                wall_offset_ms,
+            ))),
             (Part::Reading(mut messages), PartStep::Read) => {
                 done = messages.read(node)?;
                 Part::Reading(messages)
@@ -102,6 +113,7 @@ struct Numbered {
 /// The messages that a part has yet to supply.
 pub(super) struct Messages {
     created_ms: u64,
+    wall_offset_ms: i64,
     numbers: FxHashMap<QueueId, Numbered>,
     /// Each pin ends with its reader, which frees disk space early.
     readers: VecDeque<(CaptureReader, SegmentPin)>,
@@ -116,6 +128,7 @@ impl Messages {
         capture: Capture,
         selected: Vec<(QueueId, u32, bool)>,
         created_ms: u64,
+        wall_offset_ms: i64,
     ) -> Messages {
         let numbered = |(id, number, is_stream)| {
             let topology = node.topology();
@@ -142,6 +155,7 @@ impl Messages {
         drop(capture.pin);
         Messages {
             created_ms,
+            wall_offset_ms,
             numbers,
             readers,
             body: None,
@@ -207,7 +221,7 @@ impl Messages {
         };
         let (exchange, routing_key, properties, body) = message.content();
         let record = MessageRecord {
-            time_ms,
+            time_ms: time_ms.saturating_add_signed(self.wall_offset_ms),
             places: positions.iter().filter_map(place).collect(),
             exchange,
             routing_key,

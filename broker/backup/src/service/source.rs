@@ -47,9 +47,10 @@ impl Source {
         if node.cluster().is_some() {
             node.await_current_metadata().map_err(temporary)?;
         }
+        let captured_ms = node.queue_time().now_ms();
         let start = Start {
             id: node.new_name(""),
-            created_ms: node.now_ms(),
+            created_ms: node.queue_time().to_wall(captured_ms),
             cluster: node.cluster_name(),
             product_version: env!("CARGO_PKG_VERSION").to_owned(),
             vhost: vhost.clone(),
@@ -85,7 +86,8 @@ impl Source {
                 |queue: &CapturedQueue| Some(source.add_queue(defined.get(&queue.id)?, queue));
             let select = PartStep::Select {
                 queues: queues.iter().filter_map(add).collect(),
-                created_ms: start.created_ms,
+                created_ms: captured_ms,
+                wall_offset_ms: start.created_ms.wrapping_sub(captured_ms).cast_signed(),
             };
             holder.run(node, select)?;
             source.holders.push_back(holder);

@@ -30,6 +30,14 @@ pub(super) const KEYS: &[KeySpec] = &[
         "The cluster's name, shown to clients; the first node's name when not given. (RabbitMQ's key.)",
     ),
     KeySpec::used(
+        "leveret.clock_settle_ms",
+        "60000",
+        Kind::Int(0, 86_400_000, "milliseconds", |c, ms| {
+            c.clock_settle_ms.0 = ms
+        }),
+        "After a reboot of all hosts, how long their clocks may take to be corrected. The downtime counts towards the age of messages only after this. 0 trusts the clocks at once.",
+    ),
+    KeySpec::used(
         "leveret.worker_threads",
         "",
         Kind::Int(1, 1024, "threads", |c, n| {

@@ -236,16 +236,15 @@ fn skewed(node: &Node) -> Option<Finding> {
         "behind"
     };
     let evidence = format!(
-        "Its clock is {} {direction} this node's. Messages with a TTL expire early or late when \
-         leaders change.",
+        "Its clock is {} {direction} this node's. Timestamps and the validity of certificates and \
+         tokens differ between the nodes.",
         duration(skew_ms / 1000)
     );
     (skew_ms.saturating_sub(clock.error_ms) >= SKEW_MS).then(|| {
         about(node, Kind::ClockSkew, Warning, "has a different time")
             .because(evidence)
             .fix(
-                "Run this on the host whose time is wrong, and then restart its node: a node reads \
-                 the time when it starts.",
+                "Run this on the host whose time is wrong.",
                 Some("timedatectl set-ntp true".to_owned()),
             )
             .weighing(skew_ms)

@@ -89,6 +89,8 @@ impl ClusterNode {
 
     /// Polls the peers to renew the metadata lease.
     pub(crate) fn renew_lease(self: &Arc<Self>) {
+        // The only voter of a cluster gets no response that would do this.
+        super::clocks::agree_on_time(self);
         let (round, nodes) = self.lease.start_poll(&**self);
         self.renew_delivery_lease(self.id, round.asked_ms);
         for node in nodes {

@@ -59,6 +59,12 @@ const CLUSTER: &[Part] = &[Part {
     },
 }];
 
+/// The saved queue time.
+const CLOCK: &[Part] = &[Part {
+    folder: ".",
+    is_own: |name| name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(name) == crate::clock::file::FILE,
+}];
+
 fn is_segment(name: &str) -> bool {
     name.ends_with(".journal") || name.ends_with(".locator") || name.starts_with("spare-")
 }
@@ -138,6 +144,7 @@ fn delete_ordered(dir: &Path) -> Result<(), String> {
     check(dir)?;
     remove(dir, STORE)?;
     remove(dir, CLUSTER)?;
+    remove(dir, CLOCK)?;
     let ordered = dir.join(FILE);
     RealDisk
         .remove(&ordered)

@@ -82,7 +82,8 @@ impl Node {
         now_ms: u64,
     ) -> Vec<DeadEntry> {
         let (message, deaths) = (dead.message.clone(), dead.message.deaths());
-        if let left_ms @ 1.. = message.due_ms().saturating_sub(now_ms) {
+        let due_ms = self.queue_time.clock().due_ms(&message, now_ms);
+        if let left_ms @ 1.. = due_ms.saturating_sub(now_ms) {
             dead.sure = true;
             let queues = vec![Arc::clone(source)];
             return message.with_new(|it| {

@@ -287,12 +287,28 @@ impl GroupHandle<'_> {
         }
     }
 
+    /// Runs [`leveret_queue::Machine::clock_changed`], if this node serves the queues.
+    pub(crate) fn clock_changed(self, now_ms: u64) {
+        match self {
+            Self::Local(node, group) => {
+                let ((), follow_up) = group.with(|machine, _, _| machine.clock_changed(now_ms));
+                node.run_follow_up(follow_up, now_ms);
+            }
+            Self::Replicated(group) => {
+                let replica = group.replica();
+                replica.with_leading_machine(now_ms, |machine, _| machine.clock_changed(now_ms));
+            }
+        }
+    }
+
     /// Runs [`leveret_queue::Machine::sweep_keys`], if this node serves the queues.
     pub(crate) fn sweep_keys(self, is_deleted: &dyn Fn(u64) -> bool, now_ms: u64) -> bool {
         match self {
             Self::Local(node, group) => {
-                let (has_more, follow_up) = group
-                    .with(|machine, _, effects| machine.sweep_keys(is_deleted, now_ms, effects));
+                let reached_ms = node.queue_time.clock().reached_ms(now_ms);
+                let (has_more, follow_up) = group.with(|machine, _, effects| {
+                    machine.sweep_keys(is_deleted, reached_ms, effects)
+                });
                 node.run_follow_up(follow_up, now_ms);
                 has_more
             }

@@ -53,8 +53,8 @@ impl Node {
             let (next_ms, last_ms) = queue.retry_span_ms()?;
             let report = RetryReport {
                 messages: queue.retrying(),
-                next_ms,
-                last_ms,
+                next_ms: self.queue_time.to_wall(next_ms),
+                last_ms: self.queue_time.to_wall(last_ms),
             };
             Some((queue.id(), report))
         };

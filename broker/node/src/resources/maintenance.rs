@@ -149,16 +149,22 @@ fn alarm_interval(node: &Node) -> Duration {
     Duration::from_millis(node.config().resources.monitor_interval_ms).min(ALARM_INTERVAL_MAX)
 }
 
-/// Runs the maintenance thread: compacts the pager, removes expired deduplication keys and writes
-/// checkpoints.
+/// Runs the maintenance thread: follows the host's clock, compacts the pager, removes expired
+/// deduplication keys and writes checkpoints.
 fn maintain(node: &Arc<Node>, shared: &Shared) {
     let mut reclaimer = Reclaimer::new(Arc::clone(node));
     let mut sweeper = KeySweeper::default();
     while !shared.stop.load(Ordering::Acquire) {
+        if node.queue_time.poll(false) {
+            for group in node.group_handles() {
+                group.clock_changed(node.now_ms());
+            }
+        }
         node.trim_pager();
         node.tracing().tick(node.now_ms());
         sweeper.run_if_due(node);
         reclaimer.run_if_due();
         shared.sleep(POLL_INTERVAL);
     }
+    node.queue_time.poll(true);
 }

@@ -188,6 +188,12 @@ impl Node {
             config.resources.memory_budget(memory_bytes),
             Box::new(move |reason| on_failure.request(reason)),
         ));
+        let is_empty = fresh && !recovered.has_raft(METADATA_GROUP);
+        let host = (clock.clone(), Arc::clone(&disk));
+        let queue_time = crate::QueueTime::open(&config, host, Arc::clone(&bodies), is_empty);
+        if !clustered {
+            queue_time.agree(&[], true, 1);
+        }
         let cores = std::thread::available_parallelism().map_or(1, |n| n.get());
         let highest = machines.keys().next_back().copied().unwrap_or(0);
         let count = local_groups(cores, highest);
@@ -221,6 +227,7 @@ impl Node {
         let node = Node {
             name,
             clock,
+            queue_time,
             bodies,
             metadata: Mutex::new(metadata),
             topology: RwLock::new(topology),

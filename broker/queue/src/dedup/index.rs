@@ -63,9 +63,9 @@ impl KeySet {
         self.charge.set(self.table.memory_bytes());
     }
 
-    fn find_original(&mut self, key: Key, now_ms: u64) -> Option<Seq> {
+    fn find_original(&mut self, key: Key, clock: &crate::QueueClock, now_ms: u64) -> Option<Seq> {
         let seen = self.log.get(self.table.get(key)?)?;
-        if seen.expires_ms() <= now_ms {
+        if clock.to_steady(seen.expires_ms()) <= now_ms {
             return None;
         }
         self.duplicates += 1;
@@ -129,9 +129,14 @@ impl QueueKeys {
 
     /// Returns the message of which the checked one is a duplicate, and counts the duplicate. Unless
     /// every key is indexed, the checked key must have been passed to [`QueueKeys::index`].
-    pub fn find_original(&mut self, check: &KeyRecord, now_ms: u64) -> Option<Seq> {
+    pub fn find_original(
+        &mut self,
+        check: &KeyRecord,
+        clock: &crate::QueueClock,
+        now_ms: u64,
+    ) -> Option<Seq> {
         let set = self.0.get_mut(&check.scope)?;
-        set.find_original(check.key, now_ms)
+        set.find_original(check.key, clock, now_ms)
     }
 
     /// Adds the key of an Insert record. If `is_full`, the set does not grow: this lowers the

@@ -576,6 +576,17 @@ impl EntryBuilder {
         });
     }
 
+    /// Converts the times of its messages from steady time to queue time.
+    pub(crate) fn convert_times(&mut self, clock: &crate::QueueClock) {
+        if clock.shift_ms != 0 {
+            self.each_message(|head| {
+                if let Some(time) = head.last_chunk_mut::<8>() {
+                    *time = clock.to_queue(u64::from_le_bytes(*time)).to_le_bytes();
+                }
+            });
+        }
+    }
+
     /// All its messages may be in their queues already, or may have been there: they count as redelivered.
     pub fn may_be_again(&mut self) {
         self.each_message(|head| head[1] |= FLAG_AGAIN);

@@ -139,6 +139,15 @@ impl Machine {
         }
     }
 
+    /// Computes all timers again, because [`Store::clock`] has changed.
+    pub fn clock_changed(&mut self, now_ms: u64) {
+        let queues = self.queues.values_mut();
+        for queue in queues.filter(|queue| queue.settings.is_delay_queue()) {
+            queue.unpark_all();
+        }
+        self.resume_all(now_ms);
+    }
+
     /// The state of a queue during replay.
     pub fn replayed(&self, id: QueueId) -> Option<&QueueState> {
         self.replay.get(&id)

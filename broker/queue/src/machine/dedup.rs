@@ -8,7 +8,7 @@ use crate::dedup::{KeyStats, QueueKeys, Scope, SeenKeys};
 use crate::entry::keys::{KeyAction, KeyRecord};
 use crate::entry::{EntryBuilder, Verdict};
 use crate::queue::Queue;
-use crate::{QueueId, Seq, Store};
+use crate::{QueueClock, QueueId, Seq, Store};
 
 /// The most keys that one call of [`Machine::sweep_keys`] removes or indexes.
 const SWEPT_MAX: usize = 8192;
@@ -18,6 +18,7 @@ const INDEXED_MAX: usize = 16_384;
 /// What the admission of one entry needs to know, and the records that replace its checks.
 struct Admission {
     now_ms: u64,
+    clock: QueueClock,
     is_mirrored: bool,
     /// The node's keys use all the memory that they may.
     is_full: bool,
@@ -30,7 +31,7 @@ impl Admission {
     fn find_duplicate(&mut self, queue: &mut Queue, checks: &[KeyRecord]) -> Option<Verdict> {
         let keys = queue.keys.as_mut()?;
         checks.iter().find_map(|check| {
-            let original = keys.find_original(check, self.now_ms)?;
+            let original = keys.find_original(check, &self.clock, self.now_ms)?;
             if check.scope == Scope::QUEUED {
                 return Some(Verdict::Refuse);
             }
@@ -49,16 +50,17 @@ impl Admission {
     /// Adds the keys of a message that the queue takes as `seq`.
     fn insert(&mut self, queue: &mut Queue, checks: &[KeyRecord], seq: Seq) {
         let is_kept = self.is_mirrored || queue.stream.is_some();
+        let now_ms = self.clock.to_queue(self.now_ms);
         for check in checks {
             let mut record = KeyRecord {
                 action: KeyAction::Insert,
                 is_transient: !is_kept && (check.is_transient || !queue.settings.durable),
                 number: seq,
-                time_ms: self.now_ms.saturating_add(check.time_ms),
+                time_ms: now_ms.saturating_add(check.time_ms),
                 ..*check
             };
             let keys = queue.keys.get_or_insert_default();
-            keys.insert(&mut record, self.is_full, self.now_ms);
+            keys.insert(&mut record, self.is_full, now_ms);
             self.records.push(record);
         }
     }
@@ -86,6 +88,7 @@ impl Machine {
         self.index_keys(entry, &checks);
         let mut admission = Admission {
             now_ms,
+            clock: store.clock(),
             is_mirrored: self.lead != Lead::Local,
             is_full: store.keys_are_full(),
             records: Vec::with_capacity(checks.len()),
@@ -176,6 +179,7 @@ impl Machine {
 
     /// Removes expired keys, and those of the exchanges whose ids `is_deleted` accepts, and
     /// completes the index. Each call does one slice, and returns `true` if there may be more.
+    /// `now_ms` is a queue time: see [`QueueClock::reached_ms`].
     pub fn sweep_keys(
         &mut self,
         is_deleted: &dyn Fn(u64) -> bool,

@@ -30,6 +30,9 @@ impl Machine {
             }
             self.announce_all(entry, effects);
         }
+        if !restores {
+            entry.convert_times(&store.clock());
+        }
         if restores {
             self.admit_restored(entry, &mut outcome);
             if has_keys {

@@ -288,7 +288,7 @@ impl Queue {
             return false;
         };
         ctx.effects.dead.push(DeadLetter {
-            again: message.may_be_again() || self.may_be_sent(hot, letter.reason, ctx.now_ms),
+            again: message.may_be_again() || self.may_be_sent(hot, letter.reason, ctx),
             share: Share::of(&message, ctx.store),
             queue: self.id,
             seq: hot.seq,

@@ -27,7 +27,7 @@ pub(super) struct Front {
 
 impl Queue {
     /// The first message of a lane. It is read only if it is new there.
-    fn front(&mut self, lane: u8, store: &dyn Store) -> Result<Option<Front>, StoreError> {
+    fn front(&mut self, lane: u8, ctx: &Ctx<'_>) -> Result<Option<Front>, StoreError> {
         let Some(seq) = self.ready.next_seq_of(lane) else {
             return Ok(None);
         };
@@ -35,13 +35,14 @@ impl Queue {
         if let Some(front) = known.filter(|front| front.seq == seq) {
             return Ok(Some(*front));
         }
-        let (ready, refill, _) = self.refill(store);
+        let clock = ctx.store.clock();
+        let (ready, refill, _) = self.refill(ctx.store);
         let front = ready.front_of(lane, &refill)?.and_then(|hot| {
             let message = hot.message.as_ref()?;
             Some(Front {
                 seq: hot.seq,
-                leaves_lane_ms: message.leaves_lane_ms(),
-                due_ms: message.due_ms(),
+                leaves_lane_ms: message.leaves_lane_ms(&clock, ctx.now_ms),
+                due_ms: clock.due_ms(message, ctx.now_ms),
             })
         });
         let fronts = &mut self.parked.get_or_insert_default().fronts;
@@ -76,7 +77,7 @@ impl Queue {
         let now_ms = ctx.now_ms;
         let (mut first, mut next_ms) = (None, u64::MAX);
         for lane in 0..=LANE_MAX {
-            let Some(front) = self.front(lane, ctx.store)? else {
+            let Some(front) = self.front(lane, ctx)? else {
                 continue;
             };
             let candidate = (front.due_ms, front.seq, lane);

@@ -2,7 +2,7 @@
 
 use super::{Ctx, Queue};
 use crate::ready::Hot;
-use crate::{DeadReason, Seq, StoreError, TtlHistory};
+use crate::{DeadReason, QueueClock, Seq, StoreError, TtlHistory};
 
 /// What may still leave in one go, so that a million messages that fall due together hold nobody up, and their dead letters are not in memory at once. The timer
 /// takes the next.
@@ -104,9 +104,9 @@ impl Ttls {
         self.history.any()
     }
 
-    /// When a message expires, milliseconds since 1970.
+    /// The steady time at which a message expires.
     #[inline]
-    pub(super) fn deadline(&self, hot: &Hot) -> Option<u64> {
+    pub(super) fn deadline(&self, hot: &Hot, clock: &QueueClock, now_ms: u64) -> Option<u64> {
         let message = hot.message.as_ref()?;
         let own = message.expiration_ms().filter(|_| !self.is_stream);
         let ttl = match (self.history.of(hot.seq), own) {
@@ -115,7 +115,11 @@ impl Ttls {
             (None, Some(b)) => b,
             (None, None) => return None,
         };
-        Some(message.time_ms().saturating_add(ttl))
+        Some(
+            clock
+                .published_ms(message.time_ms(), now_ms)
+                .saturating_add(ttl),
+        )
     }
 }
 
@@ -175,7 +179,7 @@ impl Queue {
             return Ok(true);
         }
         let stays = why == Expire::InTime && self.settings.dead_letter;
-        let now = ctx.now_ms;
+        let (now, clock) = (ctx.now_ms, ctx.store.clock());
         let late_ms = if ctx.is_mirrored { LATE_MS } else { u64::MAX };
         let offered_until_ms = self.offered_until_ms;
         while !quota.is_over() {
@@ -185,7 +189,7 @@ impl Queue {
             let fresh_from = self.fresh_from;
             let (ready, refill, ttls) = self.refill(ctx.store);
             let due = |hot: &Hot| {
-                ttls.deadline(hot).is_some_and(|at| match why {
+                ttls.deadline(hot, &clock, now).is_some_and(|at| match why {
                     Expire::InTime => leaves_at(at, offered_until_ms) <= now,
                     Expire::ForDelivery => {
                         let is_over = leaves_at(at, offered_until_ms) < now;
@@ -255,9 +259,10 @@ impl Queue {
         let (holds, now) = (self.is_held_back(), ctx.now_ms);
         let offered_until_ms = self.offered_until_ms;
         if self.expires() && !self.ready.is_empty() {
+            let clock = ctx.store.clock();
             let (ready, refill, ttls) = self.refill(ctx.store);
             for hot in ready.fronts(&refill)? {
-                if let Some(deadline) = ttls.deadline(hot)
+                if let Some(deadline) = ttls.deadline(hot, &clock, now)
                     && !(holds && deadline <= now)
                 {
                     at = at.min(leaves_at(deadline, offered_until_ms).max(soon));
@@ -312,10 +317,12 @@ impl Queue {
         if !self.expires() || self.ready.is_empty() {
             return false;
         }
-        let now = ctx.now_ms;
+        let (now, clock) = (ctx.now_ms, ctx.store.clock());
         let (ready, refill, ttls) = self.refill(ctx.store);
         match ready.fronts(&refill) {
-            Ok(mut fronts) => fronts.any(|hot| ttls.deadline(hot).is_some_and(|at| at <= now)),
+            Ok(mut fronts) => {
+                fronts.any(|hot| ttls.deadline(hot, &clock, now).is_some_and(|at| at <= now))
+            }
             Err(error) => {
                 ctx.effects.failure.get_or_insert(error);
                 true

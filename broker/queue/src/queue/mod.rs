@@ -363,7 +363,7 @@ impl Queue {
     }
 
     /// Whether an earlier leader, or this node before it started again, may have sent a dead letter already.
-    fn may_be_sent(&self, hot: &Hot, reason: DeadReason, now_ms: u64) -> bool {
+    fn may_be_sent(&self, hot: &Hot, reason: DeadReason, ctx: &Ctx<'_>) -> bool {
         /// What an earlier leader was about to do by its clock, this one does within this time.
         const MARGIN_MS: u64 = 10_000;
         let until_ms = self.began_ms.saturating_add(MARGIN_MS);
@@ -371,15 +371,21 @@ impl Queue {
             // Refused as it came.
             return hot.redelivered;
         }
+        // Doubt makes a deadline later, and the earlier leader may have had none.
+        let (mut clock, now_ms) = (ctx.store.clock(), ctx.now_ms);
+        clock.doubt_ms = 0;
         hot.seq < self.restored_below
             && match reason {
                 // One that was held all the time is rejected for the first time: what was rejected before is not held.
                 DeadReason::Rejected | DeadReason::DeliveryLimit => hot.redelivered,
                 DeadReason::Expired if self.settings.is_delay_queue() => {
                     let message = hot.message.as_ref();
-                    message.is_none_or(|message| message.leaves_lane_ms() <= until_ms)
+                    message.is_none_or(|message| message.leaves_lane_ms(&clock, now_ms) <= until_ms)
                 }
-                DeadReason::Expired => self.ttls.deadline(hot).is_none_or(|at| at <= until_ms),
+                DeadReason::Expired => self
+                    .ttls
+                    .deadline(hot, &clock, now_ms)
+                    .is_none_or(|at| at <= until_ms),
                 DeadReason::MaxLen => now_ms <= until_ms,
             }
     }

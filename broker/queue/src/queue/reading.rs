@@ -131,6 +131,10 @@ impl Store for Bounded<'_> {
         self.store.counts_deliveries_ahead()
     }
 
+    fn clock(&self) -> crate::QueueClock {
+        self.store.clock()
+    }
+
     fn retry(&self, queue: QueueId) -> Option<crate::Retry> {
         self.store.retry(queue)
     }

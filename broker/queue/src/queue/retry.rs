@@ -1,7 +1,8 @@
 //! Delayed retry: a requeued message is parked before it is ready again.
 //!
 //! The log has its retry time beside its delivery count, rounded up to a second. The next leader, or
-//! the restarted node, parks the message again before it delivers anything.
+//! the restarted node, parks the message again before it delivers anything. Retry times are queue
+//! times, in memory too.
 
 use std::collections::BTreeMap;
 
@@ -31,9 +32,10 @@ impl Queue {
         ctx: &Ctx<'_>,
     ) {
         let parked = self.parked.get_or_insert_default();
+        let now_ms = ctx.store.clock().to_queue(ctx.now_ms);
         for hot in held {
             // The clock is rounded down, so a millisecond more keeps the message from being early.
-            let due_ms = (ctx.now_ms + 1).saturating_add(retry.delay_ms(hot.returns));
+            let due_ms = (now_ms + 1).saturating_add(retry.delay_ms(hot.returns));
             log.extend(hot.location.is_journaled().then(|| logged(hot.seq, due_ms)));
             parked.insert(hot, due_ms, ctx.store);
         }
@@ -50,10 +52,14 @@ impl Queue {
         let Some(parked) = &mut self.parked else {
             return Ok(true);
         };
-        let due = std::iter::from_fn(|| parked.pop_due(ctx.now_ms));
+        let clock = ctx.store.clock();
+        let due = std::iter::from_fn(|| {
+            let first_ms = parked.first_due_ms();
+            parked.pop_due(first_ms.filter(|ms| clock.to_steady(*ms) <= ctx.now_ms)?)
+        });
         let mut due: Vec<Hot> = due.take(SLICE_MESSAGES).collect();
         match parked.first_due_ms() {
-            Some(at_ms) => self.ring(at_ms.max(soon_ms), ctx),
+            Some(at_ms) => self.ring(clock.to_steady(at_ms).max(soon_ms), ctx),
             None => self.parked = None,
         }
         if !due.is_empty() {
@@ -73,7 +79,7 @@ impl Queue {
             let Some(&(seq, due_ms)) = parked.restored.last() else {
                 break;
             };
-            if due_ms > ctx.now_ms {
+            if ctx.store.clock().to_steady(due_ms) > ctx.now_ms {
                 let (ready, refill, _) = self.refill(ctx.store);
                 // A message that was delivered since the restore is not claimable.
                 result = ready.take(&refill, seq, seq + 1, &|hot| hot.claimable, &mut taken);
@@ -124,8 +130,8 @@ impl Queue {
         self.retrying().0 >= PARKED_MAX
     }
 
-    /// Returns all parked messages to the ready list, for a purge.
-    pub(super) fn unpark_all(&mut self) {
+    /// Returns all parked messages to the ready list, for a purge or to park them again.
+    pub fn unpark_all(&mut self) {
         if let Some(mut parked) = self.parked.take() {
             let mut all = Vec::new();
             parked.take(0..Seq::MAX, &mut all);

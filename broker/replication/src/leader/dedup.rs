@@ -1,5 +1,7 @@
 //! Lets the node remove expired deduplication keys from a group that it leads.
 
+use leveret_queue::Store;
+
 use super::ReplicatedGroup;
 
 impl ReplicatedGroup {
@@ -10,9 +12,10 @@ impl ReplicatedGroup {
         let Some(leading) = guard.leading.as_deref_mut() else {
             return false;
         };
+        let reached_ms = self.store.clock().reached_ms(now_ms);
         // Without commits, the removals would pile up in the next entry.
         let has_more = !leading.is_backlogged()
-            && (leading.machine).sweep_keys(is_deleted, now_ms, &mut leading.effects);
+            && (leading.machine).sweep_keys(is_deleted, reached_ms, &mut leading.effects);
         self.unlock_and_flush(guard, now_ms);
         has_more
     }

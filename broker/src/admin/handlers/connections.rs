@@ -40,7 +40,7 @@ pub fn list(node: &Node, request: &Request) -> Result {
             "channel_max" => json!(connection.channel_max),
             "frame_max" => json!(connection.frame_max),
             "timeout" => json!(connection.heartbeat_s),
-            "connected_at" => json!(connection.opened_ms),
+            "connected_at" => json!(node.queue_time().steady_to_wall(connection.opened_ms)),
             "user_provided_name" => json!(connection.client_name.as_deref().unwrap_or("")),
             "client_properties" => client_properties(&connection.client_properties),
             _ => json!(""),

@@ -89,7 +89,7 @@ impl ClusterNode {
         }
         let urgent = match request_kind {
             Some(RequestKind::HowFar) => Some(self.encode_lease_response(from)),
-            Some(RequestKind::Clock) => Some(self.encode_clock()),
+            Some(RequestKind::Clock) => self.encode_clock(),
             Some(RequestKind::InUse) => Some(in_use_here(&node, &body)),
             _ => None,
         };

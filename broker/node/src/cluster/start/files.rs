@@ -20,10 +20,6 @@ use crate::cluster::ClusterNode;
 use crate::cluster::start::standalone_data_error;
 use crate::membership::force_standalone;
 
-/// Overrides the system's boot id, for tests. A node that starts with a different boot id assumes
-/// that the machine lost power.
-const BOOT_ID_VARIABLE: &str = "LEVERET_BOOT_ID";
-
 /// The `cluster` folder of the data directory.
 pub(super) struct ClusterFiles {
     pub(super) disk: Arc<dyn Disk>,
@@ -144,9 +140,8 @@ impl ClusterFiles {
 
 /// The machine's boot id, which changes with every reboot. Empty if the system provides none.
 fn boot_id() -> Vec<u8> {
-    if let Some(id) = std::env::var_os(BOOT_ID_VARIABLE) {
+    if let Some(id) = std::env::var_os(crate::clock::BOOT_ID_VARIABLE) {
         return id.into_encoded_bytes();
     }
-    let id = std::fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    id.trim_ascii().to_vec()
+    crate::clock::kernel_boot_id()
 }
