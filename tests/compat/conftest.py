@@ -1,14 +1,14 @@
 """The checks of the Rust API, of installation and of the rolling upgrade compile a whole workspace, so only `--long`
-collects them. The rolling upgrade is also collected if the previous release's binary is given."""
+collects them. The rolling upgrade is also collected if an earlier release's binary is given."""
 
 import os
 from pathlib import Path
 
 import pytest
-from previous_release import VARIABLE
+from previous_release import RELEASES
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     is_long = collection_path.name in ("test_public_api.py", "test_installed.py")
-    is_long |= collection_path.name == "test_rolling_upgrade.py" and not os.environ.get(VARIABLE)
+    is_long |= collection_path.name == "test_rolling_upgrade.py" and not any(os.environ.get(release.variable) for release in RELEASES)
     return True if is_long and not config.getoption("--long") else None

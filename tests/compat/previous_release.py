@@ -1,23 +1,36 @@
-"""The binary of the previous release: named by an environment variable, or built from git."""
+"""The binaries of earlier releases: named by an environment variable, or built from git."""
 
 import os
 import subprocess
 from pathlib import Path
+from typing import NamedTuple
 
 from harness.paths import TARGET
-from public_api import RELEASE, extract_release
-
-VARIABLE = "LEVERET_TEST_PREVIOUS_BINARY"
+from public_api import extract_release
 
 
-def previous_binary() -> Path:
-    """Returns the binary. The first call builds it under the target directory, which takes minutes."""
-    if named := os.environ.get(VARIABLE):
-        return Path(named).resolve()
-    target = TARGET.resolve() / "compat" / f"{RELEASE}-build"
-    binary = target / "release" / "leveret"
-    if not binary.exists():
-        source = extract_release(target / "source")
-        command = ["cargo", "build", "--release", "--locked", "-p", "leveret", "--target-dir", str(target)]
-        subprocess.run(command, cwd=source, check=True)
-    return binary
+class Release(NamedTuple):
+    name: str
+    commit: str
+    # Its newest cluster version.
+    version: int
+    # The environment variable that names its binary.
+    variable: str
+
+    def binary(self) -> Path:
+        """Returns the binary. The first call builds it under the target directory, which takes minutes."""
+        if named := os.environ.get(self.variable):
+            return Path(named).resolve()
+        target = TARGET.resolve() / "compat" / f"{self.commit}-build"
+        binary = target / "release" / "leveret"
+        if not binary.exists():
+            source = extract_release(self.commit, target / "source")
+            command = ["cargo", "build", "--release", "--locked", "-p", "leveret", "--target-dir", str(target)]
+            subprocess.run(command, cwd=source, check=True)
+        return binary
+
+
+RELEASES = (
+    Release("0.1.0", "cd123c8", 1, "LEVERET_TEST_PREVIOUS_BINARY"),
+    Release("0.2.0", "f2ffe3e5", 5, "LEVERET_TEST_BINARY_0_2_0"),
+)

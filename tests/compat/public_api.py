@@ -1,9 +1,9 @@
-"""Compiles code that was written against a release with the crates of a checkout.
+"""Compiles code that was written against each release with the crates of a checkout.
 
     python tests/compat/public_api.py [--checkout DIR] [--target-dir DIR]
 
 The code is the release's examples, benches, integration tests and simulation, and a generated
-library that names every path in `api/RELEASE.txt`. It goes into a cargo workspace of its own under
+library that names every path in `api/COMMIT.txt`. It goes into a cargo workspace of its own under
 the target directory, so it sees the crates as an outside program does. The exit code is 1 if any
 of it does not compile. Cargo reports errors in `released-paths` even when nothing is broken: see
 TYPE_ANNOTATIONS_NEEDED.
@@ -18,8 +18,8 @@ import sys
 from pathlib import Path
 from typing import Any, NamedTuple
 
-RELEASE = "cd123c8"
 HERE = Path(__file__).resolve().parent
+COMMITS = sorted(file.stem for file in (HERE / "api").glob("*.txt"))
 ROOT = HERE.parents[1]
 PATHS_PACKAGE = "released-paths"
 # Its library is test code, so the release's copy is compiled as one of the programs.
@@ -85,12 +85,12 @@ def write_manifest(folder: Path, manifest: Json) -> None:
 class Workspace:
     """The release's code as packages that depend on the crates of `checkout`."""
 
-    def __init__(self, checkout: Path, target_dir: Path) -> None:
+    def __init__(self, commit: str, checkout: Path, target_dir: Path) -> None:
         self.target_dir = target_dir
         self.folder = target_dir / "compat" / "workspace"
         self.current = packages_of(checkout)
-        self.released = packages_of(extract_release(target_dir / "compat" / RELEASE))
-        self.paths = (HERE / "api" / f"{RELEASE}.txt").read_text().splitlines()
+        self.released = packages_of(extract_release(commit, target_dir / "compat" / commit))
+        self.paths = (HERE / "api" / f"{commit}.txt").read_text().splitlines()
 
         shutil.rmtree(self.folder, ignore_errors=True)
         members = [self.add_paths(), *filter(None, map(self.add_programs, self.released.values()))]
@@ -185,11 +185,11 @@ class Workspace:
         return result
 
 
-def extract_release(folder: Path) -> Path:
+def extract_release(commit: str, folder: Path) -> Path:
     """Writes the release's files into `folder`. They get the commit's time, so cargo's cache stays valid."""
-    archive = subprocess.run(["git", "archive", RELEASE], cwd=ROOT, stdout=subprocess.PIPE, check=False)
+    archive = subprocess.run(["git", "archive", commit], cwd=ROOT, stdout=subprocess.PIPE, check=False)
     if archive.returncode != 0:
-        raise RuntimeError(f"cannot read commit {RELEASE}; in a shallow clone, run `git fetch --unshallow`")
+        raise RuntimeError(f"cannot read commit {commit}; in a shallow clone, run `git fetch --unshallow`")
     folder.mkdir(parents=True, exist_ok=True)
     subprocess.run(["tar", "-x", "-C", str(folder)], input=archive.stdout, check=True)
     return folder
@@ -205,10 +205,13 @@ def main() -> int:
     parser.add_argument("--target-dir", type=Path, help="cargo's target directory (default: the checkout's)")
     options = parser.parse_args()
     checkout = options.checkout.resolve()
-    result = Workspace(checkout, (options.target_dir or default_target_dir(checkout)).resolve()).check()
-    print(*result.program_errors, *result.broken_paths, sep="\n")
-    print(f"{len(result.program_errors)} errors in programs, {len(result.broken_paths)} broken paths")
-    return 1 if result.program_errors or result.broken_paths else 0
+    failed = False
+    for commit in COMMITS:
+        result = Workspace(commit, checkout, (options.target_dir or default_target_dir(checkout)).resolve()).check()
+        print(*result.program_errors, *result.broken_paths, sep="\n")
+        print(f"{commit}: {len(result.program_errors)} errors in programs, {len(result.broken_paths)} broken paths")
+        failed |= any(result)
+    return int(failed)
 
 
 if __name__ == "__main__":

@@ -1,15 +1,15 @@
-"""Rust code that was written against the release still compiles. Collected only with `--long`."""
+"""Rust code that was written against a release still compiles. Collected only with `--long`."""
 
 import pytest
-from public_api import ROOT, Workspace, default_target_dir
+from public_api import COMMITS, ROOT, Workspace, default_target_dir
 
 # The first run checks every dependency of the workspace.
 pytestmark = pytest.mark.timeout(3600)
 
 
-@pytest.fixture(scope="module")
-def result():
-    return Workspace(ROOT, default_target_dir(ROOT)).check()
+@pytest.fixture(scope="module", params=COMMITS)
+def result(request):
+    return Workspace(request.param, ROOT, default_target_dir(ROOT)).check()
 
 
 def test_released_examples_benches_and_tests_compile(result):

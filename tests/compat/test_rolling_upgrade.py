@@ -1,5 +1,5 @@
-"""Upgrades and rollbacks between the previous release's binary and the one under test. Collected only with `--long`, or
-if `LEVERET_TEST_PREVIOUS_BINARY` names that binary."""
+"""Upgrades and rollbacks between the binaries of earlier releases and the one under test. Collected only with `--long`, or
+if a variable of `previous_release.py` names such a binary."""
 
 import contextlib
 import hashlib
@@ -20,7 +20,7 @@ from harness.options import address
 from harness.paths import TESTS
 from harness.servers import Leveret, StartFailed, free_port
 from harness.switches import timing_is_checked
-from previous_release import previous_binary
+from previous_release import RELEASES
 from wire import Wire
 
 sys.path += [str(TESTS / "partition"), str(TESTS / "interop")]
@@ -32,12 +32,19 @@ pytestmark = [pytest.mark.leveret_only, pytest.mark.timeout(3600)]
 
 PAUSE_MAX_S = 1
 DEADLINE_S = 90
-REFUSED_DATA = "has checkpoint format 5, this version of leveret reads format 1"
+NEWEST = 6
+REFUSED_DATA = f"format {NEWEST}, this version of leveret reads"
+EVERY_RELEASE = pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.name)
 
 
-@pytest.fixture(scope="module")
-def old():
-    return str(previous_binary())
+@pytest.fixture
+def release():
+    return RELEASES[0]
+
+
+@pytest.fixture
+def old(release):
+    return str(release.binary())
 
 
 @pytest.fixture
@@ -158,7 +165,8 @@ def step(trial, calls, pauses, name, victim=None):
     pauses.append((name, longest))
 
 
-def test_cluster_goes_up_back_up_and_is_finalized_under_load(old, new, tmp_path, closing, capsys):
+@EVERY_RELEASE
+def test_cluster_goes_up_back_up_and_is_finalized_under_load(release, old, new, tmp_path, closing, capsys):
     cluster = closing(Three(old, tmp_path)).start()
     nodes, api = cluster.nodes, cluster.apis[0]
     calls, pauses = Calls(cluster, tmp_path), []
@@ -172,9 +180,9 @@ def test_cluster_goes_up_back_up_and_is_finalized_under_load(old, new, tmp_path,
     with contextlib.closing(calls), Trial(TrialNodes(nodes), per_second=50) as trial:
         calls.await_progress()
         replace("upgrade", 0, new)
-        builds = [version["build"] for _, version in sorted(status(nodes[0])["versions"].items())]
-        assert builds[0] != "0.1.0" and builds[1:] == ["0.1.0", "0.1.0"]
-        assert f"{name_of(nodes[1])} has build 0.1.0" in ctl(nodes[0], "finalize_upgrade", code=69)
+        builds = [version["build"].partition("+")[0] for _, version in sorted(status(nodes[0])["versions"].items())]
+        assert builds[0] != release.name and builds[1:] == [release.name] * 2
+        assert f"{name_of(nodes[1])} has build {release.name}" in ctl(nodes[0], "finalize_upgrade", code=69)
         ctl(nodes[0], "enable_feature_flag", "all")
         # Statistics and commands cross between the releases in both directions.
         for at in (0, 1):
@@ -201,10 +209,10 @@ def test_cluster_goes_up_back_up_and_is_finalized_under_load(old, new, tmp_path,
         replace("second upgrade", 2, new)
 
         api.eventually("/cluster-version", lambda versions: versions["finalize_due"])
-        assert status(nodes[0])["cluster_version"] == 1
+        assert status(nodes[0])["cluster_version"] == release.version
         with step(trial, calls, pauses, "finalize"):
             upgrade_steps.run(nodes[0], upgrade_steps.FINALIZE)
-        assert [status(node)["cluster_version"] for node in nodes] == [5, 5, 5]
+        assert [status(node)["cluster_version"] for node in nodes] == [NEWEST] * 3
 
         with step(trial, calls, pauses, "refused rollback of node 3", 2):
             assert nodes[2].stop() == 0
@@ -221,6 +229,7 @@ def test_cluster_goes_up_back_up_and_is_finalized_under_load(old, new, tmp_path,
         assert max(pause for _, pause in pauses) < PAUSE_MAX_S
 
 
+@EVERY_RELEASE
 def test_standalone_node_goes_back_until_it_is_finalized(old, new, tmp_path, closing):
     node = closing(Leveret(old, tmp_path / "node")).start()
     for number, binary in enumerate((new, old, new)):
@@ -239,11 +248,12 @@ def test_standalone_node_goes_back_until_it_is_finalized(old, new, tmp_path, clo
 
 
 @pytest.mark.parametrize("old_at", [0, 2], ids=["old-creator", "new-creator"])
-def test_cluster_of_mixed_initial_members_stays_at_version_1(old, new, tmp_path, closing, old_at):
+@EVERY_RELEASE
+def test_cluster_of_mixed_initial_members_stays_at_the_older_version(release, old, new, tmp_path, closing, old_at):
     cluster = closing(Cluster(new, tmp_path, **{"cluster.queue_groups": 1}))
     cluster.nodes[old_at].binary = old
     cluster.start()
-    assert status(cluster.nodes[1])["cluster_version"] == 1
+    assert status(cluster.nodes[1])["cluster_version"] == release.version
     for node in cluster.nodes:
         upgrade_steps.replace_binary(node, old)
     assert equal_mirrors(cluster.nodes)
@@ -264,18 +274,19 @@ def test_doctor_works_beside_the_previous_release(old, new, tmp_path, closing):
     assert gap not in ctl(asked, "doctor", code=None)
 
 
-def test_new_node_that_joins_an_old_cluster_can_go_back(old, new, tmp_path, closing):
+@EVERY_RELEASE
+def test_new_node_that_joins_an_old_cluster_can_go_back(release, old, new, tmp_path, closing):
     cluster = closing(Cluster(old, tmp_path, **{"cluster.queue_groups": 1})).start()
     first = cluster.nodes[0]
     joiner = cluster.add(alone=True)
     joiner.binary = new
-    assert status(joiner.start())["cluster_version"] == 5
+    assert status(joiner.start())["cluster_version"] == NEWEST
     ctl(joiner, "stop_app")
     ctl(joiner, "join_cluster", f"{name_of(first)}:{cluster.ports[0]}")
     ctl(joiner, "start_app")
     wait_for_voters(first, 4)
     joiner.wait_serving()
-    assert status(joiner)["cluster_version"] == 1
+    assert status(joiner)["cluster_version"] == release.version
     restart_with(joiner, old)
     assert equal_mirrors(cluster.nodes)
 
@@ -292,15 +303,15 @@ def test_listed_standalone_node_does_not_raise_the_version_of_a_joiner(old, new,
     assert status(joiner)["versions"][name_of(joiner)]["data_version"] == 1
 
 
-def test_finalized_cluster_refuses_the_previous_release(old, new, tmp_path, closing):
+def test_finalized_cluster_refuses_the_previous_release(release, old, new, tmp_path, closing):
     cluster = closing(Cluster(new, tmp_path, **{"cluster.queue_groups": 1})).start()
     first, _, third = cluster.nodes
-    until(lambda: status(first)["cluster_version"] == 5, "the version is committed")
+    until(lambda: status(first)["cluster_version"] == NEWEST, "the version is committed")
 
     def check_refused(node):
         node.binary = old
         node.start(wait=False)
-        refusal = f"the cluster requires version 5, and the newest version of {name_of(node)} is 1"
+        refusal = f"the cluster requires version {NEWEST}, and the newest version of {name_of(node)} is {release.version}"
         until(lambda: refusal in node.log(), "the node is refused")
         node.kill()
 
