@@ -230,6 +230,8 @@ impl BatchBuilder {
     /// The batch, counted by `gauge` for as long as a message in it is in use.
     pub fn finish(mut self, gauge: Option<Arc<super::MemoryGauge>>) -> Bytes {
         self.buf[4..8].copy_from_slice(&self.parts.to_le_bytes());
+        // The lengths and the count of the parts have 32 bits, and are below this size.
+        assert!(u32::try_from(self.buf.len()).is_ok(), "batch is too large");
         EntryBuf::owned(self.buf, gauge).to_bytes()
     }
 }
@@ -381,7 +383,8 @@ impl Iterator for Headers<'_> {
 /// The batch is malformed.
 pub fn entries(payload: &Bytes) -> Result<Vec<Arc<EntryBuf>>, EntryError> {
     if !is_batch(payload) {
-        let plain = payload.first() == Some(&super::VERSION);
+        let plain =
+            payload.first() == Some(&super::VERSION) && super::Overflowed::read(payload).is_none();
         return Ok(plain
             .then(|| EntryBuf::shared(payload.clone()))
             .into_iter()

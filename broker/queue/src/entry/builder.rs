@@ -56,6 +56,10 @@ pub(crate) enum Verdict {
 /// An entry being filled.
 ///
 /// The queue table goes behind the ops, so nothing moves when the entry is finished.
+///
+/// # Panics
+/// The methods panic rather than build an entry that cannot be read back: one with more than 65,534
+/// queues or 4 GiB. Callers check [`EntryBuilder::has_slots`] and bound the size.
 #[derive(Debug)]
 pub struct EntryBuilder {
     buf: Vec<u8>,
@@ -74,6 +78,16 @@ pub struct EntryBuilder {
 /// Queues named by one entry at most; a fan-out to more is split over entries by the caller.
 pub const SLOTS_MAX: usize = 0xFFF0;
 const LINEAR_SLOTS: usize = 8;
+
+/// Narrows a count of queues. The slots from [`DUPLICATE`] on have other meanings.
+#[inline]
+fn queue_count(count: usize) -> u16 {
+    assert!(
+        count <= usize::from(DUPLICATE),
+        "too many queues for one entry"
+    );
+    count as u16
+}
 
 impl Default for EntryBuilder {
     fn default() -> Self {
@@ -163,7 +177,7 @@ impl EntryBuilder {
                 return at;
             }
         }
-        let at = self.slots.len() as u16;
+        let at = queue_count(self.slots.len() + 1) - 1;
         self.slots.push(Slot {
             queue,
             enqueues: 0,
@@ -178,7 +192,8 @@ impl EntryBuilder {
     fn begin(&mut self, kind: u8, flags: u8, slots: usize) -> usize {
         let at = self.buf.len();
         self.buf.extend_from_slice(&[kind, flags]);
-        self.buf.extend_from_slice(&(slots as u16).to_le_bytes());
+        self.buf
+            .extend_from_slice(&queue_count(slots).to_le_bytes());
         self.buf.extend_from_slice(&[0; 4]);
         self.ops += 1;
         self.open_settle = None;
@@ -627,6 +642,8 @@ impl EntryBuilder {
     pub fn finish(mut self, gauge: Option<Arc<MemoryGauge>>) -> Arc<EntryBuf> {
         let table = self.buf.len();
         let tail = self.slots.len() * super::TABLE_ITEM + self.keys.len() * RECORD_BYTES;
+        // Every length, offset and count of 32 bits in the entry is below its size.
+        assert!(u32::try_from(table + tail).is_ok(), "entry is too large");
         self.buf.reserve_exact(tail);
         for slot in &self.slots {
             self.buf.extend_from_slice(&slot.queue.to_le_bytes());
@@ -636,7 +653,7 @@ impl EntryBuilder {
             key.encode(&mut self.buf);
         }
         self.buf[0] = VERSION;
-        self.buf[2..4].copy_from_slice(&(self.slots.len() as u16).to_le_bytes());
+        self.buf[2..4].copy_from_slice(&queue_count(self.slots.len()).to_le_bytes());
         self.buf[4..8].copy_from_slice(&self.ops.to_le_bytes());
         self.buf[8..12].copy_from_slice(&(table as u32).to_le_bytes());
         self.buf[12..16].copy_from_slice(&(self.keys.len() as u32).to_le_bytes());

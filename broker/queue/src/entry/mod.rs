@@ -38,7 +38,7 @@
 //! Return (3)    slots = 1
 //!         8  slot u16, 6 reserved
 //!        16  seqs × { seq u64, delivery_count u32, reserved u32 }
-//!            bit 31 of a delivery count: a dead letter that has to arrive and was refused; its reason is in the low byte
+//!            bit 31 of a delivery count: a dead letter that waits; see `queue/dead/mark.rs`
 //!
 //! Deliver (5)   slots = 1; only of a mirrored queue
 //!         8  slot u16, 6 reserved
@@ -55,12 +55,14 @@ pub mod batch;
 mod builder;
 pub(crate) mod keys;
 mod message;
+mod overflowed;
 mod reader;
 
 pub use batch::{BatchBuilder, Part, SessionId};
 pub(crate) use builder::Verdict;
 pub use builder::{EntryBuilder, NewMessage};
 pub use message::{EntryBuf, MemoryGauge, Message, WeakMessage};
+pub use overflowed::Overflowed;
 pub use reader::{EntryReader, Op, OpRef, SeqReturn, SettledRange};
 
 /// The version that this code writes.
