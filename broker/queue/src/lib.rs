@@ -48,7 +48,7 @@ pub use machine::{
     DeadLetter, Effects, FrozenQueues, GetResult, Gone, Machine, Outcome, QueueRef, Removed,
     SeqRange, Settle, Shed,
 };
-pub use queue::{Counters, Depth, QueueView, Share, UnderWay};
+pub use queue::{Counters, Depth, Obstacle, QueueView, Share, TargetFilter, UnderWay};
 pub use replica::{Applied, PartOutcome, Replica};
 pub use runs::{Block, BlockFile, Run, RunSet};
 pub use settings::{DeadReason, Overflow, Settings};

@@ -3,6 +3,8 @@
 mod common;
 #[path = "common/delays.rs"]
 mod delays;
+#[path = "common/stuck.rs"]
+mod stuck;
 
 use std::collections::VecDeque;
 use std::sync::LazyLock;

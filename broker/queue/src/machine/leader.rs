@@ -438,7 +438,7 @@ impl Machine {
         effects: &mut Effects,
     ) {
         self.with(id, now_ms, store, effects, |queue, ctx| {
-            queue.dead_refused(seq, done, ctx);
+            queue.dead_stuck(seq, done, Default::default(), &[], ctx);
         });
     }
 

@@ -5,6 +5,7 @@
 
 mod backup;
 mod damage;
+mod dead_letters;
 mod dedup;
 mod entries;
 mod export;
@@ -90,6 +91,8 @@ pub struct Effects {
     pub gone: Vec<Gone>,
     pub(crate) timers: Vec<(u64, QueueId)>,
     pub(crate) reads: ReadBudget,
+    /// See [`Effects::pause_dead_letters`].
+    pub(crate) dead_letter_pause: std::sync::Weak<()>,
 }
 
 /// Notes in [`Effects::gone`] at most; of more is not told.

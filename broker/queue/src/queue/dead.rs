@@ -4,16 +4,24 @@
 //! while there is no room for more, what has expired or is over a length limit stays where it is ([`Queue::holds_back`]). What has to leave
 //! its place all the same (a client rejects it, or it has expired and what is behind it is wanted) waits here without its body. The first ones leave first.
 
-use std::collections::{BTreeMap, VecDeque};
+mod mark;
+mod stuck;
+
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustc_hash::FxHashMap;
 
+pub use self::mark::TargetFilter;
+use self::mark::mark;
+pub(crate) use self::mark::marked;
+pub use self::stuck::Obstacle;
+use self::stuck::{LineKey, Lines};
 use super::{Ctx, Queue};
 use crate::machine::DeadLetter;
 use crate::ready::Hot;
-use crate::{DeadReason, Message, QueueId, Seq, Store, StoreError};
+use crate::{DeadReason, Message, QueueId, Run, Seq, Store, StoreError, Stored};
 
 /// Bytes of a queue's dead letters under way that hold back the next.
 const BYTES_MAX: u64 = 8 << 20;
@@ -21,14 +29,14 @@ const BYTES_MAX: u64 = 8 << 20;
 const MESSAGES_MAX: usize = 8 * 1024;
 /// Dead letters that have left their places, under way or not, from which on a consumer waits for what is behind further ones: each costs about 150 bytes.
 const LETTERS_MAX: usize = 256 * 1024;
-/// Dead letters that were refused and wait for another try, at most, before no others are sent; also how many are tried at once.
-const REFUSED_MAX: usize = 32;
-/// How long after a refusal.
-const RETRY_MS: u64 = 3000;
+/// The memory of a queue's stuck letters at which it sends no others.
+const STUCK_BYTES_MAX: u64 = 16 << 20;
+/// The same while the node exceeds its memory budget.
+const STUCK_BYTES_MAX_TIGHT: u64 = 256 << 10;
+/// The most letters that one read serves.
+const READ_MAX: usize = 512;
 /// How soon a queue looks again that found the node's bound reached, and has nothing under way itself.
 const NODE_WAIT_MS: u64 = 20;
-/// Set in the delivery count of a message that is a dead letter for ever; its reason is beside it. So the next leader knows.
-const MARK: u32 = 1 << 31;
 
 /// Counts the bytes of all dead letters of a node that are under way.
 #[derive(Debug, Default)]
@@ -76,12 +84,14 @@ struct Letter {
     reason: DeadReason,
     /// Its place in the order.
     place: u64,
-    /// It is under way.
-    sent: bool,
-    /// It was sent before, and not all targets took it.
-    refused: bool,
+    /// The number of its attempt among those of the queue, while it is in flight.
+    attempt: Option<u64>,
+    /// Its line and the memory that it counts for, once it has met an obstacle.
+    stuck: Option<(LineKey, u64)>,
     /// Targets that have it.
     done: Vec<QueueId>,
+    /// The targets that lacked it under an earlier leader.
+    inherited: TargetFilter,
 }
 
 /// See the module.
@@ -95,20 +105,23 @@ pub(crate) struct Dead {
     sent: usize,
     /// What those count for.
     bytes: u64,
-    /// Wait for their first turn, in order.
-    waiting: VecDeque<Seq>,
-    /// Wait for another try, by place.
-    refused: BTreeMap<u64, Seq>,
-    /// How many were refused at least once, and are not settled.
-    tried: usize,
-    retry_at_ms: u64,
+    /// The letters that wait for their first attempt, by place.
+    waiting: BTreeMap<u64, Seq>,
+    /// The retries of the stuck letters.
+    lines: Lines,
+    /// The number of stuck letters, the bytes of their bodies, and their memory.
+    stuck: u64,
+    stuck_bodies: u64,
+    stuck_memory: u64,
+    attempts: u64,
     last: u64,
     /// What it was when the queue expired last.
     awaited: u64,
     /// Something was held back, and goes on once there is room.
     holds: bool,
     /// Restored messages that a leader or process before this one knew to be dead letters.
-    marked: Vec<(Seq, DeadReason)>,
+    /// Each comes with its place and its mark. The first place is last.
+    marked: Vec<(u64, Seq, u32)>,
 }
 
 impl Dead {
@@ -119,7 +132,10 @@ impl Dead {
 
     /// The letters that have to be read before they can be sent.
     pub fn unread(&self) -> impl Iterator<Item = &Hot> {
-        let unsent = self.letters.values().filter(|letter| !letter.sent);
+        let unsent = self
+            .letters
+            .values()
+            .filter(|letter| letter.attempt.is_none());
         let unsent = unsent.map(|letter| &letter.hot);
         unsent.filter(|hot| hot.message.is_none())
     }
@@ -128,9 +144,52 @@ impl Dead {
     pub fn take_unread(&mut self, seq: Seq) -> Option<Hot> {
         let letter = self.remove(seq)?;
         self.forget(&letter);
-        self.refused.remove(&letter.place);
-        self.waiting.retain(|other| *other != seq);
         Some(letter.hot)
+    }
+
+    /// Removes up to `max` letters that are not in flight, for good.
+    pub(super) fn take_unsent(&mut self, max: usize) -> Vec<(Hot, DeadReason)> {
+        let unsent = self.lines.waiting().chain(self.waiting.values().copied());
+        let unsent: Vec<Seq> = unsent.take(max).collect();
+        let take = |seq| {
+            let letter = self.remove(seq)?;
+            self.forget(&letter);
+            Some((letter.hot, letter.reason))
+        };
+        unsent.into_iter().filter_map(take).collect()
+    }
+
+    pub fn len(&self) -> u64 {
+        self.letters.len() as u64
+    }
+
+    pub fn in_flight(&self) -> usize {
+        self.sent
+    }
+
+    /// The number of stuck letters, and the bytes of their bodies.
+    pub fn stuck(&self) -> (u64, u64) {
+        (self.stuck, self.stuck_bodies)
+    }
+
+    /// The stuck letters, oldest first.
+    pub(super) fn stuck_hot(&self) -> impl Iterator<Item = &Hot> {
+        let mut stuck: Vec<_> = self
+            .letters
+            .values()
+            .filter(|it| it.stuck.is_some())
+            .collect();
+        stuck.sort_unstable_by_key(|letter| letter.place);
+        stuck.into_iter().map(|letter| &letter.hot)
+    }
+
+    /// See [`crate::Machine::dead_letter_state`].
+    pub fn state_of(&self, seq: Seq) -> Option<(Vec<Obstacle>, TargetFilter)> {
+        let letter = self.letters.get(&seq)?;
+        Some((
+            self.lines.ahead_of(letter.place, letter.attempt?),
+            letter.inherited,
+        ))
     }
 
     /// Points to where a message is now.
@@ -141,8 +200,38 @@ impl Dead {
 
     /// No more is to be under way.
     fn is_full(&self, ctx: &Ctx<'_>) -> bool {
-        let node_is_full = ctx.store.under_way().is_some_and(|all| all.is_full());
-        self.sent >= MESSAGES_MAX || self.bytes >= BYTES_MAX || node_is_full
+        self.sent >= MESSAGES_MAX || self.bytes >= BYTES_MAX || is_paused(ctx)
+    }
+
+    /// Whether so many letters are stuck that no further one is tried.
+    fn is_jammed(&self, ctx: &Ctx<'_>) -> bool {
+        self.stuck_memory >= STUCK_BYTES_MAX
+            || self.stuck_memory >= STUCK_BYTES_MAX_TIGHT && ctx.store.memory_tight()
+            || self.lines.has_many_unexplained()
+    }
+
+    /// The run of up to `max` letters from `first` on that lie in one record.
+    fn run_from(&self, first: &Hot, max: usize) -> Run {
+        let is_beside = |seq: &Seq| {
+            self.letters
+                .get(seq)
+                .is_some_and(|it| it.hot.location == first.location)
+        };
+        let others = (first.seq + 1..).take(max - 1).take_while(is_beside);
+        Run {
+            first: first.seq,
+            location: first.location,
+            count: 1 + others.count() as u32,
+            span: 0,
+        }
+    }
+
+    /// Whether a new letter has to wait for its first attempt.
+    fn holds_back(&mut self, ctx: &Ctx<'_>) -> bool {
+        let has_older = !self.waiting.is_empty() || !self.marked.is_empty();
+        let holds = has_older || self.is_full(ctx) || self.is_jammed(ctx);
+        self.holds |= holds;
+        holds
     }
 
     /// Enough has arrived for the next to be worth a turn.
@@ -153,26 +242,31 @@ impl Dead {
     /// Takes one that waits, or one that was under way and is not any more.
     fn remove(&mut self, seq: Seq) -> Option<Letter> {
         let letter = self.letters.remove(&seq)?;
-        if letter.sent {
+        self.waiting.remove(&letter.place);
+        if letter.attempt.is_some() {
             self.sent -= 1;
             self.bytes -= weight(&letter.hot);
         }
         if self.letters.is_empty() && self.letters.capacity() > 1024 {
             self.letters = FxHashMap::default();
-            self.waiting = VecDeque::new();
         }
         Some(letter)
     }
 
     fn remove_sent(&mut self, seq: Seq) -> Option<Letter> {
-        self.letters.get(&seq).filter(|letter| letter.sent)?;
+        self.letters.get(&seq)?.attempt?;
         self.remove(seq)
     }
 
     /// A letter is about to be settled.
     fn forget(&mut self, letter: &Letter) {
         self.bodies -= u64::from(letter.hot.size);
-        self.tried -= usize::from(letter.refused);
+        if let Some((line, memory)) = &letter.stuck {
+            self.lines.leave(line, letter.place, &[]);
+            self.stuck -= 1;
+            self.stuck_bodies -= u64::from(letter.hot.size);
+            self.stuck_memory -= memory;
+        }
     }
 }
 
@@ -181,19 +275,20 @@ fn weight(hot: &Hot) -> u64 {
     u64::from(hot.size) + 256
 }
 
-fn mark(reason: DeadReason) -> u32 {
-    MARK | reason as u32
-}
-
-/// What a delivery count says of a message that is a dead letter.
-pub(crate) fn marked(returns: u32) -> Option<DeadReason> {
-    let reasons = [DeadReason::Rejected, DeadReason::DeliveryLimit];
-    reasons.into_iter().find(|reason| mark(*reason) == returns)
+/// Whether no queue of the group may send: the node is at its bound, or the leader hands over.
+fn is_paused(ctx: &Ctx<'_>) -> bool {
+    ctx.effects.dead_letter_pause.strong_count() > 0
+        || ctx.store.under_way().is_some_and(|all| all.is_full())
 }
 
 impl Queue {
     /// A message leaves without acknowledgement: to the dead-letter exchange if there is one.
     pub fn discard(&mut self, hot: Hot, reason: DeadReason, ctx: &mut Ctx<'_>) {
+        self.discard_at(None, hot, reason, ctx);
+    }
+
+    /// `place` is that of a restored letter, which waits for [`Queue::send_waiting`].
+    fn discard_at(&mut self, place: Option<u64>, hot: Hot, reason: DeadReason, ctx: &mut Ctx<'_>) {
         if !self.settings.dead_letter {
             return self.settled(&hot, reason as u8, ctx);
         }
@@ -202,28 +297,33 @@ impl Queue {
             keys.release_one(hot.seq);
         }
         let mut letter = Letter {
+            inherited: TargetFilter::of(hot.returns),
             hot,
             reason,
             place: 0,
-            sent: false,
-            refused: false,
+            attempt: None,
+            stuck: None,
             done: Vec::new(),
         };
         if letter.hot.seq == 0 {
-            // Refused as it came. Its publisher knows, and whoever published more than can leave had better keep it.
-            if ctx.store.under_way().is_none_or(|all| !all.is_full()) {
+            // The queue refused the message, so it cannot wait here. It may itself be a dead letter
+            // or a due message that fills the node's bound, which is therefore higher for it.
+            if ctx
+                .store
+                .under_way()
+                .is_none_or(|all| all.bytes() < 3 * UnderWay::BYTES_MAX)
+            {
                 self.send(letter, ctx);
             }
             return;
         }
-        let holds_back = self.holds_back(ctx);
         let dead = self.dead.get_or_insert_default();
         dead.last += 1;
         dead.bodies += u64::from(letter.hot.size);
-        letter.place = dead.last;
-        if holds_back {
-            if self.settings.sure_dead_letters {
-                self.note(&mut letter, ctx);
+        letter.place = place.unwrap_or(dead.last);
+        if place.is_some() || dead.holds_back(ctx) {
+            if self.settings.sure_dead_letters || ctx.is_mirrored {
+                self.note(&mut letter, TargetFilter::default(), ctx);
             }
             self.wait(letter);
         } else {
@@ -233,26 +333,27 @@ impl Queue {
 
     /// Whether dead letters that can stay where they are have to.
     pub(super) fn holds_back(&mut self, ctx: &Ctx<'_>) -> bool {
-        let node_is_full = ctx.store.under_way().is_some_and(|all| all.is_full());
-        if self.dead.is_none() && !node_is_full {
+        if self.dead.is_none() && !is_paused(ctx) {
             return false;
         }
-        let dead = self.dead.get_or_insert_default();
-        let holds = dead.is_full(ctx) || !dead.waiting.is_empty() || dead.tried >= REFUSED_MAX;
-        dead.holds |= holds;
-        holds
+        self.dead.get_or_insert_default().holds_back(ctx)
     }
 
     /// Writes down that a message is a dead letter for ever. What has expired does so again under the next leader; nothing else would say that this
-    /// one is not to be delivered.
-    fn note(&self, letter: &mut Letter, ctx: &mut Ctx<'_>) {
+    /// one is not to be delivered. Any letter is marked if only some targets are `lacking` it.
+    fn note(&mut self, letter: &mut Letter, lacking: TargetFilter, ctx: &mut Ctx<'_>) {
         let hot = &mut letter.hot;
         let is_taken_out = matches!(
             letter.reason,
             DeadReason::Rejected | DeadReason::DeliveryLimit
         );
-        if is_taken_out && hot.location.is_journaled() && marked(hot.returns).is_none() {
-            hot.returns = mark(letter.reason);
+        let is_new = match lacking.is_set() {
+            true => lacking != TargetFilter::of(hot.returns),
+            false => is_taken_out && marked(hot.returns).is_none(),
+        };
+        if is_new && hot.location.is_journaled() {
+            hot.returns = mark(letter.reason, lacking);
+            self.returns.remove(&hot.seq);
             let journal = &mut ctx.effects.journal;
             journal.returned(self.id, &[(hot.seq, hot.returns)]);
         }
@@ -264,11 +365,10 @@ impl Queue {
             letter.hot.message = None;
         }
         let dead = self.dead.get_or_insert_default();
-        match letter.refused {
-            true => drop(dead.refused.insert(letter.place, letter.hot.seq)),
-            false => dead.waiting.push_back(letter.hot.seq),
+        if letter.stuck.is_none() {
+            dead.waiting.insert(letter.place, letter.hot.seq);
         }
-        letter.sent = false;
+        letter.attempt = None;
         dead.letters.insert(letter.hot.seq, letter);
     }
 
@@ -279,12 +379,7 @@ impl Queue {
             hot.message = self.load(hot, ctx);
         }
         let Some(message) = hot.message.clone() else {
-            let is_first_try = !letter.refused;
             self.wait(letter);
-            if is_first_try && let Some(dead) = &mut self.dead {
-                // It keeps its place before the other waiting ones.
-                dead.waiting.rotate_right(1);
-            }
             return false;
         };
         ctx.effects.dead.push(DeadLetter {
@@ -296,7 +391,7 @@ impl Queue {
             reason: letter.reason,
             held: hot.seq > 0,
             sure: self.settings.sure_dead_letters && hot.seq > 0,
-            refused: letter.refused,
+            refused: letter.stuck.is_some() || letter.inherited.is_set(),
             done: std::mem::take(&mut letter.done),
         });
         if hot.seq > 0 {
@@ -306,32 +401,44 @@ impl Queue {
             let dead = self.dead.get_or_insert_default();
             dead.sent += 1;
             dead.bytes += weight(&letter.hot);
-            letter.sent = true;
+            dead.attempts += 1;
+            letter.attempt = Some(dead.attempts);
+            if let Some((line, _)) = &letter.stuck {
+                dead.lines.sent(line, letter.place, dead.attempts);
+            }
             dead.letters.insert(letter.hot.seq, letter);
         }
         true
     }
 
-    /// Sends what waits and may go now.
-    pub(super) fn send_waiting(&mut self, ctx: &mut Ctx<'_>) -> Result<(), StoreError> {
-        let Some(dead) = &mut self.dead else {
-            return Ok(());
-        };
-        let mut marked = std::mem::take(&mut dead.marked).into_iter();
-        while let Some((seq, reason)) = marked.next() {
+    /// Takes the restored dead letters out of the ready messages.
+    pub(super) fn take_marked(&mut self, ctx: &mut Ctx<'_>) -> Result<(), StoreError> {
+        let mut loaded = 0..0;
+        while let Some(dead) = &self.dead
+            && let Some(&(place, seq, mark)) = dead.marked.last()
+        {
+            if !loaded.contains(&seq) {
+                let next = dead.marked.iter().rev().zip(seq..).take(READ_MAX);
+                loaded = seq..seq + next.take_while(|(it, seq)| it.1 == *seq).count() as u64;
+                let (ready, refill, _) = self.refill(ctx.store);
+                ready.load(&refill, &loaded, &mut { READ_MAX })?;
+            }
             let mut taken = Vec::new();
             let (ready, refill, _) = self.refill(ctx.store);
-            let end = seq.saturating_add(1);
-            if let Err(error) = ready.take(&refill, seq, end, &|_| true, &mut taken) {
-                let left = std::iter::once((seq, reason)).chain(marked);
-                self.dead.get_or_insert_default().marked = left.collect();
-                return Err(error);
+            ready.take(&refill, seq, seq.saturating_add(1), &|_| true, &mut taken)?;
+            self.dead.get_or_insert_default().marked.pop();
+            if let Some((mut hot, reason)) = taken.pop().zip(marked(mark)) {
+                (hot.returns, hot.redelivered) = (mark, true);
+                self.discard_at(Some(place), hot, reason, ctx);
             }
-            for mut hot in taken {
-                hot.returns = mark(reason);
-                hot.redelivered = true;
-                self.discard(hot, reason, ctx);
-            }
+        }
+        Ok(())
+    }
+
+    /// Sends the letters whose retry is due, and then those that wait for their first attempt.
+    pub(super) fn send_waiting(&mut self, ctx: &mut Ctx<'_>) -> Result<(), StoreError> {
+        if self.has_marks() {
+            self.take_marked(ctx)?;
         }
         let Some(dead) = &mut self.dead else {
             return Ok(());
@@ -339,50 +446,43 @@ impl Queue {
         dead.holds = false;
         if !self.settings.dead_letter {
             // There is no exchange for them any more.
-            let slice = dead.waiting.len().min(MESSAGES_MAX);
-            let waiting: Vec<Seq> = dead.waiting.drain(..slice).collect();
-            let has_more = !dead.waiting.is_empty();
-            let refused = std::mem::take(&mut dead.refused).into_values();
-            let left = refused.chain(waiting);
-            let left: Vec<Letter> = left.filter_map(|seq| dead.remove(seq)).collect();
-            left.iter().for_each(|letter| dead.forget(letter));
-            for letter in left {
-                self.settled(&letter.hot, letter.reason as u8, ctx);
-            }
-            if has_more {
+            let left = dead.take_unsent(MESSAGES_MAX);
+            if left.len() == MESSAGES_MAX {
                 self.ring(ctx.now_ms.saturating_add(1), ctx);
+            }
+            for (hot, reason) in left {
+                self.settled(&hot, reason as u8, ctx);
             }
             return Ok(());
         }
-        if dead.retry_at_ms <= ctx.now_ms && !dead.refused.is_empty() {
-            // Should they be refused again, it is for as long.
-            dead.retry_at_ms = ctx.now_ms.saturating_add(RETRY_MS);
-            for at in 0..REFUSED_MAX {
-                let Some(dead) = &mut self.dead else { break };
-                if at > 0 && dead.is_full(ctx) {
-                    break;
-                }
-                let Some((_, seq)) = dead.refused.pop_first() else {
-                    break;
-                };
-                if let Some(letter) = dead.remove(seq) {
-                    self.send(letter, ctx);
-                }
-            }
-        }
-        while let Some(dead) = &mut self.dead
-            && !dead.waiting.is_empty()
-        {
-            if dead.is_full(ctx) || dead.tried >= REFUSED_MAX {
+        let (mut read, mut sent) = (Vec::<Stored>::new(), 0);
+        while let Some(dead) = &mut self.dead {
+            let retry = dead.lines.due(ctx.now_ms);
+            let Some(seq) = retry.or_else(|| dead.waiting.values().next().copied()) else {
+                break;
+            };
+            if dead.is_full(ctx) || retry.is_none() && dead.is_jammed(ctx) {
                 dead.holds = true;
                 break;
             }
-            let next = dead.waiting.pop_front();
-            if let Some(letter) = next.and_then(|seq| dead.remove(seq))
-                && !self.send(letter, ctx)
-            {
+            let Some(mut letter) = dead.remove(seq) else {
+                break;
+            };
+            if letter.hot.message.is_none() && letter.hot.location.is_journaled() {
+                if read.last().is_none_or(|next| next.seq != seq) {
+                    // A read examines the whole record, so one read serves the following letters too.
+                    let run = dead.run_from(&letter.hot, (8 * sent).clamp(1, READ_MAX));
+                    read.clear();
+                    // After a failure, `send` reads again and reports it.
+                    let _ = ctx.store.try_read(ctx.group, self.id, run, &mut read);
+                    read.reverse();
+                }
+                letter.hot.message = read.pop().filter(|it| it.seq == seq).map(|it| it.message);
+            }
+            if !self.send(letter, ctx) {
                 break;
             }
+            sent += 1;
         }
         Ok(())
     }
@@ -427,11 +527,12 @@ impl Queue {
         let Some(dead) = &self.dead else {
             return u64::MAX;
         };
-        let retry_at = match dead.refused.is_empty() {
-            true => u64::MAX,
-            false => dead.retry_at_ms.max(now_ms + 1),
+        let retry_at = match dead.lines.retry_at_ms() {
+            // The retry is held back.
+            at_ms if at_ms <= now_ms => now_ms + NODE_WAIT_MS,
+            at_ms => at_ms,
         };
-        let waits_for_node = dead.sent == 0 && dead.tried < REFUSED_MAX;
+        let waits_for_node = dead.sent == 0 && dead.stuck_memory < STUCK_BYTES_MAX;
         match dead.holds && waits_for_node {
             true => retry_at.min(now_ms + NODE_WAIT_MS),
             false => retry_at,
@@ -447,11 +548,7 @@ impl Queue {
             return self.arrived_before(seq, reason, ctx);
         };
         dead.forget(&letter);
-        if letter.refused {
-            // There is room again for others.
-            dead.retry_at_ms = ctx.now_ms;
-        }
-        let goes_on = dead.holds && dead.has_room() || letter.refused && !dead.refused.is_empty();
+        let goes_on = dead.holds && dead.has_room() || letter.stuck.is_some() && dead.stuck > 0;
         self.settled(&letter.hot, reason as u8, ctx);
         if goes_on {
             // Others get the group first.
@@ -474,8 +571,15 @@ impl Queue {
         }
     }
 
-    /// Not all targets have taken a dead letter that is to be tried until they have. `done`: those that have it.
-    pub fn dead_refused(&mut self, seq: Seq, done: Vec<QueueId>, ctx: &mut Ctx<'_>) {
+    /// See [`crate::Machine::dead_stuck`]. `obstacles` are sorted.
+    pub fn dead_stuck(
+        &mut self,
+        seq: Seq,
+        done: Vec<QueueId>,
+        lacking: TargetFilter,
+        obstacles: &[Obstacle],
+        ctx: &mut Ctx<'_>,
+    ) {
         let Some(dead) = &mut self.dead else { return };
         let Some(mut letter) = dead.remove_sent(seq) else {
             return;
@@ -484,15 +588,24 @@ impl Queue {
             dead.forget(&letter);
             return self.settled(&letter.hot, letter.reason as u8, ctx);
         }
-        dead.tried += usize::from(!letter.refused);
-        dead.retry_at_ms = ctx.now_ms.saturating_add(RETRY_MS);
-        let others_go = dead.holds && dead.has_room() && dead.tried < REFUSED_MAX;
-        let at_ms = match others_go {
+        let body = u64::from(letter.hot.size);
+        let (from, counted) = letter.stuck.take().unzip();
+        if from.is_none() {
+            dead.stuck += 1;
+            dead.stuck_bodies += body;
+        }
+        let on_disk = u64::from(letter.hot.location.is_journaled()) * body;
+        let memory = weight(&letter.hot) - on_disk + size_of_val(&done[..]) as u64;
+        dead.stuck_memory = dead.stuck_memory + memory - counted.unwrap_or(0);
+        let line = dead
+            .lines
+            .join(from.as_ref(), obstacles, (letter.place, seq), ctx.now_ms);
+        letter.stuck = Some((line, memory));
+        let at_ms = match dead.holds && dead.has_room() && !dead.is_jammed(ctx) {
             true => ctx.now_ms,
-            false => dead.retry_at_ms,
+            false => dead.lines.retry_at_ms().max(ctx.now_ms),
         };
-        self.note(&mut letter, ctx);
-        letter.refused = true;
+        self.note(&mut letter, lacking, ctx);
         letter.done = done;
         self.wait(letter);
         self.ring(at_ms, ctx);
@@ -508,13 +621,16 @@ impl Queue {
 
     /// Restored delivery counts, some of which say that a message is a dead letter.
     pub fn restore_marks(&mut self) {
-        let marks = self.returns.iter();
-        let mut marks: Vec<(Seq, DeadReason)> = marks
-            .filter_map(|(seq, returns)| Some((*seq, marked(*returns)?)))
-            .collect();
+        let counts = self.returns.iter().map(|(seq, returns)| (*seq, *returns));
+        let mut marks: Vec<_> = counts.filter(|(_, it)| marked(*it).is_some()).collect();
         if !marks.is_empty() {
-            marks.sort_unstable_by_key(|(seq, _)| *seq);
-            self.dead.get_or_insert_default().marked = marks;
+            marks.sort_unstable();
+            let dead = self.dead.get_or_insert_default();
+            for (seq, mark) in marks {
+                dead.last += 1;
+                dead.marked.push((dead.last, seq, mark));
+            }
+            dead.marked.reverse();
         }
     }
 

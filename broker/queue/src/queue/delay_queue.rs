@@ -120,15 +120,36 @@ impl Queue {
         Ok(None)
     }
 
-    /// The parked messages that count as ready. Those of a delay queue do.
+    /// The parked and the stuck messages that count as ready. Those of a delay queue do.
     pub(super) fn parked_ready(&self) -> (u64, u64) {
-        match &self.parked {
-            Some(parked) if self.settings.is_delay_queue() => (parked.len(), parked.body_bytes()),
-            _ => (0, 0),
+        if !self.settings.is_delay_queue() {
+            return (0, 0);
+        }
+        let (stuck, bytes) = self.dead.as_ref().map_or((0, 0), |dead| dead.stuck());
+        let parked = self.parked.as_ref();
+        parked.map_or((stuck, bytes), |it| {
+            (stuck + it.len(), bytes + it.body_bytes())
+        })
+    }
+
+    /// Returns a delay queue's due messages that are not in flight to their lanes, for a purge.
+    pub(super) fn put_back_due(&mut self) {
+        if let Some(dead) = self
+            .dead
+            .as_mut()
+            .filter(|_| self.settings.is_delay_queue())
+        {
+            let mut due: Vec<Hot> = dead
+                .take_unsent(usize::MAX)
+                .into_iter()
+                .map(|it| it.0)
+                .collect();
+            due.sort_unstable_by_key(|hot| hot.seq);
+            self.ready.put_all_back(due);
         }
     }
 
-    /// Like [`Queue::peek_ready`], but a delay queue's parked messages come first.
+    /// Like [`Queue::peek_ready`], but a delay queue's stuck and parked messages come first.
     pub fn peek(
         &self,
         skip: u64,
@@ -138,7 +159,9 @@ impl Queue {
     ) -> Result<Vec<GetResult>, StoreError> {
         let (count, _) = self.parked_ready();
         let parked = self.parked.iter().filter(|_| count > 0);
-        let parked = (1..).zip(parked.flat_map(|parked| parked.by_due_time()));
+        let dead = self.dead.iter().filter(|_| count > 0);
+        let stuck = dead.flat_map(|dead| dead.stuck_hot());
+        let parked = (1..).zip(stuck.chain(parked.flat_map(|parked| parked.by_due_time())));
         let mut found = Vec::new();
         for (position, hot) in parked.skip(usize::try_from(skip).unwrap_or(usize::MAX)) {
             if found.len() >= messages_max || bytes_max == 0 {

@@ -23,7 +23,7 @@ use rustc_hash::FxHashMap;
 
 pub(crate) use self::ahead::Ahead;
 use self::dead::Dead;
-pub use self::dead::{Share, UnderWay};
+pub use self::dead::{Obstacle, Share, TargetFilter, UnderWay};
 pub(crate) use self::deliver::{Place, Staging};
 use self::expiry::{Expire, Quota, Ttls};
 use self::parked::Parked;
@@ -471,6 +471,7 @@ impl Queue {
     /// Removes expired messages and reads the first other one. Returns `false` if more have expired
     /// than one slice removes.
     fn load_front(&mut self, ctx: &mut Ctx<'_>) -> Result<bool, StoreError> {
+        self.take_marked(ctx)?;
         if self.parked.is_some() && !self.run_retries(ctx)? {
             return Ok(false);
         }

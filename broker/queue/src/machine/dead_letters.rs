@@ -1,0 +1,64 @@
+//! The calls for dead letters that are stuck, and for a planned change of leader.
+
+use std::sync::Arc;
+
+use super::{Effects, Machine, QueueRef};
+use crate::{Obstacle, QueueId, Seq, Store, TargetFilter};
+
+impl Machine {
+    /// Takes back a dead letter that has met `obstacles`, to retry it. `done` are the queues that
+    /// have it. The log records `lacking`, which must be the default below cluster version 6.
+    pub fn dead_stuck(
+        &mut self,
+        (id, seq): (QueueId, Seq),
+        (done, lacking): (Vec<QueueId>, TargetFilter),
+        mut obstacles: Vec<Obstacle>,
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    ) {
+        obstacles.sort_unstable();
+        obstacles.dedup();
+        self.with(id, now_ms, store, effects, |queue, ctx| {
+            queue.dead_stuck(seq, done, lacking, &obstacles, ctx);
+        });
+    }
+
+    /// For a dead letter in flight: the sorted obstacles at which it must wait behind older letters,
+    /// and the targets that lacked it under an earlier leader.
+    pub fn dead_letter_state(
+        &self,
+        id: QueueId,
+        seq: Seq,
+    ) -> Option<(Vec<Obstacle>, TargetFilter)> {
+        self.queues.get(&id)?.dead.as_ref()?.state_of(seq)
+    }
+
+    /// The number of dead letters in flight, or `None` if no queue has had one.
+    pub fn dead_letters_in_flight(&self) -> Option<usize> {
+        let all = self.queues.values().filter_map(|queue| queue.dead.as_ref());
+        all.map(|dead| dead.in_flight()).reduce(|a, b| a + b)
+    }
+}
+
+impl Effects {
+    /// Keeps dead letters in their queues until all returned tokens are dropped.
+    pub fn pause_dead_letters(&mut self) -> Arc<()> {
+        let token = self.dead_letter_pause.upgrade().unwrap_or_default();
+        self.dead_letter_pause = Arc::downgrade(&token);
+        token
+    }
+}
+
+impl QueueRef<'_> {
+    /// The dead letters that have not reached all their targets. [`QueueRef::depth`] includes only
+    /// the stuck ones of a delay queue.
+    pub fn dead_letters(&self) -> u64 {
+        self.0.dead.as_ref().map_or(0, |dead| dead.len())
+    }
+
+    /// The number of those dead letters that have met an [`Obstacle`].
+    pub fn stuck_dead_letters(&self) -> u64 {
+        self.0.dead.as_ref().map_or(0, |dead| dead.stuck().0)
+    }
+}
