@@ -180,6 +180,73 @@ fn a_queue_that_is_declared_again_as_it_expires_stays() {
     }
 }
 
+/// Two workers take dead letters from one queue, and the second is the first to go on.
+#[test]
+fn dead_letters_keep_their_order_when_workers_overtake_each_other() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = wire::node(dir.path());
+    let mut wire = client(&node);
+    wire.declare(1, "dead");
+    let mut source = declare("q");
+    source.arguments.insert("x-message-ttl", 600_000_i64);
+    source.arguments.insert("x-dead-letter-exchange", "");
+    source.arguments.insert("x-dead-letter-routing-key", "dead");
+    wire.send(1, source);
+    wire.expect("queue.declare-ok");
+    let mut follow_ups = Vec::new();
+    for body in [b"1", b"2"] {
+        wire.publish(1, "q", body);
+        let later_ms = node.now_ms() + 700_000;
+        follow_ups.extend(node.groups().iter().map(|group| group.tick(later_ms)));
+    }
+    for follow_up in follow_ups.into_iter().rev() {
+        node.run_follow_up(follow_up, node.now_ms());
+    }
+    assert_eq!(wire.drain(1, "dead"), [b"1", b"2"]);
+}
+
+/// The entry that 0.2.0 wrote for a dead letter with 65,540 targets, of which `last` still exists.
+fn overflowed_entry(last: u64, body: [u8; 6]) -> Vec<u8> {
+    const COUNT: u32 = 65_540;
+    let (wrapped, length) = (COUNT << 16, 32 + 2 * COUNT + 8);
+    let header = [wrapped | 1, 1, 16 + length, 0];
+    let op = [wrapped | 0x101, length, 6, 2, 0, 0, 0, 0];
+    let mut entry = Vec::from_iter(header.into_iter().chain(op).flat_map(u32::to_le_bytes));
+    entry.extend((0..COUNT).flat_map(|slot| (slot as u16).to_le_bytes()));
+    entry.extend([0, 0].into_iter().chain(body));
+    let queues = (1..COUNT).map(|at| last + u64::from(at)).chain([last]);
+    entry.extend(queues.flat_map(|id| [id, 1]).flat_map(u64::to_le_bytes));
+    entry
+}
+
+#[test]
+fn dead_letters_in_overflowed_entries_are_recovered_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = wire::node(dir.path());
+    let mut wire = client(&node);
+    wire.send(
+        1,
+        QueueDeclare {
+            durable: true,
+            ..declare("q")
+        },
+    );
+    wire.expect("queue.declare-ok");
+    let queue = node.topology().queue("/", "q").cloned().unwrap();
+    for (index, body) in (1..).zip([b"first ", b"second"]) {
+        let (journal, kind) = (node.store().journal(), leveret_storage::RecordKind::Entry);
+        let entry = overflowed_entry(queue.id.0, *body).into();
+        let at = journal.append(kind, 0, queue.group, 0, index, entry, true);
+        journal.wait_durable(at.unwrap()).unwrap();
+    }
+    drop((wire, node));
+    assert_eq!(wire::node(dir.path()).counts(&queue).0, 2);
+    assert_eq!(
+        client(&wire::node(dir.path())).drain(1, "q"),
+        [b"first ", b"second"]
+    );
+}
+
 fn message(bytes: usize) -> Message {
     let mut entry = EntryBuilder::default();
     let new = NewMessage {

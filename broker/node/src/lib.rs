@@ -64,6 +64,7 @@ pub use node::Node;
 pub use peers::OwnerStatus;
 pub use publisher::{Publisher, Receipt, Submission};
 pub use queues::CommitPoint;
+pub use queues::dead_letter::stuck::{stuck_reports, stuck_reports_everywhere};
 pub use queues::delayed::Delayed;
 pub use queues::follow_up::FollowUp;
 pub use queues::local::{QueueGroup, Submitted};

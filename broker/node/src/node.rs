@@ -59,7 +59,7 @@ pub struct Node {
     pub(crate) latest_command: AtomicU64,
     pub(crate) groups: Vec<Arc<QueueGroup>>,
     pub(crate) counters: Counters,
-    pub(crate) cycles: crate::queues::Cycles,
+    pub(crate) dead_letters: crate::queues::dead_letter::DeadLetters,
     pub(crate) exchange_flows: ExchangeFlows,
     pub(crate) reply_routes: ReplyRoutes,
     pub(crate) connections: Connections,

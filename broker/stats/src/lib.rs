@@ -17,6 +17,7 @@ mod reports;
 mod retries;
 mod series;
 mod space;
+mod stuck;
 mod versions;
 
 pub use condition::NodeCondition;
@@ -38,4 +39,5 @@ pub use series::{
     SAMPLES_MAX, Series, Window,
 };
 pub use space::JournalSpace;
+pub use stuck::StuckReport;
 pub use versions::{NodeVersion, VersionReport};

@@ -24,6 +24,7 @@ pub mod delivery_lease;
 mod disk_watchdog;
 mod failover_log;
 mod failure_detector;
+pub(crate) mod handover;
 pub mod health;
 mod lag;
 mod leadership;

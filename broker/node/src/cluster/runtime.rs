@@ -466,6 +466,7 @@ impl ClusterNode {
         // back.
         self.shutting_down.store(true, Ordering::Release);
         self.advertise_reachability(&self.up_nodes());
+        let _pauses = super::handover::before_stop(self).await;
         self.transfer_leaderships(|_| true).await;
         // Wait until peers have taken over, so that sessions do not just see their leader vanish.
         // Without peers, wait until this node's proposals are in its log.

@@ -72,6 +72,15 @@ impl DuplicateChecks {
         self.rules.len() * leveret_queue::dedup::CHECK_BYTES
     }
 
+    /// Whether `queue` refuses a duplicate, instead of dropping it.
+    pub(crate) fn may_refuse(&self, queue: QueueId) -> bool {
+        let first = self.rules.partition_point(|rule| rule.queue.0 < queue);
+        let mut rules = self.rules[first..]
+            .iter()
+            .take_while(|rule| rule.queue.0 == queue);
+        rules.any(|rule| rule.by == DedupBy::Queued)
+    }
+
     /// The checks for a dead letter. Its `message-id` is not checked, because a retry loop brings
     /// the same message back on purpose.
     pub(crate) fn for_dead_letter(&self) -> DuplicateChecks {

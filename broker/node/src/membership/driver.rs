@@ -21,6 +21,7 @@ use leveret_topology::{Command, Topology};
 use parking_lot::Mutex;
 
 use crate::cluster::ClusterNode;
+use crate::cluster::handover;
 use crate::lives_up;
 use crate::membership::generations::member;
 use crate::membership::plan::{completion, keeps_metadata, next_learner, target_members};
@@ -171,7 +172,10 @@ impl ClusterNode {
             let this = Arc::clone(self);
             tokio::spawn(async move {
                 tracing::info!(group, ?step, "changing the members of a group");
-                let taken = raft.take_step(step).await;
+                let taken = match step {
+                    Step::HandOver(to) => handover::transfer(this.mirrored(group), &raft, to).await,
+                    _ => raft.take_step(step).await,
+                };
                 if let Err(error) = &taken {
                     tracing::debug!(group, ?step, %error, "membership change failed; retrying");
                 }
@@ -229,7 +233,7 @@ impl ClusterNode {
         tokio::spawn(async move {
             let is_own = demoted == raft.member();
             let done = match is_own {
-                true => raft.transfer_leader(successor).await,
+                true => handover::transfer(this.mirrored(raft.group()), &raft, successor).await,
                 false => raft.demote(demoted).await.map(drop),
             };
             if is_own || done.is_err() {

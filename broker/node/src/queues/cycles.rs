@@ -25,14 +25,14 @@ struct Tally {
 impl Node {
     /// The number of dead letters that this node did not route to a queue because of a cycle.
     pub fn dead_letter_cycles(&self) -> u64 {
-        self.cycles.0.lock().total
+        self.dead_letters.cycles.0.lock().total
     }
 
     pub(super) fn report_cycle(&self, source: &QueueInfo, targets: &[Arc<QueueInfo>], now_ms: u64) {
         let Some(target) = targets.first() else {
             return;
         };
-        let mut tally = self.cycles.0.lock();
+        let mut tally = self.dead_letters.cycles.0.lock();
         tally.total += 1;
         if tally.second != now_ms / 1000 {
             (tally.second, tally.lines) = (now_ms / 1000, 0);

@@ -11,7 +11,7 @@ use leveret_protocol::{FieldValue, PropertiesRef};
 use leveret_queue::{DeadLetter, NewMessage};
 use leveret_topology::{DELAY_HEADER, MessageAttributes, QueueInfo, delay_ms};
 
-use super::dead_letter::{DeadEntry, entries_for};
+use super::dead_letter::attempt::Attempt;
 use super::x_death::original_keys;
 use crate::{Attributes, Counts, Node};
 
@@ -73,27 +73,22 @@ impl<'a> Delayed<'a> {
 }
 
 impl Node {
-    /// The entries for a message that leaves the delay queue `source` of `exchange`. Sets
-    /// `dead.sure` if the message is to stay unless they are accepted.
-    pub(super) fn due_entries(
+    /// Adds to `attempt` the targets of a message that leaves the delay queue `source` of
+    /// `exchange`.
+    pub(super) fn route_due(
         &self,
         (source, exchange): (&Arc<QueueInfo>, &str),
-        dead: &mut DeadLetter,
+        dead: &DeadLetter,
+        attempt: &mut Attempt,
         now_ms: u64,
-    ) -> Vec<DeadEntry> {
+    ) {
         let (message, deaths) = (dead.message.clone(), dead.message.deaths());
         let due_ms = self.queue_time.clock().due_ms(&message, now_ms);
         if let left_ms @ 1.. = due_ms.saturating_sub(now_ms) {
-            dead.sure = true;
             let queues = vec![Arc::clone(source)];
             return message.with_new(|it| {
-                entries_for(queues, None, &it.delayed(left_ms, now_ms), dead, deaths)
+                attempt.add(self, queues, None, &it.delayed(left_ms, now_ms), deaths)
             });
-        }
-        if !self.metadata_is_current(now_ms) {
-            // A binding may be missing here. Without a target, the message is tried again later.
-            dead.sure = true;
-            return Vec::new();
         }
         let (published_to, routing_key, raw, body) = message.content();
         let stored = PropertiesRef::new(raw);
@@ -113,12 +108,12 @@ impl Node {
         let encoded = PropertiesRef::new(&properties);
         let (queues, checks) =
             self.route_own_checked(&source.vhost, exchange, &keys, &Attributes::new(&encoded));
-        if queues.is_empty() {
+        if queues.is_empty() && !attempt.is_postponed() {
             let mut counts = Counts::default();
             counts.unroutable(false);
             self.counters().add(&mut counts);
         }
-        if self.tracing().has_watches() {
+        if self.tracing().has_watches() && !dead.refused {
             self.trace_dead(source, dead, exchange, &queues, now_ms);
         }
         let due = NewMessage {
@@ -131,7 +126,7 @@ impl Node {
             priority: stored.priority().unwrap_or(0),
             time_ms: now_ms,
         };
-        entries_for(queues, checks.as_deref(), &due, dead, deaths)
+        attempt.add(self, queues, checks.as_deref(), &due, deaths);
     }
 }
 

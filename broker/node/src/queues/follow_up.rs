@@ -4,12 +4,14 @@
 use leveret_queue::{DeadLetter, QueueId, Waiter};
 use leveret_topology::Refusal;
 
+use super::local::dead_letters::DEAD_LETTERS;
 use crate::Node;
 
 /// Follow-up work that must run after the group's lock is released.
 #[derive(Debug, Default)]
 pub struct FollowUp {
-    /// Messages to route to dead-letter exchanges.
+    /// Messages to route to dead-letter exchanges. A node's own groups keep theirs in order, and
+    /// add an item to `wakes` instead.
     pub dead: Vec<DeadLetter>,
     /// Queues to delete if they are still unused.
     pub unused: Vec<QueueId>,
@@ -53,11 +55,16 @@ impl Node {
             let mut more = FollowUp::default();
             for waiter in std::mem::take(&mut follow_up.wakes) {
                 if let Some(group) = self.group(waiter.group) {
-                    more.merge(group.resume(waiter, now_ms));
+                    match waiter.queue {
+                        DEAD_LETTERS => group.route_dead_letters(|dead| {
+                            // The letter may come from a thread that read the clock later.
+                            more.merge(self.dead_letter(dead, now_ms.max(self.now_ms())));
+                        }),
+                        _ => more.merge(group.resume(waiter, now_ms)),
+                    }
                 }
             }
             for dead in std::mem::take(&mut follow_up.dead) {
-                let _moving = self.defer_capture();
                 more.merge(self.dead_letter(dead, now_ms));
             }
             for queue in std::mem::take(&mut follow_up.unused) {

@@ -6,6 +6,7 @@
 mod checkpoint;
 mod commit;
 mod compaction;
+pub(super) mod dead_letters;
 mod operations;
 mod submit;
 mod views;
@@ -41,6 +42,7 @@ pub struct QueueGroup {
     /// Held while a transaction's logged settles are applied in slices, because a checkpoint must
     /// not cover a part of them. It is taken before `state`.
     sliced_commit: Mutex<()>,
+    letters: Option<dead_letters::OrderedLetters>,
     store: Arc<BodyStore>,
     gauge: Arc<MemoryGauge>,
     tracing: Arc<Tracing>,
@@ -77,6 +79,7 @@ impl QueueGroup {
                 },
             ),
             sliced_commit: Mutex::new(()),
+            letters: None,
             store,
             gauge,
             tracing,
@@ -122,12 +125,15 @@ impl QueueGroup {
         let next = state.machine.next_timer_ms().unwrap_or(u64::MAX);
         let before = self.next_timer_ms.swap(next, Ordering::Relaxed);
         let effects = &mut state.effects;
-        let follow_up = FollowUp {
+        let mut follow_up = FollowUp {
             dead: std::mem::take(&mut effects.dead),
             unused: std::mem::take(&mut effects.unused),
             wakes: std::mem::take(&mut effects.wakes),
             timer: next < before,
         };
+        if !follow_up.dead.is_empty() {
+            self.collect_dead_letters(&mut follow_up);
+        }
         effects.watched = self.tracing.has_watches();
         if !effects.gone.is_empty() {
             let gone = std::mem::take(&mut effects.gone);

@@ -21,8 +21,6 @@ mod stats_codec;
 pub(crate) mod transaction;
 mod x_death;
 
-pub(crate) use cycles::Cycles;
-
 use std::sync::Arc;
 
 use leveret_cluster::GroupId;

@@ -19,6 +19,19 @@ pub trait EntrySink {
     fn entry_for(&mut self, group: GroupId, queues: &[QueueId]) -> &mut EntryBuilder;
 }
 
+/// A sink that gives each operation its own entry, beside its group and its queues.
+#[derive(Default)]
+pub(crate) struct SeparateEntries(pub Vec<(GroupId, Vec<QueueId>, EntryBuilder)>);
+
+impl EntrySink for SeparateEntries {
+    fn entry_for(&mut self, group: GroupId, queues: &[QueueId]) -> &mut EntryBuilder {
+        let at = self.0.len();
+        self.0
+            .push((group, queues.to_vec(), EntryBuilder::default()));
+        &mut self.0[at].2
+    }
+}
+
 /// Adds `message` to `sink` for all queues of a route, with the route's checks for duplicates.
 ///
 /// Returns `false` if the sink gave an entry without enough slots. Some queues then lack the

@@ -5,6 +5,7 @@ mod default_content;
 pub(crate) mod definition_files;
 pub(crate) mod definitions;
 mod import_batch;
+mod overflowed;
 pub(crate) mod recovery;
 mod unused;
 
@@ -163,6 +164,7 @@ impl Node {
             metadata,
             mut machines,
             missing,
+            overflowed,
             ..
         } = recovery;
         if let Some(&group) = missing.first() {
@@ -209,14 +211,17 @@ impl Node {
             let mut effects = Effects::default();
             machine.finish_replay(recovered.report.clean, now_ms, &*bodies, &mut effects);
             messages += machine.queues().map(|q| q.depth().ready).sum::<u64>();
-            groups.push(Arc::new(QueueGroup::new(
-                machine,
-                id,
-                log,
-                Arc::clone(&bodies),
-                effects,
-                Arc::clone(&tracing),
-            )));
+            groups.push(Arc::new(
+                QueueGroup::new(
+                    machine,
+                    id,
+                    log,
+                    Arc::clone(&bodies),
+                    effects,
+                    Arc::clone(&tracing),
+                )
+                .with_ordered_dead_letters(),
+            ));
         }
         if let Some((id, _)) = machines.first_key_value() {
             return Err(StartError::Group(String::new(), *id));
@@ -236,7 +241,7 @@ impl Node {
             latest_command: AtomicU64::new(0),
             groups,
             counters: Counters::default(),
-            cycles: crate::queues::Cycles::default(),
+            dead_letters: Default::default(),
             exchange_flows: crate::ExchangeFlows::default(),
             reply_routes: ReplyRoutes::default(),
             connections: Connections::default(),
@@ -274,6 +279,7 @@ impl Node {
             messages,
             fresh,
         };
+        overflowed::enqueue_again(&node, overflowed)?;
         Ok((node, report, recovered))
     }
 

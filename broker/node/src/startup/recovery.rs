@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use leveret_cluster::{GroupId, METADATA_GROUP, Replica};
+use leveret_queue::entry::Overflowed;
 use leveret_queue::{Machine, Settings, checkpoint};
 use leveret_replication::index;
 use leveret_storage::checkpoint::{Checkpoint, CheckpointError};
@@ -27,6 +28,8 @@ pub(crate) struct Recovery {
     /// The groups that have queues in the metadata's checkpoint, and no checkpoint of their own. A
     /// round writes the metadata's last, so their files were lost.
     pub(crate) missing: BTreeSet<GroupId>,
+    /// Dead letters that the start has to enqueue again.
+    pub(crate) overflowed: Vec<Overflowed>,
     /// Where the index files are. Without it, a checkpoint that names one is refused.
     index_dir: Option<(Arc<dyn Disk>, PathBuf)>,
 }
@@ -122,7 +125,10 @@ impl Replica for Recovery {
             }
             return Ok(());
         }
-        local::replay(self.machine(group)?, &record)?;
+        match Overflowed::read(&record.payload) {
+            Some(letter) => self.overflowed.push(letter),
+            None => local::replay(self.machine(group)?, &record)?,
+        }
         Ok(())
     }
 }

@@ -25,6 +25,7 @@ mod check;
 mod checkpoint;
 mod damage;
 mod dedup;
+mod handover;
 mod link;
 mod loading;
 mod memory;
@@ -43,6 +44,7 @@ mod storage;
 mod views;
 mod window;
 
+pub use handover::DeadLetterPause;
 pub use repair::Copies;
 pub use rounds::{CONCURRENT_FLOWS, Flow};
 

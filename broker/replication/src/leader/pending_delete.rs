@@ -54,11 +54,11 @@ impl PendingDelete {
 }
 
 /// Returns a queue's message and consumer counts. Publishes that await their commit count as
-/// messages, and so do those that wait for a retry.
+/// messages, and so do those that wait for a retry and stuck dead letters.
 fn counts(queue: &QueueRef<'_>) -> (u64, u32) {
     let depth = queue.depth();
     (
-        depth.ready + queue.admitted() + queue.retrying(),
+        depth.ready + queue.admitted() + queue.retrying() + queue.stuck_dead_letters(),
         depth.consumers,
     )
 }

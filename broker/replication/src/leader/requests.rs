@@ -370,6 +370,7 @@ impl ReplicatedGroup {
     ) {
         match step {
             AfterCommit::Send(reply) => self.send(leading, session, reply),
+            AfterCommit::Release(barrier) => drop(barrier),
             AfterCommit::Run(msg) => self.run_request(leading, session, msg, now_ms),
         }
     }

@@ -66,6 +66,8 @@ pub(super) enum AfterCommit {
     Send(FromLeader),
     /// Run this request.
     Run(ToLeader),
+    /// Drop this reference, which another task watches.
+    Release(Arc<()>),
 }
 
 /// The leader's state for one era.

@@ -72,6 +72,11 @@ impl QueueInfo {
         self.name.strip_prefix(QUEUE_PREFIX)
     }
 
+    /// Whether the queue has a dead-letter exchange or is a delay queue.
+    pub fn passes_messages_on(&self) -> bool {
+        self.settings.dead_letter_exchange.is_some() || self.delayed_exchange().is_some()
+    }
+
     /// Checks that clients may consume from the queue.
     ///
     /// # Errors

@@ -11,6 +11,7 @@ use leveret_cluster::raft::types::node_of;
 use leveret_cluster::{GroupId, MIRRORED_DURABLE, MIRRORED_TRANSIENT, is_durable};
 
 use crate::cluster::ClusterNode;
+use crate::cluster::handover;
 use crate::cluster::rpc::RequestKind;
 use crate::cluster::tick::POLL_INTERVAL;
 use crate::placement::leaders::{LedGroup, next_handover};
@@ -166,7 +167,7 @@ impl ClusterNode {
         let Some(to) = member.filter(|member| raft.is_near(*member)) else {
             return BalanceStep::Later;
         };
-        match raft.transfer_leader(to).await {
+        match handover::transfer(self.mirrored(raft.group()), raft, to).await {
             Ok(()) => {
                 self.transfers.lock().last_transfer = Some((raft.group(), node, Instant::now()));
                 BalanceStep::Transferred(Arc::clone(raft))

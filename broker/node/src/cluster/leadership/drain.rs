@@ -17,6 +17,7 @@ use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_topology::{Command, NodeInfo, OtherVoters, SetMaintenance};
 
 use crate::cluster::ClusterNode;
+use crate::cluster::handover;
 use crate::membership::generations::member;
 use crate::membership::must_not_lead;
 
@@ -323,7 +324,7 @@ impl ClusterNode {
             }
             let successor = self.successor(&raft, &up);
             if let Some(to) = successor.filter(|to| !self.must_not_lead(node_of(*to)))
-                && let Err(error) = raft.transfer_leader(to).await
+                && let Err(error) = handover::transfer(self.mirrored(raft.group()), &raft, to).await
             {
                 tracing::debug!(group = raft.group(), %error, "leadership stays");
             }

@@ -24,6 +24,7 @@ use leveret_replication::proposals::NumberedCommand;
 use leveret_replication::session::Leader;
 
 use super::{ClusterNode, Mirrored};
+use crate::cluster::handover;
 use crate::cluster::rpc::frames::kind;
 use crate::cluster::tick::POLL_INTERVAL;
 use crate::membership::generations::global_term;
@@ -341,7 +342,8 @@ impl ClusterNode {
                     peer = %self.peer_name(node),
                     "transferring a leadership to a peer that reaches more nodes"
                 );
-                if let Err(error) = raft.transfer_leader(to).await {
+                if let Err(error) = handover::transfer(self.mirrored(raft.group()), &raft, to).await
+                {
                     tracing::debug!(%error, "leadership stays");
                 }
             }

@@ -205,7 +205,9 @@ impl Node {
         let (_, at) = self.propose_if(&command, || {
             let (ready, consumers) = self.counts(queue);
             let retrying = |machine: &mut leveret_queue::Machine| {
-                machine.queue(queue.id.0).map_or(0, |it| it.retrying())
+                machine
+                    .queue(queue.id.0)
+                    .map_or(0, |it| it.retrying() + it.stuck_dead_letters())
             };
             let group = self.group(queue.group);
             messages = ready + group.map_or(0, |group| group.with_machine(retrying));

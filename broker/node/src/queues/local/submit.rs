@@ -30,9 +30,10 @@ pub struct Submitted {
 }
 
 impl QueueGroup {
-    /// Whether any part of `entry` would be journaled.
-    fn keeps(&self, entry: &EntryBuilder) -> bool {
-        self.state.lock().machine.keeps(entry)
+    /// Whether the disk has space for `entry`, or no part of it would be journaled.
+    #[inline]
+    pub(in crate::queues) fn has_room(&self, entry: &EntryBuilder) -> bool {
+        self.store.journal().has_room(entry.len() as u64) || !self.state.lock().machine.keeps(entry)
     }
 
     /// Applies `settles`, then admits, logs and applies `entry`. `sync` requests an fsync because a
@@ -155,7 +156,7 @@ impl Node {
         now_ms: u64,
     ) -> Result<Submitted, AppendError> {
         let journal = self.store.journal();
-        let refused = entry.take_if(|e| !journal.has_room(e.len() as u64) && group.keeps(e));
+        let refused = entry.take_if(|e| !group.has_room(e));
         let (mut submitted, follow_up) = group.submit(entry, settles, sync, now_ms)?;
         if let Some(refused) = refused {
             if !journal.is_starved() {

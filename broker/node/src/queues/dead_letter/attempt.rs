@@ -1,0 +1,267 @@
+//! One attempt to move a dead letter or a due message into its targets: which of them get it now,
+//! and whether it leaves its source afterwards.
+
+use std::sync::Arc;
+
+use leveret_cluster::GroupId;
+use leveret_cluster::version::V6;
+use leveret_queue::{
+    DeadLetter, DeadReason, Effects, EntryBuilder, Machine, NewMessage, Obstacle, Overflow,
+    QueueId, Seq, Store, TargetFilter,
+};
+use leveret_topology::QueueInfo;
+
+use crate::metadata::apply::settings;
+use crate::queues::route_entries::SeparateEntries;
+use crate::{DuplicateChecks, Node, enqueue_route, groups_of};
+
+/// The bytes that one attempt copies for targets that need an entry of their own.
+const COPIES_BYTES_MAX: usize = 32 << 20;
+
+pub(in crate::queues) struct Attempt {
+    pub(super) source: Arc<QueueInfo>,
+    pub(super) seq: Seq,
+    pub(super) reason: DeadReason,
+    /// The source keeps the message until the outcome is known.
+    pub(super) is_held: bool,
+    is_at_least_once: bool,
+    may_be_repeat: bool,
+    /// The obstacles at which older letters of the source wait, sorted.
+    ahead: Vec<Obstacle>,
+    /// The targets that lack the message according to the log.
+    lacking: TargetFilter,
+    /// The targets that have the message. They are sorted until the entries are submitted.
+    done: Vec<QueueId>,
+    /// The targets that have not got it, and why.
+    missed: Vec<QueueId>,
+    obstacles: Vec<Obstacle>,
+    entries: Vec<(Target, EntryBuilder)>,
+}
+
+/// The queues of one entry.
+pub(super) struct Target {
+    pub group: GroupId,
+    queues: Vec<QueueId>,
+    /// The message waits if the entry is refused.
+    pub must_accept: bool,
+}
+
+/// The result of an attempt after which the message stays in its source.
+pub(super) struct Stuck {
+    queue: QueueId,
+    seq: Seq,
+    done: Vec<QueueId>,
+    obstacles: Vec<Obstacle>,
+    lacking: TargetFilter,
+}
+
+impl Stuck {
+    /// Returns the message to its source queue, which retries it.
+    pub fn apply(
+        self,
+        machine: &mut Machine,
+        now_ms: u64,
+        store: &dyn Store,
+        effects: &mut Effects,
+    ) {
+        let (letter, targets) = ((self.queue, self.seq), (self.done, self.lacking));
+        machine.dead_stuck(letter, targets, self.obstacles, now_ms, store, effects);
+    }
+}
+
+impl Attempt {
+    pub(super) fn new(node: &Node, source: Arc<QueueInfo>, dead: &mut DeadLetter) -> Attempt {
+        let ask = |machine: &mut Machine| machine.dead_letter_state(dead.queue, dead.seq);
+        let state = node
+            .group_handle(source.group)
+            .and_then(|it| it.with_machine(ask)?);
+        let (ahead, lacking) = state.unwrap_or_default();
+        let mut done = std::mem::take(&mut dead.done);
+        done.sort_unstable();
+        Attempt {
+            source,
+            seq: dead.seq,
+            reason: dead.reason,
+            is_held: dead.held,
+            is_at_least_once: dead.sure,
+            may_be_repeat: dead.again,
+            ahead,
+            lacking,
+            done,
+            missed: Vec::new(),
+            obstacles: Vec::new(),
+            entries: Vec::new(),
+        }
+    }
+
+    /// Whether older letters wait at `obstacle`.
+    pub(super) fn is_behind(&self, obstacle: Obstacle) -> bool {
+        self.ahead.binary_search(&obstacle).is_ok()
+    }
+
+    /// Keeps the message in its source for `queues`, or for all targets if they are not known.
+    pub(super) fn postpone(&mut self, obstacle: Obstacle, queues: &[QueueId]) {
+        self.obstacles.push(obstacle);
+        self.missed.extend(queues);
+    }
+
+    /// Whether the message stays in its source.
+    pub fn is_postponed(&self) -> bool {
+        !self.obstacles.is_empty()
+    }
+
+    fn has_reached_a_target(&self) -> bool {
+        !self.done.is_empty() || self.lacking != TargetFilter::default()
+    }
+
+    /// Whether the message waits if `queue` refuses it, and the queue may do so.
+    fn waits_for(&self, queue: &QueueInfo, checks: Option<&DuplicateChecks>) -> bool {
+        if !self.is_at_least_once && self.source.delayed_exchange().is_none() {
+            return false;
+        }
+        let target = settings(queue);
+        let has_limit = target.max_length.is_some() || target.max_length_bytes.is_some();
+        let refuses = has_limit && target.overflow != Overflow::DropHead;
+        if self.is_at_least_once {
+            return refuses || checks.is_some_and(|checks| checks.may_refuse(queue.id.0));
+        }
+        // Such a queue passes a refused message on, and would do so at each retry.
+        refuses && !(target.overflow == Overflow::RejectPublishDlx && target.dead_letter)
+    }
+
+    /// Builds the entries for the queues of `route` that lack the message and can get it now.
+    pub fn add(
+        &mut self,
+        node: &Node,
+        mut route: Vec<Arc<QueueInfo>>,
+        checks: Option<&DuplicateChecks>,
+        message: &NewMessage<'_>,
+        deaths: u8,
+    ) {
+        if self.obstacles.first() == Some(&Obstacle::Node) {
+            return;
+        }
+        // A delayed message without a death is checked like the publish that it is.
+        let of_dead_letter = checks
+            .filter(|_| deaths > 0)
+            .map(DuplicateChecks::for_dead_letter);
+        let checks = of_dead_letter.as_ref().or(checks);
+        route.retain(|queue| {
+            let changes_lane = queue.id == self.source.id && queue.delayed_exchange().is_some();
+            let is_done = self.done.binary_search(&queue.id.0).is_ok();
+            changes_lane || !is_done && self.lacking.matches(&queue.name)
+        });
+        if node.cluster().is_some() {
+            self.postpone_unavailable(node, &mut route);
+        }
+        // A refusal names only the entry, so each queue that may refuse gets its own.
+        let mut limited: Vec<_> = route
+            .extract_if(.., |it| self.waits_for(it, checks))
+            .collect();
+        self.build(&route, checks, message, deaths, self.is_at_least_once);
+        let body_bytes: usize = message.body.iter().map(|part| part.len()).sum();
+        let mut copies = 1 + COPIES_BYTES_MAX / (1 + body_bytes + message.properties.len());
+        if limited.len() > copies {
+            // Each attempt starts elsewhere, so that full queues do not use up all copies.
+            let start = message.time_ms as usize % limited.len();
+            limited.rotate_left(start);
+        }
+        for queue in limited {
+            let (id, bytes_max) = (queue.id.0, queue.settings.max_length_bytes);
+            if bytes_max.is_some_and(|max| body_bytes as u64 > max) {
+                // The message never fits, and must not hold back those that do.
+                self.postpone(Obstacle::Unroutable, &[id]);
+            } else if copies == 0 || self.is_behind(Obstacle::Refused(id)) {
+                self.postpone(Obstacle::Refused(id), &[id]);
+            } else {
+                copies -= 1;
+                self.build(&[queue], checks, message, deaths, true);
+            }
+        }
+    }
+
+    /// Removes the queues of unavailable groups from `route`.
+    fn postpone_unavailable(&mut self, node: &Node, route: &mut Vec<Arc<QueueInfo>>) {
+        for group in groups_of(route) {
+            let obstacle = Obstacle::Unavailable(group);
+            let in_flight = &node.dead_letters.in_flight;
+            let session = node.session(group).filter(|_| !self.is_behind(obstacle));
+            if !session.is_some_and(|session| in_flight.admits(group, session, self.is_held)) {
+                for queue in route.extract_if(.., |queue| queue.group == group) {
+                    self.postpone(obstacle, &[queue.id.0]);
+                }
+            }
+        }
+    }
+
+    fn build(
+        &mut self,
+        route: &[Arc<QueueInfo>],
+        checks: Option<&DuplicateChecks>,
+        message: &NewMessage<'_>,
+        deaths: u8,
+        must_accept: bool,
+    ) {
+        let mut entries = SeparateEntries::default();
+        enqueue_route(&mut entries, route, checks, message);
+        for (group, queues, mut entry) in entries.0 {
+            entry.set_deaths(deaths);
+            if self.may_be_repeat {
+                entry.may_be_again();
+            }
+            self.entries.push((
+                Target {
+                    group,
+                    queues,
+                    must_accept,
+                },
+                entry,
+            ));
+        }
+    }
+
+    pub(super) fn take_entries(&mut self) -> Vec<(Target, EntryBuilder)> {
+        std::mem::take(&mut self.entries)
+    }
+
+    /// Records that an entry was applied or committed.
+    pub(super) fn answered(&mut self, target: &Target, is_refused: bool) {
+        match target
+            .queues
+            .first()
+            .filter(|_| is_refused && target.must_accept)
+        {
+            Some(queue) => self.postpone(Obstacle::Refused(*queue), &target.queues),
+            None => self.done.extend(&target.queues),
+        }
+    }
+
+    /// Records that this node could not submit an entry.
+    pub(super) fn failed(&mut self, target: &Target) {
+        self.postpone(Obstacle::Node, &target.queues);
+    }
+
+    /// Ends the attempt of a held message. Returns `None` if the source is to settle it.
+    pub(super) fn finish(self, node: &Node) -> Option<Stuck> {
+        let obstacle = *self.obstacles.first()?;
+        node.dead_letters.stuck.note(node, &self.source, obstacle);
+        let mut lacking = TargetFilter::default();
+        if self.has_reached_a_target() && node.cluster_version() >= V6 {
+            let topology = node.topology();
+            let queue = |id: &QueueId| topology.queue_by_id(leveret_topology::QueueId(*id));
+            let missed = self.missed.iter().filter_map(queue);
+            for queue in
+                missed.filter(|it| it.id != self.source.id || it.delayed_exchange().is_none())
+            {
+                lacking.add(&queue.name);
+            }
+        }
+        Some(Stuck {
+            queue: self.source.id.0,
+            seq: self.seq,
+            done: self.done,
+            obstacles: self.obstacles,
+            lacking,
+        })
+    }
+}

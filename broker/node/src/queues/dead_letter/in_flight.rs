@@ -1,0 +1,173 @@
+//! The dead letters and due messages that a cluster node has submitted, until they commit.
+//!
+//! All queues of a node share one budget for them ([`leveret_queue::UnderWay`]). A session cannot
+//! take a submission back, so the letters for a group that *stalls* are taken off that budget, and
+//! the group gets no further ones until it commits again.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use leveret_cluster::{GroupId, Notify};
+use leveret_queue::{Obstacle, Share, UnderWay};
+use leveret_replication::session::{Refused, Session};
+use parking_lot::Mutex;
+
+use super::attempt::{Attempt, Target};
+use crate::Node;
+
+/// A group with letters in flight has stalled if it commits nothing for this long.
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The bytes of entries in flight to one group, with all copies of a message.
+const GROUP_BYTES_MAX: usize = 2 * UnderWay::BYTES_MAX as usize;
+
+/// The entries in flight, by target group.
+#[derive(Default)]
+pub(crate) struct InFlight(Mutex<BTreeMap<GroupId, Backlog>>);
+
+#[derive(Default)]
+struct Backlog {
+    /// Each entry's number in the session, its size and its letter.
+    entries: VecDeque<(u64, usize, Weak<Pending>)>,
+    bytes: usize,
+    /// The session's last committed number, and since when [`InFlight::watch`] has seen it.
+    committed: u64,
+    since: Option<Instant>,
+    is_stalled: bool,
+}
+
+impl Backlog {
+    fn advance(&mut self, committed: u64) {
+        if committed != self.committed {
+            (self.committed, self.since, self.is_stalled) = (committed, None, false);
+        }
+        while let Some((_, bytes, _)) = self.entries.front().filter(|it| it.0 <= committed) {
+            self.bytes -= bytes;
+            self.entries.pop_front();
+        }
+    }
+}
+
+impl InFlight {
+    /// Whether `group` is to get another letter. One that cannot wait in its source needs only room.
+    pub(super) fn admits(&self, group: GroupId, session: &Session, can_wait: bool) -> bool {
+        if can_wait && session.leader().is_none() {
+            return false;
+        }
+        self.0.lock().get_mut(&group).is_none_or(|backlog| {
+            backlog.advance(session.committed());
+            backlog.bytes < GROUP_BYTES_MAX && !(can_wait && backlog.is_stalled)
+        })
+    }
+
+    /// Submits the entries of an attempt. The source learns the outcome when all have committed.
+    pub(super) fn submit(&self, node: &Arc<Node>, mut attempt: Attempt, share: Share) {
+        let pending = Arc::new(Pending {
+            node: Arc::downgrade(node),
+            share: Mutex::new(share),
+            state: Mutex::new(None),
+        });
+        let mut sent = Vec::new();
+        for (target, entry) in attempt.take_entries() {
+            let Some(session) = node.session(target.group) else {
+                attempt.failed(&target);
+                continue;
+            };
+            let (bytes, refused) = (entry.len(), target.must_accept.then(Refused::default));
+            let waker: Arc<dyn Notify> = pending.clone();
+            let number = session.submit(Some(entry), &[], Some(waker), refused.as_ref());
+            let mut groups = self.0.lock();
+            let backlog = groups.entry(target.group).or_default();
+            backlog
+                .entries
+                .push_back((number, bytes, Arc::downgrade(&pending)));
+            backlog.bytes += bytes;
+            sent.push(Sent {
+                target,
+                number,
+                refused,
+            });
+        }
+        if attempt.is_held {
+            *pending.state.lock() = Some(Box::new((attempt, sent)));
+            pending.notify();
+        }
+    }
+
+    /// Finds the groups that have stalled. The cluster's tick calls this.
+    pub(crate) fn watch(&self, node: &Node) {
+        let mut stalled = Vec::new();
+        self.0.lock().retain(|group, backlog| {
+            backlog.advance(node.committed(*group));
+            if backlog.since.get_or_insert_with(Instant::now).elapsed() >= STALL_TIMEOUT {
+                (backlog.is_stalled, backlog.since) = (true, None);
+                let letters = backlog.entries.iter().filter_map(|it| it.2.upgrade());
+                stalled.extend(letters.map(|letter| (*group, letter)));
+            }
+            !backlog.entries.is_empty()
+        });
+        let mut sources = BTreeMap::new();
+        for (group, letter) in stalled {
+            *letter.share.lock() = Share::default();
+            if let Some((attempt, _)) = letter.state.lock().as_deref() {
+                sources.insert(attempt.source.id.0, (Arc::clone(&attempt.source), group));
+            }
+        }
+        for (source, group) in sources.into_values() {
+            node.dead_letters
+                .stuck
+                .note(node, &source, Obstacle::Unavailable(group));
+        }
+    }
+}
+
+/// An entry in flight.
+struct Sent {
+    target: Target,
+    /// The number that the session gave the submission.
+    number: u64,
+    /// Collects the refusal of a target that must accept the message.
+    refused: Option<Refused>,
+}
+
+/// A letter that waits for its targets to commit.
+struct Pending {
+    node: Weak<Node>,
+    /// Accounts for the message's memory while sessions hold it uncommitted.
+    share: Mutex<Share>,
+    /// `None` until all entries are submitted, and again after completion.
+    state: Mutex<Option<Box<(Attempt, Vec<Sent>)>>>,
+}
+
+impl Notify for Pending {
+    fn notify(&self) {
+        let Some(node) = self.node.upgrade() else {
+            return;
+        };
+        let is_committed = |sent: &Sent| node.committed(sent.target.group) >= sent.number;
+        let state = self
+            .state
+            .lock()
+            .take_if(|it| it.1.iter().all(is_committed));
+        let Some((mut attempt, sent)) = state.map(|state| *state) else {
+            return;
+        };
+        for sent in sent {
+            let is_refused = sent.refused.is_some_and(|ops| !ops.lock().is_empty());
+            attempt.answered(&sent.target, is_refused);
+        }
+        let Some(source) = node.replicated_group(attempt.source.group) else {
+            return;
+        };
+        let (group, now_ms) = (source.replica(), node.now_ms());
+        let (queue, seq, reason) = (attempt.source.id.0, attempt.seq, attempt.reason);
+        if let Some(stuck) = attempt.finish(&node) {
+            group.with_leading_machine(now_ms, |machine, effects| {
+                stuck.apply(machine, now_ms, &**node.bodies(), effects);
+            });
+        } else if !group.dead_lettered(queue, seq, reason, now_ms) {
+            // This node is not the leader any more, so the settlement goes through the session.
+            source.session().dead_lettered(queue, seq, reason);
+        }
+    }
+}
