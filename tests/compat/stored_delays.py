@@ -10,7 +10,7 @@ TEN_YEARS_MS = 10 * 365 * 24 * 3600 * 1000
 
 
 def write(nodes: Nodes) -> None:
-    """Adds one delayed message and one that waits for a retry. Each run of the writer calls it."""
+    """Adds a delayed message, one that waits for a retry, and one that waits for a full target. Each run of the writer calls it."""
     api = nodes.apis[0]
     api.put(f"/vhosts/{VHOST}", {})
     api.put(f"/permissions/{VHOST}/guest", {"configure": ".*", "write": ".*", "read": ".*"})
@@ -27,11 +27,19 @@ def write(nodes: Nodes) -> None:
     channel.publish("later", "", b"delayed", delivery_mode=2, headers={"x-delay": ("l", LONGEST_DELAY_MS)})
     channel.settled()
     api.eventually(f"/queues/{VHOST}/work", lambda queue: queue["messages_unacknowledged"] == 0)
+    channel.exchange("stuck", "x-delayed-message", durable=True, arguments={"x-delayed-type": "fanout"})
+    before = channel.declare("free", durable=True).message_count
+    channel.declare("full", durable=True, arguments={"x-max-length": 0, "x-overflow": "reject-publish"})
+    for queue in ("free", "full"):
+        channel.bind(queue, "stuck")
+    channel.publish("stuck", "", b"due", delivery_mode=2, headers={"x-delay": 1})
+    channel.settled()
+    api.eventually(f"/queues/{VHOST}/amq.delayed.stuck", lambda queue: queue.get("messages_dlx") == before + 1)
     channel.wire.close()
 
 
 def expected(started_s: int) -> Json:
-    return {"due_s": started_s + LONGEST_DELAY_MS // 1000, "retry_s": started_s + TEN_YEARS_MS // 1000}
+    return {"due_s": started_s + LONGEST_DELAY_MS // 1000, "retry_s": started_s + TEN_YEARS_MS // 1000, "stuck": True}
 
 
 def check(nodes: Nodes, stored: Json) -> None:
@@ -41,6 +49,9 @@ def check(nodes: Nodes, stored: Json) -> None:
     def has_two(path: str, field: str) -> None:
         api.eventually(path, lambda found: found.get(field) == 2)
 
+    if stored.get("stuck"):
+        has_two(f"/queues/{VHOST}/amq.delayed.stuck", "messages_dlx")
+        has_two(f"/queues/{VHOST}/free", "messages")
     if time.time() < stored["due_s"] - 3600:
         has_two(f"/exchanges/{VHOST}/later", "messages_delayed")
     elif time.time() > stored["due_s"] + 3600:

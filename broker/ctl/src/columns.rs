@@ -31,6 +31,7 @@ const QUEUE_COLUMNS: &[&str] = &[
     "message_bytes_unacknowledged",
     "messages",
     "messages_delayed",
+    "messages_dlx",
     "messages_persistent",
     "messages_ram",
     "messages_ready",

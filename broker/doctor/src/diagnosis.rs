@@ -87,6 +87,8 @@ pub enum Kind {
     NodeDrained,
     /// An upgrade can be finalized.
     FinalizeDue,
+    /// Dead letters or due messages cannot enter their targets.
+    DeadLettersStuck,
 }
 
 /// One thing that is wrong. Names in the texts have their control characters escaped.

@@ -331,3 +331,11 @@ pub struct Unroutable {
     /// Mandatory messages, which were returned to their publishers.
     pub returned: u64,
 }
+
+/// Facts that were added after 0.2.0. [`Facts`] cannot gain fields without breaking its users.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct MoreFacts {
+    /// By queue id: the number of stuck dead letters or due messages, and the cause.
+    pub stuck_dead_letters: std::collections::BTreeMap<u64, (u64, String)>,
+}

@@ -19,8 +19,14 @@ pub use diagnosis::{Diagnosis, Finding, Kind, Severity};
 pub use facts::{Facts, Scope};
 
 /// Lists what is wrong, worst first. The result reveals nothing outside `scope`.
-pub fn diagnose(mut facts: Facts, scope: &Scope) -> Diagnosis {
+pub fn diagnose(facts: Facts, scope: &Scope) -> Diagnosis {
+    diagnose_with(facts, &facts::MoreFacts::default(), scope)
+}
+
+/// Like [`diagnose`], with further facts.
+pub fn diagnose_with(mut facts: Facts, more: &facts::MoreFacts, scope: &Scope) -> Diagnosis {
     facts.restrict(scope);
-    let findings = checks::run(&facts, scope);
+    let mut findings = checks::run(&facts, scope);
+    checks::dead_letters::check(&facts, more, &mut findings);
     Diagnosis::new(findings, facts.window_s, checks::notes(&facts, scope))
 }

@@ -137,6 +137,10 @@ pub trait Broker: Send + Sync + 'static {
     fn retry_reports(&self, _reach: Reach) -> FxHashMap<u64, leveret_stats::RetryReport> {
         FxHashMap::default()
     }
+    /// The stuck dead letters or due messages of each queue that has any. The default knows of none.
+    fn stuck_reports(&self, _reach: Reach) -> FxHashMap<u64, leveret_stats::StuckReport> {
+        FxHashMap::default()
+    }
     /// Where a queue is.
     fn place(&self, queue: &QueueInfo) -> Place;
     /// Called every five seconds: what is needed for rates of connections is looked at.

@@ -51,7 +51,12 @@ pub(crate) fn diagnose(node: &Node, scope: &Scope, window_s: u64) -> Diagnosis {
     facts.now_ms = leveret_node::wall_ms();
     facts.past_age_ms = start.at_ms.map(|ms| node.now_ms().saturating_sub(ms));
     clients::gather(node, scope, &mut facts);
-    leveret_doctor::diagnose(facts, scope)
+    let mut more = facts::MoreFacts::default();
+    let stuck = leveret_node::stuck_reports_everywhere(node).into_iter();
+    more.stuck_dead_letters = stuck
+        .map(|(id, it)| (id, (it.messages, it.cause)))
+        .collect();
+    leveret_doctor::diagnose_with(facts, &more, scope)
 }
 
 fn damage(report: leveret_stats::DamageReport) -> facts::Damage {

@@ -243,6 +243,13 @@ impl Broker for NodeBroker {
         }
     }
 
+    fn stuck_reports(&self, reach: Reach) -> FxHashMap<u64, leveret_stats::StuckReport> {
+        FxHashMap::from_iter(match reach {
+            Reach::Here => leveret_node::stuck_reports(&self.node),
+            Reach::Everywhere => leveret_node::stuck_reports_everywhere(&self.node),
+        })
+    }
+
     fn place(&self, queue: &QueueInfo) -> Place {
         report::place(&self.node, queue)
     }

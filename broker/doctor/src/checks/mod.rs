@@ -2,6 +2,7 @@
 
 mod clients;
 mod damage;
+pub(crate) mod dead_letters;
 mod federation;
 mod groups;
 mod nodes;

@@ -38,7 +38,7 @@ pub(super) fn name(queue: &Queue) -> String {
     format!("{} in vhost {}", quoted(&queue.name), quoted(&queue.vhost))
 }
 
-fn about(queue: &Queue, kind: Kind, severity: Severity, predicate: &str) -> Finding {
+pub(super) fn about(queue: &Queue, kind: Kind, severity: Severity, predicate: &str) -> Finding {
     let mut finding = Finding::new(kind, severity, format!("Queue {}", name(queue)), predicate);
     finding.vhost = Some(queue.vhost.clone());
     finding.queue = Some(queue.name.clone());
@@ -46,7 +46,7 @@ fn about(queue: &Queue, kind: Kind, severity: Severity, predicate: &str) -> Find
 }
 
 /// A command in the queue's virtual host.
-fn within(queue: &Queue, command: &str, args: &[&str]) -> Option<String> {
+pub(super) fn within(queue: &Queue, command: &str, args: &[&str]) -> Option<String> {
     ctl(command, Some(("vhost", &queue.vhost)), args)
 }
 

@@ -187,7 +187,7 @@ export function queue(vhost, name) {
       ["Mirrors", several ? `${online.length} of ${members.length} are there` : "none"],
       ["Replicas asked for", String(q.requested_replicas ?? "") || "the default"],
       ["On disk", several ? "see its mirrors" : `${count(q.messages_persistent)} of ${count(q.messages)} messages`],
-      ["Messages", known(`${count(q.messages_ready)} ready, ${count(q.messages_unacknowledged)} unacknowledged${q.messages_delayed ? `, ${count(q.messages_delayed)} delayed` : ""}`)],
+      ["Messages", known(`${count(q.messages_ready)} ready, ${count(q.messages_unacknowledged)} unacknowledged${q.messages_delayed ? `, ${count(q.messages_delayed)} delayed` : ""}${q.messages_dlx ? `; ${count(q.messages_dlx)} stuck: ${q.messages_dlx_cause}` : ""}`)],
       ["Bytes", known(`${bytes(q.message_bytes_ready)} ready, ${bytes(q.message_bytes_unacknowledged)} unacknowledged`)],
       ["Consumers", known(count(q.consumers))], ["Idle since", known(q.idle_since ? when(Date.parse(q.idle_since) || q.idle_since) : "in use")],
     ];

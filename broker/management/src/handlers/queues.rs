@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use leveret_protocol::method::{QueueDeclare, QueueDelete, QueuePurge};
-use leveret_stats::{MessageStats, Place, QueueReport, Ranges, RetryReport};
+use leveret_stats::{MessageStats, Place, QueueReport, Ranges, RetryReport, StuckReport};
 use leveret_topology::{QueueInfo, QueueType, Topology, arguments_to_json};
 use rustc_hash::FxHashMap;
 use serde_json::{Map, Value, json};
@@ -159,6 +159,27 @@ fn put_retry(
     }
 }
 
+/// Adds a queue's stuck dead letters. They count in `messages`; a delay queue counts its own as
+/// ready.
+fn put_stuck(
+    out: &mut Map<String, Value>,
+    queue: &QueueInfo,
+    reports: &FxHashMap<u64, StuckReport>,
+) {
+    let messages = out.get("messages").and_then(Value::as_u64);
+    let Some(messages) = messages.filter(|_| queue.passes_messages_on()) else {
+        return;
+    };
+    let report = reports.get(&queue.id.0);
+    set(out, "messages_dlx", report.map_or(0, |it| it.messages));
+    if let Some(report) = report {
+        set(out, "messages_dlx_cause", report.cause.as_str());
+        if queue.delayed_exchange().is_none() {
+            set(out, "messages", messages + report.messages);
+        }
+    }
+}
+
 /// What its policies come to.
 fn definition(topology: &Topology, queue: &QueueInfo) -> Map<String, Value> {
     let vhost = topology.vhost(&queue.vhost);
@@ -202,6 +223,10 @@ pub fn list(call: &Call) -> Result {
             true => call.broker().queues(Reach::Everywhere),
             false => FxHashMap::default(),
         },
+        stuck: match sorts_by_stats || shows_stats {
+            true => call.broker().stuck_reports(Reach::Everywhere),
+            false => FxHashMap::default(),
+        },
         retrying: match sorts_by_stats || shows_stats {
             true => call.broker().retry_reports(Reach::Everywhere),
             false => FxHashMap::default(),
@@ -218,6 +243,7 @@ struct Items {
     api: Arc<Api>,
     places: Places,
     reports: FxHashMap<u64, QueueReport>,
+    stuck: FxHashMap<u64, StuckReport>,
     retrying: FxHashMap<u64, RetryReport>,
 }
 
@@ -233,6 +259,7 @@ impl Items {
             let report = self.reports.get(&queue.id.0);
             put_more(&mut item, queue, place, report, &self.api.samples(), ranges);
             put_retry(&mut item, &broker.topology(), queue, &self.retrying);
+            put_stuck(&mut item, queue, &self.stuck);
         }
         Value::Object(item)
     }
@@ -260,6 +287,13 @@ pub fn get(call: &Call) -> Result {
             &call.api.samples(),
             ranges,
         );
+        if queue.passes_messages_on() {
+            put_stuck(
+                &mut item,
+                &queue,
+                &call.broker().stuck_reports(Reach::Everywhere),
+            );
+        }
         let retrying = call.broker().retry_reports(Reach::Everywhere);
         put_retry(&mut item, &call.topology(), &queue, &retrying);
         let window = call.window()?;

@@ -1,5 +1,5 @@
-//! The metrics of messages that wait in a delayed exchange or for a retry, on the queues that this
-//! node leads.
+//! The metrics of messages that wait in a delayed exchange, for a retry or for a dead-letter
+//! target, on the queues that this node leads.
 
 use super::objects::Named;
 use super::text::{Text, labels};
@@ -7,6 +7,7 @@ use crate::broker::{Broker, Reach};
 
 pub(super) fn write(text: &mut Text, broker: &dyn Broker, queues: &[Named]) {
     let retrying = broker.retry_reports(Reach::Here);
+    let stuck = broker.stuck_reports(Reach::Here);
     let topology = broker.topology();
     let name = "leveret_exchange_messages_delayed";
     text.head(name, "gauge", "Messages that wait in a delayed exchange");
@@ -15,6 +16,18 @@ pub(super) fn write(text: &mut Text, broker: &dyn Broker, queues: &[Named]) {
         if let Some(exchange) = info.and_then(|info| info.delayed_exchange()) {
             let labels = labels(&[("vhost", &queue.vhost), ("exchange", exchange)]);
             text.line(name, &labels, queue.report.ready);
+        }
+    }
+    let name = "leveret_queue_messages_stuck";
+    text.head(
+        name,
+        "gauge",
+        "Dead letters or due messages that cannot enter their targets",
+    );
+    for queue in queues {
+        if let Some(report) = stuck.get(&queue.report.id) {
+            let labels = labels(&[("vhost", &queue.vhost), ("queue", &queue.name)]);
+            text.line(name, &labels, report.messages);
         }
     }
     let name = "leveret_queue_messages_delayed";

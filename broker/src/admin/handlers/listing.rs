@@ -87,12 +87,17 @@ pub fn queues(node: &Node, request: &Request) -> Result {
         .map(|view| (view.id, view))
         .collect();
     let retrying = node.retry_reports_everywhere();
+    let stuck = leveret_node::stuck_reports_everywhere(node);
     stream(request, queues, move |node, queue, column| {
         let view = views.get(&queue.id.0);
         let delayed = retrying.get(&queue.id.0).map_or(0, |it| it.messages);
+        let stuck = stuck.get(&queue.id.0).map_or(0, |it| it.messages);
+        // The stuck messages of a delay queue count as ready.
+        let aside = delayed + queue.delayed_exchange().map_or(stuck, |_| 0);
         match (column, view.map(|view| view.depth)) {
             ("messages_delayed", Some(_)) => json!(delayed),
-            ("messages", Some(depth)) => json!(depth.ready + depth.unacked + delayed),
+            ("messages_dlx", Some(_)) => json!(stuck),
+            ("messages", Some(depth)) => json!(depth.ready + depth.unacked + aside),
             _ => queue_cell(node, queue, view, column),
         }
     })
