@@ -1,13 +1,12 @@
 //! The HTTP backend: a web service answers `allow` or `deny`, as for RabbitMQ's plugin.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use leveret_config::Section;
 
 use crate::backend::{Authorizer, Backend, Boxed, Denial, Grant, Login, Request, Subject, refused};
 use crate::guard::{self, Guard};
-use crate::web::{self, Endpoint};
+use crate::web::{self, Call, Endpoint, Pool};
 
 const IN_FLIGHT_MAX: usize = 64;
 /// Longest answer, with its tags or its reason.
@@ -19,7 +18,6 @@ struct Service {
     checks: [Endpoint; 3],
     posts: bool,
     discloses_reasons: bool,
-    connect_timeout: Duration,
     guard: Arc<Guard>,
 }
 
@@ -28,15 +26,17 @@ pub(crate) struct Http(Arc<Service>);
 impl Http {
     pub(crate) fn new(settings: &Section, guards: &mut Vec<Arc<Guard>>) -> Result<Http, String> {
         let tls = web::load_tls(&settings.section("ssl_options"));
+        let request_ms = settings.number("request_timeout");
+        let connect_ms = settings.number("connection_timeout").or(request_ms);
+        let pool = Pool::new(tls, guard::timeout(connect_ms));
         let endpoint = |name: &str| {
             let (key, default) = (
                 format!("{name}_path"),
                 format!("http://localhost:8000/auth/{name}"),
             );
-            Endpoint::new(settings.get(&key).unwrap_or(&default), &tls)
+            Endpoint::new(settings.get(&key).unwrap_or(&default), &pool)
                 .map_err(|why| format!("`{}`: {why}", settings.key(&key)))
         };
-        let request_ms = settings.number("request_timeout");
         let guard = Guard::new("http", guard::timeout(request_ms), IN_FLIGHT_MAX);
         guards.push(Arc::clone(&guard));
         Ok(Http(Arc::new(Service {
@@ -50,7 +50,6 @@ impl Http {
             discloses_reasons: settings
                 .flag("authorization_failure_disclosure")
                 .unwrap_or(false),
-            connect_timeout: guard::timeout(settings.number("connection_timeout").or(request_ms)),
             guard,
         })))
     }
@@ -60,18 +59,11 @@ impl Service {
     /// Returns the words after `allow`. A refusal holds the words after `deny`.
     async fn ask(&self, endpoint: &Endpoint, parameters: String) -> Result<String, Denial> {
         let request = async {
-            let response = match self.posts {
-                true => {
-                    endpoint
-                        .send("", Some(parameters), self.connect_timeout)
-                        .await?
-                }
-                false => {
-                    endpoint
-                        .send(&parameters, None, self.connect_timeout)
-                        .await?
-                }
+            let call = match self.posts {
+                true => Call::Form(&parameters, None),
+                false => Call::Query(&parameters),
             };
+            let response = endpoint.send(call).await?;
             if !matches!(response.status, 200 | 201) {
                 return Err(endpoint.failure(&format!("status {}", response.status)));
             }

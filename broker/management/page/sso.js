@@ -49,7 +49,10 @@ export async function finish() {
   sessionStorage.removeItem(PENDING);
   history.replaceState(null, "", location.pathname + (pending?.hash ?? ""));
   if (!pending || pending.state !== query.get("state")) throw new Error("This sign-on was not started in this tab.");
-  if (query.has("error")) throw new Error(`The provider refused the sign-on: ${query.get("error")}`);
+  if (query.has("error")) {
+    const reason = [query.get("error"), query.get("error_description")].filter(Boolean).join(": ");
+    throw new Error(`The provider refused the sign-on: ${reason}`);
+  }
   const { resource, verifier } = pending;
   const tokens = await step({ resource, verifier, code: query.get("code"), redirect_uri: CALLBACK });
   api.logOut();
@@ -92,6 +95,7 @@ setInterval(async () => {
   const session = stored(SESSION);
   if (!session?.refresh_token || Date.now() < session.renewAt) return;
   sessionStorage.setItem(SESSION, JSON.stringify({ ...session, renewAt: Date.now() + RETRY_AFTER_MS }));
-  const tokens = await step({ resource: session.resource, refresh_token: session.refresh_token }).catch(() => null);
+  const { resource, refresh_token } = session;
+  const tokens = await step({ resource, refresh_token, redirect_uri: CALLBACK }).catch(() => null);
   if (tokens && stored(SESSION)) keep(session, tokens);
 }, CHECK_EVERY_MS);

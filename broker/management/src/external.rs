@@ -5,7 +5,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use axum::http::{HeaderMap, header};
+use axum::http::{HeaderMap, HeaderValue, header};
 use leveret_auth::{Auth, Denial, Host, Login, Protocol};
 use leveret_stats::Logins;
 use leveret_topology::Topology;
@@ -147,13 +147,14 @@ pub(crate) fn settings(broker: &dyn Broker) -> Value {
 ///
 /// # Errors
 /// 404 without single sign-on, 400 for a refusal, and 503 if the provider fails.
-pub(crate) async fn sign_on(api: &Api, body: &[u8]) -> Result<Value> {
+pub(crate) async fn sign_on(api: &Api, origin: Option<HeaderValue>, body: &[u8]) -> Result<Value> {
     let auth = api
         .broker()
         .auth()
         .filter(|auth| auth.single_sign_on().is_some());
     let auth = auth.ok_or_else(Failure::missing)?;
-    let (shared, request) = (Arc::clone(auth), Value::Object(crate::json::body(body)?));
+    let (shared, mut request) = (Arc::clone(auth), Value::Object(crate::json::body(body)?));
+    request["origin"] = origin.as_ref().and_then(|it| it.to_str().ok()).into();
     let step = async move {
         match shared.single_sign_on() {
             Some(sso) => sso.step(&request).await,

@@ -162,8 +162,10 @@ fn single_sign_on(api: &Arc<Api>) -> Router {
         if is_foreign(request.headers()) {
             return empty(403);
         }
-        let answer =
-            async { external::sign_on(&api, &body_of(request, HEAD_BYTES_MAX).await?).await };
+        let origin = request.headers().get(header::ORIGIN).cloned();
+        let answer = async {
+            external::sign_on(&api, origin, &body_of(request, HEAD_BYTES_MAX).await?).await
+        };
         let answer = answer.await.map(|value| json_response(200, &value));
         answer.unwrap_or_else(Failure::into_response)
     };

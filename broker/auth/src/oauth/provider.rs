@@ -12,9 +12,9 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::jwt::{Jwt, key_from_file, key_from_jwk};
 use crate::backend::{Denial, failed, refused};
-use crate::web::{self, Endpoint, Tls};
+use crate::web::{self, Endpoint, Pool};
 
-pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// The age at which keys and the discovery document are fetched again.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 /// How long a login waits for a refresh if its key is known.
@@ -32,7 +32,7 @@ const ENDPOINTS: [&str; 4] = [
 
 /// The URLs of a provider.
 pub(super) struct Discovery {
-    tls: Tls,
+    pool: Arc<Pool>,
     configured: HashMap<&'static str, String>,
     document: Option<Endpoint>,
     cached: Mutex<Option<(Instant, Arc<Value>)>>,
@@ -45,9 +45,9 @@ impl Discovery {
         issuer: Option<&str>,
         document: Option<&str>,
     ) -> Result<Discovery, String> {
-        let tls = web::load_tls(&settings.section("https"));
+        let pool = Pool::new(web::load_tls(&settings.section("https")), CONNECT_TIMEOUT);
         let endpoint = |key: &str, url: &str| {
-            Endpoint::secure(url, &tls).map_err(|why| format!("`{}`: {why}", settings.key(key)))
+            Endpoint::secure(url, &pool).map_err(|why| format!("`{}`: {why}", settings.key(key)))
         };
         let mut configured = HashMap::new();
         for name in ENDPOINTS {
@@ -73,7 +73,7 @@ impl Discovery {
         let document = document.or(below_issuer.as_deref());
         Ok(Discovery {
             document: document.map(|url| endpoint("issuer", url)).transpose()?,
-            tls,
+            pool,
             configured,
             cached: Mutex::default(),
         })
@@ -91,7 +91,7 @@ impl Discovery {
         let cached = self.cached.lock().clone();
         let document = match cached.filter(|(at, _)| at.elapsed() < REFRESH_INTERVAL) {
             Some((_, document)) => document,
-            None => Arc::new(endpoint.json(CONNECT_TIMEOUT).await?),
+            None => Arc::new(endpoint.json().await?),
         };
         let url = document
             .get(name)
@@ -115,7 +115,7 @@ impl Discovery {
             None => self.discover(name).await?,
         };
         let url = url.ok_or_else(|| failed(format!("the provider names no `{name}`")))?;
-        let endpoint = Endpoint::secure(&url, &self.tls);
+        let endpoint = Endpoint::secure(&url, &self.pool);
         let endpoint = endpoint.map_err(|why| failed(format!("the provider's `{name}`: {why}")))?;
         Ok((url, endpoint))
     }
@@ -242,7 +242,7 @@ impl Provider {
 
     async fn fetch(&self) -> Result<HashMap<String, DecodingKey>, Denial> {
         let (_, endpoint) = self.discovery.endpoint("jwks_uri").await?;
-        let set = endpoint.json(CONNECT_TIMEOUT).await?;
+        let set = endpoint.json().await?;
         let listed = set
             .get("keys")
             .and_then(Value::as_array)

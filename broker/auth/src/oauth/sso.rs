@@ -7,18 +7,33 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use leveret_client::http::Response;
 use leveret_config::{Config, Section};
 use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom, SystemRandom};
 use serde_json::{Map, Value, json};
+use url::Url;
 
-use super::provider::{CONNECT_TIMEOUT, Discovery};
+use super::provider::Discovery;
 use super::{Declared, declared};
 use crate::backend::{Denial, failed, refused};
 use crate::guard::{self, Guard};
-use crate::web;
+use crate::web::{self, Call};
 
 const IN_FLIGHT_MAX: usize = 16;
+/// Limit on a provider's reason for a refusal.
+const REASON_CHARS_MAX: usize = 500;
+/// The parameters of a token request that a reason may quote.
+const PUBLIC_PARAMETERS: [&str; 6] = [
+    "grant_type",
+    "client_id",
+    "redirect_uri",
+    "scope",
+    "audience",
+    "resource",
+];
+/// Shorter values occur in any text by chance, so hiding them would show what they are.
+const SECRET_BYTES_MIN: usize = 4;
 
 /// The page's registration for one resource server.
 struct Client {
@@ -34,7 +49,11 @@ struct Client {
 
 impl Client {
     /// Returns `None` if the resource server is disabled or has no client id.
-    fn new(server: Declared, management: &Section) -> Result<Option<Client>, String> {
+    fn new(
+        server: Declared,
+        root: &Section,
+        management: &Section,
+    ) -> Result<Option<Client>, String> {
         let mut entries = management.children("oauth_resource_servers").into_iter();
         let own = entries.find(|(name, entry)| entry.get("id").unwrap_or(name) == server.id);
         let own = own.as_ref().map_or(management, |(_, entry)| entry);
@@ -61,13 +80,21 @@ impl Client {
                 server.provider.key("issuer")
             ));
         }
+        // Auth0 issues an opaque token unless the request names an audience.
+        let mut authorization_parameters = pairs("oauth_authorization_endpoint_params");
+        let needs_audience =
+            server.own.flag("verify_aud").or(root.flag("verify_aud")) != Some(false);
+        if needs_audience && !authorization_parameters.iter().any(|it| it.0 == "audience") {
+            authorization_parameters.push(("audience".to_owned(), server.id.clone()));
+        }
+        authorization_parameters.retain(|(name, value)| name != "audience" || value != "none");
         Ok(Some(Client {
             label: own.get("label").unwrap_or(&server.id).to_owned(),
             resource: server.id,
             id: id.to_owned(),
             secret: get("oauth_client_secret").map(str::to_owned),
             scopes: get("oauth_scopes").unwrap_or("openid profile").to_owned(),
-            authorization_parameters: pairs("oauth_authorization_endpoint_params"),
+            authorization_parameters,
             token_parameters: pairs("oauth_token_endpoint_params"),
             discovery,
         }))
@@ -93,7 +120,11 @@ impl Client {
         Ok(json!({"url": url, "state": state, "verifier": verifier}))
     }
 
-    async fn tokens<'a>(&'a self, mut form: Vec<(&'a str, &'a str)>) -> Result<Value, Denial> {
+    async fn tokens<'a>(
+        &'a self,
+        mut form: Vec<(&'a str, &'a str)>,
+        origin: Option<&str>,
+    ) -> Result<Value, Denial> {
         let (_, endpoint) = self.discovery.endpoint("token_endpoint").await?;
         form.push(("client_id", &self.id));
         form.extend(
@@ -106,13 +137,34 @@ impl Client {
                 .iter()
                 .map(|(name, value)| (name.as_str(), value.as_str())),
         );
-        let response = endpoint
-            .send("", Some(web::form(&form)), CONNECT_TIMEOUT)
-            .await?;
+        // Entra ID requires `Origin` from a single-page application, and forbids it with a secret.
+        let (body, origin) = (web::form(&form), origin.filter(|_| self.secret.is_none()));
+        let mut response = endpoint.send(Call::Form(&body, origin)).await?;
+        // Another kind of public client may not be registered for cross-origin requests.
+        if origin.is_some()
+            && response.status != 200
+            && reason(&response, &[]).to_lowercase().contains("origin")
+        {
+            let second = endpoint.send(Call::Form(&body, None)).await?;
+            if second.status == 200 {
+                response = second;
+            }
+        }
         let mut tokens: Map<String, Value> = match response.status {
             200 => serde_json::from_slice(&response.body).unwrap_or_default(),
-            400 | 401 | 403 => return Err(refused("the provider refused to issue a token")),
-            status => return Err(endpoint.failure(&format!("status {status}"))),
+            400 | 401 | 403 => {
+                let reason = reason(&response, &form);
+                tracing::warn!(
+                    client = self.id,
+                    reason,
+                    "the provider refused a token for a single sign-on. If this persists, check \
+                     the client's registration"
+                );
+                return Err(refused(format!(
+                    "the provider refused to issue a token: {reason}"
+                )));
+            }
+            _ => return Err(endpoint.failure(&reason(&response, &form))),
         };
         if !tokens.get("access_token").is_some_and(Value::is_string) {
             return Err(endpoint.failure("the response has no access token"));
@@ -126,6 +178,29 @@ impl Client {
         }
         Ok(tokens.into())
     }
+}
+
+/// The provider's error (RFC 6749, section 5.2) as one line, without the secrets of `form`.
+fn reason(response: &Response, form: &[(&str, &str)]) -> String {
+    let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+    let mut text = format!("status {}", response.status);
+    for part in ["error", "error_description"]
+        .iter()
+        .filter_map(|name| body[name].as_str())
+    {
+        text.extend([": ", part]);
+    }
+    // The configured secrets come last in the form. They are hidden first, so that a caller's
+    // value cannot break one up.
+    for (name, value) in form.iter().rev() {
+        if !PUBLIC_PARAMETERS.contains(name) && value.len() >= SECRET_BYTES_MIN {
+            text = text
+                .replace(value, "***")
+                .replace(&web::encode(value), "***");
+        }
+    }
+    let printable = text.chars().map(|c| if c.is_control() { ' ' } else { c });
+    printable.take(REASON_CHARS_MAX).collect()
 }
 
 fn random() -> Result<String, Denial> {
@@ -152,8 +227,9 @@ impl SingleSignOn {
             return Ok(None);
         }
         let mut clients = Vec::new();
-        for server in declared(&config.section("auth_oauth2"))? {
-            clients.extend(Client::new(server, &management)?);
+        let root = config.section("auth_oauth2");
+        for server in declared(&root)? {
+            clients.extend(Client::new(server, &root, &management)?);
         }
         if clients.is_empty() {
             return Err("`management.oauth_enabled` needs `management.oauth_client_id`".to_owned());
@@ -186,7 +262,8 @@ impl SingleSignOn {
     ///
     /// `request` names a `resource`. With a `refresh_token`, or a `code` with its `verifier` and
     /// `redirect_uri`, the result holds tokens. With only a `redirect_uri` it holds the `url` to
-    /// visit, the `state` and the `verifier`.
+    /// visit, the `state` and the `verifier`. The page's `origin` defaults to that of the
+    /// `redirect_uri`.
     ///
     /// # Errors
     /// The request is incomplete, or the provider refuses it or fails.
@@ -208,6 +285,10 @@ impl SingleSignOn {
             [_, None, _, Some(uri)] => return self.guard.run(client.start(uri)).await,
             _ => return Err(refused("the request is incomplete")),
         };
-        self.guard.run(client.tokens(form)).await
+        let page = ["origin", "redirect_uri"]
+            .iter()
+            .find_map(|name| Url::parse(field(name)?).ok());
+        let origin = page.map(|url| url.origin().ascii_serialization());
+        self.guard.run(client.tokens(form, origin.as_deref())).await
     }
 }
