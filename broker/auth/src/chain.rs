@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use leveret_config::{BackendKind, BackendPair, Config};
 use leveret_topology::INTERNAL_USER;
+use tokio::sync::{Semaphore, watch};
 
 use crate::backend::{Backend, Denial, Login, Protocol, failed, refused};
 use crate::cache::{Cache, Cached};
@@ -13,13 +14,15 @@ use crate::guard::{BackendStatus, Guard};
 use crate::http::Http;
 use crate::identity::Identity;
 use crate::internal::Internal;
-use crate::ldap::Ldap;
+use crate::ldap::{Dn, Ldap};
 use crate::oauth::sso::SingleSignOn;
 use crate::oauth::{OAuth, looks_like_token};
 use crate::task::{Task, Worker};
 
 /// Longest user name.
 const NAME_BYTES_MAX: usize = 1024;
+/// Limit on one step's rechecks in flight, so that logins do not queue behind thousands of them.
+const RECHECKS_MAX: usize = 16;
 
 /// The name that a client gave, or nothing if it is too long or is a token. Some clients send their
 /// token as the name too, and names are logged.
@@ -30,8 +33,8 @@ pub fn printable_name(name: &str) -> &str {
     }
 }
 
-/// The authenticating and the authorizing backend of one step.
-struct Step(Arc<dyn Backend>, Arc<dyn Backend>);
+/// The authenticating and the authorizing backend of one step, and the permits of its rechecks.
+struct Step(Arc<dyn Backend>, Arc<dyn Backend>, Arc<Semaphore>);
 
 /// A node's authentication backends.
 pub struct Auth {
@@ -41,6 +44,8 @@ pub struct Auth {
     cache: Option<Arc<Cache>>,
     sso: Option<SingleSignOn>,
     accepts_tokens: bool,
+    /// Signals that the cache was cleared.
+    pub(crate) cleared: watch::Sender<()>,
     worker: Worker,
 }
 
@@ -70,6 +75,7 @@ impl Builder<'_> {
             Ok(Step(
                 named(pair.authn, behind.authn)?,
                 named(pair.authz, behind.authz)?,
+                Arc::new(Semaphore::new(RECHECKS_MAX)),
             ))
         };
         pairs.iter().map(step).collect()
@@ -104,7 +110,7 @@ impl Builder<'_> {
 
 impl Step {
     async fn log_in(&self, login: &Login) -> Result<Identity, Denial> {
-        let Step(authn, authz) = self;
+        let Step(authn, authz, permits) = self;
         let first = authn.authenticate(login).await?.unexpired()?;
         // The broker's own name passes every permission check.
         if first.user == INTERNAL_USER || first.user.is_empty() || first.user.len() > NAME_BYTES_MAX
@@ -112,7 +118,13 @@ impl Step {
             return Err(refused("the user name is reserved, empty or too long"));
         }
         if Arc::ptr_eq(authn, authz) {
-            return Ok(Identity::new(login, None, Arc::clone(authz), first));
+            return Ok(Identity::new(
+                login,
+                None,
+                Arc::clone(authz),
+                first,
+                permits,
+            ));
         }
         let login = Login {
             user: first.user.clone(),
@@ -124,6 +136,7 @@ impl Step {
             Some(first),
             Arc::clone(authz),
             second,
+            permits,
         ))
     }
 }
@@ -156,6 +169,7 @@ impl Auth {
             accepts_tokens: builder.built.contains_key(&(BackendKind::OAuth2, false)),
             guards: builder.guards,
             cache: builder.cache,
+            cleared: watch::Sender::default(),
             worker: Worker::start()?,
         })))
     }
@@ -188,8 +202,10 @@ impl Auth {
         let Some(guess) = guess.filter(|secret| login.is_remote && !is_token(secret)) else {
             return self.try_steps(&login).await;
         };
-        // LDAP ignores the case of a name, and spaces around it.
-        let (host, name) = (&login.host, login.user.trim().to_lowercase());
+        // LDAP ignores the case of a name, spaces around it, and the spelling of a DN.
+        let name =
+            Dn::parse(&login.user).map_or_else(|| login.user.clone(), |dn| dn.throttle_key());
+        let (host, name) = (&login.host, name.trim().to_lowercase());
         if !host
             .logins()
             .guesses
@@ -253,10 +269,11 @@ impl Auth {
         self.guards.iter().map(|guard| guard.status()).collect()
     }
 
-    /// Empties the cache, if there is one.
+    /// Empties the cache, if there is one, and has open connections recheck their permissions.
     pub fn clear_cache(&self) {
         if let Some(cache) = &self.cache {
             cache.clear();
         }
+        self.cleared.send_replace(());
     }
 }

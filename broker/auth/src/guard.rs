@@ -36,7 +36,7 @@ pub struct BackendStatus {
 
 /// The timeout, the limit on requests in flight, and the counters of one backend.
 pub(crate) struct Guard {
-    pub(crate) timeout: Duration,
+    timeout: Duration,
     permits: Semaphore,
     status: Mutex<BackendStatus>,
 }
@@ -85,8 +85,9 @@ impl Guard {
                     tracing::warn!(
                         backend,
                         reason,
-                        "an authentication backend failed; logins and permission checks that \
-                         need it are refused. Check the server and the backend's settings"
+                        "an authentication backend failed; open connections keep their \
+                         permissions, but new logins and permissions that need it are refused. \
+                         Check the server and the backend's settings"
                     );
                 }
                 return Err(failed(format!("the {backend} backend failed: {reason}")));

@@ -1,23 +1,15 @@
 //! A logged-in user, and the permission decisions that one connection or request has obtained.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use leveret_topology::{AccessRequest, ExternalPermissions, with_external_permissions};
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
 use crate::backend::{Backend, Denial, Grant, Login, Request, Subject, allow_if, now_ms, refused};
-
-/// Decisions above which [`Identity::trim`] forgets them.
-const DECISIONS_MAX: usize = 4096;
-
-#[derive(Default)]
-struct Decisions {
-    /// A refusal holds the text to append for the client.
-    known: HashMap<Request, Result<(), String>>,
-    unresolved: HashSet<Request>,
-}
+use crate::decisions::{Decisions, explanation};
 
 /// A logged-in user.
 pub struct Identity {
@@ -29,6 +21,7 @@ pub struct Identity {
     backend: Arc<dyn Backend>,
     grant: Grant,
     decisions: Mutex<Decisions>,
+    recheck_permits: Arc<Semaphore>,
 }
 
 impl std::fmt::Debug for Identity {
@@ -44,6 +37,7 @@ impl Identity {
         authn: Option<Grant>,
         backend: Arc<dyn Backend>,
         grant: Grant,
+        recheck_permits: &Arc<Semaphore>,
     ) -> Identity {
         let first = authn.as_ref().unwrap_or(&grant);
         let mut tags = [first.tags.as_slice(), &grant.tags].concat();
@@ -60,6 +54,7 @@ impl Identity {
             backend,
             grant,
             decisions: Mutex::default(),
+            recheck_permits: Arc::clone(recheck_permits),
         }
     }
 
@@ -108,7 +103,7 @@ impl Identity {
     /// Asks the backend for the answers that checks have lacked. Run it with [`crate::Auth::spawn`].
     ///
     /// # Errors
-    /// The backend failed. The remaining checks are then known as refused.
+    /// The backend failed. The remaining checks keep their last decision, or are refused.
     pub async fn resolve(&self) -> Result<(), Denial> {
         let unresolved = std::mem::take(&mut self.decisions.lock().unresolved);
         let Some(authorizer) = &self.grant.authorizer else {
@@ -120,30 +115,56 @@ impl Identity {
                 Ok(()) => authorizer.decide(&self.subject, &request).await,
                 Err(_) => outcome.clone(),
             };
-            let decision = match answer {
-                Ok(()) => Ok(()),
-                Err(Denial::Refused(why)) if why.is_empty() => Err(why),
-                Err(Denial::Refused(why)) => Err(format!(" by the backend: {why}")),
-                Err(failure) => {
-                    outcome = Err(failure);
-                    Err(", backend returned an error".to_owned())
-                }
-            };
-            self.decisions.lock().known.insert(request, decision);
+            self.decisions.lock().record(request, &answer);
+            if let Err(Denial::Failed(_)) = answer {
+                outcome = answer;
+            }
         }
         outcome
     }
 
+    /// Whether a server decides the permissions, and so can take them away.
+    pub(crate) fn needs_rechecks(&self) -> bool {
+        self.grant.authorizer.is_some() && !self.has_token()
+    }
+
+    /// Asks again for `held`, and for the permissions used since the last call. Returns the refusals.
+    pub(crate) async fn recheck(&self, held: Vec<Request>) -> HashMap<Request, String> {
+        let (mut refusals, mut has_failed) = (HashMap::new(), false);
+        let Some(authorizer) = &self.grant.authorizer else {
+            return refusals;
+        };
+        let mut requests = self.decisions.lock().begin_recheck();
+        requests.extend(held);
+        requests.retain(|request| authorizer.decide_now(request).is_none());
+        for request in requests {
+            let _permit = self.recheck_permits.acquire().await;
+            match authorizer.decide(&self.subject, &request).await {
+                Ok(()) => {}
+                Err(refusal @ Denial::Refused(_)) => {
+                    self.decisions.lock().revoke(&request);
+                    refusals.insert(request, explanation(&refusal));
+                }
+                Err(_) => has_failed = true,
+            }
+        }
+        self.decisions.lock().is_outage = has_failed;
+        refusals
+    }
+
     /// Forgets all decisions, so that the backend is asked again.
     pub fn forget(&self) {
-        self.decisions.lock().known = HashMap::new();
+        *self.decisions.lock() = Decisions::default();
+    }
+
+    /// Forgets the refusals, so that the backend is asked again for those.
+    pub fn forget_refusals(&self) {
+        self.decisions.lock().refused.clear();
     }
 
     /// Bounds the decisions of a long-lived connection.
     pub fn trim(&self) {
-        if self.decisions.lock().known.len() > DECISIONS_MAX {
-            self.forget();
-        }
+        self.decisions.lock().trim();
     }
 
     /// Replaces the token. Run it with [`crate::Auth::spawn`].
@@ -161,7 +182,13 @@ impl Identity {
         let tags = self.authn_tags.clone();
         let authn = tags.map(|tags| Grant::new(self.name(), tags, None));
         let backend = Arc::clone(&self.backend);
-        Ok(Identity::new(&login, authn, backend, grant.unexpired()?))
+        Ok(Identity::new(
+            &login,
+            authn,
+            backend,
+            grant.unexpired()?,
+            &self.recheck_permits,
+        ))
     }
 }
 
@@ -172,16 +199,16 @@ impl ExternalPermissions for Identity {
 
     fn check(&self, request: AccessRequest<'_>) -> Result<(), String> {
         let (request, mut decisions) = (Request::from(request), self.decisions.lock());
-        if let Some(known) = decisions.known.get(&request) {
-            return known.clone();
+        if let Some(known) = decisions.get(&request) {
+            return known;
         }
         let authorizer = self.grant.authorizer.as_ref();
         let Some(is_allowed) = authorizer.and_then(|it| it.decide_now(&request)) else {
             decisions.unresolved.insert(request);
             return Err(String::new());
         };
-        let decision = allow_if(is_allowed).map_err(|_| String::new());
-        decisions.known.insert(request, decision.clone());
-        decision
+        let answer = allow_if(is_allowed);
+        decisions.record(request, &answer);
+        answer.map_err(|_| String::new())
     }
 }

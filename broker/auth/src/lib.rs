@@ -3,11 +3,10 @@
 //! [`Auth::log_in`] tries the chain and returns an [`Identity`]. Permission checks run inside
 //! [`Identity::scope`], under the topology lock, so they cannot wait for a backend. A check whose
 //! answer is unknown is refused and recorded. The caller then awaits [`Identity::resolve`] and runs
-//! its checks again.
+//! its checks again. [`Rechecks`] keeps the decisions of an open connection current.
 //!
 //! All backends run on one thread of their own, and each request has a timeout. A node that uses
-//! only stored users has no [`Auth`]. No error text contains a password, a token or a response
-//! body.
+//! only stored users has no [`Auth`]. No error text contains a password or a token.
 //!
 //! `jsonwebtoken` reads and verifies tokens, on the ring that TLS already links. `ldap-parser`
 //! decodes LDAP responses, and this crate encodes the three requests. The client `ldap3` 0.12 is
@@ -19,12 +18,14 @@
 mod backend;
 mod cache;
 mod chain;
+mod decisions;
 mod guard;
 mod http;
 mod identity;
 mod internal;
 mod ldap;
 mod oauth;
+mod recheck;
 mod task;
 #[cfg(test)]
 mod tests;
@@ -35,4 +36,5 @@ pub use chain::{Auth, printable_name};
 pub use guard::BackendStatus;
 pub use identity::Identity;
 pub use oauth::sso::SingleSignOn;
+pub use recheck::{Rechecks, Revoked};
 pub use task::Task;

@@ -5,18 +5,18 @@
 
 use std::sync::Arc;
 
-use leveret_auth::{Auth, Denial, Identity, Login, Protocol, Task};
+use leveret_auth::{Auth, Denial, Identity, Login, Protocol, Rechecks, Revoked, Task};
 use leveret_node::outbox::Event;
 use leveret_node::pending_reply::{Answer, PendingReply, Question};
 use leveret_protocol::ReplyCode;
 use leveret_protocol::method::ConnectionUpdateSecretOk;
-use leveret_topology::{Actor, Permission, Refusal, Resource};
+use leveret_topology::{
+    Actor, ExternalPermissions, Permission, Refusal, Resource, with_external_permissions,
+};
 use parking_lot::Mutex;
 
 use super::{Connection, Core, Fault, Peer};
 
-/// How long a connection reuses a backend's decisions.
-const DECISIONS_TTL_MS: u64 = 60_000;
 /// The frame size during the handshake if a token may be sent and none is configured.
 const TOKEN_FRAME_BYTES: u32 = 128 << 10;
 
@@ -33,7 +33,9 @@ pub(crate) struct External {
     outcome: Arc<Mutex<Option<Result<Identity, Denial>>>>,
     /// Closes the connection when its token expires.
     expiry: Option<Task<()>>,
-    decided_since_ms: u64,
+    rechecks: Option<Rechecks>,
+    /// Refusals whose consumers have not been stopped yet.
+    revoked: Option<Arc<Revoked>>,
 }
 
 impl External {
@@ -50,7 +52,8 @@ impl External {
             request: None,
             outcome: Arc::default(),
             expiry: None,
-            decided_since_ms: 0,
+            rechecks: None,
+            revoked: None,
         })
     }
 }
@@ -101,7 +104,6 @@ impl Core {
         if let Some(outcome) = outcome {
             let outcome = outcome.map(Arc::new);
             external.identity = outcome.clone().ok().or(external.identity.take());
-            external.decided_since_ms = self.now_ms;
             return Ok(outcome);
         }
         let login = Login {
@@ -166,13 +168,13 @@ impl Core {
         };
         let result = identity.scope(|| check(self));
         if identity.has_unresolved() {
-            // A failure is logged, and the rerun finds it as a refusal.
+            // A failure is logged, and the rerun finds the last decision or a refusal.
             return Err(self.wait_for(async move { drop(identity.resolve().await) }));
         }
-        match result {
-            Ok(_) => identity.trim(),
+        identity.trim();
+        if result.is_err() {
             // The backend may allow the client's next attempt.
-            Err(_) => identity.forget(),
+            identity.forget_refusals();
         }
         Ok(result)
     }
@@ -188,18 +190,12 @@ impl Core {
         external.expiry = left.map(|left| external.auth.after(left, close));
     }
 
-    /// Forgets old decisions, and the cached routes that rest on them.
-    pub(super) fn expire_decisions(&mut self) {
-        let Some(external) = &mut self.external else {
-            return;
-        };
-        let now_ms = self.node.now_ms();
-        if let Some(identity) = &external.identity
-            && now_ms.saturating_sub(external.decided_since_ms) >= DECISIONS_TTL_MS
-        {
-            external.decided_since_ms = now_ms;
-            identity.forget();
-            self.routes.clear();
+    /// Starts the periodic rechecks of an open connection's permissions.
+    pub(super) fn start_rechecks(&mut self) {
+        if let (Some(identity), Some(external)) = (self.identity(), &mut self.external) {
+            let (outbox, vhost) = (Arc::clone(&self.outbox), self.session.vhost.to_string());
+            external.rechecks =
+                Rechecks::start(&external.auth, identity, vhost, move || outbox.wake());
         }
     }
 }
@@ -234,19 +230,55 @@ impl Connection {
                     .topology()
                     .check_vhost_access(&session.user, &session.vhost)
             })?;
-            self.close_unauthorized_consumers();
+            self.close_unauthorized_consumers(identity);
         }
         self.core.send(0, ConnectionUpdateSecretOk {});
         Ok(())
     }
 
+    /// Advances the rechecks, and ends the uses of permissions that the backend has taken away.
+    pub(super) fn poll_rechecks(&mut self) {
+        let is_suspended = self.is_held() || !self.core.asked.is_empty();
+        let Some(external) = &mut self.core.external else {
+            return;
+        };
+        let consumed = || {
+            let queues = self
+                .channels
+                .iter()
+                .flatten()
+                .flat_map(|it| it.consumed_queues());
+            queues.map(|queue| queue.name.to_string()).collect()
+        };
+        if let Some(revoked) = external.rechecks.as_mut().and_then(|it| it.poll(consumed)) {
+            // A cached route skips the check, which also marks its permission as in use.
+            self.core.routes.clear();
+            if !revoked.is_empty() {
+                let revoked = Arc::clone(external.revoked.insert(Arc::new(revoked)));
+                let (node, session) = (&self.core.node, &self.core.session);
+                let check = || {
+                    node.topology()
+                        .check_vhost_access(&session.user, &session.vhost)
+                };
+                if let Err(refusal) = with_external_permissions(revoked, check) {
+                    return self.close(refusal.into(), 0, 0);
+                }
+            }
+        }
+        // A suspended method needs its channel to finish.
+        if let Some(revoked) = external.revoked.take_if(|_| !is_suspended) {
+            self.close_unauthorized_consumers(revoked);
+        }
+    }
+
     /// Closes each channel that consumes from a queue which the user may not read.
-    fn close_unauthorized_consumers(&mut self) {
+    fn close_unauthorized_consumers(&mut self, permissions: Arc<dyn ExternalPermissions>) {
         for number in 0..self.channels.len() {
             let Some(Some(channel)) = self.channels.get(number) else {
                 continue;
             };
-            let checked = self.core.authorized(|core| {
+            let core = &self.core;
+            let checked = with_external_permissions(Arc::clone(&permissions), || {
                 let (topology, actor) = (
                     core.node.topology(),
                     Actor::new(&core.session.user, core.id),
@@ -256,7 +288,14 @@ impl Connection {
                     topology.check_permission(&actor, resource, Permission::Read)
                 })
             });
-            if let Err(fault) = checked {
+            if let Err(fault) = checked.map_err(Fault::from) {
+                tracing::warn!(
+                    connection = self.log_name(),
+                    channel = number,
+                    reason = ?fault.text,
+                    "closing a channel whose consumer has lost its permission; its unacknowledged \
+                     messages are requeued"
+                );
                 self.close_channel(number as u16, &fault, 0, 0);
             }
         }

@@ -506,6 +506,7 @@ impl Connection {
         self.core.send(0, ConnectionOpenOk::default());
         self.phase = Phase::Running;
         self.core.close_at_expiry();
+        self.core.start_rechecks();
         if self.core.node.tracing().epoch() > 0 {
             self.core.refresh_tap();
         }

@@ -331,6 +331,9 @@ impl Connection {
             self.continue_spread();
         }
         self.retry_awaited_body();
+        if self.core.external.is_some() && self.info.is_some() {
+            self.poll_rechecks();
+        }
         // Deliveries wait for a suspended method, which can change their target: a consumer exists
         // only once its consume-ok is sent.
         let can_deliver = self.phase == Phase::Running
@@ -478,7 +481,6 @@ impl Connection {
             return;
         }
         self.checked_s = now_s;
-        self.core.expire_decisions();
         let node = Arc::clone(&self.core.node);
         // The queue's setting overrides the configuration, even if it is longer (RabbitMQ 3.12).
         let timeout_of = |queue| {

@@ -1,7 +1,11 @@
 //! The LDAP backend: a bind checks the password, and queries decide tags and permissions.
 
+mod account;
+mod dn;
+mod groups;
 mod pool;
 mod query;
+mod session;
 mod variables;
 mod wire;
 
@@ -13,12 +17,13 @@ use crate::backend::{
     Authorizer, Backend, Boxed, Denial, Grant, Login, Request, Subject, allow_if, refused,
 };
 use crate::guard::{self, Guard};
-use pool::{Account, Pool, Session};
+use account::{Account, QueryAccount, QueryAccounts};
+pub(crate) use dn::Dn;
+use pool::Pool;
 use query::Query;
+use session::{Bind, Session};
 use variables::Variables;
 use wire::{Scope, Search};
-
-const POOL_SIZE: u64 = 64;
 
 /// The search for a user's DN.
 struct Lookup {
@@ -30,6 +35,7 @@ struct Lookup {
 
 struct Directory {
     pool: Arc<Pool>,
+    accounts: QueryAccounts,
     guard: Arc<Guard>,
     dn_pattern: String,
     bind_pattern: String,
@@ -109,16 +115,14 @@ impl Ldap {
                 );
             }
         };
-        let size = settings.number("connection_pool_size").unwrap_or(POOL_SIZE);
-        let guard = Guard::new(
-            "ldap",
-            guard::timeout(settings.number("timeout")),
-            size as usize,
-        );
+        let timeout = guard::timeout(settings.number("timeout"));
+        let pool = Arc::new(Pool::new(settings, timeout)?);
+        let guard = Guard::new("ldap", timeout, pool.size);
         guards.push(Arc::clone(&guard));
         let dn_pattern = settings.get("user_dn_pattern").unwrap_or("${username}");
         Ok(Ldap(Arc::new(Directory {
-            pool: Arc::new(Pool::new(settings, guard.timeout)?),
+            pool,
+            accounts: QueryAccounts::default(),
             guard,
             dn_pattern: dn_pattern.to_owned(),
             bind_pattern: optional("user_bind_pattern")
@@ -154,6 +158,8 @@ impl Ldap {
                     tags.push(tag.clone());
                 }
             }
+            let account = directory.accounts.share(account);
+            session.leave_to(&account);
             let directory = Arc::clone(directory);
             Ok(Grant::new(
                 &login.user,
@@ -177,12 +183,17 @@ impl Directory {
         password: Option<&[u8]>,
     ) -> Result<(String, Account, Session), Denial> {
         let variables = Variables::new(&[("username", user)]);
+        // A client must not get around the base of the lookup by typing a DN.
+        if let (Some(lookup), Some(_), Some(_)) = (&self.lookup, password, Dn::parse(user))
+            && let Some(dn) = Dn::parse(&variables.dn(&self.dn_pattern))
+            && Dn::parse(&lookup.base).is_some_and(|base| !dn.is_within(&base))
+        {
+            return Err(refused("the DN is not below `auth_ldap.dn_lookup_base`"));
+        }
+        let session_as = |account| Session::new(&self.pool, Bind::Login(account));
         let mut dn = None;
         if let Some(account) = self.lookup.as_ref().and_then(|it| it.account.clone()) {
-            dn = Some(
-                self.dn(&mut Session::new(&self.pool, account), &variables)
-                    .await?,
-            );
+            dn = Some(self.dn(&mut session_as(account), &variables).await?);
         }
         let own = password.map(|password| Account {
             name: dn
@@ -196,14 +207,14 @@ impl Directory {
                 "a login without a password needs `auth_ldap.other_bind`",
             ));
         };
-        let mut session = Session::new(&self.pool, own.unwrap_or_else(|| account.clone()));
+        let mut session = session_as(own.unwrap_or_else(|| account.clone()));
         session.bind().await?;
         let dn = match dn {
             Some(dn) => dn,
             None => self.dn(&mut session, &variables).await?,
         };
         if password.is_some() && !account.is_user {
-            session = Session::new(&self.pool, account.clone());
+            session = session_as(account.clone());
         }
         Ok((dn, account, session))
     }
@@ -215,7 +226,7 @@ impl Directory {
             let search = Search {
                 base: &lookup.base,
                 scope: Scope::Subtree,
-                equals: Some((&lookup.attribute, &value)),
+                any_of: &[(&lookup.attribute, &value)],
                 attribute: None,
             };
             if let Some([only]) = session.search(search).await?.as_deref() {
@@ -242,7 +253,7 @@ impl Backend for Ldap {
 struct User {
     directory: Arc<Directory>,
     dn: String,
-    account: Account,
+    account: Arc<QueryAccount>,
 }
 
 impl Authorizer for User {
@@ -258,7 +269,8 @@ impl Authorizer for User {
             let mut given = request.variables(&subject.user);
             given.push(("user_dn", &self.dn));
             let variables = Variables::new(&given);
-            let mut session = Session::new(&self.directory.pool, self.account.clone());
+            let mut session =
+                Session::new(&self.directory.pool, Bind::Check(Arc::clone(&self.account)));
             let query = request.select(&self.directory.checks);
             allow_if(query.evaluate(&mut session, &variables).await? == Some(true))
         }))

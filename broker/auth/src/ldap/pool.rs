@@ -1,8 +1,9 @@
 //! Connections to the directory: TLS, failover between servers, and reuse.
 
+use std::collections::HashSet;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use leveret_client::tls::Connector;
@@ -12,26 +13,32 @@ use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::wire::{Connection, Entry, Search, Stream};
-use crate::backend::{Denial, failed, refused};
+use super::account::{Account, QueryAccount};
+use super::wire::{Connection, Scope, Search, Stream};
+use crate::backend::{Denial, failed};
 use crate::web::load_tls;
 
+const POOL_SIZE: u64 = 64;
 const IDLE_TIMEOUT_MS: u64 = 300_000;
 /// The result codes with which servers refuse a bind: constraintViolation (a locked account),
 /// noSuchObject, invalidDNSyntax, inappropriateAuthentication, invalidCredentials,
 /// insufficientAccessRights and unwillingToPerform (a disabled account).
 const BIND_REFUSALS: [u32; 7] = [19, 32, 34, 48, 49, 50, 53];
-/// The result codes of a search whose base cannot be seen: referral, noSuchObject, invalidDNSyntax
-/// and insufficientAccessRights.
-const NOT_VISIBLE: [u32; 4] = [10, 32, 34, 50];
+/// The result codes of a server that cannot work: busy and unavailable.
+const OUT_OF_SERVICE: [u32; 2] = [51, 52];
+/// Reads the root entry, to see whether an idle connection still works.
+const PROBE: Search<'static> = Search {
+    base: "",
+    scope: Scope::Base,
+    any_of: &[],
+    attribute: None,
+};
 
-/// The identity of a bind. The default is anonymous.
-#[derive(Clone, Default)]
-pub(super) struct Account {
-    pub(super) name: String,
-    pub(super) password: Vec<u8>,
-    /// A refusal is the user's. For any other account it is a fault of the configuration.
-    pub(super) is_user: bool,
+struct Idle {
+    connection: Connection,
+    since: Instant,
+    /// The account that the connection is bound as, while clients need it for their checks.
+    account: Weak<QueryAccount>,
 }
 
 pub(super) struct Pool {
@@ -44,8 +51,10 @@ pub(super) struct Pool {
     idle_timeout: Duration,
     /// The index of the server to try first.
     preferred: AtomicUsize,
-    /// There are no more of these than the requests that the backend allows in flight.
-    idle: Mutex<Vec<(Instant, Connection)>>,
+    /// Limit on the requests in flight, and on the idle connections.
+    pub(super) size: usize,
+    /// The idle connections, oldest first.
+    idle: Mutex<Vec<Idle>>,
 }
 
 impl Pool {
@@ -70,6 +79,7 @@ impl Pool {
             server_timeout: timeout / hosts.len() as u32,
             idle_timeout: Duration::from_millis(idle_ms),
             preferred: AtomicUsize::new(0),
+            size: settings.number("connection_pool_size").unwrap_or(POOL_SIZE) as usize,
             idle: Mutex::default(),
             hosts,
         })
@@ -88,19 +98,58 @@ impl Pool {
         Ok(Connection::new(stream))
     }
 
-    fn take_idle(&self) -> Option<Connection> {
+    pub(super) fn put_idle(&self, connection: Connection, account: Weak<QueryAccount>) {
+        let (mut idle, since) = (self.idle.lock(), Instant::now());
+        idle.push(Idle {
+            connection,
+            since,
+            account,
+        });
+        if idle.len() > self.size || self.idle_timeout.is_zero() {
+            let at = spare(&idle).unwrap_or(0);
+            idle.remove(at);
+        }
+    }
+
+    fn take_idle(&self, choose: impl FnOnce(&[Idle]) -> Option<usize>) -> Option<Connection> {
         let mut idle = self.idle.lock();
-        idle.retain(|(since, _)| since.elapsed() < self.idle_timeout);
-        idle.pop().map(|(_, connection)| connection)
+        idle.retain(|it| it.since.elapsed() < self.idle_timeout);
+        choose(&idle).map(|at| idle.remove(at).connection)
+    }
+
+    /// Takes an idle connection that is bound as `account` and still works.
+    pub(super) async fn take_bound(&self, account: &Arc<QueryAccount>) -> Option<Connection> {
+        let is_bound = |it: &Idle| it.account.as_ptr() == Arc::as_ptr(account);
+        loop {
+            let mut connection = self.take_idle(|idle| idle.iter().rposition(is_bound))?;
+            match timeout(self.server_timeout / 2, connection.search(&PROBE)).await {
+                Ok(Ok((code, _))) if !OUT_OF_SERVICE.contains(&code) => return Some(connection),
+                Ok(_) => {}
+                Err(_) => self.idle.lock().clear(),
+            }
+        }
+    }
+
+    /// Returns a connection that is newly bound as `account`, or the result code of the refusal.
+    pub(super) async fn bind(&self, account: &Account) -> Result<Result<Connection, u32>, Denial> {
+        match self.send_bind(account).await? {
+            (connection, 0) => Ok(Ok(connection)),
+            (connection, code) => {
+                self.put_idle(connection, Weak::new());
+                Ok(Err(code))
+            }
+        }
     }
 
     /// Returns a connection that has answered a bind as `account`, and the bind's result code.
-    async fn bind(&self, account: &Account) -> Result<(Connection, u32), Denial> {
-        if let Some(connection) = self.take_idle() {
+    async fn send_bind(&self, account: &Account) -> Result<(Connection, u32), Denial> {
+        let choose = |idle: &[Idle]| spare(idle).or((idle.len() >= self.size).then_some(0));
+        if let Some(connection) = self.take_idle(choose) {
             // A firewall may have dropped the connection silently, so time is left for a new one.
             match timeout(self.server_timeout / 2, bind(connection, account)).await {
                 Ok(Ok(bound)) => return Ok(bound),
-                _ => self.idle.lock().clear(),
+                Ok(Err(_)) => {}
+                Err(_) => self.idle.lock().clear(),
             }
         }
         let first = self.preferred.load(Ordering::Relaxed);
@@ -131,71 +180,9 @@ async fn bind(mut connection: Connection, account: &Account) -> io::Result<(Conn
     }
 }
 
-/// Operations under one account. It connects on first use, and returns its connection on drop.
-pub(super) struct Session {
-    pool: Arc<Pool>,
-    account: Account,
-    /// `None` during an operation, so that a failed or cancelled one drops the connection.
-    connection: Option<Connection>,
-}
-
-impl Session {
-    pub(super) fn new(pool: &Arc<Pool>, account: Account) -> Session {
-        Session {
-            pool: Arc::clone(pool),
-            account,
-            connection: None,
-        }
-    }
-
-    async fn take_connection(&mut self) -> Result<Connection, Denial> {
-        if let Some(connection) = self.connection.take() {
-            return Ok(connection);
-        }
-        let (connection, code) = self.pool.bind(&self.account).await?;
-        if code == 0 {
-            return Ok(connection);
-        }
-        self.pool.idle.lock().push((Instant::now(), connection));
-        Err(match self.account.is_user {
-            true => refused(format!(
-                "the directory refused the bind with result code {code}"
-            )),
-            false => failed(format!(
-                "the service account was refused with result code {code}"
-            )),
-        })
-    }
-
-    /// Checks the account's password.
-    pub(super) async fn bind(&mut self) -> Result<(), Denial> {
-        self.connection = Some(self.take_connection().await?);
-        Ok(())
-    }
-
-    /// Returns the entries found, or `None` if the base does not exist or is hidden.
-    pub(super) async fn search(
-        &mut self,
-        search: Search<'_>,
-    ) -> Result<Option<Vec<Entry>>, Denial> {
-        let mut connection = self.take_connection().await?;
-        let result = connection.search(&search).await;
-        let (code, entries) =
-            result.map_err(|error| failed(format!("a search failed: {error}")))?;
-        self.connection = Some(connection);
-        match code {
-            0 => Ok(Some(entries)),
-            code if NOT_VISIBLE.contains(&code) => Ok(None),
-            code => Err(failed(format!("a search ended with result code {code}"))),
-        }
-    }
-}
-
-impl Drop for Session {
-    fn drop(&mut self) {
-        let connection = self.connection.take();
-        if let Some(connection) = connection.filter(|_| !self.pool.idle_timeout.is_zero()) {
-            self.pool.idle.lock().push((Instant::now(), connection));
-        }
-    }
+/// The newest idle connection that is not the last one of a query account.
+fn spare(idle: &[Idle]) -> Option<usize> {
+    let mut seen = HashSet::new();
+    idle.iter()
+        .rposition(|it| it.account.strong_count() == 0 || !seen.insert(it.account.as_ptr()))
 }

@@ -3,18 +3,14 @@
 //! A query is true, false or undecided. It is undecided if an entry that it needs does not exist or
 //! is hidden, or if no branch of a `for` applies. `not` leaves it undecided, and only true allows.
 
-use std::collections::HashSet;
-
 use leveret_config::Term;
 use leveret_topology::Pattern;
 
-use super::pool::Session;
+use super::groups::Walk;
+use super::session::Session;
 use super::variables::Variables;
 use super::wire::{Entry, Scope, Search};
-use crate::backend::{Boxed, Denial, failed};
-
-/// Limit on the groups that one `in_group_nested` visits.
-const GROUPS_MAX: usize = 10_000;
+use crate::backend::{Boxed, Denial};
 
 #[derive(Debug, PartialEq)]
 pub(super) enum Query {
@@ -235,7 +231,7 @@ async fn read(
     let search = Search {
         base: dn,
         scope: Scope::Base,
-        equals: None,
+        any_of: &[],
         attribute,
     };
     Ok(session
@@ -252,7 +248,7 @@ async fn exists(
     let search = Search {
         base,
         scope: Scope::Base,
-        equals,
+        any_of: equals.as_slice(),
         attribute: None,
     };
     Ok(session
@@ -261,7 +257,7 @@ async fn exists(
         .map(|entries| !entries.is_empty()))
 }
 
-/// Walks from the user to the groups that contain it, and on to theirs, until it finds `group`.
+/// Whether a chain of groups leads from the user to `group`.
 async fn is_nested(
     session: &mut Session,
     user_dn: &str,
@@ -273,34 +269,14 @@ async fn is_nested(
     let Some(group) = read(session, group, None).await? else {
         return Ok(None);
     };
-    let (group, mut seen) = (group.dn.to_lowercase(), HashSet::new());
-    let mut members = vec![user_dn.to_owned()];
-    while let Some(member) = members.pop() {
-        let equals = Some((attribute, member.as_str()));
-        let search = Search {
-            base,
-            scope,
-            equals,
-            attribute: None,
-        };
-        let Some(parents) = session.search(search).await? else {
-            return Ok(None);
-        };
-        for parent in parents {
-            if seen.insert(parent.dn.to_lowercase()) {
-                members.push(parent.dn);
-            }
-        }
-        if seen.contains(&group) {
-            return Ok(Some(true));
-        }
-        if seen.len() > GROUPS_MAX {
-            return Err(failed(format!(
-                "a user is in more than {GROUPS_MAX} nested groups"
-            )));
-        }
-    }
-    Ok(Some(false))
+    let key = (attribute.to_owned(), scope);
+    let walk = session.walks.remove(&key);
+    let mut walk = walk.unwrap_or_else(|| Walk::new(user_dn));
+    let result = walk
+        .reaches(session, &group.dn, attribute, (base, scope))
+        .await;
+    session.walks.insert(key, walk);
+    result
 }
 
 #[cfg(test)]
@@ -308,7 +284,7 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
-    use super::super::pool::{Account, Pool};
+    use super::super::{Account, Bind, Pool};
     use super::*;
 
     fn parse(text: &str) -> Result<Query, String> {
@@ -348,7 +324,7 @@ mod tests {
                 None,
             ),
         ] {
-            let mut session = Session::new(&pool, Account::default());
+            let mut session = Session::new(&pool, Bind::Login(Account::default()));
             let result = parse(query)
                 .unwrap()
                 .evaluate(&mut session, &variables)

@@ -1,5 +1,6 @@
 //! Fills `${name}` in patterns. Each value is escaped for the place where it goes.
 
+use super::Dn;
 use crate::backend::{escape_regex, fill};
 
 /// The variables of a login or of a permission check.
@@ -47,7 +48,18 @@ impl Variables {
     }
 
     /// Fills a DN, or a bind name such as `${username}@example.org`.
+    ///
+    /// A user name that is a DN stays one where `${username}` stands for whole components. Inside
+    /// an attribute's value it is escaped like any other text.
     pub(super) fn dn(&self, pattern: &str) -> String {
+        if let Some((before, after)) = pattern.split_once("${username}")
+            && let (before, after) = (before.trim_end(), after.trim_start())
+            && (before.is_empty() || before.ends_with(',') && !before.ends_with("\\,"))
+            && (after.is_empty() || after.starts_with(','))
+            && let Some(user) = self.get("username").and_then(Dn::parse)
+        {
+            return [self.dn(before), user.text, self.dn(after)].concat();
+        }
         let is_plain = |part: &str| escape_dn(part) == part && !part.contains('=');
         fill(pattern, "${", |name| {
             let value = self.get(name)?;
@@ -88,6 +100,19 @@ mod tests {
                 user(name).dn("uid=${username},dc=x"),
                 format!("uid={expected},dc=x")
             );
+        }
+    }
+
+    #[test]
+    fn user_name_is_a_dn_only_in_place_of_whole_components() {
+        for (pattern, expected) in [
+            ("${username}", "CN=a,O=b"),
+            ("cn=${vhost}, ${username},dc=x", "cn=v,CN=a,O=b,dc=x"),
+            ("cn=${username},dc=x", r"cn=CN=a\,O=b,dc=x"),
+            (r"cn=x\,${username}", r"cn=x\,CN=a\,O=b"),
+            ("${username}@x", r"CN=a\,O=b@x"),
+        ] {
+            assert_eq!(user("CN=a,O=b").dn(pattern), expected);
         }
     }
 

@@ -24,6 +24,7 @@ const EXTENDED_REQUEST: u8 = 0x77;
 /// The password of a simple bind, and the name of an extended request.
 const CONTEXT_0: u8 = 0x80;
 const FILTER_PRESENT: u8 = 0x87;
+const FILTER_OR: u8 = 0xa1;
 const FILTER_EQUALS: u8 = 0xa3;
 
 /// A TCP or TLS stream.
@@ -32,7 +33,7 @@ pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
 /// The entries that a search examines.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Scope {
     Base = 0,
     OneLevel = 1,
@@ -42,8 +43,8 @@ pub(super) enum Scope {
 pub(super) struct Search<'a> {
     pub(super) base: &'a str,
     pub(super) scope: Scope,
-    /// An attribute and the value that it must have; `None` matches every entry.
-    pub(super) equals: Option<(&'a str, &'a str)>,
+    /// Attributes with values, of which an entry must have one. Without any, every entry matches.
+    pub(super) any_of: &'a [(&'a str, &'a str)],
     /// The attribute to return.
     pub(super) attribute: Option<&'a str>,
 }
@@ -182,9 +183,13 @@ impl<S: Stream> Connection<S> {
         const DEREFERENCE_ALWAYS: u8 = 3;
         const NO_ATTRIBUTES: &str = "1.1";
         let text = |text: &str| encode(OCTETS, text.as_bytes());
-        let filter = match search.equals {
-            Some((name, value)) => encode(FILTER_EQUALS, &[text(name), text(value)].concat()),
-            None => encode(FILTER_PRESENT, b"objectClass"),
+        let equals = |(name, value): &(&str, &str)| {
+            encode(FILTER_EQUALS, &[text(name), text(value)].concat())
+        };
+        let filter = match search.any_of {
+            [] => encode(FILTER_PRESENT, b"objectClass"),
+            [only] => equals(only),
+            all => encode(FILTER_OR, &all.iter().flat_map(equals).collect::<Vec<_>>()),
         };
         let (no_limit, types_only) = (encode(INTEGER, &[0]), encode(BOOLEAN, &[0]));
         let fields = [
@@ -231,7 +236,7 @@ mod tests {
         let search = Search {
             base: "dc=x",
             scope: Scope::Subtree,
-            equals: Some(("uid", uid)),
+            any_of: &[("uid", uid)],
             attribute: Some("cn"),
         };
         let result = connection.search(&search).await;

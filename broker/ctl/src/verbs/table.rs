@@ -168,7 +168,7 @@ pub const VERBS: &[Verb] = &[
         "clear_auth_backend_cache",
         "",
         (0, 0),
-        "Empties the cache of logins and permissions on all nodes that answer",
+        "Empties the cache of logins and rechecks permissions on all nodes that answer",
     ),
     verb(
         "change_password",

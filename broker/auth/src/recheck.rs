@@ -1,0 +1,109 @@
+//! Asks the backend again, in the background, for the permissions that an open connection uses.
+//!
+//! A task wakes the connection twice in each round: to list the queues that it consumes from, and
+//! to act on the refusals. The connection never waits for the backend.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_topology::{AccessRequest, ExternalPermissions, Permission, Resource};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::backend::Request;
+use crate::{Auth, Identity, Task};
+
+/// The pause between two rounds.
+const INTERVAL: Duration = Duration::from_secs(60);
+
+/// The refusals of one round. As a source of permissions it allows everything else.
+#[derive(Debug)]
+pub struct Revoked {
+    user: String,
+    refusals: HashMap<Request, String>,
+}
+
+impl Revoked {
+    /// Whether the backend has refused nothing.
+    pub fn is_empty(&self) -> bool {
+        self.refusals.is_empty()
+    }
+}
+
+impl ExternalPermissions for Revoked {
+    fn user(&self) -> &str {
+        &self.user
+    }
+
+    fn check(&self, request: AccessRequest<'_>) -> Result<(), String> {
+        let refusal = self.refusals.get(&request.into());
+        refusal.cloned().map_or(Ok(()), Err)
+    }
+}
+
+#[derive(Debug)]
+enum Progress {
+    Due(oneshot::Sender<Vec<String>>),
+    Done(Box<Revoked>),
+}
+
+/// The rechecks of one connection. Dropping this ends them.
+#[derive(Debug)]
+pub struct Rechecks {
+    progress: mpsc::Receiver<Progress>,
+    _task: Task<Option<()>>,
+}
+
+impl Rechecks {
+    /// Starts the rechecks. The connection calls [`Rechecks::poll`] after each call of `wake`.
+    /// Returns `None` if the permissions are stored or come from a token.
+    pub fn start(
+        auth: &Auth,
+        identity: Arc<Identity>,
+        vhost: String,
+        wake: impl Fn() + Send + 'static,
+    ) -> Option<Rechecks> {
+        if !identity.needs_rechecks() {
+            return None;
+        }
+        let ((sender, progress), mut cleared) = (mpsc::channel(1), auth.cleared.subscribe());
+        let round = async move {
+            while !matches!(
+                tokio::time::timeout(INTERVAL, cleared.changed()).await,
+                Ok(Err(_))
+            ) {
+                let (reply, queues) = oneshot::channel();
+                sender.send(Progress::Due(reply)).await.ok()?;
+                wake();
+                let read = |queue: &String| {
+                    AccessRequest::Resource(Resource::queue(&vhost, queue), Permission::Read).into()
+                };
+                let mut held: Vec<Request> = queues.await.ok()?.iter().map(read).collect();
+                held.push(AccessRequest::Vhost(&vhost).into());
+                let refusals = identity.recheck(held).await;
+                let user = identity.name().to_owned();
+                sender
+                    .send(Progress::Done(Box::new(Revoked { user, refusals })))
+                    .await
+                    .ok()?;
+                wake();
+            }
+            None
+        };
+        Some(Rechecks {
+            progress,
+            _task: auth.spawn(round),
+        })
+    }
+
+    /// Returns the result of a round that has ended. `consumed` lists the queues of the
+    /// connection's consumers.
+    pub fn poll(&mut self, consumed: impl FnOnce() -> Vec<String>) -> Option<Revoked> {
+        match self.progress.try_recv().ok()? {
+            Progress::Done(revoked) => return Some(*revoked),
+            // The send fails only if the node is stopping.
+            Progress::Due(reply) => drop(reply.send(consumed())),
+        }
+        None
+    }
+}
