@@ -1,15 +1,29 @@
 """What the tests of external logins share: a broker with backends, and servers on loopback."""
 
+import json
+import shlex
 import socket
 import subprocess
+import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
+from urllib.parse import parse_qsl
 
+import pytest
 from wire import Broker, Refused, Wire
 
+from harness.authority import Authority
 from harness.management import DEADLINE_S, Answer, Api, Managed, start
+from harness.servers import RABBITMQ_HOME, Leveret, free_port
+
+PLUGINS = (
+    "rabbitmq_management",
+    "rabbitmq_auth_mechanism_ssl",
+    *(f"rabbitmq_auth_backend_{name}" for name in ("cache", "http", "ldap", "oauth2")),
+)
 
 
 class Node:
@@ -18,12 +32,28 @@ class Node:
     def __init__(self, managed: Managed) -> None:
         self.server: Any = managed.server
         self.api, self.metrics = managed.api, managed.metrics
+        self.is_leveret = isinstance(self.server, Leveret)
+
+    def ctl(self, *words: str) -> None:
+        subprocess.run([*shlex.split(self.server.ctl()), *words], check=True)
 
     def address(self, user: str, secret: str, vhost: str = "/") -> Broker:
         return Broker("127.0.0.1", self.server.port, user, secret, vhost)
 
     def open(self, user: str, secret: str, vhost: str = "/") -> Wire:
         return Wire.opened(self.address(user, secret, vhost))
+
+    def open_with_certificate(self, authority: Authority, subject: str, vhost: str = "/") -> Wire:
+        """Logs in with SASL EXTERNAL. The node needs `certificate_settings`."""
+        context = authority.trust(authority.sign(subject))
+        port = int(self.server.settings["listeners.ssl.test"].split(":")[1])
+
+        class Secured(Wire):
+            @classmethod
+            def dialled(cls, address: Broker) -> Wire:
+                return cls(context.wrap_socket(Wire.dialled(address).sock, server_hostname="127.0.0.1"))
+
+        return Secured.opened(self.address("", "", vhost)._replace(port=port), mechanism="EXTERNAL", response="")
 
     def login(self, user: str, secret: str, vhost: str = "/") -> int:
         """200 if the connection opens, and otherwise the reply code."""
@@ -45,18 +75,110 @@ def code(action: Callable[[], object]) -> int:
     return 200
 
 
+def certificate_settings(authority: Authority) -> dict[str, Any]:
+    certificate, key = authority.server()
+    return {
+        "listeners.ssl.test": f"127.0.0.1:{free_port()}",
+        "ssl_options.cacertfile": authority.pem,
+        "ssl_options.certfile": certificate,
+        "ssl_options.keyfile": key,
+        "ssl_options.verify": "verify_peer",
+        "auth_mechanisms.1": "EXTERNAL",
+        "auth_mechanisms.2": "PLAIN",
+    }
+
+
+def service_settings(url: str) -> dict[str, Any]:
+    """The paths of the HTTP backend."""
+    return {f"auth_http.{name}_path": f"{url}/{name}" for name in ("user", "vhost", "resource", "topic")}
+
+
+def adapt_to_rabbitmq(server: Any) -> None:
+    """Rewrites the settings that RabbitMQ 4.2 takes in another form."""
+    if not any(RABBITMQ_HOME.parent.glob("**/plugins/rabbit-4.*")):
+        pytest.skip("the login tests are compared with RabbitMQ 4; see tests/README.md")
+    settings, queries = server.settings, []
+    if "auth_backends.1.authz" in settings:
+        settings["auth_backends.1.authn"] = settings.pop("auth_backends.1")
+    for key in list(settings):
+        name = key.rpartition(".")[2]
+        if key.startswith("auth_ldap.queries."):
+            queries.append(f"{{{'tag_queries' if name == 'tags' else name + '_query'}, {settings.pop(key)}}}")
+        elif key.startswith("auth_oauth2.signing_keys.") and settings[key].suffix == ".json":
+            keys = f'#{{<<"{name}">> => {{json, <<{json.dumps(settings.pop(key).read_text())}>>}}}}'
+            server.advanced.append(f"{{rabbitmq_auth_backend_oauth2, [{{key_config, [{{signing_keys, {keys}}}]}}]}}")
+    server.advanced.append(f"{{rabbitmq_auth_backend_ldap, [{','.join(queries)}]}}")
+
+
 @contextmanager
 def broker(launch: Any, settings: dict[str, Any]) -> Iterator[Node]:
     """A broker that tries its stored users first, and logs everything."""
-    node = Node(start(launch, "logins", **{"auth_backends.1": "internal", "log.console.level": "debug", **settings}))
+
+    def adapted(name: str, **given: Any) -> Any:
+        server = launch(name, **given)
+        if server.name == "rabbitmq":
+            adapt_to_rabbitmq(server)
+        return server
+
+    settings = {"auth_backends.1": "internal", "log.console.level": "debug", **settings}
+    node = Node(start(adapted, "logins", PLUGINS, **settings))
     with node.server:
         yield node
 
 
 @contextmanager
-def serving(command: Sequence[object], port: int) -> Iterator[None]:
+def running(server: Any) -> Iterator[Any]:
+    """Runs a server of the module `socketserver`."""
+    server.daemon_threads = True
+    threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+    with server:
+        try:
+            yield server
+        finally:
+            server.shutdown()
+
+
+@contextmanager
+def web_service(answer: Callable[[Any], tuple[int, str] | None]) -> Iterator[str]:
+    """Serves HTTP/1.1, and yields its URL.
+
+    `answer` gets the connection's handler, with the request's `route` and `parameters`. It returns a status with the
+    body or the target of a redirect, or None to close the connection.
+    """
+
+    class Handler(BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+        disable_nagle_algorithm = True
+
+        def do_GET(self) -> None:
+            self.route, _, query = self.path.partition("?")
+            form = self.rfile.read(int(self.headers.get("Content-Length", 0))).decode()
+            self.parameters = dict(parse_qsl(form or query))
+            if (reply := answer(self)) is None:
+                self.close_connection = True
+                return
+            status, text = reply
+            self.send_response(status)
+            if 300 <= status < 400:
+                self.send_header("Location", text)
+            self.send_header("Content-Length", str(len(text.encode())))
+            self.end_headers()
+            self.wfile.write(text.encode())
+
+        def do_POST(self) -> None:
+            self.do_GET()
+
+        def log_message(self, *_: Any) -> None:
+            pass
+
+    with running(ThreadingHTTPServer(("127.0.0.1", 0), Handler)) as server:
+        yield f"http://127.0.0.1:{server.server_port}"
+
+
+@contextmanager
+def serving(command: Sequence[object], port: int, log: Any = None) -> Iterator[None]:
     """Runs a program, and enters once it listens on `port`."""
-    with subprocess.Popen(list(map(str, command))) as process:
+    with subprocess.Popen(list(map(str, command)), stderr=log) as process:
         try:
             deadline = time.monotonic() + DEADLINE_S
             while not listens(port):

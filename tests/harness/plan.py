@@ -38,13 +38,13 @@ GATE_PROGRAMS = {
     "settings": ["openssl"],
     "crash": ["strace"],
     "cluster": ["openssl", "ip", "curl", "faketime"],
-    "http": ["openssl", "chromium"],
+    "http": ["openssl", "chromium", "slapd"],
     "partition": ["ip"],
 }
 FULL_PROGRAMS = {
     "interop": ["epmd"],
     "cluster": ["haproxy", "ip"],
-    "http": ["prometheus", "epmd", "slapd", "oauth2-mock-server"],
+    "http": ["prometheus", "epmd", "oauth2-mock-server"],
     "partition": ["haproxy", "keepalived", "helm"],
 }
 

@@ -329,6 +329,8 @@ class RabbitMQ(Server):
         self.dist_port = free_port()
         self.epmd = None
         self.plugins = ()
+        # Further entries of advanced.config.
+        self.advanced = []
 
     def prepare(self):
         super().prepare()
@@ -336,8 +338,8 @@ class RabbitMQ(Server):
         (self.data_dir / "rabbitmq.conf").write_text("\n".join(lines) + "\n")
         (self.data_dir / "enabled_plugins").write_text(f"[{','.join(self.plugins)}].\n")
         # Refused dead letters are tried again after this; three minutes otherwise.
-        again = "[{rabbit, [{dead_letter_worker_publisher_confirm_timeout, 2000}]}].\n"
-        (self.data_dir / "advanced.config").write_text(again)
+        again = "{rabbit, [{dead_letter_worker_publisher_confirm_timeout, 2000}]}"
+        (self.data_dir / "advanced.config").write_text(f"[{','.join([again, *self.advanced])}].\n")
         if self.epmd is None:
             self.epmd = subprocess.Popen(
                 ["epmd", "-address", "127.0.0.1", "-port", str(self.epmd_port)],

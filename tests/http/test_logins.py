@@ -7,19 +7,18 @@ import socketserver
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import parse_qsl
 
 import pytest
 from harness.authority import Authority
 from harness.cluster import ctl
-from harness.logins import Node, broker, code
+from harness.federation import until
+from harness.logins import Node, broker, certificate_settings, code, running, service_settings
 from harness.management import DEADLINE_S, Three
 from harness.servers import free_port
 from wire import Wire
-
-pytestmark = pytest.mark.leveret_only
 
 KEY = b"0123456789abcdef0123456789abcdef"
 USER, PASSWORD = "ann&x=1 ü", "pass-w0rd"
@@ -31,20 +30,9 @@ def encoded(value):
 
 
 def token(*scopes, alg="HS256", **claims):
-    claims = {"sub": "tom", "aud": "mq", "exp": time.time() + 3600, "scope": [f"mq.{s}" for s in scopes], **claims}
+    claims = {"sub": "tom", "aud": "mq", "exp": int(time.time()) + 3600, "scope": [f"mq.{s}" for s in scopes], **claims}
     signed = f"{encoded({'alg': alg, 'kid': 'k'})}.{encoded(claims)}"
     return f"{signed}.{encoded(hmac.digest(KEY, signed.encode(), 'sha256')) if alg == 'HS256' else ''}"
-
-
-@contextmanager
-def running(server):
-    server.daemon_threads = True
-    threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
-    with server:
-        try:
-            yield server
-        finally:
-            server.shutdown()
 
 
 class Service(BaseHTTPRequestHandler):
@@ -78,7 +66,7 @@ def service():
 
 
 def paths(port):
-    return {f"auth_http.{n}_path": f"http://127.0.0.1:{port}/{n}" for n in ("user", "vhost", "resource", "topic")}
+    return service_settings(f"http://127.0.0.1:{port}")
 
 
 @pytest.fixture(scope="module")
@@ -104,7 +92,8 @@ def node(launch, settings):
     with broker(launch, settings) as node:
         node.api.put("/vhosts/other")
         yield node
-        assert "eyJ" not in node.server.log() and PASSWORD not in node.server.log()
+        if node.is_leveret:
+            assert "eyJ" not in node.server.log() and PASSWORD not in node.server.log()
 
 
 def test_web_service_decides_every_amqp_permission(node):
@@ -139,22 +128,29 @@ def test_web_service_decides_for_the_http_api(node):
     assert api.get("/whoami").json == {"name": USER, "tags": ["policymaker"], "is_internal_user": False}
     assert [vhost["name"] for vhost in api.get("/vhosts").json] == ["/"]
     assert [api.put(f"/queues/{path}").status for path in ("%2F/ann-3", "%2F/bob", "other/ann")] == [201, 401, 401]
+    assert node.api.user(USER, PASSWORD + "x").get("/whoami").status == 401
+
+
+@pytest.mark.leveret_only
+def test_web_service_decides_for_links(node):
+    api = node.api.user(USER, PASSWORD)
     shovel = {"src-uri": "amqp:///other", "src-queue": "a", "dest-uri": "amqp://", "dest-queue": "b"}
     assert "may not connect" in api.put("/parameters/shovel/%2F/s", {"value": shovel}).json["reason"]
     upstream = {"value": {"uri": "amqp:///other"}}
     assert "may not connect" in api.put("/parameters/federation-upstream/%2F/u", upstream).json["reason"]
-    assert node.api.user(USER, PASSWORD + "x").get("/whoami").status == 401
 
 
+@pytest.mark.leveret_only
 def test_cache_answers_until_it_is_cleared(node, service):
     assert node.login(USER, PASSWORD) == 200
     service.asked.clear()
     assert (node.login(USER, PASSWORD), service.asked) == (200, [])
-    ctl(node.server, "clear_auth_backend_cache")
-    ctl(node.server, "authenticate_user", USER, PASSWORD)
+    node.ctl("clear_auth_backend_cache")
+    node.ctl("authenticate_user", USER, PASSWORD)
     assert service.asked == [("/user", {"username": USER, "password": PASSWORD})]
 
 
+@pytest.mark.leveret_only
 def test_backend_in_use_is_an_enabled_plugin(node):
     status = ctl(node.server, "status")
     assert [n for n in ("cache", "http", "ldap", "oauth2") if f"_auth_backend_{n}" not in status] == ["ldap"]
@@ -162,6 +158,7 @@ def test_backend_in_use_is_an_enabled_plugin(node):
     assert node.api.get("/nodes").json[0]["enabled_plugins"] == listed
 
 
+@pytest.mark.leveret_only
 def test_failure_is_refused_and_reported(node):
     wire = node.open(USER, PASSWORD)
     assert code(lambda: wire.channel().declare("broken")) == 403
@@ -173,6 +170,7 @@ def test_failure_is_refused_and_reported(node):
     wire.close()
 
 
+@pytest.mark.leveret_only
 def test_slow_backend_holds_up_no_other_login(node, service):
     with ThreadPoolExecutor(12) as pool:
         slow = [pool.submit(node.login, "slow", "x") for _ in range(2)]
@@ -192,7 +190,7 @@ def test_tokens_log_in_with_their_scopes(node):
     scopes = ("configure:%2F/{sub}-*", "tag:management")
     for bad in (token(*scopes, exp=1), token(*scopes, alg="none"), token(*scopes, aud="other")):
         assert (node.login(bad, bad), node.bearer(bad, "GET", "/whoami").status) == (403, 401)
-    good = token(*scopes, padding="x" * 10_000)
+    good = token(*scopes, padding="x" * (10_000 if node.is_leveret else 1000))
     assert [node.login("", good), node.login("", good, "other")] == [200, 530]
     assert node.bearer(good, "GET", "/whoami").json["name"] == "tom"
     assert [node.bearer(good, "PUT", f"/queues/%2F/{name}", {}).status for name in ("tom-1", "bob")] == [201, 401]
@@ -201,7 +199,8 @@ def test_tokens_log_in_with_their_scopes(node):
     guest = token("tag:policymaker", "read:other/none", sub="guest")
     assert [vhost["name"] for vhost in node.bearer(guest, "GET", "/vhosts").json] == ["other"]
     assert node.bearer(guest, "GET", "/queues").json == []
-    assert [node.bearer(guest, "GET", path).status for path in ("/users", "/queues/%2F/tom-1/peek")] == [401, 401]
+    assert node.bearer(guest, "GET", "/users").status == 401
+    assert not node.is_leveret or node.bearer(guest, "GET", "/queues/%2F/tom-1/peek").status == 401
 
 
 def update(wire, secret):
@@ -215,7 +214,8 @@ def test_update_secret_replaces_the_permissions(node):
     consumer.consume(consumer.declare("tom-2").queue)
     publisher.put("nowhere", b"")
     assert update(wire, token("configure:*/*")) == 200
-    assert [code(consumer.next), code(lambda: publisher.put("nowhere", b""))] == [403, 403]
+    assert not node.is_leveret or code(consumer.next) == 403
+    assert code(lambda: publisher.put("nowhere", b"")) == 403
     wire.channel().declare("tom-2")
     wire.close()
     for bad in (token("read:*/*", sub="bob"), token("read:*/*", exp=1), token("read:other/*"), "password"):
@@ -223,16 +223,20 @@ def test_update_secret_replaces_the_permissions(node):
 
 
 def test_connection_closes_when_its_token_expires_unless_it_is_renewed(node):
-    expires = time.time() + 5
+    expires = int(time.time()) + 6
     renewed, left = (node.open("", token("configure:*/*", exp=expires + ahead)) for ahead in (0, 1))
     assert update(renewed, token("configure:*/*")) == 200
-    assert code(lambda: left.next(0, timeout=DEADLINE_S)) == 320
+    if node.is_leveret:
+        assert code(lambda: left.next(0, timeout=DEADLINE_S)) == 320
+    else:
+        until(lambda: code(lambda: left.channel().declare()) == 403, "RabbitMQ refuses the expired token")
     assert time.time() > expires
     renewed.channel().declare("tom-3")
     renewed.close()
 
 
 @pytest.mark.parametrize("backend", ["http", "ldap", "oauth2"])
+@pytest.mark.leveret_only
 def test_backend_that_is_down_silent_or_wrong_refuses_in_time(launch, backend):
     class Faulty(socketserver.BaseRequestHandler):
         def handle(self):
@@ -265,43 +269,26 @@ def test_backend_that_is_down_silent_or_wrong_refuses_in_time(launch, backend):
 def test_web_service_authorizes_a_stored_user(launch, service):
     chain = {"auth_backends.1.authz": "http", "auth_backends.2": "internal"}
     with broker(launch, {**chain, **paths(service.server_port), "auth_http.http_method": "post"}) as node:
-        ctl(node.server, "add_user", USER, PASSWORD)
-        ctl(node.server, "set_user_tags", USER, "monitoring")
-        ctl(node.server, "add_vhost", "other")
-        ctl(node.server, "set_permissions", "-p", "other", USER, ".*", ".*", ".*")
+        node.ctl("add_user", USER, PASSWORD)
+        node.ctl("set_user_tags", USER, "monitoring")
+        node.ctl("add_vhost", "other")
+        node.ctl("set_permissions", "-p", "other", USER, ".*", ".*", ".*")
         assert [node.login(USER, "wrong"), node.login(USER, PASSWORD, "other")] == [403, 530]
         wire = node.open(USER, PASSWORD)
         assert [code(lambda n=n: wire.channel().declare(n)) for n in ("ann", "bob")] == [200, 403]
         api = node.api.user(USER, PASSWORD)
         assert api.get("/whoami").json["tags"] == ["monitoring"]
-        asked = [{"v": 1, "verb": "doctor", "options": {"vhost": vhost}} for vhost in ("/", "other")]
-        assert ["ok" in api.post("/ctl", request).json for request in asked] == [True, False]
+        if node.is_leveret:
+            asked = [{"v": 1, "verb": "doctor", "options": {"vhost": vhost}} for vhost in ("/", "other")]
+            assert ["ok" in api.post("/ctl", request).json for request in asked] == [True, False]
 
 
 def test_certificate_logs_in_through_a_backend(launch, settings, service, tmp_path):
-    authority, port = Authority(tmp_path, "clients"), free_port()
-    certificate, key = authority.server()
-    tls = {
-        "listeners.ssl.test": f"127.0.0.1:{port}",
-        "ssl_options.cacertfile": authority.pem,
-        "ssl_options.certfile": certificate,
-        "ssl_options.keyfile": key,
-        "ssl_options.verify": "verify_peer",
-        "ssl_cert_login_from": "common_name",
-        "auth_mechanisms.1": "EXTERNAL",
-        "auth_mechanisms.2": "PLAIN",
-    }
-    with broker(launch, {**settings, **tls}) as node:
+    authority = Authority(tmp_path, "clients")
+    with broker(launch, {**settings, **certificate_settings(authority), "ssl_cert_login_from": "common_name"}) as node:
 
         def opened(name):
-            context = authority.trust(authority.sign(f"/CN={name}"))
-
-            class Secured(Wire):
-                @classmethod
-                def dialled(cls, address):
-                    return cls(context.wrap_socket(Wire.dialled(address).sock, server_hostname="127.0.0.1"))
-
-            return Secured.opened(node.address("", "")._replace(port=port), mechanism="EXTERNAL", response="")
+            return node.open_with_certificate(authority, f"/CN={name}")
 
         service.asked.clear()
         wire = opened(USER)
@@ -313,6 +300,7 @@ def test_certificate_logs_in_through_a_backend(launch, settings, service, tmp_pa
         assert service.asked[-1] == ("/user", {"username": USER, "password": ""})
 
 
+@pytest.mark.leveret_only
 def test_logins_work_on_every_node_and_after_a_kill(pytestconfig, settings, service, tmp_path):
     with closing(Three(pytestconfig.getoption("--binary"), tmp_path)) as cluster:
         for server in cluster.nodes:

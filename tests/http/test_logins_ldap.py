@@ -1,29 +1,32 @@
 """Logins through OpenLDAP's slapd."""
 
+import socket
 import subprocess
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 from harness.authority import Authority
-from harness.cluster import ctl
-from harness.logins import broker, code, serving
-from harness.management import q
+from harness.federation import until
+from harness.logins import broker, certificate_settings, code, serving
+from harness.management import DEADLINE_S, q
 from harness.programs import UNPACKED
 from harness.servers import free_port, have
 from harness.switches import missing_tool
 
-pytestmark = pytest.mark.leveret_only
-
 BASE, PEOPLE, GROUPS = "dc=test", "ou=people,dc=test", "ou=groups,dc=test"
 PASSWORD = "pass-w0rd"
 ODD = "o,d*d)(+"
-USERS = {"ann": "ann", "bob": "bob", "service": "service", ODD: r"o\,d*d)(\+"}
+USERS = {"ann": "ann", "bob": "bob", "many": "many", "service": "service", ODD: r"o\,d*d)(\+"}
 MEMBERS = {
     "admins": [f"cn=operators,{GROUPS}"],
     "operators": [f"cn=ann,{PEOPLE}", f"cn=admins,{GROUPS}"],
     "vhost-one": [f"cn={USERS[name]},{PEOPLE}" for name in ("ann", "bob", ODD)],
     "vhost-two": [f"cn=ann,{PEOPLE}"],
+    **{f"team-{n}": [f"cn=many,{PEOPLE}"] for n in range(150)},
+    # A search for the parents of 100 teams exceeds the directory's size limit.
+    **{f"unit-{n}": [f"cn=team-{n // 2},{GROUPS}"] for n in range(300)},
+    "staff": [f"cn=unit-299,{GROUPS}"],
 }
 PATTERN = {"auth_ldap.user_dn_pattern": f"cn=${{username}},{PEOPLE}"}
 LOOKUP = {
@@ -57,23 +60,43 @@ def entries():
         yield f"dn: cn={group},{GROUPS}\nobjectClass: groupOfNames\ncn: {group}{listed}"
 
 
+def ber(tag, *parts):
+    content = b"".join(part.encode() if isinstance(part, str) else part for part in parts)
+    return bytes([tag, 0x82]) + len(content).to_bytes(2) + content
+
+
 class Directory:
     def __init__(self, folder):
         root = UNPACKED if (UNPACKED / "usr/lib/ldap").is_dir() else Path("/")
         self.authority = Authority(folder / "authority", "directory")
         certificate, key = self.authority.server()
         self.file, self.port, self.tls_port = folder / "slapd.conf", free_port(), free_port()
+        self.log = folder / "slapd.log"
         self.file.write_text(
             f"include {root}/etc/ldap/schema/core.schema\nmodulepath {root}/usr/lib/ldap\nmoduleload back_mdb\n"
-            f"TLSCertificateFile {certificate}\nTLSCertificateKeyFile {key}\nallow bind_anon_dn\n"
-            f"database mdb\nsuffix {BASE}\ndirectory {folder}\n"
+            f"TLSCertificateFile {certificate}\nTLSCertificateKeyFile {key}\n"
+            "allow bind_anon_dn update_anon\nsizelimit 160\naccess to * by * write\n"
+            f"database mdb\nsuffix {BASE}\ndirectory {folder}\ndbnosync\nindex objectClass,member eq\n"
         )
         content = "\n\n".join(entries()) + "\n"
         subprocess.run(["slapd", "-T", "add", "-f", self.file], input=content, text=True, check=True)
 
+    @contextmanager
     def running(self):
         urls = f"ldap://127.0.0.1:{self.port} ldaps://127.0.0.1:{self.tls_port}"
-        return serving(["slapd", "-d", "0", "-f", self.file, "-h", urls], self.tls_port)
+        command = ["slapd", "-d", "stats", "-f", self.file, "-h", urls]
+        with self.log.open("a") as log, serving(command, self.tls_port, log):
+            yield
+
+    def count(self, text):
+        return self.log.read_text(errors="replace").count(text)
+
+    def replace(self, dn, attribute, value):
+        """Sends a modify request (RFC 4511, section 4.6)."""
+        change = ber(0x30, b"\x0a\x01\x02", ber(0x30, ber(4, attribute), ber(0x31, ber(4, value))))
+        with socket.create_connection(("127.0.0.1", self.port), DEADLINE_S) as sock:
+            sock.sendall(ber(0x30, b"\x02\x01\x01", ber(0x66, ber(4, dn), ber(0x30, change))))
+            assert b"\x0a\x01\x00" in sock.recv(100)
 
     @contextmanager
     def broker(self, launch, settings):
@@ -114,7 +137,7 @@ def test_groups_decide_tags_virtual_hosts_and_resources(launch, directory, findi
         wire = node.open("bob", PASSWORD, "one")
         assert [code(lambda n=n: wire.channel().declare(n)) for n in ("bob-1", "ann-1")] == [200, 403]
         assert [code(lambda k=k: wire.channel().bind("bob-1", "amq.topic", k)) for k in ("bob", "ann")] == [200, 403]
-        assert node.backend("ldap")["failed"] == 0
+        assert not node.is_leveret or node.backend("ldap")["failed"] == 0
 
 
 @pytest.mark.parametrize("finding", [PATTERN, LOOKUP], ids=["pattern", "lookup"])
@@ -123,8 +146,14 @@ def test_user_name_stays_text(launch, directory, finding):
         assert node.login(ODD, PASSWORD, "one") == 200
         api = node.api.user(ODD, PASSWORD)
         assert [api.put(f"/queues/one/{q(name)}").status for name in (f"{ODD}-1", "o,d)(-1")] == [201, 401]
-        for name in ("*", "an*", "ann)(cn=*", r"\61nn", f"ann,{PEOPLE}", f"cn=ann,{PEOPLE}"):
+        for name in ("*", "an*", "ann)(cn=*", r"\61nn", f"ann,{PEOPLE}"):
             assert node.login(name, PASSWORD, "one") == 403, name
+        assert node.login(f"cn=ann,{PEOPLE}", PASSWORD, "one") == (200 if finding is LOOKUP else 403)
+
+
+def test_typed_dn_must_be_below_the_base_of_the_lookup(launch, directory):
+    with directory.broker(launch, {**LOOKUP, "auth_ldap.dn_lookup_base": GROUPS}) as node:
+        assert node.login(f"cn=ann,{PEOPLE}", PASSWORD) == (403 if node.is_leveret else 200)
 
 
 @pytest.mark.parametrize("mode", ["use_ssl", "use_starttls"])
@@ -134,7 +163,8 @@ def test_tls_verifies_the_server(launch, directory, tmp_path, mode):
         tls = {f"auth_ldap.{mode}": "true", "auth_ldap.port": port, "auth_ldap.ssl_options.cacertfile": authority.pem}
         with directory.broker(launch, {**PATTERN, **tls}) as node:
             assert node.login("ann", PASSWORD) == expected
-            assert ("certificate" in (node.backend("ldap")["failure"] or "")) == (expected == 403)
+            if node.is_leveret:
+                assert ("certificate" in (node.backend("ldap")["failure"] or "")) == (expected == 403)
 
 
 def test_directory_authenticates_and_the_broker_authorizes(launch, directory):
@@ -149,11 +179,12 @@ def test_directory_authenticates_and_the_broker_authorizes(launch, directory):
         assert node.api.user("ann", PASSWORD).get("/whoami").json["tags"] == ["monitoring"]
 
 
+@pytest.mark.leveret_only
 def test_broker_authenticates_and_the_directory_authorizes(launch, directory):
     chain = {"auth_backends.1.authz": "ldap", "auth_backends.2.authn": "internal"}
     with directory.broker(launch, {**LOOKUP, **QUERIES, **chain}) as node:
-        ctl(node.server, "add_user", "bob", "stored")
-        ctl(node.server, "set_permissions", "-p", "two", "bob", ".*", ".*", ".*")
+        node.ctl("add_user", "bob", "stored")
+        node.ctl("set_permissions", "-p", "two", "bob", ".*", ".*", ".*")
         logins = [("bob", "stored", "one"), ("bob", "stored", "two"), ("bob", PASSWORD, "one"), ("ann", PASSWORD, "one")]
         assert [node.login(*login) for login in logins] == [200, 530, 403, 403]
         assert node.api.user("bob", "stored").get("/whoami").json["tags"] == ["management"]
@@ -165,5 +196,61 @@ def test_logins_survive_a_dead_server_and_a_restart(launch, stopped):
         for _ in range(2):
             with stopped.running():
                 assert node.login("ann", PASSWORD) == 200
-        assert node.backend("ldap")["failed"] == 0
+        assert not node.is_leveret or node.backend("ldap")["failed"] == 0
         assert node.login("ann", PASSWORD) == 403
+
+
+def test_user_name_may_be_a_whole_dn(launch, directory):
+    settings = {
+        **certificate_settings(directory.authority),
+        **{key: value for key, value in LOOKUP.items() if "other_bind" in key},
+        "auth_ldap.queries.vhost_access": f"""{{'and', [{{in_group, "cn=vhost-one,{GROUPS}"}},
+            {{'not', {{in_group, "cn=operators,{GROUPS}"}}}}]}}""",
+    }
+    with directory.broker(launch, settings) as node:
+        for name, expected in (("bob", 200), (ODD, 200), ("ann", 530), ("many", 530)):
+            assert node.login(f"CN={USERS[name]}, {PEOPLE}", PASSWORD) == expected, name
+            subject = "/DC=test/OU=people/CN=" + name.replace("+", r"\+")
+            assert code(lambda it=subject: node.open_with_certificate(directory.authority, it)) == expected, name
+
+
+def test_user_in_many_groups_needs_few_searches(launch, directory):
+    groups = {"administrator": "admins", "monitoring": "staff", "policymaker": "operators", "management": "team-7"}
+    tags = ", ".join(f'{{{tag}, {{in_group_nested, "cn={cn},{GROUPS}", "member"}}}}' for tag, cn in groups.items())
+    settings = {**PATTERN, "auth_ldap.group_lookup_base": GROUPS, "auth_ldap.queries.tags": f"[{tags}]"}
+    with directory.broker(launch, settings) as node:
+        assert sorted(node.api.user("many", PASSWORD).get("/whoami").json["tags"]) == ["management", "monitoring"]
+        assert not node.is_leveret or directory.count("SRCH base") <= 16
+
+
+@pytest.mark.leveret_only
+@pytest.mark.parametrize("finding, account", [(PATTERN, "bob"), (LOOKUP, "service")], ids=["user", "service"])
+def test_changed_password_closes_nobody_and_is_tried_at_most_once(launch, stopped, finding, account):
+    group, dn = f"cn=vhost-one,{GROUPS}", f"cn={account},{PEOPLE}"
+    with stopped.broker(launch, {**finding, "auth_ldap.queries.resource_access": f'{{in_group, "{group}"}}'}) as node:
+
+        def recheck(outcome):
+            expected = node.backend("ldap")[outcome] + len(channels)
+            node.ctl("clear_auth_backend_cache")
+            until(lambda: node.backend("ldap")[outcome] >= expected, "every consumer is rechecked")
+
+        with stopped.running():
+            node.api.put("/queues/%2F/q")
+            channels = [node.open("bob", PASSWORD).channel() for _ in range(6)]
+            for ch in channels:
+                ch.consume("q")
+            stopped.replace(dn, "userPassword", "changed")
+            recheck("allowed")
+        # The restart ends the connections that were bound with the old password.
+        with stopped.running():
+            recheck("failed")
+            recheck("failed")
+            assert stopped.count("err=49") == 1 and dn in node.backend("ldap")["failure"]
+            for ch in channels:
+                ch.qos(1)
+            if account == "service":
+                stopped.replace(dn, "userPassword", PASSWORD)
+            assert node.login("bob", "changed" if account == "bob" else PASSWORD) == 200
+            stopped.replace(group, "member", f"cn=ann,{PEOPLE}")
+            recheck("refused")
+            assert [code(ch.next) for ch in channels] == [403] * 6

@@ -15,8 +15,6 @@ from harness.servers import free_port, have
 from harness.switches import missing_tool
 from playwright.sync_api import expect
 
-pytestmark = pytest.mark.leveret_only
-
 OAUTH = {"auth_backends.2": "oauth2", "auth_oauth2.resource_server_id": "mq"}
 KEY_TYPES = {
     "RS256": ["rsa", {"modulusLength": 2048}],
@@ -66,13 +64,14 @@ def test_keys_are_discovered_and_rotated(launch, provider, tmp_path):
             assert [node.login("", token) for token in (old, provider.token("other"), old[:-8])] == [200, 403, 403]
             with broker(launch, settings) as distrustful:
                 assert distrustful.login("", old) == 403
-                assert "certificate" in distrustful.backend("oauth2")["failure"]
+                assert not node.is_leveret or "certificate" in distrustful.backend("oauth2")["failure"]
         assert node.login("", old) == 200
         with provider.running():
             assert [node.login("", token) for token in (provider.token(), old)] == [200, 403]
         assert "eyJ" not in node.server.log()
 
 
+@pytest.mark.leveret_only
 def test_every_key_type_verifies_from_jwks_and_from_pem(launch, provider, tmp_path):
     files = {}
     for name, kind in KEY_TYPES.items():
@@ -93,6 +92,7 @@ def test_every_key_type_verifies_from_jwks_and_from_pem(launch, provider, tmp_pa
             assert [name for name, token in zip(used, tokens, strict=True) if node.login("", token) == 200] == ["ES256"]
 
 
+@pytest.mark.leveret_only
 def test_page_signs_on_renews_and_signs_out(launch, provider, chromium):
     settings = {
         **OAUTH,
@@ -110,6 +110,9 @@ def test_page_signs_on_renews_and_signs_out(launch, provider, chromium):
         button = tab.get_by_role("button", name="Single sign-on")
         tab.goto(f"{page.base}js/oidc-oauth/login-callback.html?code=other&state=other")
         expect(tab.get_by_role("alert").filter(has_text="not started in this tab")).to_be_visible()
+        tab.evaluate("""() => sessionStorage.setItem("leveret-sso-pending", '{"state": "s"}')""")
+        tab.goto(f"{page.base}js/oidc-oauth/login-callback.html?error=denied&error_description=<b>why&state=s")
+        expect(tab.get_by_role("alert").filter(has_text="denied: <b>why")).to_be_visible()
         tab.goto(f"{page.base}#/users")
         expect(button).to_be_visible()
         expect(tab.get_by_label("Password")).to_be_hidden()
