@@ -5,7 +5,7 @@ mod pool;
 
 use std::path::PathBuf;
 
-use leveret_client::tls::{Connector, TlsOptions};
+use leveret_client::tls::{Connector, CrlCheck, TlsOptions};
 use leveret_config::Section;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
@@ -21,7 +21,7 @@ pub(crate) type Tls = Result<Connector, String>;
 pub(crate) fn load_tls(options: &Section) -> Tls {
     let path = |key| options.get(key).map(PathBuf::from);
     let verify = options.get("verify").or(options.get("peer_verification"));
-    Connector::load_blocking(&TlsOptions {
+    let mut tls = TlsOptions {
         ca_file: path("cacertfile"),
         cert_file: path("certfile"),
         key_file: path("keyfile"),
@@ -30,8 +30,15 @@ pub(crate) fn load_tls(options: &Section) -> Tls {
             .get("sni")
             .filter(|name| *name != "none")
             .map(str::to_owned),
-    })
-    .map_err(|why| format!("`{}`: {why}", options.key("")))
+    };
+    let files = options.tls_file_options();
+    if let Some(password) = &files.password {
+        tls.set_key_password(password);
+    }
+    let check = CrlCheck::from_setting(files.crl_check.as_deref());
+    Connector::with_revocation(&tls, check, files.crl_sources)
+        .inspect(Connector::watch)
+        .map_err(|why| format!("`{}`: {why}", options.key("")))
 }
 
 /// Percent-encodes one value.

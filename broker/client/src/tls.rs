@@ -1,21 +1,23 @@
 //! The client side of TLS: loads certificate files and runs the handshake.
 
-use std::fs::File;
-use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
+use std::{fmt, io};
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+pub use leveret_tls::CrlCheck;
+use leveret_tls::{Credentials, FileError, Files, Loaded, Watched};
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use rustls::sign::SingleCertAndKey;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// Largest PEM file in bytes.
-const FILE_BYTES_MAX: u64 = 4 << 20;
+/// Ends every error about a server that cannot be verified.
+const REMEDY: &str =
+    "Name the server's CA with `cacertfile`, or set `verify=verify_none` to accept any server";
+/// The `server_name_indication` that turns SNI off and, if there is a `cacertfile`, the check of the name.
+const NO_SNI: &str = "disable";
 /// Where operating systems keep their CA bundle: Debian's path first.
 const SYSTEM_CA_FILES: &[&str] = &[
     "/etc/ssl/certs/ca-certificates.crt",
@@ -24,154 +26,136 @@ const SYSTEM_CA_FILES: &[&str] = &[
 ];
 
 /// The TLS parameters of a URI.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct TlsOptions {
     /// `cacertfile`: the CA certificates that the server's certificate is verified against.
     pub ca_file: Option<PathBuf>,
     /// `certfile`: the client certificate.
     pub cert_file: Option<PathBuf>,
-    /// `keyfile`: the client certificate's private key.
+    /// `keyfile`: the client certificate's private key. After [`TlsOptions::set_key_password`] a
+    /// NUL byte and the password follow the path.
     pub key_file: Option<PathBuf>,
-    /// `verify`: `verify_peer` or `verify_none`. If it is absent, the server is verified when a
-    /// `cacertfile` is given. RabbitMQ does not verify in that case and so ignores the file.
+    /// `verify`: `verify_peer` or `verify_none`. If it is absent, the server is verified.
     pub verify: Option<bool>,
     /// `server_name_indication`: the name to request and verify instead of the host. `disable`
     /// turns SNI off.
     pub server_name: Option<String>,
 }
 
-/// The operating system's bundle of CA certificates, if it has one.
+impl TlsOptions {
+    /// Whether the options say nothing about verification.
+    pub fn is_bare(&self) -> bool {
+        self.verify.is_none() && self.ca_file.is_none()
+    }
+
+    /// Sets the password of an encrypted key; call it after setting `key_file`. The password is
+    /// kept in that field, because other programs build this struct and it cannot gain one.
+    pub fn set_key_password(&mut self, password: &str) {
+        let path = self.key().0.unwrap_or(Path::new("")).display();
+        self.key_file = Some(format!("{path}\0{password}").into());
+    }
+
+    /// The key's file and its password.
+    fn key(&self) -> (Option<&Path>, Option<&str>) {
+        let field = self.key_file.as_deref();
+        match field.and_then(|it| it.to_str()?.split_once('\0')) {
+            Some(("", password)) => (None, Some(password)),
+            Some((path, password)) => (Some(Path::new(path)), Some(password)),
+            None => (field, None),
+        }
+    }
+
+    fn files(&self) -> Result<Files, String> {
+        let mut files = Files::default();
+        if verifies(self) {
+            let ca = self.ca_file.as_deref().or(system_ca_file());
+            let ca = ca.ok_or_else(|| format!("the system has no CA certificates. {REMEDY}"))?;
+            files.ca = Some(ca.to_owned());
+        }
+        let (key, password) = self.key();
+        files.certificate.clone_from(&self.cert_file);
+        files.key = key.map(Path::to_owned);
+        files.password = password.map(str::to_owned);
+        Ok(files)
+    }
+}
+
+impl fmt::Debug for TlsOptions {
+    /// Omits the key's password.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TlsOptions")
+            .field("ca_file", &self.ca_file)
+            .field("cert_file", &self.cert_file)
+            .field("key_file", &self.key().0)
+            .field("verify", &self.verify)
+            .field("server_name", &self.server_name)
+            .finish()
+    }
+}
+
+/// The bundle of CA certificates that `SSL_CERT_FILE` names, or else the operating system's.
 pub fn system_ca_file() -> Option<&'static Path> {
-    SYSTEM_CA_FILES.iter().map(Path::new).find(|p| p.exists())
-}
-
-fn read(path: &Path) -> Result<Vec<u8>, String> {
-    let wrong = |why: String| format!("{}: {why}", path.display());
-    let mut bytes = Vec::new();
-    let file = File::open(path).map_err(|e| wrong(e.to_string()))?;
-    file.take(FILE_BYTES_MAX + 1)
-        .read_to_end(&mut bytes)
-        .map_err(|e| wrong(e.to_string()))?;
-    match bytes.len() as u64 > FILE_BYTES_MAX {
-        true => Err(wrong(format!("longer than {FILE_BYTES_MAX} bytes"))),
-        false => Ok(bytes),
-    }
-}
-
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let pem = read(path)?;
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
-    match found {
-        Ok(found) if !found.is_empty() => Ok(found),
-        Ok(_) => Err(format!("{}: has no certificate", path.display())),
-        // The parser's error is discarded because it could quote the file's contents.
-        Err(_) => Err(format!("{}: is not a PEM file", path.display())),
-    }
-}
-
-fn roots(options: &TlsOptions) -> Result<RootCertStore, String> {
-    let mut roots = RootCertStore::empty();
-    match &options.ca_file {
-        Some(path) => {
-            for certificate in certificates(path)? {
-                roots
-                    .add(certificate)
-                    .map_err(|e| format!("{}: {e}", path.display()))?;
-            }
-        }
-        None => {
-            let path = system_ca_file()
-                .ok_or("no cacertfile is set, and the system has no CA certificates")?;
-            // A system bundle may contain certificates that rustls cannot use.
-            roots.add_parsable_certificates(certificates(path)?);
-        }
-    }
-    Ok(roots)
-}
-
-/// Accepts any certificate, provided that the server proves that it has the private key.
-#[derive(Debug)]
-struct AcceptAnyCertificate(Arc<CryptoProvider>);
-
-impl ServerCertVerifier for AcceptAnyCertificate {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.0.signature_verification_algorithms;
-        verify_tls12_signature(message, certificate, signature, algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.0.signature_verification_algorithms;
-        verify_tls13_signature(message, certificate, signature, algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
-    }
-}
-
-/// Builds a client configuration. Blocks while it reads the files.
-fn config(options: &TlsOptions) -> Result<ClientConfig, String> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
-        .with_safe_default_protocol_versions()
-        .map_err(|e| e.to_string())?;
-    let builder = match verifies(options) {
-        true => builder.with_root_certificates(roots(options)?),
-        false => builder
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate(provider))),
-    };
-    let mut config = match (&options.cert_file, &options.key_file) {
-        (Some(cert), key) => {
-            // The certificate file may contain the key as well.
-            let key_file = key.as_ref().unwrap_or(cert);
-            // The parser's error is discarded because it could quote the file's contents.
-            let key = PrivateKeyDer::from_pem_slice(&read(key_file)?).map_err(|_| {
-                format!(
-                    "{}: has no private key that can be read",
-                    key_file.display()
-                )
-            })?;
-            builder
-                .with_client_auth_cert(certificates(cert)?, key)
-                .map_err(|e| format!("the certificate and its key cannot be used: {e}"))?
-        }
-        (None, _) => builder.with_no_client_auth(),
-    };
-    config.enable_sni = options.server_name.as_deref() != Some("disable");
-    Ok(config)
+    static NAMED: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
+        let named = std::env::var_os("SSL_CERT_FILE");
+        named.filter(|it| !it.is_empty()).map(PathBuf::from)
+    });
+    let usual = || SYSTEM_CA_FILES.iter().map(Path::new).find(|p| p.exists());
+    NAMED.as_deref().or_else(usual)
 }
 
 /// Whether the server's certificate is verified.
 pub fn verifies(options: &TlsOptions) -> bool {
-    options.verify.unwrap_or(options.ca_file.is_some())
+    options.verify.unwrap_or(true)
+}
+
+/// The configuration of new connections.
+struct Configured {
+    config: Arc<ClientConfig>,
+    credentials: Credentials,
+}
+
+impl Loaded for Configured {
+    fn credentials(&self) -> Option<&Credentials> {
+        Some(&self.credentials)
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum LoadError {
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error(transparent)]
+    Rustls(#[from] rustls::Error),
+}
+
+fn configure(files: &Files, options: &TlsOptions) -> Result<Configured, LoadError> {
+    let credentials = files.load()?;
+    let sends_name = options.server_name.as_deref() != Some(NO_SNI);
+    let mut verifier = credentials.verifier();
+    // Anyone can get a certificate from a public CA, so without the name it proves nothing.
+    verifier.checks_name = sends_name || options.ca_file.is_none();
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let builder = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier));
+    let mut config = match credentials.identity().map(SingleCertAndKey::from) {
+        Some(identity) => builder.with_client_cert_resolver(Arc::new(identity)),
+        None => builder.with_no_client_auth(),
+    };
+    config.enable_sni = sends_name;
+    Ok(Configured {
+        config: Arc::new(config),
+        credentials,
+    })
 }
 
 /// A loaded TLS client configuration.
 #[derive(Debug, Clone)]
 pub struct Connector {
-    config: Arc<ClientConfig>,
+    files: Arc<Watched<Configured, LoadError>>,
+    /// The CA file, for errors.
+    ca_file: Option<PathBuf>,
     /// The name to verify instead of the host.
     server_name: Option<String>,
 }
@@ -192,10 +176,34 @@ impl Connector {
     /// # Errors
     /// A file is unreadable or unusable.
     pub fn load_blocking(options: &TlsOptions) -> Result<Connector, String> {
+        Connector::with_revocation(options, CrlCheck::BestEffort, Vec::new())
+    }
+
+    /// Like [`Connector::load_blocking`], which obeys only the revocation lists in the CA file.
+    /// `sources` are further files and directories with lists.
+    ///
+    /// # Errors
+    /// A file is unreadable or unusable, or `check` needs a list and there is none.
+    pub fn with_revocation(
+        options: &TlsOptions,
+        check: CrlCheck,
+        sources: Vec<PathBuf>,
+    ) -> Result<Connector, String> {
+        let mut files = options.files()?;
+        (files.crl_check, files.crl_sources) = (check, sources);
+        let (paths, ca_file, own) = (files.paths(), files.ca.clone(), options.clone());
+        let load = move || configure(&files, &own);
+        let files = Watched::load("certificates for outgoing TLS", paths, load);
         Ok(Connector {
-            config: Arc::new(config(options)?),
-            server_name: options.server_name.clone().filter(|name| name != "disable"),
+            files: files.map_err(|error| error.to_string())?,
+            ca_file,
+            server_name: options.server_name.clone().filter(|name| name != NO_SNI),
         })
+    }
+
+    /// Has the files reloaded when they change and on SIGHUP, and their expiry reported.
+    pub fn watch(&self) {
+        self.files.watch();
     }
 
     /// Verifies servers against the CA bundle at `path`, skipping certificates that rustls cannot
@@ -204,20 +212,9 @@ impl Connector {
     /// # Errors
     /// The file is unreadable or has no usable certificate.
     pub fn trusting(path: &Path) -> Result<Connector, String> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(certificates(path)?);
-        if roots.is_empty() {
-            return Err(format!("{}: has no usable CA certificate", path.display()));
-        }
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let config = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(|e| e.to_string())?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        Ok(Connector {
-            config: Arc::new(config),
-            server_name: None,
+        Connector::load_blocking(&TlsOptions {
+            ca_file: Some(path.to_owned()),
+            ..TlsOptions::default()
         })
     }
 
@@ -233,9 +230,20 @@ impl Connector {
         let name = self.server_name.as_deref().unwrap_or(host).to_owned();
         let name = ServerName::try_from(name)
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        let connector = TlsConnector::from(Arc::clone(&self.config));
+        let connector = TlsConnector::from(Arc::clone(&self.files.current().config));
         let stream = connector.connect(name, stream).await;
-        stream.map_err(|error| io::Error::new(error.kind(), format!("TLS: {error}")))
+        stream.map_err(|error| io::Error::new(error.kind(), self.explain(&error)))
+    }
+
+    fn explain(&self, error: &io::Error) -> String {
+        match (leveret_tls::rejection(error), &self.ca_file) {
+            (Some(why), Some(ca_file)) => format!(
+                "TLS: the server's certificate {why}. The CA file is {}. {REMEDY}",
+                ca_file.display()
+            ),
+            (Some(why), None) => format!("TLS: the server's certificate {why}"),
+            (None, _) => format!("TLS: {error}"),
+        }
     }
 }
 

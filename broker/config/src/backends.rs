@@ -208,7 +208,7 @@ mod tests {
             "auth_ldap.port = many",
             "auth_ldap.queries.vhost_acess = {constant, false}",
             "auth_ldap.other_bind.password = encrypted:abc",
-            "auth_http.ssl_options.crl_check = true",
+            "auth_http.ssl_options.crl_check = sometimes",
             "management.oauth_initiated_logon_type = idp_initiated",
         ] {
             assert_eq!(Config::from_text(line, "test").unwrap().ignored.len(), 1);

@@ -76,6 +76,21 @@ fn tls(config: &Config, problem: &mut impl FnMut(&str, &str)) {
             "`ssl_options.fail_if_no_peer_cert` needs `ssl_options.verify = verify_peer`",
         );
     }
+    let management = config.management.tls(tls).verify_peer;
+    for (prefix, verifies) in [
+        ("ssl_options", tls.verify_peer),
+        ("management.ssl", management),
+        ("management.listener.ssl_opts", management),
+        ("prometheus.ssl", config.prometheus.tls(tls).verify_peer),
+    ] {
+        let key = format!("{prefix}.crl_check");
+        if !verifies && config.section(&key).get("").is_some_and(|it| it != "false") {
+            problem(
+                &key,
+                &format!("`{key}` needs `{prefix}.verify = verify_peer`"),
+            );
+        }
+    }
     let all = config.restrictions();
     let mut unusable = Vec::new();
     unusable.extend(all.amqp_tls.problem().filter(|_| has_listener));

@@ -167,7 +167,7 @@ pub struct TlsConfig {
     pub ca_file: Option<PathBuf>,
     /// PEM, this server's certificate and its chain.
     pub cert_file: Option<PathBuf>,
-    /// PEM, this server's private key, not encrypted.
+    /// PEM, this server's private key.
     pub key_file: Option<PathBuf>,
     /// `verify_peer`: ask for a client certificate and check it.
     pub verify_peer: bool,

@@ -30,6 +30,7 @@ mod restrictions;
 mod scrub;
 mod section;
 mod sources;
+mod tls_files;
 mod tls_limits;
 mod values;
 mod workers;
@@ -47,4 +48,5 @@ pub use restrictions::{
 pub use scrub::ScrubSettings;
 pub use section::Section;
 pub use sources::{Loaded, Variables, setting_variables};
+pub use tls_files::TlsFileOptions;
 pub use tls_limits::TlsLimits;

@@ -152,6 +152,12 @@ impl Config {
             all.amqp_tls
                 .allow_version("ssl_options.versions", Some(*version));
         }
+        let files = |prefix| self.section(prefix).tls_file_options();
+        all.amqp_tls.files = files("ssl_options");
+        all.prometheus.tls.files = files("prometheus.ssl");
+        all.management.tls.files = files("management.ssl");
+        let old_names = files("management.listener.ssl_opts");
+        all.management.tls.files.inherit(&old_names);
         for (limits, http) in [
             (&mut all.management, &self.management),
             (&mut all.prometheus, &self.prometheus),

@@ -11,6 +11,8 @@ pub struct Section {
     prefix: String,
     /// The remaining words of each key, and its value.
     entries: Vec<(Vec<String>, String)>,
+    /// The node-wide part of [`Section::tls_file_options`].
+    pub(crate) crl_sources: Vec<std::path::PathBuf>,
 }
 
 impl Config {
@@ -21,6 +23,7 @@ impl Config {
             given.map(|(key, value)| (Key::from_shown(key).words().to_vec(), value.clone()));
         let root = Section {
             prefix: String::new(),
+            crl_sources: self.crl_sources(),
             entries: entries.collect(),
         };
         root.section(path)
@@ -42,6 +45,7 @@ impl Section {
         });
         Section {
             prefix: self.key(word),
+            crl_sources: self.crl_sources.clone(),
             entries: entries.collect(),
         }
     }

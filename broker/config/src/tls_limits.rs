@@ -23,6 +23,8 @@ pub struct TlsLimits {
     ciphers: Option<Allowed<u16>>,
     /// Maximum number of intermediate certificates in a client's chain.
     pub depth: Option<u64>,
+    /// The key's password, and the revocation lists that clients are checked against.
+    pub files: crate::TlsFileOptions,
 }
 
 /// The members of a configured list that Leveret has. There may be none.
@@ -77,11 +79,12 @@ impl TlsLimits {
         extend(&mut self.ciphers, key, named.map(|(number, ..)| *number));
     }
 
-    /// Fills the unset limits of an HTTP listener from those of AMQP. The ciphers and the depth
-    /// belong to AMQP's certificate, and the ciphers also to its versions.
+    /// Fills the unset limits of an HTTP listener from those of AMQP. The ciphers, the depth and
+    /// the file options belong to AMQP's certificate, and the ciphers also to its versions.
     pub(crate) fn inherit(&mut self, amqp: &Self, has_own_certificate: bool) {
         if !has_own_certificate {
             self.depth = self.depth.or(amqp.depth);
+            self.files.inherit(&amqp.files);
             if self.versions.is_none() && self.ciphers.is_none() {
                 self.ciphers.clone_from(&amqp.ciphers);
             }

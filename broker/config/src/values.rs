@@ -39,12 +39,27 @@ pub(crate) fn resolve(
                 ..setting.clone()
             }),
             Err(_) if is_unused() => resolved.push(setting.clone()),
+            // Only an encrypted key needs its password, and that key then stops the start.
+            Err(reason) if is_key_password(&setting.key) => {
+                let (key, origin) = (setting.key.to_string(), setting.origin.clone());
+                settings
+                    .warnings
+                    .push(format!("{origin}: `{key}`: {reason}"));
+                let why = "The password cannot be read, so the key must not be encrypted.";
+                settings
+                    .ignored
+                    .push(crate::IgnoredSetting { key, origin, why });
+            }
             Err(reason) => {
                 settings.problem(&setting.origin, format!("`{}`: {reason}", setting.key))
             }
         }
     }
     resolved
+}
+
+fn is_key_password(key: &Key) -> bool {
+    matches!(key.words(), [.., tls, last] if tls.starts_with("ssl") && last == "password")
 }
 
 struct Resolver<'a> {

@@ -89,6 +89,8 @@ pub enum Kind {
     FinalizeDue,
     /// Dead letters or due messages cannot enter their targets.
     DeadLettersStuck,
+    /// A shovel or an upstream that an earlier release stored does not verify its server.
+    UnverifiedLink,
 }
 
 /// One thing that is wrong. Names in the texts have their control characters escaped.

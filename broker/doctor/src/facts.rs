@@ -205,7 +205,7 @@ pub struct Probe {
     pub sync_us: u64,
     /// For how long a sync has been overdue.
     pub stalled_ms: u64,
-    /// The certificate files of the TLS listeners, and when each expires in milliseconds since
+    /// The certificate and CA files of the node, and when each expires in milliseconds since
     /// 1970. The time is `None` if the file is unreadable.
     pub certificates: Vec<(String, Option<u64>)>,
     /// The listeners at which `guest` may log in from another host.
@@ -336,6 +336,8 @@ pub struct Unroutable {
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct MoreFacts {
+    /// Unusable certificate files and unverified links.
+    pub tls: crate::TlsFacts,
     /// By queue id: the number of stuck dead letters or due messages, and the cause.
     pub stuck_dead_letters: std::collections::BTreeMap<u64, (u64, String)>,
 }

@@ -14,9 +14,11 @@ mod shell;
 #[cfg(test)]
 mod tests;
 mod text;
+mod tls;
 
 pub use diagnosis::{Diagnosis, Finding, Kind, Severity};
 pub use facts::{Facts, Scope};
+pub use tls::TlsFacts;
 
 /// Lists what is wrong, worst first. The result reveals nothing outside `scope`.
 pub fn diagnose(facts: Facts, scope: &Scope) -> Diagnosis {
@@ -28,5 +30,6 @@ pub fn diagnose_with(mut facts: Facts, more: &facts::MoreFacts, scope: &Scope) -
     facts.restrict(scope);
     let mut findings = checks::run(&facts, scope);
     checks::dead_letters::check(&facts, more, &mut findings);
+    tls::check(&more.tls, scope, &mut findings);
     Diagnosis::new(findings, facts.window_s, checks::notes(&facts, scope))
 }

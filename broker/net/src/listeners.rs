@@ -20,7 +20,7 @@ use crate::descriptors;
 use crate::proxy;
 use crate::stats::{ConnectionSlot, Counters, Stats};
 use crate::stream::Stream;
-use crate::tls::{Reload, TlsError, TlsInfo, TlsState, info};
+use crate::tls::{TlsError, TlsInfo, TlsState, info};
 
 /// A connection on which AMQP can begin.
 #[derive(Debug)]
@@ -71,7 +71,6 @@ struct Shared {
     net: NetConfig,
     /// There whenever a socket is a TLS one.
     tls: Option<TlsState>,
-    reload_interval: Duration,
     /// File descriptors from this number on are not for connections.
     descriptors: u64,
     stats: Arc<Stats>,
@@ -98,7 +97,6 @@ impl Listeners {
         let shared = Shared {
             net: config.net.clone(),
             tls,
-            reload_interval: Duration::from_millis(config.tls.reload_interval_ms),
             descriptors: descriptors::for_connections(),
             stats: Arc::default(),
         };
@@ -151,7 +149,7 @@ impl Listeners {
         let addresses = self.local_addrs();
         let (stop, stopped) = watch::channel(());
         let handler = Arc::new(handler);
-        let mut tasks = Vec::with_capacity(self.sockets.len() + 1);
+        let mut tasks = Vec::with_capacity(self.sockets.len());
         for (socket, tls) in self.sockets {
             let (shared, handler) = (Arc::clone(&self.shared), Arc::clone(&handler));
             tasks.push(tokio::spawn(accept_loop(
@@ -162,11 +160,8 @@ impl Listeners {
                 stopped.clone(),
             )));
         }
-        if self.shared.tls.is_some() {
-            // Before anything is spawned: until it is there, the signal ends the process.
-            let hangup = Hangup::new();
-            let shared = Arc::clone(&self.shared);
-            tasks.push(tokio::spawn(watch_files(shared, hangup, stopped)));
+        if let Some(tls) = &self.shared.tls {
+            tls.watch();
         }
         Serving {
             addresses,
@@ -367,7 +362,7 @@ async fn prepare(
             let handshake = timeout(limit, acceptor.accept(stream)).await;
             let handshake =
                 handshake.map_err(|_| Failure::Slow("the TLS handshake", limit.as_millis()))?;
-            let stream = handshake.map_err(Failure::Tls)?;
+            let stream = handshake.map_err(|error| Failure::Tls(leveret_tls::explained(error)))?;
             let info = info(stream.get_ref().1, state.config());
             (Stream::Tls(Box::new(stream)), Some(info))
         }
@@ -380,55 +375,6 @@ async fn prepare(
         tls,
         slot,
     })
-}
-
-/// Looks at the files of certificates, now and then and on SIGHUP, until stopped.
-async fn watch_files(shared: Arc<Shared>, mut hangup: Hangup, mut stopped: watch::Receiver<()>) {
-    loop {
-        let always = tokio::select! {
-            () = tokio::time::sleep(shared.reload_interval) => false,
-            () = hangup.received() => true,
-            _ = stopped.changed() => return,
-        };
-        let shared = Arc::clone(&shared);
-        let look = move || shared.tls.as_ref().map(|tls| tls.reload(always));
-        match tokio::task::spawn_blocking(look).await {
-            Ok(Some(Reload::Replaced)) => tracing::info!("reloaded the TLS certificates"),
-            Ok(Some(Reload::Failed(reason))) => {
-                tracing::error!(
-                    "the changed TLS certificates cannot be used: {reason}; keeping the previous \
-                     ones. Fix the files before those expire"
-                );
-            }
-            Ok(Some(Reload::Unchanged) | None) | Err(_) => {}
-        }
-    }
-}
-
-/// SIGHUP, where there are signals.
-struct Hangup {
-    #[cfg(unix)]
-    signal: Option<tokio::signal::unix::Signal>,
-}
-
-impl Hangup {
-    fn new() -> Self {
-        Self {
-            #[cfg(unix)]
-            signal: tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup()).ok(),
-        }
-    }
-
-    /// Returns when it was received; never, where it cannot be.
-    async fn received(&mut self) {
-        #[cfg(unix)]
-        if let Some(signal) = &mut self.signal
-            && signal.recv().await.is_some()
-        {
-            return;
-        }
-        std::future::pending().await
-    }
 }
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 use leveret_cluster::name::NodeName;
 use std::path::Path;
 
-use leveret_cluster::wire::hello::Cookie;
 use leveret_config::Config;
 use leveret_topology::{ImportOptions, plan_import};
 
@@ -15,7 +14,7 @@ use crate::startup::definition_files;
 /// inter-node certificates. Changes nothing.
 ///
 /// # Errors
-/// Returns the reason why a node would not start.
+/// Returns the reason why a node would not start, or could not connect to its peers.
 pub fn check_config(config: &Config) -> Result<(), String> {
     crate::check_restrictions(config)?;
     if let Some(path) = &config.definitions.path {
@@ -27,10 +26,11 @@ pub fn check_config(config: &Config) -> Result<(), String> {
     if let Some(name) = &config.node.name {
         NodeName::parse(name).map_err(|e| format!("leveret.node_name: {e}"))?;
     }
-    if let Some(path) = &config.cluster.cookie_file {
-        Cookie::load(path).map_err(|e| e.to_string())?;
+    if config.cluster.cookie_file.is_some() {
+        crate::membership::load_cookie(config)?;
     }
-    load_inter_node_tls(config).map(|_| ())
+    let flaw = load_inter_node_tls(config)?.and_then(|tls| tls.flaw());
+    flaw.map_or(Ok(()), |flaw| Err(flaw.to_string()))
 }
 
 fn check_definitions(path: &Path) -> Result<(), String> {

@@ -22,6 +22,7 @@ mod dedup;
 mod extensions;
 mod in_flight;
 mod in_use;
+pub mod link_tls;
 pub mod membership;
 pub mod metadata;
 mod node;

@@ -43,7 +43,11 @@ impl Connector<'_> {
     /// The broker is unreachable or refuses the connection.
     pub async fn connect(&self, uri: &Uri) -> Result<Client, Closed> {
         if uri.host.is_some() {
-            return Client::connect(uri, self.vhost, self.name).await;
+            let mut uri = uri.clone();
+            if let Some(tls) = uri.tls.as_mut().filter(|tls| tls.is_bare()) {
+                tls.verify = Some(self.host.verifies_bare_uris());
+            }
+            return Client::connect(&uri, self.vhost, self.name).await;
         }
         let vhost = uri.vhost.as_deref().unwrap_or(self.vhost);
         let credentials = uri.user.is_some().then(|| uri.login());

@@ -22,6 +22,11 @@ pub trait Host: Send + Sync + 'static {
     fn cluster_name(&self) -> String;
     /// Milliseconds since 1970.
     fn now_ms(&self) -> u64;
+    /// Whether a server is verified if its URI has neither `verify` nor `cacertfile`. It is false
+    /// while such a URI can only be from a release that did not verify.
+    fn verifies_bare_uris(&self) -> bool {
+        true
+    }
 }
 
 /// What a shovel does at the moment.

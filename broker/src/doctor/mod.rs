@@ -27,12 +27,14 @@ pub(crate) fn diagnose(node: &Node, scope: &Scope, window_s: u64) -> Diagnosis {
     let api = node.extension::<ApiSlot>().get();
     let past = |age_ms| api.as_ref().map(|api| api.past(age_ms)).unwrap_or_default();
     let (start, middle) = (past(window_s * 1000), past(window_s * 500));
+    let probes = probe::ask_all(node, window_s);
+    let tls = tls(node, &probes);
     let mut facts = Facts {
         window_s,
         not_started: node.not_ready_reason(),
         finalize_due: node.version_report().finalize_due,
         guest: guest(node),
-        nodes: nodes(node, &start, window_s),
+        nodes: nodes(node, &start, probes),
         damage: node.damage_reports().into_iter().map(damage).collect(),
         groups: node
             .group_conditions()
@@ -52,11 +54,25 @@ pub(crate) fn diagnose(node: &Node, scope: &Scope, window_s: u64) -> Diagnosis {
     facts.past_age_ms = start.at_ms.map(|ms| node.now_ms().saturating_sub(ms));
     clients::gather(node, scope, &mut facts);
     let mut more = facts::MoreFacts::default();
+    more.tls = tls;
     let stuck = leveret_node::stuck_reports_everywhere(node).into_iter();
     more.stuck_dead_letters = stuck
         .map(|(id, it)| (id, (it.messages, it.cause)))
         .collect();
     leveret_doctor::diagnose_with(facts, &more, scope)
+}
+
+fn tls(node: &Node, probes: &BTreeMap<String, probe::Answer>) -> leveret_doctor::TlsFacts {
+    let mut facts = leveret_doctor::TlsFacts::default();
+    for (name, answer) in probes {
+        let named = |problem: &String| (name.clone(), problem.clone());
+        facts
+            .file_problems
+            .extend(answer.file_problems.iter().map(named));
+    }
+    let links = leveret_node::link_tls::unverified(node).into_iter();
+    facts.unverified_links = links.map(|it| (it.vhost, it.component, it.name)).collect();
+    facts
 }
 
 fn damage(report: leveret_stats::DamageReport) -> facts::Damage {
@@ -105,9 +121,12 @@ fn guest(node: &Node) -> Option<Guest> {
     })
 }
 
-fn nodes(node: &Node, start: &Past, window_s: u64) -> Vec<facts::Node> {
+fn nodes(
+    node: &Node,
+    start: &Past,
+    mut probes: BTreeMap<String, probe::Answer>,
+) -> Vec<facts::Node> {
     let reports = queries::nodes(node);
-    let mut probes: BTreeMap<String, _> = probe::ask_all(node, window_s);
     let level = |now, limit, alarm| Level { now, limit, alarm };
     let conditions = node.conditions();
     let condition = |report: &NodeReport| conditions.iter().find(|c| c.name == report.name);
@@ -131,7 +150,7 @@ fn nodes(node: &Node, start: &Past, window_s: u64) -> Vec<facts::Node> {
         clock: (report.running && report.name != node.name())
             .then(|| clock_offset(node, &report.name))
             .flatten(),
-        probe: probes.remove(&report.name),
+        probe: probes.remove(&report.name).map(|it| it.probe),
     };
     reports.iter().map(one).collect()
 }

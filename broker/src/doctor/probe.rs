@@ -24,6 +24,16 @@ enum Request {
     Probe { window_s: u64 },
 }
 
+/// The answer to a probe. Release 0.2.0 sends and reads only the fields of [`Probe`].
+#[derive(Serialize, Deserialize)]
+pub(super) struct Answer {
+    #[serde(flatten)]
+    pub probe: Probe,
+    /// What is wrong with the node's certificate and cookie files.
+    #[serde(default)]
+    pub file_problems: Vec<String>,
+}
+
 /// The recent history of a node's journal syncs.
 #[derive(Default)]
 struct DiskHistory {
@@ -54,7 +64,7 @@ fn takes_remote_logins(listener: &ListenerReport) -> bool {
     has_login && !listener.address.ip().to_canonical().is_loopback()
 }
 
-fn own(node: &Node, window_s: u64) -> Probe {
+fn own(node: &Node, window_s: u64) -> Answer {
     let (now_ms, config) = (node.now_ms(), node.config());
     let ([syncs, sync_us], durable) = (sync_totals(node), node.store().journal().durable());
     let history = node.extension::<Mutex<DiskHistory>>().lock();
@@ -70,13 +80,17 @@ fn own(node: &Node, window_s: u64) -> Probe {
     let open = open.filter(|listener| !is_confined && takes_remote_logins(listener));
     let backends = node.auth().into_iter().flat_map(|auth| auth.status());
     let failing = backends.filter_map(|it| Some((it.backend.to_owned(), it.failure?)));
-    Probe {
+    let probe = Probe {
         syncs: syncs.saturating_sub(syncs_before),
         sync_us: sync_us.saturating_sub(sync_us_before),
         stalled_ms: due_ms.map_or(0, |due_ms| now_ms.saturating_sub(due_ms)),
         certificates: certificates.into_iter().collect(),
         failing_backends: failing.collect(),
         guest_listeners: open.map(|listener| listener.address.to_string()).collect(),
+    };
+    Answer {
+        probe,
+        file_problems: leveret_tls::status().problems,
     }
 }
 
@@ -87,7 +101,7 @@ pub(crate) fn answer_probe(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// The probes of this node and of the peers that answer, by node name.
-pub(super) fn ask_all(node: &Node, window_s: u64) -> BTreeMap<String, Probe> {
+pub(super) fn ask_all(node: &Node, window_s: u64) -> BTreeMap<String, Answer> {
     let mut probes = BTreeMap::from([(node.name().to_owned(), own(node, window_s))]);
     let request = serde_json::to_vec(&Request::Probe { window_s });
     if let (Some(cluster), Ok(request)) = (node.cluster(), request) {

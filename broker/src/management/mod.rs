@@ -7,8 +7,9 @@ mod broker;
 pub mod queries;
 pub(crate) mod report;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use leveret_management::{Api, Http, NodeReport};
 use leveret_net::{Listeners, Serving};
 use leveret_node::Node;
 use leveret_node::cluster::config::port_between_nodes;
+use leveret_tls::{ca_file_expiry, chain_file_expiry};
 #[doc(hidden)]
 pub use queries as everywhere;
 pub use report::descriptors;
@@ -207,15 +209,50 @@ pub fn tls_files(node: &Node) -> Vec<TlsFiles> {
     all
 }
 
-/// The port, file and expiry in Unix milliseconds of each listener's certificate, including the
-/// inter-node one. The expiry is `None` if the file is unreadable.
+/// The port, path and expiry in Unix milliseconds of each certificate file and CA file. The port
+/// is 0 for the files of outgoing connections. The expiry is `None` if the file is unreadable.
 pub fn certificate_ends(node: &Node) -> Vec<(u16, String, Option<u64>)> {
-    let one = |files: TlsFiles| {
-        let ends = leveret_net::tls::certificate_end(&files.certificate);
-        let ends_ms = ends.and_then(|s| u64::try_from(s).ok()).map(|s| s * 1000);
-        (files.port, files.certificate.display().to_string(), ends_ms)
+    let mut ends = BTreeMap::new();
+    let in_use = leveret_tls::status().expiries;
+    let listeners = tls_files(node);
+    for files in &listeners {
+        let end = chain_file_expiry(&files.certificate);
+        ends.insert((files.port, files.certificate.clone()), end);
+    }
+    for (path, end) in in_use {
+        let uses =
+            |it: &&TlsFiles| it.certificate == path || it.authorities.as_ref() == Some(&path);
+        let mut ports: Vec<u16> = listeners.iter().filter(uses).map(|it| it.port).collect();
+        if ports.is_empty() {
+            ports.push(0);
+        }
+        for port in ports {
+            // After a refused reload, the certificate in use may expire before the one on disk.
+            let earliest = ends.entry((port, path.clone())).or_insert(Some(end));
+            *earliest = Some(end).min(*earliest);
+        }
+    }
+    // A link reads its files at each connect, and its status reports an unreadable one.
+    let mut of_links = BTreeMap::new();
+    let mut add = |path: Option<PathBuf>, expiry: fn(&Path) -> Option<i64>| {
+        if let Some(path) = path.filter(|path| path.is_file()) {
+            of_links
+                .entry((0, path))
+                .or_insert_with_key(|(_, path)| expiry(path));
+        }
     };
-    tls_files(node).into_iter().map(one).collect()
+    for tls in leveret_node::link_tls::options(node) {
+        add(tls.cert_file, chain_file_expiry);
+        add(tls.ca_file, ca_file_expiry);
+    }
+    for (key, end) in of_links.into_iter().filter(|(_, end)| end.is_some()) {
+        ends.entry(key).or_insert(end);
+    }
+    let row = |((port, path), end): ((u16, PathBuf), Option<i64>)| {
+        let end_ms = end.and_then(|s| u64::try_from(s).ok()).map(|s| s * 1000);
+        (port, path.display().to_string(), end_ms)
+    };
+    ends.into_iter().map(row).collect()
 }
 
 /// This node's listeners, including AMQP listeners that are currently closed.

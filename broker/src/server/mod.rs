@@ -109,6 +109,8 @@ pub fn run(mut config: Config) -> Result<ExitCode, String> {
     let started = std::time::Instant::now();
     let presence = initial_presence();
     let mut signals = signals();
+    let reload_interval = std::time::Duration::from_millis(config.tls.reload_interval_ms);
+    leveret_tls::poll_at_least_every(reload_interval);
     reset::apply(&config.node.data_dir)?;
     grow::finish(&config)?;
     let mut join_via = join::apply(&config)?;

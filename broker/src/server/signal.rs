@@ -25,7 +25,7 @@ pub fn signals() -> Signals {
                 _ = term.recv() => return Ok("SIGTERM"),
                 _ = int.recv() => return Ok("SIGINT"),
                 () = parent_exits() => return Ok("local-cluster exited"),
-                // The TLS listeners reload their certificates on SIGHUP. Nothing else reacts to it.
+                // `leveret_tls` reloads certificates and cookies. Nothing else reacts to SIGHUP.
                 _ = hup.recv() => tracing::info!("received SIGHUP; reloading any TLS certificates"),
             }
         }

@@ -26,6 +26,10 @@ impl Host for InProcess {
         crate::server::dial(&self.node, &self.amqp, None, trusted)
     }
 
+    fn verifies_bare_uris(&self) -> bool {
+        leveret_node::link_tls::verifies_bare_uris(&self.node)
+    }
+
     fn cluster_name(&self) -> String {
         self.node.cluster_name()
     }

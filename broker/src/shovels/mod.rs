@@ -9,6 +9,7 @@
 
 mod check;
 mod host;
+mod unverified;
 
 pub use check::check;
 pub use leveret_shovel::registry::{COMPONENT, Shovels};
@@ -72,6 +73,7 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Supervisor, String> {
     let host = Arc::new(InProcess::new(Arc::clone(node), amqp.clone()));
     runtime.spawn(leveret_federation::supervise(node.clone(), host.clone()));
     runtime.spawn(supervise(Arc::clone(node), host));
+    runtime.spawn(unverified::warn(Arc::clone(node)));
     Ok(Supervisor {
         node: Arc::clone(node),
         runtime: Some(runtime),

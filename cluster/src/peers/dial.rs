@@ -16,7 +16,7 @@ use super::{Entry, Heard, Inner, Peer, PeerState, heartbeat, kind, pulse, relay,
 use crate::name::NodeAddress;
 use crate::wire::frame::{FrameReader, flags};
 use crate::wire::handshake::{self, HandshakeError};
-use crate::wire::hello::{Hello, NodeId, Purpose};
+use crate::wire::hello::{Cookie, Hello, NodeId, Purpose};
 use crate::wire::sender::{FrameSender, Lane};
 use crate::wire::{ReadHalf, WriteHalf, tls};
 
@@ -71,13 +71,29 @@ struct Connected {
     write: WriteHalf,
 }
 
+/// Calls `dial` with each of the node's cookies, for as long as the peer refuses them.
+async fn with_each_cookie<T, F>(inner: &Inner, dial: impl Fn(Cookie) -> F) -> Result<T, DialError>
+where
+    F: Future<Output = Result<T, DialError>>,
+{
+    let mut result = Err(DialError::TimedOut);
+    for cookie in inner.cookie.candidates() {
+        result = dial(cookie).await;
+        // A peer refuses a cookie by closing the connection.
+        if !matches!(result, Err(DialError::Handshake(HandshakeError::Stream(_)))) {
+            break;
+        }
+    }
+    result
+}
+
 /// Connects and shakes hands. `known` is where the node was reached last: tried alone, and forgotten if that fails.
 async fn connect(
     inner: &Inner,
     address: &NodeAddress,
     purpose: Purpose,
     known: &mut Option<SocketAddr>,
-    judge: impl FnOnce(&Hello) -> Result<(), String>,
+    judge: impl Fn(&Hello) -> Result<(), String>,
 ) -> Result<Connected, DialError> {
     let failed = |source: io::Error| match source.kind() {
         io::ErrorKind::ConnectionRefused => DialError::Nobody(address.clone()),
@@ -86,18 +102,19 @@ async fn connect(
             source,
         },
     };
-    let socket = match known.take() {
-        Some(known) => timeout(inner.timing.connect, TcpStream::connect(known)).await,
-        None => open(inner, address).await,
+    let (last, judge) = (known.take(), &judge);
+    let dial = |cookie| async move {
+        let socket = match last {
+            Some(last) => timeout(inner.timing.connect, TcpStream::connect(last)).await,
+            None => open(inner, address).await,
+        };
+        let socket = socket.map_err(|_| DialError::TimedOut)?.map_err(failed)?;
+        let place = socket.peer_addr().ok();
+        configure(&socket, inner, purpose).map_err(failed)?;
+        let stream = tls::connected(socket, &address.host, inner.tls.as_deref());
+        Ok((shake(inner, stream, purpose, cookie, judge).await?, place))
     };
-    let socket = match socket {
-        Ok(connected) => connected.map_err(failed)?,
-        Err(_) => return Err(DialError::TimedOut),
-    };
-    let place = socket.peer_addr().ok();
-    configure(&socket, inner, purpose).map_err(failed)?;
-    let stream = tls::connected(socket, &address.host, inner.tls.as_deref());
-    let connected = shake(inner, stream, purpose, judge).await?;
+    let (connected, place) = with_each_cookie(inner, dial).await?;
     // Not before: another node may have the address by now.
     *known = place;
     let place = place.map(|place| (address.host.clone(), place.ip()));
@@ -139,6 +156,7 @@ async fn connect_through(
     third: NodeId,
     wanted: &Entry,
     purpose: Purpose,
+    cookie: Cookie,
 ) -> Result<Connected, DialError> {
     let peer = &wanted.peer;
     let address = &wanted.address();
@@ -159,7 +177,7 @@ async fn connect_through(
     let stream = (relay.read, relay.write);
     let stream = tls::connected_over(stream, &address.host, inner.tls.as_deref());
     let judge = |hello: &Hello| fits(inner, peer, purpose, hello);
-    shake(inner, stream, purpose, judge).await
+    shake(inner, stream, purpose, cookie, judge).await
 }
 
 /// Shakes hands over a stream that is about to be there.
@@ -167,12 +185,13 @@ async fn shake(
     inner: &Inner,
     stream: impl Future<Output = io::Result<(ReadHalf, WriteHalf)>>,
     purpose: Purpose,
+    cookie: Cookie,
     judge: impl FnOnce(&Hello) -> Result<(), String>,
 ) -> Result<Connected, DialError> {
     let shake = async {
         let (mut read, mut write) = stream.await.map_err(HandshakeError::Stream)?;
         let me = inner.hello(purpose).map_err(HandshakeError::Stream)?;
-        let hello = handshake::dial(&mut read, &mut write, &me, &inner.cookie, judge).await?;
+        let hello = handshake::dial(&mut read, &mut write, &me, &cookie, judge).await?;
         Ok(Connected { hello, read, write })
     };
     match timeout(inner.timing.handshake, shake).await {
@@ -259,7 +278,10 @@ pub(super) async fn keep(
         let is_first_since = std::mem::take(&mut has_broken);
         let dialled = match (next.take(), third) {
             (Some(connected), _) => Ok(connected),
-            (None, Some(third)) => connect_through(&inner, third, &entry, purpose).await,
+            (None, Some(third)) => {
+                let dial = |cookie| connect_through(&inner, third, &entry, purpose, cookie);
+                with_each_cookie(&inner, dial).await
+            }
             (None, None) => connect_to(&inner, &entry, purpose, &mut known).await,
         };
         match dialled {
@@ -478,7 +500,6 @@ mod tests {
     use super::*;
     use crate::name::NodeName;
     use crate::peers::{Handlers, Me, Peers, PeersConfig};
-    use crate::wire::hello::Cookie;
 
     async fn node(name: &str) -> (Peers, NodeAddress) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");

@@ -110,9 +110,10 @@ where
     put(write, &mine).await?;
     let mut proof = [0; PROOF_BYTES];
     read.read_exact(&mut proof).await?;
-    if !cookie.verify(Role::Dialler, &theirs, &mine, &proof) {
+    let is_proved = |it: &Cookie| it.verify(Role::Dialler, &theirs, &mine, &proof);
+    let Some(cookie) = cookie.candidates().into_iter().find(is_proved) else {
         return Err(HandshakeError::Cookie(peer.name));
-    }
+    };
     let verdict = judge(&peer);
     let mut answer = cookie.prove(Role::Acceptor, &theirs, &mine).to_vec();
     answer.extend_from_slice(&encode_verdict(&verdict));

@@ -16,10 +16,13 @@
 use std::fmt;
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use hmac::{Hmac, Mac};
+use leveret_tls::Watched;
 use sha2::Sha256;
 
+use super::rotation::Cookies;
 use crate::name::{NAME_BYTES_MAX, NodeName};
 use crate::raft::codec::{Malformed, Reader};
 use crate::version::VersionRange;
@@ -182,20 +185,27 @@ pub enum Role {
 
 /// The secret that the nodes of a cluster share. It is never printed.
 #[derive(Clone)]
-pub struct Cookie(Vec<u8>);
+pub struct Cookie {
+    pub(super) secret: Vec<u8>,
+    /// The files of a cookie from [`Cookie::watch`]. In handshakes they take the place of `secret`.
+    pub(super) files: Option<Arc<Watched<Cookies>>>,
+}
 
 /// A cookie file that cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("cookie file {}: {reason}", path.display())]
 pub struct CookieError {
     path: PathBuf,
-    reason: String,
+    pub(super) reason: String,
 }
 
 impl Cookie {
     /// These bytes.
     pub fn new(secret: impl Into<Vec<u8>>) -> Cookie {
-        Cookie(secret.into())
+        Cookie {
+            secret: secret.into(),
+            files: None,
+        }
     }
 
     /// The content of a file, without white space around it. Blocks.
@@ -226,18 +236,18 @@ impl Cookie {
         if secret.is_empty() || bytes.len() > COOKIE_BYTES_MAX {
             return Err(wrong(format!("it must have 1 to {COOKIE_BYTES_MAX} bytes")));
         }
-        Ok(Cookie(secret.to_vec()))
+        Ok(Cookie::new(secret))
     }
 
     /// Its MD5, by which operators compare the cookies of nodes, as RabbitMQ has it. Not for proofs.
     pub fn md5(&self) -> [u8; 16] {
         use md5::Digest;
-        md5::Md5::digest(&self.0).into()
+        md5::Md5::digest(&self.secret).into()
     }
 
     fn mac(&self, role: Role, first: &[u8], second: &[u8]) -> Option<Hmac<Sha256>> {
         // A key of any length is allowed, so there always is one.
-        let mut mac = <Hmac<Sha256> as Mac>::new_from_slice(&self.0).ok()?;
+        let mut mac = <Hmac<Sha256> as Mac>::new_from_slice(&self.secret).ok()?;
         mac.update(&[role as u8]);
         for hello in [first, second] {
             mac.update(&(hello.len() as u32).to_le_bytes());
@@ -357,7 +367,7 @@ mod tests {
         allow(0o644);
         assert!(Cookie::load(&path).is_err());
         allow(0o600);
-        assert_eq!(Cookie::load(&path).expect("a cookie").0, b"secret");
+        assert_eq!(Cookie::load(&path).expect("a cookie").secret, b"secret");
         std::fs::write(&path, "\n").expect("a file");
         assert!(Cookie::load(&path).is_err());
         std::fs::write(&path, vec![b'x'; COOKIE_BYTES_MAX + 1]).expect("a file");

@@ -15,6 +15,7 @@ pub mod fuzzing;
 pub mod handshake;
 pub mod hello;
 pub mod pieces;
+mod rotation;
 pub mod sender;
 pub mod tls;
 

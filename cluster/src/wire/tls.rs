@@ -1,24 +1,18 @@
 //! Streams between nodes: plain, or TLS where both sides show a certificate of the cluster's authority.
 
-use std::fs::File;
-use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::SystemTime;
 
-use parking_lot::{Mutex, RwLock};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::server::WebPkiClientVerifier;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use leveret_tls::{Credentials, FileError, Files, Loaded, Watched, explained};
+use rustls::pki_types::ServerName;
+use rustls::sign::SingleCertAndKey;
+use rustls::{ClientConfig, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::{ReadHalf, WriteHalf};
-
-/// Bytes of a PEM file.
-const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The PEM files of TLS between nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,31 +42,33 @@ pub enum TlsError {
     Parts(String),
 }
 
-/// What tells whether files changed: time and length of each, `None` for one that is not there.
-type Fingerprint = [Option<(SystemTime, u64)>; 3];
-
-impl TlsFiles {
-    /// Looks at the files without reading them.
-    fn fingerprint(&self) -> Fingerprint {
-        [&self.ca, &self.cert, &self.key].map(|path| {
-            let metadata = std::fs::metadata(path).ok()?;
-            Some((metadata.modified().ok()?, metadata.len()))
-        })
+impl From<FileError> for TlsError {
+    fn from(FileError { path, reason }: FileError) -> Self {
+        TlsError::File { path, reason }
     }
 }
 
 struct Configs {
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
+    credentials: Credentials,
+    /// The host that the other nodes dial.
+    host: Option<String>,
+}
+
+impl Loaded for Configs {
+    fn credentials(&self) -> Option<&Credentials> {
+        Some(&self.credentials)
+    }
+
+    fn flaw(&self) -> Option<FileError> {
+        self.credentials.mutual_flaw(self.host.as_deref())
+    }
 }
 
 /// TLS of both sides, from files that may be read again.
-pub struct Tls {
-    files: TlsFiles,
-    configs: RwLock<Configs>,
-    /// What the files were when they were last read; `None`: they could not be used.
-    seen: Mutex<Option<Fingerprint>>,
-}
+#[derive(Debug)]
+pub struct Tls(Arc<Watched<Configs, TlsError>>);
 
 impl Tls {
     /// Reads the files. Blocks.
@@ -80,19 +76,34 @@ impl Tls {
     /// # Errors
     /// [`TlsError`], with the file at fault.
     pub fn load(files: TlsFiles) -> Result<Tls, TlsError> {
-        // Before reading, so that a change while they are read is seen by the next look.
-        let seen = Mutex::new(Some(files.fingerprint()));
-        let configs = RwLock::new(configs(&files)?);
-        Ok(Tls {
-            files,
-            configs,
-            seen,
-        })
+        let mut all = Files::default();
+        (all.ca, all.certificate, all.key) = (Some(files.ca), Some(files.cert), Some(files.key));
+        Tls::load_for(all, None)
+    }
+
+    /// Reads the files of the node that its peers dial as `host`. Blocks.
+    ///
+    /// # Errors
+    /// [`TlsError`], with the file at fault.
+    pub fn load_for(files: Files, host: Option<String>) -> Result<Tls, TlsError> {
+        let paths = files.paths();
+        let load = move || configs(&files, host.clone());
+        Watched::load("inter-node TLS certificates", paths, load).map(Tls)
+    }
+
+    /// Has the files reloaded when they change and on SIGHUP.
+    pub fn watch(&self) {
+        self.0.watch();
+    }
+
+    /// Why peers with the same CA file would reject the certificate in use.
+    pub fn flaw(&self) -> Option<TlsError> {
+        self.0.current().flaw().map(TlsError::from)
     }
 
     /// Whether the files are to be read again: they changed, or could not be used. Blocks.
     pub fn has_changed(&self) -> bool {
-        *self.seen.lock() != Some(self.files.fingerprint())
+        self.0.is_outdated()
     }
 
     /// Reads the files again; new connections get what they say now. Blocks.
@@ -100,18 +111,13 @@ impl Tls {
     /// # Errors
     /// [`TlsError`]; what was there stays.
     pub fn reload(&self) -> Result<(), TlsError> {
-        *self.seen.lock() = None;
-        let now = self.files.fingerprint();
-        let configs = configs(&self.files)?;
-        *self.configs.write() = configs;
-        *self.seen.lock() = Some(now);
-        Ok(())
+        self.0.reload(true).unwrap_or(Ok(()))
     }
 
     async fn accept(&self, socket: TcpStream) -> io::Result<(ReadHalf, WriteHalf)> {
-        let config = Arc::clone(&self.configs.read().server);
-        let stream = TlsAcceptor::from(config).accept(socket).await?;
-        let (read, write) = tokio::io::split(stream);
+        let config = Arc::clone(&self.0.current().server);
+        let stream = TlsAcceptor::from(config).accept(socket).await;
+        let (read, write) = tokio::io::split(stream.map_err(explained)?);
         Ok((Box::new(read), Box::new(write)))
     }
 
@@ -122,16 +128,10 @@ impl Tls {
     ) -> io::Result<(ReadHalf, WriteHalf)> {
         let name = ServerName::try_from(host.to_owned())
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        let config = Arc::clone(&self.configs.read().client);
-        let stream = TlsConnector::from(config).connect(name, stream).await?;
-        let (read, write) = tokio::io::split(stream);
+        let config = Arc::clone(&self.0.current().client);
+        let stream = TlsConnector::from(config).connect(name, stream).await;
+        let (read, write) = tokio::io::split(stream.map_err(explained)?);
         Ok((Box::new(read), Box::new(write)))
-    }
-}
-
-impl std::fmt::Debug for Tls {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Tls").field(&self.files).finish()
     }
 }
 
@@ -181,70 +181,32 @@ fn plain(socket: TcpStream) -> (ReadHalf, WriteHalf) {
     (Box::new(read), Box::new(write))
 }
 
-fn configs(files: &TlsFiles) -> Result<Configs, TlsError> {
+fn configs(files: &Files, host: Option<String>) -> Result<Configs, TlsError> {
     let parts = |error: rustls::Error| TlsError::Parts(error.to_string());
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(&files.ca)? {
-        roots
-            .add(certificate)
-            .map_err(|error| wrong(&files.ca, error))?;
-    }
-    let roots = Arc::new(roots);
+    let credentials = files.load()?;
+    let (Some(identity), Some(_)) = (credentials.identity(), &files.ca) else {
+        return Err(TlsError::Parts(
+            "a certificate and a CA file are required".into(),
+        ));
+    };
+    let identity = Arc::new(SingleCertAndKey::from(identity));
+    let verifier = Arc::new(credentials.verifier());
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let chain = certificates(&files.cert)?;
-    let verifier =
-        WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
-            .build()
-            .map_err(|error| wrong(&files.ca, error))?;
     let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(parts)?
-        .with_client_cert_verifier(verifier)
-        .with_single_cert(chain.clone(), private_key(&files.key)?)
-        .map_err(parts)?;
+        .with_client_cert_verifier(verifier.clone())
+        .with_cert_resolver(identity.clone());
     let client = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(parts)?
-        .with_root_certificates(roots)
-        .with_client_auth_cert(chain, private_key(&files.key)?)
-        .map_err(parts)?;
+        .dangerous()
+        .with_custom_certificate_verifier(verifier)
+        .with_client_cert_resolver(identity);
     Ok(Configs {
         server: Arc::new(server),
         client: Arc::new(client),
+        credentials,
+        host,
     })
-}
-
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let pem = read(path)?;
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
-    match found {
-        Ok(found) if found.is_empty() => Err(wrong(path, "has no certificate")),
-        Ok(found) => Ok(found),
-        Err(error) => Err(wrong(path, error)),
-    }
-}
-
-fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    // The parser's error could quote the file.
-    PrivateKeyDer::from_pem_slice(&read(path)?)
-        .map_err(|_| wrong(path, "has no private key that can be read"))
-}
-
-fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    let mut bytes = Vec::new();
-    let file = File::open(path).map_err(|error| wrong(path, error))?;
-    file.take(FILE_BYTES_MAX + 1)
-        .read_to_end(&mut bytes)
-        .map_err(|error| wrong(path, error))?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(wrong(path, format!("longer than {FILE_BYTES_MAX} bytes")));
-    }
-    Ok(bytes)
-}
-
-fn wrong(path: &Path, reason: impl ToString) -> TlsError {
-    TlsError::File {
-        path: path.to_owned(),
-        reason: reason.to_string(),
-    }
 }

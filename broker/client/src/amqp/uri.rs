@@ -169,10 +169,17 @@ impl Uri {
             mechanisms: Vec::new(),
             shown: format!("{scheme}://{host_and_port}{path}{shown_query}"),
         };
+        let mut key_password = None;
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let decode = |part| uri::decode_leniently(part).map_err(decode_error);
-            uri.set(&decode(name)?, decode(value)?)?;
+            match decode(name)?.as_str() {
+                "password" => key_password = Some(decode(value)?),
+                name => uri.set(name, decode(value)?)?,
+            }
+        }
+        if let (Some(tls), Some(password)) = (&mut uri.tls, key_password) {
+            tls.set_key_password(&password);
         }
         Ok(uri)
     }
@@ -241,8 +248,7 @@ impl Uri {
     }
 }
 
-/// Drops the parameters that mention a password. This client knows none, but RabbitMQ's takes one
-/// for the key file.
+/// Drops the parameters that mention a password.
 fn redact_query(query: &str) -> String {
     let shown: Vec<&str> = query
         .split('&')
@@ -307,6 +313,8 @@ mod tests {
         let uri = Uri::parse("amqp://ann:s3cret@h:1/v?heartbeat=3&password=s3cret").unwrap();
         assert_eq!(uri.shown, "amqp://h:1/v?heartbeat=3");
         assert!(!format!("{uri:?}").contains("s3cret"));
+        let uri = Uri::parse("amqps://h?password=s3cret&keyfile=k").unwrap();
+        assert!(!format!("{:?}", uri.tls).contains("s3cret"));
     }
 
     #[test]

@@ -108,6 +108,7 @@ impl Translation {
                 self.numbered(path, std::iter::once(scalar(term)));
                 Some(())
             }
+            ("ssl_options.crl_cache", _) => self.crl_directories(term),
             ("auth_mechanisms", _) => self.list(path, term),
             (_, Term::List(items)) if items.is_empty() => Some(()),
             (_, Term::List(items)) if items.iter().any(|item| property(item).is_some()) => {
@@ -124,6 +125,17 @@ impl Translation {
 
     fn set(&mut self, key: Key, value: &str) -> Option<()> {
         self.values.push((key, Some(value.to_owned())));
+        Some(())
+    }
+
+    /// Adds the directories of `{ssl_crl_hash_dir, {internal, [{dir, Path}]}}`.
+    fn crl_directories(&mut self, term: &Term) -> Option<()> {
+        let (_, options) = pair(pair(term)?.1)?;
+        for (number, option) in (1..).zip(elements(options)?) {
+            let (_, path) = pair(option).filter(|(name, _)| *name == "dir")?;
+            let key = format!("ssl_options.crl_sources.{number}.path");
+            self.set(Key::dotted(&key), &scalar(path)?);
+        }
         Some(())
     }
 

@@ -38,12 +38,6 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
         ]
         "" ["ssl_options" "ssl_options.cacerts.$name" "ssl_options.cert" "ssl_options.key.$type"]
     }
-    "The private key's file must not be encrypted." => {
-        "" [
-            "management.listener.ssl_opts.password" "management.ssl.password"
-            "prometheus.ssl.password" "ssl_options.password"
-        ]
-    }
     "Changed files are always read again." => {
         "" ["ssl_options.bypass_pem_cache"]
     }
@@ -286,18 +280,18 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
     "The backends have one cache implementation, and do not log their traffic." => {
         "" ["auth_cache.cache_module" "auth_ldap.log" "auth_ldap.servers"]
     }
-    "A backend's TLS client uses rustls' versions, suites and name checks, and unencrypted files." => {
+    "A backend's TLS client uses rustls' versions, suites and name checks." => {
         "" ["auth_http.ssl_options" "auth_ldap.ssl_options"]
         "auth_http.ssl_options." [
             "cert" "ciphers.$cipher" "client_renegotiation" "depth" "dh" "dhfile"
             "fail_if_no_peer_cert" "honor_cipher_order" "honor_ecc_order" "hostname_verification"
-            "key.$type" "log_alert" "password" "psk_identity" "reuse_sessions"
+            "key.$type" "log_alert" "psk_identity" "reuse_sessions"
             "secure_renegotiate" "versions.$version"
         ]
         "auth_ldap.ssl_options." [
             "cert" "ciphers.$cipher" "client_renegotiation" "depth" "dh" "dhfile"
             "fail_if_no_peer_cert" "honor_cipher_order" "honor_ecc_order" "hostname_verification"
-            "key.$type" "log_alert" "password" "psk_identity" "reuse_sessions"
+            "key.$type" "log_alert" "psk_identity" "reuse_sessions"
             "secure_renegotiate" "versions.$version"
         ]
         "auth_oauth2.https." ["depth" "fail_if_no_peer_cert" "hostname_verification"]

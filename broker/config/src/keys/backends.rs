@@ -2,6 +2,7 @@
 //! through [`crate::Section`].
 
 use super::KeySpec;
+use super::net::{CRL_CHECK, PASSWORD, REVOCATION};
 use crate::kind::Kind;
 
 /// A choice of words that sets nothing.
@@ -30,7 +31,6 @@ const BACKEND: Kind = words!(
 const CA_FILE: &str = "The CA certificates that verify the server; the system's when not given.";
 const VERIFIES: &str =
     "Whether the server's certificate is verified; `verify_peer` when not given.";
-const NO_REVOCATION: &str = "Leveret does not check revocation lists.";
 
 macro_rules! chain {
     ($key:literal, $meaning:literal) => {
@@ -48,9 +48,10 @@ macro_rules! tls {
             "cacertfile" FILE, CA_FILE;
             "certfile" FILE, "The client certificate.";
             "keyfile" FILE, "The client certificate's private key.";
+            "password" TEXT, PASSWORD;
             "verify" VERIFY, VERIFIES;
-            "sni" TEXT, "The name to request and verify instead of the host.";
-            "crl_check" Kind::Absent(&["false"]), NO_REVOCATION;
+            "sni" TEXT, "The name to request and verify instead of the host, or `disable`.";
+            "crl_check" CRL_CHECK, REVOCATION;
             "cacerts.$name" Kind::Absent(&[]), "Give the certificates with `cacertfile`.";
         })
     };
@@ -71,7 +72,7 @@ macro_rules! provider {
             "algorithms.$algorithm" TEXT, "The accepted signature algorithms; all supported ones when not given.";
             "https.cacertfile" FILE, CA_FILE;
             "https.verify" VERIFY, VERIFIES;
-            "https.crl_check" Kind::Absent(&["false"]), NO_REVOCATION;
+            "https.crl_check" CRL_CHECK, REVOCATION;
         })
     };
 }

@@ -33,6 +33,12 @@ pub(super) const KEYS: &[KeySpec] = &[
         "Leveret's own: a file with the secret that all nodes share. A cluster needs one. A node that has it and no list of nodes listens for other nodes too, as it may be a member that lost its disk; its first start waits 4 s for their word.",
     ),
     KeySpec::used(
+        "cluster.second_cookie",
+        "",
+        Kind::Text(|_, _| ()),
+        "Leveret's own: a further cookie that the node accepts, and tries on a peer that refuses the first. It serves to [rotate the cookie](clustering.md#rotate-the-cookie).",
+    ),
+    KeySpec::used(
         "cluster.ssl_options.cacertfile",
         "",
         Kind::Existing(|c, path| c.cluster.tls.ca_file = Some(path)),
@@ -48,8 +54,10 @@ pub(super) const KEYS: &[KeySpec] = &[
         "cluster.ssl_options.keyfile",
         "",
         Kind::Existing(|c, path| c.cluster.tls.key_file = Some(path)),
-        "Leveret's own: PEM file of this node's private key, not encrypted.",
+        "Leveret's own: PEM file of this node's private key.",
     ),
+    super::net::password("cluster.ssl_options.password"),
+    super::net::crl_check("cluster.ssl_options.crl_check"),
     KeySpec::used(
         "cluster.queue_groups",
         "8",

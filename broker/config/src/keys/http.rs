@@ -1,7 +1,7 @@
 //! Restrictions of the HTTP API and of the metrics endpoint.
 
 use super::KeySpec;
-use super::net::{CIPHERS, DEPTH, DEPTH_MAX, REVOCATION};
+use super::net::{CIPHERS, DEPTH, DEPTH_MAX, crl_check, password};
 use crate::config::{ListenHost, TlsVersion};
 use crate::kind::Kind;
 use crate::restrictions::{Draft, lower};
@@ -148,7 +148,8 @@ pub(super) const KEYS: &[KeySpec] = &[
     depth("management.ssl.depth", |c, n| {
         lower(&mut c.restrictions.management.tls.depth, Some(n))
     }),
-    KeySpec::absent("management.ssl.crl_check", &["false"], REVOCATION),
+    password("management.ssl.password"),
+    crl_check("management.ssl.crl_check"),
     KeySpec::used(
         "management.listener.ssl_opts.certfile",
         "",
@@ -192,11 +193,8 @@ pub(super) const KEYS: &[KeySpec] = &[
     depth("management.listener.ssl_opts.depth", |c, n| {
         lower(&mut c.restrictions.management.tls.depth, Some(n))
     }),
-    KeySpec::absent(
-        "management.listener.ssl_opts.crl_check",
-        &["false"],
-        REVOCATION,
-    ),
+    password("management.listener.ssl_opts.password"),
+    crl_check("management.listener.ssl_opts.crl_check"),
     flag(
         "prometheus.authentication.enabled",
         |c, on| c.restrictions.metrics_need_login = on,
@@ -232,5 +230,6 @@ pub(super) const KEYS: &[KeySpec] = &[
     depth("prometheus.ssl.depth", |c, n| {
         c.restrictions.prometheus.tls.depth = Some(n)
     }),
-    KeySpec::absent("prometheus.ssl.crl_check", &["false"], REVOCATION),
+    password("prometheus.ssl.password"),
+    crl_check("prometheus.ssl.crl_check"),
 ];

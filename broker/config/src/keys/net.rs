@@ -11,8 +11,25 @@ pub(super) const TIME_MS_MAX: u64 = 86_400_000;
 
 pub(super) const DEPTH_MAX: u64 = 255;
 pub(super) const DEPTH: &str = "Intermediate certificates that a client's chain may have.";
-pub(super) const CIPHERS: &str = "A [cipher suite](access.md#versions-and-cipher-suites) to offer, by its OpenSSL or IANA name. Only the listed ones are offered.";
-pub(super) const REVOCATION: &str = "Leveret does not check certificate revocation lists.";
+pub(super) const CIPHERS: &str = "A [cipher suite](tls.md#versions-and-cipher-suites) to offer, by its OpenSSL or IANA name. Only the listed ones are offered.";
+pub(super) const PASSWORD: &str = "The password of the private key, if it is encrypted.";
+pub(super) const REVOCATION: &str = "Which of a peer's certificates are checked against [revocation lists](tls.md#revocation-lists); none when not given.";
+pub(super) const CRL_CHECK: Kind = Kind::Choice(&[
+    ("true", |_| ()),
+    ("peer", |_| ()),
+    ("best_effort", |_| ()),
+    ("false", |_| ()),
+]);
+
+/// A `password` key. [`crate::Section::tls_file_options`] reads its value.
+pub(super) const fn password(name: &'static str) -> KeySpec {
+    KeySpec::used(name, "", Kind::Text(|_, _| ()), PASSWORD)
+}
+
+/// A `crl_check` key. [`crate::Section::tls_file_options`] reads its value.
+pub(super) const fn crl_check(name: &'static str) -> KeySpec {
+    KeySpec::used(name, "", CRL_CHECK, REVOCATION)
+}
 
 /// Records a listed TLS version that Leveret does not have.
 fn obsolete_version(draft: &mut Draft) {
@@ -134,7 +151,7 @@ pub(super) const TLS_KEYS: &[KeySpec] = &[
         "ssl_options.keyfile",
         "",
         Kind::Existing(|c, path| c.tls.key_file = Some(path)),
-        "PEM file of this server's private key, not encrypted.",
+        "PEM file of this server's private key.",
     ),
     KeySpec::used(
         "ssl_options.verify",
@@ -220,8 +237,22 @@ pub(super) const TLS_KEYS: &[KeySpec] = &[
         }),
         DEPTH,
     ),
-    KeySpec::absent("ssl_options.crl_check", &["false"], REVOCATION),
-    KeySpec::absent("ssl_options.crl_sources.$index", &[], REVOCATION),
-    KeySpec::absent("ssl_options.crl_sources.$index.path", &[], REVOCATION),
-    KeySpec::absent("ssl_options.crl_sources.$index.timeout", &[], REVOCATION),
+    password("ssl_options.password"),
+    crl_check("ssl_options.crl_check"),
+    KeySpec::absent(
+        "ssl_options.crl_sources.$index",
+        &["dir"],
+        "Leveret does not download revocation lists. Fetch them into a directory.",
+    ),
+    KeySpec::used(
+        "ssl_options.crl_sources.$index.path",
+        "",
+        Kind::Existing(|_, _| ()),
+        "A directory or file with revocation lists, for every `crl_check` key of the node.",
+    ),
+    KeySpec::absent(
+        "ssl_options.crl_sources.$index.timeout",
+        &[],
+        "Leveret does not download revocation lists.",
+    ),
 ];

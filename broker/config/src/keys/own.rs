@@ -73,7 +73,7 @@ pub(super) const KEYS: &[KeySpec] = &[
         Kind::Int(10, TIME_MS_MAX, "milliseconds", |c, ms| {
             c.tls.reload_interval_ms = ms
         }),
-        "How often the files of certificates and keys are looked at; they are read again when they changed.",
+        "How often certificates, keys, revocation lists and the cookie are checked for changes, and reloaded.",
     ),
     KeySpec::list(
         "leveret.proxy_protocol.trusted.$name",

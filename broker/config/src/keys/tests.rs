@@ -7,11 +7,13 @@ use crate::reader::Key;
 
 /// Keys that change nothing by themselves. Their users read them from `Config::given`, or they
 /// modify another key.
-const PASSIVE: [&str; 7] = [
+const PASSIVE: &[&str] = &[
     "cluster.alarm_scope",
+    "cluster.second_cookie",
     "cluster_formation.k8s.ordinal_start",
     "cluster_formation.target_cluster_size_hint",
     "management.listener.ssl",
+    "ssl_options.crl_sources.$index.path",
     "trust_store.directory",
     "trust_store.providers.$name",
     "trust_store.url",
@@ -91,6 +93,7 @@ fn every_sample_is_taken_and_a_used_key_changes_the_configuration() {
             .any(|value| after(spec, value) != before());
         let expected = spec.effect == Effect::Used
             && !matches!(spec.kind, Kind::Absent(_))
+            && ![net::PASSWORD, net::REVOCATION].contains(&spec.meaning)
             && !PASSIVE.contains(&spec.name)
             && !backends::TABLES
                 .iter()

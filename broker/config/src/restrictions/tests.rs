@@ -249,3 +249,18 @@ fn report_has_origins_and_no_secrets() {
         assert!(!report.contains(absent), "{absent}\n{report}");
     }
 }
+
+#[test]
+fn listeners_get_the_key_password_and_the_revocation_settings() {
+    let text = "ssl_options.password = s3cret\nmanagement.listener.ssl_opts.password = own";
+    let cache = r#"{crl_cache, {ssl_crl_hash_dir, {internal, [{dir, "/"}]}}}"#;
+    let all = of(text, "");
+    assert_eq!(all.prometheus.tls.files.password.as_deref(), Some("s3cret"));
+    assert_eq!(all.management.tls.files.password.as_deref(), Some("own"));
+    assert!(!format!("{all:?}").contains("s3cret"));
+    let all = of("", &format!("[{{rabbit, [{{ssl_options, [{cache}]}}]}}]."));
+    assert_eq!(
+        all.management.tls.files.crl_sources,
+        [std::path::Path::new("/")]
+    );
+}

@@ -224,7 +224,10 @@ fn access_terms_that_cannot_be_followed_stop_the_start_by_name() {
         ("auth_backends", "[]"),
         ("auth_mechanisms", "[]"),
         ("ssl_options", "[{verify_fun, {m, f}}]"),
-        ("ssl_options", "[{crl_check, true}]"),
+        (
+            "ssl_options",
+            "[{crl_cache, {ssl_crl_cache, {internal, [{http, 5000}]}}}]",
+        ),
         ("tcp_listen_options", "[{ip, {127,0,0,1}}]"),
         ("tcp_listeners", "[{a, b, c, d}]"),
         ("loopback_users", "guest"),

@@ -89,6 +89,7 @@ async fn connect(matches: &ArgMatches) -> Result<Client> {
     uri.shown = format!("cannot connect to {host} on port {}", uri.port);
     let client = Client::connect(&uri, vhost.unwrap_or(VHOST), "leveret command line").await;
     client.map_err(|closed| match closed {
+        Closed::Lost(why) if uri.tls.is_some() => Error(why),
         Closed::Lost(why) => Error(format!(
             "{why}. Start a node, or name one with --url or --port"
         )),

@@ -5,11 +5,12 @@
 
 use std::fs::File;
 use std::io::Read;
-use std::path::Path;
+use std::path::PathBuf;
 use std::time::Duration;
 
+use leveret_client::amqp::uri::Uri;
 use leveret_client::http::{Error, Limits, Method, Server};
-use leveret_client::tls::{Connector, system_ca_file};
+use leveret_client::tls::{Connector, TlsOptions};
 use leveret_client::uri::{self, Parts, SyntaxError};
 use serde_json::Value;
 
@@ -113,12 +114,17 @@ fn read_password_file(path: &str) -> Result<String, Failure> {
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-/// A TLS client that trusts the CA bundle `file`, or else the system's.
-fn connector(file: Option<&str>) -> Result<Connector, Failure> {
-    let path = file.map(Path::new).or(system_ca_file());
-    let path =
-        path.ok_or_else(|| bad("the system has no CA certificates: pass a file with --cacert"))?;
-    Connector::trusting(path).map_err(bad)
+/// Splits the TLS parameters, which are those of an AMQP URI, off an `https` URI.
+fn split_tls_options(uri: &str) -> Result<(&str, TlsOptions), Failure> {
+    // A password may contain a bare `?`.
+    match uri.rsplit_once('?') {
+        Some((address, query)) if uri.starts_with("https:") && !query.contains('@') => {
+            let parsed = Uri::parse(&format!("amqps://?{query}"));
+            let parsed = parsed.map_err(|why| bad(format!("--uri: {why}")))?;
+            Ok((address, parsed.tls.unwrap_or_default()))
+        }
+        _ => Ok((uri, TlsOptions::default())),
+    }
 }
 
 /// The target named by `--uri` or the environment, or `None` if the control socket is to be used.
@@ -136,7 +142,8 @@ pub fn from_invocation(invocation: &Invocation) -> Result<Option<HttpTarget>, Fa
             _ => return Ok(None),
         },
     };
-    let address = parse(&uri)?;
+    let (uri, mut options) = split_tls_options(&uri)?;
+    let address = parse(uri)?;
     let explicit = invocation.option("username").map(str::to_owned);
     let user = explicit
         .or(address.user)
@@ -153,10 +160,13 @@ pub fn from_invocation(invocation: &Invocation) -> Result<Option<HttpTarget>, Fa
                 ))
             })?,
     };
-    let ca = invocation.option("cacert").map(str::to_owned);
-    let ca = ca.or_else(|| std::env::var(CA_VARIABLE).ok());
+    let ca = invocation
+        .option("cacert")
+        .map(PathBuf::from)
+        .or(options.ca_file);
+    options.ca_file = ca.or_else(|| std::env::var_os(CA_VARIABLE).map(PathBuf::from));
     let tls = match address.tls {
-        true => Some(connector(ca.as_deref())?),
+        true => Some(Connector::load_blocking(&options).map_err(bad)?),
         false => None,
     };
     let server = Server {

@@ -1,23 +1,13 @@
 //! From PEM files to a rustls configuration.
 
-use std::fs::File;
-use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use leveret_config::{TlsConfig, TlsLimits, TlsVersion};
+use leveret_tls::{Credentials, CrlCheck, FileError, Files, Loaded};
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::WebPkiClientVerifier;
-use rustls::server::danger::ClientCertVerifier;
-use rustls::{RootCertStore, ServerConfig, SupportedProtocolVersion};
-
-use super::depth::DepthLimit;
-
-/// Bytes of a PEM file: a bundle of all public authorities has a fifth of it.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+use rustls::sign::SingleCertAndKey;
+use rustls::{ServerConfig, SignatureAlgorithm, SupportedProtocolVersion};
 
 /// The TLS configuration cannot be made.
 #[derive(Debug, thiserror::Error)]
@@ -33,42 +23,50 @@ pub enum TlsError {
         /// Why.
         reason: String,
     },
-    /// The parts do not fit together: the key is another certificate's, for one.
+    /// The parts do not fit together: no cipher suite suits the key, for one.
     #[error("{0}")]
     Parts(String),
 }
 
-/// What tells whether files changed: time, length and inode of each, `None` for one that is not there.
-pub(super) type Fingerprint = Vec<Option<(SystemTime, u64, u64)>>;
-
-/// Looks at the files without reading them.
-pub(super) fn fingerprint(config: &TlsConfig) -> Fingerprint {
-    let look = |path: &PathBuf| {
-        let metadata = std::fs::metadata(path).ok()?;
-        Some((metadata.modified().ok()?, metadata.len(), inode(&metadata)))
-    };
-    [&config.ca_file, &config.cert_file, &config.key_file]
-        .into_iter()
-        .flatten()
-        .map(look)
-        .collect()
+impl From<FileError> for TlsError {
+    fn from(FileError { path, reason }: FileError) -> Self {
+        TlsError::File { path, reason }
+    }
 }
 
-#[cfg(unix)]
-fn inode(metadata: &std::fs::Metadata) -> u64 {
-    std::os::unix::fs::MetadataExt::ino(metadata)
+/// The configuration of a listener's new connections.
+pub(super) struct Acceptor {
+    pub(super) config: Arc<ServerConfig>,
+    credentials: Credentials,
 }
 
-#[cfg(not(unix))]
-fn inode(_: &std::fs::Metadata) -> u64 {
-    0
+impl Loaded for Acceptor {
+    fn credentials(&self) -> Option<&Credentials> {
+        Some(&self.credentials)
+    }
+}
+
+/// The files that a listener reads.
+pub(super) fn files(config: &TlsConfig, limits: &TlsLimits) -> Result<Files, TlsError> {
+    let required = |path: &Option<PathBuf>, key| path.clone().ok_or(TlsError::Missing(key));
+    let mut files = Files::default();
+    files.certificate = Some(required(&config.cert_file, "ssl_options.certfile")?);
+    files.key = Some(required(&config.key_file, "ssl_options.keyfile")?);
+    files.password.clone_from(&limits.files.password);
+    if config.verify_peer {
+        files.ca = Some(required(&config.ca_file, "ssl_options.cacertfile")?);
+        files.crl_check = CrlCheck::from_setting(limits.files.crl_check.as_deref());
+        files.crl_sources.clone_from(&limits.files.crl_sources);
+    }
+    Ok(files)
 }
 
 /// Reads the files and makes the configuration of new connections.
-pub(super) fn load(config: &TlsConfig, limits: &TlsLimits) -> Result<ServerConfig, TlsError> {
-    let chain = certificates(configured(&config.cert_file, "ssl_options.certfile")?)?;
-    let key = private_key(configured(&config.key_file, "ssl_options.keyfile")?)?;
-    let provider = provider(limits, &key)?;
+pub(super) fn load(config: &TlsConfig, limits: &TlsLimits) -> Result<Acceptor, TlsError> {
+    let credentials = files(config, limits)?.load()?;
+    let identity = credentials.identity();
+    let identity = identity.ok_or(TlsError::Missing("ssl_options.certfile"))?;
+    let provider = provider(limits, identity.key.algorithm())?;
     // A version without a cipher suite would be negotiated and then fail.
     let mut versions = versions(&config.versions);
     versions.retain(|version| {
@@ -77,33 +75,27 @@ pub(super) fn load(config: &TlsConfig, limits: &TlsLimits) -> Result<ServerConfi
             .iter()
             .any(|it| it.version() == *version)
     });
-    let builder = ServerConfig::builder_with_provider(Arc::new(provider))
+    let mut verifier = credentials.verifier();
+    verifier.requires_certificate = config.require_peer_cert;
+    if let Some(depth) = limits.depth {
+        verifier.depth = usize::try_from(depth).unwrap_or(usize::MAX);
+    }
+    let config = ServerConfig::builder_with_provider(Arc::new(provider))
         .with_protocol_versions(&versions)
-        .map_err(|error| TlsError::Parts(error.to_string()))?;
-    let builder = match (client_verifier(config)?, limits.depth) {
-        (Some(inner), Some(depth)) => {
-            let depth = usize::try_from(depth).unwrap_or(usize::MAX);
-            builder.with_client_cert_verifier(Arc::new(DepthLimit { inner, depth }))
-        }
-        (Some(verifier), None) => builder.with_client_cert_verifier(verifier),
-        (None, _) => builder.with_no_client_auth(),
-    };
-    builder.with_single_cert(chain, key).map_err(|error| {
-        TlsError::Parts(format!(
-            "the certificate and its key cannot be used: {error}"
-        ))
+        .map_err(|error| TlsError::Parts(error.to_string()))?
+        .with_client_cert_verifier(Arc::new(verifier))
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
+    Ok(Acceptor {
+        config: Arc::new(config),
+        credentials,
     })
 }
 
 /// The cryptography provider, with only the cipher suites that `limits` allows and `key` can sign for.
-fn provider(limits: &TlsLimits, key: &PrivateKeyDer<'static>) -> Result<CryptoProvider, TlsError> {
+fn provider(limits: &TlsLimits, key: SignatureAlgorithm) -> Result<CryptoProvider, TlsError> {
     let mut provider = rustls::crypto::ring::default_provider();
-    // The caller reports a key that cannot be loaded.
-    let signer = provider.key_provider.load_private_key(key.clone_key()).ok();
-    let algorithm = signer.map(|signer| signer.algorithm());
     provider.cipher_suites.retain(|suite| {
-        limits.allows(suite.suite().into())
-            && algorithm.is_none_or(|it| suite.usable_for_signature_algorithm(it))
+        limits.allows(suite.suite().into()) && suite.usable_for_signature_algorithm(key)
     });
     match limits.ciphers_key() {
         Some(key) if provider.cipher_suites.is_empty() => Err(TlsError::Parts(format!(
@@ -112,10 +104,6 @@ fn provider(limits: &TlsLimits, key: &PrivateKeyDer<'static>) -> Result<CryptoPr
         ))),
         _ => Ok(provider),
     }
-}
-
-fn configured<'c>(path: &'c Option<PathBuf>, key: &'static str) -> Result<&'c Path, TlsError> {
-    path.as_deref().ok_or(TlsError::Missing(key))
 }
 
 fn versions(asked: &[TlsVersion]) -> Vec<&'static SupportedProtocolVersion> {
@@ -128,65 +116,4 @@ fn versions(asked: &[TlsVersion]) -> Vec<&'static SupportedProtocolVersion> {
         .filter(|(version, _)| offered(*version))
         .map(|(_, known)| known)
         .collect()
-}
-
-fn client_verifier(config: &TlsConfig) -> Result<Option<Arc<dyn ClientCertVerifier>>, TlsError> {
-    if !config.verify_peer {
-        return Ok(None);
-    }
-    let path = configured(&config.ca_file, "ssl_options.cacertfile")?;
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(path)? {
-        roots.add(certificate).map_err(|error| wrong(path, error))?;
-    }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
-    let builder = match config.require_peer_cert {
-        true => builder,
-        false => builder.allow_unauthenticated(),
-    };
-    builder
-        .build()
-        .map(Some)
-        .map_err(|error| wrong(path, error))
-}
-
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let pem = read(path)?;
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
-    match found {
-        Ok(found) if found.is_empty() => Err(wrong(path, "has no certificate")),
-        Ok(found) => Ok(found),
-        Err(error) => Err(wrong(path, error)),
-    }
-}
-
-fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    let pem = read(path)?;
-    PrivateKeyDer::from_pem_slice(&pem).map_err(|_| {
-        // The parser's error could quote the file.
-        wrong(
-            path,
-            "has no private key that can be read (an encrypted one cannot)",
-        )
-    })
-}
-
-fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    let mut bytes = Vec::new();
-    let file = File::open(path).map_err(|error| wrong(path, error))?;
-    file.take(FILE_BYTES_MAX + 1)
-        .read_to_end(&mut bytes)
-        .map_err(|error| wrong(path, error))?;
-    match u64::try_from(bytes.len()) {
-        Ok(length) if length <= FILE_BYTES_MAX => Ok(bytes),
-        _ => Err(wrong(path, format!("longer than {FILE_BYTES_MAX} bytes"))),
-    }
-}
-
-fn wrong(path: &Path, reason: impl ToString) -> TlsError {
-    TlsError::File {
-        path: path.to_owned(),
-        reason: reason.to_string(),
-    }
 }

@@ -45,8 +45,11 @@ pub use plan::{completion, current_change, must_not_lead, target_members};
 
 /// Loads the configured cookie, without which a node cannot talk to another.
 pub(crate) fn load_cookie(config: &Config) -> Result<Cookie, String> {
+    let cluster = config.section("cluster");
+    let second = cluster.get("second_cookie").map(str::trim);
+    let second = second.filter(|it| !it.is_empty()).map(Cookie::new);
     match &config.cluster.cookie_file {
-        Some(path) => Cookie::load(path).map_err(|e| e.to_string()),
+        Some(path) => Cookie::watch(path, second).map_err(|e| format!("cookie file {e}")),
         None => Err("cluster.cookie_file: a cluster needs a secret. Set this key to a file with the same content on all nodes".to_owned()),
     }
 }

@@ -214,8 +214,12 @@ impl Node {
         self.metadata_log().propose_chain(&commands)
     }
 
-    /// Adds the group of its delay queue to the declare of a delayed exchange.
+    /// Adds the group of its delay queue to the declare of a delayed exchange, and `verify` to the
+    /// URIs of a link where [`crate::link_tls`] needs it.
     fn completed<'c>(&self, command: &'c Command) -> Cow<'c, Command> {
+        if let Command::SetParameter(set) = command {
+            return Cow::Owned(Command::SetParameter(crate::link_tls::completed(self, set)));
+        }
         let Command::DeclareExchange(declare) = command else {
             return Cow::Borrowed(command);
         };

@@ -133,6 +133,7 @@ impl Node {
                 let vhost = topology.vhost(&set.vhost);
                 if let Some(present) = vhost.and_then(|v| v.parameter(&set.component, &set.name)) {
                     keep_passwords(&mut set.value, present);
+                    crate::link_tls::keep_exempt_passwords(&mut set.value, present);
                 }
             }
             let mut checked = (self.validate_parameter)(&step.command);

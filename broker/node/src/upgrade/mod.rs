@@ -9,11 +9,11 @@ mod upstreams;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use leveret_cluster::version::{NEWEST, V5, Version, VersionRange, supported_by_all};
+use leveret_cluster::version::{NEWEST, V5, V6, Version, VersionRange, supported_by_all};
 use leveret_stats::{NodeVersion, VersionReport};
-use leveret_topology::Refusal;
+use leveret_topology::{Command, Refusal, SetParameter};
 
-use crate::Node;
+use crate::{Node, link_tls};
 
 pub(crate) use member::{adopt_version, await_initial_version};
 pub use upstreams::NEEDS_REVIEW;
@@ -146,6 +146,13 @@ impl Node {
         if report.cluster_version < V5 && target >= V5 {
             self.mark_unchecked_upstreams()?;
         }
+        if !link_tls::verifies_bare_uris(self) && target >= V6 {
+            self.await_current_metadata()?;
+            let links = link_tls::exempted(&self.topology());
+            links
+                .into_iter()
+                .try_for_each(|set| self.set_durably(set))?;
+        }
         self.raise_data_version(target)?;
         let deadline = Instant::now() + FINALIZE_TIMEOUT;
         while self.cluster_version() < target {
@@ -159,6 +166,16 @@ impl Node {
             std::thread::sleep(POLL_INTERVAL);
         }
         Ok(target)
+    }
+
+    /// Sets a parameter and waits until that is durable. Blocks.
+    fn set_durably(&self, set: SetParameter) -> Result<(), String> {
+        let proposed = self.propose_and_wait(&Command::SetParameter(set));
+        if let (_, Some(location)) = proposed.map_err(|refusal| refusal.text)? {
+            let synced = self.store.journal().wait_durable(location);
+            synced.map_err(|error| error.to_string())?;
+        }
+        Ok(())
     }
 
     fn own_version(&self) -> NodeVersion {

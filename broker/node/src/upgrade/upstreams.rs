@@ -5,7 +5,7 @@
 //! release when a finalize begins, so upstreams that are set from then on have been checked.
 
 use leveret_client::amqp::uri::Uri;
-use leveret_topology::{Command, SetParameter, Topology};
+use leveret_topology::{SetParameter, Topology};
 use serde_json::Value;
 
 use crate::Node;
@@ -56,11 +56,7 @@ impl Node {
         let upstreams = marked(&self.topology());
         for set in upstreams {
             let (vhost, name) = (set.vhost.clone(), set.name.clone());
-            let proposed = self.propose_and_wait(&Command::SetParameter(set));
-            if let (_, Some(location)) = proposed.map_err(|refusal| refusal.text)? {
-                let synced = self.store.journal().wait_durable(location);
-                synced.map_err(|error| error.to_string())?;
-            }
+            self.set_durably(set)?;
             tracing::warn!(
                 vhost = vhost.as_str(),
                 upstream = name.as_str(),

@@ -1,6 +1,6 @@
 //! `amqp+http://user:password@host:15672/vhost`: a broker, by its HTTP API.
 
-use leveret_client::amqp::uri::Uri;
+use leveret_client::amqp::uri::{TlsOptions, Uri};
 
 use super::http::quote;
 
@@ -14,6 +14,8 @@ const HTTPS_PORT: u16 = 15671;
 pub struct Address {
     uri: Uri,
     host: String,
+    /// The TLS parameters for AMQP, which may need TLS although the HTTP API does not.
+    amqp_tls: Option<TlsOptions>,
 }
 
 impl Address {
@@ -22,21 +24,27 @@ impl Address {
     /// # Errors
     /// It is none. The text has no password.
     pub fn parse(text: &str) -> Result<Address, String> {
-        let (amqp, port) = if let Some(rest) = text.strip_prefix("amqp+http://") {
-            (format!("amqp://{rest}"), HTTP_PORT)
+        let (rest, port) = if let Some(rest) = text.strip_prefix("amqp+http://") {
+            (rest, HTTP_PORT)
         } else if let Some(rest) = text.strip_prefix("amqp+https://") {
-            (format!("amqps://{rest}"), HTTPS_PORT)
+            (rest, HTTPS_PORT)
         } else {
             return Err("an address begins with amqp+http:// or amqp+https://".to_owned());
         };
-        let mut uri = Uri::parse(&amqp)?;
+        let mut uri = Uri::parse(&format!("amqps://{rest}"))?;
+        let amqp_tls = uri.tls.clone();
+        uri.tls.take_if(|_| port == HTTP_PORT);
         let host = uri.host.clone().ok_or("a host is missing")?;
         if !uri.port_named {
             uri.port = port;
         }
         // A path of `/` alone is what people write behind an address that has none.
         uri.vhost = uri.vhost.filter(|vhost| !vhost.is_empty());
-        Ok(Address { uri, host })
+        Ok(Address {
+            uri,
+            host,
+            amqp_tls,
+        })
     }
 
     /// The host.
@@ -76,14 +84,14 @@ impl Address {
     pub fn amqp(&self, port: u16, tls: bool) -> Uri {
         let mut uri = self.uri.clone();
         uri.port = port;
-        uri.tls = tls.then(|| self.uri.tls.clone().unwrap_or_default());
+        uri.tls = self.amqp_tls.clone().filter(|_| tls);
         uri.vhost = None;
         uri.shown = format!("{}:{port}", self.host);
         uri
     }
 
     /// What TLS needs to know, if it is spoken.
-    pub fn tls(&self) -> Option<&leveret_client::tls::TlsOptions> {
+    pub fn tls(&self) -> Option<&TlsOptions> {
         self.uri.tls.as_ref()
     }
 }

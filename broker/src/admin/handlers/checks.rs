@@ -300,9 +300,15 @@ pub fn certificates(node: &Node, request: &Request) -> Result {
             "No certificates are expiring within {within} {unit}."
         ));
     }
-    let line = |(port, file, ends_ms): &(u16, String, Option<u64>)| match ends_ms {
-        Some(ends_ms) => format!("port {port}: {file} ends {} s after 1970", ends_ms / 1000),
-        None => format!("port {port}: {file} cannot be read"),
+    let line = |(port, file, ends_ms): &(u16, String, Option<u64>)| {
+        let user = match port {
+            0 => "outgoing connections".to_owned(),
+            port => format!("port {port}"),
+        };
+        match ends_ms {
+            Some(ends_ms) => format!("{user}: {file} ends {} s after 1970", ends_ms / 1000),
+            None => format!("{user}: {file} cannot be read"),
+        }
     };
     let one = |(port, file, ends_ms): &(u16, String, Option<u64>)| {
         json!({"node": name, "port": port, "certfile": file,

@@ -1,0 +1,32 @@
+//! The certificates, keys and revocation lists of every TLS endpoint: listeners, inter-node
+//! connections, links, authentication backends and commands.
+//!
+//! [`Files`] names an endpoint's files, and [`Credentials`] is their content. [`Verifier`] checks a
+//! peer against them. [`Watched`] reloads files when they change, and [`status`] reports on all
+//! that are watched.
+//!
+//! Invariants:
+//! - rustls-webpki does all path validation, name matching and revocation checking;
+//! - files that do not work never replace files that do;
+//! - no error quotes a key or a password.
+//!
+//! The crate fetches nothing from the network, so it has no OCSP and no CRL downloads.
+
+#![forbid(unsafe_code)]
+
+mod credentials;
+mod error;
+mod expiry;
+mod key;
+mod pem;
+mod revocation;
+mod verifier;
+mod view;
+mod watch;
+
+pub use credentials::{Credentials, Files};
+pub use error::{FileError, explained, rejection};
+pub use expiry::{ca_file_expiry, chain_file_expiry};
+pub use revocation::CrlCheck;
+pub use verifier::Verifier;
+pub use watch::{Loaded, Status, Watched, poll_at_least_every, status};

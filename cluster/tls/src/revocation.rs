@@ -1,0 +1,183 @@
+//! Loads certificate revocation lists from a CA file, and from further files and directories.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use webpki::{
+    CertRevocationList, ExpirationPolicy, OwnedCertRevocationList, RevocationCheckDepth,
+    RevocationOptions, RevocationOptionsBuilder, UnknownStatusPolicy,
+};
+use x509_parser::num_bigint::BigUint;
+use x509_parser::prelude::{CertificateRevocationList, FromDer};
+
+use crate::pem::Block;
+use crate::view::View;
+use crate::{FileError, expiry, pem};
+
+/// Most files in a directory of lists.
+const FILES_MAX: usize = 1000;
+
+/// Which certificates are looked up in revocation lists: RabbitMQ's `crl_check`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum CrlCheck {
+    /// None.
+    #[default]
+    Off,
+    /// Those whose issuer has a list, even an expired one.
+    BestEffort,
+    /// The peer's own, whose issuer must have a current list.
+    Peer,
+    /// The whole chain. Every issuer must have a current list.
+    Chain,
+}
+
+impl CrlCheck {
+    /// Interprets the value of a `crl_check` key.
+    pub fn from_setting(value: Option<&str>) -> CrlCheck {
+        match value {
+            None | Some("false") => CrlCheck::Off,
+            Some("best_effort") => CrlCheck::BestEffort,
+            Some("peer") => CrlCheck::Peer,
+            Some(_) => CrlCheck::Chain,
+        }
+    }
+
+    pub(crate) fn options<'a>(
+        self,
+        lists: &'a [&'a CertRevocationList<'a>],
+    ) -> Option<RevocationOptions<'a>> {
+        let builder = RevocationOptionsBuilder::new(lists).ok()?;
+        let strict = builder.with_expiration_policy(ExpirationPolicy::Enforce);
+        let builder = match self {
+            CrlCheck::Off => return None,
+            CrlCheck::BestEffort => builder.with_status_policy(UnknownStatusPolicy::Allow),
+            CrlCheck::Peer => strict.with_depth(RevocationCheckDepth::EndEntity),
+            CrlCheck::Chain => strict,
+        };
+        Some(builder.build())
+    }
+}
+
+/// One revocation list.
+#[derive(Debug)]
+pub(crate) struct List {
+    pub parsed: CertRevocationList<'static>,
+    pub view: Option<View>,
+    path: PathBuf,
+    issued_s: i64,
+    number: Option<BigUint>,
+    expires_s: i64,
+}
+
+impl List {
+    fn parse(path: &Path, der: &[u8]) -> Result<List, FileError> {
+        let wrong = |cause: String| {
+            let reason = format!(
+                "is not a usable revocation list ({cause}). Write a full one with `openssl ca \
+                 -gencrl`"
+            );
+            FileError::new(path, reason)
+        };
+        let view = View::of_revocation_list(der);
+        let parsed = OwnedCertRevocationList::from_der(view.as_ref().map_or(der, |it| &it.der));
+        let parsed = parsed.map_err(|error| wrong(error.to_string()))?.into();
+        let (_, list) =
+            CertificateRevocationList::from_der(der).map_err(|error| wrong(error.to_string()))?;
+        Ok(List {
+            parsed,
+            view,
+            path: path.to_owned(),
+            issued_s: list.last_update().timestamp(),
+            number: list.crl_number().cloned(),
+            expires_s: list.next_update().map_or(i64::MAX, |at| at.timestamp()),
+        })
+    }
+}
+
+/// The path itself, or the files in it if it is a directory. Hidden files are skipped.
+pub(crate) fn files_at(path: &Path) -> Result<Vec<PathBuf>, FileError> {
+    if !path.is_dir() {
+        return Ok(vec![path.to_owned()]);
+    }
+    let mut files = Vec::new();
+    for entry in path.read_dir().map_err(|e| FileError::new(path, e))? {
+        let entry = entry.map_err(|error| FileError::new(path, error))?;
+        if !entry.file_name().as_encoded_bytes().starts_with(b".") && entry.path().is_file() {
+            files.push(entry.path());
+        }
+        if files.len() > FILES_MAX {
+            let reason = format!("has more than {FILES_MAX} files");
+            return Err(FileError::new(path, reason));
+        }
+    }
+    files.sort();
+    Ok(files)
+}
+
+fn lists_in(path: &Path, blocks: &[Block]) -> Result<Vec<List>, FileError> {
+    let lists = blocks.iter().filter(|block| block.label == "X509 CRL");
+    lists.map(|block| List::parse(path, &block.der)).collect()
+}
+
+/// Whether a file is named as a list: `NAME.crl`, or `HASH.r0` as `openssl rehash` names it.
+fn is_named_as_list(path: &Path) -> bool {
+    let end = path.extension().unwrap_or_default().to_string_lossy();
+    end == "crl"
+        || end
+            .strip_prefix('r')
+            .is_some_and(|n| n.parse::<u8>().is_ok())
+}
+
+/// Loads the lists, newest first, because webpki consults the first one of an issuer.
+pub(crate) fn load(
+    check: CrlCheck,
+    (ca_file, ca_blocks): (&Path, &[Block]),
+    sources: &[PathBuf],
+) -> Result<Vec<List>, FileError> {
+    if check == CrlCheck::Off {
+        return Ok(Vec::new());
+    }
+    let mut lists = lists_in(ca_file, ca_blocks)?;
+    for source in sources {
+        for path in files_at(source)? {
+            let bytes = pem::read(&path)?;
+            let found = lists_in(&path, &pem::blocks(&path, &bytes)?)?;
+            // A directory may hold other files too, but a damaged list must not pass for one.
+            let is_list = || {
+                path == *source
+                    || is_named_as_list(&path)
+                    || CertificateRevocationList::from_der(&bytes).is_ok()
+            };
+            if found.is_empty() && is_list() {
+                lists.push(List::parse(&path, &bytes)?);
+            }
+            lists.extend(found);
+        }
+    }
+    if lists.is_empty() && check != CrlCheck::BestEffort {
+        let reason = "has no revocation list, and `crl_check` needs one. Append the output of \
+                      `openssl ca -gencrl` to the CA file, or put it into the directory \
+                      `ssl_options.crl_sources.1.path`";
+        let path = sources.first().map_or(ca_file, PathBuf::as_path);
+        return Err(FileError::new(path, reason));
+    }
+    lists.sort_by(|a, b| (b.issued_s, &b.number).cmp(&(a.issued_s, &a.number)));
+    Ok(lists)
+}
+
+/// Reports each issuer's newest list from the last tenth of its validity on. Lists last days or
+/// hours, so the period that suits certificates would report them all the time.
+pub(crate) fn overdue(lists: &[List]) -> Vec<FileError> {
+    let (now_s, mut issuers) = (expiry::now_s(), BTreeSet::new());
+    let newest = lists.iter().filter(|it| issuers.insert(it.parsed.issuer()));
+    let due = newest.filter(|it| it.expires_s - now_s < (it.expires_s - it.issued_s) / 10);
+    let report = |list: &List| {
+        let reason = format!(
+            "the revocation list is valid only until {}. After that its issuer's certificates are \
+             refused, unless `crl_check` is `best_effort`",
+            expiry::date(list.expires_s)
+        );
+        FileError::new(&list.path, reason)
+    };
+    due.map(report).collect()
+}
