@@ -7,6 +7,7 @@ import ssl
 
 import pytest
 from harness.authority import Authority
+from harness.certificates import expired, openssl, replace, version_1
 from harness.cluster import ctl
 from harness.servers import have
 from harness.switches import missing_tool
@@ -98,3 +99,26 @@ def test_renewed_certificates_are_read_without_being_told(cluster_of, authority)
         for key, path in zip(("certfile", "keyfile"), new, strict=True):
             os.replace(path, node.settings[f"cluster.ssl_options.{key}"])
         until(lambda node=node: "reloaded the inter-node TLS certificates" in node.log(), "the certificates are read")
+
+
+def test_renewal_that_peers_would_reject_is_refused(cluster_of, authority, tmp_path):
+    (certificate, plain), key = version_1(authority, "127.0.0.1"), tmp_path / "encrypted.key"
+    openssl("pkey", "-aes256", "-in", plain, "-passout", "pass:sesame", "-out", key)
+    options = {"cacertfile": authority.pem, "certfile": certificate, "keyfile": key, "password": "sesame"}
+    cluster = cluster_of({f"cluster.ssl_options.{name}": value for name, value in options.items()} | {"leveret.tls_reload_interval": 50})
+    first, _, third = cluster.nodes
+    renewals = {
+        "has expired": expired(authority),
+        "is not valid for the name 127.0.0.1": authority.sign("/CN=other"),
+        "lacks serverAuth or clientAuth": authority.sign("/CN=127.0.0.1", "extendedKeyUsage=serverAuth"),
+        "is not signed by a trusted CA": Authority(tmp_path / "stranger", "stranger").server(),
+    }
+    for reason, identity in renewals.items():
+        for path, new in zip((certificate, key), identity, strict=True):
+            replace(path, new.read_text())
+        until(lambda reason=reason: f"reject this certificate: it {reason}" in first.log(), reason)
+    assert ctl(first, "doctor", code=None).count("must be replaced") == 3
+    # The running nodes have kept their certificates, so a node with a good one rejoins.
+    third.kill()
+    third.settings.update(settings(authority))
+    cluster.start()

@@ -386,12 +386,13 @@ def test_amqps_with_and_without_verification(api, vhost, channel, secure):
     address = f"amqps://guest:guest@127.0.0.1:{port}/%2F?{own}"
     there = pika.BlockingConnection(pika.URLParameters(server.url()))
     try:
-        for more in ("", "&verify=verify_none", f"&verify=verify_peer&cacertfile={known.pem}", f"&cacertfile={known.pem}"):
+        for more in ("&verify=verify_none", f"&verify=verify_peer&cacertfile={known.pem}", f"&cacertfile={known.pem}"):
             fill(there.channel(), "from", 3)
             shovel(api, vhost, src_uri=address + more, src_queue="from", dest_queue="to", src_delete_after=3)
             is_gone(api, vhost)
             drain(channel, "to", 3)
         refusals = {
+            "no authority": address,
             "another authority": f"{address}&verify=verify_peer&cacertfile={unknown.pem}",
             "another name": f"{address}&verify=verify_peer&cacertfile={known.pem}&server_name_indication=other.example",
             "no certificate": address.replace(own, f"cacertfile={known.pem}"),

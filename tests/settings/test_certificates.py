@@ -1,10 +1,14 @@
-"""Certificates that change while the broker runs."""
+"""A listener's certificates, keys and revocation lists, and their reload."""
 
 import signal
 import ssl
 import time
 
 import pytest
+from harness.certificates import expired, openssl, replace, revocation_list, version_1
+from harness.cluster import ctl
+from harness.federation import until
+from harness.servers import StartFailed, free_port
 from wire import DEADLINE_S
 
 pytestmark = pytest.mark.leveret_only
@@ -69,3 +73,64 @@ def test_a_new_certificate_needs_no_restart(tls_server, authority, tmp_path, how
     wire.close()
     port.connection(context).opened(port.broker).close()
     assert port.server.pid() == process and port.server.process.poll() is None
+
+
+def admits(port, authority, identity):
+    """Whether the listener starts AMQP with a client that has this identity."""
+    context = authority.trust(identity)
+    context.check_hostname = False
+    try:
+        with port.dialled(context).sock as stream:
+            stream.sendall(b"AMQP\0\0\x09\x01")
+            return stream.recv(1) == b"\x01"
+    except (ssl.SSLError, ConnectionError):
+        return False
+
+
+def test_version_1_certificates_and_an_encrypted_key(tls_server, authority, other_authority, tmp_path):
+    (certificate, plain), key = version_1(authority, "localhost"), tmp_path / "encrypted.key"
+    openssl("pkey", "-aes256", "-in", plain, "-passout", "pass:sesame", "-out", key)
+    port = tls_server((certificate, key), **{"ssl_options.password": "sesame", "management.ssl.port": free_port()})
+    assert admits(port, authority, version_1(authority, "client"))
+    assert not admits(port, authority, version_1(other_authority, "client"))
+    assert not admits(port, authority, expired(authority))
+    assert "sesame" not in ctl(port.server, "environment") + ctl(port.server, "command_line_arguments") + port.server.log()
+    with pytest.raises(StartFailed, match="the private key is encrypted"):
+        tls_server((certificate, key))
+
+
+def test_expired_renewal_is_refused_and_reported(tls_server, authority):
+    files = authority.server()
+    port = tls_server(files, **{"leveret.tls_reload_interval": 50})
+    for path, new in zip(files, expired(authority), strict=True):
+        replace(path, new.read_text())
+    until(lambda: f"{files[0]}: the certificate expired" in port.server.log(), "the renewal is refused")
+    assert admits(port, authority, None)
+    assert "must be replaced" in ctl(port.server, "doctor", code=None)
+    assert f"port {port.port}: {authority.pem}" in ctl(port.server, "check_certificate_expiration", "--within", "5", code=69)
+
+
+@pytest.mark.parametrize(("check", "numbered"), [("true", True), ("peer", False), ("best_effort", True)])
+def test_revocation_lists(tls_server, authority, tmp_path, check, numbered):
+    kept, revoked = authority.sign("/CN=kept"), version_1(authority, "revoked")
+    settings = {"ssl_options.crl_check": check, "ssl_options.crl_sources.1": "dir", "ssl_options.crl_sources.1.path": tmp_path}
+    is_lenient = check == "best_effort"
+    if not is_lenient:
+        with pytest.raises(StartFailed, match="has no revocation list"):
+            tls_server(**settings)
+    replace(tmp_path / "a.pem", revocation_list(authority, outdated=True))
+    port = tls_server(**settings, **{"leveret.tls_reload_interval": 50})
+    assert admits(port, authority, revoked) == is_lenient
+    assert "a.pem" in ctl(port.server, "doctor", code=None)
+
+    # The newer list counts, although the older one is still there.
+    replace(tmp_path / "b.crl", revocation_list(authority, revoked, numbered=numbered))
+    until(lambda: "reloaded the TLS certificates" in port.server.log(), "the list is loaded")
+    assert admits(port, authority, kept) and not admits(port, authority, revoked)
+    assert "a.pem" not in ctl(port.server, "doctor", code=None)
+    without_list = authority.sign("/CN=team", "basicConstraints=CA:TRUE")
+    assert admits(port, authority, version_1(authority, "member", issuer=without_list)) == is_lenient
+
+    replace(tmp_path / "b.crl", "<html>Not Found</html>")
+    until(lambda: "is not a usable revocation list" in port.server.log(), "the damaged list is refused")
+    assert admits(port, authority, kept) and not admits(port, authority, revoked)
