@@ -1,4 +1,4 @@
-"""Links with a bare amqps URI through a rolling upgrade from the previous release."""
+"""Links with a bare amqps URI through a rolling upgrade from release 0.2.0."""
 
 from contextlib import closing
 
@@ -7,7 +7,7 @@ from harness.authority import Authority
 from harness.certificates import greeter
 from harness.cluster import ctl
 from harness.federation import until
-from previous_release import previous_binary
+from previous_release import RELEASES
 from stored_data import BOOT_ID, Nodes
 
 pytestmark = pytest.mark.leveret_only
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.leveret_only
 
 def test_old_link_keeps_running_and_a_new_one_verifies_on_every_release(pytestconfig, tmp_path):
     identity = Authority(tmp_path / "authority", "unknown").server()
-    nodes = Nodes(str(previous_binary()), tmp_path / "nodes", 3, BOOT_ID)
+    nodes = Nodes(str(RELEASES[1].binary()), tmp_path / "nodes", 3, BOOT_ID)
     with closing(nodes), greeter(identity) as (old, old_calls), greeter(identity) as (new, new_calls):
         nodes.start()
 
