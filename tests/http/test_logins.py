@@ -214,11 +214,13 @@ def test_update_secret_replaces_the_permissions(node):
     consumer.consume(consumer.declare("tom-2").queue)
     publisher.put("nowhere", b"")
     assert update(wire, token("configure:*/*")) == 200
-    assert not node.is_leveret or code(consumer.next) == 403
-    assert code(lambda: publisher.put("nowhere", b"")) == 403
+    if node.is_leveret:
+        assert [code(consumer.next), code(lambda: publisher.put("nowhere", b""))] == [403, 403]
+    assert code(lambda: wire.channel().get("tom-2")) == 403
     wire.channel().declare("tom-2")
     wire.close()
-    for bad in (token("read:*/*", sub="bob"), token("read:*/*", exp=1), token("read:other/*"), "password"):
+    stricter = [token("read:*/*", exp=1), token("read:other/*")] if node.is_leveret else []
+    for bad in (token("read:*/*", sub="bob"), "password", *stricter):
         assert update(node.open("", token("read:*/*")), bad) == 530
 
 

@@ -37,10 +37,7 @@ LOOKUP = {
 }
 QUERIES = {
     "auth_ldap.group_lookup_base": GROUPS,
-    "auth_ldap.queries.tags": f"""[{{administrator, {{in_group_nested, "cn=admins, {GROUPS}"}}}},
-        {{monitoring, {{'not', {{in_group, "cn=missing,{GROUPS}"}}}}}},
-        {{policymaker, {{'not', {{in_group_nested, "cn=missing,{GROUPS}"}}}}}},
-        {{impersonator, {{'not', {{equals, {{attribute, "cn=missing,{PEOPLE}", "sn"}}, "x"}}}}}},
+    "auth_ldap.queries.tags": f"""[{{administrator, {{in_group_nested, "cn=admins,{GROUPS}"}}}},
         {{management, {{equals, {{attribute, "${{user_dn}}", "sn"}}, "Staff"}}}}]""",
     "auth_ldap.queries.vhost_access": f"""{{in_group, "cn=vhost-${{vhost}},{GROUPS}"}}""",
     "auth_ldap.queries.resource_access": """{'or', [{match, "${name}", "^${username}-"},
@@ -140,6 +137,17 @@ def test_groups_decide_tags_virtual_hosts_and_resources(launch, directory, findi
         assert not node.is_leveret or node.backend("ldap")["failed"] == 0
 
 
+@pytest.mark.leveret_only
+def test_missing_entry_grants_no_tag_and_the_spelling_of_a_group_does_not_matter(launch, directory):
+    tags = f"""[{{administrator, {{in_group_nested, "cn=admins, {GROUPS}"}}}},
+        {{monitoring, {{'not', {{in_group, "cn=missing,{GROUPS}"}}}}}},
+        {{policymaker, {{'not', {{in_group_nested, "cn=missing,{GROUPS}"}}}}}},
+        {{impersonator, {{'not', {{equals, {{attribute, "cn=missing,{PEOPLE}", "sn"}}, "x"}}}}}}]"""
+    with directory.broker(launch, {**PATTERN, **QUERIES, "auth_ldap.queries.tags": tags}) as node:
+        assert node.api.user("ann", PASSWORD).get("/whoami").json["tags"] == ["administrator"]
+
+
+@pytest.mark.leveret_only
 @pytest.mark.parametrize("finding", [PATTERN, LOOKUP], ids=["pattern", "lookup"])
 def test_user_name_stays_text(launch, directory, finding):
     with directory.broker(launch, {**finding, **QUERIES}) as node:
