@@ -198,6 +198,31 @@ def test_node_waits_for_the_only_good_copy(start):
     assert_consumes(three, 600)
 
 
+@pytest.mark.parametrize("damage", ["body", "sectors", "watermark"])
+def test_damage_in_the_last_write_does_not_outvote_the_good_copy(start, damage):
+    cluster = start(**{"journal.segment_size_bytes": "1MiB"})
+    one, two, three = cluster.nodes
+    publish(one, range(50))
+    assert three.stop() == 0
+    publish(one, range(50, 90))
+    cluster.kill()
+    # No later record remains that could prove the damaged one durable.
+    path, offset = find(one, 50 if damage == "sectors" else 89)
+    offset += -1024 if damage == "sectors" else 100
+    overwrite(path, offset, bytes(path.stat().st_size - offset))
+    if damage == "watermark":
+        (one.data_dir / "journal" / "watermark").write_bytes(bytes(1024))
+    three.start(wait=False)
+    one.start(wait=False)
+    until(lambda: RECOVERING in one.log() or "no reachable node has the damaged log entries" in one.log(), "the node waits")
+    two.start()
+    three.wait_serving()
+    assert_consumes(three, 90)
+    one.wait_serving()
+    equal_mirrors(cluster.nodes)
+    assert cluster.look() is None
+
+
 def test_older_copy_does_not_count_for_a_majority(start, tmp_path):
     cluster = start()
     one, two, three = cluster.nodes

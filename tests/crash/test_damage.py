@@ -5,6 +5,7 @@ says, how it exits, what it serves.
 """
 
 import re
+import subprocess
 
 import pytest
 from filled import body, content, fill, find, flip, segments
@@ -59,13 +60,43 @@ def test_missing_segment_is_refused(launch):
     assert content(server, "q") == [body(number) for number in range(COUNT)]
 
 
+def test_damage_in_the_last_confirmed_record_is_refused_and_its_repair_names_the_loss(launch, pytestconfig):
+    server = launch("last", **REPLAYED).start()
+    fill(server, "q", 10)
+    fill(server, "last", 1)
+    server.kill()
+    path, offset = find(server, body(0))
+    flip(path, offset + 100)
+    assert "the journal was durable up to" in refused_start(server).log
+    command = [pytestconfig.getoption("--binary"), "check", "--repair", "--yes", server.data_dir]
+    repair = subprocess.run(command, capture_output=True, text=True, check=True)
+    assert "queue 'last' in vhost '/' may have lost" in repair.stdout
+    server.start()
+    assert content(server, "q") == [body(number) for number in range(10)]
+
+
+def test_lost_watermark_file_is_logged_and_replaced(launch):
+    server = launch("watermark", **REPLAYED).start()
+    fill(server, "q", 10)
+    server.kill()
+    assert "watermark file" not in server.log()
+    watermark = server.data_dir / "journal" / "watermark"
+    watermark.unlink()
+    server.start()
+    assert "watermark file is missing or damaged" in server.log() and watermark.exists()
+    assert content(server, "q") == [body(number) for number in range(10)]
+
+
 def test_torn_tail_is_cut_and_logged(launch):
     """The last record of a killed broker is damaged: as if its write had been torn. Everything before it is there."""
     server = launch("torn", **REPLAYED).start()
     fill(server, "q", COUNT)
+    watermark = server.data_dir / "journal" / "watermark"
+    before_last_sync = watermark.read_bytes()
     # Of its own batch, and nothing is published after it that could prove it.
     fill(server, "last", 1)
     server.kill()
+    watermark.write_bytes(before_last_sync)
     path = segments(server)[-1]
     while not (data := path.read_bytes()).rstrip(b"\0")[4096:]:
         path = segments(server)[segments(server).index(path) - 1]

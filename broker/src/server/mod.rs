@@ -168,8 +168,8 @@ pub fn run(mut config: Config) -> Result<ExitCode, String> {
             file = %cut.path.display(),
             offset = cut.location.offset(),
             bytes = cut.bytes,
-            "torn end of the journal was cut: {}; that write was never confirmed. No action is \
-             needed",
+            "torn end of the journal was cut: {}; nothing shows that this write was confirmed. A \
+             crash or power cut causes this, and needs no action",
             cut.reason
         );
     }

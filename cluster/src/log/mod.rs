@@ -12,6 +12,7 @@ mod group;
 pub mod reclaim;
 mod store;
 mod watch;
+mod watermark;
 
 pub use group::GroupLog;
 pub use store::{

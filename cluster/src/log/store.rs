@@ -297,6 +297,9 @@ impl LogStore {
         if data_version >= version::V3 {
             check_tail(&raft, &config.dir, report.end)?;
         }
+        if data_version >= version::V6 {
+            super::watermark::resume(&journal, &config.dir, mode)?;
+        }
         // Recovered records are already on disk, but the first progress event only follows the
         // first write.
         flushes.advance(journal.written(), journal.durable());
@@ -352,6 +355,15 @@ impl LogStore {
     pub fn raise_data_version(&self, version: Version) -> Result<(), CheckpointError> {
         let _raising = self.raising_version.lock();
         if version > self.data_version() {
+            // The file comes first, because a directory of this version without it has lost it.
+            if version >= version::V6 {
+                let kept = self.journal.keep_watermark();
+                kept.map_err(|source| CheckpointError::Io {
+                    action: "write the watermark file in",
+                    path: self.data_dir.join("journal"),
+                    source,
+                })?;
+            }
             version::write(&*self.disk, &self.data_dir, version)?;
             self.data_version.store(version, Ordering::Release);
         }

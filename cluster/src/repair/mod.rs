@@ -18,5 +18,6 @@ mod standing;
 mod tests;
 
 pub use entries::{Supplied, Unread, answer_as_outsider, answer_entries};
+pub(crate) use progress::require_recovery;
 pub use salvage::{Salvage, SalvageError, Salvaged, is_damage};
 pub use standing::{Standing, Unsaved};

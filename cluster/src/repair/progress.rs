@@ -145,3 +145,14 @@ impl Progress {
         Ok(progress)
     }
 }
+
+/// Durably marks a member that has not started yet as recovering. A file that is damaged means that
+/// already, and a node without the file has not run as a member.
+pub(crate) fn require_recovery(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    let bytes = small::read(disk, &dir.join(FILE), FILE_BYTES_MAX);
+    let Ok(mut progress) = Progress::decode(&bytes.ok().flatten().unwrap_or_default()) else {
+        return Ok(());
+    };
+    progress.is_recovering = true;
+    progress.write(disk, dir)
+}

@@ -47,6 +47,7 @@ pub(crate) mod stats;
 mod supply;
 mod tail;
 pub(crate) mod walk;
+mod watermark;
 pub(crate) mod writer;
 
 /// What the writer reports after each write and each sync, on its own thread or in line ([`Journal::write_soon`]).

@@ -17,6 +17,7 @@ use crate::{DamagedRange, JournalError, Location, ReadError, Record, RecordKind,
 
 mod resume;
 
+pub use super::watermark::read_watermark;
 pub use resume::Records;
 
 /// The free space that a patched segment has after its last record, at least.
@@ -79,7 +80,7 @@ pub fn survey_replay<'a>(
 fn survey_from<'a>(
     disk: &'a dyn Disk,
     dir: &Path,
-    covered: Covered,
+    mut covered: Covered,
     first: u32,
 ) -> Result<Survey<'a>, JournalError> {
     let names = disk.list(dir).map_err(JournalError::io("list", dir))?;
@@ -97,6 +98,10 @@ fn survey_from<'a>(
     if let (None, Some(error)) = (uuid, unsupported) {
         return Err(error);
     }
+    let uuid = covered.uuid.or(uuid).unwrap_or_default();
+    // The watermark file proves records durable, as a checkpoint does.
+    let watermark = read_watermark(disk, dir, &uuid);
+    covered.end = covered.end.max(watermark.unwrap_or_default());
     let newest = segments.last().copied().unwrap_or(0);
     let needed = covered.from.segment().max(1)..=newest.max(covered.end.segment());
     let ids: BTreeSet<u32> = segments.iter().copied().chain(needed).collect();
@@ -107,7 +112,7 @@ fn survey_from<'a>(
         end: Location::NONE,
         disk,
         dir: dir.to_path_buf(),
-        uuid: covered.uuid.or(uuid).unwrap_or_default(),
+        uuid,
         covered,
         last_used: 0,
     };

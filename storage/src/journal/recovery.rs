@@ -1,7 +1,7 @@
 //! Start-up: reads every record from where replay starts, tells a torn tail from damage, leaves a journal to append to.
 //!
 //! The rule (`FORMAT.md` section 4): the first place that is no record ends the journal, if nothing proves that it was durable. The proof
-//! is any believable header behind it, in its segment or a later one, that knows of a durable location past it. With
+//! is the watermark file, or any believable header behind it, in its segment or a later one, that knows of a durable location past it. With
 //! proof it is damage: refused with file and offset, and nothing was changed. Without proof it is what a crash left
 //! of writes that nobody was told of: cut, and zeroed, so that none of it can follow a record that is written later.
 //!
@@ -26,6 +26,7 @@ use super::segment::{
     segment_path,
 };
 use super::supply::{Ready, Supply};
+use super::watermark::read_watermark;
 use crate::disk::{DirLock, Disk, DiskFile};
 use crate::error::JournalError;
 use crate::location::Location;
@@ -82,6 +83,8 @@ struct Recovery<'a> {
     config: &'a JournalConfig,
     disk: &'a Arc<dyn Disk>,
     from: Location,
+    /// The watermark file says that everything below was durable.
+    watermark: Location,
     segments: BTreeMap<u32, Arc<Segment>>,
     report: RecoveryReport,
 }
@@ -166,6 +169,7 @@ pub(super) fn recover(
         config,
         disk,
         from,
+        watermark: read_watermark(&**disk, dir, &identity.uuid).unwrap_or_default(),
         segments,
         report,
     };
@@ -337,7 +341,8 @@ impl Recovery<'_> {
         }
         // The one behind a sealed last segment may not have been made yet.
         let follows = end.active > first && end.active == newest.saturating_add(1);
-        if follows || fresh {
+        let had_records = self.watermark > Location::new(end.active, SEGMENT_HEADER_BYTES);
+        if (follows || fresh) && !had_records {
             return Ok(end);
         }
         let (dir, from, segment) = (self.config.dir.clone(), self.from, end.active);
@@ -417,6 +422,9 @@ impl Recovery<'_> {
         if self.from > end && self.from.offset() > SEGMENT_HEADER_BYTES {
             let (dir, from) = (self.config.dir.clone(), self.from);
             return Err(JournalError::ReplayBeyondEnd { dir, from, end });
+        }
+        if self.watermark > end {
+            return refuse(format!("the journal was durable up to {}", self.watermark));
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! The writer: takes what is pending, writes it, syncs when somebody waits, publishes the watermarks.
 //!
-//! One cycle from idle to idle is one `pwritev` and one `fdatasync`. Whatever arrives during the sync is the next cycle's batch.
+//! One cycle from idle to idle is one `pwritev`, one `fdatasync` and an update of the watermark file. Whatever arrives during the sync is the next cycle's batch.
 //! The same code runs on the journal's thread and, without it, in line ([`super::Journal::step`]). Whoever waits for a small write while the
 //! thread sleeps does it in line as well ([`super::Journal::write_soon`]); syncs and new segments are the thread's.
 //!
@@ -17,11 +17,12 @@ use parking_lot::Mutex;
 
 use super::segment::{SEGMENT_HEADER_BYTES, Segment};
 use super::tail::{Pending, Work};
+use super::watermark::Watermark;
 use super::{Progress, Shared, SyncPolicy};
 use crate::disk::DiskFile;
 use crate::error::Failure;
 use crate::location::Location;
-use crate::record::{ALIGN_BYTES, HEADER_BYTES, RawHeader, RecordKind, payload_crc};
+use crate::record::{ALIGN_BYTES, FLAG_MORE, HEADER_BYTES, RawHeader, RecordKind, payload_crc};
 
 /// Payloads up to this are copied beside their headers; larger ones are written from where they are.
 const COPY_BYTES_MAX: usize = 2048;
@@ -57,6 +58,11 @@ pub(super) struct Writer {
     /// Where the next write goes, and what is durable; the watermarks follow.
     written: Location,
     durable: Location,
+    /// The end of the last complete unit that was encoded, and of the last durable one. Recovery
+    /// cuts an incomplete unit even if its first records are durable.
+    units_end: Location,
+    durable_units_end: Location,
+    watermark: Option<Watermark>,
     buffer: Vec<u8>,
     pieces: Vec<Piece>,
     pieces_bytes: usize,
@@ -76,6 +82,12 @@ pub(super) fn run(writer: &Mutex<Writer>, shared: &Shared) {
             // Somebody who wrote in line failed.
             Work::Over => return,
             Work::Sleep(time) => {
+                let due_in = writer.watermark.as_ref().and_then(Watermark::sync_due_in);
+                if due_in == Some(Duration::ZERO) {
+                    writer.sync_watermark(shared);
+                    continue;
+                }
+                let time = time.into_iter().chain(due_in).min();
                 drop(writer);
                 if let Some(hook) = BEFORE_SLEEP.get() {
                     hook();
@@ -111,12 +123,33 @@ impl Writer {
             file,
             written: end,
             durable: end,
+            units_end: end,
+            durable_units_end: end,
+            watermark: None,
             buffer: Vec::new(),
             pieces: Vec::new(),
             pieces_bytes: 0,
             marked: clean.then_some(end),
             threaded,
             emptied: Vec::new(),
+        }
+    }
+
+    pub(super) fn durable_units_end(&self) -> Location {
+        self.durable_units_end
+    }
+
+    /// Updates `watermark` now and after each sync.
+    pub(super) fn keep_watermark(&mut self, mut watermark: Watermark) -> io::Result<()> {
+        watermark.update(self.durable_units_end)?;
+        self.watermark = Some(watermark);
+        Ok(())
+    }
+
+    /// Makes the watermark file durable. A failure poisons the journal.
+    fn sync_watermark(&mut self, shared: &Shared) {
+        if let Some(Err(error)) = self.watermark.as_mut().map(Watermark::sync) {
+            shared.fail("sync the watermark file in", &shared.config.dir, &error);
         }
     }
 
@@ -139,6 +172,10 @@ impl Writer {
     /// anything to do.
     pub(super) fn step(&mut self, shared: &Shared, force: bool, syncs: bool) -> bool {
         match self.next_work(shared, None, force) {
+            Work::Sleep(_) if force && syncs => {
+                self.sync_watermark(shared);
+                false
+            }
             Work::Sleep(_) | Work::Over => false,
             Work::Cycle {
                 batch,
@@ -213,6 +250,9 @@ impl Writer {
             self.sync(shared)?;
             shared.publish(self.written, self.durable);
         }
+        if closing {
+            self.sync_watermark(shared);
+        }
         Ok(())
     }
 
@@ -220,6 +260,11 @@ impl Writer {
         let start = Instant::now();
         self.file.sync_data().map_err(|e| Failed("sync", e))?;
         shared.counters.synced(start.elapsed());
+        self.durable_units_end = self.units_end;
+        if let Some(watermark) = &mut self.watermark {
+            let updated = watermark.update(self.units_end);
+            updated.map_err(|e| Failed("write the watermark file for", e))?;
+        }
         self.durable = self.written;
         Ok(())
     }
@@ -231,6 +276,10 @@ impl Writer {
                 self.roll(shared, record)?;
             }
             self.encode(record, number);
+            if record.flags & FLAG_MORE == 0 {
+                let end = record.location.offset() + record.stored() as u32;
+                self.units_end = Location::new(self.segment.id, end);
+            }
             if self.pieces_bytes >= WRITE_BYTES_MAX {
                 self.flush(shared, batch)?;
             }

@@ -33,7 +33,7 @@ struct Part {
 const STORE: &[Part] = &[
     Part {
         folder: JOURNAL,
-        is_own: is_segment,
+        is_own: |name| is_segment(name) || ["watermark", "watermark-new"].contains(&name),
     },
     Part {
         folder: "paging",
@@ -253,6 +253,7 @@ mod tests {
     const OWN: &[&str] = &[
         "journal/0000000001.journal",
         "journal/spare-3",
+        "journal/watermark",
         "journal/0000000001-0-8192-3.locator",
         "paging/0000000001.journal",
         "checkpoints/group-0.checkpoint",

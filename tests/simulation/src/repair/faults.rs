@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use leveret_storage::disk::Disk;
 use leveret_storage::disk::sim::SimDisk;
-use leveret_storage::offline::{Covered, survey};
+use leveret_storage::offline::{Covered, read_watermark, survey};
 use leveret_storage::record::HEADER_BYTES;
 use leveret_storage::{Location, Record, RecordKind};
 
@@ -43,17 +43,18 @@ fn files(disk: &SimDisk) -> Vec<PathBuf> {
     files
 }
 
-/// The records that a later one proves durable, and the location up to which it does. Damage in
+/// The records that a later one or the watermark file proves durable, and their end. Damage in
 /// the others looks like a torn tail, and only a peer that remembers them could tell.
 fn proven_records(disk: &SimDisk) -> (Vec<Record>, Location) {
-    let mut records = Vec::new();
+    let (mut records, mut watermark) = (Vec::new(), None);
     if let Ok(survey) = survey(disk, Path::new(JOURNAL_DIR), Covered::default()) {
+        watermark = read_watermark(disk, Path::new(JOURNAL_DIR), &survey.uuid());
         for segment in &survey.segments {
             let _ = survey.records(*segment, &mut |record| records.push(record));
         }
     }
     let proven = records.iter().map(|record| record.header.durable).max();
-    let proven = proven.unwrap_or_default();
+    let proven = proven.max(watermark).unwrap_or_default();
     records.retain(|record| record.location < proven);
     (records, proven)
 }
@@ -105,7 +106,11 @@ impl World {
             header.kind == RecordKind::Entry && is_committed && header.index % nodes == node - 1
         });
         for _ in 0..count {
-            if let Some(record) = self.random.pick(&records).cloned() {
+            let record = match self.random.one_in(3) {
+                true => records.last(),
+                false => self.random.pick(&records),
+            };
+            if let Some(record) = record.cloned() {
                 let in_header = self.random.one_in(3);
                 self.flip_bit(node, &record, in_header);
             }

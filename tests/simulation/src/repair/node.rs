@@ -163,6 +163,7 @@ impl Repairer {
         let dir = Path::new(CLUSTER_DIR);
         let _ = self.disk.create_dir_all(dir);
         let _ = store.raise_data_version(version::V3);
+        let _ = store.journal().keep_watermark();
         self.disk
             .set_content(&dir.join("journal"), &store.journal().uuid());
         let standing = Standing::open(
