@@ -2,10 +2,12 @@
 
 use futures_util::{FutureExt, StreamExt};
 use leveret_cluster::raft::group::Inbound;
+use leveret_cluster::raft::log_storage::LogStorage;
 use leveret_cluster::raft::types::{Body, Entry, LogId, SnapshotMeta, Types, Vote, log_id};
 use leveret_storage::Wait;
 use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use openraft::storage::RaftLogReader;
 
 use super::*;
 
@@ -128,4 +130,109 @@ async fn skipped_snapshot_is_acknowledged_after_the_flush() {
     }
     drop(stall);
     assert_eq!(reply.await.expect("a reply").vote, leader());
+}
+
+fn snapshot_at(term: Term, index: u64) -> SnapshotMeta {
+    SnapshotMeta {
+        last_log_id: Some(log_id(term, index)),
+        ..SnapshotMeta::default()
+    }
+}
+
+async fn until_applied(cluster: &Cluster, id: LogId) {
+    let wait = group(cluster).raft().wait(Some(PATIENCE));
+    let applied = wait.metrics(|metrics| metrics.last_applied == Some(id), "applied");
+    applied.await.expect("the group runs");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshot_that_ends_within_the_log_does_not_hold_back_later_entries() {
+    let cluster = follower().await;
+    send(&cluster, append(Some(1), 2..8, None)).await;
+    let reply = group(&cluster).install(leader(), snapshot_at(1, 4), Box::new(Bytes::new()));
+    reply.await.expect("the group runs");
+    send(&cluster, append(Some(7), 0..0, Some(log_id(1, 7)))).await;
+    until_applied(&cluster, log_id(1, 7)).await;
+}
+
+/// Appends of two leaders and a second snapshot queue up behind a slow installation.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn entries_that_a_queued_snapshot_covers_are_not_applied_ahead_of_it() {
+    let cluster = follower().await;
+    let machine = cluster.node(1).groups[0].1.clone();
+    let barrier = Arc::new(std::sync::Barrier::new(2));
+    let holder = Arc::clone(&barrier);
+    std::thread::spawn(move || {
+        let _locked = machine.0.lock();
+        holder.wait();
+        holder.wait();
+    });
+    barrier.wait();
+    let install = |vote, meta| group(&cluster).install(vote, meta, Box::new(Bytes::new()));
+    let mut first = install(leader(), snapshot_at(1, 10));
+    while committed(&cluster).await != Some(log_id(1, 10)) {
+        assert!((&mut first).now_or_never().is_none());
+    }
+    drop(first);
+    let vote = Vote::new_committed(2, member_id(3, 0));
+    let probe = |prev| Request {
+        vote,
+        ..append(Some(prev), 0..0, None)
+    };
+    for request in [append(Some(10), 11..14, None), probe(12), probe(13)] {
+        let queued = tokio::task::unconstrained(group(&cluster).raft().append_entries(request));
+        assert!(queued.now_or_never().is_none());
+        committed(&cluster).await;
+    }
+    let mut second = install(vote, snapshot_at(2, 20));
+    for _ in 0..20 {
+        assert!((&mut second).now_or_never().is_none());
+        committed(&cluster).await;
+    }
+    barrier.wait();
+    assert_eq!(second.await.expect("the group runs").vote, vote);
+    until_applied(&cluster, log_id(2, 20)).await;
+}
+
+/// The leader of term 1 chose this candidate, but node 3 has won term 2 since.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn late_transfer_vote_does_not_depose_a_later_leader() {
+    let cluster = follower().await;
+    let vote = Vote::new_committed(2, member_id(3, 0));
+    let mut heartbeat = append(Some(1), 0..0, None);
+    heartbeat.vote = vote;
+    send(&cluster, heartbeat).await;
+    let mut request = VoteRequest::new(Vote::new(2, member_id(4, 0)), Some(log_id(1, 1)));
+    request.leadership_transfer = true;
+    let response = group(&cluster).vote(request).await.expect("a reply");
+    assert_eq!((response.vote_granted, response.vote), (false, vote));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replication_reads_nothing_from_a_purged_index() {
+    let cluster = follower().await;
+    send(&cluster, append(Some(1), 2..8, Some(log_id(1, 4)))).await;
+    until_applied(&cluster, log_id(1, 4)).await;
+    let log = group(&cluster).log();
+    while log.with_index(|index| index.purged()) < Some(log_id(1, 4)) {
+        group(&cluster).compact_log().await.expect("a checkpoint");
+    }
+    let mut reader = LogStorage::<TokioRuntime>::new(Arc::clone(log));
+    assert_eq!(reader.limited_get_log_entries(3, 8).await.unwrap().len(), 0);
+    assert_eq!(reader.limited_get_log_entries(5, 8).await.unwrap().len(), 3);
+}
+
+/// Only the old leader can win, as when the remaining follower has a shorter log.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn group_commits_again_after_a_transfer_to_an_unreachable_member() {
+    let cluster = Cluster::founded(&[DURABLE], Timing::default()).await;
+    cluster.propose(0, "a").await;
+    let (old, term) = cluster.led(0).await;
+    let [target, other] = [0, 1].map(|step| (node_of(old.member()) + step) % 3 + 1);
+    let other = &cluster.node(other).groups[0].0;
+    other.raft().runtime_config().elect(false);
+    cluster.router.cut(member_id(target, 0), true);
+    old.transfer_leader(member_id(target, 0)).await.unwrap();
+    until("a later term", || cluster.leader(0).filter(|l| l.1 > term)).await;
+    cluster.propose(0, "b").await;
 }

@@ -17,7 +17,7 @@ use crate::pace::{TimingSource, Timings};
 use crate::raft::state_machine::{Machine, StateMachine};
 use crate::raft::types::{LeaderId, Types, Vote, node_of};
 
-use super::{RaftGroup, Role};
+use super::{RaftGroup, Role, guards};
 
 /// Interval at which a leader checks whether a majority answers it.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -58,7 +58,10 @@ impl<I: Instant> Elections<I> {
 
     /// Records that the leader with this vote has exited or is transferring its leadership.
     pub(super) fn leadership_ended(&self, vote: Vote) {
-        self.state.lock().ended = Some(vote);
+        let ended = &mut self.state.lock().ended;
+        if ended.is_none_or(|known| known.leader_id.term <= vote.leader_id.term) {
+            *ended = Some(vote);
+        }
     }
 
     /// Records a candidate. Only the first of a term counts, so that retries delay nobody.
@@ -136,12 +139,14 @@ fn is_quiet(age: Duration, lease: Duration, timings: &Timings) -> bool {
     (overdue.as_millis() / period.as_millis().max(1)).is_multiple_of(2)
 }
 
-/// Adapts the heartbeats of a group while this member leads it. Ends with the group.
+/// Adapts the heartbeats of a group while this member leads it, and ends a leadership whose
+/// transfer has failed. Ends with the group.
 pub(super) async fn pace_heartbeats<R: AsyncRuntime, M: Machine>(
     group: Weak<RaftGroup<R, M>>,
     mut roles: <R::Watch as Watch>::Receiver<Role>,
 ) {
     let mut elected = (0, R::Instant::now());
+    let mut transfer_began = None;
     loop {
         let role = *roles.borrow_and_update();
         let Some(group) = group.upgrade().filter(|_| role != Role::Stopped) else {
@@ -157,12 +162,21 @@ pub(super) async fn pace_heartbeats<R: AsyncRuntime, M: Machine>(
         };
         if elected.0 != term {
             elected = (term, R::Instant::now());
+            transfer_began = None;
         }
         let age = group.quorum_age().unwrap_or_else(|| elected.1.elapsed());
         let lease = Duration::from_millis(group.config.timing.election_max_ms);
         let timings = group.elections.timings();
         let sends = !is_quiet(age, lease, &timings);
         let raft = group.raft.clone();
+        if group.elections.state.lock().ended == Some(Vote::new_committed(term, group.member())) {
+            // Heartbeats have stopped, so within two leases every follower has tried an election.
+            let began = transfer_began.get_or_insert_with(R::Instant::now);
+            if began.elapsed() >= lease * 2 + timings.allowance() {
+                let last = group.log.with_index(|log| log.last());
+                guards::step_down(&raft, term, last).await;
+            }
+        }
         drop(group);
         raft.runtime_config().heartbeat(sends);
         // A follower has one heartbeat in flight. The next one counts from when it was made, not

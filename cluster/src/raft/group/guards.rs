@@ -1,16 +1,17 @@
-//! Guards against four defects of openraft 0.10.0-alpha.37. openraft 0.10.2 fixes all four, so this
+//! Guards against defects of openraft 0.10.0-alpha.37. openraft 0.10.2 fixes them all, so this
 //! module can go when the pin moves. `docs/internals/raft.md` describes their effects.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use openraft::Raft;
-use openraft::errors::Fatal;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::errors::{Fatal, Unreachable};
+use openraft::raft::{AppendEntriesRequest, StreamAppendResult, VoteRequest};
 use openraft::rt::{AsyncRuntime, Instant};
 
 use crate::raft::state_machine::{Machine, StateMachine};
-use crate::raft::types::{MemberId, Types, Vote};
+use crate::raft::types::{LogId, MemberId, Term, Types, Vote};
 
 type Handle<R, M> = Raft<Types<R>, StateMachine<R, M>>;
 type Request<R> = AppendEntriesRequest<Types<R>>;
@@ -63,6 +64,66 @@ pub(super) async fn await_flush<R: AsyncRuntime, M: Machine>(
         leader_commit: None,
     };
     append_one(raft, empty).await.map(drop)
+}
+
+/// Prepares for a snapshot that ends at `last`, from the leader with this vote.
+///
+/// If the log has that entry, this commits it, so openraft skips the snapshot instead of moving its
+/// record of submitted entries back. It then waits for openraft's queued commands: while a snapshot
+/// waits behind them, openraft would apply entries whose ids it has already purged, and panic.
+pub(super) async fn before_snapshot<R: AsyncRuntime, M: Machine>(
+    raft: &Handle<R, M>,
+    vote: Vote,
+    last: Option<LogId>,
+) -> Result<(), Fatal<Types<R>>> {
+    let commit = AppendEntriesRequest {
+        vote,
+        prev_log_id: last,
+        entries: Vec::new(),
+        leader_commit: last,
+    };
+    let _conflict = append_one(raft, without_later_commit(commit)).await?;
+    await_flush(raft, vote).await
+}
+
+/// Makes the leader of `term`, whose log ends at `last`, a follower after a failed transfer.
+///
+/// openraft would neither accept proposals nor start an election again. Only a vote that is marked
+/// as a transfer overrides the leader's lease. No member has the id 0, so the vote is for nobody.
+pub(super) async fn step_down<R: AsyncRuntime, M: Machine>(
+    raft: &Handle<R, M>,
+    term: Term,
+    last: Option<LogId>,
+) {
+    let mut request = VoteRequest::new(Vote::new(term + 1, 0), last);
+    request.leadership_transfer = true;
+    // A refusal means that a later term has begun, and an error that the group has stopped.
+    let _ = raft.vote(request).await;
+}
+
+/// Counts the heartbeats to which one member replied that it lacks an entry it had acknowledged.
+///
+/// openraft then resets the member's progress, but a delayed acknowledgement of an earlier request
+/// would raise it again, and count for a majority.
+#[derive(Default)]
+pub(super) struct Reversions(AtomicU64);
+
+impl Reversions {
+    pub(super) fn count(&self) -> u64 {
+        self.0.load(Ordering::Acquire)
+    }
+
+    pub(super) fn note(&self) {
+        self.0.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// Fails if the member has lost entries since [`Self::count`] returned `count`.
+    pub(super) fn check<R: AsyncRuntime>(&self, count: u64) -> Result<(), Unreachable<Types<R>>> {
+        match self.count() == count {
+            true => Ok(()),
+            false => Err(Unreachable::from_string("the member has lost entries")),
+        }
+    }
 }
 
 /// Replies to a heartbeat without waiting for the flush of entries that earlier appends brought.

@@ -187,7 +187,10 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
         let raft = self.raft.clone();
         let snapshot = SnapshotHandle::Received(Received::new(received));
         let snapshot = Snapshot { meta, snapshot };
+        let installing = Arc::clone(&self.installing);
         Box::pin(async move {
+            let _one = installing.lock().await;
+            guards::before_snapshot(&raft, vote, snapshot.meta.last_log_id).await?;
             let response = raft.install_full_snapshot(vote, snapshot).await?;
             guards::await_flush(&raft, vote).await?;
             Ok(response)

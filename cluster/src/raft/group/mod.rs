@@ -123,6 +123,8 @@ pub struct RaftGroup<R: AsyncRuntime, M: Machine> {
     elections: Arc<elections::Elections<R::Instant>>,
     /// One change of members at a time.
     changing: R::Mutex<()>,
+    /// Held while a snapshot is installed.
+    installing: Arc<futures_util::lock::Mutex<()>>,
     /// Set by [`RaftGroup::guard`].
     standing: std::sync::OnceLock<Arc<crate::repair::Standing>>,
 }
@@ -253,6 +255,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
             gone: Mutex::new(R::Watch::channel(None).0),
             elections: Arc::new(elections::Elections::new()),
             changing: openraft::rt::Mutex::new(()),
+            installing: Arc::default(),
             standing: std::sync::OnceLock::new(),
         });
         let paced = elections::pace_heartbeats(Arc::downgrade(&group), group.watch_role());

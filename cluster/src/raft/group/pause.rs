@@ -19,13 +19,14 @@ use openraft::network::{
     RaftNetworkFactory,
 };
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::rt::{AsyncRuntime, Select2};
 use openraft::storage::Snapshot;
 use parking_lot::Mutex;
 
+use super::guards::Reversions;
 use super::{BoxFuture, GroupError, RaftGroup};
 use crate::raft::snapshot::{SnapshotChunks, SnapshotHandle, SnapshotSource};
 use crate::raft::state_machine::Machine;
@@ -119,9 +120,11 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     }
 }
 
-/// A network factory whose clients obey [`Pauses`].
+/// A network factory whose clients obey [`Pauses`], and drop the acknowledgements that
+/// [`Reversions`] makes stale.
 pub(super) struct PausingNetwork<R, N> {
     inner: N,
+    reversions: BTreeMap<MemberId, Arc<Reversions>>,
     pauses: Arc<Pauses>,
     runtime: PhantomData<fn() -> R>,
 }
@@ -131,16 +134,21 @@ impl<R, N> PausingNetwork<R, N> {
         let runtime = PhantomData;
         PausingNetwork {
             inner,
+            reversions: BTreeMap::new(),
             pauses,
             runtime,
         }
     }
 
-    fn client<T>(&self, inner: T, target: MemberId) -> PausingClient<R, T> {
+    fn client<T>(&mut self, inner: T, target: MemberId) -> PausingClient<R, T> {
+        self.reversions
+            .retain(|_, used| Arc::strong_count(used) > 1);
         PausingClient {
             inner,
             target,
             pauses: Arc::clone(&self.pauses),
+            reversions: Arc::clone(self.reversions.entry(target).or_default()),
+            is_heartbeat: false,
             runtime: PhantomData,
         }
     }
@@ -164,6 +172,7 @@ where
         let mut client = self.client(inner, target);
         // Heartbeats are never paused.
         client.pauses = Arc::default();
+        client.is_heartbeat = true;
         client
     }
 
@@ -177,6 +186,8 @@ where
 pub(super) struct PausingClient<R, T> {
     inner: T,
     target: MemberId,
+    reversions: Arc<Reversions>,
+    is_heartbeat: bool,
     pauses: Arc<Pauses>,
     runtime: PhantomData<fn() -> R>,
 }
@@ -206,6 +217,8 @@ impl<R: AsyncRuntime, T: NetStreamAppend<Types<R>>> NetStreamAppend<Types<R>>
         S: Stream<Item = AppendEntriesRequest<Types<R>>> + OptionalSend + Unpin + 'static,
     {
         let (inner, pauses, target) = (&mut self.inner, &*self.pauses, self.target);
+        let (reversions, is_heartbeat) = (&*self.reversions, self.is_heartbeat);
+        let count = reversions.count();
         Box::pin(async move {
             if pauses.has(target) {
                 // The error lets openraft purge its log. It retries at once, hence the delay.
@@ -215,6 +228,14 @@ impl<R: AsyncRuntime, T: NetStreamAppend<Types<R>>> NetStreamAppend<Types<R>>
             let replies = inner.stream_append(input, option).await?;
             let replies = replies.map(move |reply| match reply {
                 Ok(Ok(_)) if pauses.has(target) => Err(paused::<R>().into()),
+                Ok(Ok(_)) => {
+                    reversions.check::<R>(count)?;
+                    reply
+                }
+                Ok(Err(StreamAppendError::Conflict(_))) if is_heartbeat => {
+                    reversions.note();
+                    reply
+                }
                 reply => reply,
             });
             Ok(replies.boxed())
@@ -237,12 +258,17 @@ where
         option: RPCOption,
     ) -> Result<SnapshotResponse<Types<R>>, StreamingError<Types<R>>> {
         let (inner, pauses, target) = (&mut self.inner, &*self.pauses, self.target);
+        let (reversions, count) = (&*self.reversions, self.reversions.count());
+        let unless_stale = move |response| {
+            reversions.check::<R>(count)?;
+            Ok(response)
+        };
         if let Some(bytes_max) = pauses.take_allowance(target) {
             if let SnapshotHandle::Outgoing(outgoing) = &mut snapshot.snapshot {
                 let source = Arc::clone(&outgoing.source);
                 outgoing.source = Arc::new(LimitedSource { source, bytes_max });
             }
-            return inner.full_snapshot(vote, snapshot, cancel, option).await;
+            return unless_stale(inner.full_snapshot(vote, snapshot, cancel, option).await?);
         }
         if pauses.has(target) {
             // A snapshot pins the log and its messages. openraft takes a new one after the error.
@@ -255,7 +281,7 @@ where
         }
         let sent = inner.full_snapshot(vote, snapshot, cancel, option);
         match R::select2(sent, until::<R>(move || pauses.has(target))).await {
-            Select2::First(result) => result,
+            Select2::First(result) => unless_stale(result?),
             Select2::Second(()) => Err(paused::<R>().into()),
         }
     }
@@ -323,6 +349,49 @@ mod tests {
 
     use super::*;
     use crate::raft::snapshot::memory_source;
+    use crate::raft::types::log_id;
+
+    type Runtime = openraft_rt_tokio::TokioRuntime;
+
+    /// A member that always gives the same reply.
+    struct Replying(StreamAppendResult<Types<Runtime>>);
+
+    impl NetStreamAppend<Types<Runtime>> for Replying {
+        fn stream_append<'s, S>(
+            &'s mut self,
+            _: S,
+            _: RPCOption,
+        ) -> BoxFuture<'s, Result<Replies<'s, Runtime>, Failure<Runtime>>>
+        where
+            S: Stream<Item = AppendEntriesRequest<Types<Runtime>>> + OptionalSend + Unpin + 'static,
+        {
+            let replies = futures_util::stream::repeat(self.0.clone()).map(Ok);
+            Box::pin(std::future::ready(Ok(replies.boxed())))
+        }
+    }
+
+    async fn open(client: &mut PausingClient<Runtime, Replying>) -> Replies<'_, Runtime> {
+        let (input, option) = (futures_util::stream::empty(), RPCOption::new(POLL_INTERVAL));
+        client.stream_append(input, option).await.expect("a stream")
+    }
+
+    #[tokio::test]
+    async fn acknowledgement_from_before_a_log_reversion_is_dropped() {
+        let mut network = PausingNetwork::<Runtime, ()>::new((), Arc::default());
+        let mut reverted = network.client(Replying(Ok(Some(log_id(1, 9)))), 2);
+        let mut healthy = network.client(Replying(Ok(Some(log_id(1, 9)))), 3);
+        let conflict = Err(StreamAppendError::Conflict(log_id(1, 5)));
+        let mut heartbeats = network.client(Replying(conflict), 2);
+        heartbeats.is_heartbeat = true;
+        let (mut stale, mut other) = (open(&mut reverted).await, open(&mut healthy).await);
+        assert!(matches!(stale.next().await, Some(Ok(Ok(_)))));
+        open(&mut heartbeats).await.next().await;
+        assert!(matches!(stale.next().await, Some(Err(_))));
+        assert!(matches!(other.next().await, Some(Ok(Ok(_)))));
+        drop(stale);
+        let fresh = open(&mut reverted).await.next().await;
+        assert!(matches!(fresh, Some(Ok(Ok(_)))));
+    }
 
     #[test]
     fn snapshot_over_the_limit_does_not_open() {
