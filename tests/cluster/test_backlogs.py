@@ -8,6 +8,7 @@ from pathlib import Path
 import methods
 import pytest
 from harness.cluster import ctl, name_of, rows
+from harness.switches import missing_tool
 from test_nodes import until
 from wire import BODY, HEADER, METHOD, Broker, Wire, frame
 
@@ -93,7 +94,7 @@ def located_bytes(node):
     return sum(int(end) - int(start) for _, start, end, _ in names)
 
 
-def check_cold_backlog(nodes, each):
+def check_cold_backlog(nodes, each, **restart):
     queues, size = [f"q{number}" for number in range(200)], 1000
     channel = channel_to(nodes[0])
     for queue in queues:
@@ -107,7 +108,7 @@ def check_cold_backlog(nodes, each):
     for node in nodes:
         node.wait()
     for node in nodes:
-        node.start(wait=False)
+        node.start(wait=False, **restart)
     for node in nodes:
         node.wait_serving()
     channel = channel_to(nodes[0])
@@ -145,6 +146,18 @@ def check_cold_backlog(nodes, each):
 
 def test_cold_queue_reads_only_its_own_records(start):
     check_cold_backlog(start(1), 60)
+
+
+def test_cold_reads_stay_off_the_workers_on_overlayfs(start, tmp_path):
+    if os.geteuid() != 0:
+        missing_tool("mounting an overlayfs needs root")
+    nodes, lower, work = start(1), tmp_path / "lower", tmp_path / "work"
+    lower.mkdir()
+    work.mkdir()
+    # Only the node sees the mount. The test sees the same files as its upper layer.
+    script = 'mount -t overlay -o "upperdir=$0,lowerdir=$1,workdir=$2" overlay "$0" && shift 2 && exec "$@"'
+    folders = map(str, (nodes[0].data_dir / "journal", lower, work))
+    check_cold_backlog(nodes, 60, prefix=["unshare", "--mount", "sh", "-c", script, *folders])
 
 
 @pytest.mark.parametrize("size", [1, 3])

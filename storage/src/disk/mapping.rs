@@ -32,6 +32,41 @@ impl RealMapping {
     }
 }
 
+/// Whether all `len` bytes of `file` at `offset` are in the page cache. Loads none of them.
+pub(super) fn is_resident(file: &File, offset: u64, len: usize) -> io::Result<bool> {
+    // SAFETY: `sysconf` takes no pointer.
+    let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
+    let page = usize::try_from(page).map_err(|_| io::Error::last_os_error())?;
+    let skipped = offset % page as u64;
+    let map = map_part(file, offset - skipped, skipped as usize + len)?;
+    let mut pages = vec![0u8; map.len().div_ceil(page)];
+    // SAFETY: the range is a live mapping that starts at a page boundary, and `pages` has one byte
+    // for each of its pages. The mapped bytes are not accessed.
+    match unsafe {
+        libc::mincore(
+            map.as_mut_ptr().cast(),
+            map.len(),
+            pages.as_mut_ptr().cast(),
+        )
+    } {
+        0 => Ok(pages.iter().all(|page| page & 1 == 1)),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
+/// Starts to load `len` bytes of `file` at `offset`. Unlike `posix_fadvise`, this also loads the
+/// swapped pages of a tmpfs, which [`is_resident`] reports as absent.
+pub(super) fn start_loading(file: &File, offset: u64, len: usize) -> io::Result<()> {
+    map_part(file, offset, len)?.advise(MapAdvice::WillNeed)
+}
+
+fn map_part(file: &File, offset: u64, len: usize) -> io::Result<MmapRaw> {
+    MmapOptions::new()
+        .offset(offset)
+        .len(len)
+        .map_raw_read_only(file)
+}
+
 /// A part of a mapping, which keeps the whole mapped.
 struct Part {
     map: Arc<MmapRaw>,

@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 mod mapping;
 mod real;
+mod residency;
 pub mod sim;
 pub mod small;
 

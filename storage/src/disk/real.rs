@@ -7,10 +7,12 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::mapping::RealMapping;
+use super::mapping::{RealMapping, start_loading};
+use super::residency::is_cold;
 use super::{Advice, DirLock, Disk, DiskFile, Mapping, Space};
 
 /// The most buffers one `pwritev` takes (Linux `UIO_MAXIOV`).
@@ -25,7 +27,18 @@ const LOCK_PATIENCE: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealDisk;
 
-struct RealFile(File);
+struct RealFile {
+    file: File,
+    /// The file system has rejected `RWF_NOWAIT` for this file.
+    lacks_nowait: AtomicBool,
+}
+
+impl RealFile {
+    fn new(file: File) -> RealFile {
+        let lacks_nowait = AtomicBool::new(false);
+        RealFile { file, lacks_nowait }
+    }
+}
 
 struct RealLock(#[allow(dead_code, reason = "held for the lock on it")] File);
 
@@ -66,12 +79,12 @@ impl Disk for RealDisk {
             .write(true)
             .create_new(true)
             .open(path)?;
-        Ok(Arc::new(RealFile(file)))
+        Ok(Arc::new(RealFile::new(file)))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let file = OpenOptions::new().read(true).write(true).open(path)?;
-        Ok(Arc::new(RealFile(file)))
+        Ok(Arc::new(RealFile::new(file)))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -120,19 +133,19 @@ impl Disk for RealDisk {
 
 impl DiskFile for RealFile {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
+        Ok(self.file.metadata()?.len())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.set_len(len)
+        self.file.set_len(len)
     }
 
     fn allocate(&self, len: u64) -> io::Result<bool> {
         use rustix::fs::{FallocateFlags, fallocate};
         use rustix::io::Errno;
-        match fallocate(&self.0, FallocateFlags::empty(), 0, len) {
+        match fallocate(&self.file, FallocateFlags::empty(), 0, len) {
             Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => {
-                self.0.set_len(len)?;
+                self.file.set_len(len)?;
                 Ok(false)
             }
             other => {
@@ -146,7 +159,7 @@ impl DiskFile for RealFile {
         IoSlice::advance_slices(&mut buffers, 0);
         while !buffers.is_empty() {
             let window = &buffers[..buffers.len().min(BUFFERS_PER_WRITE_MAX)];
-            let written = match rustix::io::pwritev(&self.0, window, offset) {
+            let written = match rustix::io::pwritev(&self.file, window, offset) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(written) => written,
                 Err(rustix::io::Errno::INTR) => continue,
@@ -159,24 +172,31 @@ impl DiskFile for RealFile {
     }
 
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.0.read_exact_at(buffer, offset)
+        self.file.read_exact_at(buffer, offset)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data()
+        self.file.sync_data()
     }
 
     fn map(&self, len: u64) -> io::Result<Arc<dyn Mapping>> {
-        Ok(Arc::new(RealMapping::new(&self.0, len)?))
+        Ok(Arc::new(RealMapping::new(&self.file, len)?))
     }
 
     fn read_cached_at(&self, mut buffer: &mut [u8], mut offset: u64) -> io::Result<()> {
         use rustix::io::{Errno, ReadWriteFlags, preadv2};
         while !buffer.is_empty() {
+            if self.lacks_nowait.load(Relaxed) {
+                return match is_cold(&self.file, offset, buffer.len()) {
+                    Ok(true) => Err(io::ErrorKind::WouldBlock.into()),
+                    Ok(false) | Err(_) => self.read_exact_at(buffer, offset),
+                };
+            }
             let buffers = &mut [io::IoSliceMut::new(buffer)];
-            match preadv2(&self.0, buffers, offset, ReadWriteFlags::NOWAIT) {
-                Ok(0) | Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL | Errno::PERM) => {
-                    return self.read_exact_at(buffer, offset);
+            match preadv2(&self.file, buffers, offset, ReadWriteFlags::NOWAIT) {
+                Ok(0) => return self.read_exact_at(buffer, offset),
+                Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL | Errno::PERM) => {
+                    self.lacks_nowait.store(true, Relaxed);
                 }
                 Ok(read) => (buffer, offset) = (&mut buffer[read..], offset + read as u64),
                 Err(Errno::INTR) => {}
@@ -187,16 +207,20 @@ impl DiskFile for RealFile {
     }
 
     fn disable_read_ahead(&self) {
-        let _ = rustix::fs::fadvise(&self.0, 0, None, rustix::fs::Advice::Random);
+        let _ = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::Random);
     }
 
     fn advise(&self, range: Range<u64>, advice: Advice) {
+        if advice != Advice::DontNeed && self.lacks_nowait.load(Relaxed) {
+            let len = range.end.saturating_sub(range.start) as usize;
+            let _ = start_loading(&self.file, range.start, len);
+        }
         let advice = match advice {
             Advice::WillNeed | Advice::Populate => rustix::fs::Advice::WillNeed,
             Advice::DontNeed => rustix::fs::Advice::DontNeed,
         };
         if let Some(len) = NonZeroU64::new(range.end.saturating_sub(range.start)) {
-            let _ = rustix::fs::fadvise(&self.0, range.start, Some(len), advice);
+            let _ = rustix::fs::fadvise(&self.file, range.start, Some(len), advice);
         }
     }
 }
