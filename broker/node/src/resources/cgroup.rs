@@ -57,14 +57,17 @@ fn memory_limits(groups: &str) -> Vec<PathBuf> {
         let (Some(controllers), Some(group)) = (parts.next(), parts.next()) else {
             continue;
         };
-        let (root, file) = match controllers {
-            "" => ("/sys/fs/cgroup", "memory.max"),
+        let (root, names): (_, &[_]) = match controllers {
+            // Above `memory.high` the kernel throttles the process until it all but stops.
+            "" => ("/sys/fs/cgroup", &["memory.max", "memory.high"]),
             // cgroup v1.
-            "memory" => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"),
+            "memory" => ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"]),
             _ => continue,
         };
-        let ancestors = Path::new(group.trim_start_matches('/')).ancestors();
-        files.extend(ancestors.map(|group| Path::new(root).join(group).join(file)));
+        for group in Path::new(group.trim_start_matches('/')).ancestors() {
+            let folder = Path::new(root).join(group);
+            files.extend(names.iter().map(|name| folder.join(name)));
+        }
     }
     files
 }
@@ -82,11 +85,14 @@ mod tests {
             "/sys/fs/cgroup/memory/docker/memory.limit_in_bytes",
             "/sys/fs/cgroup/memory/memory.limit_in_bytes",
             "/sys/fs/cgroup/system.slice/leveret.service/memory.max",
+            "/sys/fs/cgroup/system.slice/leveret.service/memory.high",
             "/sys/fs/cgroup/system.slice/memory.max",
+            "/sys/fs/cgroup/system.slice/memory.high",
             "/sys/fs/cgroup/memory.max",
+            "/sys/fs/cgroup/memory.high",
         ];
         assert_eq!(files, expected.map(PathBuf::from));
-        assert_eq!(memory_limits("0::/\n").len(), 1);
+        assert_eq!(memory_limits("0::/\n").len(), 2);
         assert!(machine_memory_bytes() > 0);
     }
 }
