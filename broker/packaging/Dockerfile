@@ -10,8 +10,8 @@ ARG LEVERET_COMMIT
 RUN cargo build --release --locked -p leveret
 
 FROM debian:bookworm-slim
-# rabbitmqadmin needs Python.
-RUN apt-get update && apt-get install -y --no-install-recommends python3 && rm -rf /var/lib/apt/lists/*
+# rabbitmqadmin needs Python. Outgoing TLS connections without a CA file trust the system's certificates.
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates python3 && rm -rf /var/lib/apt/lists/*
 # The user has the name and the id that it has in RabbitMQ's image, so that existing volumes belong to it.
 RUN groupadd --system --gid 999 rabbitmq \
     && useradd --system --uid 999 --gid rabbitmq --home-dir /var/lib/rabbitmq --shell /bin/bash rabbitmq \

@@ -13,6 +13,7 @@ from pathlib import Path
 from urllib.parse import urljoin
 
 import pytest
+from harness.markdown import dead_links
 from harness.paths import ROOT, TARGET
 from harness.servers import Leveret, free_port, have
 from harness.switches import missing_tool
@@ -74,4 +75,5 @@ def test_debian_package(pytestconfig, tmp_path):
         assert f".TH {page} 1" in gzip.decompress((usr / f"share/man/man1/{page}.1.gz").read_bytes()).decode()
     for script in ("bash-completion/completions/leveret", "zsh/vendor-completions/_leveret", "fish/vendor_completions.d/leveret.fish"):
         assert "list_queues" in (usr / "share" / script).read_text(), script
+    assert (usr / "share/doc/leveret/README.md").is_file() and dead_links(usr / "share/doc/leveret") == []
     check_serves(usr / "bin/leveret", tmp_path)
