@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
+use crate::account::Reason;
 use crate::queue::Place;
 use crate::ready::Hot;
 use crate::{Limiter, Link, PLACES_MAX, Seq};
@@ -155,6 +156,8 @@ pub(crate) struct Consumer {
     pub spec: ConsumerSpec,
     pub generation: u32,
     pub state: State,
+    /// The reason under which its acks count.
+    pub ack_reason: Reason,
     /// Unacknowledged messages with numbers from `base` on; `None`: settled.
     unacked: VecDeque<Option<Hot>>,
     /// Number of the front of `unacked`.
@@ -381,6 +384,10 @@ impl Consumers {
             State::Standby
         };
         let consumer = Box::new(Consumer {
+            ack_reason: match spec.link.is_mover() {
+                true => Reason::Moved,
+                false => Reason::Acknowledged,
+            },
             spec,
             generation,
             state,

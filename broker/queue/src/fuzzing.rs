@@ -119,12 +119,12 @@ fn replay(buf: &std::sync::Arc<EntryBuf>) {
     ids.iter().for_each(|id| machine.create(*id, settings, 0));
     let mut effects = crate::Effects::default();
     let applied = machine.apply(buf, Location(0), 0, &NoStore, &mut effects);
-    assert_eq!(machine.check(), Ok(()));
+    assert_eq!(machine.check_lists(), Ok(()));
     let mut second = Machine::new(0);
     ids.iter().for_each(|id| second.create(*id, settings, 0));
     assert_eq!(second.replay(buf, Location(0)), applied);
     second.finish_replay(false, 0, &NoStore, &mut crate::Effects::default());
-    assert_eq!(second.check(), Ok(()));
+    assert_eq!(second.check_lists(), Ok(()));
     let state = second.snapshot();
     assert_eq!(checkpoint::decode(&checkpoint::encode(&state)), Ok(state));
 }
@@ -227,7 +227,7 @@ pub fn batch(data: &[u8]) {
             Ok(())
         );
     }
-    assert_eq!(machine.check(), Ok(()));
+    assert_eq!(machine.check_lists(), Ok(()));
 }
 
 /// A replica's checkpoint: what decodes encodes to the same bytes, and leads.
@@ -245,5 +245,5 @@ pub fn replica(data: &[u8]) {
     let queues = replica.queues().map(|(id, _)| (id, Settings::default()));
     let mut machine = Machine::lead(0, &replica, queues, Location(9), 0);
     machine.go(0, &NoStore, &mut crate::Effects::default());
-    assert_eq!(machine.check(), Ok(()));
+    assert_eq!(machine.check_lists(), Ok(()));
 }

@@ -95,6 +95,11 @@ pub trait Link: Send + Sync {
     fn mark_redelivered(&self) {}
     /// What the consumer is from now on; `None`: its queue has no single active one any more.
     fn stands(&self, _handle: u64, _standing: Option<Standing>) {}
+    /// Whether the connection takes messages to publish them elsewhere, as a shovel does. Its acks
+    /// count as [`crate::account::Reason::Moved`].
+    fn is_mover(&self) -> bool {
+        false
+    }
 }
 
 /// Why a body could not be read back.

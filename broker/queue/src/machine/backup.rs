@@ -1,6 +1,7 @@
 //! The queue machine's part in backup and restore.
 
 use super::{Machine, Outcome};
+use crate::account::Reason;
 use crate::capture::QueueCapture;
 use crate::entry::EntryBuilder;
 use crate::{QueueId, Seq};
@@ -53,6 +54,9 @@ impl Machine {
                 Some(queue) => queue.ready.messages() + queue.admitted.0 + 1 == position,
                 None => false,
             });
+            if accepts.last() == Some(&false) {
+                self.count_refusals(slot.queue, Reason::Rejected, slot.enqueues.into());
+            }
         }
         entry.refuse_where(|op, _, slot, _| {
             let is_refused = accepts.get(slot) != Some(&true);

@@ -4,6 +4,7 @@
 use std::ops::Range;
 
 use super::{Effects, Machine};
+use crate::account::Reason;
 use crate::entry::SETTLED_PURGED;
 use crate::queue::{Ctx, Queue};
 use crate::ready::{Hot, Refill};
@@ -172,7 +173,7 @@ fn drop_tracked(queue: &mut Queue, run: &Run, ctx: &mut Ctx<'_>) {
     );
     taken.extend(queue.parked.as_mut().and_then(|it| it.remove(run.first)));
     for hot in &taken {
-        queue.settled(hot, SETTLED_PURGED, ctx);
+        queue.leave(hot, Reason::Damaged, ctx);
     }
     if !run.location.is_journaled() {
         ctx.store.release(run.location, 1);
@@ -181,6 +182,7 @@ fn drop_tracked(queue: &mut Queue, run: &Run, ctx: &mut Ctx<'_>) {
 
 fn drop_run(queue: &mut Queue, run: &Run, bytes: u32, ctx: &mut Ctx<'_>) {
     queue.ready.remove_unread(run, bytes.into());
+    queue.tally.depart(Reason::Damaged, run.count.into());
     if let Some(keys) = &mut queue.keys {
         keys.release(std::iter::once(run.first..run.end()));
     }

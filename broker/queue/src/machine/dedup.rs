@@ -4,6 +4,7 @@
 use rustc_hash::FxHashSet;
 
 use super::{Effects, Lead, Machine};
+use crate::account::Reason;
 use crate::dedup::{KeyStats, QueueKeys, Scope, SeenKeys};
 use crate::entry::keys::{KeyAction, KeyRecord};
 use crate::entry::{EntryBuilder, Verdict};
@@ -109,6 +110,7 @@ impl Machine {
             let own = &checks[first..end];
             if !is_restore && let Some(verdict) = admission.find_duplicate(queue, own) {
                 refused.extend((verdict == Verdict::Refuse).then_some(op));
+                queue.tally.refuse(Reason::Duplicate, 1);
                 return verdict;
             }
             if overflows(op, at, slot, body) {

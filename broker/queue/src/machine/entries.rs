@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{Effects, Lead, MOVED_AT_ONCE, Machine, Outcome};
+use crate::account::Reason;
 use crate::entry::{EntryBuf, EntryBuilder, EntryError, EntryReader, Op};
 use crate::queue::Ctx;
 use crate::ready::Hot;
@@ -182,7 +183,7 @@ impl Machine {
                 ))
             })
             .collect();
-        let mut dead = Vec::new();
+        let (mut dead, mut full_slots) = (Vec::new(), Vec::new());
         let overflows = |op: u32, at: usize, slot: usize, body: u32| {
             let Some(Some((messages, bytes, takes, dlx))) = left.get_mut(slot) else {
                 return false;
@@ -197,6 +198,7 @@ impl Machine {
                 return false;
             }
             outcome.refused.push(op);
+            full_slots.push(slot);
             if *dlx {
                 dead.push((at, slot));
             }
@@ -208,6 +210,9 @@ impl Machine {
             let duplicates = self.admit_keys(entry, false, now_ms, store, overflows);
             outcome.refused.extend(duplicates);
             outcome.refused.sort_unstable();
+        }
+        for slot in full_slots.iter().filter_map(|slot| entry.slots.get(*slot)) {
+            self.count_refusals(slot.queue, Reason::MaxLen, 1);
         }
         for (at, slot) in dead {
             let (Some(message), Some(queue)) = (
@@ -252,8 +257,9 @@ impl Machine {
         table.extend(reader.queues());
         let result = self.apply_ops(&reader, &mut table, location, store);
         let mut backlog_moved = 0;
-        for ((id, _), (_, first)) in table.iter().zip(reader.queues()) {
+        for ((id, end), (_, first)) in table.iter().zip(reader.queues()) {
             if let Some(queue) = self.queues.get_mut(id) {
+                queue.tally.receive(end - first);
                 // A due timer means work on a backlog. A fanout must not do a slice for each queue.
                 let is_due = queue.timer_ms <= now_ms.saturating_add(1);
                 if is_due
@@ -319,6 +325,7 @@ impl Machine {
                 let number = *seq;
                 *seq = seq.saturating_add(1);
                 let Some(queue) = self.queues.get_mut(id) else {
+                    self.deleted.refuse(Reason::Deleted, 1);
                     continue;
                 };
                 let message = reader.message(&op);

@@ -263,6 +263,7 @@ impl Machine {
 impl Queue {
     /// Takes over restored state. `delivered_end`: numbers below it may have been delivered.
     pub(super) fn adopt(&mut self, state: QueueState, delivered_end: Seq) {
+        self.tally.inherit(state.messages());
         self.next_seq = self.next_seq.max(state.next_seq);
         if let Some(stream) = &mut self.stream {
             **stream = Stream::new(self.next_seq);

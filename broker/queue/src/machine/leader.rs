@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use super::{Effects, GetResult, Lead, MOVED_AT_ONCE, Machine};
+use crate::account::{MOVED, Reason};
 use crate::consumer::UnackedRange;
 use crate::entry::SETTLED_ACKED;
 use crate::{
@@ -194,6 +195,9 @@ impl Machine {
         effects: &mut Effects,
     ) {
         self.with(id, now_ms, store, effects, |queue, ctx| {
+            // The ranges of one call come from one connection.
+            let consumer = ranges.first().and_then(|it| queue.consumers.find(it.slot));
+            let ack_reason = consumer.map_or(Reason::Acknowledged, |it| it.ack_reason);
             let (mut held, mut failed) = (Vec::new(), Vec::new());
             for range in ranges {
                 if range.first & FAILED != 0 && how == Settle::Requeue {
@@ -211,7 +215,7 @@ impl Machine {
                     false => queue.take_held(range.slot, range.first, range.count, ctx, &mut held),
                 }
             }
-            queue.settle(held, how, ctx);
+            queue.settle(held, how, ack_reason, ctx);
             if !failed.is_empty() {
                 queue.come_back(failed, true, ctx);
             }
@@ -275,7 +279,11 @@ impl Machine {
                 }
             }
             let settled = (taken.len() + failed.len()) as u64;
-            queue.settle(taken, how, ctx);
+            let ack_reason = match items.first() {
+                Some(item) if item.number & MOVED != 0 => Reason::Moved,
+                _ => Reason::Acknowledged,
+            };
+            queue.settle(taken, how, ack_reason, ctx);
             if !failed.is_empty() {
                 // A resent reject may name restored messages, which nobody is to claim now.
                 failed.iter_mut().for_each(|hot| hot.claimable = false);
@@ -338,7 +346,7 @@ impl Machine {
                 }
                 None => {
                     queue.counters.got_no_ack += 1;
-                    queue.settled(&hot, SETTLED_ACKED, ctx);
+                    queue.leave(&hot, Reason::Acknowledged, ctx);
                 }
             }
             // What is behind it may have expired before.

@@ -3,6 +3,7 @@
 //! `entries`: what an entry does; `leader`: consumers, settling, timers; `recovery`: starting from a checkpoint and a log; `lead`:
 //! leading a mirrored group; `backup`: capturing and restoring messages.
 
+mod account;
 mod backup;
 mod damage;
 mod dead_letters;
@@ -25,6 +26,7 @@ use std::collections::{BTreeSet, BinaryHeap};
 
 use rustc_hash::FxHashMap;
 
+use crate::account::{Account, Reason, Tally};
 use crate::dedup::SeenKeys;
 use crate::entry::EntryBuilder;
 use crate::queue::{Ahead, Ctx, Queue, REQUEUE_MAX, ReadBudget, Staging};
@@ -190,6 +192,16 @@ impl QueueRef<'_> {
         self.0.depth()
     }
 
+    /// Its message account since this machine began.
+    pub fn account(&self) -> Account {
+        self.0.account()
+    }
+
+    /// The reason for which the last message left, and how many in a row have left for it.
+    pub fn last_departures(&self) -> (Reason, u64) {
+        self.0.tally.streak()
+    }
+
     /// For listings.
     pub fn view(&self) -> QueueView {
         self.0.view()
@@ -277,6 +289,8 @@ pub struct Machine {
     table: Vec<(QueueId, Seq)>,
     /// Deliveries that their connections have not got yet; empty between calls.
     staging: Staging,
+    /// The counts of deleted queues, and of the messages that still arrived for them.
+    deleted: Tally,
 }
 
 impl std::fmt::Debug for Machine {
@@ -303,6 +317,7 @@ impl Machine {
             timers: BinaryHeap::new(),
             table: Vec::new(),
             staging: Staging::default(),
+            deleted: Tally::default(),
         }
     }
 
@@ -339,6 +354,8 @@ impl Machine {
         let mut queue = self.queues.remove(&id)?;
         self.keyed.remove(&id);
         let depth = queue.depth();
+        queue.tally.depart(Reason::Deleted, queue.account().waiting);
+        self.deleted.absorb(queue.tally.account());
         queue.release_paged(store);
         let mut wakes = Vec::new();
         for consumer in queue.consumers.iter_mut() {
@@ -429,6 +446,17 @@ impl Machine {
     /// # Errors
     /// Says what does not.
     pub fn check(&self) -> Result<(), String> {
+        let mut result = self.check_lists();
+        self.visit_accounts(&mut |id, account| {
+            if result.is_ok() && !account.is_balanced() {
+                result = Err(format!("queue {id:?}: unbalanced {account:?}"));
+            }
+        });
+        result
+    }
+
+    /// The part of [`Machine::check`] that also holds after entries with arbitrary sequence numbers.
+    pub(crate) fn check_lists(&self) -> Result<(), String> {
         for q in self.queues.values() {
             let held: u64 = q
                 .consumers

@@ -290,7 +290,7 @@ impl Queue {
     /// `place` is that of a restored letter, which waits for [`Queue::send_waiting`].
     fn discard_at(&mut self, place: Option<u64>, hot: Hot, reason: DeadReason, ctx: &mut Ctx<'_>) {
         if !self.settings.dead_letter {
-            return self.settled(&hot, reason as u8, ctx);
+            return self.leave(&hot, reason.into(), ctx);
         }
         if let Some(keys) = &mut self.keys {
             // The dead letter may come back to this queue before it is settled here.
@@ -451,7 +451,7 @@ impl Queue {
                 self.ring(ctx.now_ms.saturating_add(1), ctx);
             }
             for (hot, reason) in left {
-                self.settled(&hot, reason as u8, ctx);
+                self.leave(&hot, reason.into(), ctx);
             }
             return Ok(());
         }
@@ -549,7 +549,7 @@ impl Queue {
         };
         dead.forget(&letter);
         let goes_on = dead.holds && dead.has_room() || letter.stuck.is_some() && dead.stuck > 0;
-        self.settled(&letter.hot, reason as u8, ctx);
+        self.leave(&letter.hot, reason.into(), ctx);
         if goes_on {
             // Others get the group first.
             self.ring(ctx.now_ms, ctx);
@@ -567,7 +567,7 @@ impl Queue {
             ctx.effects.failure.get_or_insert(error);
         }
         for hot in taken {
-            self.settled(&hot, reason as u8, ctx);
+            self.leave(&hot, reason.into(), ctx);
         }
     }
 
@@ -586,7 +586,7 @@ impl Queue {
         };
         if !self.settings.dead_letter {
             dead.forget(&letter);
-            return self.settled(&letter.hot, letter.reason as u8, ctx);
+            return self.leave(&letter.hot, letter.reason.into(), ctx);
         }
         let body = u64::from(letter.hot.size);
         let (from, counted) = letter.stuck.take().unzip();

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use super::expiry::{Expire, Quota};
 use super::{Ctx, Queue};
 use crate::consumer::State;
-use crate::entry::SETTLED_ACKED;
 use crate::ready::Hot;
 use crate::{ConsumerSlot, DELIVERIES_KEPT, Delivery, Link, Overflow, StoreError, Waiter};
 
@@ -272,7 +271,11 @@ impl Queue {
         }
         if goes {
             stage.deliveries.push(delivery);
-            self.settled(&hot, SETTLED_ACKED, ctx);
+            let reason = consumer.ack_reason;
+            // A delivery takes nothing out of a stream.
+            if self.stream.is_none() {
+                self.leave(&hot, reason, ctx);
+            }
         } else {
             self.unacked += 1;
             self.unacked_bytes += u64::from(hot.size);

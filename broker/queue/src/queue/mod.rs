@@ -12,6 +12,7 @@ mod delay_queue;
 mod deliver;
 mod delivery_limit;
 mod expiry;
+mod leave;
 mod parked;
 mod purge;
 mod reading;
@@ -32,10 +33,10 @@ use self::reading::Reading;
 pub(crate) use self::requeue::REQUEUE_MAX;
 use self::requeue::Returning;
 pub(crate) use self::stream::Stream;
+use crate::account::{Reason, Tally};
 use crate::consumer::Consumers;
 use crate::dedup::QueueKeys;
-use crate::entry::SETTLED_ACKED;
-use crate::machine::{Effects, GetResult, Gone, Settle};
+use crate::machine::{Effects, GetResult, Settle};
 use crate::ready::{Hot, Ready, Refill};
 use crate::{DeadReason, Location, QueueId, Run, Seq, Settings, Store, StoreError};
 
@@ -143,6 +144,7 @@ pub(crate) struct Queue {
     pub settings: Settings,
     pub ready: Ready,
     pub consumers: Consumers,
+    pub tally: Tally,
     pub counters: Counters,
     /// Live persistent messages, settled or not yet: what a checkpoint keeps.
     pub journaled_messages: u64,
@@ -212,6 +214,7 @@ impl Queue {
             fresh_from: Seq::MAX,
             offered_until_ms: 0,
             timer_ms: u64::MAX,
+            tally: Tally::default(),
             counters: Counters::default(),
         }
     }
@@ -413,35 +416,9 @@ impl Queue {
         }
     }
 
-    /// Notes that a message is done with.
-    #[inline]
-    pub fn settled(&mut self, hot: &Hot, reason: u8, ctx: &mut Ctx<'_>) {
-        ctx.effects.note_gone(Gone {
-            queue: self.id,
-            first: hot.seq,
-            count: 1,
-            reason,
-            at_ms: ctx.now_ms,
-        });
-        if let Some(keys) = &mut self.keys {
-            keys.release_one(hot.seq);
-        }
-        if hot.location.is_journaled() {
-            self.journaled_messages = self.journaled_messages.saturating_sub(1);
-            self.journaled_bytes = self.journaled_bytes.saturating_sub(u64::from(hot.size));
-            ctx.effects
-                .journal
-                .settle(self.id, reason, hot.seq, hot.size);
-            if !self.returns.is_empty() {
-                self.returns.remove(&hot.seq);
-            }
-        } else if hot.location.is_some() {
-            ctx.store.release(hot.location, 1);
-        }
-    }
-
     /// What was taken from consumers, or from what waits, is done with or comes back.
-    pub fn settle(&mut self, taken: Vec<Hot>, how: Settle, ctx: &mut Ctx<'_>) {
+    /// An ack counts under `ack_reason`.
+    pub fn settle(&mut self, taken: Vec<Hot>, how: Settle, ack_reason: Reason, ctx: &mut Ctx<'_>) {
         if self.stream.is_some() {
             self.counters.acked += taken.len() as u64;
             return self.let_go(&taken);
@@ -452,7 +429,7 @@ impl Queue {
                     self.unacked = self.unacked.saturating_sub(1);
                     self.unacked_bytes = self.unacked_bytes.saturating_sub(u64::from(hot.size));
                     self.counters.acked += 1;
-                    self.settled(hot, SETTLED_ACKED, ctx);
+                    self.leave(hot, ack_reason, ctx);
                 }
             }
             Settle::Drop => {

@@ -3,6 +3,7 @@
 use rustc_hash::FxHashSet;
 
 use super::{Ctx, Queue};
+use crate::account::Reason;
 use crate::entry::SETTLED_PURGED;
 use crate::machine::{GONE_MAX, Gone};
 use crate::ready::Hot;
@@ -67,6 +68,9 @@ impl Queue {
         self.unpark_all();
         let count = self.ready.messages();
         let (hot, tails) = self.ready.drain();
+        let on_disk: u64 = tails.iter().map(RunSet::len).sum();
+        self.tally
+            .depart(Reason::Purged, hot.len() as u64 + on_disk);
         self.note_purged(&hot, &tails, ctx);
         if let Some(keys) = &mut self.keys {
             let in_memory = hot.iter().map(|hot| hot.seq..hot.seq + 1);

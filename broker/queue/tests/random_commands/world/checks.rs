@@ -81,6 +81,10 @@ impl World {
                 .ok_or("a queue is gone")?
                 .depth();
             self.check_peek(*id, model)?;
+            let held = self.node.machine.queue(*id).map(|it| it.account().waiting);
+            if held != Some(model.msgs.len() as u64) {
+                return Err(format!("queue {id}: holds {held:?} of {:?}", model.msgs));
+            }
             let (ready, ready_bytes) = model.ready();
             let (unacked, unacked_bytes) = model.place_count(|p| matches!(p, Place::Held(..)));
             let expected = (ready, unacked, ready_bytes, unacked_bytes);

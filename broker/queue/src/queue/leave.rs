@@ -1,0 +1,62 @@
+//! The way out of a queue, and the queue's [`Account`].
+//!
+//! Every single message leaves through [`Queue::leave`]. A purge, a delete and a damaged run remove
+//! messages without reading them, and pass only their number to the queue's tally.
+
+use super::{Ctx, Queue};
+use crate::account::{Account, Reason};
+use crate::machine::Gone;
+use crate::ready::Hot;
+
+impl Queue {
+    /// Removes a message for good: counts it, traces it, logs it, and frees its key and its space.
+    #[inline]
+    pub fn leave(&mut self, hot: &Hot, reason: Reason, ctx: &mut Ctx<'_>) {
+        let counted = match reason {
+            Reason::Expired if self.settings.is_delay_queue() => Reason::Moved,
+            reason => reason,
+        };
+        // A refused message has no sequence number, and was counted at admission.
+        if hot.seq > 0 {
+            self.tally.depart(counted, 1);
+        }
+        let reason = reason.logged();
+        ctx.effects.note_gone(Gone {
+            queue: self.id,
+            first: hot.seq,
+            count: 1,
+            reason,
+            at_ms: ctx.now_ms,
+        });
+        if let Some(keys) = &mut self.keys {
+            keys.release_one(hot.seq);
+        }
+        if hot.location.is_journaled() {
+            self.journaled_messages = self.journaled_messages.saturating_sub(1);
+            self.journaled_bytes = self.journaled_bytes.saturating_sub(u64::from(hot.size));
+            ctx.effects
+                .journal
+                .settle(self.id, reason, hot.seq, hot.size);
+            if !self.returns.is_empty() {
+                self.returns.remove(&hot.seq);
+            }
+        } else if hot.location.is_some() {
+            ctx.store.release(hot.location, 1);
+        }
+    }
+
+    /// The queue's account since this machine began.
+    pub fn account(&self) -> Account {
+        // A stream's consumers hold copies of messages that are also ready.
+        let unacked = if self.stream.is_some() {
+            0
+        } else {
+            self.unacked
+        };
+        let parked = self.parked.as_ref().map_or(0, |parked| parked.len());
+        let letters = self.dead.as_ref().map_or(0, |dead| dead.len());
+        let mut account = self.tally.account();
+        account.waiting = self.ready.messages() + unacked + parked + letters;
+        account
+    }
+}
