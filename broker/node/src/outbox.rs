@@ -75,6 +75,7 @@ pub struct Outbox {
     pending: AtomicBool,
     /// [`Link::mark_redelivered`] was called, and the connection has not yet marked what it took.
     marked: AtomicBool,
+    is_mover: AtomicBool,
     waker: AtomicWaker,
     /// Says whether the memory budget is exceeded.
     budget: Option<Arc<MemoryBudget>>,
@@ -87,6 +88,11 @@ impl Outbox {
             budget: Some(budget),
             ..Outbox::default()
         }
+    }
+
+    /// Sets [`Link::is_mover`]. Call it before the connection has a consumer.
+    pub fn set_mover(&self) {
+        self.is_mover.store(true, Ordering::Relaxed);
     }
 
     /// The current limit on queued delivery bytes.
@@ -216,6 +222,10 @@ impl Outbox {
 }
 
 impl Link for Outbox {
+    fn is_mover(&self) -> bool {
+        self.is_mover.load(Ordering::Relaxed)
+    }
+
     #[inline]
     fn room(&self) -> usize {
         self.bytes_max()

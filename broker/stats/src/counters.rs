@@ -84,6 +84,34 @@ numbers! {
     }
 }
 
+numbers! {
+    /// The messages that left queues or did not enter them, by reason.
+    Departures {
+        /// Acked, or taken in automatic acknowledgement mode.
+        acknowledged,
+        /// Over a TTL or a maximum age.
+        expired,
+        /// Dropped or refused by a length limit.
+        maxlen,
+        /// Over the delivery limit.
+        delivery_limit,
+        /// Rejected by a consumer, or by a broker that could not take them.
+        rejected,
+        /// Dropped or refused by deduplication.
+        duplicate,
+        /// Routed to no queue.
+        unroutable,
+        /// Purged.
+        purged,
+        /// Deleted with their queue.
+        deleted,
+        /// Taken by a shovel or a federation link, or passed on by a delay queue.
+        moved,
+        /// Lost to damage, or with the log of their group.
+        damaged,
+    }
+}
+
 impl MessageStats {
     /// The counters that RabbitMQ reports for a queue.
     pub const OF_QUEUE: &'static [&'static str] = &[

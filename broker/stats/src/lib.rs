@@ -5,6 +5,7 @@
 
 #![forbid(unsafe_code)]
 
+mod account;
 mod condition;
 mod counters;
 mod damage;
@@ -20,8 +21,9 @@ mod space;
 mod stuck;
 mod versions;
 
+pub use account::AccountReport;
 pub use condition::NodeCondition;
-pub use counters::{Churn, MessageStats};
+pub use counters::{Churn, Departures, MessageStats};
 pub use damage::{DamageReport, Loss, ScrubReport};
 pub use dedup::{DedupReport, DedupTotals};
 pub use federation::{LinkReport, LinkState};

@@ -36,6 +36,8 @@ pub struct Tx {
     returns: Vec<Unroutable>,
     bytes: usize,
     published: u64,
+    /// Unroutable publishes that are not mandatory.
+    dropped: u64,
     /// The memory of `returns`.
     return_bytes: usize,
     charge: Option<Charge>,
@@ -64,6 +66,7 @@ impl Tx {
             )));
         }
         if queues.is_empty() {
+            self.dropped += u64::from(!mandatory);
             if mandatory {
                 self.return_bytes += body + message.properties.len() + MESSAGE_OVERHEAD;
                 self.returns.push(Unroutable {
@@ -180,6 +183,8 @@ impl Channel {
             return Err(Fault::unexpected_answer(&committed));
         };
         let tx = self.take_tx()?;
+        core.counts.messages_unroutable_dropped += tx.dropped;
+        core.counts.messages_unroutable_returned += tx.returns.len() as u64;
         for message in &tx.returns {
             let Unroutable {
                 exchange,

@@ -208,6 +208,12 @@ impl Connection {
             Some(String::from_utf8_lossy(value).into_owned())
         };
         let client_name = text("connection_name");
+        if client_name
+            .as_deref()
+            .is_some_and(leveret_node::accounts::is_mover)
+        {
+            self.core.outbox.set_mover();
+        }
         let Some(handshake) = &mut self.handshake else {
             return Ok(());
         };

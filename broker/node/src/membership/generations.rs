@@ -28,7 +28,7 @@ use leveret_cluster::raft::network::{Network, RaftService};
 use leveret_cluster::raft::node::{NodeGroup, start_group};
 use leveret_cluster::raft::state_machine::Machine;
 use leveret_cluster::raft::types::{
-    GENERATION_MAX, MemberId, generation_of, lasting_term, member_of, with_admission,
+    GENERATION_MAX, MemberId, generation_of, lasting_term, member_of, node_of, with_admission,
 };
 use leveret_cluster::silence::Silence;
 use leveret_cluster::{GroupId, RecoveredGroup, is_durable, is_placed};
@@ -46,6 +46,8 @@ use crate::placement::has_lost_majority;
 const RECREATE_DELAY: Duration = Duration::from_secs(5);
 /// How long a node's report about a group stays valid.
 const REPORT_TTL: Duration = Duration::from_secs(2);
+/// How long a report of a lost log explains the recreation of its group.
+const LOSS_TTL: Duration = Duration::from_secs(30);
 /// Retry interval for proposing a generation.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// Timeout for the tasks of a stopped group to finish.
@@ -114,6 +116,15 @@ impl LossReports {
         reports.any(|(_, (report, _, at))| {
             *report == LogReport::Nothing && now.saturating_duration_since(*at) < REPORT_TTL
         })
+    }
+
+    /// The nodes that have lately reported that they lack the group's log.
+    fn lost_by(&self, group: GroupId, now: Instant) -> Vec<u64> {
+        let reports = self.reports.range((group, 0)..=(group, u64::MAX));
+        let lost = reports.filter(|(_, (report, _, at))| {
+            *report == LogReport::Nothing && now.saturating_duration_since(*at) < LOSS_TTL
+        });
+        lost.map(|((_, node), _)| *node).collect()
     }
 
     /// Returns the command that recreates a group, if one is due. That requires that the nodes with
@@ -434,6 +445,7 @@ impl ClusterNode {
         let Some(old) = self.stop_group(mirrored).await? else {
             return Ok(());
         };
+        self.count_lost_messages(node, mirrored, &old);
         // Drop the log only now: nothing may be applied or appended after the drop.
         old.log().drop_log().map_err(|e| e.to_string())?;
         drop(old);
@@ -448,6 +460,27 @@ impl ClusterNode {
             service,
         )
         .await
+    }
+
+    /// Counts the messages of the stopped replica `old` as damaged if its group was recreated after
+    /// a power cut. Of the running voters that still have the log, only the first one counts.
+    pub(crate) fn count_lost_messages(&self, node: &Node, mirrored: &Mirrored, old: &NodeGroup) {
+        let group = old.group();
+        let lost_by = self
+            .generations
+            .losses
+            .lock()
+            .lost_by(group, Instant::now());
+        let voters = Vec::from_iter(old.membership().voter_ids().map(node_of));
+        let topology = node.topology();
+        let has_log = |id: &u64| !lost_by.contains(id) && topology.node(*id).is_some_and(|n| n.up);
+        let counts = !lost_by.is_empty()
+            && generation(&topology, group) > generation_of(old.member())
+            && voters.into_iter().filter(has_log).min() == Some(self.id());
+        drop(topology);
+        if counts {
+            mirrored.group.count_lost();
+        }
     }
 
     /// Stops this node's member of a queue group, and returns it once it writes nothing more.

@@ -263,9 +263,11 @@ impl ClusterNode {
     async fn delete_replica(&self, node: &Arc<Node>, mirrored: &Mirrored) -> Result<(), String> {
         let group = mirrored.group.id();
         let _no_reclaim = self.generations.hold_reclaim();
-        if self.stop_group(mirrored).await?.is_none() {
+        let Some(old) = self.stop_group(mirrored).await? else {
             return Ok(());
-        }
+        };
+        self.count_lost_messages(node, mirrored, &old);
+        drop(old);
         remove_files(node, group).await?;
         // The messages stay live until no checkpoint refers to them.
         mirrored.group.recreate(0);

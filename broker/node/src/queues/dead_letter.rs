@@ -144,8 +144,11 @@ impl Node {
                 self.report_cycle(source, &cyclic, now_ms);
             }
         }
-        if queues.is_empty() && dead.sure && !attempt.is_postponed() {
-            attempt.postpone(Obstacle::Unroutable, &[]);
+        if queues.is_empty() && !attempt.is_postponed() {
+            match dead.sure {
+                true => attempt.postpone(Obstacle::Unroutable, &[]),
+                false => crate::accounts::count_unroutable_letter(self),
+            }
         }
         if self.tracing().has_watches() && !dead.refused {
             self.trace_dead(source, dead, exchange.as_str(), &queues, now_ms);

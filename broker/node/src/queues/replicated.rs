@@ -40,7 +40,7 @@ impl<'a> GroupMember<'a> {
     }
 
     /// This node's replica of the group.
-    pub(super) fn replica(self) -> &'a Arc<ReplicatedGroup> {
+    pub(crate) fn replica(self) -> &'a Arc<ReplicatedGroup> {
         &self.member.group
     }
 

@@ -19,6 +19,7 @@
 //! - A message that names a queue missing from the local metadata waits, and so does everything
 //!   that its session sends afterwards.
 
+mod accounts;
 mod actions;
 mod capture;
 mod check;
@@ -58,6 +59,7 @@ use leveret_queue::entry::MemoryGauge;
 use leveret_queue::{DeadLetter, Location, QueueId, Replica, Settings};
 use parking_lot::Mutex;
 
+use self::accounts::PastAccounts;
 use self::actions::{Action, SharedActions};
 pub(crate) use self::checkpoint::replica_bytes;
 use self::pending_delete::PendingDelete;
@@ -154,6 +156,7 @@ struct State {
     /// The replica's digests at the most recent checks.
     digests: RecentDigests,
     leading: Option<Box<LeaderState>>,
+    accounts: PastAccounts,
     /// Copies of the replica that snapshot transfers still use.
     pinned: Vec<Weak<Replica>>,
 }
@@ -215,6 +218,7 @@ impl ReplicatedGroup {
                     replica,
                     digests: RecentDigests::default(),
                     leading: None,
+                    accounts: PastAccounts::default(),
                     pinned: Vec::new(),
                 },
             ),

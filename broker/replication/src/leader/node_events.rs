@@ -37,6 +37,7 @@ impl ReplicatedGroup {
     pub fn remove(&self, id: QueueId) {
         let mut guard = self.state.lock_queue("delete", id);
         let state = &mut *guard;
+        state.accounts.remove(id);
         if let Some(leading) = state.leading.as_mut() {
             let removed = leading.machine.remove(id, &*self.store);
             for peer in leading.peers.values_mut() {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use leveret_queue::account::Reason;
 use leveret_queue::entry::{BatchBuilder, Part};
 use leveret_queue::{Effects, EntryError, Location, Machine, QueueId, Store};
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -48,6 +49,9 @@ impl ReplicatedGroup {
                     }));
                 }
             }
+        }
+        if state.leading.is_none() && !applied.has_gap() {
+            state.accounts.applied_as_follower(term, &state.replica);
         }
         if state.leading.as_ref().is_some_and(|l| l.epoch.term < term) {
             // The entry is from a later term, so another node has been elected.
@@ -137,9 +141,11 @@ impl ReplicatedGroup {
         let mut batch = BatchBuilder::default();
         // Remove queues that were deleted while no leader could log it. A queue's id is the index
         // of the command that created it, so an id above `metadata` is new, not deleted.
-        for (queue, _) in state.replica.queues() {
+        for (queue, stored) in state.replica.queues() {
             if queue <= metadata && !known.contains(&queue) {
                 batch.remove(queue);
+                let deleted = &mut state.accounts.deleted;
+                deleted.write_off(Reason::Deleted, stored.messages());
             }
         }
         for boot in &lives {
@@ -161,6 +167,11 @@ impl ReplicatedGroup {
         let pending_deletes = pending_deletes
             .map(|(id, is_empty)| (id, PendingDelete::inherited(is_empty)))
             .collect();
+        if let Some(previous) = &state.leading {
+            state
+                .accounts
+                .absorb(&previous.machine, previous.epoch.term, &state.replica);
+        }
         state.leading = Some(Box::new(LeaderState {
             epoch,
             machine,
@@ -196,6 +207,10 @@ impl ReplicatedGroup {
         self.next_timer_ms.store(u64::MAX, Ordering::Relaxed);
         self.unreadable.store(false, Ordering::Release);
         if let Some(leading) = state.leading.take() {
+            let state = &mut *state;
+            state
+                .accounts
+                .absorb(&leading.machine, leading.epoch.term, &state.replica);
             self.store.dispose(leading);
         }
         self.actions.lock().clear();

@@ -37,7 +37,8 @@ pub struct SettleSeqs {
     /// Whether to ack, drop or requeue the messages.
     pub how: Settle,
     /// Ranges of (first delivery number, first sequence number, count). Both numbers are
-    /// consecutive within a range. The delivery number of a reject has [`leveret_queue::FAILED`].
+    /// consecutive within a range. The delivery number of a reject has [`leveret_queue::FAILED`],
+    /// and that of a mover's ack has [`leveret_queue::account::MOVED`].
     pub items: Vec<(u64, Seq, u32)>,
 }
 

@@ -1,5 +1,6 @@
 //! A session's state for one consumer: unacked messages, credit and prefetch slots.
 
+use leveret_queue::account::MOVED;
 use leveret_queue::{ConsumerSpec, QueueId, Seq, Standing, Start, Tags};
 
 use super::CONSUMER_CREDIT_BYTES;
@@ -49,6 +50,11 @@ pub(super) struct Consumer {
 }
 
 impl Consumer {
+    /// The flag for the delivery numbers of this consumer's acks.
+    pub(super) fn ack_flag(&self) -> u64 {
+        if self.spec.link.is_mover() { MOVED } else { 0 }
+    }
+
     pub(super) fn hold(&mut self, number: u64, seq: Seq) -> u64 {
         self.held.add(Unacked { number, seq })
     }

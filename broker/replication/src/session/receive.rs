@@ -264,7 +264,7 @@ impl Session {
             }
             let mut number = 0;
             if consumer.spec.no_ack {
-                let (number, seq) = (item.number, item.seq);
+                let (number, seq) = (item.number | consumer.ack_flag(), item.seq);
                 add_auto_ack(&mut auto_acks, consumer.queue, key, Unacked { number, seq });
             } else {
                 number = consumer.hold(item.number, item.seq);

@@ -341,6 +341,10 @@ impl SessionState {
                 }
                 add(&mut items, held);
             }
+            let flag = match how {
+                Settle::Ack => consumer.ack_flag(),
+                _ => failed,
+            };
             let over = consumer.state == State::Cancelled && consumer.held.is_empty();
             let is_stream = consumer.spec.start.is_some();
             let limiter = consumer.spec.limiter.clone();
@@ -351,7 +355,7 @@ impl SessionState {
             if items.is_empty() {
                 continue;
             }
-            items.iter_mut().for_each(|(number, ..)| *number |= failed);
+            items.iter_mut().for_each(|(number, ..)| *number |= flag);
             let settle = SettleSeqs {
                 queue: *queue,
                 consumer: Some(key),

@@ -68,6 +68,13 @@ impl Machine for Watched {
                     .fail(format_args!("entry {id} is malformed: {error}")),
             }
             self.machine.apply(&mut std::iter::once(entry));
+            self.kept.group.visit_accounts(&mut |queue, account| {
+                if !account.is_balanced() {
+                    self.judge.fail(format_args!(
+                        "{who:?}, queue {queue:?}: unbalanced {account:?}"
+                    ));
+                }
+            });
             if self.kept.group.pin_replica().digest() != self.replica.digest() {
                 self.judge
                     .fail(format_args!("{who:?} has another replica at {id}"));

@@ -167,6 +167,7 @@ impl Node {
                      Free disk space"
                 );
             }
+            group.with_machine(|machine| machine.count_refused(&refused));
             submitted.refused = (0..refused.ops()).collect();
         }
         self.run_follow_up(follow_up, now_ms);
