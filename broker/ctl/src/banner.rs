@@ -273,6 +273,7 @@ fn banner_of_check(request: &Request, node: &str) -> Option<String> {
             format!("Asking node {node} if there's an active listener for protocol {first} ...")
         }
         "doctor" => format!("Asking node {node} what is wrong ..."),
+        "check_message_accounts" => format!("Checking the message accounts of node {node} ..."),
         "check_damage" => "Checking all nodes for damaged data ...".to_owned(),
         "acknowledge_damage" => "Acknowledging lost data on all nodes ...".to_owned(),
         "scrub" => format!("Verifying the stored data of node {node} ..."),

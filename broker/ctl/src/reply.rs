@@ -34,6 +34,7 @@ const SILENT_CHECKS: &[&str] = &[
     "check_virtual_hosts",
     "check_mirrors",
     "check_damage",
+    "check_message_accounts",
     "check_if_node_is_quorum_critical",
     "check_if_node_is_mirror_sync_critical",
     "check_if_any_deprecated_features_are_used",

@@ -134,6 +134,7 @@ const DIAGNOSTICS: &[&str] = &[
     "check_virtual_hosts",
     "check_mirrors",
     "check_damage",
+    "check_message_accounts",
     "doctor",
     "check_if_node_is_quorum_critical",
     "check_if_node_is_mirror_sync_critical",

@@ -175,6 +175,18 @@ pub trait Broker: Send + Sync + 'static {
     fn dead_letter_cycles(&self) -> u64 {
         0
     }
+    /// The message account of a queue, or else the total, over all nodes. `None` if it is unknown.
+    fn account(&self, _queue: Option<&QueueInfo>) -> Option<leveret_stats::AccountReport> {
+        None
+    }
+    /// The total of this node's message accounts.
+    fn own_account(&self) -> leveret_stats::AccountReport {
+        leveret_stats::AccountReport::default()
+    }
+    /// This node's message accounts by queue id.
+    fn own_queue_accounts(&self) -> FxHashMap<u64, leveret_stats::AccountReport> {
+        FxHashMap::default()
+    }
     /// The deduplication keys of a virtual host's queues. The default knows of none.
     fn dedup_reports(&self, _vhost: &str) -> Vec<leveret_stats::DedupReport> {
         Vec::new()

@@ -50,6 +50,7 @@ pub const FILES: &[File] = files![
     "range.js" SCRIPT "range.js",
     "sso.js" SCRIPT "sso.js",
     "table.js" SCRIPT "table.js",
+    "views/account.js" SCRIPT "views/account.js",
     "views/admin.js" SCRIPT "views/admin.js",
     "views/cluster.js" SCRIPT "views/cluster.js",
     "views/connections.js" SCRIPT "views/connections.js",

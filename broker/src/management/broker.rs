@@ -15,6 +15,7 @@ use leveret_management::{
     TraceQuestion, VhostReport, Window,
 };
 use leveret_node::Node;
+use leveret_node::accounts;
 use leveret_protocol::ReplyCode;
 use leveret_storage::Location;
 use leveret_topology::{Command, HashingAlgorithm, OwnerId, QueueInfo, Refusal, Topology};
@@ -313,6 +314,21 @@ impl Broker for NodeBroker {
 
     fn dial(&self, caller: Option<SocketAddr>, trusted: bool) -> DuplexStream {
         crate::server::dial(&self.node, &self.amqp, caller, trusted)
+    }
+
+    fn account(&self, queue: Option<&QueueInfo>) -> Option<leveret_stats::AccountReport> {
+        match queue {
+            Some(queue) => accounts::cluster_queue(&self.node, queue),
+            None => accounts::cluster_total(&self.node),
+        }
+    }
+
+    fn own_account(&self) -> leveret_stats::AccountReport {
+        accounts::node_total(&self.node)
+    }
+
+    fn own_queue_accounts(&self) -> FxHashMap<u64, leveret_stats::AccountReport> {
+        accounts::node_queues(&self.node)
     }
 
     fn dedup_reports(&self, vhost: &str) -> Vec<leveret_stats::DedupReport> {

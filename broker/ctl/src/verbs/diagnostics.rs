@@ -55,6 +55,12 @@ pub const VERBS: &[Verb] = &[
         "Fails if the node has alarms",
     ),
     verb(
+        "check_message_accounts",
+        "[--timeout <timeout>]",
+        (0, 0),
+        "Fails unless the messages that came in equal those that wait plus those that left",
+    ),
+    verb(
         "check_damage",
         "[--timeout <timeout>]",
         (0, 0),

@@ -73,6 +73,7 @@ const GROUPS: &[(&str, &str)] = &[
         "ping is_running is_booting check_running node_health_check check_alarms \
          check_local_alarms check_port_connectivity check_port_listener check_protocol_listener \
          check_virtual_hosts check_mirrors check_damage check_certificate_expiration \
+         check_message_accounts \
          check_if_node_is_quorum_critical check_if_node_is_mirror_sync_critical \
          check_if_cluster_has_classic_queue_mirroring_policy",
     ),

@@ -6,6 +6,7 @@ import { form } from "../form.js";
 import { bytes, count, countOrUnknown, oneLine, rate, rateOf, when } from "../format.js";
 import { inVhost, refresh as again, session } from "../main.js";
 import { rangeBar, samplesOf } from "../range.js";
+import { accountView } from "./account.js";
 import { deduplicationTable } from "./deduplication.js";
 import { bindingTable, features, fromSource, publishForm, vhostField } from "./exchanges.js";
 
@@ -139,6 +140,7 @@ function mirrorTable(q, members) {
 export function queue(vhost, name) {
   const where = `queues/${path(vhost, name)}`;
   const about = h("section");
+  const account = h("section");
   const mirrors = h("section");
   const bound = bindingTable("Bindings", `${where}/bindings`, fromSource);
   const taking = h("section");
@@ -167,7 +169,7 @@ export function queue(vhost, name) {
       return "Bound.";
     },
   });
-  const element = h("div", {}, rangeBar(again), h(".charts", {}, depth.element, rates.element), about, mirrors, taking, bound.element, bind,
+  const element = h("div", {}, rangeBar(again), h(".charts", {}, depth.element, rates.element), about, account, mirrors, taking, bound.element, bind,
     publishForm(vhost, "", name), getForm(where), moveForm(vhost, name),
     h("section", {}, h(".bar", {},
       h("button.danger", { type: "button", onclick: purge }, "Purge"),
@@ -193,6 +195,7 @@ export function queue(vhost, name) {
     ];
     if (q.next_delayed_at) lines.push(["Next retry", when(q.next_delayed_at)], ["Last retry", when(q.last_delayed_at)]);
     fill(about, facts(lines), deduplicationTable(q));
+    fill(account, accountView(q.message_account));
     depth.update([["ready", "messages_ready"], ["unacknowledged", "messages_unacknowledged"]].map(([title, field]) =>
       ({ name: title, points: points(q[`${field}_details`], false) })));
     rates.update([["publish", "publish"], ["deliver", "deliver_get"], ["acknowledge", "ack"], ["redeliver", "redeliver"]].map(([title, field]) =>

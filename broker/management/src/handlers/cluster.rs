@@ -97,6 +97,9 @@ pub fn overview(call: &Call) -> Result {
     if call.caller.is_monitor() {
         set("listeners", listeners(&nodes));
         set("contexts", contexts(&nodes));
+        if let Some(account) = broker.account(None) {
+            set("message_account", json!(account));
+        }
     }
     // Who may not see everything is shown what the own virtual hosts come to.
     let topology = call.topology();

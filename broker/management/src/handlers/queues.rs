@@ -303,6 +303,10 @@ pub fn get(call: &Call) -> Result {
         set(&mut item, "incoming", incoming);
         set(&mut item, "deliveries", deliveries);
         dedup::put(&mut item, call, |set| set.queue == *queue.name);
+        // Without the leader's part, the queue would seem to be empty.
+        if let Some(account) = report.and_then(|_| call.broker().account(Some(&queue))) {
+            set(&mut item, "message_account", json!(account));
+        }
     }
     if let Some(owner) = queue.exclusive_owner {
         let all = call.broker().connections(Reach::Everywhere, None);

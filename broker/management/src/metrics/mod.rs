@@ -3,6 +3,7 @@
 //! A node tells of itself; Prometheus scrapes every node. `rabbitmq_identity_info` is what RabbitMQ's dashboards join everything
 //! with. The metrics of the Erlang runtime are absent but for those that the Overview dashboard asks for.
 
+mod accounts;
 mod backends;
 mod damage;
 mod dedup;
@@ -88,6 +89,7 @@ pub(crate) fn pieces(api: &Api, scope: Scope, query: &[(String, String)]) -> Pie
             for families in [COARSE, CONSUMERS, FINE] {
                 each(&mut text, families, &queues);
             }
+            accounts::queues(&mut text, broker, &[]);
             let all = own_connections(api, &[]);
             for families in [BYTES, PACKETS] {
                 connections(&mut text, families, &all);
@@ -114,6 +116,7 @@ fn of_node(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Named]) {
     memory(text, api);
     space::write(text, api.broker());
     versions::write(text, api.broker());
+    accounts::total(text, api.broker());
     damage::write(text, api.broker());
     dedup::write(text, api.broker());
     slices::write(text, api.broker());
@@ -193,6 +196,7 @@ fn detailed(text: &mut Text, api: &Api, query: &[(String, String)]) {
         match *family {
             "queue_coarse_metrics" => each(text, COARSE, &queues),
             "queue_consumer_count" => each(text, CONSUMERS, &queues),
+            "queue_message_account" => accounts::queues(text, api.broker(), &vhosts),
             "queue_metrics" => each(text, FINE, &queues),
             "connection_coarse_metrics" => connections(text, BYTES, &of_connections),
             "connection_metrics" => connections(text, PACKETS, &of_connections),

@@ -4,6 +4,7 @@
 //! Error texts and exit codes are those of rabbitmqctl 3.10.8, oddities included, because tools
 //! match on them.
 
+mod accounts;
 mod backends;
 mod check_mirrors;
 mod checks;
@@ -127,6 +128,7 @@ const ALLOWED_WHILE_STARTING: &[&str] = &[
     "is_running",
     "is_booting",
     "check_running",
+    "check_message_accounts",
     "server_version",
     "environment",
     "command_line_arguments",
@@ -303,6 +305,7 @@ pub fn handle_local(node: &Node, request: &Request) -> Result {
         "scrub" => damage::scrub(node, request),
         "check_damage" => damage::check(node),
         "acknowledge_damage" => damage::acknowledge(node),
+        "check_message_accounts" => accounts::check(node),
         "check_mirrors" => check_mirrors::check(node, request),
         "check_virtual_hosts" => checks::virtual_hosts(node),
         "check_certificate_expiration" => checks::certificates(node, request),
