@@ -7,6 +7,7 @@ import uuid
 from typing import NamedTuple
 
 import pytest
+from harness import accounts
 from harness.options import PASSED, kind
 from harness.servers import Launcher, default_binary, have
 from harness.switches import missing_tool
@@ -67,6 +68,14 @@ def pytest_runtest_makereport(item, call):
     if report.failed and launcher is not None:
         report.sections += launcher.reports(item.stash[STARTED])
     return report
+
+
+@pytest.fixture(autouse=True)
+def balanced_accounts():
+    """Every test ends with the balance check of its nodes."""
+    yield
+    if failures := accounts.finish():
+        pytest.fail("\n".join(failures), pytrace=False)
 
 
 class External(NamedTuple):

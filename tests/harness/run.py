@@ -19,7 +19,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from harness import plan
+from harness import accounts, plan
 from harness.background import Background
 from harness.cluster import Cluster, ctl
 from harness.paths import ROOT, TARGET, TESTS
@@ -317,12 +317,14 @@ class Run:
         return self.server.url()
 
     def look_at_shared(self, part, count):
-        """After a part: a shared broker that ended is a failure, and a failure shows the end of the shared broker's log."""
+        """After a part: a shared broker that ended or miscounts is a failure, and a failure shows the end of the shared broker's log."""
         if self.server is None or self.server.process is None:
             return
         ended = self.server.look() is not None
         if ended:
             count.add(Count(failed=1, names=[f"{part}: the shared broker ended by itself"]))
+        for failure in accounts.finish():
+            count.add(Count(failed=1, names=[f"{part}: {failure}"]))
         if count.failed:
             print(f"== the broker that parts share: {self.server.report(50)}", flush=True)
         if ended:

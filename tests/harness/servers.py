@@ -16,6 +16,8 @@ import subprocess
 import time
 from pathlib import Path
 
+from . import accounts
+
 PROTOCOL_HEADER = b"AMQP\x00\x00\x09\x01"
 START_DEADLINE_S = 60
 STOP_DEADLINE_S = 60
@@ -151,6 +153,9 @@ class Server:
     def prepare(self):
         self.data_dir.mkdir(parents=True, exist_ok=True)
 
+    def watch(self):
+        """Registers the new process for the balance check, if this kind of broker has one."""
+
     # The life of a process.
 
     def start(self, prefix=(), wait=True):
@@ -168,6 +173,7 @@ class Server:
                 start_new_session=True,
             )
         self.lives.append(Life(self.process.pid))
+        self.watch()
         if wait:
             self.wait_serving()
         return self
@@ -222,6 +228,7 @@ class Server:
     def wait(self, timeout=STOP_DEADLINE_S):
         """Waits for the end of the process; returns its exit code, negative for a signal."""
         code = self.process.wait(timeout)
+        accounts.running.pop(self.process.pid, None)
         self.look()
         self.process = None
         return code
@@ -229,6 +236,7 @@ class Server:
     def terminate(self):
         """SIGTERM to the broker, without waiting."""
         self.ask("told to stop")
+        accounts.check(self.process.pid)
         os.kill(self.pid(), signal.SIGTERM)
 
     def stop(self):
@@ -264,6 +272,8 @@ class Server:
         self.start()
 
     def close(self):
+        if self.process is not None:
+            accounts.check(self.process.pid)
         self.close_process()
 
     def __enter__(self):
@@ -296,6 +306,9 @@ class Leveret(Server):
         self.binary = str(binary)
         # Of the machine, as the node is told; None: the real one.
         self.boot_id = None
+
+    def watch(self):
+        accounts.running[self.process.pid] = self.data_dir
 
     def environment(self):
         told = {} if self.boot_id is None else {"LEVERET_BOOT_ID": self.boot_id}

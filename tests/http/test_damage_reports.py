@@ -89,6 +89,7 @@ def test_loss_fails_the_health_checks_until_it_is_acknowledged(launch):
     metrics = node.metrics.send("GET", "/metrics").body.decode()
     for name in ("found_total", "set_aside_messages_total", "unacknowledged_losses"):
         assert f"\nleveret_damage_{name} 1\n" in metrics
+    assert '\nleveret_messages_left_total{reason="damaged"} 1\n' in metrics
     assert "set aside damaged messages" in node.server.log()
     restart(node)
     assert "queue 'q' in vhost '/' lost 1 message, number 30:" in ctl(node.server, "check_damage", code=69)
