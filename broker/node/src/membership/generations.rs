@@ -98,6 +98,8 @@ pub enum LogReport {
 #[derive(Default)]
 pub struct LossReports {
     reports: BTreeMap<(GroupId, u64), TimedReport>,
+    /// Per group, generation and node, the last report of a missing log.
+    lacked: BTreeMap<(GroupId, u32, u64), Instant>,
     /// Per group, since when a majority has lacked its log.
     since: BTreeMap<GroupId, Instant>,
 }
@@ -106,6 +108,12 @@ impl LossReports {
     /// Records a node's report about one generation of a group.
     pub fn record(&mut self, group: GroupId, node: u64, of: (u32, LogReport), now: Instant) {
         let (generation, report) = of;
+        if report == LogReport::Nothing
+            && self.lacked.insert((group, generation, node), now).is_none()
+        {
+            self.lacked
+                .retain(|_, at| now.saturating_duration_since(*at) < LOSS_TTL);
+        }
         self.reports
             .insert((group, node), (report, generation, now));
     }
@@ -118,13 +126,16 @@ impl LossReports {
         })
     }
 
-    /// The nodes that have lately reported that they lack the group's log.
-    fn lost_by(&self, group: GroupId, now: Instant) -> Vec<u64> {
-        let reports = self.reports.range((group, 0)..=(group, u64::MAX));
-        let lost = reports.filter(|(_, (report, _, at))| {
-            *report == LogReport::Nothing && now.saturating_duration_since(*at) < LOSS_TTL
-        });
-        lost.map(|((_, node), _)| *node).collect()
+    /// The nodes that lacked the log of a generation until it ended. Such a node repeats its report,
+    /// so one that stopped long before the others had got the log.
+    fn lost_by(&self, group: GroupId, generation: u32, now: Instant) -> Vec<u64> {
+        let lacked = self
+            .lacked
+            .range((group, generation, 0)..=(group, generation, u64::MAX));
+        let last = lacked.clone().map(|(_, at)| *at).max();
+        let last = last.filter(|at| now.saturating_duration_since(*at) < LOSS_TTL);
+        let lost = lacked.filter(|(_, at)| last.is_some_and(|last| last - **at < RECREATE_DELAY));
+        lost.map(|((.., node), _)| *node).collect()
     }
 
     /// Returns the command that recreates a group, if one is due. That requires that the nodes with
@@ -466,17 +477,17 @@ impl ClusterNode {
     /// a power cut. Of the running voters that still have the log, only the first one counts.
     pub(crate) fn count_lost_messages(&self, node: &Node, mirrored: &Mirrored, old: &NodeGroup) {
         let group = old.group();
-        let lost_by = self
-            .generations
-            .losses
-            .lock()
-            .lost_by(group, Instant::now());
+        let ended = generation_of(old.member());
+        let losses = self.generations.losses.lock();
+        let lost_by = losses.lost_by(group, ended, Instant::now());
+        drop(losses);
         let voters = Vec::from_iter(old.membership().voter_ids().map(node_of));
         let topology = node.topology();
-        let has_log = |id: &u64| !lost_by.contains(id) && topology.node(*id).is_some_and(|n| n.up);
+        let has_log = |id: u64| !lost_by.contains(&id) && topology.node(id).is_some_and(|n| n.up);
         let counts = !lost_by.is_empty()
-            && generation(&topology, group) > generation_of(old.member())
-            && voters.into_iter().filter(has_log).min() == Some(self.id());
+            && !lacks_log(old)
+            && generation(&topology, group) > ended
+            && !voters.into_iter().any(|id| id < self.id() && has_log(id));
         drop(topology);
         if counts {
             mirrored.group.count_lost();
@@ -643,5 +654,17 @@ mod tests {
         // A joining node counts only if it may have voted before it lost its logs.
         assert!(formed(2, std::slice::from_ref(&admit)));
         assert!(!formed(2, &[admit, up(9, 1)]));
+    }
+
+    #[test]
+    fn loss_outlasts_reports_of_the_next_generation_and_omits_a_node_that_recovered() {
+        let (mut reports, start) = (LossReports::default(), Instant::now());
+        let end = start + 2 * RECREATE_DELAY;
+        reports.record(512, 1, (0, LogReport::Nothing), start);
+        reports.record(512, 2, (0, LogReport::Nothing), end);
+        reports.record(512, 2, (1, LogReport::Led), end);
+        reports.record(512, 3, (1, LogReport::Nothing), end);
+        assert_eq!(reports.lost_by(512, 0, end), [2]);
+        assert!(reports.lost_by(512, 0, end + LOSS_TTL).is_empty());
     }
 }
