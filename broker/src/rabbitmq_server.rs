@@ -144,6 +144,14 @@ fn settings(
         create_parent_dir(&log, files)?;
         set("log.file", shown(log));
     }
+    let plugins = leveret_ctl::enabled_plugins::read(environment).unwrap_or_default();
+    if !is_given("leveret.event_exchange")
+        && plugins
+            .iter()
+            .any(|name| name == leveret_node::events::PLUGIN)
+    {
+        set("leveret.event_exchange", "true".to_owned());
+    }
     if !is_given("log.file.formatter") {
         set("log.file.formatter", "rabbitmq".to_owned());
     }

@@ -11,3 +11,4 @@
 pub mod channel;
 mod compat;
 pub mod connection;
+mod events;

@@ -16,6 +16,7 @@ mod config;
 mod defaults;
 mod erlang;
 mod error;
+mod events;
 mod files;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -39,6 +40,7 @@ pub use backends::{BackendKind, BackendPair, has_url_credentials};
 pub use config::*;
 pub use erlang::Term;
 pub use error::{ConfigError, Problem};
+pub use events::EventExchangeSettings;
 pub use page::reference;
 pub use placement::PlacementSettings;
 pub use restrictions::{

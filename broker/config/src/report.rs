@@ -85,6 +85,7 @@ fn listeners(config: &Config) -> Vec<String> {
 /// The defaults that are in effect: their key is not given, and no other key has replaced them.
 fn defaults(config: &Config) -> Vec<String> {
     let actual = Draft {
+        events: Draft::of_given(config).events,
         config: config.clone(),
         restrictions: config.restrictions(),
         clock_settle_ms: crate::clock::SettleMs(config.clock_settle_ms()),

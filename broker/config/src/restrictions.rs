@@ -178,6 +178,7 @@ pub(crate) struct Draft {
     pub(crate) config: Config,
     pub(crate) restrictions: Restrictions,
     pub(crate) clock_settle_ms: crate::clock::SettleMs,
+    pub(crate) events: crate::EventExchangeSettings,
     pub(crate) scrub: crate::ScrubSettings,
     pub(crate) never_busy_polls: bool,
     pub(crate) placement: crate::PlacementSettings,

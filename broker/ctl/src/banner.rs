@@ -22,6 +22,7 @@ pub fn banner(request: &Request, node: &str) -> Option<String> {
         "clear_auth_backend_cache" => {
             "Clearing the authentication cache on all nodes ...".to_owned()
         }
+        "list_events" => "Listing administrative events ...".to_owned(),
         "list_auth_backends" => "Listing authentication backends ...".to_owned(),
         "authenticate_user" => format!("Authenticating user \"{first}\" ..."),
         "set_user_tags" => {

@@ -27,6 +27,7 @@ pub mod columns;
 pub mod completion;
 mod console;
 mod doctor;
+pub mod enabled_plugins;
 pub mod environment;
 mod eval;
 mod files;

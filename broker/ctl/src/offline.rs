@@ -47,6 +47,7 @@ pub const BUILT_IN_PLUGINS: &[&str] = &[
     "rabbitmq_auth_mechanism_ssl",
     "rabbitmq_consistent_hash_exchange",
     "rabbitmq_delayed_message_exchange",
+    "rabbitmq_event_exchange",
     "rabbitmq_exchange_federation",
     "rabbitmq_federation",
     "rabbitmq_federation_common",

@@ -68,7 +68,10 @@ pub(crate) fn show(
         Err(NoReply::Unreachable(..)) if matches!(&*request.verb, "enable" | "set") => {
             // Like `rabbitmq-plugins`, these commands work without a running node.
             check_plugins_exist(request)?;
-            return print(console, "Plugin configuration unchanged.\n");
+            return print(
+                console,
+                &crate::enabled_plugins::enable_offline(request, invocation)?,
+            );
         }
         Err(no_reply) => return Err(no_reply_error(request, no_reply)),
     };

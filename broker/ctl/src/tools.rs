@@ -100,6 +100,7 @@ const SHARED: &[&str] = &[
     "list_connections",
     "list_consumers",
     "list_deduplication",
+    "list_events",
     "list_exchanges",
     "list_feature_flags",
     "list_global_parameters",

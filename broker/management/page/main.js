@@ -15,6 +15,7 @@ import { shovels } from "./views/shovels.js";
 import { federation } from "./views/federation.js";
 import { tracing } from "./views/tracing.js";
 import { definitions } from "./views/definitions.js";
+import { events } from "./views/events.js";
 
 const EVERY_MS = 5000;
 const PAGES = [
@@ -32,9 +33,10 @@ const PAGES = [
   ["vhosts", "Virtual hosts", vhosts],
   ["limits", "Limits", limits],
   ["definitions", "Definitions", definitions],
+  ["events", "Events", events],
 ];
 /** Pages that only some may see: the others would find nothing but refusals there. */
-const ADMINISTRATORS = ["tracing", "users", "limits", "definitions"];
+const ADMINISTRATORS = ["tracing", "users", "limits", "definitions", "events"];
 const MONITORS = ["cluster", "shovels", "federation"];
 const DETAILS = { connections: connection, channels: channel, exchanges: exchange, queues: queue, cluster: node, users: user, vhosts: vhost };
 /** Bookmarks of RabbitMQ's page whose first word is another one here. */

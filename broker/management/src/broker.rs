@@ -63,6 +63,14 @@ pub trait Broker: Send + Sync + 'static {
     fn command_json(&self, request: &[u8]) -> Option<String> {
         self.command(request).map(|reply| reply.to_string())
     }
+    /// This node's audit trail. Does not block. The default records nothing.
+    fn audit(&self) -> Option<&leveret_audit::Trail> {
+        None
+    }
+    /// The matching entries of the cluster's audit trail, oldest first.
+    fn audit_entries(&self, _query: &leveret_audit::Query) -> Vec<leveret_audit::Entry> {
+        Vec::new()
+    }
     /// A salt that nobody can foresee.
     fn salt(&self) -> [u8; 4];
     /// Logins to the node that answers.

@@ -16,6 +16,7 @@
 
 pub mod amqp;
 mod api;
+mod audit;
 mod broker;
 mod call;
 pub mod checks;
@@ -42,6 +43,7 @@ mod traces;
 mod waiting;
 
 pub use api::{Api, ApiSlot};
+pub use audit::audit_json;
 pub use broker::{Broker, Reach};
 #[doc(hidden)]
 pub use compat::*;

@@ -57,6 +57,7 @@ pub const FILES: &[File] = files![
     "views/deduplication.js" SCRIPT "views/deduplication.js",
     "views/definitions.js" SCRIPT "views/definitions.js",
     "views/doctor.js" SCRIPT "views/doctor.js",
+    "views/events.js" SCRIPT "views/events.js",
     "views/exchanges.js" SCRIPT "views/exchanges.js",
     "views/federation.js" SCRIPT "views/federation.js",
     "views/limits.js" SCRIPT "views/limits.js",

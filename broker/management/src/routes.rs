@@ -74,6 +74,7 @@ routes! {
     "/overview" => [get(Any, cluster::overview, "Totals of the cluster, rates, listeners")],
     "/doctor" => [get(Any, doctor::get, "What is wrong right now, worst first, as far as the user may see it")],
     "/doctor/{vhost}" => [get(Vhost, doctor::get, "The same with the queues and clients of one virtual host only")],
+    "/events" => [get(Admin, crate::audit::list, "The cluster's audit trail of administrative requests, oldest first")],
     "/cluster-name" => [
         get(Any, cluster::cluster_name, "The cluster's name"),
         put(Admin, cluster::set_cluster_name, "Sets the cluster's name"),

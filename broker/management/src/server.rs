@@ -15,6 +15,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use leveret_audit::{Origin, Via};
 use leveret_config::ApiRestrictions;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
@@ -29,7 +30,7 @@ use crate::login::{self, Access, Caller, Credentials, check, log_in};
 use crate::metrics::{self, Scope};
 use crate::reply::{Failure, empty, json_response, typed};
 use crate::routes::{ROUTES, Route};
-use crate::{external, openapi, page, restrictions, text};
+use crate::{audit, external, openapi, page, restrictions, text};
 
 /// Maximum size of a request body, unless `management.http.max_body_size` is set.
 pub const BODY_BYTES_MAX: usize = 20_000_000;
@@ -305,9 +306,19 @@ async fn answer(
         return empty(500);
     };
     let headers = request.headers().clone();
+    let reject = |user: &str, failure: Failure| {
+        let origin = Origin::new(Via::Http, user, peer);
+        audit::rejected(
+            api.broker(),
+            origin,
+            (method, route.path, &params),
+            &failure,
+        );
+        failure.into_response()
+    };
     if method != "GET" && is_foreign(&headers) {
         let reason = "requests of other sites change nothing here";
-        return Failure::new(403, "forbidden", reason).into_response();
+        return reject("", Failure::new(403, "forbidden", reason));
     }
     let path = request.uri().path().to_owned();
     let query = text::query(request.uri().query().unwrap_or_default());
@@ -326,10 +337,11 @@ async fn answer(
             credentials(&api, &headers, restrictions::check_basic_auth(rules)),
         ),
     };
+    let mut user = String::new();
     let logging_in = async {
         let vhost = params.iter().find(|(name, _)| name == "vhost");
         let vhost = vhost.map(|(_, value)| value.clone());
-        let caller = enter(&api, credentials?, peer, op.access, vhost).await?;
+        let caller = enter(&api, credentials?, peer, op.access, vhost, &mut user).await?;
         restrictions::check_route(rules, method, route.path)?;
         let reason = headers
             .get("x-reason")
@@ -340,7 +352,7 @@ async fn answer(
         Ok(logged_in) => logged_in,
         Err(failure) => {
             let Some(probe) = health::probe(route.path) else {
-                return failure.into_response();
+                return reject(&user, failure);
             };
             let permit = probe_permits(route.path).acquire().await;
             let answer = blocking(move || {
@@ -353,7 +365,7 @@ async fn answer(
     let bytes_max = restrictions::body_bytes_max(&api.broker().restrictions().api);
     let body = match body_of(request, bytes_max).await {
         Ok(body) => body,
-        Err(failure) => return failure.into_response(),
+        Err(failure) => return reject(&user, failure),
     };
     let call = Call {
         api,
@@ -374,7 +386,7 @@ async fn answer(
 /// handler that changes something has failed before the change.
 async fn handle(
     call: Arc<Call>,
-    route: &Route,
+    route: &'static Route,
     handler: fn(&Call) -> crate::reply::Result,
 ) -> Result<Response<Body>, Failure> {
     loop {
@@ -386,10 +398,15 @@ async fn handle(
         let shared = Arc::clone(&call);
         // Writing a long list is work as well.
         let work = move || {
-            let reply = shared.caller.scope(|| handler(&shared));
-            if shared.caller.has_unresolved() && (shared.method == "GET" || reply.is_err()) {
+            let attempt = || {
+                let reply = shared.caller.scope(|| handler(&shared));
+                let runs_again =
+                    shared.caller.has_unresolved() && (shared.method == "GET" || reply.is_err());
+                (!runs_again).then_some(reply)
+            };
+            let Some(reply) = audit::run(&shared, route.path, attempt) else {
                 return Ok(None);
-            }
+            };
             // The permit is held until here even if the client has gone meanwhile.
             Ok(Some(reply?.into_response_with(permit)))
         };
@@ -412,14 +429,19 @@ fn credentials(
     }
 }
 
-/// Logs a request in, and checks that it may use a route.
+/// Logs a request in, and checks that it may use a route. `user` receives the name for the audit
+/// trail, also after a refusal.
 async fn enter(
     api: &Arc<Api>,
     credentials: Option<Credentials>,
     peer: SocketAddr,
     access: Access,
     vhost: Option<String>,
+    user: &mut String,
 ) -> Result<Caller, Failure> {
+    if let Some((name, _)) = &credentials {
+        leveret_auth::printable_name(name).clone_into(user);
+    }
     let Some(auth) = api.broker().auth() else {
         let api = Arc::clone(api);
         let work = move || {
@@ -430,6 +452,7 @@ async fn enter(
         return blocking(work).await;
     };
     let caller = external::log_in(api, auth, credentials, peer, vhost.clone()).await?;
+    user.clone_from(&caller.name);
     loop {
         let (shared, user, vhost) = (Arc::clone(api), caller.clone(), vhost.clone());
         let work = move || {
@@ -480,7 +503,9 @@ async fn admit(
         ));
     };
     let credentials = credentials(api, &request.headers, basic_allowed)?;
-    enter(api, credentials, peer, access, None).await.map(drop)
+    enter(api, credentials, peer, access, None, &mut String::new())
+        .await
+        .map(drop)
 }
 
 /// Serves a static document. If there is a `guard`, the request must log in to it first.

@@ -7,6 +7,7 @@
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use leveret_audit::{Origin, Via};
 use leveret_topology::{Command, Refusal};
 
 use crate::Node;
@@ -50,13 +51,15 @@ impl Node {
 /// # Errors
 /// The request cannot be decoded, or the node is stopping.
 pub async fn handle_external(node: Weak<Node>, request: Bytes) -> Result<Vec<u8>, String> {
+    let (name, address) = leveret_cluster::founding::driver::current_caller().unwrap_or_default();
+    let origin = Origin::new(Via::Cookie, name, address);
     let answer = tokio::task::spawn_blocking(move || {
         let node = node.upgrade().ok_or("the node is stopping")?;
         let handler = node
             .admin
             .get()
             .ok_or("the node does not accept commands yet")?;
-        handler.handle_external(&node, &request)
+        leveret_audit::act_as(origin, || handler.handle_external(&node, &request))
     });
     answer.await.map_err(|e| e.to_string())?
 }

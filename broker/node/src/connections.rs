@@ -255,6 +255,11 @@ impl Connections {
         free.unwrap_or_else(next)
     }
 
+    /// An open connection.
+    pub fn get(&self, id: OwnerId) -> Option<Arc<ConnectionInfo>> {
+        self.all.lock().get(&id).cloned()
+    }
+
     /// The name of an open connection.
     pub fn name_of(&self, id: OwnerId) -> Option<String> {
         self.all.lock().get(&id).map(|info| info.name.clone())

@@ -87,6 +87,8 @@ pub struct Node {
     /// Checks each command of a definitions import.
     pub(crate) validate_parameter: ParameterValidator,
     pub(crate) logins: Logins,
+    pub(crate) audit: leveret_audit::Trail,
+    pub(crate) events: crate::events::Events,
     /// Counts the requests to discard the samples from which rates are computed.
     pub(crate) sample_resets: AtomicU64,
     pub(crate) serving_state: ServingState,
@@ -206,6 +208,7 @@ impl Node {
     /// Closes the store and, in a cluster, records the clean shutdown: logs that are written
     /// without fsync are then known to be complete, even after a reboot of the host. Blocks.
     pub fn close_store(&self) {
+        self.audit.wait_written();
         self.store.close();
         let journal = self.store.journal();
         if let Some(cluster) = self.cluster()
@@ -285,6 +288,17 @@ impl Node {
     /// Records the server's HTTP listener addresses.
     pub fn set_http_listeners(&self, listeners: Vec<(SocketAddr, String)>) {
         *self.http_listeners.lock() = listeners;
+    }
+
+    /// This node's audit trail.
+    pub fn audit(&self) -> &leveret_audit::Trail {
+        &self.audit
+    }
+
+    /// This node's part of the event exchange.
+    #[inline]
+    pub fn events(&self) -> &crate::events::Events {
+        &self.events
     }
 
     /// Login attempts on this node, for throttling.

@@ -4,18 +4,23 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use leveret_audit::{Origin, Via};
+use leveret_cluster::version::V6;
 use leveret_ctl::long_output::write_reply;
 use leveret_ctl::protocol::{Answer, Failure, Reply, Request, VERSION, exit};
 use leveret_node::Node;
 use leveret_node::cluster::rpc::RequestKind;
 use leveret_node::panic_scope::read_only;
 
+use super::audit;
 use super::handlers::Handled;
-use crate::admin::socket::{handle, log_command};
+use crate::admin::socket::handle;
 use leveret_ctl::protocol::SOCKET_ONLY_COMMANDS;
 
 /// Default `--timeout` of a forwarded command.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(300);
+/// The option in which a forwarded command names its sender, from cluster version 6.
+const ORIGIN: &str = "origin";
 /// The start of the JSON of an [`Answer::Ok`].
 const OK_START: &[u8] = br#"{"ok":"#;
 /// A peer's answer of more bytes than this is passed on unparsed.
@@ -54,12 +59,21 @@ pub fn forward_if_remote(
     }
     let mut request = request.clone();
     request.options.remove("node");
+    // A client must not name the sender itself.
+    request.options.remove(ORIGIN);
+    if let Some(origin) = leveret_audit::current_origin().filter(|_| node.cluster_version() >= V6) {
+        let json = serde_json::to_string(&origin).unwrap_or_default();
+        request.options.insert(ORIGIN.to_owned(), json);
+    }
     let body = serde_json::to_vec(&request).unwrap_or_default();
     let seconds = request.option("timeout").and_then(|t| t.parse().ok());
     let timeout = seconds
         .filter(|s| *s > 0)
         .map_or(FORWARD_TIMEOUT, Duration::from_secs);
     let mut answer = mirror.request_blocking(id, RequestKind::Command, &body, timeout);
+    if answer.is_some() && request.flag(ORIGIN) && audit::is_audited(&request) {
+        leveret_audit::recorded_elsewhere();
+    }
     let is_long = |json: &mut bytes::Bytes| json.len() > LONG_BYTES && json.starts_with(OK_START);
     if let Some(json) = answer.take_if(is_long) {
         // Parsed, it would take many times its size.
@@ -101,8 +115,15 @@ pub fn answer_command(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
     if SOCKET_ONLY_COMMANDS.contains(&request.verb.as_str()) || request.flag("node") {
         return None;
     }
-    log_command(&request, "another node");
-    match handle(node, &request).and_then(|handled| when_durable(node, handled)) {
+    let origin = || {
+        let json = request
+            .option(ORIGIN)
+            .filter(|_| node.cluster_version() >= V6);
+        let named = json.and_then(|json| serde_json::from_str(json).ok());
+        named.unwrap_or_else(|| Origin::new(Via::Cookie, "", "another node"))
+    };
+    let run = || when_durable(node, handle(node, &request)?);
+    match audit::run(node, &request, origin, run) {
         Ok(handled) => {
             let mut json = OK_START.to_vec();
             handled.write(node, &mut json).ok()?;
@@ -211,9 +232,10 @@ fn run_remote(
     request: &Request,
     transport: &str,
 ) -> (String, Result<Handled, Failure>) {
-    log_command(request, transport);
+    let origin =
+        || leveret_audit::current_origin().unwrap_or_else(|| Origin::new(Via::Cli, "", transport));
     let mut name = node.name().to_owned();
-    let mut run = || -> Result<Handled, Failure> {
+    let run = || -> Result<Handled, Failure> {
         if request.v != VERSION {
             let text = format!(
                 "bad request: the client uses control protocol version {}, and the node version \
@@ -235,7 +257,7 @@ fn run_remote(
         };
         when_durable(node, handled)
     };
-    let result = run();
+    let result = audit::run(node, request, origin, run);
     (name, result)
 }
 

@@ -2,6 +2,7 @@
 //!
 //! A command arrives over the control socket, over the HTTP API, or from another node.
 
+mod audit;
 mod forward;
 mod handlers;
 mod socket;

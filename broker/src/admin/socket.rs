@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_audit::{Action, Verdict};
 use leveret_ctl::long_output::write_reply;
 use leveret_ctl::protocol::{Answer, Failure, REQUEST_BYTES_MAX, Reply, Request, VERSION, exit};
 use leveret_ctl::short_socket_path;
@@ -13,11 +14,13 @@ use leveret_node::Node;
 use leveret_node::panic_scope::read_only;
 use leveret_storage::Location;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::unix::UCred;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
+use super::audit;
 use super::handlers::{self, Handled, Stream};
 use crate::admin::forward::forward_if_remote;
 use leveret_ctl::protocol::SOCKET_NAME;
@@ -29,7 +32,7 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a change may take to become durable.
 const DURABLE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Name prefixes of read-only commands. These are logged at debug level only.
+/// Name prefixes of read-only commands. These are not in the audit trail.
 const READ_ONLY: &[&str] = &[
     "list",
     "ping",
@@ -140,10 +143,19 @@ async fn accept(listener: UnixListener, node: Arc<Node>, stop: Arc<Notify>) {
                 continue;
             }
         };
-        let peer = stream.peer_cred().ok().map(|peer| peer.uid());
-        if peer.is_none() || (peer != uid && peer != Some(0)) {
+        let Ok(peer) = stream.peer_cred() else {
+            continue;
+        };
+        if Some(peer.uid()) != uid && peer.uid() != 0 {
+            let (origin, action) = (audit::local_origin(peer), Action::named("connect"));
+            node.audit().record(
+                origin,
+                action,
+                Verdict::Refused,
+                "not root or the node's user",
+            );
             tracing::warn!(
-                uid = peer,
+                uid = peer.uid(),
                 "refused a command from another system user. Run the command as root or as the \
                  node's user"
             );
@@ -151,16 +163,16 @@ async fn accept(listener: UnixListener, node: Arc<Node>, stop: Arc<Notify>) {
         }
         let (node, stop) = (Arc::clone(&node), Arc::clone(&stop));
         tokio::spawn(async move {
-            serve(stream, node, &stop).await;
+            serve(stream, peer, node, &stop).await;
             drop(permit);
         });
     }
 }
 
-async fn serve(mut stream: UnixStream, node: Arc<Node>, stop: &Notify) {
+async fn serve(mut stream: UnixStream, peer: UCred, node: Arc<Node>, stop: &Notify) {
     let own = node.name().to_owned();
     let mut handled = match read(&mut stream).await {
-        Ok(Some(request)) => answer(Arc::clone(&node), request).await,
+        Ok(Some(request)) => answer(Arc::clone(&node), peer, request).await,
         Ok(None) => return,
         Err(failure) => Err(failure),
     };
@@ -246,23 +258,8 @@ async fn read(stream: &mut UnixStream) -> Result<Option<Request>, Failure> {
     Ok(Some(request))
 }
 
-fn is_read_only(verb: &str) -> bool {
+pub(super) fn is_read_only(verb: &str) -> bool {
     READ_ONLY.iter().any(|start| verb.starts_with(start))
-}
-
-/// Logs a command without its arguments, which may be passwords.
-pub(crate) fn log_command(request: &Request, transport: &str) {
-    let verb = request.verb.as_str();
-    if verb == "log_tail_stream" && request.flag("after") {
-        // Each poll would otherwise appear in the log that it streams.
-        return;
-    }
-    // A backup or restore sends one of these for each chunk of data.
-    if is_read_only(verb) || matches!(verb, "backup_read" | "restore_write") {
-        tracing::debug!(verb, over = transport, "control command");
-    } else {
-        tracing::info!(verb, over = transport, "control command");
-    }
 }
 
 /// Runs a command, and leaves a long output in [`Handled::stream`]. A panic in a read-only command
@@ -275,16 +272,22 @@ pub(super) fn handle(node: &Node, request: &Request) -> Result<Handled, Failure>
 }
 
 /// Runs or forwards a command. The result includes the other node's name if it was forwarded.
-async fn answer(node: Arc<Node>, request: Request) -> Result<(Option<String>, Handled), Failure> {
+async fn answer(
+    node: Arc<Node>,
+    peer: UCred,
+    request: Request,
+) -> Result<(Option<String>, Handled), Failure> {
     let verb = request.verb.clone();
-    log_command(&request, "the control socket");
     let worker = Arc::clone(&node);
     // Long queue lists and large imports would block a runtime worker.
     let handled = tokio::task::spawn_blocking(move || -> Result<_, Failure> {
-        Ok(match forward_if_remote(&worker, &request)? {
-            Some((name, handled)) => (Some(name), handled),
-            None => (None, handle(&worker, &request)?),
-        })
+        let run = || {
+            Ok(match forward_if_remote(&worker, &request)? {
+                Some((name, handled)) => (Some(name), handled),
+                None => (None, handle(&worker, &request)?),
+            })
+        };
+        audit::run(&worker, &request, || audit::local_origin(peer), run)
     });
     let (other, handled) = handled.await.map_err(|error| {
         tracing::error!(

@@ -143,6 +143,14 @@ impl Broker for NodeBroker {
         self.node.memory_breakdown()
     }
 
+    fn audit(&self) -> Option<&leveret_audit::Trail> {
+        Some(self.node.audit())
+    }
+
+    fn audit_entries(&self, query: &leveret_audit::Query) -> Vec<leveret_audit::Entry> {
+        leveret_node::audit::list(&self.node, query)
+    }
+
     fn salt(&self) -> [u8; 4] {
         salt()
     }

@@ -78,6 +78,7 @@ pub fn answer_here(node: &Node, body: &[u8]) -> Option<Vec<u8>> {
         let answer = damage.or_else(|| node.answer_dedup_request(body));
         let answer = answer.or_else(|| leveret_node::accounts::answer_request(node, body));
         let answer = answer.or_else(|| leveret_federation::answer_request(node, body));
+        let answer = answer.or_else(|| leveret_node::audit::answer_request(node, body));
         return answer.or_else(|| crate::doctor::answer_probe(node, body));
     };
     let answer = match ask {

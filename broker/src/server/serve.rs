@@ -87,6 +87,7 @@ pub(super) async fn serve(
         ctl,
     } = services;
     let timers = tokio::spawn(Arc::clone(&node).run_timers());
+    let events = tokio::spawn(leveret_node::events::publish(Arc::clone(&node)));
     // Accept clients last, so that they find all services running. A node that was reset waits for
     // `start_app`.
     let accepts_clients = node.serving_state().presence() != Presence::Stopped;
@@ -169,6 +170,8 @@ pub(super) async fn serve(
     while !node.connections().is_empty() && tokio::time::Instant::now() < until {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
+    events.abort();
+    let _ = events.await;
     timers.abort();
     // Wait, so that a dead letter that has reached its target is settled before the journal closes.
     let _ = timers.await;

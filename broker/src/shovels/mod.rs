@@ -8,6 +8,7 @@
 //! any other. `leveret_shovel::transfer` bounds the messages that they hold.
 
 mod check;
+mod events;
 mod host;
 mod unverified;
 
@@ -71,6 +72,7 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Supervisor, String> {
         .build()
         .map_err(|e| format!("cannot start the runtime of shovels: {e}"))?;
     let host = Arc::new(InProcess::new(Arc::clone(node), amqp.clone()));
+    runtime.spawn(events::watch(Arc::clone(node)));
     runtime.spawn(leveret_federation::supervise(node.clone(), host.clone()));
     runtime.spawn(supervise(Arc::clone(node), host));
     runtime.spawn(unverified::warn(Arc::clone(node)));

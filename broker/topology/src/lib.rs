@@ -67,7 +67,7 @@ pub use model::{
     strip_cr_lf,
 };
 pub use ops::arguments::{check_consume_arguments, takes_queue_argument};
-pub use ops::exchanges::check_not_default;
+pub use ops::exchanges::{EVENT_EXCHANGE, check_not_default};
 pub use ops::queues::{check_exclusive_access, in_use, not_empty};
 pub use outcome::{BindingChange, Outcome, QueueChange};
 pub use pattern::{Pattern, PatternError, check_pattern, compile_pattern};

@@ -392,7 +392,10 @@ pub(crate) async fn answer_all(
             _ => Ok(()),
         };
         let reply = match compatible {
-            Ok(()) => reply(asker.clone(), frame).await,
+            Ok(()) => {
+                let caller = (asker.name.to_string(), inbound.address.to_string());
+                CALLER.scope(caller, reply(asker.clone(), frame)).await
+            }
             Err(reason) => Err(reason),
         };
         let answers = inbound.answers();
@@ -402,4 +405,13 @@ pub(crate) async fn answer_all(
             Err(reason) => answers.fail(Lane::Bulk, &header, &reason),
         };
     }
+}
+
+tokio::task_local! {
+    static CALLER: (String, String);
+}
+
+/// Within [`Host::command`]: the name that the sender gave itself, and its address.
+pub fn current_caller() -> Option<(String, String)> {
+    CALLER.try_with(Clone::clone).ok()
 }

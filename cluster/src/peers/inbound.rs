@@ -14,6 +14,7 @@ use crate::wire::sender::{FrameSender, Lane, SendError};
 
 /// A connection that a peer dialled, to be served.
 pub struct Inbound {
+    pub(crate) address: std::net::SocketAddr,
     pub(super) peer: PeerId,
     pub(super) purpose: Purpose,
     pub(super) versions: VersionRange,

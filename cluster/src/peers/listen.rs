@@ -90,7 +90,7 @@ pub(super) async fn listen(inner: Arc<Inner>, listener: TcpListener) {
             let shaken = timeout(inner.timing.handshake, shake(&inner, socket)).await;
             drop(place);
             match shaken.unwrap_or(Err(HandshakeError::TimedOut)) {
-                Ok((hello, read, write)) => admit(inner, hello, read, write),
+                Ok((hello, read, write)) => admit(inner, address, hello, read, write),
                 // The others are members a moment earlier than this node knows them: they dial again.
                 Err(error @ HandshakeError::Unfit { .. }) if inner.entries.read().is_empty() => {
                     tracing::debug!(%address, "a connection was not taken yet: {error}");
@@ -127,7 +127,13 @@ async fn shake(
 }
 
 /// Gives a connection to its handler.
-fn admit(inner: Arc<Inner>, hello: Hello, read: ReadHalf, write: WriteHalf) {
+fn admit(
+    inner: Arc<Inner>,
+    address: std::net::SocketAddr,
+    hello: Hello,
+    read: ReadHalf,
+    write: WriteHalf,
+) {
     let purpose = hello.purpose;
     let peer = PeerId::from(&hello);
     let entry = match purpose {
@@ -151,6 +157,7 @@ fn admit(inner: Arc<Inner>, hello: Hello, read: ReadHalf, write: WriteHalf) {
     };
     heard.now();
     let inbound = Inbound {
+        address,
         peer: peer.clone(),
         purpose,
         versions: hello.versions(),

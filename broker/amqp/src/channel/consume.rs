@@ -35,6 +35,12 @@ pub struct Consumer {
     pub is_stream: bool,
 }
 
+impl Consumer {
+    pub(super) fn emit_deleted(&self, core: &Core, channel: u16) {
+        crate::events::consumer_deleted(core, channel, &self.tag, &self.subscription.queue);
+    }
+}
+
 /// The consumers of a channel, by index and by tag.
 #[derive(Debug, Default)]
 pub struct Consumers {
@@ -182,6 +188,7 @@ impl Channel {
                 queue.resource()
             ))));
         };
+        crate::events::consumer_created(core, self.number, &tag, &queue, &m, self.prefetch);
         let subscription = Subscription { queue, slot };
         self.consumers.put(
             index,
@@ -221,7 +228,9 @@ impl Channel {
             // Deliveries in flight to the consumer precede cancel-ok.
             self.drain_deliveries(core);
             core.forget_cancelled(self.handle_of(index));
-            self.consumers.remove(index);
+            if let Some(consumer) = self.consumers.remove(index) {
+                consumer.emit_deleted(core, self.number);
+            }
         } else if self.is_reply_consumer(tag)
             && let Some(reply_to) = self.reply_to.take()
         {
@@ -244,6 +253,7 @@ impl Channel {
         let Some(consumer) = self.consumers.remove(index) else {
             return;
         };
+        consumer.emit_deleted(core, self.number);
         self.flow.forget_queue(consumer.subscription.queue.id.0);
         if core.session.cancel_notify {
             let tag = leveret_protocol::ShortStr::truncated(&consumer.tag);

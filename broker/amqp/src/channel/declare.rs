@@ -19,6 +19,7 @@ use leveret_topology::{
 };
 
 use super::Channel;
+use super::audit::Discard;
 use crate::connection::{Core, Fault};
 
 /// Converts a name to declare, delete or bind. Like RabbitMQ, strips CR and LF from it.
@@ -75,8 +76,10 @@ impl Core {
         &mut self,
         command: impl FnOnce() -> Command,
     ) -> Result<(Outcome, Option<Location>), Fault> {
+        let user = self.session.user.clone();
         match self.ask(Question::Proposal, |node, reply| {
-            node.propose_for(&command(), reply)
+            node.events()
+                .on_behalf_of(&user, || node.propose_for(&command(), reply))
         })? {
             Answer::Proposed(proposed) => Ok(proposed?),
             other => Err(Fault::unexpected_answer(&other)),
@@ -124,6 +127,25 @@ impl Core {
         self.asked.was_asked(Question::Proposal) || self.asked.was_asked(Question::Delete)
     }
 
+    /// Purges a queue, and returns the number of removed messages.
+    fn purge_queue(&mut self, queue: &str) -> Result<u64, Fault> {
+        let vhost = self.session.vhost.clone();
+        let queue = self.check(|topology, actor| {
+            topology.check_permission(actor, Resource::queue(&vhost, queue), Permission::Read)?;
+            let queue = topology.expect_queue(&vhost, queue)?;
+            leveret_topology::check_exclusive_access(queue, actor.connection)?;
+            Ok(queue.clone())
+        })?;
+        super::stream::refuse("queue.purge", &queue)?;
+        let now_ms = self.now_ms;
+        match self.ask(Question::Purge, |node, reply| {
+            node.purge_for(&queue, now_ms, reply)
+        })? {
+            Answer::Purged(purged) => Ok(purged),
+            other => Err(Fault::unexpected_answer(&other)),
+        }
+    }
+
     /// Deletes a queue if it exists. Returns the number of deleted messages and the journal record
     /// that must be durable before the reply is sent.
     fn delete_queue(
@@ -153,9 +175,8 @@ impl Core {
             }
             Ok(())
         };
-        if let Some(found) = &found
-            && let Some(deleted) = self.node.try_delete_if(found, check_conditions)
-        {
+        let delete = || self.node.try_delete_if(found.as_ref()?, check_conditions);
+        if let Some(deleted) = self.node.events().on_behalf_of(&self.session.user, delete) {
             return Ok(deleted?);
         }
         if m.if_empty || m.if_unused {
@@ -468,7 +489,14 @@ impl Channel {
 
     pub(super) fn queue_delete(&mut self, core: &mut Core, m: QueueDelete) -> Result<(), Fault> {
         let queue = self.declared_name(&m.queue)?;
-        let (messages, at) = core.delete_queue(queue, &m)?;
+        let deleted = core.delete_queue(queue.clone(), &m);
+        self.audit(
+            core,
+            Discard::Delete,
+            &queue,
+            deleted.as_ref().map(|it| it.0),
+        );
+        let (messages, at) = deleted?;
         let message_count = u32::try_from(messages).unwrap_or(u32::MAX);
         // delete-ok precedes the basic.cancel that the deletion causes, because that goes through
         // the outbox.
@@ -479,21 +507,9 @@ impl Channel {
 
     pub(super) fn queue_purge(&mut self, core: &mut Core, m: QueuePurge) -> Result<(), Fault> {
         let queue = self.queue_name(&m.queue)?;
-        let vhost = core.session.vhost.clone();
-        let queue = core.check(|topology, actor| {
-            topology.check_permission(actor, Resource::queue(&vhost, &queue), Permission::Read)?;
-            let queue = topology.expect_queue(&vhost, &queue)?;
-            leveret_topology::check_exclusive_access(queue, actor.connection)?;
-            Ok(queue.clone())
-        })?;
-        super::stream::refuse("queue.purge", &queue)?;
-        let now_ms = core.now_ms;
-        let purged = match core.ask(Question::Purge, |node, reply| {
-            node.purge_for(&queue, now_ms, reply)
-        })? {
-            Answer::Purged(purged) => purged,
-            other => return Err(Fault::unexpected_answer(&other)),
-        };
+        let purged = core.purge_queue(&queue);
+        self.audit(core, Discard::Purge, &queue, purged.as_ref().copied());
+        let purged = purged?;
         let reply = QueuePurgeOk {
             message_count: u32::try_from(purged).unwrap_or(u32::MAX),
         };

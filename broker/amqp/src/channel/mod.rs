@@ -4,6 +4,7 @@
 //! I/O: it appends frames to the connection's output ([`Core::out`]), adds publishes and
 //! settlements to the connection's batch, and calls the node for everything else.
 
+mod audit;
 mod consume;
 mod content;
 mod declare;
@@ -72,6 +73,8 @@ pub struct Channel {
     fetching: Option<Arc<QueueInfo>>,
     /// The generated name of a queue.declare that waits for an answer.
     declaring: Option<leveret_topology::Name>,
+    /// The audit entry of a queue.purge or queue.delete that waits for an answer.
+    discarding: Option<Box<leveret_audit::Pending>>,
     /// The route that was computed last may have delay queues.
     may_delay: bool,
     flow: Flow,
@@ -106,6 +109,7 @@ impl Channel {
             attaching: None,
             fetching: None,
             declaring: None,
+            discarding: None,
             may_delay: false,
             flow: Flow::default(),
         }
@@ -334,6 +338,7 @@ impl Channel {
         self.pause_consumers(core);
         let now_ms = core.now_ms;
         for consumer in self.consumers.drain() {
+            consumer.emit_deleted(core, self.number);
             consumer.subscription.release(&core.node, now_ms);
         }
         for ((queue, _), getter) in self.getters.drain() {

@@ -273,6 +273,7 @@ impl Connection {
         self.count_channels(-1);
         if let Some(info) = &self.info {
             self.core.node.connections().remove_channel(info, number);
+            crate::events::channel_closed(&self.core.node, info, number);
         }
         self.core.counts.channels_closed += 1;
     }
@@ -487,6 +488,7 @@ impl Connection {
         if let Some(info) = &self.info {
             let totals = Arc::clone(channel.stats().totals());
             info.flows.lock().insert(number, totals);
+            crate::events::channel_created(&self.core.node, info, number);
         }
         if let Some(entry) = self.channels.get_mut(at) {
             *entry = Some(Box::new(channel));

@@ -78,11 +78,12 @@ impl Handshake {
         &self.peer
     }
 
-    /// Records a login attempt, unless the connection is in-process.
-    fn record_login(&self, node: &Node, user: &str, ok: bool) {
+    /// Publishes the event of a login attempt, and counts it unless the connection is in-process.
+    fn record_login(&self, node: &Node, user: &str, error: Option<&str>) {
+        crate::events::login(node, &self.peer, self.auth_mechanism, user, error);
         if !self.peer.within {
             let from = self.peer.peer.ip();
-            node.logins().amqp.tried(from, user, ok);
+            node.logins().amqp.tried(from, user, error.is_none());
         }
     }
 
@@ -341,7 +342,7 @@ impl Connection {
             return self.refuse_login(mechanism, &user, &why);
         }
         handshake.user = Some(Name::from(user.as_str()));
-        handshake.record_login(&node, &user, true);
+        handshake.record_login(&node, &user, None);
         self.core.session.impersonator = impersonator;
         let limits = &node.config().limits;
         self.core.send(
@@ -382,7 +383,7 @@ impl Connection {
             "login refused: {why}"
         );
         if let Some(handshake) = &self.handshake {
-            handshake.record_login(&self.core.node, user, false);
+            handshake.record_login(&self.core.node, user, Some(why));
         }
         let wants_close = self
             .handshake
@@ -507,6 +508,7 @@ impl Connection {
             .and_then(|h| h.client_name)
             .unwrap_or_default();
         tracing::info!(connection = %info.name, %user, %vhost, client, "connection opened");
+        crate::events::connection_created(&node, &info);
         self.info = Some(info);
         self.core.counts.connections_opened += 1;
         self.core.send(0, ConnectionOpenOk::default());

@@ -578,6 +578,7 @@ impl Connection {
         let info = self.info.take();
         if let Some(info) = &info {
             self.core.node.connections().remove(info.id);
+            crate::events::connection_closed(&self.core.node, info);
             info.flows.lock().clear();
             self.core.counts.connections_closed += 1;
         }

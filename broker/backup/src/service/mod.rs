@@ -15,7 +15,7 @@ use leveret_node::Node;
 use self::leases::Leases;
 use self::part::Part;
 use self::source::Source;
-use crate::protocol::{Done, PartStep, Step};
+use crate::protocol::{Done, PartStep, RestoreStep, Step};
 
 /// The longest lease that a client can ask for, in seconds.
 const LEASE_MAX_S: u64 = 3600;
@@ -32,6 +32,7 @@ pub fn handle(node: &Node, request: &Request) -> Result<Output, Failure> {
     let done = match step {
         Step::Open { vhost, lease_s } => {
             let lease = Duration::from_secs(lease_s.clamp(1, LEASE_MAX_S));
+            note_step("started", vhost.as_deref());
             let source = Source::open(node, vhost, lease)?;
             Done {
                 token: Some(sources.insert(node.new_name("backup-"), source, lease)?),
@@ -60,9 +61,24 @@ pub fn handle(node: &Node, request: &Request) -> Result<Output, Failure> {
             Done::default()
         }
         Step::Part { token, step } => parts.with(&token, |part| part.run(node, step))??,
-        Step::Restore(id, step) => target::run(node, &id, step, data)?,
+        Step::Restore(id, step) => {
+            match step {
+                RestoreStep::Begin { .. } => note_step("started", id.vhost.as_deref()),
+                RestoreStep::Finish(_) => note_step("finished", id.vhost.as_deref()),
+                _ => {}
+            }
+            target::run(node, &id, step, data)?
+        }
     };
     done.encode()
+}
+
+/// Describes the request in the audit trail.
+fn note_step(step: &str, vhost: Option<&str>) {
+    leveret_audit::note(step);
+    if let Some(vhost) = vhost {
+        leveret_audit::note(&format!("vhost={vhost}"));
+    }
 }
 
 /// A failure that needs the operator.

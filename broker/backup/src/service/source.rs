@@ -136,6 +136,7 @@ impl Source {
             } else {
                 self.writer.record(Kind::End, &[]);
                 self.is_complete = true;
+                leveret_audit::note("finished");
             }
         }
         done.is_busy |= self.activity.has_moved(node);

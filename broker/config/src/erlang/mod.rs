@@ -26,6 +26,7 @@ const APPLICATIONS: &[(&str, Option<&str>)] = &[
     ("rabbitmq_auth_backend_http", Some("auth_http")),
     ("rabbitmq_auth_backend_ldap", Some("auth_ldap")),
     ("rabbitmq_auth_backend_oauth2", Some("auth_oauth2")),
+    ("rabbitmq_event_exchange", Some("event_exchange")),
     ("rabbitmq_management", Some("management")),
     ("rabbitmq_prometheus", Some("prometheus")),
     ("rabbitmq_trust_store", Some("trust_store")),

@@ -341,7 +341,7 @@ pub(super) const KEYS: &[KeySpec] = ignored! {
             "default_user" "default_vhost" "protocol_strict_mode"
         ]
         "" [
-            "aws.prefer_imdsv2" "event_exchange.protocol" "event_exchange.vhost"
+            "aws.prefer_imdsv2" "event_exchange.protocol"
             "link_max_per_session" "session_max_per_connection"
         ]
         "mqtt." [

@@ -38,6 +38,18 @@ pub(super) const KEYS: &[KeySpec] = &[
         "After a reboot of all hosts, how long their clocks may take to be corrected. The downtime counts towards the age of messages only after this. 0 trusts the clocks at once.",
     ),
     KeySpec::used(
+        "leveret.event_exchange",
+        "false",
+        Kind::Flag(|c, on| c.events.enabled = on),
+        "Enables the exchange `amq.rabbitmq.event` at the start, like `rabbitmq-plugins enable rabbitmq_event_exchange`. Only `rabbitmq-plugins disable` removes it.",
+    ),
+    KeySpec::used(
+        "event_exchange.vhost",
+        "",
+        Kind::Text(|c, text| c.events.vhost = text),
+        "The virtual host of `amq.rabbitmq.event`; `default_vhost` when not given. It must be the same on all nodes. (RabbitMQ's key.)",
+    ),
+    KeySpec::used(
         "leveret.worker_threads",
         "",
         Kind::Int(1, 1024, "threads", |c, n| {

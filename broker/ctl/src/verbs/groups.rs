@@ -79,7 +79,7 @@ const GROUPS: &[(&str, &str)] = &[
     ),
     (
         "Logs and tracing",
-        "log_location log_tail log_tail_stream set_log_level trace trace_on trace_off",
+        "list_events log_location log_tail log_tail_stream set_log_level trace trace_on trace_off",
     ),
     (
         "TLS and environment",

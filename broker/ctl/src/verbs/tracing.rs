@@ -11,8 +11,23 @@ const TRACE: &[Switch] = &[
     switch("record", None, Takes::Nothing),
 ];
 
+const EVENTS: &[Switch] = &[
+    switch("user", None, Takes::Text),
+    switch("search", None, Takes::Text),
+    switch("limit", None, Takes::Integer),
+];
+
 /// The commands, in help order.
 pub const VERBS: &[Verb] = &[
+    with(
+        verb(
+            "list_events",
+            "[--vhost <vhost>] [--user <user>] [--search <text>] [--limit <count>] [<column> ...]",
+            (0, 11),
+            "Lists the cluster's recent administrative changes, with their users and results",
+        ),
+        EVENTS,
+    ),
     verb(
         "trace_on",
         "[--vhost <vhost>]",

@@ -365,7 +365,11 @@ pub fn purge(call: &Call) -> Result {
         queue: short(call.param("queue"))?,
         ..Default::default()
     };
-    call.channel(async |channel| channel.call(purge).await.map_err(|c| refused(&c)))?;
+    let (reply, _) =
+        call.channel(async |channel| channel.call(purge).await.map_err(|c| refused(&c)))?;
+    if let leveret_protocol::Method::QueuePurgeOk(purged) = reply {
+        leveret_audit::note(&format!("messages={}", purged.message_count));
+    }
     Ok(Reply::Done)
 }
 

@@ -393,6 +393,19 @@ fn operation(path: &str, op: &Op) -> Value {
     if op.method == "GET" {
         parameters.extend(windows(path));
     }
+    if path == "/events" {
+        let text = || json!({"type": "string"});
+        let positive = json!({"type": "integer", "minimum": 1});
+        for (name, about, schema) in [
+            ("user", "Only the requests of this user.", text()),
+            ("vhost", "Only the requests in this virtual host.", text()),
+            ("search", "Only the entries that contain this text.", text()),
+            ("limit", "Only this many of the newest entries.", positive),
+        ] {
+            parameters
+                .push(json!({"name": name, "in": "query", "description": about, "schema": schema}));
+        }
+    }
     if path.starts_with("/doctor") {
         let about = "Seconds over which growth and lack of progress are judged; 60 by default.";
         let schema = json!({"type": "integer", "minimum": 10, "maximum": 600});

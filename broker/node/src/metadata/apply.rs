@@ -95,6 +95,10 @@ impl Node {
         let now_ms = self.now_ms();
         let mut metadata = self.metadata.lock();
         let mut topology = self.topology.write();
+        let is_own = self
+            .cluster()
+            .is_some_and(|it| it.session_id() == numbered.session);
+        let before = is_own.then(|| self.events.before(&numbered.command, &topology));
         let result = topology.apply(index, &numbered.command);
         metadata.next_index = index + 1;
         self.latest_command.store(index, Ordering::Release);
@@ -104,6 +108,8 @@ impl Node {
         drop(topology);
         if let Ok(outcome) = &result {
             self.follow(outcome, &mut follow_up, now_ms);
+            self.events
+                .applied(before.flatten(), &numbered.command, outcome);
         }
         drop(metadata);
         self.run_follow_up(follow_up, now_ms);
@@ -186,6 +192,7 @@ impl Node {
     pub(crate) fn set_version(&self, topology: &Topology) {
         self.store_version(topology);
         self.tracing().sync_firehose(topology);
+        self.events.follow(topology);
     }
 
     /// Like [`Node::set_version`], but visits the virtual hosts only if `command` changed one.
@@ -193,6 +200,10 @@ impl Node {
         self.update_retries(command, topology);
         match command {
             Command::PutVhost(_) | Command::DeleteVhost(_) => self.set_version(topology),
+            Command::DeclareExchange(_) | Command::DeleteExchange(_) => {
+                self.store_version(topology);
+                self.events.follow(topology);
+            }
             _ => self.store_version(topology),
         }
     }

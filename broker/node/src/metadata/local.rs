@@ -128,6 +128,7 @@ impl Node {
         let mut topology = self.topology.write();
         check()?;
         let durable = command.is_durable(&topology);
+        let before = self.events.before(command, &topology);
         let outcome = topology.apply(index, command)?;
         if outcome.changed {
             self.set_version_after(command, &topology);
@@ -143,6 +144,7 @@ impl Node {
         }
         self.follow(&outcome, &mut follow_up, now_ms);
         drop(topology_guard);
+        self.events.applied(before, command, &outcome);
         drop(metadata);
         self.run_follow_up(follow_up, now_ms);
         self.close_affected_connections(command, &outcome);

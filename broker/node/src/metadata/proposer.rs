@@ -42,6 +42,7 @@ impl Proposer<'_> {
         };
         // `on_done` holds one reference; any other is the connection's.
         let wanted = move || is_close || client.strong_count() > 1;
+        self.node.events.proposing(command);
         let proposals = self.cluster.proposals();
         proposals.propose_while(command, Box::new(wanted), Box::new(on_done));
     }
@@ -65,6 +66,9 @@ impl Proposer<'_> {
             let (sender, waiting) = (sender.clone(), Arc::downgrade(&caller));
             let position = proposed;
             proposed += 1;
+            if let Some(command) = commands.get(position) {
+                self.node.events.proposing(command);
+            }
             let on_done = move |result: Result<Outcome, Refusal>| {
                 // The caller may have timed out.
                 let _ = sender.send((position, result.map(|outcome| (outcome, None))));

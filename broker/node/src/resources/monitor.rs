@@ -88,6 +88,8 @@ impl Node {
         let limits = self.alarms.limits();
         let (memory, disk) = now(&limits);
         let was_blocked = self.alarms.any();
+        self.events.alarm("memory", self.alarms.memory(), memory);
+        self.events.alarm("disk", self.alarms.disk(), disk);
         if self.alarms.set(memory, disk) {
             self.log_own_alarms();
             self.announce_change(was_blocked);

@@ -2,6 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use leveret_audit::{Action, Origin, Pending, Verdict, Via};
 use leveret_storage::Location;
 use leveret_topology::{
     Command, ImportOptions, ImportPlan, Name, SetGlobalParameter, definitions_text, keep_passwords,
@@ -36,6 +37,18 @@ impl Node {
         let Some(path) = &self.config.definitions.path else {
             return Ok(());
         };
+        let origin = Origin::new(Via::File, leveret_topology::INTERNAL_USER, path.display());
+        let mut pending = Pending::new(&self.audit, origin, Action::named("import_definitions"));
+        pending.skip_plain_success();
+        let result = pending.run(|| self.import_path(path));
+        match &result {
+            Ok(()) => pending.finish_and_wait(Verdict::Ok, ""),
+            Err(error) => pending.finish_and_wait(Verdict::Failed, &error.to_string()),
+        }
+        result
+    }
+
+    fn import_path(&self, path: &std::path::Path) -> Result<(), StartError> {
         let files = definition_files::read(path)?;
         let hash = self.config.definitions.skip_if_unchanged.then(|| {
             let hasher = Sha256::new();
@@ -167,6 +180,8 @@ impl Node {
         import.flush()?;
         // A skipped object may come from another client's command that has not reached all nodes.
         self.wait_for_propagation().map_err(|e| e.to_string())?;
+        let (objects, changed) = (import.imported.count, import.changed);
+        leveret_audit::note(&format!("objects={objects} changed={changed}"));
         let (imported, mut warnings) = (import.imported, import.warnings);
         for (step, refusal) in import.unbound {
             warnings.push(format!("{}: skipped: {refusal}", step.object));

@@ -7,7 +7,7 @@
 use std::mem::discriminant;
 
 use leveret_replication::proposals::BATCH_COMMANDS_MAX;
-use leveret_topology::{Command, ImportStep, Refusal};
+use leveret_topology::{Command, ImportStep, PutUser, Refusal};
 
 use super::definitions::Imported;
 use crate::Node;
@@ -21,6 +21,8 @@ const BATCH_MATCHES_MAX: usize = 200_000;
 pub(super) struct Import<'a> {
     node: &'a Node,
     pub(super) imported: Imported,
+    /// The number of objects that were created or changed.
+    pub(super) changed: usize,
     pub(super) warnings: Vec<String>,
     /// The bindings whose source or destination was missing. A later file may declare it.
     pub(super) unbound: Vec<(ImportStep, Refusal)>,
@@ -35,11 +37,28 @@ fn is_same_kind(a: &Command, b: &Command) -> bool {
     discriminant(a) == discriminant(b) || is_of_user(a) && is_of_user(b)
 }
 
+/// Names a changed object in the audit trail.
+fn audit(
+    ImportStep {
+        command, object, ..
+    }: &ImportStep,
+) {
+    match command {
+        // A file can have a million of these, so they are only counted.
+        Command::DeclareQueue(_) | Command::DeclareExchange(_) | Command::Bind(_) => {}
+        Command::PutUser(PutUser {
+            tags: Some(tags), ..
+        }) => leveret_audit::log_part(&format!("{object} tags={}", tags.join(","))),
+        _ => leveret_audit::log_part(object),
+    }
+}
+
 impl<'a> Import<'a> {
     pub(super) fn new(node: &'a Node) -> Import<'a> {
         Import {
             node,
             imported: Imported::default(),
+            changed: 0,
             warnings: Vec::new(),
             unbound: Vec::new(),
             batch: Vec::new(),
@@ -114,6 +133,8 @@ impl<'a> Import<'a> {
     fn record(&mut self, step: ImportStep, proposed: Proposed) -> Result<(), String> {
         match proposed {
             Ok((outcome, durable)) if outcome.changed => {
+                audit(&step);
+                self.changed += 1;
                 self.imported.count += 1;
                 self.imported.durable = self.imported.durable.max(durable);
             }

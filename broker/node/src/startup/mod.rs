@@ -229,7 +229,10 @@ impl Node {
         let queues = topology.queues().count();
         let metadata = Metadata::new(store.group_log(METADATA_GROUP, &recovered), next_index);
         let name = config.node.name.clone().unwrap_or_else(default_name);
+        let store = Arc::new(store);
         let node = Node {
+            audit: crate::audit::open(&name, &config, &store),
+            events: crate::events::Events::new(&name, &config.event_exchange().vhost, &topology),
             name,
             clock,
             queue_time,
@@ -267,7 +270,7 @@ impl Node {
             timer: Notify::new(),
             stop,
             next_id: AtomicU64::new(now_ms),
-            store: Arc::new(store),
+            store,
             config,
         };
         node.bodies.index().attach(&node.store);
@@ -308,6 +311,7 @@ impl Node {
             self.propose_default_content(&commands)
                 .map_err(StartError::Metadata)?;
         }
+        crate::events::enable_at_start(self);
         self.load_definitions()
     }
 
@@ -323,6 +327,7 @@ impl Node {
                     .map_err(StartError::Metadata)?;
             }
         }
+        crate::events::enable_at_start(self);
         self.load_definitions()?;
         self.cluster_started.store(true, Ordering::Release);
         Ok(())

@@ -17,6 +17,7 @@ mod diagnostics;
 mod dist_port;
 mod doctor;
 pub(crate) mod environment;
+mod events;
 mod federation;
 pub(crate) mod listing;
 pub(crate) mod node;
@@ -137,6 +138,7 @@ const ALLOWED_WHILE_STARTING: &[&str] = &[
     "resolve_hostname",
     "cipher_suites",
     "os_env",
+    "list_events",
     "log_location",
     "log_tail",
     "log_tail_stream",
@@ -256,6 +258,7 @@ pub fn handle_local(node: &Node, request: &Request) -> Result {
         "set_cluster_name" => parameters::set_cluster_name(node, request),
         "list_queues" => listing::queues(node, request),
         "list_deduplication" => queues::deduplication(node, request),
+        "list_events" => events::list(node, request),
         "list_exchanges" => listing::exchanges(node, request),
         "list_bindings" => listing::bindings(node, request),
         "list_connections" => connections::list(node, request),

@@ -1,5 +1,5 @@
 //! `rabbitmq-plugins` commands. The supported plugins are built in and enabled unless settings
-//! disable them. No others can be added.
+//! disable them. Only the event exchange is switched by these commands. No others can be added.
 //!
 //! A plugin counts as implicitly enabled until `enable` or `set` names it. Ansible disables every
 //! explicitly enabled plugin that a task does not name, and enables each one that is not listed.
@@ -9,16 +9,13 @@ use std::io::ErrorKind;
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
+use leveret_node::events::{self, EXPLICIT_PLUGINS_FILE as EXPLICIT_FILE};
 use leveret_topology::{Pattern, RABBITMQ_VERSION};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::{Result, arg, backends::is_in_use};
+use super::{Handled, Result, arg, backends::is_in_use, refused};
 use leveret_ctl::offline::{BUILT_IN_PLUGINS, check_plugins_exist};
-
-/// The file in the data directory that lists the explicitly enabled plugins, one on each line. It
-/// affects only the output of `list`.
-const EXPLICIT_FILE: &str = "explicit_plugins";
 
 fn file_error(error: std::io::Error) -> Failure {
     let text = format!("cannot use the file {EXPLICIT_FILE} in the data directory: {error}");
@@ -34,11 +31,22 @@ fn explicit(node: &Node) -> Result<BTreeSet<String>> {
     }
 }
 
-/// Changes the list of explicitly enabled plugins. No plugin starts or stops.
-fn change_explicit(node: &Node, change: impl FnOnce(&mut BTreeSet<String>)) -> Result {
+/// Changes the list of explicitly enabled plugins. `events_on` is the wanted state of the event
+/// exchange, if the command has one.
+fn change_explicit(
+    node: &Node,
+    events_on: Option<bool>,
+    change: impl FnOnce(&mut BTreeSet<String>),
+) -> Result {
     static WRITER: Mutex<()> = Mutex::new(());
     let _writer = WRITER.lock();
     let before = explicit(node)?;
+    let was_on = node.events().is_on();
+    let durable = match events_on {
+        Some(true) => events::enable(node).map_err(refused)?,
+        Some(false) => events::disable(node).map_err(refused)?,
+        None => None,
+    };
     let mut names = before.clone();
     change(&mut names);
     if names != before {
@@ -48,13 +56,39 @@ fn change_explicit(node: &Node, change: impl FnOnce(&mut BTreeSet<String>)) -> R
         let written = std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, &path));
         written.map_err(file_error)?;
     }
-    let mut text = "Plugin configuration unchanged.".to_owned();
-    for name in before.difference(&names) {
+    let mut text = match events_on.filter(|on| *on != was_on) {
+        Some(true) => format!(
+            "The following plugins have been enabled:\n  {}",
+            events::PLUGIN
+        ),
+        Some(false) => format!(
+            "The following plugins have been disabled:\n  {}",
+            events::PLUGIN
+        ),
+        None => "Plugin configuration unchanged.".to_owned(),
+    };
+    if events_on == Some(false) && node.config().event_exchange().enabled {
+        text.push_str(
+            "\nThe next start enables the event exchange again. To prevent that, remove it from \
+             enabled_plugins, or unset leveret.event_exchange.",
+        );
+    }
+    for name in before
+        .difference(&names)
+        .filter(|name| *name != events::PLUGIN)
+    {
         text.push_str(&format!(
             "\n{name} is built in, and stays implicitly enabled."
         ));
     }
-    Ok(Output::Message(text).into())
+    Ok(Handled {
+        durable,
+        ..Output::Message(text).into()
+    })
+}
+
+fn names_events(request: &Request) -> bool {
+    request.args.iter().any(|name| name == events::PLUGIN)
 }
 
 /// The enabled plugins.
@@ -75,6 +109,7 @@ fn plugin_is_enabled(node: &Node, name: &str) -> bool {
     };
     match name {
         _ if name.ends_with("_management") => serves("http"),
+        events::PLUGIN => node.events().is_on(),
         "rabbitmq_prometheus" => serves("http/prometheus"),
         "rabbitmq_web_dispatch" => !node.http_listeners().is_empty(),
         _ if name.starts_with("rabbitmq_auth_backend_") => {
@@ -173,11 +208,13 @@ pub fn is_enabled(node: &Node, request: &Request) -> Result {
     Err(Failure::new(exit::UNAVAILABLE, text).with_value(value))
 }
 
-/// `enable NAME...`: succeeds only if the plugins are built in and already enabled.
+/// `enable NAME...`: starts the event exchange. Any other plugin must be enabled already.
 pub fn enable(node: &Node, request: &Request) -> Result {
     arg(request, 0)?;
     check_enabled(node, request)?;
-    change_explicit(node, |names| names.extend(request.args.iter().cloned()))
+    change_explicit(node, names_events(request).then_some(true), |names| {
+        names.extend(request.args.iter().cloned())
+    })
 }
 
 /// Checks that the plugins that a request names are built in and running.
@@ -187,6 +224,7 @@ fn check_enabled(node: &Node, request: &Request) -> Result<()> {
         .args
         .iter()
         .map(String::as_str)
+        .filter(|name| *name != events::PLUGIN)
         .filter(|name| !plugin_is_enabled(node, name) && !name.contains("_auth_backend_"))
         .collect();
     if off.is_empty() {
@@ -214,10 +252,12 @@ pub fn disable(node: &Node, request: &Request) -> Result {
                 | "rabbitmq_prometheus"
                 | "rabbitmq_web_dispatch"
         ) || is_in_use(node, name);
-        enabled(node).contains(&name.as_str()) && (admits_clients || !explicit.contains(*name))
+        *name != events::PLUGIN
+            && enabled(node).contains(&name.as_str())
+            && (admits_clients || !explicit.contains(*name))
     };
     match request.args.iter().find(is_refused) {
-        None => change_explicit(node, |names| {
+        None => change_explicit(node, names_events(request).then_some(false), |names| {
             names.retain(|name| !request.args.contains(name))
         }),
         Some(on) => Err(Failure::new(
@@ -229,12 +269,13 @@ pub fn disable(node: &Node, request: &Request) -> Result {
     }
 }
 
-/// `set NAME...`: like `enable`. Unlike in RabbitMQ, the other plugins stay enabled.
+/// `set NAME...`: like `enable`. Unlike in RabbitMQ, the other plugins stay enabled, except for the
+/// event exchange.
 pub fn set(node: &Node, request: &Request) -> Result {
     match request.args.is_empty() {
         false => {
             check_enabled(node, request)?;
-            change_explicit(node, |names| {
+            change_explicit(node, Some(names_events(request)), |names| {
                 *names = request.args.iter().cloned().collect()
             })
         }

@@ -64,6 +64,7 @@ pub fn delete(node: &Node, request: &Request) -> Result {
 }
 
 fn deleted(messages: u64) -> Output {
+    leveret_audit::note(&format!("messages={messages}"));
     let text = format!("Queue was successfully deleted with {messages} ready messages");
     Output::Message(text)
 }
@@ -77,7 +78,10 @@ pub fn purge(node: &Node, request: &Request) -> Result {
         return Err(Failure::new(exit::UNAVAILABLE, "not_supported"));
     }
     match node.purge_and_wait(&queue) {
-        Some(_) => Ok(Output::Done.into()),
+        Some(messages) => {
+            leveret_audit::note(&format!("messages={messages}"));
+            Ok(Output::Done.into())
+        }
         None => Err(no_answer()),
     }
 }

@@ -17,7 +17,20 @@ use crate::state::{Topology, VHost};
 /// Properties of a message that `hash-property` may name.
 const HASH_PROPERTIES: &[&[u8]] = &[b"correlation_id", b"message_id", b"timestamp"];
 
+/// The exchange to which the broker publishes its events. Only the broker declares and deletes it.
+pub const EVENT_EXCHANGE: &str = "amq.rabbitmq.event";
+/// The first cluster version with [`EVENT_EXCHANGE`].
+const EVENT_EXCHANGE_VERSION: u16 = 6;
+
 impl Topology {
+    /// Whether the broker itself changes the event exchange. A standalone node has no version in its
+    /// metadata, and checks it before it proposes.
+    fn switches_events(&self, exchange: &str, actor: Option<&Actor<'_>>) -> bool {
+        exchange == EVENT_EXCHANGE
+            && actor.is_none()
+            && (self.nodes.is_empty() || self.cluster_version() >= EVENT_EXCHANGE_VERSION)
+    }
+
     /// Checks an exchange.declare, not passive, without doing it: the exchange
     /// when it is there and equivalent, None when it would be created.
     ///
@@ -46,7 +59,10 @@ impl Topology {
             }
             return Ok(Some(&entry.info));
         }
-        check_reserved(resource)?;
+        let is_own = declare.user.as_deref() == Some(crate::INTERNAL_USER);
+        if !(is_own && self.switches_events(&declare.name, actor)) {
+            check_reserved(resource)?;
+        }
         self.check_alternate_exchange(declare, actor)?;
         check_hash_arguments(declare, routing_type(declare)?)?;
         if plugin == Some(ExchangePlugin::Delayed) {
@@ -119,7 +135,7 @@ impl Topology {
     ) -> Result<(), Refusal> {
         let resource = Resource::exchange(&delete.vhost, &delete.name);
         check_not_default(&delete.name)?;
-        if delete.name.starts_with("amq.") {
+        if delete.name.starts_with("amq.") && !self.switches_events(&delete.name, actor) {
             return Err(Refusal::access(format!(
                 "deletion of system {resource} not allowed"
             )));

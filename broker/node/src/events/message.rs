@@ -1,0 +1,89 @@
+//! Encodes an event as a persistent message without a body.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use leveret_protocol::{BasicProperties, FieldTable, FieldValue, ShortStr};
+use leveret_topology::OwnerId;
+use serde_json::{Map, Value};
+
+/// The header that names the acting user.
+pub const BY: &str = "user_who_performed_action";
+
+/// Properties cannot be split, and must fit into the smallest frame that a consumer may negotiate.
+/// Otherwise any client could disconnect the consumers of events with a large argument.
+const PROPERTIES_BYTES_MAX: usize = 4000;
+
+pub(super) struct Event {
+    pub(super) key: &'static str,
+    pub(super) properties: Vec<u8>,
+}
+
+impl Event {
+    /// Leaves out the headers that are null, and the largest ones while the rest is too large.
+    pub(super) fn new(key: &'static str, headers: Value, time_ms: u64) -> Event {
+        let mut headers = match headers {
+            Value::Object(headers) => headers,
+            _ => Map::new(),
+        };
+        headers.retain(|_, value| !value.is_null());
+        headers.insert("timestamp_in_ms".to_owned(), time_ms.into());
+        loop {
+            let mut properties = Vec::new();
+            let decoded = BasicProperties {
+                headers: Some(table(&headers)),
+                delivery_mode: Some(2),
+                timestamp: Some(time_ms / 1000),
+                ..BasicProperties::default()
+            };
+            decoded.encode(&mut properties);
+            if properties.len() <= PROPERTIES_BYTES_MAX {
+                return Event { key, properties };
+            }
+            let size = |value: &Value| value.to_string().len();
+            let largest = headers.values().map(size).max();
+            headers.retain(|_, value| Some(size(value)) != largest);
+        }
+    }
+}
+
+/// The system's time, in milliseconds since 1970.
+pub(super) fn now_ms() -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    now.map_or(0, |now| now.as_millis() as u64)
+}
+
+fn table(fields: &Map<String, Value>) -> FieldTable {
+    let pair = |(name, value): (&String, _)| (ShortStr::truncated(name.as_bytes()), field(value));
+    fields.iter().map(pair).collect()
+}
+
+fn field(value: &Value) -> FieldValue {
+    match value {
+        Value::Null => "null".into(),
+        Value::Bool(flag) => FieldValue::Bool(*flag),
+        Value::Number(number) => match number.as_i64() {
+            Some(whole) => FieldValue::Long(whole),
+            None => FieldValue::Double(number.as_f64().unwrap_or_default()),
+        },
+        Value::String(text) => text.as_str().into(),
+        Value::Array(items) => FieldValue::Array(items.iter().map(field).collect()),
+        Value::Object(fields) => FieldValue::Table(table(fields)),
+    }
+}
+
+/// Arguments in the form of RabbitMQ's events: a list of texts such as `{<<"a">>,long,1}`.
+pub fn terms(arguments: &FieldTable) -> Value {
+    let terms = arguments.iter().map(|(name, value)| {
+        let single = FieldTable::from_iter([(name.clone(), value.clone())]);
+        let list = FieldValue::Table(single).to_term();
+        list.trim_matches(['[', ']']).to_owned()
+    });
+    terms.collect()
+}
+
+/// The identifier of a channel, or of its connection if `channel` is 0. It stands where RabbitMQ
+/// shows an Erlang process.
+pub fn pid(node: &str, connection: OwnerId, channel: u16) -> String {
+    let (high, low) = ((connection.0 >> 64) as u64, connection.0 as u64);
+    format!("<{node}.{high}.{low}.{channel}>")
+}

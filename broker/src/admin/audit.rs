@@ -1,0 +1,86 @@
+//! Records CLI commands in the audit trail.
+//!
+//! Every transport runs its commands through [`run`]. A command is recorded unless it is known to
+//! change nothing, so a new command needs no code for it.
+
+use leveret_audit::{Action, Origin, Pending, Verdict, Via};
+use leveret_ctl::protocol::{Failure, Request};
+use leveret_node::Node;
+use tokio::net::unix::UCred;
+
+use super::socket::is_read_only;
+
+pub(super) fn is_audited(request: &Request) -> bool {
+    match request.verb.as_str() {
+        "authenticate_user" | "shovel_status" | "federation_status" => false,
+        // Only the first poll of a trace is recorded.
+        "trace" => request.option("after").is_none_or(|after| after == "{}"),
+        verb => !is_read_only(verb),
+    }
+}
+
+/// Runs `handler` for a command, and records the result. Blocks.
+pub(super) fn run<T>(
+    node: &Node,
+    request: &Request,
+    origin: impl FnOnce() -> Origin,
+    handler: impl FnOnce() -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let verb = request.verb.as_str();
+    if !is_audited(request) {
+        // Each poll of `log_tail_stream` would appear in the log that it streams.
+        if !request.flag("after") {
+            tracing::debug!(verb, "control command");
+        }
+        return handler();
+    }
+    let args = match leveret_ctl::verbs::find(verb) {
+        Some(_) => request.args.as_slice(),
+        None => &[],
+    };
+    // A backup or restore sends one of these for each chunk of data.
+    let name = match verb {
+        "backup_read" => "backup",
+        "restore_write" => "restore",
+        other => other,
+    };
+    let action = Action::command(name, args, &request.options);
+    let origin = origin();
+    if name == verb {
+        // The entry follows at the end, which can take minutes.
+        tracing::info!(verb, over = origin.via.as_str(), "control command");
+    }
+    let mut pending = Pending::new(node.audit(), origin, action);
+    if name != verb {
+        pending.skip_plain_success();
+    }
+    let result = pending.run(handler);
+    match &result {
+        Ok(_) => pending.finish_and_wait(Verdict::Ok, ""),
+        Err(failure) => pending.finish_and_wait(Verdict::Failed, &failure.text),
+    }
+    result
+}
+
+/// The name of a system user, or its number if `/etc/passwd` lacks it.
+fn system_user(uid: u32) -> String {
+    let users = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
+    let uid = uid.to_string();
+    let line = users.lines().find(|it| it.split(':').nth(2) == Some(&uid));
+    let name = line.and_then(|line| line.split(':').next());
+    name.map_or_else(|| format!("uid {uid}"), str::to_owned)
+}
+
+/// The client of the control socket, as the kernel identifies it.
+pub(super) fn local_origin(peer: UCred) -> Origin {
+    let pid = peer.pid().unwrap_or_default();
+    let mut source = format!("local pid {pid}");
+    // The login uid survives `sudo` and `su`. It is `u32::MAX` outside of a login session.
+    let login = std::fs::read_to_string(format!("/proc/{pid}/loginuid")).unwrap_or_default();
+    if let Ok(uid) = login.trim().parse::<u32>()
+        && ![u32::MAX, peer.uid()].contains(&uid)
+    {
+        source.push_str(&format!(", login {}", system_user(uid)));
+    }
+    Origin::new(Via::Cli, system_user(peer.uid()), source)
+}

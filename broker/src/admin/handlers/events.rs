@@ -1,0 +1,31 @@
+//! `list_events`: the cluster's audit trail.
+
+use leveret_audit::{Entry, Query};
+use leveret_ctl::protocol::{Failure, Request, exit};
+use leveret_node::Node;
+
+use super::{Result, rows};
+
+const COLUMNS: [&str; 11] = [
+    "time", "node", "user", "via", "source", "action", "vhost", "object", "details", "result",
+    "reason",
+];
+
+pub(super) fn list(node: &Node, request: &Request) -> Result {
+    let query = Query::parse(|name| request.option(name));
+    let query = query.map_err(|why| Failure::new(exit::USAGE, why))?;
+    let columns = match request.args.is_empty() {
+        true => COLUMNS.to_vec(),
+        false => request.args.iter().map(String::as_str).collect(),
+    };
+    if let Some(unknown) = columns.iter().find(|it| !COLUMNS.contains(it)) {
+        let text = format!("unknown column '{unknown}'. Use: {}", COLUMNS.join(", "));
+        return Err(Failure::new(exit::USAGE, text));
+    }
+    let row = |entry: &Entry| {
+        let fields = leveret_management::audit_json(entry);
+        columns.iter().map(|name| fields[name].clone()).collect()
+    };
+    let entries = leveret_node::audit::list(node, &query);
+    rows(&columns, entries.iter().map(row).collect())
+}
