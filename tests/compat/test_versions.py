@@ -227,6 +227,19 @@ def test_imports_are_batched_only_after_the_finalize(unpack):  # noqa: F811
     assert equal_mirrors(nodes.nodes)
 
 
+def test_audit_file_and_event_exchange_wait_for_the_finalize(unpack):  # noqa: F811
+    nodes, _ = unpack("v1", "standalone-stopped", False)
+    node = nodes.nodes[0]
+    node.settings["leveret.event_exchange"] = "true"
+    nodes.start()
+    assert "finalize_upgrade" in ctl(node, "enable", "rabbitmq_event_exchange", code=69)
+    assert not (node.data_dir / "audit.jsonl").exists()
+    ctl(node, "finalize_upgrade")
+    nodes.apis[0].eventually("/exchanges/%2F/amq.rabbitmq.event", lambda exchange: exchange["internal"])
+    node.restart()
+    assert [entry["action"] for entry in rows(node, "list_events")] == ["enable", "finalize_upgrade"]
+
+
 @pytest.mark.parametrize("stored", [("v1", "standalone-stopped"), ("v4", "cluster-stopped")], ids="-".join)
 def test_delays_and_deduplication_wait_for_the_finalize(unpack, stored):  # noqa: F811
     nodes, _ = unpack(*stored, False)

@@ -87,7 +87,7 @@ LOGINS = [
 # The deduplication key of each run.
 KEYS = ["in-a-checkpoint", "in-the-journal"]
 # Routes of the HTTP API that list stored definitions and no statistics.
-LISTINGS = ("/definitions", "/operator-policies", "/vhost-limits", "/user-limits", "/cluster-name")
+LISTINGS = ("/definitions", "/operator-policies", "/vhost-limits", "/user-limits", "/cluster-name", "/events?search=rabbitmq_event_exchange")
 ALL_PROPERTIES: Json = {
     "content_type": "application/json",
     "content_encoding": "utf-8",
@@ -339,6 +339,7 @@ class Writer:
         self.connect(0)
         self.first_definitions()
         self.federation(1)
+        ctl(self.nodes.nodes[0], "enable", "rabbitmq_event_exchange")
         write_keys(self.nodes, KEYS[0])
         stored_delays.write(self.nodes)
         self.messages()
