@@ -330,3 +330,14 @@ def test_logins_work_on_every_node_and_after_a_kill(pytestconfig, settings, serv
             assert node.api.user(USER, PASSWORD).put("/queues/%2F/ann", {"durable": True}).status == 204
         cluster.start()
         assert [nodes[0].login(*login) for login in logins] == [200, 200]
+
+
+def test_changed_signing_key_file_is_reloaded(launch, tmp_path):
+    key = tmp_path / "key.json"
+    key.write_text(json.dumps({"kty": "oct", "k": encoded(KEY[::-1])}))
+    settings = {"auth_backends.1": "internal", "auth_backends.2": "oauth2", "auth_oauth2.resource_server_id": "mq"}
+    with broker(launch, {**settings, "auth_oauth2.signing_keys.k": key, "leveret.tls_reload_interval": 50}) as node:
+        assert node.login("", token("read:*/*")) != 200
+        key.write_text(json.dumps({"kty": "oct", "k": encoded(KEY)}))
+        until(lambda: "reloaded the token signing keys" in node.server.log(), "the key is reloaded")
+        assert node.login("", token("read:*/*")) == 200

@@ -73,8 +73,8 @@ impl List {
     fn parse(path: &Path, der: &[u8]) -> Result<List, FileError> {
         let wrong = |cause: String| {
             let reason = format!(
-                "is not a usable revocation list ({cause}). Write a full one with `openssl ca \
-                 -gencrl`"
+                "is not a usable revocation list: it is damaged, or a delta or indirect list \
+                 ({cause}). Write a full one with `openssl ca -gencrl`"
             );
             FileError::new(path, reason)
         };

@@ -1,11 +1,13 @@
 //! An identity provider: its discovery document, and its signing keys with their rotation.
 
 use std::collections::HashMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
 use leveret_config::Section;
+use leveret_tls::{FileError, Loaded, Watched};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -135,22 +137,38 @@ pub(super) struct Provider {
     /// The accepted algorithms; all if it is empty.
     algorithms: Vec<Algorithm>,
     default_key: String,
-    configured: HashMap<String, DecodingKey>,
+    configured: HashMap<String, Arc<Watched<KeyFile>>>,
     downloaded: Mutex<Downloaded>,
     /// Locked during a download, so that concurrent logins share it.
     attempt: tokio::sync::Mutex<Attempt>,
+}
+
+/// A signing key from a file. The dates of a certificate in it do not apply to tokens.
+struct KeyFile(DecodingKey);
+
+impl Loaded for KeyFile {}
+
+impl KeyFile {
+    fn load(path: &Path) -> Result<KeyFile, FileError> {
+        let content = std::fs::read(path).map_err(|error| FileError::new(path, error))?;
+        let expected = "expected a public key or certificate in PEM, or a JWK";
+        key_from_file(&content)
+            .map(KeyFile)
+            .ok_or_else(|| FileError::new(path, expected))
+    }
 }
 
 impl Provider {
     pub(super) fn new(settings: &Section) -> Result<Provider, String> {
         let mut configured = HashMap::new();
         for (id, path) in settings.pairs("signing_keys") {
-            let wrong = |why: String| format!("`{}.{id}`: {why}", settings.key("signing_keys"));
-            let content = std::fs::read(&path).map_err(|error| wrong(error.to_string()))?;
-            let key = key_from_file(&content);
-            let key = key.ok_or_else(|| {
-                wrong("expected a public key or certificate in PEM, or a JWK".into())
-            })?;
+            let paths = vec![path.clone().into()];
+            let key = Watched::load("token signing keys", paths, move || {
+                KeyFile::load(path.as_ref())
+            });
+            let key =
+                key.map_err(|why| format!("`{}.{id}`: {why}", settings.key("signing_keys")))?;
+            key.watch();
             configured.insert(id, key);
         }
         let discovery = Discovery::new(settings, None, None)?;
@@ -193,7 +211,7 @@ impl Provider {
 
     async fn key(&self, id: &str) -> Result<Option<DecodingKey>, Denial> {
         if self.configured.contains_key(id) || !self.discovery.may_have("jwks_uri") {
-            return Ok(self.configured.get(id).cloned());
+            return Ok(self.configured.get(id).map(|file| file.current().0.clone()));
         }
         let is_known = self.downloaded.lock().keys.contains_key(id);
         if !is_known {
