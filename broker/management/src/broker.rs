@@ -40,6 +40,10 @@ pub trait Broker: Send + Sync + 'static {
     fn is_heard(&self, node: u64) -> bool;
     /// Milliseconds since 1970.
     fn now_ms(&self) -> u64;
+    /// Like [`Broker::now_ms`], but it follows steps of the host's clock.
+    fn wall_ms(&self) -> u64 {
+        self.now_ms()
+    }
     /// The metadata.
     fn topology(&self) -> RwLockReadGuard<'_, Topology>;
     /// Applies a command, and returns when it is durable.

@@ -103,6 +103,10 @@ impl Broker for NodeBroker {
         }
     }
 
+    fn wall_ms(&self) -> u64 {
+        leveret_node::wall_ms()
+    }
+
     fn now_ms(&self) -> u64 {
         self.node.now_ms()
     }

@@ -290,7 +290,7 @@ fn set_offset(node: &Node, name: QueueName, next_offset: u64) -> Result<(), Fail
         persistent: true,
         expiration_ms: None,
         priority: 0,
-        time_ms: node.now_ms(),
+        time_ms: node.queue_time().now_ms(),
     };
     for stream in held_queues(node, &[name])? {
         let mut entry = EntryBuilder::default();

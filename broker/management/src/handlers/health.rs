@@ -113,7 +113,7 @@ pub fn certificates(call: &Call) -> Result {
         let reason = "Time unit not recognised. Supported units: days, weeks, months, years.";
         Failure::bad_request(reason)
     })?;
-    let until_ms = call.broker().now_ms().saturating_add(period_ms);
+    let until_ms = call.broker().wall_ms().saturating_add(period_ms);
     let expiring: Vec<Value> = checks::ending(call.broker().certificate_ends(), until_ms)
         .into_iter()
         .map(|(port, file, ends_ms)| {

@@ -119,7 +119,7 @@ impl Node {
             Some(key) => vec![key.as_bytes().to_vec()],
             None => original_keys(routing_key, &headers),
         };
-        let deaths = add_death(&mut headers, source, dead, now_ms);
+        let deaths = add_death(&mut headers, source, dead, crate::wall_ms());
         if source.settings.dead_letter_routing_key.is_some() {
             // `x-death` records the CC keys. The message is routed by the new key only.
             headers.remove("CC");

@@ -60,7 +60,7 @@ pub(super) fn add_death(
     headers: &mut FieldTable,
     source: &QueueInfo,
     dead: &DeadLetter,
-    now_ms: u64,
+    wall_ms: u64,
 ) -> u8 {
     let (exchange, routing_key, raw, _) = dead.message.content();
     let queue = source.name.as_bytes();
@@ -88,7 +88,7 @@ pub(super) fn add_death(
             entry.insert("count", FieldValue::Long(1));
             entry.insert("reason", FieldValue::LongStr(reason.to_vec()));
             entry.insert("queue", FieldValue::LongStr(queue.to_vec()));
-            entry.insert("time", FieldValue::Timestamp(now_ms / 1000));
+            entry.insert("time", FieldValue::Timestamp(wall_ms / 1000));
             entry.insert("exchange", FieldValue::LongStr(exchange.to_vec()));
             entry.insert("routing-keys", FieldValue::Array(keys));
             if let Some(expiration) = PropertiesRef::new(raw).expiration() {

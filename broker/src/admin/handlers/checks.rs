@@ -293,7 +293,7 @@ pub fn certificates(node: &Node, request: &Request) -> Result {
             return Err(Failure::new(exit::DATA_ERROR, text));
         }
     };
-    let until_ms = node.now_ms().saturating_add(period_ms);
+    let until_ms = leveret_node::wall_ms().saturating_add(period_ms);
     let ending = checks::ending(crate::management::certificate_ends(node), until_ms);
     if ending.is_empty() {
         return passed(format!(
