@@ -13,9 +13,10 @@ use leveret_storage::{Location, RecordHeader, RecordKind};
 use super::entries::previous_in_term;
 use super::message::Offered;
 use super::standing::vote_rank;
+use crate::is_placed;
 use crate::raft::checkpoint::Head;
 use crate::raft::codec::{self, Reader};
-use crate::raft::types::{LogId, generation_of, log_id};
+use crate::raft::types::{LogId, body_kind, generation_of, log_id};
 
 /// Where the payload of an entry is.
 #[derive(Clone, Debug, Default)]
@@ -44,6 +45,8 @@ pub(super) struct PiecedLog {
     pub(super) lacks_checkpoint: bool,
     /// A checkpoint or entries were given up.
     pub(super) was_cut: bool,
+    /// The entries after the checkpoint may have made this member the only voter.
+    may_have_shrunk: bool,
     pieces: BTreeMap<LogId, Piece>,
     /// The last entry of the log during replay, unless damage came after it.
     tail: Option<LogId>,
@@ -83,6 +86,10 @@ impl PiecedLog {
         match (header.kind, payload) {
             _ if location < self.from => {}
             (RecordKind::Entry, _) => {
+                // Damage can hide the change of a placed group. Peers that have a majority of it
+                // elect a leader, whose log then permits the cut.
+                self.may_have_shrunk |= is_placed(header.group) && !self.lacks_checkpoint
+                    || payload.is_some_and(|payload| self.leaves_only_self(payload));
                 let follows = |tail: &LogId| tail.index + 1 == id.index && *tail < id;
                 let previous = self.tail.replace(id).filter(follows);
                 let piece = self.pieces.entry(id).or_default();
@@ -121,6 +128,17 @@ impl PiecedLog {
             _ => {}
         }
         true
+    }
+
+    /// Whether an entry is a membership, or half of a joint one, in which only this member votes.
+    fn leaves_only_self(&self, payload: &[u8]) -> bool {
+        let Some(encoded) = payload.strip_prefix(&[body_kind::MEMBERSHIP]) else {
+            return false;
+        };
+        codec::take_membership(&mut Reader::new(encoded)).is_ok_and(|membership| {
+            let target = membership.get_joint_config().last();
+            target.is_some_and(|voters| voters.iter().eq([&self.head.member]))
+        })
     }
 
     /// Records that unknown records are lost at this point of the replay.
@@ -219,7 +237,8 @@ impl PiecedLog {
         }
         // A committed entry is on a majority, so on at least one peer, unless this node votes alone.
         let voters = self.head.membership.voter_ids();
-        let has_other_voter = !answers.is_empty() && !voters.eq([self.head.member]);
+        let has_other_voter =
+            !answers.is_empty() && !voters.eq([self.head.member]) && !self.may_have_shrunk;
         has_other_voter && answers.iter().all(|peer| peer.is_whole) || answers.iter().any(has_all)
     }
 

@@ -14,7 +14,10 @@ use super::message::{Fetch, Mark, Offered, Report, Status};
 use super::progress::Progress;
 use super::standing::{Standing, demand};
 use crate::raft::checkpoint::Head;
-use crate::raft::types::{LeaderId, LogId, Membership, StoredMembership, Vote, log_id, member_id};
+use crate::raft::codec::encode_body;
+use crate::raft::types::{
+    Body, LeaderId, LogId, Membership, StoredMembership, Vote, log_id, member_id,
+};
 
 const PAYLOAD: &[u8] = &[1, 42];
 
@@ -28,10 +31,14 @@ fn log() -> PiecedLog {
 }
 
 fn replay(log: &mut PiecedLog, term: u64, index: u64, payload: Option<&[u8]>) {
+    replay_in(256, log, term, index, payload);
+}
+
+fn replay_in(group: u32, log: &mut PiecedLog, term: u64, index: u64, payload: Option<&[u8]>) {
     let header = RecordHeader {
         kind: RecordKind::Entry,
         flags: 0,
-        group: 256,
+        group,
         index,
         term,
         len: 2,
@@ -120,6 +127,26 @@ fn only_voter_does_not_cut_its_log_for_outsiders_or_a_lagging_learner() {
     log.head.membership = StoredMembership::new(None, report(1, (1, 1), 1).membership);
     assert!(!log.may_give_up(&[whole(log_id(1, 1))], true));
     assert!(log.may_give_up(&[whole(log_id(1, 3))], true));
+}
+
+#[test]
+fn voter_that_was_left_alone_after_its_checkpoint_does_not_cut_its_log() {
+    let (own, removed) = (member_id(1, 0), member_id(2, 0));
+    let members = |voters| Membership::new_with_defaults(vec![voters], []);
+    let shrink = encode_body(&Body::Membership(members([own].into())));
+    // In the placed group, the change of members is damaged too.
+    for (group, shrink) in [(256, Some(&shrink[..])), (288, None)] {
+        let mut log = log();
+        log.head.member = own;
+        log.head.membership = StoredMembership::new(None, members([own, removed].into()));
+        replay_in(group, &mut log, 1, 2, shrink);
+        replay_in(group, &mut log, 1, 3, None);
+        replay_in(group, &mut log, 1, 4, Some(PAYLOAD));
+        let shorter = [whole(log_id(1, 2))];
+        assert!(!log.may_give_up(&shorter, true), "group {group}");
+        assert_eq!(log.lost_entry(&shorter), Some(log_id(1, 3)));
+        assert!(log.may_give_up(&[whole(log_id(2, 3))], true));
+    }
 }
 
 #[test]
