@@ -310,6 +310,17 @@ impl Proposals {
         self.inner.lock().last_leader
     }
 
+    /// Accepts a leader of any term again, if the last one was an earlier process of `node`. That
+    /// process or the new one may run on an older copy, whose terms are not the group's.
+    pub fn node_restarted(&self, node: u64) {
+        let inner = &mut *self.inner.lock();
+        if let (None, Some(last)) = (inner.leader, &mut inner.last_leader)
+            && last.node == node
+        {
+            last.term = 0;
+        }
+    }
+
     /// Sets the metadata leader, or `None` if it is unknown, and resends all unapplied commands to
     /// a new one.
     pub fn set_leader(&self, leader: Option<Leader>) {

@@ -58,8 +58,9 @@ impl ReplicatedGroup {
             } => {
                 let before = next.saturating_sub(1);
                 let known = replica.last_number(session);
-                if self.was_recreated() && before > known {
-                    // The session's earlier batches were lost with the previous generation's log.
+                if before > known {
+                    // The group has lost committed batches: it was recreated, or its replicas were
+                    // restored from older copies. Every later batch would be a gap.
                     if known > 0 {
                         leading.batch.forget(session);
                     }

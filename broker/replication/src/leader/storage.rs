@@ -210,12 +210,6 @@ impl ReplicatedGroup {
         self.set_generation(generation);
     }
 
-    /// Whether the group was recreated, in which case a session's batch numbers may be ahead of the
-    /// replica's.
-    pub(super) fn was_recreated(&self) -> bool {
-        self.first_seq.load(Ordering::Acquire) > 1
-    }
-
     /// Returns a copy of the replica. The journal keeps the segments that it refers to until the
     /// copy is dropped.
     pub fn pin_replica(&self) -> Arc<Replica> {

@@ -16,6 +16,17 @@ impl Session {
         self.reattach(self.inner.lock(), leader);
     }
 
+    /// Accepts a leader of any term again, if the last one was an earlier process of `node`. That
+    /// process or the new one may run on an older copy, whose terms are not the group's.
+    pub fn node_restarted(&self, node: u64) {
+        let inner = &mut *self.inner.lock();
+        if let (None, Some(last)) = (inner.leader, &mut inner.last_leader)
+            && last.node == node
+        {
+            last.term = 0;
+        }
+    }
+
     /// Clears the leader if it is on `node`. Returns whether it was.
     pub fn clear_leader_on(&self, node: u64) -> bool {
         let inner = self.inner.lock();
