@@ -1,6 +1,8 @@
 //! Groups of three members in one process, on real time: who leads, what is applied, what comes back after a restart.
 
 mod common;
+#[path = "group/fork.rs"]
+mod fork;
 #[path = "group/guards.rs"]
 mod guards;
 

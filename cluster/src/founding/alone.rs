@@ -47,6 +47,7 @@ pub struct Alone {
     list: [u8; 32],
     commands: Option<Commands>,
     convert: Option<Convert>,
+    rosters: Option<Commands>,
     told: watch::Sender<Option<Replaced>>,
 }
 
@@ -58,6 +59,7 @@ impl Alone {
             list: nobody(),
             commands,
             convert: None,
+            rosters: None,
             told: watch::Sender::new(None),
         }
     }
@@ -66,6 +68,12 @@ impl Alone {
     pub fn with_convert(self, convert: Convert) -> Alone {
         let convert = Some(convert);
         Alone { convert, ..self }
+    }
+
+    /// Sets the handler of [`kind::ROSTER`].
+    pub fn with_rosters(self, rosters: Commands) -> Alone {
+        let rosters = Some(rosters);
+        Alone { rosters, ..self }
     }
 
     /// Makes the node answer with [`WITH_DATA`].
@@ -114,6 +122,9 @@ impl Handler for Alone {
             async move |asker, frame| match (frame.header.kind, &self.commands, &self.convert) {
                 (kind::COMMAND, Some(commands), _) => commands(frame.body).await,
                 (kind::CONVERT, _, Some(convert)) => convert(asker.name).await.map(|()| vec![1]),
+                (kind::ROSTER, ..) if let Some(rosters) = &self.rosters => {
+                    rosters(frame.body).await
+                }
                 _ => self.reply(&frame),
             },
         ))

@@ -71,6 +71,15 @@ pub trait Host: Send + Sync + 'static {
         Box::pin(async { Err("this node has no replicas".to_owned()) })
     }
 
+    /// Takes the members that a node of this cluster knows, and answers with its own: [`kind::ROSTER`].
+    fn roster(
+        &self,
+        _sender: NodeName,
+        _request: Bytes,
+    ) -> BoxFuture<'static, Result<Vec<u8>, String>> {
+        Box::pin(async { Err("this node has no roster".to_owned()) })
+    }
+
     /// Whether that member of this cluster, with that disk, is known to have been removed for good.
     fn forgotten(&self, _node: NodeId, _incarnation: u64) -> bool {
         false
@@ -217,6 +226,9 @@ impl Founding {
             kind::COMMAND => self.host.command(frame.body.clone()).await,
             kind::FETCH if asker.cluster == self.identity().cluster => {
                 self.host.fetch(frame.body.clone()).await
+            }
+            kind::ROSTER if asker.cluster == self.identity().cluster => {
+                self.host.roster(from.clone(), frame.body.clone()).await
             }
             kind::ADMITS => self.host.admits().map(|()| Vec::new()),
             unknown => Err(format!("unknown request {unknown}")),

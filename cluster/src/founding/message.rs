@@ -43,6 +43,8 @@ pub mod kind {
     pub const CONVERT: u8 = 8;
     /// A [`crate::repair::message::Fetch`], from version 3 on.
     pub const FETCH: u8 = 9;
+    /// The members that the sender knows, from version 6 on. The node defines the bytes.
+    pub const ROSTER: u8 = 10;
 }
 
 /// A node that wants to be let in.

@@ -65,8 +65,26 @@ pub async fn start_group(
     machine: Box<dyn Machine>,
     network: GroupNetwork,
 ) -> Result<Arc<NodeGroup>, StartError> {
+    start_group_electing(true, config, store, recovered, machine, network).await
+}
+
+/// Like [`start_group`]. Unless it `elects`, the member starts no election before
+/// [`RaftGroup::guard`] allows it. An only voter would otherwise elect itself at once.
+///
+/// # Errors
+/// See [`StartError`].
+pub async fn start_group_electing(
+    elects: bool,
+    config: GroupConfig,
+    store: Arc<LogStore>,
+    recovered: RecoveredGroup,
+    machine: Box<dyn Machine>,
+    network: GroupNetwork,
+) -> Result<Arc<NodeGroup>, StartError> {
     let (group, members) = (config.group, network.clone());
-    let raft = RaftGroup::start(config, store, recovered, AnyMachine(machine), network).await?;
+    let machine = AnyMachine(machine);
+    let raft =
+        RaftGroup::start_electing(elects, config, store, recovered, machine, network).await?;
     raft.follow_timings(members.timing_source());
     // What the metadata say has to be known everywhere before it is answered.
     if group != METADATA_GROUP {

@@ -20,4 +20,4 @@ mod tests;
 pub use entries::{Supplied, Unread, answer_as_outsider, answer_entries};
 pub(crate) use progress::require_recovery;
 pub use salvage::{Salvage, SalvageError, Salvaged, is_damage};
-pub use standing::{Standing, Unsaved};
+pub use standing::{Hold, Standing, Unsaved};

@@ -10,7 +10,7 @@
 //! 3. Its log has reached the floor, and nothing is restricted.
 //!
 //! After any start, a node refuses the Raft requests of a peer until that peer has said what it
-//! remembers.
+//! remembers. The node can also [`Hold`] a member whose log may name outdated voters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -41,8 +41,20 @@ enum Floor {
     Reached,
 }
 
+/// A restriction of a member whose voters the current metadata have not confirmed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Hold {
+    /// The member neither votes nor starts elections, and its recovery does not advance.
+    Votes,
+    /// The member starts no elections.
+    Elections,
+}
+
 #[derive(Default)]
 struct State {
+    /// A peer remembers more of this node than its disk has.
+    is_older_copy: bool,
+    holds: BTreeMap<Key, Hold>,
     progress: Progress,
     /// The content of the file, once this process has written it.
     saved: Option<Progress>,
@@ -209,6 +221,39 @@ impl Standing {
         self.state.read().progress.is_recovering
     }
 
+    /// Whether this node is recovering because a peer remembers more than its disk has.
+    pub fn is_older_copy(&self) -> bool {
+        self.state.read().is_older_copy
+    }
+
+    /// Restricts a member of a group, or releases it. Call [`Standing::review`] afterwards.
+    pub fn set_hold(&self, key: (GroupId, MemberId), hold: Option<Hold>) {
+        let holds = &mut self.state.write().holds;
+        match hold {
+            Some(hold) => holds.insert(key, hold),
+            None => holds.remove(&key),
+        };
+    }
+
+    /// The members that have a [`Hold`].
+    pub fn held(&self) -> Vec<(GroupId, MemberId)> {
+        self.state.read().holds.keys().copied().collect()
+    }
+
+    pub(crate) fn hold(&self, key: Key) -> Option<Hold> {
+        self.state.read().holds.get(&key).copied()
+    }
+
+    /// The nodes that vote in a group, according to each peer that has reported during this recovery.
+    pub fn reported_voters(&self, group: GroupId) -> BTreeMap<NodeId, BTreeSet<NodeId>> {
+        let state = self.state.read();
+        let reported = state.reports.iter().filter_map(|(peer, reports)| {
+            let report = reports.iter().find(|report| report.group == group)?;
+            Some((*peer, report.membership.voter_ids().map(node_of).collect()))
+        });
+        reported.collect()
+    }
+
     /// Makes this node recovering, because it lacks a log that it had. Returns whether that is on
     /// disk; the member may start again only then.
     pub fn require_recovery(&self) -> bool {
@@ -234,6 +279,10 @@ impl Standing {
     /// The mark to send to `peer`. It replaces what the peer remembers, so there is none until the
     /// peer has been heard and the consequences are on disk.
     fn mark_for(&self, state: &State, peer: NodeId, durable: Location) -> Option<Mark> {
+        if state.is_older_copy && !state.holds.is_empty() {
+            // After a restart, the old mark must show again that the held members have gone back.
+            return None;
+        }
         let saved = state.saved.as_ref()?;
         let is_recorded = saved.is_recovering || !state.progress.is_recovering;
         (is_recorded && state.heard.contains(&peer)).then_some(Mark {
@@ -255,7 +304,8 @@ impl Standing {
     fn hear(state: &mut State, peer: NodeId, status: &Status, journal: &Journal) {
         let progress = &mut state.progress;
         let is_lost = |mark: &Mark| progress.contradicts(mark, journal.durable());
-        progress.is_recovering |= status.witnessed.as_ref().is_some_and(is_lost);
+        state.is_older_copy |= status.witnessed.as_ref().is_some_and(is_lost);
+        progress.is_recovering |= state.is_older_copy;
         if let Some(mark) = status.own {
             progress.witness(peer, mark);
         }
@@ -320,7 +370,7 @@ impl Standing {
         peers: &[NodeId],
     ) {
         let key = (raft.group(), raft.member());
-        if self.is_restricted(key) {
+        if self.is_restricted(key) && self.hold(key) != Some(Hold::Votes) {
             raft.allow_elections(false);
             let own = Report::of(raft);
             let (demanded, mut floor) = {
@@ -358,6 +408,7 @@ impl Standing {
             return false;
         }
         state.progress.is_recovering = false;
+        state.is_older_copy = false;
         // This recovery covers all that earlier boots lost, whichever peer remembers it.
         state.progress.keep_boots(1);
         state.caught_up_at = None;
@@ -380,6 +431,9 @@ impl Standing {
         sender: MemberId,
         candidate_last: Option<Option<LogId>>,
     ) -> bool {
+        if candidate_last.is_some() && self.hold(key) == Some(Hold::Votes) {
+            return false;
+        }
         let mut state = self.state.read();
         if !state.heard.contains(&node_of(sender)) {
             drop(state);

@@ -10,6 +10,7 @@ use openraft::errors::Fatal;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use openraft::rt::AsyncRuntime;
 
+use super::fork::ForkGuard;
 use super::{Appended, Asked, RaftGroup, guards};
 use crate::GroupId;
 use crate::raft::state_machine::Machine;
@@ -21,6 +22,7 @@ use crate::repair::Standing;
 pub(super) struct Gate {
     key: (GroupId, MemberId),
     standing: Option<Arc<Standing>>,
+    fork: Arc<ForkGuard>,
 }
 
 /// The reply to a request that the gate does not admit. The sender retries as after a timeout.
@@ -41,7 +43,7 @@ impl Gate {
         let is_refused = Arc::new(AtomicBool::new(false));
         let was_refused = Arc::clone(&is_refused);
         let admitted = requests.take_while(move |request| {
-            let follows = self.follows(&request.vote);
+            let follows = self.takes_append(request);
             is_refused.store(!follows, Ordering::Release);
             ready(follows)
         });
@@ -53,6 +55,21 @@ impl Gate {
             )
         });
         (admitted.boxed(), refusal.boxed())
+    }
+
+    /// Whether the member takes an append or a heartbeat.
+    pub(super) fn takes_append<R: AsyncRuntime>(
+        &self,
+        request: &AppendEntriesRequest<Types<R>>,
+    ) -> bool {
+        let entries = request.entries.iter().map(|entry| entry.log_id);
+        let ids = request.prev_log_id.into_iter().chain(entries);
+        self.follows(&request.vote) && self.fork.admits(request.vote, ids)
+    }
+
+    /// Whether the member installs a snapshot that ends at `last`.
+    pub(super) fn takes_snapshot(&self, vote: Vote, last: Option<LogId>) -> bool {
+        self.follows(&vote) && self.fork.admits(vote, last.into_iter())
     }
 
     /// Whether the member follows the leader with this vote.
@@ -84,6 +101,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         Gate {
             key: (self.config.group, self.config.member),
             standing: self.standing.get().cloned(),
+            fork: Arc::clone(&self.fork),
         }
     }
 
@@ -100,7 +118,9 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         };
         let membership = self.membership();
         let mut configs = membership.get_joint_config().iter();
-        configs.all(|voters| standing.has_heard_majority(voters)) && !self.is_recovering()
+        configs.all(|voters| standing.has_heard_majority(voters))
+            && !self.is_recovering()
+            && standing.hold((self.group(), self.member())).is_none()
     }
 
     pub(crate) fn allow_elections(&self, allowed: bool) {

@@ -97,7 +97,7 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
         &self,
         request: AppendEntriesRequest<Types<R>>,
     ) -> Asked<StreamAppendResult<Types<R>>, Fatal<Types<R>>> {
-        if !self.gate().follows(&request.vote) {
+        if !self.gate().takes_append(&request) {
             return refused::<R, _, _>();
         }
         let raft = self.raft.clone();
@@ -181,7 +181,7 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
         meta: SnapshotMeta,
         received: Box<dyn std::any::Any + Send>,
     ) -> Asked<SnapshotResponse<Types<R>>, Fatal<Types<R>>> {
-        if !self.gate().follows(&vote) {
+        if !self.gate().takes_snapshot(vote, meta.last_log_id) {
             return refused::<R, _, _>();
         }
         let raft = self.raft.clone();

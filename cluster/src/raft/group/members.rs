@@ -86,6 +86,18 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
             .then(|| committed.membership().clone())
     }
 
+    /// The log's last membership with its id, and whether it is known to be committed. Unlike
+    /// [`RaftGroup::membership`], this never lags behind the state machine. `None` if the group has
+    /// no membership or has stopped.
+    pub async fn last_membership(&self) -> Option<(LogId, Membership, bool)> {
+        let read = self.raft.with_raft_state(|state| {
+            let last = state.membership_state.effective();
+            let is_committed = state.membership_state.committed().log_id() == last.log_id();
+            Some(((*last.log_id())?, last.membership().clone(), is_committed))
+        });
+        read.await.ok()?
+    }
+
     /// Whether a member has answered this leader lately.
     fn hears(&self, member: MemberId) -> bool {
         /// Five heartbeats.

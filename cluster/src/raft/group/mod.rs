@@ -15,11 +15,13 @@
 //! - `members`: changes of the members.
 //! - `inbound`: what other members ask.
 //! - `pause`: members to which the leader sends no entries.
+//! - `fork`: refuses a leader whose log contradicts applied entries.
 //! - `gate`: the restrictions of a node that may have lost data.
 //! - `guards`: guards against defects of the pinned openraft.
 
 mod config;
 mod elections;
+mod fork;
 mod gate;
 mod guards;
 mod inbound;
@@ -125,6 +127,7 @@ pub struct RaftGroup<R: AsyncRuntime, M: Machine> {
     changing: R::Mutex<()>,
     /// Held while a snapshot is installed.
     installing: Arc<futures_util::lock::Mutex<()>>,
+    fork: Arc<fork::ForkGuard>,
     /// Set by [`RaftGroup::guard`].
     standing: std::sync::OnceLock<Arc<crate::repair::Standing>>,
 }
@@ -171,6 +174,23 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         N: RaftNetworkFactory<Types<R>>,
         N::Network: NetSnapshot<Types<R>, SnapshotData = SnapshotHandle>,
     {
+        Self::start_electing(true, config, store, recovered, machine, network).await
+    }
+
+    /// Like [`RaftGroup::start`]. Unless it `elects`, the member starts no election before
+    /// [`RaftGroup::guard`] allows it.
+    pub(crate) async fn start_electing<N>(
+        elects: bool,
+        config: GroupConfig,
+        store: Arc<LogStore>,
+        recovered: RecoveredGroup,
+        machine: M,
+        network: N,
+    ) -> Result<Arc<Self>, StartError>
+    where
+        N: RaftNetworkFactory<Types<R>>,
+        N::Network: NetSnapshot<Types<R>, SnapshotData = SnapshotHandle>,
+    {
         let group = config.group;
         let failed = |source| StartError::Storage { group, source };
         let mut recovered = recovered;
@@ -204,7 +224,9 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         .await
         .map_err(failed)?;
         let refused = |reason: String| StartError::Raft { group, reason };
-        let settings = config.openraft().validate();
+        let mut settings = config.openraft();
+        settings.enable_elect = elects;
+        let settings = settings.validate();
         let settings = settings.map_err(|e| refused(e.to_string()))?;
         let pauses = Arc::new(Pauses::default());
         let raft = Raft::new(
@@ -233,6 +255,8 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         })
         .await
         .map_err(|e| refused(e.to_string()))?;
+        let members = raft.with_raft_state(|state| *state.membership_state.committed().log_id());
+        let members = members.await.map_err(|e| refused(e.to_string()))?;
         let (roles, role) = R::Watch::channel(Role::NoLeader { term: 0 });
         drop(R::spawn(watch_role::<R>(
             raft.server_metrics(),
@@ -242,6 +266,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         let backlog = Arc::new(Mutex::new(Backlog::default()));
         drop(R::spawn(send_backlog(Arc::clone(&backlog))));
         let group = Arc::new(RaftGroup {
+            fork: Arc::new(fork::ForkGuard::new(Arc::clone(&log), members)),
             config,
             raft,
             store,

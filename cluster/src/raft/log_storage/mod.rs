@@ -204,6 +204,11 @@ impl RaftLog {
         }
     }
 
+    /// The index of the last applied entry.
+    pub(crate) fn applied_index(&self) -> u64 {
+        self.inner.lock().applied
+    }
+
     /// Bodies of entries up to `applied` need not be in memory any more, and the entries cannot be taken back.
     pub fn applied(&self, applied: u64) {
         let mut inner = self.inner.lock();
