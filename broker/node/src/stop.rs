@@ -12,6 +12,7 @@ pub struct Stop {
     wakeup: Notify,
     next: Mutex<Next>,
     conversion: Notify,
+    rejoin: Notify,
 }
 
 /// What the process does after the node has stopped.
@@ -23,6 +24,8 @@ struct Next {
     exit: bool,
     /// The standalone node first becomes the first member of a cluster.
     convert: bool,
+    /// The node has learned that its data are an older copy, which it must set aside.
+    rejoin: bool,
 }
 
 impl Stop {
@@ -60,6 +63,26 @@ impl Stop {
         while !self.is_converting() {
             self.conversion.notified().await;
         }
+    }
+
+    /// Records that the node must not begin to serve. Returns `false` if that is known already.
+    pub(crate) fn begin_rejoin(&self) -> bool {
+        !std::mem::replace(&mut self.next.lock().rejoin, true)
+    }
+
+    pub(crate) fn is_rejoining(&self) -> bool {
+        self.next.lock().rejoin
+    }
+
+    /// Makes the node shut down and restart, to set its data aside and rejoin its cluster.
+    pub(crate) fn request_rejoin(&self, presence: Presence) {
+        self.request_restart(presence);
+        self.rejoin.notify_one();
+    }
+
+    /// Waits until the node must shut down to rejoin its cluster. Only one waiter is woken.
+    pub async fn rejoin_requested(&self) {
+        self.rejoin.notified().await;
     }
 
     /// Whether a stop was requested.

@@ -64,6 +64,10 @@ pub async fn run(
                 None => Begun::Ended,
             });
         }
+        () = node.stop().rejoin_requested() => {
+            close(&node).await?;
+            return Ok(node.stop().restart_state().map_or(Begun::Ended, Begun::Anew));
+        }
         signal = &mut signals => {
             tracing::info!(signal = signal?, "stopping while waiting for the cluster");
             close(&node).await?;

@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use leveret_config::{Config, Loaded};
 use leveret_net::worker;
-use leveret_node::membership::{grow, join, replaced, reset};
+use leveret_node::membership::{grow, join, rejoin, replaced, reset};
 use leveret_node::{Node, machine_memory_bytes};
 use leveret_shovel::registry::check_import;
 use leveret_storage::disk::RealDisk;
@@ -113,6 +113,7 @@ pub fn run(mut config: Config) -> Result<ExitCode, String> {
     leveret_tls::poll_at_least_every(reload_interval);
     reset::apply(&config.node.data_dir)?;
     grow::finish(&config)?;
+    rejoin::set_aside(&config.node.data_dir)?;
     let mut join_via = join::apply(&config)?;
     discovery::resolve(&mut config, !join_via.is_empty())?;
     let is_listed = !config.cluster.nodes.is_empty() || !join_via.is_empty();
@@ -138,6 +139,13 @@ pub fn run(mut config: Config) -> Result<ExitCode, String> {
         crate::admin::register(&node);
         node.serving_state().set(presence);
         let node = Arc::new(node);
+        if !report.fresh {
+            runtime.block_on(replaced::wait_before_serving(&node))?;
+        }
+        if let Some(presence) = node.stop().restart_state() {
+            node.checkpoint_and_close_store();
+            return Err(restart(presence));
+        }
         if let Some(why) = replaced::refusal(&node)? {
             runtime.block_on(serve_control_only(&node, why, signals))?;
             return match node.stop().restart_state() {

@@ -123,6 +123,7 @@ pub(super) async fn serve(
             Some(reason)
         }
         () = node.stop().conversion_requested() => None,
+        () = node.stop().rejoin_requested() => None,
         notice = is_replaced => {
             tracing::error!(
                 "restarting without clients because a cluster has a member of this name with \

@@ -26,8 +26,8 @@ use crate::cluster::rounds::Rounds;
 use crate::cluster::rpc::PendingRequests;
 use crate::cluster::rpc::transport::ClusterTransport;
 use crate::cluster::{clocks, lag, leadership};
-use crate::membership::Membership;
 use crate::membership::generations::{Generations, RaftSlot};
+use crate::membership::{Membership, fork, roster};
 use crate::pending_reply::Orphans;
 
 /// Timeout for shutting down the Raft groups.
@@ -267,6 +267,8 @@ impl ClusterNode {
         tokio::spawn(Arc::clone(self).watch_health());
         tokio::spawn(Arc::clone(self).drive_membership());
         tokio::spawn(Arc::clone(self).notify_replaced_nodes());
+        tokio::spawn(roster::exchange_with_absent(Arc::clone(self)));
+        tokio::spawn(fork::leave_forked_majority(Arc::clone(self)));
         tokio::spawn(Arc::clone(self).exchange_statuses());
         tokio::spawn(Arc::clone(self).fetch_entries());
     }
@@ -275,6 +277,9 @@ impl ClusterNode {
     /// queue groups.
     pub fn set_ready(&self) {
         self.ready.store(true, Ordering::Release);
+        if let Some(repair) = self.repair.get() {
+            repair.review();
+        }
         self.membership.changed();
     }
 
@@ -399,7 +404,9 @@ impl ClusterNode {
         let now_ms = self.now_ms();
         for mirrored in self.all_groups() {
             mirrored.group.node_up(life, now_ms);
+            mirrored.session.node_restarted(life.node);
         }
+        self.proposals.node_restarted(life.node);
     }
 
     /// Tells all sessions that the clients were disconnected because this node is cut off.

@@ -132,6 +132,11 @@ impl Node {
         );
         let cause =
             format!("all messages of group {group}: its only replica's checkpoint is missing");
+        self.note_loss(cause)
+    }
+
+    /// Durably records a loss whose messages are unknown. Blocks.
+    pub(crate) fn note_loss(&self, cause: String) -> std::io::Result<()> {
         let losses = [ledger::general_loss(cause)];
         self.damage.ledger.add(&losses, self.now_ms())
     }

@@ -55,14 +55,16 @@ impl Membership {
         connections.set_peers(known.iter().cloned());
     }
 
-    /// The members from the metadata and the address book, with their advertised addresses.
+    /// The members from the metadata, the address book and rosters, with their advertised addresses.
     pub(super) fn known(&self, topology: &Topology) -> Vec<Peer> {
         let Some(sources) = self.sources.get() else {
             return Vec::new();
         };
+        let learned = self.learned.lock().clone();
         let mut peers: BTreeMap<u64, Peer> = sources
             .known
             .iter()
+            .chain(&learned)
             .filter(|peer| topology.forgotten_node(peer.node).is_none())
             .map(|peer| (peer.node, peer.clone()))
             .collect();

@@ -71,7 +71,7 @@ impl ClusterNode {
         }
     }
 
-    fn join_response(&self, topology: &Topology, node: u64) -> Result<Joined, String> {
+    pub(super) fn join_response(&self, topology: &Topology, node: u64) -> Result<Joined, String> {
         let cluster = self
             .peers
             .get()
@@ -95,6 +95,18 @@ impl ClusterNode {
         }
         Ok(joined)
     }
+}
+
+/// The members in a join response or a roster.
+pub(super) fn peers_of(joined: &Joined) -> Vec<Peer> {
+    joined
+        .addresses()
+        .map(|(member, address)| Peer {
+            node: member.node,
+            incarnation: Some(member.incarnation).filter(|i| *i > 0),
+            address,
+        })
+        .collect()
 }
 
 /// Answers bootstrap and join requests from other nodes, before and after this node is a member
@@ -160,14 +172,7 @@ impl Host for ClusterHost {
     }
 
     fn joined(&self, joined: &Joined) -> Result<(), String> {
-        let peers: Vec<Peer> = joined
-            .addresses()
-            .map(|(member, address)| Peer {
-                node: member.node,
-                incarnation: Some(member.incarnation).filter(|i| *i > 0),
-                address,
-            })
-            .collect();
+        let peers = peers_of(joined);
         address_book::write(&*self.disk, &self.dir, &peers).map_err(|e| e.to_string())
     }
 
@@ -181,6 +186,18 @@ impl Host for ClusterHost {
             let cluster = cluster.ok_or("the member is still starting")?;
             let answer = tokio::task::spawn_blocking(move || cluster.answer_fetch(&request));
             answer.await.map_err(|error| error.to_string())?
+        })
+    }
+
+    fn roster(
+        &self,
+        sender: NodeName,
+        request: Bytes,
+    ) -> BoxFuture<'static, Result<Vec<u8>, String>> {
+        let cluster = self.mirror.get().cloned();
+        Box::pin(async move {
+            let cluster = cluster.ok_or("the member is still starting")?;
+            super::roster::answer(&cluster, &sender, &request).await
         })
     }
 

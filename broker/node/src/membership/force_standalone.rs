@@ -285,7 +285,7 @@ pub async fn forget_others(
 
 /// Writes the uuid as hexadecimal digits and a newline. The file is replaced atomically, so it
 /// needs no checksum.
-fn write(disk: &dyn Disk, dir: &Path, cluster: &ClusterId) -> io::Result<()> {
+pub(super) fn write(disk: &dyn Disk, dir: &Path, cluster: &ClusterId) -> io::Result<()> {
     let text = format!("{:032x}\n", u128::from_be_bytes(*cluster));
     small::replace(disk, &dir.join(FILE), text.as_bytes())
 }

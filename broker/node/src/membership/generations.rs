@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 use leveret_cluster::power::Power;
 use leveret_cluster::raft::group::{RaftGroup, Role};
 use leveret_cluster::raft::network::{Network, RaftService};
-use leveret_cluster::raft::node::{NodeGroup, start_group};
+use leveret_cluster::raft::node::{NodeGroup, start_group_electing};
 use leveret_cluster::raft::state_machine::Machine;
 use leveret_cluster::raft::types::{
     GENERATION_MAX, MemberId, generation_of, lasting_term, member_of, node_of, with_admission,
@@ -539,7 +539,8 @@ impl ClusterNode {
             true => leveret_replication::transfer::staged_records(&recovered),
             false => Vec::new(),
         };
-        let raft = start_group(
+        let raft = start_group_electing(
+            !self.guards_elections(),
             crate::cluster::config::group_config(node, group, me),
             Arc::clone(node.store()),
             recovered,

@@ -10,20 +10,25 @@
 //! - [`grow`] turns a standalone node into the first member of a cluster.
 //! - [`generations`], [`replaced`] and [`force_standalone`] recover from a lost log, a lost disk
 //!   and a lost majority.
+//! - `roster` finds members that this node has missed, and [`rejoin`] sets aside an older copy that
+//!   could commit without them. `fork` protects a node from a majority of older copies.
 
 mod addresses;
 mod admit;
 mod driver;
 pub mod force_standalone;
 mod forget;
+pub(crate) mod fork;
 pub mod generations;
 pub mod grow;
 pub mod join;
 mod join_target;
 mod leave;
 mod plan;
+pub mod rejoin;
 pub mod replaced;
 pub mod reset;
+pub(crate) mod roster;
 
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
@@ -31,6 +36,7 @@ use std::sync::atomic::AtomicBool;
 
 use leveret_cluster::GroupId;
 use leveret_cluster::identity::Identity;
+use leveret_cluster::peers::Peer;
 use leveret_cluster::wire::hello::Cookie;
 use leveret_config::Config;
 use parking_lot::Mutex;
@@ -59,6 +65,8 @@ pub(crate) fn load_cookie(config: &Config) -> Result<Cookie, String> {
 pub struct Membership {
     sources: OnceLock<AddressSources>,
     identity: OnceLock<Identity>,
+    /// The members in the last roster that was later than this node's log.
+    learned: Mutex<Vec<Peer>>,
     changed: Notify,
     /// Groups with a reconciliation step in flight.
     busy: Mutex<BTreeSet<GroupId>>,

@@ -7,7 +7,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::admin::handle_external;
@@ -20,7 +20,7 @@ use leveret_replication::proposals::no_op;
 use leveret_storage::disk::{Disk, RealDisk, small};
 use leveret_topology::NodeState;
 
-use super::{grow, join, reset};
+use super::{grow, join, reset, roster};
 use crate::cluster::ClusterNode;
 use crate::cluster::config::PORT_DEFAULT;
 use crate::cluster::listener::{inter_node_tls, listen_for_nodes};
@@ -89,7 +89,11 @@ pub async fn wait_for_notice(node: &Arc<Node>) -> Replaced {
     let commanded = Arc::downgrade(node);
     let commands: Commands =
         Box::new(move |command| Box::pin(handle_external(commanded.clone(), command)));
-    let handler = |disk_id| Alone::new(disk_id, Some(commands)).with_convert(grow::handler(node));
+    let handler = |disk_id| {
+        Alone::new(disk_id, Some(commands))
+            .with_convert(grow::handler(node))
+            .with_rosters(roster_handler(node, Arc::default()))
+    };
     match Listening::start(node.config(), handler).await {
         Some(listening) => {
             listening
@@ -99,6 +103,49 @@ pub async fn wait_for_notice(node: &Arc<Node>) -> Replaced {
         }
         None => std::future::pending().await,
     }
+}
+
+/// Takes the rosters of members that look for this node, and sets `is_sought` at the first.
+fn roster_handler(node: &Arc<Node>, is_sought: Arc<AtomicBool>) -> Commands {
+    let node = Arc::downgrade(node);
+    Box::new(move |request| {
+        is_sought.store(true, Ordering::Release);
+        let node = node.upgrade();
+        Box::pin(async move {
+            roster::answer_standalone(node.ok_or("it is shutting down")?, &request).await
+        })
+    })
+}
+
+/// Before a standalone node with a cookie serves its stored data, waits briefly for a cluster that
+/// has grown from them or has a member of its name. Afterwards the node may have a [`refusal`], or
+/// must restart.
+///
+/// # Errors
+/// Returns an error if a marker file cannot be written.
+pub async fn wait_before_serving(node: &Arc<Node>) -> Result<(), String> {
+    let is_sought = Arc::new(AtomicBool::new(false));
+    let rosters = roster_handler(node, Arc::clone(&is_sought));
+    let handler = |disk_id| Alone::new(disk_id, None).with_rosters(rosters);
+    // This fails at once without a cookie. `wait_for_notice` logs the other failures.
+    let Ok(listening) = Listening::listen(node.config(), PORT_DEFAULT, handler).await else {
+        return Ok(());
+    };
+    let timeout = async {
+        tokio::time::sleep(roster::LISTEN_PERIOD).await;
+        if is_sought.load(Ordering::Acquire) {
+            tokio::time::sleep(NOTICE_TIMEOUT).await;
+        }
+    };
+    let outcome = tokio::select! {
+            () = timeout => Ok(()),
+            () = node.stop().rejoin_requested() => Ok(()),
+            notice = listening.alone.replaced(true) => mark(node, &notice),
+            reason = node.stop().wait() => Err(reason),
+    };
+    // Free the address for the next listener.
+    listening.peers.stop().await;
+    outcome
 }
 
 /// Whether this node may be a member that lost its disk: it has a cookie, but no data and no
@@ -206,6 +253,10 @@ impl ClusterNode {
         let Some(incarnation) = alone::who_is_alone(connections, &peer.address).await else {
             return;
         };
+        if roster::exchange(self, &peer.address).await.is_some() {
+            // The node is an older copy of the member, and rejoins by itself.
+            return;
+        }
         // Commit a no-op first: the member may have been removed before it got that disk, and the
         // local metadata may be stale.
         let sure = self.missing_majority().is_none()

@@ -24,13 +24,13 @@ const JOURNAL: &str = "journal";
 const TEMPORARY_SUFFIX: &str = "-new";
 
 /// A folder, and a test for which files in it belong to the node.
-struct Part {
-    folder: &'static str,
-    is_own: fn(&str) -> bool,
+pub(super) struct Part {
+    pub(super) folder: &'static str,
+    pub(super) is_own: fn(&str) -> bool,
 }
 
 /// The files that every node has.
-const STORE: &[Part] = &[
+pub(super) const STORE: &[Part] = &[
     Part {
         folder: JOURNAL,
         is_own: |name| is_segment(name) || ["watermark", "watermark-new"].contains(&name),
@@ -54,6 +54,7 @@ const CLUSTER: &[Part] = &[Part {
         let name = name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(name);
         [
             "identity", "boot", "members", "power", "join", "alone", "replaced", "progress",
+            "rejoin",
         ]
         .contains(&name)
     },
@@ -201,7 +202,7 @@ fn in_use(dir: &Path) -> String {
 }
 
 /// Takes the lock that an open journal holds.
-fn lock(dir: &Path) -> Result<Box<dyn DirLock>, String> {
+pub(super) fn lock(dir: &Path) -> Result<Box<dyn DirLock>, String> {
     let journal = dir.join(JOURNAL);
     let locked = RealDisk
         .create_dir_all(&journal)

@@ -96,7 +96,13 @@ pub fn replica_step(
         return None;
     }
     let inherits = placed.is_inherited && initial().next() == Some(member) && !is_removed;
-    if inherits && admission_of(running.member) + 1 == admission {
+    let is_heir = match replica.started {
+        false => admission_of(running.member) + 1 == admission,
+        // The node has inherited before, so this replica is an older copy. It counts only if the
+        // group has no other.
+        true => admission_of(running.member) < admission && placed.holders().eq([node]),
+    };
+    if inherits && is_heir {
         return Some(ReplicaStep::Inherit(member));
     }
     if admission_of(running.member) < admission || is_removed {
@@ -322,6 +328,23 @@ mod tests {
             assert!(matches!(step, Some(ReplicaStep::Inherit(_))), "{step:?}");
             assert_eq!(claim_placed_group(&cluster.0, node), None);
         }
+    }
+
+    #[test]
+    fn older_copy_does_not_inherit_a_group_that_has_other_holders_by_now() {
+        let mut cluster = Cluster::new();
+        cluster.change(3, false);
+        cluster.report(3);
+        cluster.apply(claim_placed_group(&cluster.0, 3).expect("a change"));
+        cluster.apply(PlacementChange::Started {
+            group: GROUP,
+            node: 3,
+            admission: 2,
+        });
+        let step = cluster.step(3, Some(1));
+        assert!(matches!(step, Some(ReplicaStep::Inherit(_))), "{step:?}");
+        cluster.change(4, true);
+        assert_eq!(cluster.step(3, Some(1)), Some(ReplicaStep::Stop));
     }
 
     #[test]

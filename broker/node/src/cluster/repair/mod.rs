@@ -2,16 +2,18 @@
 //!
 //! - `start` repairs a store that does not open.
 //! - `status` exchanges the nodes' statuses, and lets a recovering node vote again.
+//! - `voters` checks the voters in the logs against the current metadata.
 //! - `fetch` gets log entries and messages from peers, and serves theirs.
 
 mod fetch;
 mod start;
 mod status;
+mod voters;
 
 use std::sync::Arc;
 
 use leveret_cluster::raft::node::NodeGroup;
-use leveret_cluster::repair::{Salvage, Salvaged, Standing};
+use leveret_cluster::repair::{Hold, Salvage, Salvaged, Standing};
 use tokio::sync::Notify;
 
 use crate::cluster::ClusterNode;
@@ -25,18 +27,33 @@ pub(crate) type Repaired = (Arc<Salvage>, Salvaged);
 pub(crate) struct Repair {
     standing: Arc<Standing>,
     repaired: Option<Repaired>,
+    /// `force_standalone_boot` has made this node the only voter, whatever the metadata say.
+    is_forced: bool,
     /// Wakes the task that exchanges statuses.
     heard: Notify,
     /// Wakes the task that fetches log entries.
     wanted: Arc<Notify>,
 }
 
+impl Repair {
+    /// Has the groups' restrictions reviewed at once.
+    pub(super) fn review(&self) {
+        self.heard.notify_one();
+    }
+}
+
 impl ClusterNode {
     /// Sets the state for repairs. Called once, before the groups start.
-    pub(crate) fn begin_repairs(&self, standing: Arc<Standing>, repaired: Option<Repaired>) {
+    pub(crate) fn begin_repairs(
+        &self,
+        standing: Arc<Standing>,
+        repaired: Option<Repaired>,
+        is_forced: bool,
+    ) {
         let _ = self.repair.set(Repair {
             standing,
             repaired,
+            is_forced,
             heard: Notify::new(),
             wanted: Arc::default(),
         });
@@ -50,9 +67,18 @@ impl ClusterNode {
         })
     }
 
+    /// Whether [`Self::guard`] decides when a group may start elections.
+    pub(crate) fn guards_elections(&self) -> bool {
+        self.repair.get().is_some()
+    }
+
     /// Subjects a group that has just started to this node's standing.
     pub(crate) fn guard(&self, raft: &NodeGroup) {
         if let Some(repair) = self.repair.get() {
+            if !repair.is_forced && voters::needs_check(self, raft) {
+                let key = (raft.group(), raft.member());
+                repair.standing.set_hold(key, Some(Hold::Votes));
+            }
             let wanted = Arc::clone(&repair.wanted);
             raft.guard(&repair.standing, move || wanted.notify_one());
             repair.heard.notify_one();

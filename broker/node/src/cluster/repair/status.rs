@@ -15,6 +15,7 @@ use leveret_cluster::wire::sender::Lane;
 use tokio::task::JoinHandle;
 
 use super::Repair;
+use super::voters::VoterCheck;
 use crate::Node;
 use crate::cluster::ClusterNode;
 
@@ -84,10 +85,12 @@ impl ClusterNode {
         let mut asking: BTreeMap<u64, Paced> = BTreeMap::new();
         let (mut saving, mut was_recovering) = (Paced::default(), false);
         let started = Instant::now();
+        let mut voters = VoterCheck::default();
         while !self.stopping.load(Ordering::Acquire) {
             let Some(node) = self.node() else { return };
             let mut others = peers.nodes();
             others.retain(|peer| *peer != self.id());
+            voters.run(&self, &node, standing).await;
             self.review_groups(repair, &node, &others, &mut was_recovering)
                 .await;
             let interval_for = |peer: u64| match standing.has_heard(peer) {
@@ -97,7 +100,10 @@ impl ClusterNode {
                 }
                 _ => STATUS_INTERVAL,
             };
-            let mut interval = STATUS_INTERVAL;
+            let mut interval = match standing.held().is_empty() {
+                true => STATUS_INTERVAL,
+                false => SHORT_INTERVAL,
+            };
             // From this data version on, every peer knows the request.
             if node.store().data_version() >= V3 {
                 asking.retain(|peer, _| others.contains(peer));

@@ -11,6 +11,7 @@ use leveret_cluster::raft::group::Role;
 use leveret_protocol::ReplyCode;
 use leveret_topology::{Command, NodeUp};
 
+use super::files::ClusterFiles;
 use crate::Node;
 use crate::cluster::ClusterNode;
 
@@ -66,6 +67,7 @@ pub async fn announce_and_catch_up(
         if is_applied {
             break;
         }
+        restart_if_boot_is_stale(node, &cluster)?;
         let refusal = refused.lock().take();
         match refusal {
             // A snapshot replaced the metadata, and the command's outcome is unknown. Propose it
@@ -87,6 +89,20 @@ pub async fn announce_and_catch_up(
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
+}
+
+/// Fails, and asks for a restart, if the cluster knows a later boot of this node, and so ignores
+/// this one. The data directory is then an older copy, and the clock is behind.
+fn restart_if_boot_is_stale(node: &Node, cluster: &ClusterNode) -> Result<(), String> {
+    let known = node.topology().node(cluster.id()).map(|n| n.incarnation);
+    let Some(known) = known.filter(|known| *known > cluster.session_id().incarnation) else {
+        return Ok(());
+    };
+    ClusterFiles::create(&node.config().node.data_dir)?.next_boot(known)?;
+    let reason = "the data directory is an older copy; restarting with a later boot number";
+    tracing::info!("{reason}");
+    node.stop().request_restart(node.serving_state().presence());
+    Err(reason.to_owned())
 }
 
 /// Fails, and asks for a restart, if the cluster knows a later log epoch of this node. Its data

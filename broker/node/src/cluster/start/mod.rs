@@ -19,7 +19,7 @@ use leveret_storage::disk::RealDisk;
 use crate::cluster::config::{PORT_DEFAULT, founders};
 use crate::cluster::repair::{Repaired, repair_store};
 use crate::damage::offline::member::withdraw_permit;
-use crate::membership::{AddressSources, force_standalone};
+use crate::membership::{AddressSources, force_standalone, rejoin, roster};
 use crate::{Node, Presence, StartError, StartReport, upgrade};
 use bootstrap::Bootstrap;
 use catch_up::{ensure_defaults, restart_if_epoch_is_stale, wait_for_leaders};
@@ -174,6 +174,8 @@ impl Member {
         let name = NodeName::parse(node.name()).map_err(|e| e.to_string())?;
         let own = own_address(node.config(), &name, &configured);
         let files = ClusterFiles::create(&node.config().node.data_dir)?;
+        let rejoin = rejoin::Order::read(&node.config().node.data_dir)?;
+        rejoin.iter().try_for_each(|order| order.adopt(&node))?;
         let (identity, is_forced) = files.open_identity(&node, &name, fresh, &mut recovered)?;
 
         let bootstrap = Bootstrap::new(&node, &files, &identity, &seeds, &recovered)?;
@@ -208,7 +210,8 @@ impl Member {
         cluster.membership.begin(sources, identity.clone());
         cluster.generations.begin(power);
         let standing = files.open_standing(&cluster, &identity, &recovered);
-        cluster.begin_repairs(standing, repaired);
+        rejoin.map_or(Ok(()), |order| order.finish(&node, &standing))?;
+        cluster.begin_repairs(standing, repaired, is_forced);
         start_groups(
             &node,
             peers.clone(),
@@ -217,6 +220,9 @@ impl Member {
             &members,
         )
         .await?;
+        if !fresh && !is_forced && roster::is_only_voter(&cluster) {
+            roster::listen_at_start(&cluster, &node).await;
+        }
         cluster.membership.connect(&peers, &known);
         cluster.spawn_tasks();
         tracing::info!(

@@ -98,6 +98,7 @@ pub(super) fn commit(node: &Node, disk: &dyn Disk, name: NodeName) -> Result<(),
         cluster: random().map_err(|e| e.to_string())?,
         queue_groups: node.config().cluster.queue_groups,
         node: NODE,
+        incarnation: super::disk_id(node),
         ..candidate.map_err(|e| e.to_string())?
     };
     let written = identity.write(disk, &cluster_dir(node.config()));

@@ -23,6 +23,13 @@ use leveret_storage::disk::RealDisk;
 use crate::backup::is_held;
 use crate::{Node, Presence};
 
+/// The disk id that a standalone node gets as the first member of a cluster. It follows from the
+/// journal's random UUID, so that a copy from before the conversion finds itself in a roster.
+pub(super) fn disk_id(node: &Node) -> u64 {
+    let uuid = u128::from_le_bytes(node.store().journal().uuid());
+    ((uuid >> 64) as u64 ^ uuid as u64).max(1)
+}
+
 /// Handles the requests of joining nodes, one at a time.
 pub(super) fn handler(node: &Arc<Node>) -> Convert {
     let node = Arc::new(parking_lot::Mutex::new(Arc::downgrade(node)));

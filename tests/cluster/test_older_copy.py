@@ -1,0 +1,418 @@
+"""A node starts from data that are older than its cluster's memberships: a restored copy, or the disk of a node that was away."""
+
+import contextlib
+import shutil
+import signal
+import struct
+import time
+
+import pika
+import pytest
+from harness.cluster import Cluster, ctl, equal_mirrors, name_of, runs, wait_for_voters, wipe
+from harness.federation import until
+from harness.options import kind
+from harness.servers import Leveret, free_port, serves
+
+SETTINGS = {"cluster.queue_groups": "1", "journal.segment_size_bytes": "1MiB"}
+QUEUE = "orders"
+FIRST_PLACED_GROUPS = (288, 544)
+RECOVERED = "has caught up in all groups"
+SETS_ASIDE = "it sets them aside and restarts to rejoin"
+
+
+@pytest.fixture
+def make(pytestconfig, tmp_path):
+    """Makes a cluster of so many listed nodes, without starting it."""
+    if kind(pytestconfig) != "leveret" or pytestconfig.getoption("--broker"):
+        pytest.skip("a cluster is made of the leveret binary")
+    made = []
+
+    def make(count):
+        made.append(Cluster(pytestconfig.getoption("--binary"), tmp_path / "cluster", count, **SETTINGS))
+        return made[0]
+
+    yield make
+    for cluster in made:
+        print(cluster.report(30))
+        cluster.close()
+
+
+@contextlib.contextmanager
+def connect(node):
+    """A connection that is not closed after a failure, because that would wait for a stalled queue."""
+    connection = pika.BlockingConnection(pika.URLParameters(node.url() + "?heartbeat=0"))
+    yield connection
+    connection.close()
+
+
+def declare(node, arguments=None, durable=True):
+    with connect(node) as connection:
+        connection.channel().queue_declare(QUEUE, durable=durable, arguments=arguments)
+
+
+def replicas(count):
+    return {"x-queue-type": "quorum", "x-quorum-initial-group-size": count}
+
+
+def publish(node, *bodies):
+    with connect(node) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        for body in bodies:
+            channel.basic_publish("", QUEUE, body, pika.BasicProperties(delivery_mode=2), mandatory=True)
+
+
+def waiting(node):
+    """The bodies in the queue, which keeps them."""
+    with connect(node) as connection:
+        channel = connection.channel()
+        return list(iter(lambda: channel.basic_get(QUEUE)[2], None))
+
+
+def take_copy(node):
+    node.signal(signal.SIGSTOP)
+    shutil.copytree(node.data_dir, f"{node.data_dir}.copy", ignore=shutil.ignore_patterns("*.sock"))
+    node.signal(signal.SIGCONT)
+
+
+def put_back(node):
+    node.kill()
+    wipe(node)
+    shutil.copytree(f"{node.data_dir}.copy", node.data_dir)
+
+
+def await_log(node, text):
+    until(lambda: text in node.log(), f"{name_of(node)} logs {text!r}")
+
+
+def restart_witnessed(node, peers):
+    """Restarts a node until its peers have saved a mark of the new boot, which no earlier copy knows."""
+    node.restart()
+    boot = (node.data_dir / "cluster" / "boot").read_bytes()[:8]
+    until(lambda: all(boot in (peer.data_dir / "cluster" / "progress").read_bytes() for peer in peers), "the peers have a mark")
+
+
+def holder_and_others(cluster):
+    def holds(node):
+        return any((node.data_dir / "checkpoints" / f"group-{group}.checkpoint").exists() for group in FIRST_PLACED_GROUPS)
+
+    holder = next(filter(holds, cluster.nodes))
+    return holder, [node for node in cluster.nodes if node is not holder]
+
+
+def crc32c(data):
+    crc = 0xFFFFFFFF
+    for byte in data:
+        crc ^= byte
+        for _ in range(8):
+            crc = crc >> 1 ^ 0x82F63B78 * (crc & 1)
+    return crc ^ 0xFFFFFFFF
+
+
+def signal_all(nodes, number):
+    for node in nodes:
+        node.signal(number)
+
+
+def grow_after_a_copy(make, origin, count):
+    """One node with a message is copied, grows to `count` nodes, and gets a second message."""
+    cluster = make(1)
+    first = cluster.nodes[0]
+    if origin == "standalone":
+        first.settings = {key: value for key, value in first.settings.items() if key not in cluster.founders()}
+        start_standalone(first)
+    cluster.start()
+    declare(first)
+    publish(first, b"before")
+    take_copy(first)
+    if origin == "standalone":
+        ctl(start_standalone(cluster.add(alone=True)), "join_cluster", f"{name_of(first)}:{cluster.ports[0]}")
+    while len(cluster.nodes) < count:
+        cluster.add().start()
+    for node in cluster.nodes:
+        node.wait_serving()
+        wait_for_voters(node, count)
+    publish(first, b"between")
+    return cluster
+
+
+def start_standalone(node):
+    """The first start is made without the cookie, which saves the wait for a cluster's notice."""
+    cookie = node.settings.pop("cluster.cookie_file")
+    node.start().stop()
+    node.settings["cluster.cookie_file"] = cookie
+    return node.start()
+
+
+def set_aside_bodies(cluster, node):
+    """Starts the folder that a node has set aside, as the manual says, and reads the queue."""
+    [folder] = (node.data_dir / "set-aside").iterdir()
+    assert str(folder) in ctl(node, "check_damage", code=69)
+    settings = {"leveret.node_name": name_of(node), "cluster.cookie_file": cluster.cookie, "cluster.listen": f"127.0.0.1:{free_port()}"}
+    with Leveret(node.binary, folder.rename(f"{node.data_dir}.old"), settings=settings) as old:
+        return waiting(old.start())
+
+
+@pytest.mark.parametrize("change", ["grown", "moved"])
+def test_former_only_voter_does_not_elect_itself(make, change):
+    cluster = make(3).start()
+    declare(cluster.nodes[0], replicas(1))
+    publish(cluster.nodes[0], b"before")
+    holder, others = holder_and_others(cluster)
+    take_copy(holder)
+    for words in [("shrink", name_of(holder))] if change == "moved" else [("add_member", QUEUE, name_of(node)) for node in others]:
+        ctl(holder, *words)
+    publish(holder, b"between")
+    put_back(holder)
+    signal_all(others, signal.SIGSTOP)
+    # Each start without peers could raise the term of the copy.
+    for _ in range(3):
+        holder.kill()
+        await_log(holder.start(wait=False), "waiting for the others")
+        time.sleep(0.7)
+    signal_all(others, signal.SIGCONT)
+    for node in cluster.nodes:
+        node.wait_serving()
+        publish(node, b"after")
+    assert waiting(holder) == [b"before", b"between"] + [b"after"] * 3
+    assert equal_mirrors(cluster.nodes) == 4
+    assert all(runs(node) and "committed entries" not in node.log() for node in cluster.nodes)
+
+
+@pytest.mark.parametrize("durable", [True, False], ids=["durable", "transient"])
+def test_sessions_continue_when_the_only_replica_goes_back(make, durable):
+    cluster = make(3).start()
+    ctl(cluster.nodes[0], "set_policy", "one", QUEUE, '{"ha-mode": "exactly", "ha-params": 1}')
+    declare(cluster.nodes[0], durable=durable)
+    publish(cluster.nodes[0], b"before")
+    holder, others = holder_and_others(cluster)
+    take_copy(holder)
+    # The second round puts back a copy from before the generation that the first one began.
+    for _ in range(2):
+        restart_witnessed(holder, others)
+        publish(others[0], b"lost")
+        with connect(others[0]) as connection:
+            channel = connection.channel()
+            while (held := channel.basic_get(QUEUE))[2] != b"lost":
+                pass
+            put_back(holder)
+            holder.start()
+            await_log(holder, "the only replica of a group is an older copy")
+            for node in cluster.nodes:
+                publish(node, b"after")
+            # This acknowledgement must not settle a new message with the same number.
+            channel.basic_ack(held[0].delivery_tag)
+        assert waiting(others[0]) == [b"before"] + [b"after"] * 3
+        await_log(holder, RECOVERED)
+    assert "its only replica is an older copy" in ctl(others[0], "check_damage", code=69)
+
+
+def test_sessions_continue_with_a_copy_that_no_peer_recognises(make):
+    cluster = make(3).start()
+    declare(cluster.nodes[0], replicas(1))
+    publish(cluster.nodes[0], b"before")
+    holder, others = holder_and_others(cluster)
+    take_copy(holder)
+    for _ in range(2):
+        holder.restart()
+        publish(others[0], b"lost")
+    put_back(holder)
+    # A node does not check the marks of boots before the first that it remembers.
+    path = holder.data_dir / "cluster" / "progress"
+    progress = path.read_bytes()[:10] + struct.pack("<HQQH", 1, int(time.time() * 1000), 0, 0)
+    path.write_bytes(progress + struct.pack("<I", crc32c(progress)))
+    holder.start()
+    publish(others[0], b"after")
+    assert waiting(others[0]) == [b"before", b"after"] and "older copy" not in holder.log()
+
+
+def test_stream_on_an_only_replica_that_went_back_reuses_no_offset(make):
+    cluster = make(3).start()
+    declare(cluster.nodes[0], {"x-queue-type": "stream", "x-initial-cluster-size": 1})
+    publish(cluster.nodes[0], b"before")
+    holder, others = holder_and_others(cluster)
+    take_copy(holder)
+    restart_witnessed(holder, others)
+    publish(holder, b"lost")
+
+    def reader(connection):
+        channel = connection.channel()
+        channel.basic_qos(prefetch_count=10)
+        return (body for _, _, body in channel.consume(QUEUE, arguments={"x-stream-offset": "first"}, inactivity_timeout=60))
+
+    with connect(others[0]) as connection:
+        early = reader(connection)
+        assert [next(early), next(early)] == [b"before", b"lost"]
+        put_back(holder)
+        publish(holder.start(), b"after")
+        late = reader(connection)
+        assert [next(early), next(late), next(late)] == [b"after", b"before", b"after"]
+
+
+def test_copy_from_before_a_shrink_continues_as_the_only_replica(make):
+    cluster = make(3).start()
+    declare(cluster.nodes[0], replicas(1))
+    publish(cluster.nodes[0], b"before")
+    holder, others = holder_and_others(cluster)
+    ctl(holder, "add_member", QUEUE, name_of(others[0]))
+    take_copy(holder)
+    ctl(holder, "delete_member", QUEUE, name_of(others[0]))
+    put_back(holder)
+    holder.start()
+    await_log(holder, "the only replica of a group is an older copy")
+    publish(others[1], b"after")
+    assert waiting(others[0]) == [b"before", b"after"]
+
+
+@pytest.mark.parametrize(("origin", "count"), [("listed", 3), ("standalone", 2)])
+def test_copy_from_before_growth_rejoins_and_keeps_what_it_confirmed_alone(make, origin, count):
+    cluster = grow_after_a_copy(make, origin, count)
+    first, *others = cluster.nodes
+    cluster.kill()
+    put_back(first)
+    publish(first.start(), b"alone")
+    for node in others:
+        node.start(wait=False)
+    await_log(first, RECOVERED)
+    for node in cluster.nodes:
+        node.wait_serving()
+    publish(first, b"after")
+    assert set_aside_bodies(cluster, first) == [b"before", b"alone"]
+    assert waiting(first) == [b"before", b"between", b"after"]
+    assert equal_mirrors(cluster.nodes) == 3
+
+
+@pytest.mark.parametrize("origin", ["listed", "standalone"])
+def test_copy_from_before_growth_serves_no_client_while_its_cluster_runs(make, origin):
+    cluster = grow_after_a_copy(make, origin, 3)
+    first = cluster.nodes[0]
+    put_back(first)
+    publish(first.start(), b"after")
+    assert waiting(cluster.nodes[1]) == [b"before", b"between", b"after"]
+
+
+def test_lone_copy_of_a_forgotten_node_stops_if_its_list_names_a_member(make):
+    cluster = grow_after_a_copy(make, "listed", 2)
+    first, second = cluster.nodes
+    ctl(second, "forget_cluster_node", name_of(first))
+    first.wait()
+    put_back(first)
+    port = second.settings["cluster.listen"].split(":")[1]
+    first.settings["cluster_formation.classic_config.nodes.2"] = f"{name_of(second)}:{port}"
+    assert first.start(wait=False).wait() != 0
+    assert "was removed from the cluster" in first.log() and "listening for AMQP" not in first.log()
+
+
+def test_copy_of_a_forgotten_node_does_not_disturb_the_only_member(make):
+    cluster = grow_after_a_copy(make, "listed", 2)
+    first, second = cluster.nodes
+    take_copy(second)
+    ctl(first, "forget_cluster_node", name_of(second))
+    second.wait()
+    put_back(second)
+    first.kill()
+    second.start(wait=False)
+    first.start()
+    assert second.wait() != 0
+    assert waiting(first) == [b"before", b"between"] and SETS_ASIDE not in first.log()
+
+
+def test_member_returns_after_all_its_peers_were_replaced(make):
+    cluster = make(3).start()
+    away, *old = cluster.nodes
+    declare(away)
+    publish(away, b"before")
+    away.stop()
+    for count in 4, 5:
+        new = cluster.add().start()
+        wait_for_voters(new, count)
+    for node in old:
+        ctl(new, "forget_cluster_node", name_of(node))
+        node.wait()
+    publish(new, b"between")
+    # Its list names only the removed nodes.
+    away.start()
+    assert waiting(away) == [b"before", b"between"]
+    assert equal_mirrors(cluster.nodes) == 3 and SETS_ASIDE not in away.log()
+
+
+def test_two_copies_that_were_a_majority_rejoin_the_grown_cluster(make):
+    cluster = make(2).start()
+    pair = list(cluster.nodes)
+    declare(pair[0])
+    publish(pair[0], b"before")
+    for node in pair:
+        take_copy(node)
+    later = [cluster.add().start() for _ in range(3)]
+    for node in later:
+        wait_for_voters(node, 5)
+    publish(pair[0], b"between")
+    equal_mirrors(cluster.nodes)
+    cluster.kill()
+    for node in pair:
+        put_back(node)
+        node.start(wait=False)
+    for node in pair:
+        node.wait_serving()
+    publish(pair[0], b"alone")
+    cluster.start()
+    for node in pair:
+        await_log(node, RECOVERED)
+        node.wait_serving()
+    assert waiting(pair[0]) == [b"before", b"between"]
+    assert set_aside_bodies(cluster, pair[0]) == [b"before", b"alone"]
+    assert equal_mirrors(cluster.nodes) == 3
+
+
+def test_majority_of_copies_catches_up_from_an_intact_node(make):
+    cluster = make(3).start()
+    *pair, intact = cluster.nodes
+    declare(intact)
+    for node in pair:
+        take_copy(node)
+        restart_witnessed(node, [intact])
+    publish(intact, b"between")
+    equal_mirrors(cluster.nodes)
+    for node in pair:
+        put_back(node)
+    cluster.start()
+    assert waiting(pair[0]) == [b"between"]
+    assert equal_mirrors(cluster.nodes) == 3
+
+
+def test_intact_node_keeps_its_data_beside_a_majority_of_copies(make):
+    cluster = make(3).start()
+    *pair, intact = cluster.nodes
+    declare(intact)
+    for node in pair:
+        take_copy(node)
+    ctl(intact, "add_vhost", "later")
+    publish(intact, b"between")
+    equal_mirrors(cluster.nodes)
+    intact.signal(signal.SIGSTOP)
+    for node in pair:
+        put_back(node)
+    for node in pair:
+        node.start(wait=False)
+    pair[0].wait_serving()
+    publish(pair[0], b"alone")
+    intact.signal(signal.SIGCONT)
+    await_log(intact, "the other nodes have continued from older copies")
+    until(lambda: not serves(intact.port), "the node refuses clients")
+    ctl(pair[0], "add_vhost", "other")
+    until(lambda: "Error" not in ctl(intact, "force_standalone_boot", code=None), "the node continues alone")
+    intact.wait_serving()
+    assert waiting(intact) == [b"between"]
+
+
+def test_copy_starts_although_its_clock_is_behind_its_last_boot(make):
+    cluster = make(3).start()
+    node = cluster.nodes[2]
+    take_copy(node)
+    node.stop()
+    tomorrow = struct.pack("<Q", int(time.time() + 86400) * 1000)
+    (node.data_dir / "cluster" / "boot").write_bytes(tomorrow + struct.pack("<I", crc32c(tomorrow)))
+    put_back(node.start())
+    declare(node.start())
+    publish(node, b"after")
+    assert "restarting with a later boot number" in node.log()
