@@ -84,7 +84,10 @@ impl Node {
     ) {
         let (message, deaths) = (dead.message.clone(), dead.message.deaths());
         let due_ms = self.queue_time.clock().due_ms(&message, now_ms);
-        if let left_ms @ 1.. = due_ms.saturating_sub(now_ms) {
+        // A message that has reached a target stays due, whatever the clock says now.
+        if let left_ms @ 1.. = due_ms.saturating_sub(now_ms)
+            && !attempt.has_reached_a_target()
+        {
             let queues = vec![Arc::clone(source)];
             return message.with_new(|it| {
                 attempt.add(self, queues, None, &it.delayed(left_ms, now_ms), deaths)

@@ -110,7 +110,8 @@ impl Attempt {
         !self.obstacles.is_empty()
     }
 
-    fn has_reached_a_target(&self) -> bool {
+    /// Whether any target has the message, also from an earlier leader.
+    pub fn has_reached_a_target(&self) -> bool {
         !self.done.is_empty() || self.lacking != TargetFilter::default()
     }
 
@@ -147,9 +148,8 @@ impl Attempt {
             .map(DuplicateChecks::for_dead_letter);
         let checks = of_dead_letter.as_ref().or(checks);
         route.retain(|queue| {
-            let changes_lane = queue.id == self.source.id && queue.delayed_exchange().is_some();
             let is_done = self.done.binary_search(&queue.id.0).is_ok();
-            changes_lane || !is_done && self.lacking.matches(&queue.name)
+            !is_done && self.lacking.matches(&queue.name)
         });
         if node.cluster().is_some() {
             self.postpone_unavailable(node, &mut route);
@@ -249,10 +249,7 @@ impl Attempt {
         if self.has_reached_a_target() && node.cluster_version() >= V6 {
             let topology = node.topology();
             let queue = |id: &QueueId| topology.queue_by_id(leveret_topology::QueueId(*id));
-            let missed = self.missed.iter().filter_map(queue);
-            for queue in
-                missed.filter(|it| it.id != self.source.id || it.delayed_exchange().is_none())
-            {
+            for queue in self.missed.iter().filter_map(queue) {
                 lacking.add(&queue.name);
             }
         }
