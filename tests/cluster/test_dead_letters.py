@@ -169,13 +169,16 @@ def test_unavailable_target_holds_back_only_its_own_dead_letters(cluster_of, fau
 def test_dead_letter_reaches_more_queues_than_one_entry_can_name(cluster_of, tmp_path):
     node = cluster_of({"cluster.queue_groups": 1, "cluster.silence_ms": 5000}).nodes[0]
     names, path = [f"q{at}" for at in range(66_000)], tmp_path / "definitions.json"
-    binding = {"vhost": "/", "source": "amq.fanout", "destination_type": "queue", "routing_key": ""}
-    for first in range(0, len(names), 6000):
-        part = names[first : first + 6000]
+    channel = channel_of(node)
+    for first in range(0, len(names), 1000):
+        # Binding all queues to one exchange takes much longer.
+        part, exchange = names[first : first + 1000], f"part{first}"
+        channel.exchange(exchange, "fanout", durable=True)
+        channel.call("exchange.bind", destination=exchange, source="amq.fanout")
+        binding = {"vhost": "/", "source": exchange, "destination_type": "queue", "routing_key": ""}
         queues = [{"vhost": "/", "name": name, "durable": True} for name in part]
         path.write_text(json.dumps({"queues": queues, "bindings": [{"destination": name, **binding} for name in part]}))
         ctl(node, "import_definitions", str(path))
-    channel = channel_of(node)
     channel.declare("source", durable=True, arguments={"x-message-ttl": 0, "x-dead-letter-exchange": "amq.fanout"})
     send(channel, "", "source", [7])
     for name in [*names[::6000], names[-1]]:
