@@ -202,7 +202,10 @@ fn dead_letters_keep_their_order_when_workers_overtake_each_other() {
     for follow_up in follow_ups.into_iter().rev() {
         node.run_follow_up(follow_up, node.now_ms());
     }
-    assert_eq!(wire.drain(1, "dead"), [b"1", b"2"]);
+    assert_eq!(
+        wire.drain(1, "dead"),
+        [b"1", b"2"].map(|body| (body.to_vec(), false))
+    );
 }
 
 /// The entry that 0.2.0 wrote for a dead letter with 65,540 targets, of which `last` still exists.
@@ -243,7 +246,7 @@ fn dead_letters_in_overflowed_entries_are_recovered_once() {
     assert_eq!(wire::node(dir.path()).counts(&queue).0, 2);
     assert_eq!(
         client(&wire::node(dir.path())).drain(1, "q"),
-        [b"first ", b"second"]
+        [b"first ", b"second"].map(|body| (body.to_vec(), true))
     );
 }
 
