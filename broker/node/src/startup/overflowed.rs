@@ -40,9 +40,10 @@ pub(super) fn enqueue_again(node: &Node, letters: Vec<Overflowed>) -> Result<(),
             node.run_follow_up(follow_up, now_ms);
         }
     }
+    let checkpointed = node.checkpoint().is_ok();
     tracing::info!(
         entries = letters.len(),
-        checkpointed = node.checkpoint().is_ok(),
+        checkpointed,
         "recovered dead letters that an earlier release stored for more than 65,535 queues"
     );
     Ok(())

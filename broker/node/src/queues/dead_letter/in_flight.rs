@@ -89,7 +89,7 @@ impl InFlight {
             });
         }
         if attempt.is_held {
-            *pending.state.lock() = Some(Box::new((attempt, sent)));
+            *pending.state.lock() = Some((attempt, sent));
             pending.notify();
         }
     }
@@ -109,7 +109,7 @@ impl InFlight {
         let mut sources = BTreeMap::new();
         for (group, letter) in stalled {
             *letter.share.lock() = Share::default();
-            if let Some((attempt, _)) = letter.state.lock().as_deref() {
+            if let Some((attempt, _)) = letter.state.lock().as_ref() {
                 sources.insert(attempt.source.id.0, (Arc::clone(&attempt.source), group));
             }
         }
@@ -136,7 +136,7 @@ struct Pending {
     /// Accounts for the message's memory while sessions hold it uncommitted.
     share: Mutex<Share>,
     /// `None` until all entries are submitted, and again after completion.
-    state: Mutex<Option<Box<(Attempt, Vec<Sent>)>>>,
+    state: Mutex<Option<(Attempt, Vec<Sent>)>>,
 }
 
 impl Notify for Pending {
@@ -149,7 +149,7 @@ impl Notify for Pending {
             .state
             .lock()
             .take_if(|it| it.1.iter().all(is_committed));
-        let Some((mut attempt, sent)) = state.map(|state| *state) else {
+        let Some((mut attempt, sent)) = state else {
             return;
         };
         for sent in sent {
