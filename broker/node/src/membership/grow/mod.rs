@@ -32,8 +32,13 @@ pub(super) fn disk_id(node: &Node) -> u64 {
 
 /// Handles the requests of joining nodes, one at a time.
 pub(super) fn handler(node: &Arc<Node>) -> Convert {
+    let stop = Arc::clone(node.stop());
     let node = Arc::new(parking_lot::Mutex::new(Arc::downgrade(node)));
     Box::new(move |joiner| {
+        if stop.is_converting() {
+            // The listener outlives the node until the process restarts.
+            return Box::pin(async { Ok(()) });
+        }
         let node = Arc::clone(&node);
         let accepted = tokio::task::spawn_blocking(move || {
             let serialized = node.lock();
