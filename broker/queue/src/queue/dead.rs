@@ -37,6 +37,9 @@ const STUCK_BYTES_MAX_TIGHT: u64 = 256 << 10;
 const READ_MAX: usize = 512;
 /// How soon a queue looks again that found the node's bound reached, and has nothing under way itself.
 const NODE_WAIT_MS: u64 = 20;
+/// The poll interval of a queue that is held back and has letters in flight. Their arrival wakes it
+/// sooner, but their target may have stalled.
+const IN_FLIGHT_WAIT_MS: u64 = 1000;
 
 /// Counts the bytes of all dead letters of a node that are under way.
 #[derive(Debug, Default)]
@@ -532,9 +535,9 @@ impl Queue {
             at_ms if at_ms <= now_ms => now_ms + NODE_WAIT_MS,
             at_ms => at_ms,
         };
-        let waits_for_node = dead.sent == 0 && dead.stuck_memory < STUCK_BYTES_MAX;
-        match dead.holds && waits_for_node {
-            true => retry_at.min(now_ms + NODE_WAIT_MS),
+        match dead.holds && dead.stuck_memory < STUCK_BYTES_MAX {
+            true if dead.sent == 0 => retry_at.min(now_ms + NODE_WAIT_MS),
+            true => retry_at.min(now_ms + IN_FLIGHT_WAIT_MS),
             false => retry_at,
         }
     }

@@ -150,6 +150,28 @@ fn letters_leave_when_a_pause_ends() {
     assert_eq!(effects.dead.len(), 3);
 }
 
+/// The first letter is in flight to a group that has stalled, so no answer wakes the queue.
+#[test]
+fn letters_leave_after_a_pause_although_an_older_one_never_arrives() {
+    let settings = Settings {
+        message_ttl_ms: Some(5),
+        ..dead_lettering()
+    };
+    let mut sender = Sender::new([Q], settings);
+    sender.publish(Q, 0..1, 8);
+    sender.tick(10);
+    assert_eq!(sender.under_way.len(), 1);
+    sender.publish(Q, 1..3, 8);
+    let (node, mut effects) = (&mut sender.node, Effects::default());
+    let pause = effects.pause_dead_letters();
+    node.machine
+        .tick(node.now + 10, 9, &*node.store, &mut effects);
+    assert!(effects.dead.is_empty());
+    drop(pause);
+    sender.tick(RETRY_MS);
+    assert_eq!(sender.under_way.len(), 3);
+}
+
 #[test]
 #[should_panic(expected = "too many queues for one entry")]
 fn builder_refuses_an_entry_that_cannot_be_read_back() {
