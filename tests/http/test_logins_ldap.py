@@ -44,6 +44,9 @@ QUERIES = {
         {for, [{resource, exchange, {exists, "${user_dn}"}}]}]}""",
     "auth_ldap.queries.topic_access": """{equals, "${routing_key}", "${username}"}""",
 }
+# For each attribute, a value that leaves open connections alone, and one that disables the account.
+LOCKS = {"userAccountControl": ("66048", "66050"), "nsAccountLock": ("FALSE", "TRUE"), "pwdAccountLockedTime": ("20260101000002Z", "000001010000Z")}
+SCHEMA = "".join(f"attributetype ( 2.999.{n} NAME '{name}' SUP name )\n" for n, name in enumerate(LOCKS))
 
 
 def entries():
@@ -51,7 +54,7 @@ def entries():
     for unit in ("people", "groups"):
         yield f"dn: ou={unit},{BASE}\nobjectClass: organizationalUnit\nou: {unit}"
     for name, escaped in USERS.items():
-        yield f"dn: cn={escaped},{PEOPLE}\nobjectClass: person\ncn: {name}\nsn: Staff\nuserPassword: {PASSWORD}"
+        yield f"dn: cn={escaped},{PEOPLE}\nobjectClass: person\nobjectClass: extensibleObject\ncn: {name}\nsn: Staff\nuserPassword: {PASSWORD}"
     for group, members in MEMBERS.items():
         listed = "".join(f"\nmember: {member}" for member in members)
         yield f"dn: cn={group},{GROUPS}\nobjectClass: groupOfNames\ncn: {group}{listed}"
@@ -71,7 +74,7 @@ class Directory:
         self.log = folder / "slapd.log"
         self.file.write_text(
             f"include {root}/etc/ldap/schema/core.schema\nmodulepath {root}/usr/lib/ldap\nmoduleload back_mdb\n"
-            f"TLSCertificateFile {certificate}\nTLSCertificateKeyFile {key}\n"
+            f"{SCHEMA}TLSCertificateFile {certificate}\nTLSCertificateKeyFile {key}\n"
             "allow bind_anon_dn update_anon\nsizelimit 160\naccess to * by * write\n"
             f"database mdb\nsuffix {BASE}\ndirectory {folder}\ndbnosync\nindex objectClass,member eq\n"
         )
@@ -91,8 +94,14 @@ class Directory:
     def replace(self, dn, attribute, value):
         """Sends a modify request (RFC 4511, section 4.6)."""
         change = ber(0x30, b"\x0a\x01\x02", ber(0x30, ber(4, attribute), ber(0x31, ber(4, value))))
+        self.request(ber(0x66, ber(4, dn), ber(0x30, change)))
+
+    def delete(self, dn):
+        self.request(ber(0x4A, dn))
+
+    def request(self, operation):
         with socket.create_connection(("127.0.0.1", self.port), DEADLINE_S) as sock:
-            sock.sendall(ber(0x30, b"\x02\x01\x01", ber(0x66, ber(4, dn), ber(0x30, change))))
+            sock.sendall(ber(0x30, b"\x02\x01\x01", operation))
             assert b"\x0a\x01\x00" in sock.recv(100)
 
     @contextmanager
@@ -262,3 +271,23 @@ def test_changed_password_closes_nobody_and_is_tried_at_most_once(launch, stoppe
             stopped.replace(group, "member", f"cn=ann,{PEOPLE}")
             recheck("refused")
             assert [code(ch.next) for ch in channels] == [403] * 6
+
+
+@pytest.mark.leveret_only
+@pytest.mark.parametrize("finding", [PATTERN, LOOKUP], ids=["pattern", "lookup"])
+def test_disabled_or_deleted_account_loses_its_connections(launch, directory, finding):
+    dn = f"cn=bob,{PEOPLE}"
+    with directory.broker(launch, {**finding, **QUERIES}) as node:
+        other = node.open("ann", PASSWORD, "one")
+        for attribute, (harmless, disabled) in LOCKS.items():
+            wire = node.open("bob", PASSWORD, "one")
+            directory.replace(dn, attribute, disabled)
+            node.ctl("clear_auth_backend_cache")
+            assert code(lambda wire=wire: wire.next(0)) == 530, attribute
+            # The next round closes its connection only if this value counts as active.
+            directory.replace(dn, attribute, harmless)
+        wire = node.open("bob", PASSWORD, "one")
+        directory.delete(dn)
+        node.ctl("clear_auth_backend_cache")
+        assert code(lambda: wire.next(0)) == 530
+        other.channel().declare("ann-1")

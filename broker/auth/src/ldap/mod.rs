@@ -6,6 +6,7 @@ mod groups;
 mod pool;
 mod query;
 mod session;
+mod status;
 mod variables;
 mod wire;
 
@@ -22,6 +23,7 @@ pub(crate) use dn::Dn;
 use pool::Pool;
 use query::Query;
 use session::{Bind, Session};
+use status::AccountStatus;
 use variables::Variables;
 use wire::{Scope, Search};
 
@@ -168,6 +170,7 @@ impl Ldap {
                     directory,
                     dn,
                     account,
+                    status: AccountStatus::default(),
                 })),
             ))
         };
@@ -254,6 +257,7 @@ struct User {
     directory: Arc<Directory>,
     dn: String,
     account: Arc<QueryAccount>,
+    status: AccountStatus,
 }
 
 impl Authorizer for User {
@@ -272,7 +276,8 @@ impl Authorizer for User {
             let mut session =
                 Session::new(&self.directory.pool, Bind::Check(Arc::clone(&self.account)));
             let query = request.select(&self.directory.checks);
-            allow_if(query.evaluate(&mut session, &variables).await? == Some(true))
+            allow_if(query.evaluate(&mut session, &variables).await? == Some(true))?;
+            self.status.check(&mut session, &self.dn).await
         }))
     }
 }

@@ -57,6 +57,10 @@ impl Session {
         self.bind = Bind::Check(Arc::clone(account));
     }
 
+    pub(super) fn is_connected(&self) -> bool {
+        self.connection.is_some()
+    }
+
     async fn take_connection(&mut self) -> Result<Connection, Denial> {
         match (self.connection.take(), &self.bind) {
             (Some(connection), _) => Ok(connection),

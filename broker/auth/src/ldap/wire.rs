@@ -45,14 +45,14 @@ pub(super) struct Search<'a> {
     pub(super) scope: Scope,
     /// Attributes with values, of which an entry must have one. Without any, every entry matches.
     pub(super) any_of: &'a [(&'a str, &'a str)],
-    /// The attribute to return.
+    /// The attribute to return, or several with spaces between them.
     pub(super) attribute: Option<&'a str>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Entry {
     pub(super) dn: String,
-    /// The values of the requested attribute.
+    /// The values of the requested attributes.
     pub(super) values: Vec<String>,
 }
 
@@ -191,6 +191,7 @@ impl<S: Stream> Connection<S> {
             [only] => equals(only),
             all => encode(FILTER_OR, &all.iter().flat_map(equals).collect::<Vec<_>>()),
         };
+        let attributes = search.attribute.unwrap_or(NO_ATTRIBUTES).split(' ');
         let (no_limit, types_only) = (encode(INTEGER, &[0]), encode(BOOLEAN, &[0]));
         let fields = [
             text(search.base),
@@ -200,7 +201,7 @@ impl<S: Stream> Connection<S> {
             no_limit,
             types_only,
             filter,
-            encode(SEQUENCE, &text(search.attribute.unwrap_or(NO_ATTRIBUTES))),
+            encode(SEQUENCE, &Vec::from_iter(attributes.flat_map(text))),
         ];
         self.send(SEARCH_REQUEST, &fields).await?;
         let mut entries = Vec::new();
