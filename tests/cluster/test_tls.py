@@ -122,3 +122,13 @@ def test_renewal_that_peers_would_reject_is_refused(cluster_of, authority, tmp_p
     third.kill()
     third.settings.update(settings(authority))
     cluster.start()
+
+
+def test_change_of_the_ca_without_an_overlap_is_logged(cluster_of, authority, tmp_path):
+    files = settings(authority)
+    first = cluster_of(files | {"leveret.tls_reload_interval": 50}).nodes[0]
+    new = settings(Authority(tmp_path / "stranger", "stranger"))
+    for name in ("cacertfile", "certfile", "keyfile"):
+        os.replace(new[f"cluster.ssl_options.{name}"], files[f"cluster.ssl_options.{name}"])
+    until(lambda: "reloaded the inter-node TLS certificates" in first.log(), "the files are read")
+    assert "reject each other" in first.log()

@@ -64,6 +64,18 @@ impl Loaded for Configs {
     fn flaw(&self) -> Option<FileError> {
         self.credentials.mutual_flaw(self.host.as_deref())
     }
+
+    /// A refusal would keep all nodes from changing their CA at the same time.
+    fn warn_of_change(&self, current: &Self) {
+        let (new, old) = (&self.credentials, &current.credentials);
+        if current.flaw().is_none() && (new.is_rejected_by(old) || old.is_rejected_by(new)) {
+            tracing::warn!(
+                "the new inter-node TLS files and the previous ones reject each other; a node \
+                 that still has the previous ones cannot reconnect to this node. Replace the \
+                 files on all nodes now, or put both CAs into every node's CA file"
+            );
+        }
+    }
 }
 
 /// TLS of both sides, from files that may be read again.

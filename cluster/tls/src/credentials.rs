@@ -106,6 +106,12 @@ impl Credentials {
         Some(FileError::new(path, reason))
     }
 
+    /// Whether this certificate fails against the CA file of `peer`.
+    pub fn is_rejected_by(&self, peer: &Credentials) -> bool {
+        let (identity, trust) = (self.identity.clone(), peer.trust.clone());
+        Credentials { identity, trust }.mutual_flaw(None).is_some()
+    }
+
     /// The certificate file and the CA file, each with the expiry of what was loaded from it.
     pub(crate) fn expiries(&self) -> Vec<(PathBuf, i64)> {
         let own = self.identity.iter();

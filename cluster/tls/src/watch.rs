@@ -43,6 +43,9 @@ pub trait Loaded: Send + Sync + 'static {
     fn objection(&self, current: &Self) -> Option<FileError> {
         self.flaw().filter(|_| current.flaw().is_none())
     }
+
+    /// Called before the value replaces `current`, to log a risk that is no reason to refuse it.
+    fn warn_of_change(&self, _current: &Self) {}
 }
 
 /// The modification time, length and inode of each file; `None` for a missing one.
@@ -123,6 +126,7 @@ impl<T: Loaded, E: From<FileError> + fmt::Display + 'static> Watched<T, E> {
             Some(objection) => Err(objection.into()),
             None => Ok(Arc::new(new)),
         });
+        let result = result.inspect(|new| new.warn_of_change(&self.current()));
         let result = result.map(|new| *self.current.lock() = new);
         let failure = result.as_ref().err().map(E::to_string);
         let is_same = std::mem::replace(&mut *self.failure.lock(), failure.clone()) == failure;
