@@ -60,6 +60,10 @@ def until(holds, what=""):
     return seen
 
 
+def has_state(api, vhost, state):
+    until(lambda: [s["state"] for s in shovels(api, vhost)] == [state], f"the shovel is not {state}")
+
+
 def is_gone(api, vhost, name="s"):
     return until(lambda: api.get(f"/parameters/shovel/{vhost}/{name}").status == 404, "the shovel is not done")
 
@@ -198,7 +202,7 @@ def test_a_message_that_the_destination_refuses_stays_at_the_source(api, vhost, 
     fill(channel, "from", 5)
     shovel(api, vhost, src_queue="from", dest_queue="small")
     until(lambda: depth(channel, "small") == 2)
-    assert [s["state"] for s in shovels(api, vhost)] == ["running"]
+    has_state(api, vhost, "blocked")
     # Once there is room, they come, each of them once.
     got = []
 
@@ -221,6 +225,69 @@ def test_a_deleted_destination_loses_nothing(api, vhost, channel):
     fill(channel, "from", 20)
     until(lambda: api.get(f"/queues/{vhost}/to").status == 200)
     assert sorted(int(body) for _, _, body in drain(channel, "to", 20)) == list(range(20))
+
+
+def interrupt(api, vhost, **value):
+    """Points a shovel at a destination that it cannot enter."""
+    put(api, vhost, **value, dest_uri=f"amqp://guest:guest@127.0.0.1:{free_port()}/{vhost}")
+    has_state(api, vhost, "terminated")
+
+
+@pytest.mark.leveret_only
+def test_mover_does_not_use_up_a_delivery_limit(api, vhost, channel):
+    channel.queue_declare("to")
+    channel.queue_declare("full", arguments={"x-max-length": 0, "x-overflow": "reject-publish"})
+    channel.queue_declare("from", durable=True, arguments={"x-queue-type": "quorum", "x-delivery-limit": 0})
+    channel.basic_publish("", "from", b"kept")
+    shovel(api, vhost, src_queue="from", dest_queue="full")
+    has_state(api, vhost, "blocked")
+    put(api, vhost, src_queue="from", dest_queue="to")
+    drain(channel, "to", 1)
+
+
+@pytest.mark.leveret_only
+@pytest.mark.parametrize("source", [{"src_queue": "log"}, {"src_exchange": "amq.fanout"}])
+def test_mover_resumes_a_stream_or_an_exchange(api, vhost, channel, source):
+    channel.queue_declare("log", durable=True, arguments={"x-queue-type": "stream"})
+    channel.queue_bind("log", "amq.fanout")
+    channel.confirm_delivery()
+    shovel(api, vhost, dest_queue="to", **source)
+    has_state(api, vhost, "running")
+    interrupt(api, vhost, dest_queue="to", **source)
+    channel.basic_publish("amq.fanout", "", b"meanwhile")
+    put(api, vhost, dest_queue="to", **source)
+    drain(channel, "to", 1)
+    api.delete(f"/parameters/shovel/{vhost}/s")
+    until(lambda: len(api.get(f"/queues/{vhost}").json) == 2)
+
+
+@pytest.mark.leveret_only
+def test_mover_brings_messages_back_through_a_window(api, vhost, channel):
+    api.put(f"/policies/{vhost}/once", {"pattern": "", "definition": {"deduplication-window": 600000}})
+    fill(channel, "a", 1, message_id="id", headers={"trace": "x" * 131030})
+    for name, (source, target) in enumerate(["ab", "ba", "ab"]):
+        shovel(api, vhost, name=str(name), src_queue=source, dest_queue=target, src_delete_after=1)
+        is_gone(api, vhost, name)
+        assert depth(channel, target) == 1
+
+
+@pytest.mark.leveret_only
+def test_mover_passes_a_message_that_closes_the_channel(api, vhost, channel, managed):
+    api.put("/users/mover", {"password": "secret", "tags": ""})
+    api.put(f"/permissions/{vhost}/mover", {"configure": ".*", "write": ".*", "read": ".*"})
+    fill(channel, "from", 1, user_id="guest")
+    fill(channel, "from", 5)
+    shovel(api, vhost, src_queue="from", dest_queue="to", dest_uri=managed.server.url(vhost, "mover:secret"))
+    has_state(api, vhost, "blocked")
+    until(lambda: api.get(f"/queues/{vhost}/from").json["messages"] == 1)
+    drain(channel, "to", 5)
+
+
+@pytest.mark.leveret_only
+def test_mover_counts_the_drops_of_a_filter(api, vhost, channel):
+    fill(channel, "from", 5)
+    shovel(api, vhost, src_queue="from", dest_exchange="amq.direct")
+    until(lambda: [(s["state"], s["messages_dropped"]) for s in shovels(api, vhost)] == [("running", 5)])
 
 
 WRONG = [
@@ -410,3 +477,22 @@ def test_amqps_with_and_without_verification(api, vhost, channel, secure):
         assert len(drain(there.channel(), "from", 3)) == 3
     finally:
         there.close()
+
+
+@pytest.mark.leveret_only
+def test_mover_migrate_keeps_exchange_and_routing_key(launch, tmp_path):
+    old, new = start(launch, "old"), start(launch, "new")
+    try:
+        with pika.BlockingConnection(pika.URLParameters(old.server.url())) as connection:
+            channel = connection.channel()
+            fill(channel, "waiting", 0)
+            channel.queue_bind("waiting", "amq.topic", "#")
+            channel.basic_publish("amq.topic", "order.paid", b"")
+        source, target = (f"amqp+http://guest:guest@127.0.0.1:{it.api.port}" for it in (old, new))
+        subprocess.run([new.server.binary, "migrate", "--from", source, "--to", target], cwd=tmp_path, check=True, timeout=DEADLINE_S)
+        with pika.BlockingConnection(pika.URLParameters(new.server.url())) as connection:
+            ((method, properties, _),) = drain(connection.channel(), "waiting", 1)
+        assert (method.exchange, method.routing_key, properties.headers) == ("amq.topic", "order.paid", None)
+    finally:
+        old.server.close()
+        new.server.close()

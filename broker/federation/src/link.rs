@@ -151,6 +151,14 @@ impl Link {
         self.set_state(LinkState::Running, None);
     }
 
+    /// Reports why a connected link moves nothing, or that it moves again.
+    pub fn set_stalled(&self, reason: Option<&str>) {
+        match reason {
+            Some(reason) => self.set_failed(reason.to_owned()),
+            None => self.set_state(LinkState::Running, None),
+        }
+    }
+
     /// Records a failure. A retry that fails for the same reason is not logged again.
     fn set_failed(&self, reason: String) {
         if self.report.lock().error.as_ref() == Some(&reason) {

@@ -135,5 +135,11 @@ impl Watch for Forwarder<'_> {
         self.link.report.lock().moved += messages;
     }
 
-    fn blocked(&mut self, _: bool) {}
+    fn blocked(&mut self, blocked: bool) {
+        self.stalled(blocked.then_some("an alarm blocks local publishers"));
+    }
+
+    fn stalled(&mut self, reason: Option<&str>) {
+        self.link.set_stalled(reason);
+    }
 }

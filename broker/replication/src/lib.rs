@@ -94,3 +94,6 @@ pub use pins::{Pins, SegmentPin};
 pub use reader::LocatorBuilder;
 pub use relocate::{RELOCATE_SLICE, Relocate, relocate_segments};
 pub use reply::{QueueReply, Reply};
+
+/// The bit of a consumer's key that marks a mover. Older leaders treat the key as opaque.
+const MOVER_KEY: u32 = 1 << 31;

@@ -61,7 +61,7 @@ pub struct Queue {
 pub enum Source {
     /// A queue.
     Queue(Queue),
-    /// An exchange, through an exclusive queue bound with this key.
+    /// An exchange, through a queue bound with this key.
     Exchange(String, String),
 }
 

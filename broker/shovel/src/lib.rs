@@ -21,6 +21,7 @@ pub mod connect;
 pub mod definition;
 pub mod federation;
 pub mod migrate;
+mod position;
 pub mod registry;
 pub mod shovel;
 pub mod transfer;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use leveret_client::amqp::uri::{Uri, VHOST};
 use leveret_client::amqp::{Client, Closed, Delivery, short};
-use leveret_protocol::method::{QueueBind, QueueDeclare};
+use leveret_protocol::method::{QueueBind, QueueDeclare, QueueDelete, QueueUnbind};
 use leveret_protocol::{FieldTable, Method, ReplyCode};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,13 @@ use tokio::io::DuplexStream;
 
 use crate::connect::Connector;
 use crate::definition::{AckMode, Definition, DeleteAfter, Forward, Queue, Source, Target, Way};
-use crate::transfer::{Failure, Plan, Watch, transfer};
+use crate::position::{Offsets, Position};
+use crate::transfer::{CONSUMER_TAG, Failure, Plan, Transfer, Watch};
+
+/// The entry of [`Status::ends`] that counts the messages which the destination routed nowhere.
+const DROPPED: &str = "messages_dropped";
+/// The interval at which a changed position is stored, and a source exchange is checked.
+const TICK: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// The broker that shovels run in.
 pub trait Host: Send + Sync + 'static {
@@ -22,6 +28,18 @@ pub trait Host: Send + Sync + 'static {
     fn cluster_name(&self) -> String;
     /// Milliseconds since 1970.
     fn now_ms(&self) -> u64;
+    /// The stored position of a shovel, or null. `None` if the host stores no positions.
+    fn position(&self, _vhost: &str, _name: &str) -> Option<serde_json::Value> {
+        None
+    }
+    /// Stores the position of a shovel, and returns whether that worked. Blocks.
+    fn store_position(&self, _vhost: &str, _name: &str, _value: serde_json::Value) -> bool {
+        true
+    }
+    /// The id of a local queue, if it is a stream.
+    fn stream_id(&self, _vhost: &str, _queue: &str) -> Option<u64> {
+        None
+    }
     /// Whether a server is verified if its URI has neither `verify` nor `cacertfile`. It is false
     /// while such a URI can only be from a release that did not verify.
     fn verifies_bare_uris(&self) -> bool {
@@ -127,12 +145,14 @@ pub enum End {
 struct Watching<'a> {
     shovel: &'a Shovel,
     cluster: String,
+    offsets: Offsets,
     src_uri: &'a str,
     dest_uri: &'a str,
 }
 
 impl Watch for Watching<'_> {
     fn forward(&mut self, delivery: &Delivery) -> Result<Forward, Closed> {
+        self.offsets.delivered(delivery);
         let way = Way {
             cluster: &self.cluster,
             src_uri: self.src_uri,
@@ -147,7 +167,44 @@ impl Watch for Watching<'_> {
     }
 
     fn blocked(&mut self, blocked: bool) {
-        self.shovel.status.lock().blocked = blocked;
+        let mut status = self.shovel.status.lock();
+        status.blocked = blocked || !status.reason.is_empty();
+    }
+
+    fn acknowledged(&mut self, tag: u64) {
+        self.offsets.acknowledged(tag);
+    }
+
+    fn stalled(&mut self, reason: Option<&str>) {
+        let mut status = self.shovel.status.lock();
+        if reason.is_some() && !status.blocked {
+            tracing::warn!(
+                vhost = status.vhost,
+                name = status.name,
+                reason,
+                "shovel is blocked; its source keeps the messages. Check the destination"
+            );
+        }
+        status.blocked = reason.is_some();
+        status.reason = reason.unwrap_or_default().to_owned();
+    }
+
+    fn dropped(&mut self) {
+        let mut status = self.shovel.status.lock();
+        let before = status.ends.pop_if(|(name, _)| name == DROPPED);
+        let count = before
+            .and_then(|(_, count)| count.parse().ok())
+            .unwrap_or(0_u64)
+            + 1;
+        status.ends.push((DROPPED.to_owned(), count.to_string()));
+        if count.is_power_of_two() {
+            tracing::warn!(
+                vhost = status.vhost,
+                name = status.name,
+                count,
+                "shovel dropped unroutable messages. Bind a queue to its destination to keep them"
+            );
+        }
     }
 }
 
@@ -202,6 +259,159 @@ impl Shovel {
         }
     }
 
+    async fn drive(
+        &self,
+        mut transfer: Transfer<'_, Watching<'_>>,
+        mut position: Position,
+        queue: &str,
+    ) -> Result<(), Failure> {
+        let mut ticks = tokio::time::interval(TICK);
+        while !transfer.is_done() {
+            let is_tick = tokio::select! {
+                stepped = transfer.step() => stepped.map(|()| false)?,
+                _ = ticks.tick() => true,
+            };
+            if is_tick && let Source::Exchange(exchange, key) = &self.definition.source {
+                // An exchange that was deleted and declared again has lost the binding.
+                transfer
+                    .source()
+                    .put(binding(queue, exchange, key).map_err(Failure::Source)?);
+            }
+            if let Some(next) = transfer.watch().offsets.next.filter(|_| !position.is_queue) {
+                let step = if is_tick {
+                    0
+                } else {
+                    self.definition.prefetch / 2
+                };
+                if position
+                    .next
+                    .is_none_or(|stored| stored.abs_diff(next) > step.into())
+                {
+                    position.next = Some(next);
+                    self.store(&position).await?;
+                }
+            }
+        }
+        transfer.finish().await
+    }
+
+    /// The position to start from, and the consumer's arguments for it.
+    async fn start_position(
+        &self,
+        stored: Option<serde_json::Value>,
+        uri: &Uri,
+        queue: &str,
+    ) -> Result<(Position, FieldTable), Failure> {
+        let (configured, vhost) = (
+            &self.definition.consumer_arguments,
+            uri.vhost.as_deref().unwrap_or(VHOST),
+        );
+        let stream_id = self
+            .host
+            .stream_id(vhost, queue)
+            .filter(|_| uri.host.is_none());
+        let first = self.definition.src_uris.first().unwrap_or(uri);
+        let host = first.host.as_deref().unwrap_or_default();
+        let fresh = Position {
+            source: serde_json::json!([
+                host,
+                first.port,
+                vhost,
+                queue,
+                leveret_topology::arguments_to_json(configured)
+            ])
+            .to_string(),
+            stream_id,
+            since_s: self.host.now_ms() / 1000,
+            next: None,
+            is_queue: stored.is_none()
+                || self.buffer_name().is_some()
+                || uri.host.is_none() && stream_id.is_none(),
+        };
+        let stored = stored.and_then(|it| serde_json::from_value::<Position>(it).ok());
+        let Some(mut position) = stored.filter(|it| it.source == fresh.source && !fresh.is_queue)
+        else {
+            if !fresh.is_queue {
+                self.store(&fresh).await?;
+            }
+            return Ok((fresh, configured.clone()));
+        };
+        if position.stream_id != stream_id {
+            position = Position {
+                next: Some(0),
+                ..fresh
+            };
+        }
+        let arguments = position.resume(configured);
+        Ok((position, arguments))
+    }
+
+    async fn store(&self, position: &Position) -> Result<(), Failure> {
+        let (host, value) = (Arc::clone(&self.host), serde_json::json!(position));
+        let (vhost, name) = (self.definition.vhost.clone(), self.definition.name.clone());
+        match tokio::task::spawn_blocking(move || host.store_position(&vhost, &name, value)).await {
+            Ok(true) => Ok(()),
+            _ => Err(Failure::Source(Closed::Lost(
+                "cannot store the stream offset".to_owned(),
+            ))),
+        }
+    }
+
+    /// The durable queue that collects the messages of a `src-exchange`.
+    pub fn buffer_name(&self) -> Option<String> {
+        let Definition {
+            vhost,
+            name,
+            source: Source::Exchange(exchange, key),
+            src_uris,
+            ..
+        } = &self.definition
+        else {
+            return None;
+        };
+        let is_remote = src_uris.iter().any(|uri| uri.host.is_some());
+        let cluster = is_remote.then(|| self.host.cluster_name());
+        let identity = serde_json::json!([cluster, vhost, name, exchange, key]).to_string();
+        let fnv = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+        let hash = identity.bytes().fold(0xcbf2_9ce4_8422_2325, fnv);
+        Some(format!("shovel: {name:.50} {hash:016x}"))
+    }
+
+    /// Unbinds the queue of a removed `src-exchange` shovel, and deletes it unless it has
+    /// messages that the shovel was to move.
+    ///
+    /// # Errors
+    /// The source is unreachable, or the queue stays.
+    pub async fn remove_buffer(&self) -> Result<(), Closed> {
+        let (Some(name), Source::Exchange(exchange, key)) =
+            (self.buffer_name(), &self.definition.source)
+        else {
+            return Ok(());
+        };
+        let connector = Connector {
+            host: &*self.host,
+            vhost: VHOST,
+            name: &name,
+        };
+        let (_, mut source) = connector.first_of(&self.definition.src_uris, 0).await?;
+        source
+            .call(QueueUnbind {
+                queue: short(&name)?,
+                exchange: short(exchange)?,
+                routing_key: short(key)?,
+                ..Default::default()
+            })
+            .await?;
+        source
+            .call(QueueDelete {
+                queue: short(&name)?,
+                if_empty: self.definition.delete_after == DeleteAfter::Never,
+                ..Default::default()
+            })
+            .await?;
+        source.close().await
+    }
+
     async fn once(&self, attempt: usize) -> Result<(), Failure> {
         let definition = &self.definition;
         let connector = Connector {
@@ -221,13 +431,20 @@ impl Shovel {
             let declared = declare(&mut destination, queue).await;
             declared.map_err(Failure::Destination)?;
         }
+        let stored = self.host.position(&definition.vhost, &definition.name);
         let (queue, length) = match &definition.source {
             Source::Queue(queue) => {
                 let length = declare(&mut source, queue).await.map_err(Failure::Source)?;
                 (queue.name.clone(), length)
             }
             Source::Exchange(exchange, key) => {
-                let name = bind(&mut source, exchange, key).await;
+                let name = bind(
+                    &mut source,
+                    self.buffer_name().filter(|_| stored.is_some()),
+                    exchange,
+                    key,
+                )
+                .await;
                 (name.map_err(Failure::Source)?, 0)
             }
         };
@@ -239,6 +456,7 @@ impl Shovel {
                 Some(count.saturating_sub(moved))
             }
         };
+        let (mut position, arguments) = self.start_position(stored, src_uri, &queue).await?;
         self.set(State::Running, "", Some((src_uri, dest_uri)));
         let Definition { vhost, name, .. } = definition;
         tracing::info!(
@@ -255,7 +473,7 @@ impl Shovel {
         };
         let plan = Plan {
             queue: &queue,
-            arguments: &definition.consumer_arguments,
+            arguments: &arguments,
             ack_mode,
             prefetch: definition.prefetch,
             limit,
@@ -264,11 +482,43 @@ impl Shovel {
         };
         let mut watching = Watching {
             shovel: self,
+            offsets: Offsets::default(),
             cluster: self.host.cluster_name(),
             src_uri: &src_uri.shown,
             dest_uri: &dest_uri.shown,
         };
-        transfer(&mut source, &mut destination, &plan, &mut watching).await?;
+        let mut transfer =
+            Transfer::open(&mut source, &mut destination, &plan, &mut watching).await?;
+        let mut consume = transfer.consume(CONSUMER_TAG)?;
+        while !transfer.is_done()
+            && let Err(closed) = transfer.source().call(consume.clone()).await
+        {
+            if !closed.is(ReplyCode::PreconditionFailed)
+                || !closed.to_string().contains(crate::position::OFFSET)
+                || consume.arguments == definition.consumer_arguments
+            {
+                return Err(Failure::Source(closed));
+            }
+            // Only a stream takes an offset.
+            position.is_queue = true;
+            self.store(&position).await?;
+            consume.arguments = definition.consumer_arguments.clone();
+            transfer
+                .source()
+                .open_again()
+                .await
+                .map_err(Failure::Source)?;
+            let qos = leveret_protocol::method::BasicQos {
+                prefetch_count: plan.prefetch,
+                ..Default::default()
+            };
+            transfer.source().call(qos).await.map_err(Failure::Source)?;
+        }
+        if let Err(failure) = self.drive(transfer, position, &queue).await {
+            // A clean close makes the acknowledgements count, so no message comes twice.
+            let _ = source.close_within(TICK).await;
+            return Err(failure);
+        }
         // The source first: what was acknowledged is so then.
         source.close().await.map_err(Failure::Source)?;
         destination.close().await.map_err(Failure::Destination)
@@ -301,8 +551,35 @@ async fn declare(client: &mut Client, queue: &Queue) -> Result<u64, Closed> {
     }
 }
 
-/// Makes an exclusive queue and binds it; its name.
-async fn bind(client: &mut Client, exchange: &str, key: &str) -> Result<String, Closed> {
+/// Binds the durable queue `buffer`, or else an exclusive one, and returns the queue's name.
+async fn bind(
+    client: &mut Client,
+    buffer: Option<String>,
+    exchange: &str,
+    key: &str,
+) -> Result<String, Closed> {
+    if let Some(name) = buffer {
+        let mut arguments = FieldTable::new();
+        arguments.insert("x-queue-type", "classic");
+        let queue = Queue {
+            name,
+            arguments,
+            predeclared: false,
+        };
+        match declare(client, &queue).await {
+            Ok(_) => {
+                return client
+                    .call(binding(&queue.name, exchange, key)?)
+                    .await
+                    .map(|_| queue.name);
+            }
+            Err(closed) if closed.is(ReplyCode::AccessRefused) => {
+                tracing::warn!(%closed, "shovel reads through an exclusive queue, so reconnects lose messages");
+                client.open_again().await?;
+            }
+            Err(closed) => return Err(closed),
+        }
+    }
     let declare = QueueDeclare {
         exclusive: true,
         ..Default::default()
@@ -312,12 +589,18 @@ async fn bind(client: &mut Client, exchange: &str, key: &str) -> Result<String, 
         other => return Err(Closed::Lost(format!("unexpected {}", other.name()))),
     };
     let name = queue.to_string_lossy().into_owned();
-    let bind = QueueBind {
-        queue,
+    client
+        .call(binding(&name, exchange, key)?)
+        .await
+        .map(|_| name)
+}
+
+fn binding(queue: &str, exchange: &str, key: &str) -> Result<QueueBind, Closed> {
+    Ok(QueueBind {
+        queue: short(queue)?,
         exchange: short(exchange)?,
         routing_key: short(key)?,
         arguments: FieldTable::new(),
         ..Default::default()
-    };
-    client.call(bind).await.map(|_| name)
+    })
 }

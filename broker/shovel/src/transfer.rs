@@ -6,12 +6,14 @@
 //!
 //! What is on its way is bounded: by the prefetch count, by [`UNCONFIRMED_MAX`], and by what waits to be written to the destination.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use leveret_client::amqp::{BACKLOG_BYTES, Client, Closed, Delivery, Event, short};
-use leveret_protocol::method::{BasicAck, BasicConsume, BasicNack, BasicQos, ConfirmSelect};
-use leveret_protocol::{FieldTable, Method};
+use leveret_client::amqp::{BACKLOG_BYTES, Client, Closed, Content, Delivery, Event, short};
+use leveret_protocol::method::{
+    BasicAck, BasicConsume, BasicPublish, BasicQos, ChannelOpen, ConfirmSelect,
+};
+use leveret_protocol::{FieldTable, Method, ReplyCode};
 use tokio::time::{Instant, sleep_until};
 
 use crate::definition::{AckMode, Forward};
@@ -20,8 +22,10 @@ use crate::definition::{AckMode, Forward};
 pub const UNCONFIRMED_MAX: usize = 65_536;
 /// How long the source is left alone after the destination refused a message.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+/// Bytes of unacknowledged messages from which no more are taken.
+const KEPT_BYTES_MAX: usize = 64 << 20;
 /// The consumer's tag.
-const CONSUMER_TAG: &str = "shovel";
+pub(crate) const CONSUMER_TAG: &str = "shovel";
 
 /// What is moved.
 #[derive(Debug)]
@@ -36,7 +40,7 @@ pub struct Plan<'a> {
     pub prefetch: u16,
     /// So many messages; `None`: all that come, for ever.
     pub limit: Option<u64>,
-    /// A destination that refuses a message is a failure; else the message goes back and is tried again.
+    /// A destination that refuses a message is a failure; else the message is published again.
     pub refusal_fails: bool,
     /// How long no message may come while some are to come; `None`: for ever.
     pub patience: Option<Duration>,
@@ -83,6 +87,12 @@ pub trait Watch {
     fn moved(&mut self, messages: u64);
     /// Whether the destination has said that it takes nothing for now.
     fn blocked(&mut self, blocked: bool);
+    /// Why messages do not arrive; `None` once they do again.
+    fn stalled(&mut self, _reason: Option<&str>) {}
+    /// The destination exchange has routed a message to no queue. It also counts as moved.
+    fn dropped(&mut self) {}
+    /// Every delivery up to this tag is acknowledged.
+    fn acknowledged(&mut self, _tag: u64) {}
     /// Whether a message is acknowledged at the source without being published.
     fn skips(&mut self, _delivery: &Delivery) -> bool {
         false
@@ -96,13 +106,35 @@ enum State {
     Refused,
 }
 
+/// Copies of the unacknowledged messages. Retries use them, because a requeue would count towards
+/// the source's delivery limit.
+#[derive(Default)]
+struct Kept {
+    messages: BTreeMap<u64, (BasicPublish, Content)>,
+    bytes: usize,
+    /// The tags that wait to be published.
+    unsent: VecDeque<u64>,
+    /// How many of them go one at a time, to find the one that closes the channel.
+    suspects: usize,
+    /// The largest answered body. A larger one goes alone, so its refusal repeats no other.
+    proven_bytes: usize,
+    /// The message in flight went alone.
+    is_alone: bool,
+    /// A return is a failure, and not the work of a filter.
+    needs_route: bool,
+    is_refused: bool,
+    /// Why a message was set aside. It stays unacknowledged until the transfer ends.
+    set_aside: Option<String>,
+}
+
 /// What is on its way.
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct OnTheWay {
     /// Tags at the source, in the order of publishing.
     messages: VecDeque<(u64, State)>,
     /// The destination's number of the first of them.
     first: u64,
+    kept: Kept,
 }
 
 impl OnTheWay {
@@ -119,21 +151,13 @@ impl OnTheWay {
         }
     }
 
-    /// Takes from the front what is settled alike: the last tag, how many, and how.
-    fn take(&mut self) -> Option<(u64, u64, State)> {
-        let state = self.messages.front()?.1;
-        if state == State::Waits {
-            return None;
-        }
-        let mut last = 0;
-        let mut count = 0;
-        while let Some((tag, _)) = self.messages.front().filter(|(_, s)| *s == state) {
-            last = *tag;
-            count += 1;
-            self.messages.pop_front();
-        }
-        self.first += count;
-        Some((last, count, state))
+    /// Takes the first message, if it is settled.
+    fn take(&mut self) -> Option<(u64, State)> {
+        self.messages
+            .front()
+            .filter(|(_, state)| *state != State::Waits)?;
+        self.first += 1;
+        self.messages.pop_front()
     }
 }
 
@@ -209,6 +233,7 @@ impl<'a, W: Watch> Transfer<'a, W> {
             on_the_way: OnTheWay {
                 messages: VecDeque::new(),
                 first: 1,
+                kept: Kept::default(),
             },
             published: None,
             to_take: plan.limit,
@@ -246,6 +271,8 @@ impl<'a, W: Watch> Transfer<'a, W> {
     fn takes(&self) -> bool {
         self.to_take != Some(0)
             && self.pause.is_none()
+            && self.on_the_way.kept.unsent.is_empty()
+            && self.on_the_way.kept.bytes < KEPT_BYTES_MAX
             && !self.destination.is_blocked()
             && self.destination.backlog() < BACKLOG_BYTES
             && self.source.backlog() < BACKLOG_BYTES
@@ -276,7 +303,7 @@ impl<'a, W: Watch> Transfer<'a, W> {
         tokio::select! {
             biased;
             event = self.destination.step(true) => {
-                let event = event.map_err(Failure::Destination)?;
+                let event = event.or_else(|closed| self.recover(closed).map(|()| None))?;
                 self.destination_says(event)?;
             }
             event = self.source.step(takes) => {
@@ -285,9 +312,10 @@ impl<'a, W: Watch> Transfer<'a, W> {
             }
             () = timer => match self.pause.take() {
                 Some(_) => self.heard = Instant::now(),
-                None => return Err(Failure::Silent),
+                None => return Err(self.set_aside_failure().unwrap_or(Failure::Silent)),
             },
         }
+        self.send_kept();
         self.ack_written();
         let blocked = self.destination.is_blocked();
         if blocked != self.was_blocked {
@@ -297,9 +325,25 @@ impl<'a, W: Watch> Transfer<'a, W> {
         Ok(())
     }
 
-    async fn finish(mut self) -> Result<(), Failure> {
-        while self.to_take != Some(0) || !self.on_the_way.messages.is_empty() {
-            self.step().await?;
+    /// Whether the plan's limit is reached, and all messages are acknowledged.
+    pub(crate) fn is_done(&self) -> bool {
+        self.to_take == Some(0) && self.on_the_way.kept.messages.is_empty()
+    }
+
+    pub(crate) async fn finish(mut self) -> Result<(), Failure> {
+        while !self.is_done() {
+            let is_idle =
+                self.on_the_way.messages.is_empty() && self.on_the_way.kept.unsent.is_empty();
+            let ends = self.plan.refusal_fails && self.to_take == Some(0) && is_idle;
+            let stepped = match self.set_aside_failure().filter(|_| ends) {
+                Some(failure) => Err(failure),
+                None => self.step().await,
+            };
+            if stepped.is_err() {
+                // Closing the channel makes the acknowledgements count, so no message comes twice.
+                let _ = tokio::time::timeout(REFUSED_PAUSE, self.source.reopen()).await;
+                return stepped;
+            }
         }
         // What is not acknowledged is written by then; whoever closes the connection waits for the rest.
         while !self.destination.is_written() {
@@ -338,14 +382,35 @@ impl<'a, W: Watch> Transfer<'a, W> {
             .as_deref()
             .unwrap_or(&delivery.content.properties);
         let body = &delivery.content.body;
-        self.destination.publish(publish, properties, body);
+        if self.plan.ack_mode != AckMode::OnConfirm {
+            self.destination.publish(publish.clone(), properties, body);
+        }
         if let Some(left) = &mut self.to_take {
             *left -= 1;
         }
         match self.plan.ack_mode {
             AckMode::OnConfirm => {
-                let messages = &mut self.on_the_way.messages;
-                messages.push_back((delivery.tag, State::Waits));
+                let kept = &mut self.on_the_way.kept;
+                kept.needs_route = publish.mandatory;
+                kept.bytes += properties.len() + body.len();
+                let content = Content {
+                    properties: properties.to_vec(),
+                    body: body.clone(),
+                };
+                kept.messages.insert(
+                    delivery.tag,
+                    (
+                        BasicPublish {
+                            mandatory: true,
+                            ..publish
+                        },
+                        content,
+                    ),
+                );
+                match self.destination.fits_header(properties) {
+                    true => kept.unsent.push_back(delivery.tag),
+                    false => self.set_aside("its headers exceed the destination's frame_max"),
+                }
             }
             AckMode::OnPublish => {
                 let before = self.published.map_or(0, |(_, count)| count);
@@ -356,8 +421,62 @@ impl<'a, W: Watch> Transfer<'a, W> {
         Ok(())
     }
 
+    fn set_aside(&mut self, why: &str) {
+        let reason = format!("a message stays at the source: {why}");
+        self.watch.stalled(Some(&reason));
+        self.on_the_way.kept.set_aside = Some(reason);
+    }
+
+    fn set_aside_failure(&self) -> Option<Failure> {
+        let reason = self.on_the_way.kept.set_aside.clone()?;
+        Some(Failure::Destination(Closed::Refused(
+            ReplyCode::PreconditionFailed.code(),
+            reason,
+        )))
+    }
+
+    /// Reopens a channel that the destination has closed because of one message.
+    fn recover(&mut self, closed: Closed) -> Result<(), Failure> {
+        let way = &mut self.on_the_way;
+        if !closed.is(ReplyCode::PreconditionFailed) || way.messages.is_empty() {
+            return Err(Failure::Destination(closed));
+        }
+        self.destination.put(ChannelOpen::default());
+        self.destination.put(ConfirmSelect { no_wait: false });
+        way.first = 1;
+        let open = std::mem::take(&mut way.messages);
+        if open.len() == 1 {
+            self.set_aside(&closed.to_string());
+        } else {
+            way.kept.unsent.extend(open.iter().map(|(tag, _)| tag));
+            way.kept.unsent.make_contiguous().sort_unstable();
+            way.kept.suspects = way.kept.unsent.len();
+        }
+        Ok(())
+    }
+
+    /// Publishes the kept messages that are due.
+    fn send_kept(&mut self) {
+        let OnTheWay { messages, kept, .. } = &mut self.on_the_way;
+        while self.pause.is_none()
+            && let Some(&tag) = kept.unsent.front()
+            && let Some((publish, content)) = kept.messages.get(&tag)
+        {
+            let is_alone = kept.suspects > 0 || content.body.len() > kept.proven_bytes;
+            if (is_alone || kept.is_alone) && !messages.is_empty() {
+                return;
+            }
+            (kept.is_alone, kept.suspects) = (is_alone, kept.suspects.saturating_sub(1));
+            kept.unsent.pop_front();
+            self.destination
+                .publish(publish.clone(), &content.properties, &content.body);
+            messages.push_back((tag, State::Waits));
+        }
+    }
+
     /// Acknowledges everything up to this message.
     fn ack(&mut self, delivery_tag: u64) {
+        self.watch.acknowledged(delivery_tag);
         self.source.put(BasicAck {
             delivery_tag,
             multiple: true,
@@ -382,38 +501,62 @@ impl<'a, W: Watch> Transfer<'a, W> {
                     .settle(ack.delivery_tag, ack.multiple, state);
             }
             Some(Event::Method(Method::BasicNack(nack))) => {
-                if self.plan.refusal_fails {
-                    return Err(Failure::Refused);
-                }
                 let state = State::Refused;
                 self.on_the_way
                     .settle(nack.delivery_tag, nack.multiple, state);
             }
+            Some(Event::Returned(..)) if !self.on_the_way.kept.needs_route => self.watch.dropped(),
             Some(Event::Returned(code, text)) => {
                 return Err(Failure::Unroutable(format!("{code} {text}")));
             }
             _ => return Ok(()),
         }
-        while let Some((tag, count, state)) = self.on_the_way.take() {
-            match state {
-                State::Refused => {
-                    // It is acknowledged up to what came before.
-                    self.source.put(BasicNack {
-                        delivery_tag: tag,
-                        multiple: true,
-                        requeue: true,
-                    });
-                    if let Some(left) = &mut self.to_take {
-                        *left += count;
-                    }
-                    self.pause = Some(Instant::now() + REFUSED_PAUSE);
+        let (mut through, mut count) = (None, 0);
+        while let Some((tag, state)) = self.on_the_way.take() {
+            let kept = &mut self.on_the_way.kept;
+            if let Some((_, content)) = kept.messages.get(&tag) {
+                kept.proven_bytes = kept.proven_bytes.max(content.body.len());
+            }
+            if state == State::Refused {
+                kept.unsent
+                    .insert(kept.unsent.partition_point(|it| *it < tag), tag);
+                self.pause = Some(Instant::now() + REFUSED_PAUSE);
+                if !std::mem::replace(&mut kept.is_refused, true) {
+                    self.watch.stalled(Some(
+                        "the destination refuses messages: a queue is full or has a duplicate",
+                    ));
                 }
-                _ => {
-                    self.ack(tag);
-                    self.heard = Instant::now();
-                    self.watch.moved(count);
+            } else if let Some((_, content)) = kept.messages.remove(&tag) {
+                kept.bytes -= content.properties.len() + content.body.len();
+                count += 1;
+                match kept
+                    .messages
+                    .keys()
+                    .next()
+                    .is_some_and(|first| *first < tag)
+                {
+                    true => self.source.put(BasicAck {
+                        delivery_tag: tag,
+                        multiple: false,
+                    }),
+                    false => through = Some(tag),
                 }
             }
+        }
+        if let Some(tag) = through {
+            self.ack(tag);
+        }
+        if count > 0 {
+            self.heard = Instant::now();
+            self.watch.moved(count);
+        }
+        let OnTheWay { messages, kept, .. } = &mut self.on_the_way;
+        if kept.is_refused && self.plan.refusal_fails && messages.is_empty() {
+            return Err(Failure::Refused);
+        }
+        if kept.is_refused && kept.unsent.is_empty() && (through.is_some() || messages.is_empty()) {
+            kept.is_refused = false;
+            self.watch.stalled(kept.set_aside.as_deref());
         }
         Ok(())
     }
@@ -424,13 +567,13 @@ mod tests {
     use tokio::io::AsyncReadExt;
 
     use super::*;
-    use leveret_client::amqp::Content;
 
     fn on_the_way(count: u64) -> OnTheWay {
         OnTheWay {
             // Tags need not begin with 1, nor be without gaps.
             messages: (1..=count).map(|n| (n * 10, State::Waits)).collect(),
             first: 1,
+            kept: Kept::default(),
         }
     }
 
@@ -440,12 +583,14 @@ mod tests {
         way.settle(3, false, State::Confirmed);
         assert_eq!(way.take(), None);
         way.settle(1, false, State::Confirmed);
-        assert_eq!(way.take(), Some((10, 1, State::Confirmed)));
+        assert_eq!(way.take(), Some((10, State::Confirmed)));
         assert_eq!(way.take(), None);
         way.settle(2, false, State::Confirmed);
-        assert_eq!(way.take(), Some((30, 2, State::Confirmed)));
+        assert_eq!(way.take(), Some((20, State::Confirmed)));
+        assert_eq!(way.take(), Some((30, State::Confirmed)));
         way.settle(5, true, State::Confirmed);
-        assert_eq!(way.take(), Some((50, 2, State::Confirmed)));
+        assert_eq!(way.take(), Some((40, State::Confirmed)));
+        assert_eq!(way.take(), Some((50, State::Confirmed)));
         assert_eq!(way.take(), None);
     }
 
@@ -555,9 +700,10 @@ mod tests {
         way.settle(2, false, State::Refused);
         // A later word on all does not change what was said of one.
         way.settle(4, true, State::Confirmed);
-        assert_eq!(way.take(), Some((10, 1, State::Confirmed)));
-        assert_eq!(way.take(), Some((20, 1, State::Refused)));
-        assert_eq!(way.take(), Some((40, 2, State::Confirmed)));
+        assert_eq!(way.take(), Some((10, State::Confirmed)));
+        assert_eq!(way.take(), Some((20, State::Refused)));
+        assert_eq!(way.take(), Some((30, State::Confirmed)));
+        assert_eq!(way.take(), Some((40, State::Confirmed)));
         // Of numbers that are settled nothing is heard.
         way.settle(1, true, State::Refused);
         assert_eq!(way.take(), None);

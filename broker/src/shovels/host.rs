@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use leveret_node::Node;
 use leveret_shovel::shovel::Host;
+use leveret_topology::{Command, QueueType, SetGlobalParameter};
+use serde_json::Value;
 use tokio::io::DuplexStream;
 use tokio::runtime::Handle;
 
@@ -21,7 +23,38 @@ impl InProcess {
     }
 }
 
+/// The global parameter with a shovel's position. Its prefix keeps it out of exports.
+pub(super) fn position_name(vhost: &str, name: &str) -> String {
+    format!("internal_shovel {}", serde_json::json!([vhost, name]))
+}
+
 impl Host for InProcess {
+    fn position(&self, vhost: &str, name: &str) -> Option<Value> {
+        let stored = self
+            .node
+            .topology()
+            .global_parameter(&position_name(vhost, name))
+            .cloned();
+        (self.node.cluster_version() >= leveret_cluster::version::V6)
+            .then(|| stored.unwrap_or_default())
+    }
+
+    fn store_position(&self, vhost: &str, name: &str, value: Value) -> bool {
+        let name = position_name(vhost, name).as_str().into();
+        self.node
+            .propose_and_wait(&Command::SetGlobalParameter(SetGlobalParameter {
+                name,
+                value,
+            }))
+            .is_ok()
+    }
+
+    fn stream_id(&self, vhost: &str, queue: &str) -> Option<u64> {
+        let topology = self.node.topology();
+        let queue = topology.queue(vhost, queue)?;
+        (queue.kind == QueueType::Stream).then_some(queue.id.0)
+    }
+
     fn dial(&self, trusted: bool) -> DuplexStream {
         crate::server::dial(&self.node, &self.amqp, None, trusted)
     }

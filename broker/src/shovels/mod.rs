@@ -98,12 +98,19 @@ fn all(node: &Node) -> BTreeMap<Key, Value> {
 
 async fn supervise(node: Arc<Node>, host: Arc<InProcess>) {
     let mut seen = None;
+    let mut mine: BTreeMap<Key, Value> = BTreeMap::new();
     loop {
         let now = (node.assignment(), node.metadata_index());
         if seen.as_ref() != Some(&now) {
             let mut wanted = all(&node);
+            for (key, old) in mine {
+                if wanted.get(&key) != Some(&old) {
+                    tokio::spawn(clean_up(node.clone(), host.clone(), key, old));
+                }
+            }
             wanted.retain(|(vhost, name), _| now.0.is_mine(&[vhost, name]));
             seen = Some(now);
+            mine = wanted.clone();
             of(&node).reconcile(wanted, |(vhost, name), value| {
                 spawn_shovel(&node, &host, vhost, name, value)
             });
@@ -112,6 +119,38 @@ async fn supervise(node: Arc<Node>, host: Arc<InProcess>) {
         if tokio::time::timeout(POLL_INTERVAL, restart).await.is_ok() {
             seen = None;
         }
+    }
+}
+
+/// Removes the position and the queue that a deleted or changed shovel no longer needs.
+async fn clean_up(node: Arc<Node>, host: Arc<InProcess>, (vhost, name): Key, old: Value) {
+    // The shovel's connections close meanwhile, which requeues their messages.
+    tokio::time::sleep(POLL_INTERVAL).await;
+    let new = node
+        .topology()
+        .vhost(&vhost)
+        .and_then(|it| it.parameter(COMPONENT, &name).cloned());
+    let position = host::position_name(&vhost, &name);
+    if new.is_none() && node.topology().global_parameter(&position).is_some() {
+        let clear = Command::ClearGlobalParameter(leveret_topology::ClearGlobalParameter {
+            name: position.as_str().into(),
+        });
+        tokio::task::spawn_blocking(move || node.propose_and_wait(&clear).is_ok());
+    }
+    let shovel = |value: Value| {
+        let status = Arc::new(Mutex::new(Status::new(&vhost, &name, "", 0)));
+        Some(Shovel::new(
+            Definition::parse(&vhost, &name, &value).ok()?,
+            status,
+            host.clone(),
+        ))
+    };
+    let kept = new.and_then(shovel).and_then(|it| it.buffer_name());
+    if let Some(old) = shovel(old).filter(|it| it.buffer_name() != kept)
+        && let Err(reason) = old.remove_buffer().await
+    {
+        let queue = old.buffer_name();
+        tracing::warn!(%vhost, queue, %reason, "the queue of a removed shovel stays; drain and delete it");
     }
 }
 

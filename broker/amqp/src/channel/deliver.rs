@@ -37,7 +37,11 @@ impl Channel {
             true => Some((stream::OFFSET, stream::offset(delivery.seq))),
             false => delivery.delivery_count.map(|n| (DELIVERY_COUNT, n.into())),
         };
-        let counted = counted.map(|(name, number)| with_header(properties, name, number));
+        let mut counted = counted.map(|(name, number)| with_header(properties, name, number));
+        if core.is_mover && !consumer.is_stream {
+            let so_far = counted.as_deref().unwrap_or(properties);
+            counted = super::mover::count_move(core, queue, so_far).or(counted);
+        }
         // Every consumer of a stream gets its own copy, whatever happens to this node.
         let redelivered = match consumer.is_stream {
             true => delivery.message.may_be_again(),

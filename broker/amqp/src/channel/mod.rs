@@ -9,6 +9,7 @@ mod consume;
 mod content;
 mod declare;
 mod deliver;
+mod mover;
 mod publish;
 mod reply_to;
 mod report;

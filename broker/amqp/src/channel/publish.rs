@@ -123,6 +123,12 @@ impl Channel {
             return self.publish_reply(core, token, publish, &message);
         }
         let keys: Vec<&[u8]> = special.extra_keys.iter().map(Vec::as_slice).collect();
+        let origin = super::mover::origin(core, message.properties)?;
+        if let Some([exchange, key, rest]) = &origin {
+            message.exchange = exchange;
+            message.routing_key = key;
+            message.properties = rest;
+        }
         let (route, checks) = self.route(core, publish, &keys, &properties)?;
         if core.tap.is_some() {
             self.tap_publish(core, &route, &message, &keys);

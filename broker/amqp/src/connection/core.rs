@@ -86,6 +86,13 @@ pub struct Core {
     pub(super) external: Option<Box<super::external::External>>,
     /// The current read published a request or a reply.
     pub(crate) has_rpc: bool,
+    /// The client is a shovel, a federation link or a migration.
+    pub(crate) is_mover: bool,
+    /// The client is `leveret migrate`.
+    pub(crate) is_migration: bool,
+    /// Bytes by which an incoming frame may exceed `frame_max`. A mover needs them for the headers
+    /// that brokers have added to a message.
+    pub(super) frame_slack: u32,
     /// Submits the batch to the node.
     pub(super) publisher: Publisher,
     /// The node's tracing epoch when `tap` was built.
@@ -135,6 +142,9 @@ impl Core {
             missed: Vec::new(),
             tap: None,
             has_rpc: false,
+            is_mover: false,
+            is_migration: false,
+            frame_slack: 0,
             tap_epoch: 0,
             events: Vec::new(),
             generation: 0,

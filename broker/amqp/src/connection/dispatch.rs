@@ -110,7 +110,10 @@ impl Connection {
     /// frame is incomplete or its method has to wait.
     #[inline]
     fn next_frames(&mut self, bytes: &[u8]) -> usize {
-        let (frame, size) = match parse_frame(bytes, self.core.frame_max) {
+        let (frame, size) = match parse_frame(
+            bytes,
+            self.core.frame_max.saturating_add(self.core.frame_slack),
+        ) {
             Ok(Some(found)) => found,
             Ok(None) => return 0,
             Err(error) => {

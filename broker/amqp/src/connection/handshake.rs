@@ -214,6 +214,8 @@ impl Connection {
             .is_some_and(leveret_node::accounts::is_mover)
         {
             self.core.outbox.set_mover();
+            self.core.is_mover = true;
+            self.core.is_migration = client_name.as_deref() == Some("leveret migrate");
         }
         let Some(handshake) = &mut self.handshake else {
             return Ok(());
@@ -421,6 +423,9 @@ impl Connection {
             return self.abort("channel_max out of bounds in connection.tune-ok");
         }
         self.core.frame_max = m.frame_max;
+        if self.core.is_mover && m.frame_max != 0 {
+            self.core.frame_slack = 64 << 10;
+        }
         self.channel_max = m.channel_max;
         self.heartbeat_s = m.heartbeat;
         self.phase = Phase::Open;

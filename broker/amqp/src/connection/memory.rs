@@ -54,7 +54,10 @@ impl Connection {
     /// Reserves memory if `input` starts with the header frame of a large body. Returns `false` if
     /// the connection must wait. A malformed frame passes, and is refused when it is handled.
     pub(super) fn admit_header(&mut self, input: &[u8]) -> bool {
-        let Ok(Some((frame, _))) = parse_frame(input, self.core.frame_max) else {
+        let Ok(Some((frame, _))) = parse_frame(
+            input,
+            self.core.frame_max.saturating_add(self.core.frame_slack),
+        ) else {
             return true;
         };
         let size = ContentHeaderRef::parse(frame.payload).map_or(0, |header| header.body_size);

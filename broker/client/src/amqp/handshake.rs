@@ -94,7 +94,8 @@ impl Client {
             frame_max: lower(asked, tune.frame_max).max(FRAME_MIN_SIZE),
             heartbeat: lower(login.heartbeat_s.into(), tune.heartbeat.into()) as u16,
         };
-        client.inbound_frame_max = tune_ok.frame_max;
+        // Brokers send a header frame whole, even if it exceeds the negotiated size.
+        client.inbound_frame_max = 16 << 20;
         client.open_channel(tune_ok, login.vhost).await
     }
 
@@ -155,6 +156,13 @@ impl Client {
         self.cluster_name = cluster_name
             .and_then(FieldValue::as_text)
             .map(str::to_owned);
+        let platform = start
+            .server_properties
+            .get("platform")
+            .and_then(FieldValue::as_text);
+        let version = platform.and_then(|it| it.strip_prefix("Leveret "));
+        self.serves_movers =
+            version.is_some_and(|it| !it.starts_with("0.1.") && !it.starts_with("0.2."));
         let offered = String::from_utf8_lossy(&start.mechanisms).into_owned();
         let mut wanted = login.mechanisms.iter().copied();
         let mechanism = wanted

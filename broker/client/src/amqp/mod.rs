@@ -4,7 +4,7 @@
 //! concurrently, so neither side can deadlock waiting for the other to read. A step without `read`
 //! only writes; a shovel uses that for backpressure on its source while the destination is full.
 //!
-//! Input is bounded: frames by the negotiated `frame_max`, messages by [`MESSAGE_BYTES_MAX`].
+//! Input is bounded: frames by 16 MiB, messages by [`MESSAGE_BYTES_MAX`].
 
 mod content;
 mod handshake;
@@ -152,6 +152,7 @@ pub struct Client {
     unflushed: bool,
     /// A write failed. Input that the peer sent before is still read.
     write_failed: bool,
+    serves_movers: bool,
     cluster_name: Option<String>,
 }
 
@@ -190,6 +191,7 @@ impl Client {
             blocked: false,
             unflushed: false,
             write_failed: false,
+            serves_movers: false,
             cluster_name: None,
         }
     }
@@ -197,6 +199,18 @@ impl Client {
     /// The `cluster_name` in the peer's server properties.
     pub fn cluster_name(&self) -> Option<&str> {
         self.cluster_name.as_deref()
+    }
+
+    /// Whether the peer is Leveret 0.3.0 or later, which keeps the route of a migrated message and
+    /// lets a mover's frames exceed the negotiated size by 64 KiB.
+    pub fn serves_movers(&self) -> bool {
+        self.serves_movers
+    }
+
+    /// Whether the peer accepts a header frame with these properties from a mover.
+    pub fn fits_header(&self, properties: &[u8]) -> bool {
+        let slack = if self.serves_movers { 64 << 10 } else { 0 };
+        self.frame_max == 0 || properties.len() + 12 <= self.frame_max as usize + slack
     }
 
     /// Bytes that wait to be written.

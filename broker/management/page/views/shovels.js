@@ -25,7 +25,7 @@ function parameters(side, values, here) {
 }
 
 function stateOf(shovel) {
-  const bad = shovel.state === "terminated";
+  const bad = shovel.state === "terminated" || shovel.state === "blocked";
   return h(bad ? "span.bad" : "span", {}, bad && shovel.reason ? `${shovel.state}: ${shovel.reason}` : shovel.state);
 }
 
@@ -69,6 +69,7 @@ export function shovels() {
       { name: "From", cell: (s) => [s.src_uri, " ", s.src_queue || s.src_exchange] },
       { name: "To", cell: (s) => [s.dest_uri, " ", s.dest_queue || s.dest_exchange] },
       { name: "Moved", number: true, cell: (s) => count(s.messages_moved) },
+      { name: "Dropped", number: true, cell: (s) => count(s.messages_dropped) },
       { name: "Node", cell: (s) => s.node },
       { name: "", cell: (s) => changes && [
         h("button", { type: "button", "data-key": `restart-${s.vhost}-${s.name}`, onclick: () => restart(s) }, "Restart"), " ",

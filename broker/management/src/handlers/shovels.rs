@@ -24,6 +24,9 @@ fn item(report: &ShovelReport) -> Value {
             let blocked = if report.blocked { "blocked" } else { "running" };
             set("state", blocked);
             set("blocked_status", blocked);
+            if !report.reason.is_empty() {
+                set("reason", &report.reason);
+            }
             set("src_uri", &report.src_uri);
             set("dest_uri", &report.dest_uri);
             set("src_protocol", "amqp091");
@@ -37,6 +40,15 @@ fn item(report: &ShovelReport) -> Value {
         }
         _ => {}
     }
+    let dropped = report
+        .ends
+        .iter()
+        .find(|(name, _)| name == "messages_dropped");
+    let dropped: u64 = dropped
+        .and_then(|(_, count)| count.parse().ok())
+        .unwrap_or(0);
+    item["messages_dropped"] = json!(dropped);
+    item["messages_moved"] = json!(report.moved.saturating_sub(dropped));
     item
 }
 

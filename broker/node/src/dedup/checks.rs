@@ -106,6 +106,17 @@ impl DuplicateChecks {
                 properties.headers().and_then(|all| all.get(DEATH_HEADER)),
             )
         });
+        // A message that a mover brings back is no duplicate of its earlier stay.
+        let moves = id.and_then(|_| integer(&properties.headers()?.get(b"x-leveret-moves")?));
+        let id = id.map(|key| match moves {
+            Some(moves) => digest(
+                b'M',
+                [key.0[0], key.0[1], moves as u64]
+                    .map(u64::to_le_bytes)
+                    .as_flattened(),
+            ),
+            None => key,
+        });
         for &queue in queues {
             let first = self.rules.partition_point(|rule| rule.queue.0 < queue);
             let rules = self.rules[first..].iter();

@@ -107,13 +107,31 @@ impl Queue {
         if let Some(limiter) = limiter {
             ctx.effects.wakes.extend(limiter.settled(held.len() as u32));
         }
+        let is_mover = self.is_mover(slot);
         self.detach(slot, ctx);
-        self.come_back(held, true, ctx);
+        self.come_back_from(held, true, is_mover, ctx);
     }
 
     /// Messages that come back: to their places, or out if they came back too often. `has_failed` says that they were
     /// rejected or lost their channel.
-    pub fn come_back(&mut self, mut held: Vec<Hot>, has_failed: bool, ctx: &mut Ctx<'_>) {
+    pub fn come_back(&mut self, held: Vec<Hot>, has_failed: bool, ctx: &mut Ctx<'_>) {
+        self.come_back_from(held, has_failed, false, ctx);
+    }
+
+    pub(super) fn is_mover(&mut self, slot: ConsumerSlot) -> bool {
+        self.consumers
+            .find(slot)
+            .is_some_and(|it| it.spec.link.is_mover())
+    }
+
+    /// As [`Queue::come_back`]. The deliveries of a mover that lost its channel are not counted.
+    pub(super) fn come_back_from(
+        &mut self,
+        mut held: Vec<Hot>,
+        has_failed: bool,
+        is_mover: bool,
+        ctx: &mut Ctx<'_>,
+    ) {
         if self.stream.is_some() {
             return self.let_go(&held);
         }
@@ -124,6 +142,7 @@ impl Queue {
             .is_some_and(|hot| !(has_failed && hot.claimable));
         let retry = may_wait.then(|| ctx.store.retry(self.id)).flatten();
         let counts = match retry {
+            _ if is_mover => false,
             // As in RabbitMQ 4.3, only failed deliveries count.
             Some(_) => has_failed,
             None => self.settings.count_deliveries || limit.is_some(),

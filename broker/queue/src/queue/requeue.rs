@@ -77,8 +77,9 @@ impl Queue {
             hot.claimable = range.claimable;
         }
         let taken = held.len() as u32;
+        let is_mover = range.is_released && self.is_mover(range.slot);
         self.gave_up(range.slot, taken, ctx);
-        self.come_back(held, range.is_released, ctx);
+        self.come_back_from(held, range.is_released, is_mover, ctx);
         if from > range.first {
             (range.end, range.count) = (from, range.count.saturating_sub(taken));
             self.returning.push(range);

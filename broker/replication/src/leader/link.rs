@@ -22,6 +22,10 @@ pub(super) struct ConsumerLink {
 }
 
 impl Link for ConsumerLink {
+    fn is_mover(&self) -> bool {
+        self.key & u64::from(crate::MOVER_KEY) != 0
+    }
+
     fn room(&self) -> usize {
         usize::try_from(self.credit.load(Ordering::Acquire)).unwrap_or(0)
     }

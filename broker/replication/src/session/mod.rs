@@ -262,7 +262,12 @@ impl Session {
     ) {
         let mut inner = self.inner.lock();
         inner.generation = inner.generation.wrapping_add(1);
-        let generation = inner.generation;
+        let mark = if spec.link.is_mover() {
+            crate::MOVER_KEY
+        } else {
+            0
+        };
+        let generation = inner.generation & !crate::MOVER_KEY | mark;
         let consumer = Consumer {
             generation,
             queue,

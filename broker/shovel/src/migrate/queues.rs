@@ -29,6 +29,8 @@ pub const AGAIN_HEADER: &str = "x-leveret-migrated-again";
 pub const CC_HEADER: &str = "x-leveret-original-cc";
 /// The user who published a message, where it cannot be passed on as what it is.
 pub const USER_HEADER: &str = "x-leveret-original-user-id";
+/// The exchange and routing key of a message. The destination applies and removes this header.
+const ORIGIN_HEADER: &str = "x-leveret-origin";
 /// How long the source may have messages and give none out.
 const PATIENCE: Duration = Duration::from_secs(3);
 /// How often that may be so in turn.
@@ -292,11 +294,27 @@ impl Watching<'_> {
         let user = raw
             .user_id()
             .filter(|user| !self.may_say_who && *user != self.user.as_bytes());
-        if !again && !renamed && user.is_none() {
+        let has_route = !delivery.exchange.is_empty()
+            || delivery.routing_key.as_bytes() != self.queue.name.as_bytes();
+        let has_route = has_route
+            || raw
+                .headers()
+                .is_some_and(|all| all.get(ORIGIN_HEADER.as_bytes()).is_some());
+        if !has_route && !again && !renamed && user.is_none() {
             return None;
         }
         let mut headers = raw.decode_headers().ok()?;
         let mut edit = PropertiesEdit::new(&delivery.content.properties);
+        if has_route {
+            let route = [&delivery.exchange, &delivery.routing_key];
+            while headers.remove(ORIGIN_HEADER).is_some() {}
+            headers.insert(
+                ORIGIN_HEADER,
+                route
+                    .map(|it| FieldValue::LongStr(it.as_bytes().to_vec()))
+                    .to_vec(),
+            );
+        }
         if again {
             headers.insert(AGAIN_HEADER, true);
             self.outcome.again += 1;
@@ -400,6 +418,9 @@ impl<'a> Mover<'a> {
                 " (the definitions may have changed this user's password: it is the source's now)";
             refused_login("destination", why, hint)
         })?;
+        if !destination.serves_movers() {
+            self.progress.line("The destination is not Leveret 0.3.0 or later: messages lose their exchange and routing key.");
+        }
         let mut pair = Pair {
             vhost: vhost.to_owned(),
             source,

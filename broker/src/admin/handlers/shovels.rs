@@ -30,7 +30,11 @@ pub fn status(node: &Node) -> Result {
             json!(shovel.name),
             json!(shovel.vhost),
             json!("dynamic"),
-            json!(shovel.state),
+            json!(if shovel.blocked {
+                "blocked"
+            } else {
+                &shovel.state
+            }),
             json!(shovel.src_uri),
             json!(shovel.dest_uri),
             json!(shovel.reason),
