@@ -101,7 +101,8 @@ def test_removed_link_leaves_a_queue_that_another_link_uses(managed, api, site):
     (up, upstream), (down, downstream) = site("up"), site("down")
     build_backlog(api, up, upstream, down, downstream)
     set_upstream(api, down, managed.server.url(up), "other-address")
-    running(api, down, 2)
+    # The link that holds the refused message moves nothing.
+    api.eventually(f"/federation-links/{down}", lambda links: {"running", "error"} == {link["status"] for link in links})
     assert api.delete(f"/parameters/federation-upstream/{down}/up").status == 204
     until(lambda: any("the queue has a consumer" in line and down in line for line in managed.server.log().splitlines()), "the clean-up has ended")
     bound(api, up, "fed", ["k"])
