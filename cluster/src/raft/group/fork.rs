@@ -3,8 +3,8 @@
 //! Raft excludes such a leader unless its voters have lost data, as nodes do that are restored from
 //! older copies. openraft would truncate the applied entries, which stops the group and the node.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use openraft::rt::AsyncRuntime;
 use parking_lot::Mutex;
@@ -15,7 +15,8 @@ use crate::raft::state_machine::Machine;
 use crate::raft::types::{LogId, Vote, node_of};
 
 pub(super) struct ForkGuard {
-    log: Arc<RaftLog>,
+    /// A stream of appends can outlive the group, and must not keep its store open.
+    log: Weak<RaftLog>,
     /// The last membership that was known to be committed at the start. It may not be applied yet.
     membership: Option<LogId>,
     /// The vote of the last leader that contradicted an applied entry.
@@ -24,9 +25,9 @@ pub(super) struct ForkGuard {
 }
 
 impl ForkGuard {
-    pub(super) fn new(log: Arc<RaftLog>, membership: Option<LogId>) -> Self {
+    pub(super) fn new(log: &Arc<RaftLog>, membership: Option<LogId>) -> Self {
         ForkGuard {
-            log,
+            log: Arc::downgrade(log),
             membership,
             refused: Mutex::new(None),
             refusals: AtomicU64::new(0),
@@ -35,9 +36,14 @@ impl ForkGuard {
 
     /// The first of a leader's ascending log `ids` that contradicts a committed entry. A leader of a
     /// `term` before this member's may have such entries, and Raft itself refuses it.
-    fn contradiction(&self, term: u64, ids: impl Iterator<Item = LogId>) -> Option<LogId> {
-        let applied = self.log.applied_index();
-        self.log.with_index(|log| {
+    fn contradiction(
+        &self,
+        log: &RaftLog,
+        term: u64,
+        ids: impl Iterator<Item = LogId>,
+    ) -> Option<LogId> {
+        let applied = log.applied_index();
+        log.with_index(|log| {
             if log.vote().is_some_and(|own| own.leader_id.term > term) {
                 return None;
             }
@@ -54,13 +60,16 @@ impl ForkGuard {
     /// Whether the member takes a request that names these ascending log `ids`. After one
     /// contradiction it refuses that leader's heartbeats too, so that it can elect another.
     pub(super) fn admits(&self, vote: Vote, ids: impl Iterator<Item = LogId>) -> bool {
+        let Some(log) = self.log.upgrade() else {
+            return false;
+        };
         if *self.refused.lock() != Some(vote) {
-            let Some(id) = self.contradiction(vote.leader_id.term, ids) else {
+            let Some(id) = self.contradiction(&log, vote.leader_id.term, ids) else {
                 return true;
             };
             *self.refused.lock() = Some(vote);
             tracing::error!(
-                group = self.log.group(),
+                group = log.group(),
                 leader_node_id = node_of(vote.leader_id.voted_for),
                 index = id.index,
                 "the leader of a group lacks committed entries that this node has; this node keeps \

@@ -266,7 +266,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         let backlog = Arc::new(Mutex::new(Backlog::default()));
         drop(R::spawn(send_backlog(Arc::clone(&backlog))));
         let group = Arc::new(RaftGroup {
-            fork: Arc::new(fork::ForkGuard::new(Arc::clone(&log), members)),
+            fork: Arc::new(fork::ForkGuard::new(&log, members)),
             config,
             raft,
             store,
