@@ -122,9 +122,10 @@ impl Handler for Alone {
             async move |asker, frame| match (frame.header.kind, &self.commands, &self.convert) {
                 (kind::COMMAND, Some(commands), _) => commands(frame.body).await,
                 (kind::CONVERT, _, Some(convert)) => convert(asker.name).await.map(|()| vec![1]),
-                (kind::ROSTER, ..) if let Some(rosters) = &self.rosters => {
-                    rosters(frame.body).await
-                }
+                (kind::ROSTER, ..) => match &self.rosters {
+                    Some(rosters) => rosters(frame.body).await,
+                    None => self.reply(&frame),
+                },
                 _ => self.reply(&frame),
             },
         ))
