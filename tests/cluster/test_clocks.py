@@ -81,6 +81,11 @@ def check(node):
     channel.wire.close()
 
 
+def copy(source, target, file):
+    for verb, node in (("backup", source), ("restore", target)):
+        subprocess.run([node.binary, verb, file, "--data-dir", node.data_dir], check=True)
+
+
 @pytest.mark.parametrize("before, after", [(-2, 0), (2, 0), (0, 2), (0, -2)])
 def test_step_changes_no_age_before_or_after_a_restart(node, before, after):
     start([node], before)
@@ -133,14 +138,22 @@ def test_stream_timestamps_and_backups_follow_the_corrected_clock(node, launch, 
     before_s = int(time.time()) - 60
     fill(node)
     with launch("restored") as restored:
-        restored.start()
-        for verb, where in (("backup", node), ("restore", restored)):
-            subprocess.run([node.binary, verb, tmp_path / "file", "--data-dir", where.data_dir], check=True)
+        copy(node, restored.start(), tmp_path / "file")
         for channel in map(channel_of, (node, restored)):
             assert [count(channel, queue) for queue in ("ttl", "stream", "due")] == [1, 1, 0]
             channel.qos(1)
             channel.consume("stream", arguments={"x-stream-offset": ("T", before_s)})
             assert channel.deliveries(1)[0].body == b"m"
+
+
+def test_backup_keeps_the_ttls_while_the_clock_is_in_doubt(node, launch, tmp_path):
+    start([node], 0)
+    fill(node)
+    node.stop()
+    start([node], 2, boot_id="second")
+    with launch("restored") as restored:
+        copy(node, restored.start(), tmp_path / "file")
+        assert channel_of(restored).bodies("ttl") == [b"m"]
 
 
 def test_member_with_a_wrong_clock_leads_by_the_time_of_the_majority(nodes):

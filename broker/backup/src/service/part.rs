@@ -114,6 +114,8 @@ struct Numbered {
 pub(super) struct Messages {
     created_ms: u64,
     wall_offset_ms: i64,
+    /// The downtime that does not count towards a TTL yet.
+    doubt_ms: u64,
     numbers: FxHashMap<QueueId, Numbered>,
     /// Each pin ends with its reader, which frees disk space early.
     readers: VecDeque<(CaptureReader, SegmentPin)>,
@@ -156,6 +158,7 @@ impl Messages {
         Messages {
             created_ms,
             wall_offset_ms,
+            doubt_ms: node.queue_time().clock().doubt_ms,
             numbers,
             readers,
             body: None,
@@ -212,11 +215,13 @@ impl Messages {
             } else {
                 queue.written
             };
+            let age_ms = self.created_ms.saturating_sub(time_ms);
+            let aged_until_ms = self.created_ms - self.doubt_ms.min(age_ms);
             Some(Place {
                 queue: queue.number,
                 redelivered: at.redelivered,
                 position: counted_from_one.saturating_sub(1),
-                ttl_ms: at.deadline_ms.map(|ms| ms.saturating_sub(self.created_ms)),
+                ttl_ms: at.deadline_ms.map(|ms| ms.saturating_sub(aged_until_ms)),
             })
         };
         let (exchange, routing_key, properties, body) = message.content();
