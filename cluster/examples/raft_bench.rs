@@ -1,9 +1,11 @@
-//! Entries a second and CPU for each, of one group of three members in this process, over real journals and a network of direct calls.
+//! Measures the throughput and CPU time per entry of one group with three in-process members. It
+//! uses real journals, and direct calls as the network.
 //!
 //! `cargo run --release -p leveret-cluster --example raft_bench -- [DIR] [SECONDS] [BYTES]`
 //!
-//! A window of N means that N proposals are in flight: the next is proposed when one is answered, which is when the leader has applied it. CPU is the
-//! whole process: three members, their journals, and the proposer. The durable group answers when a majority has synced its entry, the
+//! A window of N means that N proposals are in flight: the next is proposed when one is answered,
+//! which is when the leader has applied it. CPU is the whole process: three members, their
+//! journals, and the proposer. The durable group answers when a majority has synced its entry, the
 //! transient one when a majority has written it.
 
 #[path = "../tests/common/mod.rs"]
@@ -26,7 +28,7 @@ use leveret_storage::disk::{Disk, RealDisk};
 use openraft_rt_tokio::TokioRuntime;
 use tokio::sync::mpsc;
 
-/// Counts, and does nothing else.
+/// A state machine that only counts bytes.
 #[derive(Default)]
 struct Count(u64);
 

@@ -1,5 +1,5 @@
-//! What the wire between nodes costs, over loopback and both nodes in one process: the round trip of a small request, frames of 1 KiB in
-//! bulk, a large body, each with the processor time of both sides.
+//! Benchmarks the inter-node transport over loopback, with both nodes in one process: round trips
+//! of small requests, 1 KiB frames in bulk, and large bodies. CPU time covers both sides.
 //!
 //! `cargo run --release -p leveret-cluster --example wire_bench`
 
@@ -18,7 +18,7 @@ use tokio::net::TcpListener;
 
 type Failure = Box<dyn std::error::Error>;
 
-/// Answers requests with their body, and counts what wants no answer.
+/// Echoes requests and counts one-way frames.
 #[derive(Default)]
 struct Echo(Arc<AtomicU64>);
 

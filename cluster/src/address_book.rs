@@ -1,9 +1,9 @@
-//! Where the members of the cluster are, as this node last knew: what it needs to find them after a restart, before it has
-//! their metadata again.
+//! The last known addresses of the cluster's members. A restarted node needs them to find its peers
+//! before it has the metadata again.
 //!
-//! The file `members` beside the identity, text: a line `leveret members 1`, then for each member its number, the incarnation of its
-//! disk (0: not known), and `name@host:port`, with a blank between. It is replaced as the identity is: after a crash there is the old one
-//! or the new one, whole.
+//! They are in the text file `members`, next to the identity. Its first line is
+//! `leveret members 1`. Each further line has a member's node id, disk id (0 if unknown) and
+//! `name@host:port`, separated by spaces. The file is replaced atomically.
 
 use std::io;
 use std::path::Path;
@@ -16,13 +16,13 @@ use crate::peers::Peer;
 
 const FILE: &str = "members";
 const HEAD: &str = "leveret members 1";
-/// Bytes of a line at most: two numbers, a name and a port.
+/// Maximum length of a line: two numbers, a name and a port.
 const LINE_BYTES_MAX: usize = 2 * 21 + NAME_BYTES_MAX + 8;
 
-/// Reads the members in `dir`; nothing if they were never written.
+/// Reads the member list in `dir`. Returns `None` if it was never written.
 ///
 /// # Errors
-/// The system's, and a file that is none.
+/// The file cannot be read or is malformed.
 pub fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Vec<Peer>>> {
     let bytes_max = HEAD.len() + 1 + (MEMBERS_MAX + 1) * LINE_BYTES_MAX;
     let Some(bytes) = small::read(disk, &dir.join(FILE), bytes_max)? else {
@@ -48,10 +48,10 @@ pub fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Vec<Peer>>> {
     places.collect::<io::Result<Vec<Peer>>>().map(Some)
 }
 
-/// Replaces the members in `dir`, which is there; durable when this returns.
+/// Durably replaces the member list in `dir`, which must exist.
 ///
 /// # Errors
-/// The system's. Which of the two a crash would leave is not known then.
+/// An I/O error. A crash may then leave either the old or the new list.
 pub fn write(disk: &dyn Disk, dir: &Path, places: &[Peer]) -> io::Result<()> {
     let mut text = format!("{HEAD}\n");
     for place in places.iter().take(MEMBERS_MAX + 1) {
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn members_are_what_was_written_last_also_after_a_power_cut() {
+    fn last_written_members_survive_power_cut() {
         let dir = Path::new("cluster");
         let old = vec![place(1, Some(7), "a@h:2"), place(2, None, "b@[::1]:3")];
         let new = vec![place(4, Some(u64::MAX), "c@h:4")];
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_list_of_members_is_an_error() {
+    fn malformed_member_list_is_rejected() {
         let dir = Path::new("cluster");
         for text in [
             "",

@@ -1,24 +1,25 @@
-//! The number of a process's life: greater than that of every earlier life of the same node.
+//! The boot number, which identifies one run of a node's process and rises with each start.
 //!
-//! Milliseconds since 1970 at the start, or one more than the last number if the clock went back. It is kept in the file `boot` of
-//! the node's cluster folder: 8 bytes little-endian and their CRC-32C, replaced as a whole before it is used. Others tell by it which of
-//! two lives is over.
+//! It is the start time in milliseconds since 1970, or the previous number plus one if the clock
+//! went back. The file `boot` in the node's cluster directory holds it as 8 little-endian bytes and
+//! their CRC-32C, and is replaced atomically before the number is used. Peers compare boot numbers
+//! to tell which of two runs has ended.
 
 use std::io;
 use std::path::Path;
 
 use leveret_storage::disk::{Disk, small};
 
-/// Numbers have 48 bits: they are part of a connection's id.
+/// The largest boot number. It has 48 bits because it is part of a connection id.
 pub const BOOT_MAX: u64 = (1 << 48) - 1;
 
 const FILE: &str = "boot";
 const BYTES: usize = 12;
 
-/// The number of the life that begins now. `now_ms`: milliseconds since 1970.
+/// Persists and returns the boot number of this run. `now_ms` is in milliseconds since 1970.
 ///
 /// # Errors
-/// The system's; the file is damaged; there are no more numbers.
+/// I/O fails, the file is damaged, or boot numbers are exhausted.
 pub fn next(disk: &dyn Disk, dir: &Path, now_ms: u64) -> io::Result<u64> {
     let path = dir.join(FILE);
     let last = match small::read(disk, &path, BYTES)? {
@@ -58,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_later_life_has_a_greater_number_whatever_the_clock_says() {
+    fn boot_number_rises_even_if_clock_goes_back() {
         let (disk, dir) = (SimDisk::new(), Path::new("d"));
         let numbers = [1000, 900, 0, 5000].map(|now| next(&disk, dir, now).unwrap());
         assert_eq!(numbers, [1000, 1001, 1002, 5000]);
@@ -68,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_that_was_given_is_never_given_again() {
+    fn boot_number_is_not_reused_after_power_cut() {
         for cut in 1.. {
             let (disk, dir) = (SimDisk::new(), Path::new("d"));
             let first = next(&disk, dir, 1000).unwrap();

@@ -1,6 +1,6 @@
-//! What the fuzz targets in `fuzz/` call, and what their corpus is run through by `cargo test`.
+//! Entry points of the fuzz targets in `fuzz/`. `cargo test` runs their corpus through them.
 //!
-//! Each function takes any bytes, and panics if the crate breaks one of its promises about them.
+//! Each function accepts arbitrary bytes and panics if an invariant is violated.
 
 use bytes::Bytes;
 use leveret_storage::{Location, Record, RecordHeader, RecordKind};
@@ -9,7 +9,7 @@ use crate::raft::checkpoint::Head;
 use crate::raft::codec::{self, Reader};
 use crate::raft::log_index::LogIndex;
 
-/// Bytes as each thing of the codec; the first says which. What is accepted is what would be written.
+/// Decodes the type that the first byte selects. Accepted input must re-encode to the same bytes.
 pub fn codec(data: &[u8]) {
     let Some((what, rest)) = data.split_first() else {
         return;
@@ -49,7 +49,7 @@ pub fn codec(data: &[u8]) {
     assert_eq!(out, rest[..rest.len() - left]);
 }
 
-/// Bytes as records of one group, in order: refused or taken, never a panic, and the index holds together.
+/// Replays the input as one group's records. Replay must not panic or corrupt the index.
 pub fn replay(data: &[u8]) {
     let mut index = LogIndex::default();
     let mut place = 4096;
@@ -67,7 +67,7 @@ pub fn replay(data: &[u8]) {
             RecordKind::Relocated,
         ];
         let kind = kinds[usize::from(kind) % kinds.len()];
-        // Mostly what comes next, sometimes far from it.
+        // Usually the next index, sometimes a distant one.
         let entry = match flags % 4 {
             0 => u64::MAX - u64::from(at),
             1 => u64::from(at),
@@ -97,7 +97,7 @@ pub fn replay(data: &[u8]) {
     }
 }
 
-/// What holds of every index.
+/// Asserts the invariants of a log index.
 fn check(index: &LogIndex) {
     let (first, next) = (index.first_index(), index.next_index());
     assert!(first <= next);

@@ -1,29 +1,29 @@
-//! A grid of time for timers that need not be exact.
+//! Coalesces imprecise timers onto shared ticks.
 //!
-//! A node has some fifty timers that look every few milliseconds whether something is due: those of its Raft groups, of who leads them, of the
-//! connections to other nodes. Each for itself they would wake an idle node a thousand times a second. On the grid they go off together: one
-//! wake-up, and what they send leaves in one write to each node.
+//! A node has about fifty polling timers, for its Raft groups, their leaders and its peer
+//! connections. Unaligned, they would wake an idle node a thousand times a second. Aligned, they
+//! cause one wakeup, and their messages leave in one write per peer.
 
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Between two lines of the grid.
+/// The interval between ticks.
 const GRID: Duration = Duration::from_millis(50);
 
-/// Where the grid begins, which is over.
+/// The first tick, which is never in the future.
 pub fn first_line() -> Instant {
     static ORIGIN: OnceLock<Instant> = OnceLock::new();
     *ORIGIN.get_or_init(Instant::now)
 }
 
-/// The first time on the grid that is not before `at`.
+/// Rounds `at` up to a tick.
 fn on_grid(at: Instant) -> Instant {
     on_lines(at, GRID)
 }
 
-/// The first time on every second line of the grid that is not before `at`, for what is looked at half as often, as it costs more.
+/// Rounds `at` up to an even tick, for costlier checks that run half as often.
 pub fn on_second_line(at: Instant) -> Instant {
     on_lines(at, GRID * 2)
 }
@@ -35,7 +35,7 @@ fn on_lines(at: Instant, apart: Duration) -> Instant {
     u32::try_from(lines).map_or(at, |lines| origin + apart * lines)
 }
 
-/// The next line of the grid after now: when to look again at what need not be looked at to the millisecond.
+/// The next tick after now, for polls that need no millisecond precision.
 pub fn next_line() -> Instant {
     on_grid(Instant::now() + Duration::from_nanos(1))
 }
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_of_one_interval_are_the_same_line() {
+    fn times_in_one_interval_round_to_same_tick() {
         let start = on_grid(Instant::now());
         for micros in [1, 700, 20_000, 49_999, 50_000] {
             let at = start + Duration::from_micros(micros);

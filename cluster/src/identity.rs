@@ -1,6 +1,7 @@
-//! Who a node is, on its disk: written before anything else of a cluster, and never changed to somebody else.
+//! A node's persistent identity. It is written before any other cluster state and never reassigned
+//! to another node.
 //!
-//! The file `identity` in the directory `cluster` of the data:
+//! Layout of the file `cluster/identity` in the data directory:
 //!
 //! ```text
 //!  0          8         12      13            14       15     16        32        48     56             64
@@ -8,8 +9,9 @@
 //!  | LEVIDENT | u32     | u8    | u8          | u8     | u8   | uuid    | uuid    | u64  | u64          |      | u32
 //! ```
 //!
-//! Little-endian. [`QUEUE_GROUPS_DEFAULT`] groups are written as zero. A new one is written beside it, synced, renamed over it, and the directory is synced: after a crash
-//! there is the old one or the new one, whole.
+//! Integers are little-endian. A group count of [`QUEUE_GROUPS_DEFAULT`] is written as zero. An
+//! update writes a new file, syncs it, renames it and syncs the directory, so a crash leaves either
+//! the old or the new identity intact.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -26,30 +28,31 @@ const VERSION: u32 = 1;
 const FIXED_BYTES: usize = 64;
 const FILE: &str = "identity";
 
-/// How far a node's membership has come. On disk: never renumber.
+/// A node's progress towards membership. Stored on disk: never renumber.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Phase {
-    /// It belongs to no cluster yet.
+    /// The node belongs to no cluster yet.
     Candidate = 1,
-    /// It has its place in a cluster that is being founded.
+    /// The node has an id in a cluster that is bootstrapping.
     Planned = 2,
-    /// It is a member: the metadata of the cluster have it.
+    /// The cluster's metadata lists the node as a member.
     Member = 3,
 }
 
-/// Who a node is.
+/// A node's persistent identity.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Identity {
-    /// How far it has come.
+    /// The node's progress towards membership.
     pub phase: Phase,
     /// The cluster's uuid; zero for a candidate.
     pub cluster: ClusterId,
-    /// Its groups of queues of each kind, at least one: what its founder said, for ever. Means nothing for a candidate.
+    /// Queue groups per durability class, at least one. Fixed at bootstrap, and meaningless for a
+    /// candidate.
     pub queue_groups: u8,
-    /// The node's number there; zero for a candidate.
+    /// The node id; zero for a candidate.
     pub node: NodeId,
-    /// Of this disk: random, new for each empty one.
+    /// The disk id: random, and new for each empty data directory.
     pub incarnation: u64,
     /// The node's name.
     pub name: NodeName,
@@ -60,22 +63,22 @@ pub struct Identity {
 /// An identity cannot be read, written or used.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// The operating system refused.
+    /// An I/O operation failed.
     #[error("cannot {action} {}: {source}", path.display())]
     Io {
-        /// What was tried.
+        /// The failed operation.
         action: &'static str,
-        /// On which file.
+        /// The affected path.
         path: PathBuf,
-        /// The system's answer.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Not what was written.
+    /// The identity file is corrupt.
     #[error("{} is damaged: {reason}", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
-        /// In what way.
+        /// The decoding error.
         reason: Malformed,
     },
     /// The node is started under another name.
@@ -84,9 +87,9 @@ pub enum IdentityError {
          leveret.node_name to {found}, or use another data directory"
     )]
     Name {
-        /// The name of the file.
+        /// The stored name.
         found: NodeName,
-        /// The name of the configuration.
+        /// The configured name.
         asked: NodeName,
     },
     /// The journal is not the one that the identity was made with.
@@ -102,7 +105,7 @@ impl Identity {
     /// A candidate with a new incarnation, not written yet.
     ///
     /// # Errors
-    /// The system has no random bytes.
+    /// The system's random source failed.
     pub fn candidate(name: NodeName, journal: [u8; 16]) -> io::Result<Identity> {
         Ok(Identity {
             phase: Phase::Candidate,
@@ -115,10 +118,10 @@ impl Identity {
         })
     }
 
-    /// The identity of the data in `dir`; a candidate, written, if there is none.
+    /// Reads the identity in `dir`, or writes a new candidate identity if there is none.
     ///
     /// # Errors
-    /// [`IdentityError`]; also if it has another name or journal.
+    /// See [`IdentityError`]. The stored name and journal must match the arguments.
     pub fn open(
         disk: &dyn Disk,
         dir: &Path,
@@ -147,7 +150,7 @@ impl Identity {
     /// Reads the identity in `dir`; `None` if there is none.
     ///
     /// # Errors
-    /// Damage, the system's errors.
+    /// The file cannot be read or is damaged.
     pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Identity>, IdentityError> {
         let path = dir.join(FILE);
         let bytes = small::read(disk, &path, FIXED_BYTES + NAME_BYTES_MAX + 4)
@@ -159,17 +162,17 @@ impl Identity {
         Identity::decode(&bytes).map(Some).map_err(damaged)
     }
 
-    /// Replaces the identity in `dir`, which is made if there is none; durable when this returns.
+    /// Durably replaces the identity in `dir`, creating the directory if needed.
     ///
     /// # Errors
-    /// The system's. Which of the two a crash would leave is not known then.
+    /// An I/O error. A crash may then leave either the old or the new identity.
     pub fn write(&self, disk: &dyn Disk, dir: &Path) -> Result<(), IdentityError> {
         let path = dir.join(FILE);
         disk.create_dir_all(dir).map_err(failed("make", dir))?;
         small::replace(disk, &path, &self.encode()).map_err(failed("write", &path))
     }
 
-    /// The bytes of its file.
+    /// Encodes the identity file.
     pub fn encode(&self) -> Vec<u8> {
         let name = self.name.as_str().as_bytes();
         let mut out = Vec::with_capacity(FIXED_BYTES + name.len() + 4);
@@ -190,10 +193,10 @@ impl Identity {
         out
     }
 
-    /// The identity that these bytes are.
+    /// Decodes an identity file.
     ///
     /// # Errors
-    /// They are none.
+    /// The input is malformed.
     pub fn decode(bytes: &[u8]) -> Result<Identity, Malformed> {
         let (rest, crc) = bytes
             .split_last_chunk()
@@ -282,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn the_layout_stays() {
+    fn layout_is_stable() {
         let bytes = identity(Phase::Planned, 0x0102).encode();
         assert_eq!(bytes[..16], *b"LEVIDENT\x01\0\0\0\x02\x0d\x03\0");
         assert_eq!(
@@ -298,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_names_no_groups_has_eight() {
+    fn zero_group_count_decodes_as_eight() {
         let mut earlier = identity(Phase::Member, 5);
         earlier.queue_groups = 0;
         let read = Identity::decode(&earlier.encode()).expect("an identity");
@@ -306,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_noticed() {
+    fn bit_flips_and_truncations_are_detected() {
         let whole = identity(Phase::Member, 5).encode();
         for bit in 0..whole.len() * 8 {
             let mut bytes = whole.clone();
@@ -319,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_power_cut_leaves_the_old_or_the_new_one() {
+    fn power_cut_leaves_old_or_new_identity() {
         let dir = Path::new("data/cluster");
         let (old, new) = (identity(Phase::Candidate, 5), identity(Phase::Planned, 5));
         let mut seen = [0; 2];
@@ -371,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_stays_with_its_name_and_journal() {
+    fn identity_is_bound_to_name_and_journal() {
         let (disk, dir) = (SimDisk::new(), Path::new("c"));
         let name = NodeName::parse("a@h").expect("a name");
         let first = Identity::open(&disk, dir, &name, [1; 16]).expect("a new one");

@@ -52,16 +52,16 @@ pub type GroupId = u32;
 /// The metadata group.
 pub const METADATA_GROUP: GroupId = 0;
 
-/// The first group of mirrored durable queues.
+/// The first group of replicated durable queues.
 pub const MIRRORED_DURABLE: GroupId = 256;
-/// The first group of mirrored queues that are not durable.
+/// The first group of replicated non-durable queues.
 pub const MIRRORED_TRANSIENT: GroupId = 512;
-/// Behind the last group there may be.
+/// The exclusive upper bound of group ids.
 pub const GROUPS_END: GroupId = 768;
-/// Groups of queues of each kind, durable and not, that a cluster has unless its founder is told otherwise.
+/// The default number of queue groups per durability class, applied at bootstrap.
 pub const QUEUE_GROUPS_DEFAULT: u8 = 8;
 
-/// Whether a group is a Raft group on a node of a cluster: metadata and the mirrored groups are.
+/// Whether a group uses Raft in a cluster, as the metadata and replicated queue groups do.
 pub const fn is_raft(group: GroupId) -> bool {
     group == METADATA_GROUP || (group >= MIRRORED_DURABLE && group < GROUPS_END)
 }
@@ -75,7 +75,7 @@ pub const fn is_placed(group: GroupId) -> bool {
     is_raft(group) && group % MIRRORED_DURABLE >= BASE_GROUPS_MAX
 }
 
-/// Whether an entry of a Raft group counts when it is durable; otherwise when it is written.
+/// Whether a Raft group acknowledges entries after the fsync, rather than after the write.
 pub const fn is_durable(group: GroupId) -> bool {
     group < MIRRORED_TRANSIENT
 }

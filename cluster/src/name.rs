@@ -1,15 +1,15 @@
-//! Names of nodes and where they are: RabbitMQ's `name@host`, with an optional `:port` behind it.
+//! Node names and addresses: RabbitMQ's `name@host`, with an optional `:port`.
 
 use std::fmt;
 
-/// Bytes of a node's name, and of a host.
+/// Maximum length of a node name or a host.
 pub const NAME_BYTES_MAX: usize = 255;
 
-/// A node's name: `name@host`. Compared byte for byte; the order says who founds.
+/// A node name, `name@host`. Names compare bytewise; their order decides which node bootstraps.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeName(String);
 
-/// Why text is no name or address.
+/// An invalid node name or address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a valid node name: {reason}; expected name@host or name@host:port")]
 pub struct BadName {
@@ -18,10 +18,10 @@ pub struct BadName {
 }
 
 impl NodeName {
-    /// Takes `name@host`.
+    /// Parses `name@host`.
     ///
     /// # Errors
-    /// Anything else, or longer than [`NAME_BYTES_MAX`].
+    /// The text is malformed or longer than [`NAME_BYTES_MAX`].
     pub fn parse(text: &str) -> Result<NodeName, BadName> {
         match NodeAddress::split(text)? {
             (name, _, None) => Ok(name),
@@ -34,7 +34,7 @@ impl NodeName {
         &self.0
     }
 
-    /// The part behind the `@`.
+    /// The part after the `@`.
     pub fn host(&self) -> &str {
         self.0.split_once('@').map_or("", |(_, host)| host)
     }
@@ -52,10 +52,10 @@ impl fmt::Debug for NodeName {
     }
 }
 
-/// A node and where it listens for the others.
+/// A node's name and the address of its peer listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeAddress {
-    /// Its name.
+    /// The node name.
     pub name: NodeName,
     /// The host to connect to: a host name or an address, without brackets.
     pub host: String,
@@ -64,10 +64,10 @@ pub struct NodeAddress {
 }
 
 impl NodeAddress {
-    /// Takes `name@host`, with `default_port`, or `name@host:port`. An IPv6 address as host is written in brackets.
+    /// Parses `name@host:port`, or `name@host` with `default_port`. An IPv6 host needs brackets.
     ///
     /// # Errors
-    /// Anything else, or longer than [`NAME_BYTES_MAX`].
+    /// The text is malformed, or the name is longer than [`NAME_BYTES_MAX`].
     pub fn parse(text: &str, default_port: u16) -> Result<NodeAddress, BadName> {
         let (name, host, port) = Self::split(text)?;
         let port = port.unwrap_or(default_port);
@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn forms() {
+    fn parses_valid_addresses_and_rejects_others() {
         let parsed = |text: &str| {
             let address = NodeAddress::parse(text, 25672).ok()?;
             Some((address.name.to_string(), address.host, address.port))

@@ -1,18 +1,20 @@
-//! Whether this node's machine may have lost power since the node ran last, and under which epoch it takes part because of it.
+//! Detects a possible power cut since the node's last run, and derives the log epoch from it.
 //!
-//! What the journal has written and not synced outlives the process, but not the machine. A group that does not wait for the disk counts what is
-//! written; so after a power cut its log here may lack the end of what this node has acknowledged. Such a log must not vote: the node
-//! takes part with an empty one, as another member, under the next epoch.
+//! Unsynced journal writes survive a process crash, but not a host crash. A non-durable group
+//! acknowledges entries once they are written, so after a power cut its log may lack acknowledged
+//! entries. The node must not vote with such a log. It rejoins as a new member, with an empty log
+//! and the next log epoch.
 //!
-//! The file `power` of the node's cluster folder has the machine's boot id (the system's, new at each of its starts), the epoch, and whether the last
-//! life of the process ended with everything synced:
+//! The file `power` in the node's cluster directory holds the host's boot id (new at each reboot),
+//! the log epoch, and whether the last run ended with everything synced:
 //!
 //! ```text
 //! epoch u16 | clean u8 | length u8 | boot id | CRC-32C of all before u32      little-endian
 //! ```
 //!
-//! It is replaced as a whole, before anything is written under what it says. Another boot id and no clean end: the epoch grows. A copy
-//! of the folder on another machine has another boot id as well.
+//! The file is replaced atomically before anything is written under its epoch. The epoch rises if
+//! the boot id changed without a clean shutdown. A copy of the directory on another host also sees
+//! a changed boot id.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,7 +23,7 @@ use std::sync::Arc;
 use leveret_storage::disk::{Disk, small};
 
 const FILE: &str = "power";
-/// Bytes of a boot id at most; the system's has 36.
+/// Maximum length of a boot id. The kernel's has 36 bytes.
 pub const BOOT_ID_MAX: usize = 64;
 const HEAD: usize = 4;
 const CRC: usize = 4;
@@ -33,7 +35,7 @@ struct Kept {
     boot_id: Vec<u8>,
 }
 
-/// What is known of the machine's power, for as long as the process lives.
+/// The log epoch of this run, and whether a power cut may have preceded it.
 pub struct Power {
     disk: Arc<dyn Disk>,
     path: PathBuf,
@@ -48,11 +50,11 @@ impl std::fmt::Debug for Power {
 }
 
 impl Power {
-    /// Reads what the last life left, and says durably what holds for this one. `boot_id`: of the machine; what is empty is known to nobody,
-    /// and equal to nothing. `found`: the highest epoch of the logs that are here, if there are any.
+    /// Reads the previous run's state and durably records this run's. `boot_id` is the host's; an
+    /// empty one is unknown and never matches. `found` is the highest epoch of any local log.
     ///
     /// # Errors
-    /// The system's; the file is damaged; there are no more epochs.
+    /// I/O fails, the file is damaged, or log epochs are exhausted.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -68,7 +70,7 @@ impl Power {
                 let same = !boot_id.is_empty() && kept.boot_id == boot_id;
                 !same && !kept.clean
             }
-            // Nobody knows how those logs ended.
+            // Without the file, existing logs may be incomplete.
             None => found.is_some(),
         };
         let last = kept.as_ref().map_or(0, |kept| kept.epoch);
@@ -86,7 +88,7 @@ impl Power {
         };
         let path = dir.join(FILE);
         small::replace(&*disk, &path, &encode(&now))?;
-        // By the time of the end the disk may be full.
+        // Prepare the clean-shutdown file now, because the disk may be full at shutdown.
         let ended = Kept { clean: true, ..now };
         small::prepare(&*disk, &path, &encode(&ended))?;
         Ok(Power {
@@ -126,20 +128,20 @@ impl Power {
         small::prepare(&*self.disk, &self.path, &encode(&kept))
     }
 
-    /// The epoch of this node's logs that do not wait for the disk.
+    /// The epoch of this node's non-durable logs.
     pub fn epoch(&self) -> u16 {
         self.epoch
     }
 
-    /// Such logs may have lost their end since the last life.
+    /// Whether the non-durable logs may have lost their tail since the last run.
     pub fn lost(&self) -> bool {
         self.lost
     }
 
-    /// Everything that this process wrote is synced, and it writes no more: whatever becomes of the machine. To be called once.
+    /// Records a clean shutdown. Call it once, after the process has synced its last write.
     ///
     /// # Errors
-    /// The system's: then the next start goes by the boot id.
+    /// An I/O error. The next start then decides by the boot id.
     pub fn end_clean(&self) -> io::Result<()> {
         small::put(&*self.disk, &self.path)
     }
@@ -188,25 +190,25 @@ mod tests {
     }
 
     #[test]
-    fn only_a_machine_that_started_again_loses_what_was_written() {
+    fn epoch_rises_only_after_host_reboot() {
         let disk = SimDisk::new();
         let epochs = ["a", "a", "b", "b", "a"].map(|boot_id| open(&disk, boot_id, None).epoch());
         assert_eq!(epochs, [0, 0, 1, 1, 2]);
-        // Who does not know its boot id is never sure.
+        // An unknown boot id always counts as a reboot.
         assert_eq!(["", ""].map(|id| open(&disk, id, None).epoch()), [3, 4]);
     }
 
     #[test]
-    fn what_was_synced_before_the_end_outlives_the_machine_once() {
+    fn clean_shutdown_covers_one_reboot() {
         let disk = SimDisk::new();
         open(&disk, "a", None).end_clean().unwrap();
         assert!(!open(&disk, "b", Some(0)).lost());
         assert!(open(&disk, "c", Some(0)).lost());
     }
 
-    /// A majority of such nodes would lose all messages of queues that are not durable.
+    /// If a majority failed to record it, non-durable queues would lose all their messages.
     #[test]
-    fn an_orderly_end_is_noted_on_a_full_disk() {
+    fn clean_shutdown_is_recorded_on_full_disk() {
         let disk = SimDisk::new();
         let power = open(&disk, "a", None);
         disk.set_capacity(0);
@@ -231,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn an_epoch_that_was_given_is_never_taken_back() {
+    fn epoch_is_not_reused_after_power_cut() {
         for cut in 1.. {
             let disk = SimDisk::new();
             let first = open(&disk, "a", None).epoch();

@@ -1,43 +1,49 @@
-//! When a node that hangs, or is cut off, is given up; and what it may count on until then.
+//! The failure-detection timeout, and the leases that a paused or partitioned node may rely on.
 //!
-//! The first is each node's own setting. The second is not: it is over before the shortest silence that can be set. So nodes may differ in that
-//! setting, and it can be changed on one after the other.
+//! The timeout is a per-node setting. The leader lease and the metadata lease are constants that
+//! expire before the shortest allowed timeout. Nodes may therefore use different timeouts, and the
+//! setting can be changed one node at a time.
 
 use std::time::Duration;
 
-/// A leader that a majority has answered counts on leading for so long from when it asked (Ongaro's dissertation, section 6.4.1).
+/// The leader lease. It runs from the time at which the leader sent a request that a majority then
+/// answered (Ongaro's dissertation, section 6.4.1).
 pub const SURE: Duration = Duration::from_millis(500);
-/// openraft credits a reply to every request sent so far that ends with the same entry, so a paused leader could take an old reply
-/// for a new one. Older replies are withheld from it, which bounds that error to this duration.
+/// openraft credits a reply to every request sent so far that ends with the same entry, so a paused
+/// leader could take an old reply for a new one. Older replies are withheld from it, which bounds
+/// that error to this duration.
 pub(crate) const OWED_MAX: Duration = Duration::from_millis(300);
-/// A node that a majority has answered routes by its metadata for so long from when it asked.
+/// The metadata lease: how long a node may route by its own copy of the metadata. It runs from the
+/// time at which the node sent a request that a majority then answered.
 pub const FENCE: Duration = Duration::from_millis(800);
 
-/// A connection on which nothing is acknowledged ends so much after the silence; what the system still had to send on it never arrives then.
+/// A connection on which nothing is acknowledged is closed this long after the failure-detection
+/// timeout. Data still queued in the kernel is then never delivered.
 pub const CONNECTION_ENDS_AFTER: Duration = Duration::from_secs(1);
 
-/// A lease ends so much before its leader counts as silent, so that the first candidate finds it over everywhere.
+/// A follower's lease expires this long before its leader counts as unreachable, so that the first
+/// candidate finds it expired on every voter.
 const LEASE_ENDS_BEFORE: Duration = Duration::from_millis(100);
 
-/// How long a node is not heard before it counts as silent.
+/// The failure-detection timeout: the time without traffic after which a peer is unreachable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Silence(Duration);
 
 impl Silence {
-    /// The default. With the election behind it publishers pause for less than a second.
+    /// The minimum and the default. Including the election, publishers pause for under a second.
     pub const SHORTEST: Silence = Silence(Duration::from_millis(900));
 
-    /// So many milliseconds, but not less than [`Silence::SHORTEST`].
+    /// A timeout of `ms` milliseconds, but at least [`Silence::SHORTEST`].
     pub fn from_millis(ms: u64) -> Silence {
         Silence(Duration::from_millis(ms).max(Self::SHORTEST.0))
     }
 
-    /// How long it is.
+    /// The timeout as a duration.
     pub const fn duration(self) -> Duration {
         self.0
     }
 
-    /// How long a member votes for nobody else after it has heard its leader.
+    /// How long a follower refuses to vote for another member after a message from its leader.
     pub const fn lease(self) -> Duration {
         self.0.saturating_sub(LEASE_ENDS_BEFORE)
     }

@@ -1,4 +1,5 @@
-//! Every file of the fuzz corpus through the function that its target fuzzes, and every single byte of it changed; and bytes at random.
+//! Runs the fuzz targets on their corpus, on each bit flip and truncation of it, and on random
+//! bytes.
 
 use std::fs;
 use std::path::Path;

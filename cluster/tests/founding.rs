@@ -1,5 +1,5 @@
-//! A cluster is founded once, whatever happens on the way. The steps by exhaustive search over every order of events, the driver over
-//! loopback and simulated disks.
+//! Bootstrap creates at most one cluster, despite faults. The steps are checked by exhaustive
+//! search over event orders, and the driver over loopback with simulated disks.
 
 mod nodes;
 
@@ -39,18 +39,18 @@ fn founders() -> Founders {
     Founders::new((1..=NODES as u64).map(name))
 }
 
-/// Everything there is, and everything that is under way. Messages under way stay there: they may come twice, late, or never.
+/// The model's state. Sent messages stay in flight, so they may arrive twice, late or never.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct World {
-    /// What is on the nodes' disks.
+    /// Each node's persisted identity.
     disks: [Identity; NODES],
     /// Whether the metadata group has a log there.
     logs: [bool; NODES],
-    /// What the first node has heard in its round.
+    /// The replies that the first node has received in its current round.
     heard: BTreeMap<usize, Answer>,
     plans: BTreeSet<(usize, u64)>,
     sent: Vec<Plan>,
-    /// The clusters whose metadata group was initialised, with whom.
+    /// The clusters whose metadata group was initialised, and their members.
     initialised: Vec<([u8; 16], Vec<Member>)>,
     /// A majority has the first entry, and so its members.
     created: bool,
@@ -90,7 +90,7 @@ impl World {
         })
     }
 
-    /// The first node heard these, and does what follows.
+    /// Executes the step that `node` decides on from the replies in `heard`.
     fn decide(&mut self, node: usize, heard: &BTreeMap<usize, Answer>) {
         let answers = heard
             .iter()
@@ -135,7 +135,7 @@ impl World {
         }
     }
 
-    /// All that may happen next.
+    /// All successor states.
     fn next(&self) -> Vec<World> {
         let mut all = Vec::new();
         let mut happens = |event: &dyn Fn(&mut World)| {
@@ -148,7 +148,7 @@ impl World {
             let heard = self.answer(node);
             happens(&|world| _ = world.heard.insert(node, heard.clone()));
         }
-        // Also a crash: what was heard is forgotten, without a step.
+        // Discarding the replies without a step also models a crash.
         happens(&|world| world.heard.clear());
         happens(&|world| {
             let heard = std::mem::take(&mut world.heard);
@@ -193,7 +193,7 @@ impl World {
         all
     }
 
-    /// What must hold always.
+    /// Asserts the safety invariants.
     fn check(&self) {
         assert!(self.initialised.len() <= 1, "founded twice");
         for disk in &self.disks {
@@ -210,10 +210,11 @@ impl World {
             let names: Vec<_> = members.iter().map(|m| (m.node, m.name.clone())).collect();
             assert_eq!(names, [(1, name(1)), (2, name(2)), (3, name(3))]);
             for (disk, member) in self.disks.iter().zip(members) {
-                // Whoever is among the voters had written it, unless its disk was replaced since.
+                // Every voter has persisted the plan, unless its disk was replaced since.
                 let same = disk.incarnation == member.incarnation;
                 assert!(!same || (disk.cluster == *cluster && disk.node == member.node));
-                // A disk that was replaced does not take part under the old number: it has lost the log.
+                // A disk that was replaced does not take part under the old number: it has lost the
+                // log.
                 assert!(
                     same || disk.cluster != *cluster,
                     "a replaced disk takes part"
@@ -225,7 +226,7 @@ impl World {
         }
     }
 
-    /// Faults end: everything is asked, delivered and done in order.
+    /// Runs without further faults, and asserts that bootstrap completes.
     fn heal(mut self) {
         for _ in 0..8 {
             let heard = (1..NODES).map(|node| (node, self.answer(node))).collect();
@@ -255,7 +256,7 @@ fn to_has(disk: &Identity, plan: &Plan) -> bool {
 }
 
 #[test]
-fn every_order_of_events_founds_at_most_one_cluster() {
+fn every_event_order_bootstraps_at_most_one_cluster() {
     let mut seen = HashSet::new();
     let mut left = vec![World::new()];
     let (mut founded, mut healed) = (0, 0);
@@ -291,7 +292,7 @@ fn waits(identity: &Identity, founders: &Founders, of: &[(u64, Answer)]) -> Wait
 }
 
 #[test]
-fn halves_of_the_list_found_nothing() {
+fn partitioned_initial_members_do_not_bootstrap() {
     let founders = Founders::new((1..=4).map(name));
     let free = |incarnation| Answer::Candidate {
         incarnation,
@@ -306,7 +307,7 @@ fn halves_of_the_list_found_nothing() {
 }
 
 #[test]
-fn lists_that_differ_found_nothing() {
+fn differing_node_lists_do_not_bootstrap() {
     let ours = founders();
     let theirs = Founders::new([2, 3, 4].map(name));
     let free = |list: &Founders, incarnation| Answer::Candidate {
@@ -320,7 +321,7 @@ fn lists_that_differ_found_nothing() {
     );
     assert_eq!(why, Waiting::OtherList(vec![name(2)]));
     assert_eq!(Founders::new([3, 1, 2, 1].map(name)), ours);
-    // The founder of another list has no say.
+    // A plan for a different node list is rejected.
     let plan = Plan {
         cluster: [5; 16],
         queue_groups: 8,
@@ -338,7 +339,7 @@ fn lists_that_differ_found_nothing() {
 }
 
 #[test]
-fn a_member_is_joined_and_a_replaced_disk_is_not() {
+fn candidate_joins_existing_cluster_unless_disk_was_replaced() {
     let member = |node: u64, incarnation| Member {
         node,
         name: name(node),
@@ -356,7 +357,7 @@ fn a_member_is_joined_and_a_replaced_disk_is_not() {
         step(&candidate(2, 3), &[(1, old.clone())]),
         Step::Join { via: name(1) }
     );
-    // One that is no founder.
+    // A node that is not an initial member.
     assert_eq!(
         step(&candidate(6, 3), &[(2, old.clone())]),
         Step::Join { via: name(2) }
@@ -370,7 +371,7 @@ fn a_member_is_joined_and_a_replaced_disk_is_not() {
         panic!("a replaced disk");
     };
     assert_eq!(replaced, name(1));
-    // Let in, and stopped before it was written.
+    // The node was admitted, but stopped before persisting its identity.
     assert_eq!(
         step(&candidate(0, 1), &[(2, old.clone())]),
         Step::Join { via: name(2) }
@@ -386,7 +387,7 @@ fn a_member_is_joined_and_a_replaced_disk_is_not() {
     );
 }
 
-/// A node's part of the metadata, as the broker will have it.
+/// A stand-in for the broker's metadata.
 #[derive(Default)]
 struct Metadata {
     members: Mutex<Vec<Member>>,
@@ -483,7 +484,7 @@ impl Node {
         })
     }
 
-    /// Founds, in a task.
+    /// Runs bootstrap in a task.
     fn run(&self, addresses: &[NodeAddress]) -> tokio::task::JoinHandle<Option<Founded>> {
         let (founding, peers, me) = (
             Arc::clone(&self.founding),
@@ -497,7 +498,7 @@ impl Node {
         })
     }
 
-    /// It has become a member, with all of these.
+    /// Makes the node a member of `cluster`, alongside `members`.
     async fn becomes_member(&self, cluster: [u8; 16], members: &[Member]) {
         *self.metadata.members.lock() = members.to_vec();
         *self.metadata.cluster.lock() = cluster;
@@ -516,7 +517,7 @@ async fn listeners(count: usize) -> (Vec<TcpListener>, Vec<NodeAddress>) {
     (listeners, addresses)
 }
 
-/// What became of each, and the members with whom the first was to initialise.
+/// Returns each node's identity, and the members that the first node is to initialise.
 async fn all(runs: Vec<tokio::task::JoinHandle<Option<Founded>>>) -> (Vec<Identity>, Vec<Member>) {
     let (mut identities, mut initialise) = (Vec::new(), Vec::new());
     for run in runs {
@@ -534,7 +535,7 @@ async fn all(runs: Vec<tokio::task::JoinHandle<Option<Founded>>>) -> (Vec<Identi
 }
 
 #[tokio::test]
-async fn founders_that_are_all_there_found_and_others_join() {
+async fn initial_members_bootstrap_and_others_join() {
     let (mut listeners, addresses) = listeners(4).await;
     let fourth = listeners.pop().expect("four");
     let mut nodes = Vec::new();
@@ -556,7 +557,7 @@ async fn founders_that_are_all_there_found_and_others_join() {
     for node in &nodes {
         node.becomes_member(cluster, &members).await;
     }
-    // A fourth one, and again: its place is the same.
+    // A fourth node joins, and keeps its identity after a crash.
     let disk = SimDisk::new();
     let four = Node::start(4, fourth, &[1, 2, 3], disk.clone())
         .await
@@ -588,7 +589,7 @@ async fn founders_that_are_all_there_found_and_others_join() {
         wiped.said.lock().contains(&Waiting::Replaced(name(1)))
     })
     .await;
-    // Until the others have forgotten it.
+    // It can join once the others have forgotten the old member.
     for node in &nodes[1..] {
         node.metadata.members.lock().remove(0);
     }
@@ -599,7 +600,7 @@ async fn founders_that_are_all_there_found_and_others_join() {
 }
 
 #[tokio::test]
-async fn a_part_of_the_founders_waits_for_the_rest() {
+async fn bootstrap_waits_for_all_initial_members() {
     let (listeners, addresses) = listeners(3).await;
     let mut listeners = listeners.into_iter();
     let mut start = async |number| {
@@ -629,9 +630,9 @@ async fn a_part_of_the_founders_waits_for_the_rest() {
     );
 }
 
-/// The power of the founder, or of another node, goes at each operation of its disk in turn.
+/// Cuts the power of the first or the second node at each of its disk operations in turn.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_dies_between_any_two_steps_founds_the_same_cluster() {
+async fn crash_at_any_step_bootstraps_same_cluster() {
     let mut cuts = 0;
     for dies in [1, 2] {
         for cut in 1..=12 {
@@ -698,7 +699,7 @@ async fn a_node_that_dies_between_any_two_steps_founds_the_same_cluster() {
 }
 
 #[tokio::test]
-async fn a_node_that_runs_alone_is_told_whom_it_replaces() {
+async fn standalone_node_learns_that_it_replaces_a_member() {
     let start = async |number: u64, cookie: &str, alone: &Arc<Alone>| {
         let handlers = Handlers {
             founding: alone.clone(),
@@ -722,11 +723,11 @@ async fn a_node_that_runs_alone_is_told_whom_it_replaces() {
         members: vec![address(1, 5), address(3, 6)],
     };
     assert_eq!(who_is_alone(&member, &two).await, Some(77));
-    // Under the name of another node, or with another cookie, it is nobody.
+    // A wrong name or cookie gets no reply.
     assert_eq!(who_is_alone(&member, &address(4, port)).await, None);
     assert_eq!(who_is_alone(&stranger, &two).await, None);
     assert!(tell(&stranger, &two, &word(77, true)).await.is_err());
-    // For a process that is over.
+    // A notice for an earlier process is rejected.
     assert!(tell(&member, &two, &word(76, true)).await.is_err());
     let mut serves = Box::pin(alone.replaced(true));
     tell(&member, &two, &word(77, false)).await.expect("told");
@@ -734,7 +735,7 @@ async fn a_node_that_runs_alone_is_told_whom_it_replaces() {
     assert!(futures_util::poll!(&mut serves).is_pending());
     tell(&member, &two, &word(77, true)).await.expect("told");
     assert_eq!(soon(serves).await, word(77, true));
-    // Who looks for a cluster is not alone.
+    // A bootstrapping node is not standalone.
     let (listener, port) = bind().await;
     let looks = Node::start(5, listener, &[1, 2, 3], SimDisk::new()).await;
     assert_eq!(who_is_alone(&member, &address(5, port)).await, None);

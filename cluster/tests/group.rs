@@ -1,4 +1,4 @@
-//! Groups of three members in one process, on real time: who leads, what is applied, what comes back after a restart.
+//! Tests leadership, replication and restarts with three in-process members, in real time.
 
 mod common;
 #[path = "group/fork.rs"]
@@ -27,7 +27,7 @@ use tokio::sync::mpsc;
 
 type Group = Arc<RaftGroup<TokioRuntime, Remember>>;
 
-/// Proposals that a group takes before the first is answered.
+/// The limit on proposals in flight.
 const IN_FLIGHT_MAX: u64 = 64;
 const DURABLE: GroupId = 256;
 const TRANSIENT: GroupId = 512;
@@ -77,7 +77,7 @@ impl Cluster {
         }
     }
 
-    /// Three nodes, and their groups founded.
+    /// Starts three nodes and bootstraps their groups.
     async fn founded(kinds: &[GroupId], timing: Timing) -> Cluster {
         let mut cluster = Cluster::new(kinds, timing);
         for id in 1..=3 {
@@ -86,7 +86,7 @@ impl Cluster {
         let members: BTreeSet<MemberId> = (1..=3).map(|id| member_id(id, 0)).collect();
         for node in &cluster.nodes {
             for (group, _) in &node.groups {
-                // Every founder does; one of them may be told first by another that won already.
+                // This fails harmlessly if another initial member has already won an election.
                 let _ = group.initialize(members.clone()).await;
             }
         }
@@ -129,7 +129,7 @@ impl Cluster {
         });
     }
 
-    /// Takes a node out as a kill does: nothing more of it is heard; what it wrote stays.
+    /// Simulates a process kill: the node stops responding, and its written data remains.
     async fn kill(&mut self, id: u64) -> SimDisk {
         let at = self.nodes.iter().position(|node| node.id == id).unwrap();
         let node = self.nodes.remove(at);
@@ -158,7 +158,7 @@ impl Cluster {
         self.nodes.iter().map(|node| node.id).collect()
     }
 
-    /// Who leads a group, and in which term.
+    /// A group's leader and its term.
     fn leader(&self, kind: usize) -> Option<(&Group, Term)> {
         self.nodes.iter().find_map(|node| {
             let group = &node.groups[kind].0;
@@ -214,7 +214,7 @@ async fn propose(group: &Group, term: Term, data: &str) -> Result<(), ProposeErr
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_groups_of_one_journal_replicate_each_its_own() {
+async fn three_groups_replicate_independently_in_one_journal() {
     let cluster = Cluster::founded(&[0, DURABLE, TRANSIENT], Timing::default()).await;
     for kind in 0..3 {
         let (group, term) = cluster.led(kind).await;
@@ -243,7 +243,7 @@ async fn three_groups_of_one_journal_replicate_each_its_own() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leaders_death_that_is_noticed_elects_at_once() {
+async fn detected_leader_exit_triggers_immediate_election() {
     let mut cluster = Cluster::founded(&[DURABLE], Timing::default()).await;
     let mut written = 0;
     let mut times = Vec::new();
@@ -283,7 +283,7 @@ async fn a_leaders_death_that_is_noticed_elects_at_once() {
         cluster.router.cut(member_id(dead, 0), false);
         cluster.start(dead, disk).await;
     }
-    // By timers alone it takes at least the lease and half of it again, 1.2 s. A busy machine may make one slow.
+    // The timers alone need at least one and a half leases, 1.2 s. A busy host may slow a round.
     times.sort_unstable();
     if timing_is_checked() {
         assert!(times[2] < Duration::from_millis(300), "{times:?}");
@@ -294,8 +294,8 @@ async fn a_leaders_death_that_is_noticed_elects_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_that_notices_a_death_after_the_candidate_need_not_be_asked_again() {
-    // A candidate asks again after 4 s, and no lease runs out meanwhile.
+async fn voter_that_detects_leader_exit_late_needs_no_retry() {
+    // A candidate retries after 4 s, and no lease expires before then.
     let timing = Timing {
         candidate_step_ms: 20_000,
         election_max_ms: 5000,
@@ -330,8 +330,8 @@ async fn a_voter_that_notices_a_death_after_the_candidate_need_not_be_asked_agai
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_silent_leader_is_succeeded_when_its_lease_is_over_and_not_before() {
-    // By their timers members would stand 3.9 s after the lease.
+async fn unreachable_leader_is_replaced_only_after_its_lease() {
+    // The regular timers would start an election 3.9 s after the lease expires.
     let timing = Timing {
         election_min_ms: 3900,
         election_max_ms: 4000,
@@ -343,7 +343,7 @@ async fn a_silent_leader_is_succeeded_when_its_lease_is_over_and_not_before() {
     let others = cluster.nodes.iter().filter(|node| node.id != silent);
     let others: Vec<Group> = others.map(|node| node.groups[0].0.clone()).collect();
     let alive: BTreeSet<u64> = others.iter().map(|g| node_of(g.member())).collect();
-    // Both have heard it since.
+    // The proposal renews both followers' leases after `start`.
     let start = Instant::now();
     cluster.propose(0, "a").await;
     cluster.agreed(0, 1).await;
@@ -365,7 +365,7 @@ async fn a_silent_leader_is_succeeded_when_its_lease_is_over_and_not_before() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wrong_report_of_a_death_harms_nothing() {
+async fn false_leader_exit_report_is_harmless() {
     let cluster = Cluster::founded(&[DURABLE], Timing::default()).await;
     for round in 0..5 {
         cluster.propose(0, &format!("{round}")).await;
@@ -464,9 +464,9 @@ async fn proposals_in_flight_are_bounded() {
     .await;
 }
 
-/// Publishers are blocked then, and consumers make room: for that the nodes have to be there.
+/// A node must survive a full disk, so that consumers can free space while publishers are blocked.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_goes_on_if_its_checkpoint_cannot_be_written() {
+async fn group_survives_failed_checkpoint_write() {
     let cluster = Cluster::founded(&[DURABLE], Timing::default()).await;
     cluster.propose(0, "a").await;
     let (leader, _) = cluster.led(0).await;
@@ -478,7 +478,8 @@ async fn a_group_goes_on_if_its_checkpoint_cannot_be_written() {
     assert_eq!(leader.covered().applied, before);
     cluster.propose(0, "b").await;
     disk.set_capacity(1 << 30);
-    // Whatever the reason is. Only the checkpoint is to meet it, not the journal.
+    // Other write errors are tolerated too. Wait for an idle journal, so that only the checkpoint
+    // hits the fault.
     let journal = store.journal();
     until("a journal at rest", || {
         (journal.durable() == journal.end()).then_some(())
@@ -494,7 +495,7 @@ async fn a_group_goes_on_if_its_checkpoint_cannot_be_written() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_was_away_gets_the_log_or_a_snapshot() {
+async fn returning_member_catches_up_by_log_or_snapshot() {
     let mut cluster = Cluster::founded(&[DURABLE], Timing::default()).await;
     cluster.propose(0, "0").await;
     cluster.agreed(0, 1).await;
@@ -544,7 +545,7 @@ async fn a_member_that_was_away_gets_the_log_or_a_snapshot() {
     assert!(cluster.router.snapshots() >= 1);
     let installed = cluster.node(id).groups[0].1.0.lock().installed;
     assert!(installed >= 1);
-    // What was installed is there after a restart, without another snapshot.
+    // The installed state survives a restart without another snapshot.
     let (leader, _) = cluster.led(0).await;
     until("the leader to hear of it", || {
         leader.lag(member_id(id, 0)).filter(|lag| *lag == 0)
@@ -560,9 +561,9 @@ async fn a_member_that_was_away_gets_the_log_or_a_snapshot() {
     assert_eq!((installed, cluster.router.snapshots()), (0, sent));
 }
 
-/// The node would end with the group, and again after each start.
+/// Failing instead would stop the group and the node, again after every restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_waits_for_room_for_its_checkpoint() {
+async fn snapshot_install_waits_for_disk_space() {
     let cluster = Cluster::founded(&[DURABLE], Timing::default()).await;
     cluster.propose(0, "0").await;
     cluster.agreed(0, 1).await;
@@ -596,7 +597,7 @@ async fn a_snapshot_waits_for_room_for_its_checkpoint() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_is_back_after_all_were_down() {
+async fn committed_entries_survive_cluster_wide_power_cut() {
     let mut cluster = Cluster::founded(&[0, DURABLE], Timing::default()).await;
     for number in 0..40 {
         cluster.propose(number % 2, &number.to_string()).await;
@@ -612,7 +613,7 @@ async fn all_is_back_after_all_were_down() {
             disks.push((id, cluster.kill(id).await));
         }
         for (id, disk) in disks {
-            // Power is cut: what was not synced may be gone.
+            // The power cut may lose unsynced data.
             disk.crash(7 * id + round);
             cluster.start(id, disk).await;
         }
@@ -626,9 +627,9 @@ async fn all_is_back_after_all_were_down() {
     }
 }
 
-/// It was taken in, and nobody reaches it: with its vote counted, the next node that dies would take the majority along.
+/// With an unreachable learner promoted, the next node failure would cost the majority.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_does_not_answer_is_not_let_to_vote() {
+async fn unresponsive_learner_is_not_promoted() {
     let mut cluster = Cluster::founded(&[DURABLE], Timing::default()).await;
     let new = member_id(4, 0);
     let (leader, _) = cluster.led(0).await;
@@ -650,7 +651,7 @@ async fn a_member_that_does_not_answer_is_not_let_to_vote() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_come_and_go() {
+async fn members_can_be_added_and_removed() {
     let mut cluster = Cluster::founded(&[DURABLE], Timing::default()).await;
     cluster.propose(0, "a").await;
     cluster.start(4, SimDisk::new()).await;
@@ -675,7 +676,7 @@ async fn members_come_and_go() {
     cluster.kill(node_of(out)).await;
     cluster.propose(0, "b").await;
     assert_eq!(cluster.agreed(0, 2).await, ["a", "b"]);
-    // A follower refuses, and says who leads.
+    // A follower rejects membership changes.
     let follower = cluster
         .nodes
         .iter()
@@ -686,11 +687,11 @@ async fn members_come_and_go() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_wanted_members_are_reached_whoever_leads_on_the_way() {
+async fn membership_converges_across_leader_changes() {
     let mut cluster = Cluster::founded(&[DURABLE], Timing::default()).await;
     cluster.propose(0, "a").await;
     cluster.start(4, SimDisk::new()).await;
-    // The leader itself is to go.
+    // Remove the leader itself.
     let out = cluster.led(0).await.0.member();
     let stay = (1..=4).map(|id| member_id(id, 0)).filter(|id| *id != out);
     let wanted = Wanted {
@@ -706,7 +707,8 @@ async fn the_wanted_members_are_reached_whoever_leads_on_the_way() {
             Step::Done => break,
             Step::Wait => tokio::time::sleep(Duration::from_millis(2)).await,
             step => {
-                // Whoever asks may be gone before it is done, and so may the leader: a change of voters stays half way.
+                // Cancel the step and move the leadership, which can leave a joint change
+                // unfinished.
                 let step_taken = leader.take_step(step);
                 let _ = tokio::time::timeout(Duration::from_millis(1), step_taken).await;
                 let mut others = wanted
@@ -734,7 +736,7 @@ async fn the_wanted_members_are_reached_whoever_leads_on_the_way() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_is_one_members_only() {
+async fn durable_log_rejects_another_member_id() {
     let mut cluster = Cluster::founded(&[DURABLE], Timing::default()).await;
     cluster.propose(0, "a").await;
     cluster.agreed(0, 1).await;
@@ -758,7 +760,7 @@ async fn a_log_is_one_members_only() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_lost_its_log_begins_with_nothing_and_votes_again_in_its_own_place() {
+async fn node_with_lost_log_starts_empty_and_replaces_its_old_member_id() {
     let mut cluster = Cluster::founded(&[TRANSIENT], Timing::default()).await;
     for data in ["a", "b"] {
         cluster.propose(0, data).await;
@@ -766,7 +768,7 @@ async fn who_lost_its_log_begins_with_nothing_and_votes_again_in_its_own_place()
     cluster.agreed(0, 2).await;
     let leader = cluster.led(0).await.0.member();
     let lost = (1..=3).find(|id| *id != node_of(leader)).unwrap();
-    // It must not come back by the checkpoint either.
+    // The old state must not be restored from the checkpoint either.
     cluster.node(lost).groups[0].0.checkpoint().await.unwrap();
     let disk = cluster.kill(lost).await;
     cluster.start_as(lost, disk, 1).await;
@@ -801,19 +803,19 @@ async fn who_lost_its_log_begins_with_nothing_and_votes_again_in_its_own_place()
     let members = cluster.led(0).await.0.committed_membership();
     let members = members.expect("committed");
     assert_eq!(members.voter_ids().collect::<BTreeSet<_>>(), voters);
-    // Its vote counts: without another one there is still a majority.
+    // The new member votes, so the group survives the loss of another node.
     let other = (1..=3).find(|id| *id != lost).unwrap();
     cluster.kill(other).await;
     cluster.propose(0, "c").await;
     assert_eq!(cluster.agreed(0, 3).await, ["a", "b", "c"]);
-    // What it dropped does not come back with its next start, and what it learned does.
+    // A restart recovers the new log, not the dropped one.
     let disk = cluster.kill(lost).await;
     cluster.start_as(lost, disk, 1).await;
     assert_eq!(cluster.agreed(0, 3).await, ["a", "b", "c"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_left_of_a_lost_majority_goes_on_alone_with_all_it_has() {
+async fn forced_standalone_recovery_keeps_all_entries() {
     let mut cluster = Cluster::founded(&[DURABLE, TRANSIENT], Timing::default()).await;
     for data in ["a", "b"] {
         cluster.propose(0, data).await;
@@ -821,14 +823,14 @@ async fn who_is_left_of_a_lost_majority_goes_on_alone_with_all_it_has() {
     }
     cluster.agreed(0, 2).await;
     cluster.agreed(1, 2).await;
-    // One has a checkpoint and no log behind it.
+    // One group has a checkpoint and no entries after it.
     cluster.node(3).groups[0].0.checkpoint().await.unwrap();
     cluster.node(3).groups[0].0.purge().await.unwrap();
     for lost in [1, 2] {
         cluster.kill(lost).await;
     }
     let disk = cluster.kill(3).await;
-    // Twice: a crash may come before anybody has noted that it is done.
+    // Run it twice, as after a crash that came before its completion was recorded.
     for _ in 0..2 {
         let (store, mut recovered) = open(&sim(&disk), &dir(3), false);
         assert_eq!(store.stand_alone(&mut recovered).unwrap(), 2);

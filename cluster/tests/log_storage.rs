@@ -1,5 +1,6 @@
-//! Groups' logs in one journal, on a simulated disk whose power is cut at every operation: what was answered is there, what is there
-//! was written, and all groups are as they were at one moment.
+//! Tests Raft logs in a shared journal, with a simulated power cut at every disk operation.
+//! Recovery must keep all acknowledged data, invent none, and restore all groups to the same point
+//! in time.
 
 mod common;
 
@@ -53,7 +54,7 @@ impl Random {
     }
 }
 
-/// What a group's log is.
+/// The model of a group's log.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct State {
     vote: Option<Vote>,
@@ -68,7 +69,7 @@ impl State {
     }
 }
 
-/// One future to its end, with the journal's work done in between. Nothing if the power is cut before.
+/// Runs a future while stepping the journal. Returns `None` if a power cut leaves it pending.
 fn drive<T>(store: &LogStore, disk: &SimDisk, future: impl Future<Output = T>) -> Option<T> {
     let mut future = pin!(future);
     let mut context = Context::from_waker(Waker::noop());
@@ -77,7 +78,7 @@ fn drive<T>(store: &LogStore, disk: &SimDisk, future: impl Future<Output = T>) -
             return Some(value);
         }
         if !store.step(false) || disk.power_is_cut() {
-            // A failure is told to whoever waits.
+            // Poll once more, because a journal failure completes its waiters.
             return match future.as_mut().poll(&mut context) {
                 Poll::Ready(value) => Some(value),
                 Poll::Pending => None,
@@ -93,9 +94,10 @@ struct Run {
     states: Vec<State>,
     /// The states of all groups after each record, in the order of the journal.
     history: Vec<Vec<State>>,
-    /// Appends that are not answered yet: group, and what the history must have once they are.
+    /// Unacknowledged appends: the group, and the history index that each acknowledgement
+    /// guarantees.
     open: Vec<(usize, usize, Answer)>,
-    /// The history is at least this long after a power cut, and after a kill.
+    /// The history index that must survive a power cut. `written` must survive a kill.
     durable: usize,
     written: usize,
     failed: bool,
@@ -126,7 +128,7 @@ impl Run {
         self.history.push(self.states.clone());
     }
 
-    /// Hears who was answered.
+    /// Collects the acknowledgements of completed appends.
     fn answers(&mut self) {
         let mut context = Context::from_waker(Waker::noop());
         let (mut durable, mut written) = (self.durable, self.written);
@@ -205,7 +207,7 @@ impl Run {
                     disk, store, logs, ..
                 } = self;
                 match drive(store, disk, logs[group].save_vote(&vote)) {
-                    // Of every group, and so of all that is before it.
+                    // A saved vote is durable in every group, and so are all earlier records.
                     Some(Ok(())) => {
                         self.durable = self.history.len() - 1;
                         self.written = self.durable;
@@ -247,7 +249,7 @@ impl Run {
         }
     }
 
-    /// What the state machine's checkpoints do: everything durable first.
+    /// Writes a checkpoint as the state machine does, after syncing the journal.
     fn checkpoint(&mut self, group: usize) {
         let log = self.logs[group].log();
         let position = log.position();
@@ -270,7 +272,7 @@ impl Run {
         self.failed |= written.is_err();
     }
 
-    /// Checkpoints of all, and away with the segments before them.
+    /// Checkpoints all groups and removes the covered segments.
     fn reclaim(&mut self) {
         for group in 0..GROUPS.len() {
             self.checkpoint(group);
@@ -289,7 +291,7 @@ impl Run {
         }
     }
 
-    /// The store is gone, and opened again: it is as at one moment of the history, `least` or later.
+    /// Reopens the store, and asserts that it matches the history at index `least` or later.
     fn check(self, least: usize, context: &str) -> Run {
         let Run {
             disk,
@@ -349,7 +351,8 @@ fn state_of(storage: &Storage) -> State {
     }
 }
 
-/// Where an entry is said to follow the one before, a walk of the journal meets no other entry of the group between them.
+/// Asserts that if `follows` holds, no other entry of the group lies between the two in the
+/// journal.
 fn check_walk(log: &RaftLog, context: &str) {
     let (first, next) = log.with_index(|index| (index.first_index(), index.next_index()));
     for index in first + 1..next {
@@ -378,13 +381,13 @@ fn check_walk(log: &RaftLog, context: &str) {
                 log.group()
             );
         }
-        // A barrier that parts two entries which follow each other would only cost.
+        // A needless barrier between adjacent entries only costs performance.
         let barrier = log.with_index(|index| index.barrier());
         assert!(follows || barrier.is_some_and(|barrier| barrier > before));
     }
 }
 
-/// One run of `steps`; the power goes at operation `cut`, if there is one. Returns operations done.
+/// Runs `steps`, with an optional power cut at operation `cut`. Returns the disk operation count.
 fn run(seed: u64, steps: usize, cut: Option<u64>) -> u64 {
     let context = format!("seed {seed}, cut at {cut:?}");
     let mut random = Random(seed);
@@ -414,7 +417,7 @@ fn run(seed: u64, steps: usize, cut: Option<u64>) -> u64 {
     } else {
         run = run.check(written, &context);
     }
-    // And it goes on from there, and is killed without a power cut.
+    // Continue from the recovered state, then kill the process without a power cut.
     for _ in 0..20 {
         run.step(&mut random);
         run.answers();
@@ -427,7 +430,7 @@ fn run(seed: u64, steps: usize, cut: Option<u64>) -> u64 {
 }
 
 #[test]
-fn a_power_cut_at_every_operation_leaves_what_was_answered() {
+fn acknowledged_records_survive_power_cut_at_every_operation() {
     let mut cuts = 0;
     for seed in 0..3 {
         let operations = run(seed, 120, None);
@@ -441,7 +444,7 @@ fn a_power_cut_at_every_operation_leaves_what_was_answered() {
 }
 
 #[test]
-fn many_histories_survive_a_cut_somewhere() {
+fn random_histories_survive_power_cut() {
     for seed in 1000..1100 {
         let operations = run(seed, 200, None);
         run(seed, 200, Some(1 + seed * 7919 % operations));
@@ -449,8 +452,8 @@ fn many_histories_survive_a_cut_somewhere() {
 }
 
 #[test]
-fn a_segment_that_was_removed_is_not_needed() {
-    // So that the runs above mean something: they do remove segments.
+fn recovery_needs_no_removed_segment() {
+    // This also confirms that the random workload does remove segments.
     let mut random = Random(3);
     let mut run = Run::begin(SimDisk::new()).expect("a new store");
     for _ in 0..1500 {
@@ -510,7 +513,7 @@ fn a_read_has_at_least_one_entry_and_about_a_mebibyte() {
 }
 
 #[test]
-fn a_transient_group_is_answered_when_it_is_written() {
+fn transient_group_acknowledges_without_sync() {
     let mut run = Run::begin(SimDisk::new()).expect("a new store");
     let before = run.disk.operations();
     let mut answers = Vec::new();
@@ -529,7 +532,7 @@ fn a_transient_group_is_answered_when_it_is_written() {
         if group == 2 {
             break;
         }
-        // The durable group's goes first, so that the transient one's has to be written alone.
+        // Flush the durable group's entry first, so that the transient one is written separately.
         run.store.step(false);
     }
     let journal = run.store.journal();
@@ -543,10 +546,10 @@ fn a_transient_group_is_answered_when_it_is_written() {
     assert!(run.disk.operations() > before);
 }
 
-/// What a walk of the journal comes past between two entries of the machine matters also where entries that are not for it lie between: a new
-/// leader's first entry is blank.
+/// A truncation must be reported even if the next entry is one that the machine never sees, such as
+/// a new leader's blank entry.
 #[test]
-fn an_entry_behind_a_blank_one_that_replaced_others_does_not_follow() {
+fn truncation_barrier_carries_across_blank_entry() {
     let disk = SimDisk::new();
     let (store, _) = open(&sim(&disk), Path::new("n"), true);
     let mut log = storage(&store, 256, RecoveredGroup::default());
@@ -589,7 +592,7 @@ fn an_entry_behind_a_blank_one_that_replaced_others_does_not_follow() {
     let (mut machine, _) = drive(&store, &disk, machine)
         .expect("no fault")
         .expect("a new machine");
-    // One by one, as they may come.
+    // Apply each entry in its own batch.
     for entry in log.log().entries(0, 4, u64::MAX).expect("there") {
         let one = futures_util::stream::iter([Ok((entry, None))]);
         drive(&store, &disk, machine.apply(one))
@@ -601,9 +604,9 @@ fn an_entry_behind_a_blank_one_that_replaced_others_does_not_follow() {
     assert_eq!(follows, [false, false, true]);
 }
 
-/// It is committed: whoever says otherwise has lost it.
+/// Applied entries are committed, so a leader that contradicts them has lost data.
 #[test]
-fn what_was_applied_is_not_taken_back() {
+fn applied_entries_cannot_be_truncated() {
     let disk = SimDisk::new();
     let (store, _) = open(&sim(&disk), Path::new("n"), true);
     let mut log = storage(&store, 256, RecoveredGroup::default());
@@ -626,9 +629,9 @@ fn what_was_applied_is_not_taken_back() {
     .expect("no fault");
 }
 
-/// They may go further than the snapshot, and are in the journal for as long as the entries before them.
+/// Truncated entries may extend past the snapshot, and stay in the journal as long as earlier ones.
 #[test]
-fn a_start_after_a_snapshot_does_not_meet_entries_that_were_truncated() {
+fn restart_after_snapshot_skips_truncated_entries() {
     let disk = SimDisk::new();
     let (store, _) = open(&sim(&disk), Path::new("n"), true);
     let mut log = storage(&store, 256, RecoveredGroup::default());
@@ -672,7 +675,7 @@ fn a_start_after_a_snapshot_does_not_meet_entries_that_were_truncated() {
     assert_eq!(found.first_index(), 5);
 }
 
-/// A message moves to the journal's end while its state is taken.
+/// A machine that relocates a message while its checkpoint is taken.
 struct Moving(Arc<LogStore>);
 
 impl Machine for Moving {
@@ -705,7 +708,7 @@ impl Machine for Moving {
 }
 
 #[test]
-fn what_a_checkpoint_knows_of_is_durable_before_it() {
+fn checkpoint_waits_until_referenced_records_are_durable() {
     let disk = SimDisk::new();
     let (store, _) = open(&sim(&disk), Path::new("n"), true);
     let log = storage(&store, 256, RecoveredGroup::default());
@@ -729,9 +732,9 @@ fn what_a_checkpoint_knows_of_is_durable_before_it() {
     assert!(journal.durable() >= journal.end());
 }
 
-/// The log is purged by what a start finds of checkpoints: it must not be an earlier one after a power cut.
+/// The log is purged up to the checkpoint found at startup, so a power cut must not revert it.
 #[test]
-fn a_checkpoint_that_a_start_finds_is_durable() {
+fn checkpoint_found_at_startup_is_durable() {
     for seed in 0..20 {
         let disk = SimDisk::new();
         let applied = || {
@@ -750,7 +753,8 @@ fn a_checkpoint_that_a_start_finds_is_durable() {
             store.write_raft_checkpoint(256, from, applied, &head.encode(b""))
         };
         write(1).expect("no fault");
-        // Killed when it has its name: one that was left is removed first, then it is made, written, synced and renamed.
+        // Fail just after the rename. The steps are: remove a leftover, create, write, sync,
+        // rename.
         disk.fail(6, Fault::PowerCut);
         write(2).expect_err("the directory is not synced");
         drop(store);
@@ -774,9 +778,9 @@ fn checkpoints_are_not_read_while_another_process_may_replace_them() {
     assert!(in_use, "{second:?}");
 }
 
-/// No start would take them.
+/// Replay would reject the gap at every later start.
 #[test]
-fn entries_that_do_not_follow_are_not_written() {
+fn entries_with_gap_are_not_written() {
     let disk = SimDisk::new();
     let (store, _) = open(&sim(&disk), Path::new("n"), true);
     let mut log = storage(&store, 256, RecoveredGroup::default());
@@ -798,15 +802,16 @@ fn entries_that_do_not_follow_are_not_written() {
     assert_eq!(recovered.take_raft(256).index.last(), Some(log_id(1, 1)));
 }
 
-/// The threads that append to logs are those that send heartbeats. What comes of a snapshot can wait, and has to: nothing else bounds it.
+/// Log appends must not block, because the same threads send heartbeats. Snapshot data must block,
+/// because nothing else bounds it.
 #[test]
-fn logs_do_not_wait_for_a_disk_that_stalls_and_snapshots_do() {
+fn stalled_disk_blocks_snapshot_data_but_not_log_appends() {
     const TIME: Duration = Duration::from_secs(20);
     let disk = SimDisk::new();
     let (store, _) = open(&sim(&disk), Path::new("n"), false);
     let (stall, stalls) = mpsc::channel();
     let (go, goes) = mpsc::channel::<()>();
-    // The writer tells who waits for it, and stands there until `go` is dropped.
+    // This flush callback blocks the writer until `go` is dropped.
     let wait = Box::new(move |_: std::io::Result<()>| {
         let _ = stall.send(());
         let _ = goes.recv();
@@ -847,7 +852,7 @@ fn logs_do_not_wait_for_a_disk_that_stalls_and_snapshots_do() {
         let _ = tell.send(());
     });
     let message = told.recv_timeout(Duration::from_millis(100));
-    // Nobody needs them.
+    // Avoid writing the queued records.
     disk.fail(1, Fault::PowerCut);
     drop(go);
     all.expect("an entry waits for the writer");

@@ -1,4 +1,4 @@
-//! Raft groups of three nodes over sockets on loopback: replication in a pipeline, large entries, a node that is away, snapshots.
+//! Tests three-node Raft groups over loopback: pipelining, large entries, failover and snapshots.
 
 mod common;
 mod nodes;
@@ -108,7 +108,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Three nodes, of which the first `count` are started and founders.
+    /// Binds three listeners, and starts the first `count` nodes as initial members.
     async fn of(count: usize) -> (Cluster, Vec<TcpListener>) {
         Cluster::with(count, NetworkConfig::default()).await
     }
@@ -160,7 +160,7 @@ impl Cluster {
     }
 }
 
-/// Proposes, and waits for room first.
+/// Proposes an entry, retrying while the in-flight limit is reached.
 async fn begin(group: &Group, term: Term, data: &[u8]) -> oneshot::Receiver<bool> {
     loop {
         let (tell, told) = oneshot::channel();
@@ -265,7 +265,7 @@ async fn spare_follower_gets_lone_entries_in_batches() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn survivors_go_on_without_the_leader() {
+async fn survivors_elect_new_leader() {
     let (mut cluster, _) = Cluster::of(3).await;
     let (leader, term) = cluster.led(0).await;
     propose(&leader, term, b"first").await;
@@ -337,7 +337,7 @@ async fn a_new_member_gets_a_snapshot_in_chunks() {
 
 /// One node leads both groups, and has to send the state of both to another one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_snapshots_that_a_node_sends_share_a_rate() {
+async fn outgoing_snapshots_share_rate_limit() {
     const RATE: u64 = 2_000_000;
     // The first chunk goes at once, and others wait for those before them.
     const CHUNK_MAX: u64 = 1 << 20;
@@ -435,7 +435,7 @@ async fn old_answer_does_not_renew_the_lease_of_a_paused_leader() {
     let answer = soon(answers.next()).await.expect("an answer");
     assert!(matches!(answer, Ok(Ok(None))), "{answer:?}");
     assert!(timeout(BRIEF, answers.next()).await.is_err());
-    // With metadata another stream begins soon: all nodes wait for who lacks some.
+    // A metadata stream times out early, because all nodes wait for a lagging member.
     let mut metadata = network.group(METADATA_GROUP, leader);
     let mut client = metadata.new_client(follower, &()).await;
     let input = stream::iter([request()]).chain(stream::pending());
@@ -444,7 +444,7 @@ async fn old_answer_does_not_renew_the_lease_of_a_paused_leader() {
     let answer = timeout(Duration::from_secs(5), answers.next()).await;
     assert!(matches!(answer, Ok(Some(Err(_)))), "{answer:?}");
     drop(answers);
-    // That one has longer, or a slow disk would never be in time.
+    // The next stream has a longer timeout, so that a slow disk eventually succeeds.
     let begun = std::time::Instant::now();
     let input = stream::iter([request()]).chain(stream::pending());
     let answers = client.stream_append(input, RPCOption::new(LONG)).await;

@@ -1,4 +1,5 @@
-//! Who is there and who is not; requests, lanes, statuses. Some peers are processes of their own, to be killed and stopped.
+//! Tests failure detection, requests, lanes and statuses. Some peers run as child processes, so
+//! that they can be killed or paused.
 
 mod nodes;
 
@@ -19,7 +20,7 @@ use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::net::TcpStream;
 
-/// Not a test: the process that a test starts, as node 2. It ends with its input.
+/// Not a test: the child process that runs node 2. It exits when its stdin closes.
 #[test]
 #[ignore = "a part of other tests"]
 fn child_process() {
@@ -116,7 +117,7 @@ async fn with_process() -> (Peers, PeerEvents, Process, u16) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_process_is_gone_at_once() {
+async fn killed_process_is_detected_immediately() {
     let mut times = Vec::new();
     for _ in 0..5 {
         let (peers, mut events, process, _) = with_process().await;
@@ -136,13 +137,14 @@ async fn a_killed_process_is_gone_at_once() {
     }
 }
 
-/// The system closes a dead process's sockets one after the other: who dials again at once may still reach its listener.
+/// The kernel closes a dead process's sockets one by one, so a prompt redial may reach its
+/// listener.
 #[tokio::test]
-async fn a_process_is_gone_at_once_though_its_listener_is_the_last_to_close() {
+async fn exit_is_detected_immediately_when_listener_closes_last() {
     let (other, behind) = node(config(2), Handlers::default()).await;
     let (listener, port) = bind().await;
     let mut first = config(1);
-    // No time to be waited for.
+    // Any backoff would outlast the test.
     first.timing.redial_min = 2 * LONG;
     first.timing.redial_max = 2 * LONG;
     let (peers, own) = node(first, Handlers::default()).await;
@@ -158,24 +160,24 @@ async fn a_process_is_gone_at_once_though_its_listener_is_the_last_to_close() {
         });
     }
     all_up(&peers).await;
-    // One that ends within its first second is dialled again after a pause.
+    // A connection that ends within its first second would be redialled with backoff.
     tokio::time::sleep(Duration::from_millis(1500)).await;
     let mut events = peers.subscribe();
     connections.shutdown().await;
     let mut late = Vec::new();
     for _ in 0..3 {
         let (taken, _) = soon(listener.accept()).await.expect("a connection");
-        // Closed with a hello that nobody has read, it is reset.
+        // Closing a socket with an unread hello resets the connection.
         soon(taken.peek(&mut [0])).await.expect("a hello");
         late.push(taken);
     }
     drop((listener, late));
-    // It is up again in a moment: its own connections to this node have stayed.
+    // Watch the events, because the state is brief: the peer's own connections are still open.
     while !matches!(next(&mut events).await, PeerEvent::Gone { .. }) {}
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stopped_process_is_silent_after_a_second() {
+async fn paused_process_is_unreachable_after_timeout() {
     let (_peers, mut events, process, _) = with_process().await;
     let stopped = Instant::now();
     process.signal(Signal::STOP);
@@ -194,9 +196,10 @@ async fn a_stopped_process_is_silent_after_a_second() {
     assert!(is(&event, "Up", process.boot), "{event:?}");
 }
 
-/// It was the node's connection for as long as the peer hung, and for ever if its machine lost power then.
+/// Regression: an aborted link stayed registered while the peer was paused, and forever if its host
+/// then lost power.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_connection_that_is_given_up_does_not_wait_for_the_peer() {
+async fn aborted_link_does_not_wait_for_peer() {
     let (peers, _events, process, _) = with_process().await;
     let link = peers.link(2, Purpose::Raft).expect("a link");
     process.signal(Signal::STOP);
@@ -209,7 +212,7 @@ async fn a_connection_that_is_given_up_does_not_wait_for_the_peer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_process_that_stops_in_order_says_goodbye() {
+async fn clean_shutdown_sends_goodbye() {
     let (_peers, mut events, mut process, _) = with_process().await;
     drop(process.child.stdin.take());
     let event = next(&mut events).await;
@@ -218,7 +221,7 @@ async fn a_process_that_stops_in_order_says_goodbye() {
 }
 
 #[tokio::test]
-async fn a_goodbye_counts_before_the_connections_end() {
+async fn goodbye_takes_effect_before_connections_close() {
     let nodes = connected(config(1), Handlers::default()).await;
     let link = nodes[1].link(1, Purpose::Raft).expect("a link");
     link.push(Lane::Urgent, 241, 0, Bytes::new()).expect("room");
@@ -227,7 +230,7 @@ async fn a_goodbye_counts_before_the_connections_end() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_process_that_comes_back_is_another_one() {
+async fn restarted_process_is_reported_with_new_boot_number() {
     let (peers, mut events, process, port) = with_process().await;
     let (own, before) = (process.port, process.boot);
     process.signal(Signal::KILL);
@@ -240,7 +243,7 @@ async fn a_process_that_comes_back_is_another_one() {
 }
 
 #[tokio::test]
-async fn statuses_are_told_with_the_next_heartbeat() {
+async fn status_is_sent_with_next_heartbeat() {
     let heard = Arc::new(Mutex::new(Vec::new()));
     let told = Arc::clone(&heard);
     let handlers = Handlers {
@@ -271,7 +274,8 @@ async fn statuses_are_told_with_the_next_heartbeat() {
     );
 }
 
-/// Node 2 answers requests: kind 1 with the body, kind 2 never, kind 3 not, kind 4 after the next request.
+/// Node 2's handler. It echoes kind 1, ignores kind 2, fails kind 3, and answers kind 4 after the
+/// next request.
 async fn answering(mut inbound: Inbound) {
     let mut late = None;
     while let Ok(Some(frame)) = inbound.next().await {
@@ -327,7 +331,7 @@ async fn requests_get_their_own_answers() {
     let early = ask(1, b"early", LONG).await.expect("an answer");
     assert_eq!(early.body, b"early"[..]);
     assert_eq!(late.await.expect("an answer").body, [4][..]);
-    // One that is not waited for any more is forgotten.
+    // The reply to a cancelled request is dropped.
     drop(link.begin(Lane::Bulk, 1, 0, vec![5]).expect("room"));
     assert_eq!(
         ask(1, b"on", LONG).await.expect("an answer").body,
@@ -342,12 +346,12 @@ async fn requests_get_their_own_answers() {
 }
 
 #[tokio::test]
-async fn who_is_no_peer_any_more_is_closed() {
+async fn removed_peer_is_disconnected() {
     let (nodes, link) = asking().await;
     nodes[0].set_peers([]);
     soon(link.sender().ended()).await;
     assert_eq!(nodes[0].state(2).0, PeerState::Unknown);
-    // Nor is it let in.
+    // Its incoming connections are rejected too.
     until("node 2 has lost its links", || {
         Purpose::OF_MEMBERS
             .iter()
@@ -357,7 +361,7 @@ async fn who_is_no_peer_any_more_is_closed() {
 }
 
 #[tokio::test]
-async fn a_peer_is_dialled_where_it_says_that_it_listens() {
+async fn peer_is_dialled_on_announced_port() {
     let (first, first_port) = node(config(1), Handlers::default()).await;
     let second = async || {
         let (listener, port) = bind().await;
@@ -375,7 +379,7 @@ async fn a_peer_is_dialled_where_it_says_that_it_listens() {
     for _ in 0..3 {
         let second = second().await;
         until("it is up", || first.state(2).0 == PeerState::Up).await;
-        // Old news end no connection.
+        // A stale port hint closes no connection.
         let link = first.link(2, Purpose::Raft).expect("a link");
         first.set_peers([peer(2, 1)]);
         assert!(first.link(2, Purpose::Raft).is_some_and(|l| l.is(&link)));
@@ -421,7 +425,7 @@ async fn an_urgent_frame_overtakes_a_hundred_mebibytes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_address_of_one_that_stopped_is_free() {
+async fn stop_frees_listening_address() {
     let (mut listener, port) = bind().await;
     for _ in 0..100 {
         let peers = Peers::new(config(1), Handlers::default());
@@ -432,9 +436,9 @@ async fn the_address_of_one_that_stopped_is_free() {
     }
 }
 
-/// A node was removed, and came back under its name as another one.
+/// A removed node has rejoined with the same name and a new node id.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_is_not_reached_under_the_number_of_an_earlier_one() {
+async fn rejoined_node_is_not_linked_under_old_node_id() {
     let (one, port) = node(config(1), Handlers::default()).await;
     let (three, its_port) = node(config(3), Handlers::default()).await;
     three.set_peers([peer(1, port)]);

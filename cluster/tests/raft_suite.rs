@@ -1,4 +1,4 @@
-//! openraft's own tests of a log and a state machine, on ours.
+//! Runs openraft's storage test suite against our log and state machine.
 
 mod common;
 

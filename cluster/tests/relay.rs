@@ -1,4 +1,4 @@
-//! Two nodes between which the network is broken, and a third one that reaches both.
+//! Tests relaying between two nodes whose direct link is broken.
 
 mod nodes;
 
@@ -15,7 +15,8 @@ use leveret_cluster::wire::sender::Lane;
 use nodes::*;
 use tokio::net::TcpStream;
 
-/// The network to a port: connections through it come about and carry nothing until it is whole.
+/// A proxy to port `to` that accepts connections, but forwards only those made after the flag is
+/// set.
 async fn broken(to: u16) -> (u16, Arc<AtomicBool>) {
     let (listener, port) = bind().await;
     let whole = Arc::new(AtomicBool::new(false));
@@ -49,12 +50,12 @@ fn impatient(node: u64, tls: Option<&Certificates>) -> PeersConfig {
 async fn echo(mut inbound: Inbound) {
     while let Ok(Some(frame)) = inbound.next().await {
         let body = frame.body.clone();
-        // Who does not take it asks again.
+        // The peer retries if the reply is dropped.
         let _ = inbound.answers().answer(Lane::Bulk, &frame.header, body);
     }
 }
 
-/// Nodes 1 to 3. Node 1 does not reach node 3, until the network is whole.
+/// Starts nodes 1 to 3. Node 1 cannot reach node 3 directly until the flag is set.
 async fn three(tls: Option<&Certificates>) -> ([Peers; 3], Arc<AtomicBool>) {
     let handlers = Handlers {
         session: Arc::new(Serve(echo)),
@@ -80,7 +81,7 @@ async fn three(tls: Option<&Certificates>) -> ([Peers; 3], Arc<AtomicBool>) {
     ([first, second, third], whole)
 }
 
-/// Has everything of node 3, and an answer.
+/// Waits for all links to node 3, and checks that it echoes a request.
 async fn asks(peers: &Peers) {
     until("there are all links", || {
         let linked = |purpose: &Purpose| peers.link(3, *purpose).is_some();
@@ -93,7 +94,7 @@ async fn asks(peers: &Peers) {
         let asked = peers.request(3, Purpose::Session, Lane::Bulk, about, body.clone(), LONG);
         match asked.await {
             Ok(answer) => return assert!(answer.body == body),
-            // It takes another way just now.
+            // The connection is switching routes.
             Err(RequestError::Broken | RequestError::NotConnected) => {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
@@ -116,17 +117,17 @@ async fn until_the_network_is_whole(tls: Option<&Certificates>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_is_reached_through_another_one_until_the_network_is_whole() {
+async fn relay_is_used_until_direct_link_recovers() {
     until_the_network_is_whole(None).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_same_with_tls_between_the_two_ends() {
+async fn relay_carries_end_to_end_tls() {
     until_the_network_is_whole(Some(&Certificates::new(&["127.0.0.1"]))).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_process_that_ends_is_gone_for_who_reaches_it_through_another_one() {
+async fn exit_of_relayed_peer_is_detected() {
     let ([first, _second, third], _) = three(None).await;
     first.reach_through(3, 2);
     asks(&first).await;
@@ -135,7 +136,7 @@ async fn a_process_that_ends_is_gone_for_who_reaches_it_through_another_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_way_that_is_none_is_given_up() {
+async fn failing_relay_is_abandoned() {
     let ([first, second, third], whole) = three(None).await;
     let me = third.me();
     second.set_peers([]);

@@ -1,4 +1,4 @@
-//! Who may connect, and what becomes of those who may not.
+//! Tests the authentication and rejection of incoming connections.
 
 mod nodes;
 
@@ -28,7 +28,7 @@ fn hello(node: u64, purpose: Purpose) -> Hello {
     }
 }
 
-/// Node 1, which knows node 2; how many connections its handlers have been given.
+/// Starts node 1 with node 2 as its peer. Also returns a count of the connections being served.
 async fn victim(config: PeersConfig) -> (Peers, u16, Arc<AtomicUsize>) {
     let served = Arc::new(AtomicUsize::new(0));
     let count = Arc::clone(&served);
@@ -48,7 +48,7 @@ async fn victim(config: PeersConfig) -> (Peers, u16, Arc<AtomicUsize>) {
         ..Handlers::default()
     };
     let (peers, port) = node(config, handlers).await;
-    // Nobody listens there: only the victim's ear is tested.
+    // Nothing listens on that port: only incoming connections are tested.
     peers.set_peers([peer(2, 1)]);
     (peers, port, served)
 }
@@ -80,7 +80,7 @@ async fn shake(stream: &mut TcpStream, hello: &Hello) -> Result<Hello, Handshake
     .await
 }
 
-/// A proper connection still comes about.
+/// Asserts that a valid peer can still connect.
 async fn still_works(port: u16, served: &AtomicUsize) {
     let mut stream = dial(port).await;
     shake(&mut stream, &hello(2, Purpose::Session))
@@ -92,7 +92,7 @@ async fn still_works(port: u16, served: &AtomicUsize) {
 }
 
 #[tokio::test]
-async fn a_wrong_cookie_is_told_nothing() {
+async fn wrong_cookie_gets_no_proof_or_verdict() {
     let (_peers, port, served) = victim(config(1)).await;
     let mut stream = dial(port).await;
     let first = hello(2, Purpose::Raft).encode();
@@ -126,9 +126,9 @@ async fn a_wrong_cookie_is_told_nothing() {
 }
 
 #[tokio::test]
-async fn a_proof_cannot_be_used_again() {
+async fn proof_cannot_be_replayed() {
     let (_peers, port, served) = victim(config(1)).await;
-    // What a good peer sends, as somebody on the way hears it.
+    // Record a valid handshake, as an eavesdropper would.
     let mut stream = dial(port).await;
     let mine = hello(2, Purpose::Session).encode();
     stream.write_all(&mine).await.expect("room");
@@ -149,7 +149,7 @@ async fn a_proof_cannot_be_used_again() {
         served.load(Ordering::Relaxed) == 1
     })
     .await;
-    // Again, and their own proof sent back to them.
+    // Replay the dialler's proof, then reflect the acceptor's.
     let mut answer = [0; 33];
     stream
         .read_exact(&mut answer)
@@ -182,7 +182,7 @@ async fn garbage_and_huge_lengths_are_closed() {
         assert_eq!(rest(&mut stream).await, b"");
     }
     assert_eq!(served.load(Ordering::Relaxed), 0);
-    // Once it is known, a peer's frames are judged too.
+    // Frames are validated after authentication too.
     let header = Header::default();
     let good = OutFrame::new(header, vec![1, 2, 3])
         .expect("a frame")
@@ -208,7 +208,7 @@ async fn garbage_and_huge_lengths_are_closed() {
 }
 
 #[tokio::test]
-async fn who_does_not_fit_is_told_why() {
+async fn rejected_peer_gets_reason() {
     let (peers, port, served) = victim(config(1)).await;
     let good = hello(2, Purpose::Raft);
     let cases = [
@@ -268,7 +268,7 @@ async fn who_does_not_fit_is_told_why() {
 }
 
 #[tokio::test]
-async fn another_node_behind_an_address_is_not_taken_for_the_right_one() {
+async fn wrong_node_at_address_is_rejected() {
     let nodes = connected(config(1), Handlers::default()).await;
     let (third, port) = node(config(3), Handlers::default()).await;
     third.set_peers([peer(1, 1), peer(2, 1)]);
@@ -310,7 +310,7 @@ async fn slow_handshakes_end_and_are_bounded() {
 }
 
 #[tokio::test]
-async fn a_peer_that_says_nothing_any_more_is_closed() {
+async fn idle_connection_is_closed() {
     let slow = PeersConfig {
         timing: short(),
         ..config(1)
@@ -321,14 +321,14 @@ async fn a_peer_that_says_nothing_any_more_is_closed() {
         .await
         .expect("a peer");
     until("it is served", || served.load(Ordering::Relaxed) == 1).await;
-    // A part of a frame is no frame.
+    // A partial frame does not keep the connection open.
     stream.write_all(&[0; 10]).await.expect("room");
     assert_eq!(rest(&mut stream).await, b"");
     until("it is closed", || served.load(Ordering::Relaxed) == 0).await;
 }
 
 #[tokio::test]
-async fn tls_wants_a_certificate_on_both_sides() {
+async fn tls_requires_certificates_on_both_sides() {
     let (ours, others) = (
         Certificates::new(&["127.0.0.1", "example"]),
         Certificates::new(&["127.0.0.1"]),
@@ -368,7 +368,7 @@ async fn tls_wants_a_certificate_on_both_sides() {
             "{what}: {asked:?}"
         );
     }
-    // A certificate of the authority for another host: it may dial, but not be dialled.
+    // A node whose certificate names another host can dial, but cannot be dialled.
     let (_four, fourth) = node(with(4, ours.tls("example")), Handlers::default()).await;
     let asked = one.ask(&address(4, fourth), 1, Vec::new(), LONG).await;
     assert!(

@@ -1,4 +1,4 @@
-//! Every file of the fuzz corpus through the function that its target fuzzes, and every single byte of it changed.
+//! Runs the wire fuzz targets on their corpus, and on single-byte changes and truncations of it.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! Bytes of votes, memberships, entries and checkpoints. Run it with `cargo +nightly fuzz run codec`.
+//! Fuzzes the decoding of votes, memberships, entries and checkpoints. Run it with
+//! `cargo +nightly fuzz run codec`.
 
 #![no_main]
 

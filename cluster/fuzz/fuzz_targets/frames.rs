@@ -1,4 +1,4 @@
-//! Bytes as what came from a socket. Run it with `cargo +nightly fuzz run frames`.
+//! Fuzzes frame decoding. Run it with `cargo +nightly fuzz run frames`.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Bytes as a hello. Run it with `cargo +nightly fuzz run hello`.
+//! Fuzzes hello decoding. Run it with `cargo +nightly fuzz run hello`.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Bytes as the body of a frame. Run it with `cargo +nightly fuzz run messages`.
+//! Fuzzes the decoding of frame bodies. Run it with `cargo +nightly fuzz run messages`.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Bytes as the records of one group. Run it with `cargo +nightly fuzz run replay`.
+//! Fuzzes the replay of one group's records. Run it with `cargo +nightly fuzz run replay`.
 
 #![no_main]
 

@@ -1,5 +1,8 @@
-//! A node that runs alone and has no list of founders may be a member whose disk was lost: it has the member's name and address, and knows
-//! nothing of its cluster. Members ask who is there, and tell it. See `docs/internals/bootstrap.md`.
+//! A standalone node's side of the bootstrap protocol.
+//!
+//! A standalone node without a node list may be a member that lost its disk: it has the member's
+//! name and address, but no record of the cluster. Members probe that address and notify the node.
+//! See `docs/internals/bootstrap.md`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +17,7 @@ use crate::name::{NodeAddress, NodeName};
 use crate::peers::{DialError, Handler, Inbound, Peers};
 use crate::wire::frame::Frame;
 
-/// For one answer.
+/// The request timeout.
 const ASK: Duration = Duration::from_secs(2);
 
 /// The list hash with which a node answers that has a list of nodes and a standalone node's data.
@@ -27,21 +30,21 @@ pub const UNKNOWN_REQUEST: &str = "this node runs alone";
 /// Handles [`kind::CONVERT`] from the named node. An error is the reason for a refusal.
 pub type Convert = Box<dyn Fn(NodeName) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
-/// A node that runs alone has the name of a member, whose disk is another one.
+/// Notifies a standalone node that it has a member's name but a different disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replaced {
-    /// What the node has said of itself.
+    /// The incarnation that the standalone node reported.
     pub incarnation: u64,
-    /// Whether a majority knows the member still. Otherwise none was heard.
+    /// Whether a majority confirms the membership. False if the sender reaches no majority.
     pub sure: bool,
-    /// Where the other members are.
+    /// The other members' addresses.
     pub members: Vec<NodeAddress>,
 }
 
-/// What does an operator's commands: [`kind::COMMAND`].
+/// Handles an operator's [`kind::COMMAND`].
 pub type Commands = Box<dyn Fn(Bytes) -> BoxFuture<'static, Result<Vec<u8>, String>> + Send + Sync>;
 
-/// What a node is that runs alone, told to members of a cluster. The handler of [`crate::wire::hello::Purpose::Founding`] there.
+/// A standalone node's handler of [`crate::wire::hello::Purpose::Founding`] connections.
 pub struct Alone {
     incarnation: u64,
     list: [u8; 32],
@@ -52,7 +55,7 @@ pub struct Alone {
 }
 
 impl Alone {
-    /// Of a process with this incarnation; `commands` are those of operators elsewhere, if it takes any.
+    /// Creates the handler for a process. `commands`, if given, executes remote operator commands.
     pub fn new(incarnation: u64, commands: Option<Commands>) -> Alone {
         Alone {
             incarnation,
@@ -82,7 +85,8 @@ impl Alone {
         Alone { list, ..self }
     }
 
-    /// Waits until a member says that this node replaces one; if it has to be `sure`, until one does that hears a majority.
+    /// Waits for a notice that this node replaces a member. If `sure`, the sender must reach a
+    /// majority.
     pub async fn replaced(&self, sure: bool) -> Replaced {
         let mut told = self.told.subscribe();
         loop {
@@ -90,7 +94,7 @@ impl Alone {
             if let Some(word) = word.filter(|word| word.sure || !sure) {
                 return word;
             }
-            // It ends with the sender, which is this.
+            // This cannot fail, because `self` owns the sender.
             let _ = told.changed().await;
         }
     }
@@ -137,7 +141,7 @@ pub fn nobody() -> [u8; 32] {
     Founders::new([]).hash()
 }
 
-/// The incarnation of the node at `address`, if it runs alone.
+/// The incarnation of the node at `address`, if it is standalone.
 pub async fn who_is_alone(peers: &Peers, address: &NodeAddress) -> Option<u64> {
     let asked = peers.ask(address, kind::ASK, Vec::new(), ASK).await;
     match message::decode_answer(&asked.ok()?.1) {
@@ -146,10 +150,10 @@ pub async fn who_is_alone(peers: &Peers, address: &NodeAddress) -> Option<u64> {
     }
 }
 
-/// Tells the node at `address`.
+/// Sends a replacement notice to the node at `address`.
 ///
 /// # Errors
-/// It was not told.
+/// The node is unreachable or rejects the notice.
 pub async fn tell(peers: &Peers, address: &NodeAddress, word: &Replaced) -> Result<(), DialError> {
     let body = message::encode_replaced(word);
     peers

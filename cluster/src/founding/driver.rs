@@ -1,4 +1,4 @@
-//! Founding over the wire: the rounds of questions, and what others are answered.
+//! Runs the bootstrap rounds over the network, and answers other nodes' requests.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,49 +19,49 @@ use crate::wire::frame::Frame;
 use crate::wire::hello::{NodeId, random};
 use crate::wire::sender::Lane;
 
-/// Between two rounds.
+/// The interval between rounds.
 const ROUND: Duration = Duration::from_millis(200);
-/// For one answer; an `admit` may take [`JOIN`].
+/// The default request timeout. A join uses [`JOIN`].
 const ASK: Duration = Duration::from_secs(2);
 /// Timeout for a plan, which the receiver syncs to its disk.
 const PLAN: Duration = Duration::from_secs(12);
-/// For a place in a cluster that exists.
+/// The timeout for joining an existing cluster.
 const JOIN: Duration = Duration::from_secs(30);
 
-/// What the node knows beyond its identity.
+/// Callbacks through which bootstrap reaches the rest of the node.
 pub trait Host: Send + Sync + 'static {
-    /// The members in the metadata; asked only of a member.
+    /// The members in the metadata. Called only on a member.
     fn members(&self) -> Vec<Member>;
 
     /// Whether the metadata group has a log here.
     fn initialised(&self) -> bool;
 
-    /// Whether this node may ask a cluster that is there for a place. It founds one in any case.
+    /// Whether this node may join an existing cluster. It may bootstrap a new one regardless.
     fn may_join(&self) -> bool {
         true
     }
 
-    /// Whether a node could be let in now.
+    /// Checks whether a node could be admitted now.
     ///
     /// # Errors
-    /// The text says why not.
+    /// The reason for the refusal.
     fn admits(&self) -> Result<(), String> {
         Ok(())
     }
 
-    /// Lets a node into the cluster: a change of the metadata, committed when this ends. One with a name that is a member's is
-    /// refused, unless the incarnation is the same: then its place is told again.
+    /// Admits a node, and completes when the metadata change is committed. A member's name with a
+    /// different disk id is rejected. With the same disk id, the existing node id is returned.
     fn admit(&self, joiner: Joiner) -> BoxFuture<'static, Result<Joined, String>>;
 
-    /// This node was let into a cluster; called before its identity says so. Blocks.
+    /// Called when this node has been admitted, before its identity is updated. Blocks.
     ///
     /// # Errors
-    /// It cannot be noted: the node asks again.
+    /// The admission cannot be recorded. The node then retries the join.
     fn joined(&self, _joined: &Joined) -> Result<(), String> {
         Ok(())
     }
 
-    /// Does what an operator elsewhere wants, who has the cookie: [`kind::COMMAND`].
+    /// Executes a [`kind::COMMAND`] from a remote operator who has the cookie.
     fn command(&self, _command: Bytes) -> BoxFuture<'static, Result<Vec<u8>, String>> {
         Box::pin(async { Err("this node takes no commands".to_owned()) })
     }
@@ -80,7 +80,7 @@ pub trait Host: Send + Sync + 'static {
         Box::pin(async { Err("this node has no roster".to_owned()) })
     }
 
-    /// Whether that member of this cluster, with that disk, is known to have been removed for good.
+    /// Whether the member with this node id and disk id is known to be permanently removed.
     fn forgotten(&self, _node: NodeId, _incarnation: u64) -> bool {
         false
     }
@@ -97,8 +97,7 @@ pub async fn is_forgotten(peers: &Peers, identity: &Identity, addresses: &[NodeA
     join_all(asked).await.into_iter().flatten().any(|is| is)
 }
 
-/// This node's identity on its disk, and what others are answered about it. The handler of
-/// [`crate::wire::hello::Purpose::Founding`].
+/// Owns the persistent identity, and handles [`crate::wire::hello::Purpose::Founding`] connections.
 pub struct Founding {
     founders: Founders,
     disk: Arc<dyn Disk>,
@@ -109,17 +108,18 @@ pub struct Founding {
     identity: watch::Sender<Identity>,
 }
 
-/// What a node is to do now that it has its identity.
+/// The outcome of bootstrap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Founded {
-    /// Take part under it. Nobody is to be initialised.
+    /// Run under this identity, without initialising a group.
     TakePart(Identity),
-    /// Initialise the metadata group with these members, then take part; the metadata's first content are these members.
+    /// Initialise the metadata group with these members, record them as its first content, then
+    /// run.
     Initialise(Identity, Vec<Member>),
 }
 
 impl Founding {
-    /// With the identity that [`Identity::open`] gave for `dir`.
+    /// Creates the driver with the identity that [`Identity::open`] returned for `dir`.
     pub fn new(
         identity: Identity,
         founders: Founders,
@@ -142,7 +142,7 @@ impl Founding {
         self.identity.borrow().clone()
     }
 
-    /// The metadata have this node among the members: it answers as one from now on.
+    /// Records that the metadata lists this node, which then answers as a member.
     ///
     /// # Errors
     /// It cannot be written.
@@ -156,7 +156,7 @@ impl Founding {
         self.write(Identity { phase, ..identity }).await
     }
 
-    /// Makes it durable, then known. `writing` is held.
+    /// Persists the identity, then publishes it. The caller holds `writing`.
     async fn write(self: &Arc<Self>, identity: Identity) -> Result<(), IdentityError> {
         let this = Arc::clone(self);
         let written = tokio::task::spawn_blocking(move || {
@@ -217,7 +217,8 @@ impl Founding {
             kind::STANDING => {
                 let (node, incarnation) =
                     message::decode_standing(&frame.body).map_err(malformed)?;
-                // Numbers of nodes are a cluster's own, and a cluster may have been made out of what one node had of another.
+                // Node ids are per cluster, and a cluster may have been recovered from one node's
+                // copy of another's metadata.
                 let own = asker.cluster == self.identity().cluster;
                 Ok(vec![u8::from(
                     own && self.host.forgotten(node, incarnation),
@@ -235,11 +236,12 @@ impl Founding {
         }
     }
 
-    /// Goes on until this node has its place. `addresses` are the founders', `me` this node's own; `waiting` is told why it is not
-    /// there yet, when that changes. Cancel safe.
+    /// Runs rounds until this node has a node id in a cluster. `addresses` are the initial
+    /// members', and `me` is this node's. `waiting` is called whenever the reason for waiting
+    /// changes. Cancel safe.
     ///
     /// # Errors
-    /// The identity cannot be written, or there is no randomness: the node cannot go on.
+    /// The identity cannot be written, or the random source failed. Both are fatal.
     pub async fn found(
         self: &Arc<Self>,
         peers: &Peers,
@@ -282,7 +284,7 @@ impl Founding {
                         .filter(|address| to.contains(&address.name));
                     let sent = to.map(|address| peers.ask(address, kind::PLAN, body.clone(), PLAN));
                     for refused in join_all(sent).await.into_iter().filter_map(Result::err) {
-                        // The next round shows what came of it.
+                        // The next round shows whether the plan was stored.
                         tracing::warn!(error = %refused, "an initial member did not accept the bootstrap plan; retrying. If this repeats, read that node's log");
                     }
                     continue;
@@ -339,7 +341,8 @@ impl Founding {
         join_all(asked).await.into_iter().flatten().collect()
     }
 
-    /// Asks a member for a place; answers why there is none, if there is none. `writing` is held.
+    /// Asks a member to admit this node, and returns the reason if that fails. The caller holds
+    /// `writing`.
     async fn join(
         self: &Arc<Self>,
         peers: &Peers,
@@ -391,7 +394,7 @@ impl Handler for Founding {
     }
 }
 
-/// Answers what a node asks, one after another, until it hangs up.
+/// Answers a node's requests sequentially until it disconnects.
 pub(crate) async fn answer_all(
     mut inbound: Inbound,
     reply: impl AsyncFn(PeerId, Frame) -> Result<Vec<u8>, String>,
@@ -411,7 +414,7 @@ pub(crate) async fn answer_all(
             Err(reason) => Err(reason),
         };
         let answers = inbound.answers();
-        // Who does not take the answer asks again.
+        // The peer retries if the reply is dropped.
         let _ = match reply {
             Ok(body) => answers.answer(Lane::Bulk, &header, body),
             Err(reason) => answers.fail(Lane::Bulk, &header, &reason),

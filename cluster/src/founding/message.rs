@@ -1,4 +1,4 @@
-//! Bytes of what nodes ask each other over connections for founding.
+//! The encoding of bootstrap messages.
 //!
 //! ```text
 //! name        length u8 | text
@@ -25,19 +25,19 @@ use crate::wire::hello::{ClusterId, NodeId};
 
 /// Kinds of frames. Never renumber.
 pub mod kind {
-    /// What are you?
+    /// Asks for a node's bootstrap state.
     pub const ASK: u8 = 1;
-    /// Take this place.
+    /// Proposes a bootstrap plan.
     pub const PLAN: u8 = 2;
-    /// Let me in.
+    /// Asks a member to admit the sender.
     pub const JOIN: u8 = 3;
-    /// Was I forgotten?
+    /// Asks whether the sender was removed from the cluster.
     pub const STANDING: u8 = 4;
-    /// You have the name of a member, and another disk.
+    /// Notifies a node that it has a member's name but a different disk.
     pub const REPLACED: u8 = 5;
-    /// Do what an operator wants, who has the cookie.
+    /// An operator command, authenticated by the cookie.
     pub const COMMAND: u8 = 6;
-    /// Could you let a node in now?
+    /// Asks whether a node could be admitted now.
     pub const ADMITS: u8 = 7;
     /// Asks a standalone node to become the first member of a cluster.
     pub const CONVERT: u8 = 8;
@@ -47,32 +47,32 @@ pub mod kind {
     pub const ROSTER: u8 = 10;
 }
 
-/// A node that wants to be let in.
+/// A node that asks to join.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Joiner {
-    /// Of its disk.
+    /// The node's disk id.
     pub incarnation: u64,
     /// Its name and where it listens.
     pub address: NodeAddress,
 }
 
-/// A node was let in. A second time gives the same.
+/// The reply to a successful join. Joins are idempotent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Joined {
     /// The cluster.
     pub cluster: ClusterId,
     /// See [`crate::identity::Identity::queue_groups`].
     pub queue_groups: u8,
-    /// The node's number.
+    /// The assigned node id.
     pub node: NodeId,
-    /// All members, with it.
+    /// All members, including the new one.
     pub members: Vec<Member>,
     /// Where each of them listens: host and port, in the order of `members`.
     pub places: Vec<(String, u16)>,
 }
 
 impl Joined {
-    /// The members and where they are.
+    /// The members and their addresses.
     pub fn addresses(&self) -> impl Iterator<Item = (&Member, NodeAddress)> {
         self.members
             .iter()
@@ -89,7 +89,7 @@ impl Joined {
 }
 
 fn put_text(out: &mut Vec<u8>, text: &str) {
-    // Names are that short.
+    // Valid names are never truncated.
     let text = &text.as_bytes()[..text.len().min(255)];
     out.push(text.len() as u8);
     out.extend_from_slice(text);
@@ -135,7 +135,7 @@ fn take_members(reader: &mut Reader<'_>) -> Result<Vec<Member>, Malformed> {
     Ok(members)
 }
 
-/// What a node is.
+/// Encodes a node's bootstrap state.
 pub fn encode_answer(answer: &Answer) -> Vec<u8> {
     let mut out = Vec::with_capacity(64);
     match answer {
@@ -161,10 +161,10 @@ pub fn encode_answer(answer: &Answer) -> Vec<u8> {
     out
 }
 
-/// What a node is.
+/// Decodes a node's bootstrap state.
 ///
 /// # Errors
-/// These bytes do not say.
+/// The input is malformed.
 pub fn decode_answer(bytes: &[u8]) -> Result<Answer, Malformed> {
     let mut reader = Reader::new(bytes);
     let answer = match reader.u8("answer")? {
@@ -186,7 +186,7 @@ pub fn decode_answer(bytes: &[u8]) -> Result<Answer, Malformed> {
     Ok(answer)
 }
 
-/// A plan.
+/// Encodes a bootstrap plan.
 pub fn encode_plan(plan: &Plan) -> Vec<u8> {
     let mut out = plan.cluster.to_vec();
     out.push(plan.queue_groups);
@@ -195,10 +195,10 @@ pub fn encode_plan(plan: &Plan) -> Vec<u8> {
     out
 }
 
-/// A plan.
+/// Decodes a bootstrap plan.
 ///
 /// # Errors
-/// These bytes are none.
+/// The input is malformed.
 pub fn decode_plan(bytes: &[u8]) -> Result<Plan, Malformed> {
     let mut reader = Reader::new(bytes);
     let plan = Plan {
@@ -211,7 +211,7 @@ pub fn decode_plan(bytes: &[u8]) -> Result<Plan, Malformed> {
     Ok(plan)
 }
 
-/// A wish to join.
+/// Encodes a join request.
 pub fn encode_join(joiner: &Joiner) -> Vec<u8> {
     let mut out = joiner.incarnation.to_le_bytes().to_vec();
     out.extend_from_slice(&joiner.address.port.to_le_bytes());
@@ -220,10 +220,10 @@ pub fn encode_join(joiner: &Joiner) -> Vec<u8> {
     out
 }
 
-/// A wish to join.
+/// Decodes a join request.
 ///
 /// # Errors
-/// These bytes are none.
+/// The input is malformed.
 pub fn decode_join(bytes: &[u8]) -> Result<Joiner, Malformed> {
     let mut reader = Reader::new(bytes);
     let incarnation = reader.u64("join")?;
@@ -241,13 +241,13 @@ pub fn decode_join(bytes: &[u8]) -> Result<Joiner, Malformed> {
     })
 }
 
-/// A place was given.
+/// Encodes a join reply.
 pub fn encode_joined(joined: &Joined) -> Vec<u8> {
     let mut out = joined.cluster.to_vec();
     out.push(joined.queue_groups);
     out.extend_from_slice(&joined.node.to_le_bytes());
     put_members(&mut out, &joined.members);
-    // As many as members, also where the caller has not said.
+    // Write one address per member, even if `places` is shorter.
     for at in 0..joined.members.len().min(MEMBERS_MAX) {
         let (host, port) = joined.places.get(at).map_or(("", 0), |(h, p)| (h, *p));
         out.extend_from_slice(&port.to_le_bytes());
@@ -256,17 +256,17 @@ pub fn encode_joined(joined: &Joined) -> Vec<u8> {
     out
 }
 
-/// A question of a member whether it was forgotten.
+/// Encodes a member's query whether it was removed.
 pub fn encode_standing(node: NodeId, incarnation: u64) -> Vec<u8> {
     let mut out = node.to_le_bytes().to_vec();
     out.extend_from_slice(&incarnation.to_le_bytes());
     out
 }
 
-/// Node and incarnation of who asks.
+/// Decodes a removal query into the sender's node id and disk id.
 ///
 /// # Errors
-/// These bytes do not say.
+/// The input is malformed.
 pub fn decode_standing(bytes: &[u8]) -> Result<(NodeId, u64), Malformed> {
     let mut reader = Reader::new(bytes);
     let who = (reader.u64("standing")?, reader.u64("standing")?);
@@ -274,7 +274,7 @@ pub fn decode_standing(bytes: &[u8]) -> Result<(NodeId, u64), Malformed> {
     Ok(who)
 }
 
-/// That a node has replaced a member.
+/// Encodes a replacement notice.
 pub fn encode_replaced(word: &Replaced) -> Vec<u8> {
     let members = &word.members[..word.members.len().min(MEMBERS_MAX)];
     let mut out = word.incarnation.to_le_bytes().to_vec();
@@ -286,10 +286,10 @@ pub fn encode_replaced(word: &Replaced) -> Vec<u8> {
     out
 }
 
-/// That this node has replaced a member.
+/// Decodes a replacement notice.
 ///
 /// # Errors
-/// These bytes do not say.
+/// The input is malformed.
 pub fn decode_replaced(bytes: &[u8]) -> Result<Replaced, Malformed> {
     let mut reader = Reader::new(bytes);
     let incarnation = reader.u64("replaced")?;
@@ -313,10 +313,10 @@ pub fn decode_replaced(bytes: &[u8]) -> Result<Replaced, Malformed> {
     })
 }
 
-/// A place was given.
+/// Decodes a join reply.
 ///
 /// # Errors
-/// These bytes give none.
+/// The input is malformed.
 pub fn decode_joined(bytes: &[u8]) -> Result<Joined, Malformed> {
     let mut reader = Reader::new(bytes);
     let mut joined = Joined {
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_keep_what_they_say() {
+    fn messages_round_trip() {
         let members = vec![
             Member {
                 node: 1,

@@ -1,19 +1,21 @@
-//! How nodes that have nothing become a cluster, once. See `docs/internals/bootstrap.md`.
+//! Bootstrap: empty nodes form a cluster, at most once. See `docs/internals/bootstrap.md`.
 //!
-//! A node asks all founders what they are, in rounds, and [`decide`]s from one round's answers and its own identity. Nothing else is
-//! kept between rounds, so a crash between any two steps is a new round. What makes it safe:
+//! In each round a node asks all initial members for their state, and [`decide`]s from the replies
+//! and its own identity. No other state outlives a round, so a crash at any point only starts a new
+//! round. These rules make it safe:
 //!
-//! - only the first founder by name makes a uuid, only as a candidate, after all founders answered in one round that they are
-//!   candidates with the same list; it writes the uuid before anybody hears of it, and never makes another on this disk;
-//! - a node takes a plan only as a candidate, only from the first founder, and only if the plan has its own incarnation: a plan that
-//!   comes late does not reach a disk that was replaced;
-//! - the founder initialises only after all others answered in one round that they have its uuid on disk, and never when the
-//!   metadata group has a log;
-//! - a node whose name is a member's, with another incarnation, is refused.
+//! - Only the first initial member by name creates a uuid. It must be a candidate, and all others
+//!   must have replied in one round as candidates with the same list. It persists the uuid before
+//!   revealing it, and never creates another on that disk.
+//! - Only a candidate adopts a plan, only from the first initial member, and only if the plan has
+//!   its disk id. A late plan thus cannot affect a replaced disk.
+//! - The first initial member initialises the metadata group only after all others have replied in
+//!   one round that they persisted its uuid, and never if the group has a log.
+//! - A node with a member's name but a different disk id is rejected.
 //!
-//! - [`message`]: the bytes of what nodes ask each other.
-//! - [`driver`]: the rounds, over [`crate::peers`], and what others are answered.
-//! - [`alone`]: a node that knows nothing of the cluster that it was a member of.
+//! - [`message`]: the encoding of requests and replies.
+//! - [`driver`]: runs the rounds over [`crate::peers`] and answers requests.
+//! - [`alone`]: standalone nodes, including members that lost their disk.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,20 +31,20 @@ pub mod alone;
 pub mod driver;
 pub mod message;
 
-/// Founders of a cluster, and members in an answer.
+/// Maximum initial members, and maximum members in a reply.
 pub const MEMBERS_MAX: usize = 255;
 
-/// The configured founders, and what they found.
+/// The configured initial members and the settings of the new cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Founders {
-    /// In their order, each once.
+    /// Sorted and deduplicated.
     names: Vec<NodeName>,
-    /// [`Identity::queue_groups`] of the cluster, if this node is the one that founds it.
+    /// The cluster's [`Identity::queue_groups`], if this node creates it.
     queue_groups: u8,
 }
 
 impl Founders {
-    /// These; the order and repetitions do not matter.
+    /// Creates the list, ignoring order and duplicates.
     pub fn new(names: impl IntoIterator<Item = NodeName>) -> Founders {
         let mut names: Vec<NodeName> = names.into_iter().collect();
         names.sort();
@@ -53,7 +55,7 @@ impl Founders {
         }
     }
 
-    /// The same, who found a cluster with so many groups of queues of each kind, at least one. The first founder's number counts.
+    /// Sets the queue groups per durability class, at least one. The first member's value applies.
     pub fn with_queue_groups(self, queue_groups: u8) -> Founders {
         Founders {
             queue_groups,
@@ -61,17 +63,17 @@ impl Founders {
         }
     }
 
-    /// In their order.
+    /// The names, sorted.
     pub fn names(&self) -> &[NodeName] {
         &self.names
     }
 
-    /// The one that founds.
+    /// The member that creates the cluster.
     pub fn first(&self) -> Option<&NodeName> {
         self.names.first()
     }
 
-    /// What tells one list from another.
+    /// The digest by which nodes compare their lists.
     pub fn hash(&self) -> [u8; 32] {
         let mut hash = Sha256::new();
         for name in &self.names {
@@ -82,30 +84,30 @@ impl Founders {
     }
 }
 
-/// A member, or one to be.
+/// A current or planned member.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Member {
-    /// Its number.
+    /// The node id.
     pub node: NodeId,
     /// Its name.
     pub name: NodeName,
-    /// Of its disk.
+    /// The node's disk id.
     pub incarnation: u64,
 }
 
-/// What a node is, told to who asks.
+/// The bootstrap state that a node reports.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Answer {
-    /// It has nothing.
+    /// The node belongs to no cluster.
     Candidate {
-        /// Of its disk.
+        /// The node's disk id.
         incarnation: u64,
         /// [`Founders::hash`] of its list.
         list: [u8; 32],
     },
-    /// It has its place in a cluster that is being founded.
+    /// The node has an id in a cluster that is bootstrapping.
     Planned {
-        /// Of its disk.
+        /// The node's disk id.
         incarnation: u64,
         /// The cluster.
         cluster: ClusterId,
@@ -120,7 +122,7 @@ pub enum Answer {
 }
 
 impl Answer {
-    /// What the node of `identity` answers. `members` are those of its metadata, where it is a member.
+    /// The state of the node with `identity`. `members` comes from its metadata, if it is a member.
     pub fn of(identity: &Identity, founders: &Founders, members: &[Member]) -> Answer {
         match identity.phase {
             Phase::Candidate => Answer::Candidate {
@@ -139,69 +141,70 @@ impl Answer {
     }
 }
 
-/// A cluster to be: the founder's word to all others.
+/// The cluster that the first initial member proposes to the others.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Plan {
     /// Its uuid.
     pub cluster: ClusterId,
     /// See [`Identity::queue_groups`].
     pub queue_groups: u8,
-    /// [`Founders::hash`] of the founder's list.
+    /// The [`Founders::hash`] of the proposer's list.
     pub list: [u8; 32],
-    /// All founders, in the order of their names, numbered from 1.
+    /// All initial members, sorted by name and numbered from 1.
     pub members: Vec<Member>,
 }
 
 /// What a node does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Write this, durably, then begin another round.
+    /// Persist this identity, then start another round.
     Write(Identity),
-    /// Send the plan to these, then begin another round.
+    /// Send the plan, then start another round.
     Propose {
         /// The plan.
         plan: Plan,
-        /// To whom.
+        /// The recipients.
         to: Vec<NodeName>,
     },
-    /// All founders have their place on disk: initialise the metadata group with all of them as voters.
+    /// All initial members have persisted the plan. Initialise the metadata group with them as
+    /// voters.
     Initialise(Vec<Member>),
-    /// Ask `via`, a member, to be let into its cluster.
+    /// Join an existing cluster.
     Join {
-        /// Whom to ask.
+        /// The member to ask.
         via: NodeName,
     },
     /// Take part under this identity, and wait for the cluster's leader.
     TakePart,
-    /// Begin another round after a while; why.
+    /// Wait for the given reason, then start another round.
     Wait(Waiting),
 }
 
 /// Why a node is not in a cluster yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Waiting {
-    /// Founders do not answer.
+    /// These initial members do not reply.
     Unreachable(Vec<NodeName>),
-    /// Founders have another list of founders.
+    /// These initial members have a different node list.
     OtherList(Vec<NodeName>),
-    /// The first founder has to do something.
+    /// The named node is creating the cluster.
     Founder(NodeName),
-    /// This node, which has this name, is no founder, and no founder is a member yet.
+    /// This node, named here, is not an initial member, and the cluster does not exist yet.
     NoCluster(NodeName),
-    /// Founders have places in a cluster that this node knows nothing of: its founder's disk was replaced.
+    /// These nodes accepted a plan that this node lost when its disk was replaced.
     LostFounder(Vec<NodeName>),
-    /// Founders belong to another cluster.
+    /// These initial members belong to another cluster.
     OtherCluster(Vec<NodeName>),
     /// The node's name is a member's, with another disk.
     Replaced(NodeName),
-    /// A member does not let this node in, for this reason.
+    /// A member refused to admit this node, for the given reason.
     Refused(NodeName, String),
-    /// A member would let this node in, which is stopped.
+    /// This node could join through the named member, but is stopped.
     Stopped(NodeName),
 }
 
 impl Waiting {
-    /// Whether it ends when the other nodes are there, and nobody has to do anything about it.
+    /// Whether the wait ends without operator action once the other nodes are running.
     pub fn ends_by_itself(&self) -> bool {
         matches!(self, Waiting::Unreachable(_) | Waiting::Founder(_))
     }
@@ -227,7 +230,7 @@ impl fmt::Display for Waiting {
                 list(names)
             ),
             Waiting::Founder(name) => write!(f, "{name} is creating the cluster"),
-            // Perhaps the list has it under another name: then nobody founds, however long all wait.
+            // If the list has this node under another name, bootstrap never completes.
             Waiting::NoCluster(name) => write!(
                 f,
                 "this node is called {name}, which is not in the list of nodes, and none of those is a \
@@ -260,9 +263,10 @@ impl fmt::Display for Waiting {
     }
 }
 
-/// What the node of `identity` does next, from one round's answers of the founders other than itself.
+/// Decides a node's next step from one round of replies by the other initial members.
 ///
-/// `initialised`: its metadata group has a log. `fresh`: a new random uuid, should it be needed.
+/// `initialised` says whether its metadata group has a log. `fresh` is a random uuid for a new
+/// cluster.
 pub fn decide(
     identity: &Identity,
     initialised: bool,
@@ -283,7 +287,7 @@ pub fn decide(
     }
 }
 
-/// Names whose answers are so.
+/// The nodes whose reply matches the predicate.
 fn those(
     others: &[&NodeName],
     answers: &BTreeMap<NodeName, Answer>,
@@ -293,7 +297,7 @@ fn those(
     names.map(|name| (*name).clone()).collect()
 }
 
-/// A candidate.
+/// The next step of a candidate.
 fn begin(
     identity: &Identity,
     founders: &Founders,
@@ -366,7 +370,7 @@ fn begin(
     }
 }
 
-/// The founder, its uuid written.
+/// The next step of the first initial member, once it has persisted the uuid.
 fn go_on(
     identity: &Identity,
     founders: &Founders,
@@ -426,11 +430,11 @@ fn go_on(
     Step::Propose { plan, to }
 }
 
-/// What a node that is given a plan by `from` makes of it: the identity to write before it agrees, or none if it has
-/// its place already.
+/// Validates a plan sent by `from`. Returns the identity to persist before accepting, or `None` if
+/// the plan was already accepted.
 ///
 /// # Errors
-/// Why it does not agree.
+/// The reason for rejecting the plan.
 pub fn take_plan(
     identity: &Identity,
     founders: &Founders,

@@ -1,5 +1,5 @@
-//! Warnings about connections that were not taken. A node that is not wanted dials several times a second, for as long as it runs: what is said
-//! of it is said once a minute.
+//! Rate-limits warnings about rejected connections. A rejected node keeps dialling several times a
+//! second, but each warning is logged once a minute.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -7,17 +7,17 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Between two warnings that say the same of one address.
+/// The interval between identical warnings about one address.
 const AGAIN: Duration = Duration::from_secs(60);
-/// Different ones in that time. Who does not know the cookie says what its name is, and may say others.
+/// Maximum distinct warnings per interval. An unauthenticated peer can vary the name that it sends.
 const COMPLAINTS_MAX: usize = 64;
 
-/// When each was said last, and how often there was reason to since.
+/// When each warning was last logged, and how often it has been suppressed since.
 #[derive(Default)]
 pub(super) struct Complaints(HashMap<(IpAddr, String), (Instant, u64)>);
 
 impl Complaints {
-    /// Whether this is to be said now; if so, how often it was not.
+    /// Returns the number of suppressed repeats if the warning should be logged now.
     pub(super) fn say(&mut self, from: IpAddr, text: &str, now: Instant) -> Option<u64> {
         let complaint = (from, text.to_owned());
         let recent = |said: &Instant| now.duration_since(*said) < AGAIN;
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_is_said_once_a_minute_of_each_address() {
+    fn warning_is_logged_once_a_minute_per_address() {
         let mut complaints = Complaints::default();
         let (first, second) = (Ipv4Addr::new(10, 0, 0, 1), Ipv4Addr::new(10, 0, 0, 2));
         let begin = Instant::now();

@@ -1,4 +1,4 @@
-//! Connections that this node dials, and dials again.
+//! Outgoing connections and reconnection.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,47 +20,48 @@ use crate::wire::hello::{Cookie, Hello, NodeId, Purpose};
 use crate::wire::sender::{FrameSender, Lane};
 use crate::wire::{ReadHalf, WriteHalf, tls};
 
-/// For how long a node that was just founded may refuse others, as it does not know them yet.
+/// How long a newly bootstrapped peer, which may not know this node yet, may refuse it without a
+/// warning.
 const FOUNDING: std::time::Duration = std::time::Duration::from_secs(10);
 /// How long a restarted peer may refuse this node without a warning. It listens before it has read
 /// the list of members.
 const RESTART_GRACE: std::time::Duration = std::time::Duration::from_secs(3);
-/// A connection that lived longer is worth dialling again at once.
+/// A connection that lasted this long is redialled without backoff.
 const LONG: std::time::Duration = std::time::Duration::from_secs(1);
-/// The socket's buffer of what is to be sent on `raft` connections: what a heartbeat may have to wait for.
+/// The socket send buffer of `raft` connections. A heartbeat may queue behind this much data.
 const SEND_BUFFER_BYTES: usize = 1 << 20;
 
 /// Why a node was not reached.
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
-    /// Nobody listens there.
+    /// The connection was refused.
     #[error("connection refused by {0}")]
     Nobody(NodeAddress),
-    /// No connection.
+    /// Connecting failed for another reason.
     #[error("cannot connect to {address}: {source}")]
     Connect {
-        /// Where to.
+        /// The target.
         address: NodeAddress,
-        /// The system's answer.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Nor through the node that was to pass the connection on.
+    /// Connecting through a relay failed.
     #[error("cannot reach {address} through a relay: {reason}")]
     Through {
-        /// Where to.
+        /// The target.
         address: NodeAddress,
-        /// Who was to pass it on.
+        /// The relay's node id.
         third: NodeId,
-        /// Why not.
+        /// The cause.
         reason: String,
     },
-    /// The peer is not the right one, or does not want this node.
+    /// The handshake failed, or either side rejected the other.
     #[error(transparent)]
     Handshake(#[from] HandshakeError),
-    /// The connection was there, and the request failed.
+    /// The request failed after connecting.
     #[error(transparent)]
     Request(#[from] RequestError),
-    /// It took too long.
+    /// The attempt timed out.
     #[error("timed out")]
     TimedOut,
 }
@@ -87,7 +88,8 @@ where
     result
 }
 
-/// Connects and shakes hands. `known` is where the node was reached last: tried alone, and forgotten if that fails.
+/// Connects and runs the handshake. If `known` has the last working socket address, only that is
+/// tried, and a failure clears it.
 async fn connect(
     inner: &Inner,
     address: &NodeAddress,
@@ -115,14 +117,15 @@ async fn connect(
         Ok((shake(inner, stream, purpose, cookie, judge).await?, place))
     };
     let (connected, place) = with_each_cookie(inner, dial).await?;
-    // Not before: another node may have the address by now.
+    // Cache the address only after the handshake, because another node may have taken it.
     *known = place;
     let place = place.map(|place| (address.host.clone(), place.ip()));
     inner.hosts.lock().extend(place);
     Ok(connected)
 }
 
-/// The same with a peer: where it was reached last, or else at other ports where it may be. The error is that of the first.
+/// Connects to a peer at its last working port, then at its other known ports. Returns the first
+/// error if all fail.
 async fn connect_to(
     inner: &Inner,
     entry: &Entry,
@@ -150,7 +153,7 @@ async fn connect_to(
     Err(failed.unwrap_or(DialError::TimedOut))
 }
 
-/// The same through a third node.
+/// Connects to a peer through the relay `third`.
 async fn connect_through(
     inner: &Inner,
     third: NodeId,
@@ -180,7 +183,7 @@ async fn connect_through(
     shake(inner, stream, purpose, cookie, judge).await
 }
 
-/// Shakes hands over a stream that is about to be there.
+/// Awaits `stream` and runs the handshake on it, under one timeout.
 async fn shake(
     inner: &Inner,
     stream: impl Future<Output = io::Result<(ReadHalf, WriteHalf)>>,
@@ -206,7 +209,7 @@ pub(super) fn configure(socket: &TcpStream, inner: &Inner, purpose: Purpose) -> 
     let options = socket2::SockRef::from(socket);
     #[cfg(any(target_os = "linux", target_os = "android"))]
     options.set_tcp_user_timeout(Some(match purpose {
-        // It has what others sent, who may count on the shortest time.
+        // A relay carries data for nodes that may rely on the shortest timeout.
         Purpose::Relay => super::Timing::default().unacknowledged,
         _ => inner.timing.unacknowledged,
     }))?;
@@ -216,7 +219,7 @@ pub(super) fn configure(socket: &TcpStream, inner: &Inner, purpose: Purpose) -> 
     Ok(())
 }
 
-/// Whether who answers is the one that was dialled.
+/// Checks that the responder is the peer that was dialled.
 fn fits(inner: &Inner, peer: &Peer, purpose: Purpose, hello: &Hello) -> Result<(), String> {
     if hello.name != peer.address.name {
         let (wanted, found) = (&peer.address.name, &hello.name);
@@ -226,7 +229,7 @@ fn fits(inner: &Inner, peer: &Peer, purpose: Purpose, hello: &Hello) -> Result<(
         return Err("the peer answered for another type of connection".into());
     }
     inner.judge(hello)?;
-    // A name may be another node's by now, which has connections of its own.
+    // The name may have been reused by a new node id, which has its own connections.
     if hello.node != peer.node {
         let (wanted, found) = (peer.node, hello.node);
         return Err(format!(
@@ -237,7 +240,7 @@ fn fits(inner: &Inner, peer: &Peer, purpose: Purpose, hello: &Hello) -> Result<(
     Ok(())
 }
 
-/// A connection without a third node, for one that goes through it, as soon as there can be one.
+/// Retries a direct connection until it succeeds, to replace a relayed one.
 async fn straight(inner: &Inner, entry: &Entry, purpose: Purpose) -> Connected {
     loop {
         tokio::time::sleep(inner.timing.straight).await;
@@ -251,8 +254,9 @@ async fn straight(inner: &Inner, entry: &Entry, purpose: Purpose) -> Connected {
     }
 }
 
-/// Keeps a connection to a peer, through a `third` node as long as that is of use: until the task is aborted, or everything stops. `reached`: the
-/// process that was reached before, until it is known to be gone.
+/// Maintains a connection to a peer until the task is aborted or the node stops. The relay `third`
+/// is used until it fails or a direct link works. `reached` is the last process connected to,
+/// unless it is known to have exited.
 pub(super) async fn keep(
     inner: Arc<Inner>,
     entry: Arc<Entry>,
@@ -266,7 +270,7 @@ pub(super) async fn keep(
     let mut complaint = String::new();
     let begun = Instant::now();
     let mut refused_since: Option<Instant> = None;
-    // Takes the place of a connection through a third node.
+    // A direct connection that replaces the relayed one.
     let mut next = None;
     let mut has_broken = false;
     while !inner.stopping.load(Ordering::Relaxed) {
@@ -295,7 +299,8 @@ pub(super) async fn keep(
                     ended.await;
                 } else {
                     next = tokio::select! {
-                        // First: the peer ends the other connection when it has this one.
+                        // Poll this first: the peer closes the relayed connection once it has the
+                        // direct one.
                         biased;
                         connected = straight(&inner, &entry, purpose) => Some(connected),
                         () = ended => None,
@@ -316,7 +321,8 @@ pub(super) async fn keep(
                     continue;
                 }
             }
-            // A process that ends may close its connections before its listener, which takes this one along. The next try is refused.
+            // An exiting process may close its connections before its listener, which resets this
+            // attempt. Retry at once, to see the refusal.
             Err(
                 DialError::Connect { source, .. }
                 | DialError::Handshake(HandshakeError::Stream(source)),
@@ -356,7 +362,7 @@ pub(super) async fn keep(
     }
 }
 
-/// A connection's place among the peer's, left however the connection ends.
+/// Unregisters a link when its connection ends for any reason.
 struct Registered<'r> {
     inner: &'r Inner,
     entry: &'r Entry,
@@ -392,7 +398,7 @@ async fn run(inner: &Arc<Inner>, entry: &Arc<Entry>, purpose: Purpose, connected
         purpose,
     };
     heard.now();
-    // The first frame: what this node is, before anything that follows from it.
+    // Send this node's status first, ahead of any frame that depends on it.
     if let Some(frame) = heartbeat(inner.status.read().clone()) {
         let _ = link.sender().try_send(Lane::Urgent, frame);
     }
@@ -435,7 +441,7 @@ async fn run(inner: &Arc<Inner>, entry: &Arc<Entry>, purpose: Purpose, connected
     };
     let ended: io::Result<()> = tokio::select! {
         ended = ended => ended,
-        // Given up here: a peer that hangs does not end its side, nor does one whose machine is off.
+        // The connection was closed locally. A paused or powered-off peer never closes its side.
         _ = &mut registered.writer => Ok(()),
     };
     drop(registered);
@@ -485,7 +491,7 @@ pub(super) async fn ask(
     };
     let frame = tokio::select! {
         answered = answer => answered?,
-        // The reader's end and the writer's fail the answer; if they come first, the request is broken as well.
+        // If the reader and the writer both finish first, no reply can arrive.
         _ = async { tokio::join!(read, writer) } => return Err(RequestError::Broken.into()),
     };
     Ok((peer, frame.body))
@@ -516,9 +522,9 @@ mod tests {
         (peers, address)
     }
 
-    /// Containers that start again may have each other's addresses then.
+    /// Restarted containers may swap addresses.
     #[tokio::test]
-    async fn where_another_node_is_by_now_the_peer_is_not_looked_for_again() {
+    async fn cached_address_is_dropped_when_another_node_has_it() {
         let (here, _) = node("a@h").await;
         let (other, before) = node("b@h").await;
         let (wanted, address) = node("c@h").await;
@@ -539,12 +545,12 @@ mod tests {
         }
     }
 
-    /// All links had been down, and the name service was away for longer than the nodes: none of them found another.
+    /// Regression: after a full network outage, DNS stayed down and no node could reconnect.
     #[tokio::test]
-    async fn without_the_name_service_a_peer_is_looked_for_where_it_was() {
+    async fn dns_failure_falls_back_to_last_address() {
         let (here, _) = node("a@h").await;
         let (there, mut address) = node("b@h").await;
-        // Too long for a name: nobody is asked.
+        // The label is too long, so resolution fails without a DNS query.
         address.host = "h".repeat(64);
         let place = IpAddr::from([127, 0, 0, 1]);
         let mut found = Vec::new();

@@ -1,4 +1,4 @@
-//! What is known of the peers, and who is told when it changes.
+//! Peer states and change notifications.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,51 +10,52 @@ use tokio::sync::broadcast;
 use super::link::PeerId;
 use crate::wire::hello::NodeId;
 
-/// Events that wait for a subscriber; one that is further behind gets the present states instead.
+/// Maximum queued events per subscriber. One that lags further gets the current states instead.
 const EVENTS_MAX: usize = 1024;
 
-/// How a peer is.
+/// A peer's reachability.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerState {
     /// This node never reached it since it started.
     Unknown,
-    /// Reached, and heard of within [`super::Timing::silent`].
+    /// Connected, with traffic within [`super::Timing::silent`].
     Up,
-    /// Nothing was heard of it for so long: it hangs, or the network between is cut.
+    /// Unreachable for the failure-detection timeout: the peer is paused or partitioned.
     Silent,
-    /// Its process has ended: it said goodbye, or its connection broke and nobody listens there any more.
+    /// The peer has exited: it sent a goodbye, or its connection broke and its port refuses new
+    /// ones.
     Gone,
 }
 
-/// A change. `boot` is that of the process that it is about; one that is gone never comes back under the same boot unless the guess
-/// was wrong, which another `Up` says.
+/// A state change of the peer process identified by `boot`. `Up` follows `Gone` with the same boot
+/// number only if the exit was detected wrongly.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerEvent {
-    /// It can be reached.
+    /// The peer is reachable.
     Up {
-        /// The peer's number.
+        /// The node id.
         node: NodeId,
-        /// Of its disk.
+        /// The node's disk id.
         incarnation: u64,
-        /// Of its process.
+        /// The peer's boot number.
         boot: u64,
     },
-    /// It is not heard of.
+    /// The peer is unreachable.
     Silent {
-        /// The peer's number.
+        /// The node id.
         node: NodeId,
-        /// Of its disk.
+        /// The node's disk id.
         incarnation: u64,
-        /// Of its process.
+        /// The peer's boot number.
         boot: u64,
     },
-    /// Its process has ended.
+    /// The peer's process has exited.
     Gone {
-        /// The peer's number.
+        /// The node id.
         node: NodeId,
-        /// Of its disk.
+        /// The node's disk id.
         incarnation: u64,
-        /// Of its process.
+        /// The peer's boot number.
         boot: u64,
     },
 }
@@ -67,7 +68,7 @@ impl PeerEvent {
         }
     }
 
-    /// The process.
+    /// The peer's boot number.
     pub fn boot(&self) -> u64 {
         match self {
             Self::Up { boot, .. } | Self::Silent { boot, .. } | Self::Gone { boot, .. } => *boot,
@@ -97,12 +98,12 @@ impl PeerEvent {
     }
 }
 
-/// What a peer last said of itself.
+/// The status in a peer's last heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// The process that said it.
+    /// The peer's boot number.
     pub boot: u64,
-    /// What its owner set.
+    /// The opaque bytes that the peer passed to `set_status`.
     pub blob: Bytes,
 }
 
@@ -126,8 +127,8 @@ impl Board {
         }
     }
 
-    /// A process of the node is in this state. One that another process has replaced is gone first, and one that is
-    /// gone does not become silent.
+    /// Sets the state of a peer process. A new process first marks its predecessor `Gone`. A
+    /// process that is `Gone` never becomes `Silent`.
     pub(super) fn set(&self, state: PeerState, peer: &PeerId) {
         let mut known = self.known.lock();
         let entry = known.entry(peer.node).or_default();
@@ -153,12 +154,12 @@ impl Board {
     fn tell(&self, state: PeerState, peer: &PeerId) {
         tracing::debug!(peer = %peer.name, node = peer.node, ?state, "peer state changed");
         if let Some(event) = PeerEvent::new(state, peer) {
-            // Nobody may listen.
+            // There may be no subscribers.
             let _ = self.events.send(event);
         }
     }
 
-    /// Its state, and the process that it is about.
+    /// A peer's state and the process that it applies to.
     pub(super) fn state(&self, node: NodeId) -> (PeerState, Option<PeerId>) {
         match self.known.lock().get(&node).and_then(|k| k.state.as_ref()) {
             Some((state, peer)) => (*state, Some(peer.clone())),
@@ -174,7 +175,7 @@ impl Board {
         self.known.lock().get(&node)?.status.clone()
     }
 
-    /// Forgets a node that is no peer any more.
+    /// Forgets a node that is no longer a peer.
     pub(super) fn forget(&self, node: NodeId) {
         self.known.lock().remove(&node);
     }
@@ -188,7 +189,7 @@ impl Board {
     }
 
     pub(super) fn subscribe(self: &Arc<Self>) -> PeerEvents {
-        // First the subscription: an event may come twice, none is missed.
+        // Subscribe first, so that an event may be duplicated but not missed.
         let receiver = self.events.subscribe();
         let mut first = self.present();
         first.reverse();
@@ -200,16 +201,16 @@ impl Board {
     }
 }
 
-/// The changes of peers, from the present states on. Who falls behind gets the present states again.
+/// Yields the current peer states, then their changes. A lagging subscriber gets the states again.
 pub struct PeerEvents {
     board: Arc<Board>,
     receiver: broadcast::Receiver<PeerEvent>,
-    /// To be given first, the last one first.
+    /// The states to yield first, in reverse order.
     first: Vec<PeerEvent>,
 }
 
 impl PeerEvents {
-    /// The next change. The same state may be told twice. Cancel safe.
+    /// The next event. A state may be reported twice. Cancel safe.
     pub async fn next(&mut self) -> PeerEvent {
         loop {
             if let Some(event) = self.first.pop() {
@@ -254,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn only_changes_are_told_and_a_new_process_ends_the_old_one() {
+    fn only_changes_are_reported_and_new_boot_ends_old_process() {
         let board = Arc::new(Board::new());
         let mut events = board.subscribe();
         board.set(PeerState::Silent, &peer(1));
@@ -276,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn who_falls_behind_gets_the_present_states() {
+    fn lagging_subscriber_gets_current_states() {
         let board = Arc::new(Board::new());
         let mut events = board.subscribe();
         for boot in 1..2000 {

@@ -24,12 +24,12 @@ pub struct Inbound {
 }
 
 impl Inbound {
-    /// Who dialled.
+    /// The peer that dialled.
     pub fn peer(&self) -> &PeerId {
         &self.peer
     }
 
-    /// What for.
+    /// The connection's purpose.
     pub fn purpose(&self) -> Purpose {
         self.purpose
     }
@@ -45,21 +45,22 @@ impl Inbound {
             .check(inner.me.read().name.as_str(), peer)
     }
 
-    /// Whether a member connected before this node raised its data version beyond that member's range.
+    /// Whether a member connected before this node raised its data version beyond that member's
+    /// range.
     fn is_outdated(&self) -> bool {
         self.purpose != Purpose::Founding
             && !self.heard.inner.versions.own().overlaps(self.versions)
     }
 
-    /// Where answers go. To be cloned.
+    /// The cloneable handle for sending replies.
     pub fn answers(&self) -> &Answers {
         &self.answers
     }
 
-    /// The next frame, in the order in which they were put into their lane; nothing at the end. Cancel safe.
+    /// The next frame, or `None` at the end. Each lane's frames arrive in order. Cancel safe.
     ///
     /// # Errors
-    /// The socket's, bytes that are no frame, and nothing at all for [`super::Timing::idle`].
+    /// An I/O error, an invalid frame, or no traffic for [`super::Timing::idle`].
     pub async fn next(&mut self) -> io::Result<Option<Frame>> {
         loop {
             while let Some(frame) = self.reader.buffered()? {
@@ -86,15 +87,15 @@ impl Inbound {
     }
 }
 
-/// Sends what a peer that dialled is to get. Clones are the same connection.
+/// Sends frames on an incoming connection. Clones share the connection.
 #[derive(Clone)]
 pub struct Answers(pub(super) FrameSender);
 
 impl Answers {
-    /// Answers a request.
+    /// Replies to a request. If `body` is too long, the peer gets an error reply instead.
     ///
     /// # Errors
-    /// The lane is full, the connection has ended, or the answer is too long (which the peer is told instead).
+    /// The lane is full or the connection has ended.
     pub fn answer(
         &self,
         lane: Lane,
@@ -111,7 +112,7 @@ impl Answers {
         }
     }
 
-    /// Answers a request with the reason why it was not done.
+    /// Replies to a request with an error.
     ///
     /// # Errors
     /// The lane is full or the connection has ended.
@@ -128,7 +129,7 @@ impl Answers {
         }
     }
 
-    /// The lanes, for frames that answer nothing.
+    /// The sender, for frames that are not replies.
     pub fn sender(&self) -> &FrameSender {
         &self.0
     }

@@ -16,19 +16,19 @@ use crate::wire::frame::{Body, Frame, FrameError, Header, OutFrame, flags};
 use crate::wire::hello::{ClusterId, Hello, NodeId, Purpose};
 use crate::wire::sender::{FrameSender, Lane, SendError};
 
-/// Requests of one connection that wait for an answer.
+/// Maximum requests in flight per connection.
 pub const REQUESTS_MAX: usize = 65_536;
 
-/// Who is at the other end of a connection. It proved that it knows the cookie; the rest is what it says.
+/// The identity of a connected peer. Only the cookie is verified; these fields are self-reported.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerId {
-    /// Its number; zero before it has one.
+    /// The node id; zero until assigned.
     pub node: NodeId,
     /// Its name.
     pub name: NodeName,
-    /// Of its disk.
+    /// The node's disk id.
     pub incarnation: u64,
-    /// Of its process.
+    /// The peer's boot number.
     pub boot: u64,
     /// Its cluster; zero before it has one.
     pub cluster: ClusterId,
@@ -52,16 +52,16 @@ pub enum RequestError {
     /// There is no connection to the node. Nothing was sent.
     #[error("there is no connection to the node")]
     NotConnected,
-    /// Too much waits for the peer already. Nothing was sent.
+    /// The send queue or the request table is full. Nothing was sent.
     #[error("the send queue to the node is full")]
     Full,
-    /// The connection ended; the peer may have done what was asked.
+    /// The connection closed. The peer may have executed the request.
     #[error("the connection closed before the response")]
     Broken,
-    /// No answer in time; the peer may do what was asked.
+    /// The request timed out. The peer may still execute it.
     #[error("timed out")]
     TimedOut,
-    /// The peer says why not.
+    /// The peer replied with an error.
     #[error("{0}")]
     Failed(String),
     /// The request is too long to be one frame.
@@ -92,7 +92,7 @@ struct Inner {
     waiting: Mutex<Waiting>,
 }
 
-/// A connection that this node dialled. Clones are the same connection; it ends when the peer or the network ends it.
+/// An outgoing connection, shared by its clones. It lasts until the peer or the network closes it.
 #[derive(Clone)]
 pub struct Link(Arc<Inner>);
 
@@ -107,7 +107,7 @@ impl Link {
         }))
     }
 
-    /// Who is at the other end.
+    /// The connected peer.
     pub fn peer(&self) -> &PeerId {
         &self.0.peer
     }
@@ -117,7 +117,7 @@ impl Link {
         self.0.purpose
     }
 
-    /// The lanes, for frames that want no answer.
+    /// The sender, for one-way frames.
     pub fn sender(&self) -> &FrameSender {
         &self.0.sender
     }
@@ -127,7 +127,7 @@ impl Link {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
-    /// Puts a frame that wants no answer behind those of its lane.
+    /// Queues a one-way frame.
     ///
     /// # Errors
     /// It is too long, the lane is full, or the connection has ended.
@@ -142,7 +142,7 @@ impl Link {
         Ok(self.0.sender.try_send(lane, frame)?)
     }
 
-    /// The same with a frame that may leave a moment later, with others.
+    /// Queues a one-way frame that may be delayed briefly to share a write.
     ///
     /// # Errors
     /// As [`Link::push`].
@@ -157,10 +157,10 @@ impl Link {
         Ok(self.0.sender.try_send_later(lane, frame)?)
     }
 
-    /// Puts a request behind the frames of its lane; its answer is to be waited for.
+    /// Queues a request and returns a future for its reply.
     ///
     /// # Errors
-    /// As [`Link::push`], and [`REQUESTS_MAX`] wait already.
+    /// As [`Link::push`], or [`REQUESTS_MAX`] requests are already in flight.
     pub fn begin(
         &self,
         lane: Lane,
@@ -188,13 +188,13 @@ impl Link {
             waiting.answers.insert(id, answer);
         }
         let link = self.clone();
-        // From here on, dropping it forgets the request.
+        // From here on, dropping `pending` unregisters the request.
         let pending = Answer { link, id, receiver };
         self.0.sender.try_send(lane, frame)?;
         Ok(pending)
     }
 
-    /// A request and its answer's frame, within `timeout`.
+    /// Sends a request and waits up to `timeout` for its reply.
     ///
     /// # Errors
     /// [`RequestError`].
@@ -213,16 +213,16 @@ impl Link {
         }
     }
 
-    /// An answer has come. One that nobody waits for any more is dropped.
+    /// Delivers a reply, or drops it if the request was cancelled.
     pub(super) fn answered(&self, frame: Frame) {
         let waiting = self.0.waiting.lock().answers.remove(&frame.header.id);
         if let Some(waiting) = waiting {
-            // Whoever asked may just have given up.
+            // The caller may have just cancelled.
             let _ = waiting.send(frame);
         }
     }
 
-    /// Ends it: what waits for an answer fails.
+    /// Closes the connection and fails all pending requests.
     pub(super) fn end(&self) {
         self.0.sender.abort();
         let mut waiting = self.0.waiting.lock();
@@ -231,7 +231,7 @@ impl Link {
     }
 }
 
-/// A frame that wants no answer.
+/// Builds a one-way frame.
 fn told(kind: u8, group: u16, body: impl Into<Body>) -> Result<OutFrame, FrameError> {
     let header = Header {
         kind,
@@ -247,7 +247,7 @@ impl std::fmt::Debug for Link {
     }
 }
 
-/// The answer to a request, to be awaited. Dropped, the request is forgotten here; the peer may still do it.
+/// A pending reply. Dropping it cancels the request locally, but the peer may still execute it.
 #[derive(Debug)]
 pub struct Answer {
     link: Link,

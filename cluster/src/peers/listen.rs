@@ -1,4 +1,4 @@
-//! Connections that others dial: taken, judged, and given to their handlers.
+//! Accepts and authenticates incoming connections, and passes them to their handlers.
 
 use std::collections::HashMap;
 use std::io;
@@ -20,11 +20,11 @@ use crate::wire::hello::{Hello, Purpose};
 use crate::wire::sender::FrameSender;
 use crate::wire::{ReadHalf, WriteHalf, tls};
 
-/// Handshakes at once; who comes on top is closed.
+/// Maximum concurrent handshakes. Further connections are closed.
 pub const HANDSHAKES_MAX: usize = 64;
-/// Of them from one address, so that one host cannot keep all others out.
+/// Maximum concurrent handshakes per address, so that one host cannot lock out the others.
 const HANDSHAKES_PER_ADDRESS_MAX: usize = 32;
-/// After the system refused a connection (no descriptors).
+/// The delay after a failed `accept`, as when file descriptors run out.
 const PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
@@ -33,7 +33,7 @@ struct Handshakes {
     all: usize,
 }
 
-/// A place among the handshakes, until dropped.
+/// A handshake slot, released on drop.
 struct Place(Arc<Mutex<Handshakes>>, IpAddr);
 
 impl Place {
@@ -65,7 +65,7 @@ impl Drop for Place {
     }
 }
 
-/// Takes connections until the task is aborted.
+/// Accepts connections until the task is aborted.
 pub(super) async fn listen(inner: Arc<Inner>, listener: TcpListener) {
     let handshakes = Arc::new(Mutex::new(Handshakes::default()));
     let complaints = Arc::new(Mutex::new(Complaints::default()));
@@ -91,7 +91,7 @@ pub(super) async fn listen(inner: Arc<Inner>, listener: TcpListener) {
             drop(place);
             match shaken.unwrap_or(Err(HandshakeError::TimedOut)) {
                 Ok((hello, read, write)) => admit(inner, address, hello, read, write),
-                // The others are members a moment earlier than this node knows them: they dial again.
+                // Peers may dial just before this node learns the member list. They will retry.
                 Err(error @ HandshakeError::Unfit { .. }) if inner.entries.read().is_empty() => {
                     tracing::debug!(%address, "a connection was not taken yet: {error}");
                 }
@@ -117,7 +117,7 @@ async fn shake(
     inner: &Inner,
     socket: TcpStream,
 ) -> Result<(Hello, ReadHalf, WriteHalf), HandshakeError> {
-    // What it is for is known later, and its answers are short.
+    // The purpose is not known yet. Replies are short, so the default send buffer will do.
     dial::configure(&socket, inner, Purpose::Session)?;
     let (mut read, mut write) = tls::accepted(socket, inner.tls.as_deref()).await?;
     let me = |hello: &Hello| -> io::Result<Hello> { inner.hello(hello.purpose) };
@@ -140,7 +140,7 @@ fn admit(
         Purpose::Founding => None,
         _ => match inner.entry(hello.node) {
             Some(entry) => Some(entry),
-            // Forgotten since it was judged.
+            // The peer was removed since the handshake.
             None => return,
         },
     };

@@ -1,16 +1,19 @@
-//! The other nodes: connections to each, who is there and who is not, requests and their answers.
+//! Peer connections, failure detection and RPC.
 //!
-//! Each node dials each other one, with one connection for each [`Purpose`], and accepts as many. What a node wants goes over
-//! the connection that it dialled ([`Link`]); what others want of it comes in over theirs ([`Inbound`]) and is given to the
-//! purpose's [`Handler`]. A connection that breaks is dialled again at once, then after 10 ms, doubling to 500 ms. One that cannot come about may go
-//! through a third node ([`Peers::reach_through`]).
+//! Each node dials every other, with one connection per [`Purpose`], and accepts as many. A node
+//! sends requests on the connections that it dialled ([`Link`]). Requests from peers arrive on
+//! theirs ([`Inbound`]) and go to the purpose's [`Handler`]. A broken connection is redialled at
+//! once, then with a backoff that doubles from 10 ms to 500 ms. Without a direct link, connections
+//! may use a relay ([`Peers::reach_through`]).
 //!
-//! Over its `raft` connections a node sends a heartbeat each 100 ms, and at once when its status changes: a few bytes that the owner
-//! sets and the others are given. From them, and from how connections end, comes what is known of a peer:
-//! [`PeerState`]. `docs/internals/failover.md` is about what follows from that. A thread of its own keeps a busy node audible, and measures
-//! round trips: [`Peers::start_heartbeat_thread`].
+//! A node sends a heartbeat on its `raft` connections every 100 ms, and whenever its status
+//! changes. The status is a few opaque bytes that the caller sets. Heartbeats and connection
+//! closures determine each [`PeerState`]; `docs/internals/failover.md` describes the consequences.
+//! A dedicated thread keeps a busy node reachable and measures round trips:
+//! [`Peers::start_heartbeat_thread`].
 //!
-//! Before a node is a member it has peers of purpose [`Purpose::Founding`] only: [`Peers::ask`], and the handler's part.
+//! Until it is a member, a node has only [`Purpose::Founding`] connections, through [`Peers::ask`]
+//! and that purpose's handler.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -59,19 +62,20 @@ use events::Board;
 use places::Places;
 use versions::Versions;
 
-/// Bytes of a status.
+/// The maximum size of a status.
 pub const STATUS_BYTES_MAX: usize = 4096;
 
-/// How often the states of peers are looked at.
+/// The poll interval of the failure detector.
 const WATCH_INTERVAL: Duration = Duration::from_millis(50);
-/// A watch that was this late did not run, as this process was stopped: nobody is silent for that.
+/// A longer gap between polls means that this process was paused, which must not make peers
+/// unreachable.
 const STALL: Duration = Duration::from_millis(500);
-/// Frames on connections without heartbeats, in heartbeats.
+/// The keepalive interval of connections other than `raft`, in heartbeats.
 const KEEPALIVE_HEARTBEATS: u32 = 10;
 
-/// Kinds of frames that are about the connection.
+/// Kinds of control frames.
 pub(crate) mod kind {
-    /// And above: not the handlers'.
+    /// The first control kind. Handlers never see control frames.
     pub const OF_CONNECTIONS: u8 = 240;
     /// With the sender's status on `raft` connections, empty on others.
     pub const HEARTBEAT: u8 = 240;
@@ -87,14 +91,14 @@ pub(crate) mod kind {
     pub const ECHO: u8 = 249;
 }
 
-/// What this node says of itself.
+/// The identity that this node presents to peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Me {
     /// Its cluster; zero before it has one.
     pub cluster: ClusterId,
-    /// Its number; zero before it has one.
+    /// The node id; zero until assigned.
     pub node: NodeId,
-    /// Of its disk.
+    /// The node's disk id.
     pub incarnation: u64,
     /// The boot number of this process. On a cluster member it must rise with every start (see
     /// [`crate::boot`]); only [`Me::without_cluster`] draws a random one.
@@ -104,10 +108,10 @@ pub struct Me {
 }
 
 impl Me {
-    /// A process that is of no cluster, or does not know yet of which.
+    /// An identity for a process that has no cluster, or does not know it yet.
     ///
     /// # Errors
-    /// The system has no random values.
+    /// The system's random source failed.
     pub fn without_cluster(name: NodeName) -> std::io::Result<Me> {
         Ok(Me {
             cluster: [0; 16],
@@ -134,35 +138,34 @@ impl Me {
 /// Another member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// Its number.
+    /// The node id.
     pub node: NodeId,
-    /// Of its disk; a peer with another one is refused. Nothing: not known here yet, any will do.
+    /// The disk id that the peer must present. `None` if unknown, which accepts any.
     pub incarnation: Option<u64>,
     /// Its name and where it listens.
     pub address: NodeAddress,
 }
 
-/// Times of connections and of the watch over peers.
+/// Timeouts and intervals of connections and failure detection.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// Between two heartbeats.
+    /// The heartbeat interval.
     pub heartbeat: Duration,
-    /// A peer that is not heard of for this long is silent.
+    /// The failure-detection timeout.
     pub silent: Duration,
-    /// Before the first redial that does not happen at once.
+    /// The initial reconnect backoff.
     pub redial_min: Duration,
-    /// Between redials at most.
+    /// The maximum reconnect backoff.
     pub redial_max: Duration,
-    /// For a connection to come about to one of a host's addresses, without the handshake.
+    /// The connect timeout for each of a host's addresses, excluding the handshake.
     pub connect: Duration,
-    /// For a handshake.
+    /// The handshake timeout.
     pub handshake: Duration,
-    /// What was sent must be received by the peer's kernel in this time, or the connection is given up.
+    /// The TCP user timeout: a connection closes if sent data stays unacknowledged for this long.
     pub unacknowledged: Duration,
-    /// A connection that a peer dialled and on which nothing came for this long has ended: who dialled it sends something
-    /// each second.
+    /// The idle timeout of incoming connections. The dialler sends a frame at least once a second.
     pub idle: Duration,
-    /// How often a peer that is reached through a third node is dialled without it.
+    /// How often a direct connection to a relayed peer is retried.
     pub straight: Duration,
 }
 
@@ -173,7 +176,7 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// Those of a node that gives others up after this silence.
+    /// The timing for a given failure-detection timeout.
     pub fn of(silence: Silence) -> Timing {
         Timing {
             heartbeat: Duration::from_millis(100),
@@ -189,34 +192,35 @@ impl Timing {
     }
 }
 
-/// Who serves what peers want, by purpose.
+/// Handles the connections of one purpose.
 pub trait Handler: Send + Sync + 'static {
-    /// A peer has dialled. The connection lives as long as the future: what it has not sent when it ends is dropped, so it
-    /// ends when [`Inbound::next`] gives no more frames. It is to ask for the next frame soon: what shows that the peer
-    /// lives comes between them.
+    /// Serves an incoming connection. When the future ends, the connection closes and unsent frames
+    /// are dropped, so it should run until [`Inbound::next`] yields no more frames. It must read
+    /// promptly, because that call also processes the peer's heartbeats.
     fn serve(self: Arc<Self>, inbound: Inbound) -> BoxFuture<'static, ()>;
 
-    /// A connection that this node dialled is there. Called before anything comes from it.
+    /// Called when an outgoing connection is established, before any frame is read from it.
     fn connected(&self, _link: &Link) {}
 
-    /// That connection has ended.
+    /// Called when an outgoing connection has ended.
     fn disconnected(&self, _link: &Link) {}
 
-    /// A peer has dialled again before the end of a connection of the same purpose was noticed here: what was left of that one is not read, and its
-    /// [`Handler::serve`] was dropped.
+    /// Called when a peer reconnects while its previous connection of the same purpose still seems
+    /// open. That connection's unread frames and its [`Handler::serve`] future have been dropped.
     fn replaced(&self, _peer: &PeerId) {}
 
-    /// A frame that answers nothing came from a connection that this node dialled; in order. Must not block.
+    /// Called in order for each frame on an outgoing connection that is not a reply. Must not
+    /// block.
     fn pushed(&self, _link: &Link, _frame: Frame) {}
 }
 
-/// Wants nothing of what comes.
+/// A handler that discards all frames.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Nobody;
 
 impl Handler for Nobody {
     fn serve(self: Arc<Self>, mut inbound: Inbound) -> BoxFuture<'static, ()> {
-        // What is about the connection is still heard.
+        // Keep reading, so that control frames are processed.
         Box::pin(async move { while let Ok(Some(_)) = inbound.next().await {} })
     }
 }
@@ -226,15 +230,15 @@ pub type OnStatus = Box<dyn Fn(NodeId, &Status) + Send + Sync>;
 
 /// The handlers of all purposes.
 pub struct Handlers {
-    /// Of [`Purpose::Raft`].
+    /// The handler of [`Purpose::Raft`].
     pub raft: Arc<dyn Handler>,
-    /// Of [`Purpose::Session`].
+    /// The handler of [`Purpose::Session`].
     pub session: Arc<dyn Handler>,
-    /// Of [`Purpose::Stream`].
+    /// The handler of [`Purpose::Stream`].
     pub stream: Arc<dyn Handler>,
-    /// Of [`Purpose::Founding`].
+    /// The handler of [`Purpose::Founding`].
     pub founding: Arc<dyn Handler>,
-    /// Who is told what peers say of themselves.
+    /// The callback for peer statuses.
     pub on_status: OnStatus,
 }
 
@@ -256,30 +260,30 @@ impl Handlers {
             Purpose::Raft => &self.raft,
             Purpose::Session => &self.session,
             Purpose::Stream => &self.stream,
-            // What is relayed is given to nobody here.
+            // Relay connections never reach a handler.
             Purpose::Founding | Purpose::Relay => &self.founding,
         }
     }
 }
 
-/// What [`Peers`] needs to know.
+/// The configuration of [`Peers`].
 pub struct PeersConfig {
-    /// Who this node is. [`Peers::set_me`] changes it.
+    /// This node's identity. [`Peers::set_me`] changes it.
     pub me: Me,
-    /// Where it listens, for peers that know another port of it. Nothing: they are not told.
+    /// The listening port to announce, if any, for peers that know an outdated one.
     pub port: Option<u16>,
     /// The cluster's secret.
     pub cookie: Cookie,
-    /// Nothing: connections are not encrypted.
+    /// The TLS configuration, or `None` for unencrypted connections.
     pub tls: Option<Arc<Tls>>,
-    /// Times.
+    /// Timeouts and intervals.
     pub timing: Timing,
-    /// What may wait for one connection.
+    /// The send queue limits of each connection.
     pub bounds: LaneBounds,
 }
 
 impl PeersConfig {
-    /// The usual times and bounds, without TLS.
+    /// The default timing and limits, without TLS.
     pub fn new(me: Me, cookie: Cookie) -> PeersConfig {
         PeersConfig {
             me,
@@ -294,28 +298,28 @@ impl PeersConfig {
 
 /// A connection that a peer dialled.
 struct Served {
-    /// The process that did.
+    /// The peer's boot number.
     boot: u64,
     task: JoinHandle<()>,
 }
 
-/// One peer, as long as it is one.
+/// The state of one current peer.
 struct Entry {
-    /// As it was told first: its port may be another one by now.
+    /// The peer as first registered. Its port may have changed since.
     peer: Peer,
     places: Places,
-    /// The connections that this node dialled, by place in [`Purpose::OF_MEMBERS`].
+    /// Outgoing connections, indexed like [`Purpose::OF_MEMBERS`].
     links: Mutex<[Option<Link>; 3]>,
-    /// When it was last heard of, in ms of [`Inner::clock`].
+    /// The time of the last traffic from the peer, in ms of [`Inner::clock`].
     heard_ms: AtomicU64,
-    /// The peer is there: no need to wait before dialling.
+    /// Interrupts the reconnect backoff when the peer shows that it is running.
     wake: Notify,
     tasks: Mutex<Vec<AbortHandle>>,
-    /// What keeps `links`.
+    /// The tasks that maintain `links`.
     dialling: Mutex<[Option<JoinHandle<()>>; 3]>,
-    /// The connections that the peer dialled, as `links`.
+    /// Incoming connections, indexed like `links`.
     served: Mutex<[Option<Served>; 3]>,
-    /// The third node through which it is reached; zero: none.
+    /// The relay's node id, or zero for a direct link.
     through: AtomicU64,
     /// Its build and version range, once it has connected.
     release: Mutex<Option<Release>>,
@@ -323,7 +327,7 @@ struct Entry {
 }
 
 impl Entry {
-    /// Where it was reached last.
+    /// The peer's last working address.
     fn address(&self) -> NodeAddress {
         let port = self.places.first();
         NodeAddress {
@@ -338,8 +342,9 @@ impl Entry {
         tasks.push(task);
     }
 
-    /// Serves a connection that the peer has dialled. What is left of an earlier one is not read any more: it must not come between what
-    /// this one brings. A process that has ended may still say its last words.
+    /// Serves an incoming connection. An earlier one from the same process is aborted first, so
+    /// that their frames cannot interleave. One from an earlier process may still deliver its last
+    /// frames.
     fn serve(
         &self,
         purpose: Purpose,
@@ -370,7 +375,8 @@ impl Entry {
         self.links.lock().iter().flatten().cloned().collect()
     }
 
-    /// Dials the peer for each purpose, and again whenever a connection ends. Takes the place of what did so before, and of its connections.
+    /// Starts a reconnecting task for each purpose, replacing the previous tasks and their
+    /// connections.
     fn dial(self: &Arc<Self>, inner: &Arc<Inner>, third: Option<NodeId>) {
         let mut dialling = self.dialling.lock();
         self.through.store(third.unwrap_or(0), Ordering::Relaxed);
@@ -383,7 +389,7 @@ impl Entry {
             let task = runtime.unwrap_or(&inner.runtime).spawn(async move {
                 if let Some(before) = before {
                     before.abort();
-                    // Its connection's end is told before the next one's beginning.
+                    // Report the old connection's end before the new one starts.
                     let _ = before.await;
                 }
                 keep.await;
@@ -393,10 +399,10 @@ impl Entry {
         }
     }
 
-    /// The way through that node is none, or is needed no more.
+    /// Clears the relay `third`, which has failed or is no longer needed.
     fn no_more_through(&self, third: Option<NodeId>) {
         if let Some(third) = third {
-            // Another one may be tried already.
+            // Another relay may already be in use.
             let _ = self
                 .through
                 .compare_exchange(third, 0, Ordering::Relaxed, Ordering::Relaxed);
@@ -426,14 +432,14 @@ struct Inner {
     entries: RwLock<BTreeMap<NodeId, Arc<Entry>>>,
     /// Members that were removed for good.
     forgotten: RwLock<BTreeSet<NodeId>>,
-    /// Where hosts were reached last.
+    /// The last working IP address of each host.
     hosts: Mutex<BTreeMap<String, IpAddr>>,
     board: Arc<Board>,
     status: RwLock<Bytes>,
     status_changed: Notify,
     versions: Versions,
     own: pulse::Own,
-    /// Places for connections of others that go through this node.
+    /// Slots for the connections that this node relays.
     relays: Arc<Semaphore>,
     start: Instant,
     stopping: AtomicBool,
@@ -450,10 +456,11 @@ impl Inner {
         self.entries.read().get(&node).cloned()
     }
 
-    /// What a member says to another one must be about the same cluster, and the other one be known here.
+    /// Validates a peer's hello. Except for bootstrap connections, it must come from a known member
+    /// of this cluster.
     fn judge(&self, hello: &Hello) -> Result<(), String> {
         let me = self.me.read();
-        // Lives of different nodes may have the same number: they are those of their clocks.
+        // Boot numbers come from clocks, so two nodes may have the same one.
         if (hello.boot, hello.incarnation) == (me.boot, me.incarnation) {
             return Err("the address leads to this node itself".into());
         }
@@ -509,7 +516,7 @@ impl Inner {
     }
 }
 
-/// What came from a peer: it is there, and what it says of itself.
+/// Records a peer's liveness and control frames for one connection.
 struct Heard {
     inner: Arc<Inner>,
     entry: Option<Arc<Entry>>,
@@ -534,7 +541,7 @@ impl Heard {
         }
     }
 
-    /// A frame about the connection.
+    /// Handles a control frame.
     fn frame(&self, frame: Frame) {
         if let (Purpose::Stream, Some(entry)) = (self.purpose, &self.entry) {
             let mut measured = entry.measured.lock();
@@ -573,12 +580,12 @@ impl Heard {
     }
 }
 
-/// The other nodes. Clones are the same; [`Peers::stop`] ends it.
+/// A shared handle to this node's peer connections. [`Peers::stop`] shuts them down.
 #[derive(Clone)]
 pub struct Peers(Arc<Inner>);
 
 impl Peers {
-    /// No peers yet. To be called on a tokio runtime, where all its tasks run.
+    /// Starts without peers. Must be called on the tokio runtime that is to run its tasks.
     pub fn new(config: PeersConfig, handlers: Handlers) -> Peers {
         let runtime = Handle::current();
         let peers = Peers(Arc::new(Inner {
@@ -612,24 +619,24 @@ impl Peers {
         self.0.tasks.lock().push(self.0.runtime.spawn(task));
     }
 
-    /// Takes connections from `listener` until the end.
+    /// Accepts connections from `listener` until stopped.
     pub fn listen(&self, listener: TcpListener) {
         self.spawn(listen::listen(Arc::clone(&self.0), listener));
     }
 
-    /// Who this node is.
+    /// This node's identity.
     pub fn me(&self) -> Me {
         self.0.me.read().clone()
     }
 
-    /// This node is a member now. To be called before [`Peers::set_peers`].
+    /// Sets this node's identity once it is a member. Call it before [`Peers::set_peers`].
     pub fn set_me(&self, me: Me) {
         *self.0.me.write() = me;
     }
 
-    /// The members, without or with this node itself. Connections to those that are new are dialled, those of others are
-    /// ended; one whose host or incarnation is another is both. An incarnation that becomes known changes nothing for a peer that is
-    /// there already; at another port it is looked for when it is not where it was.
+    /// Sets the member list, which may include this node. New peers are dialled and removed ones
+    /// are disconnected. A changed host or disk id causes a reconnect, but a newly learned disk id
+    /// does not. A new port is tried when the current one fails.
     pub fn set_peers(&self, peers: impl IntoIterator<Item = Peer>) {
         let me = self.0.me.read().node;
         let wanted: BTreeMap<NodeId, Peer> = peers
@@ -676,32 +683,33 @@ impl Peers {
         }
     }
 
-    /// Nodes that were members once: told so when they come back.
+    /// Sets the removed members, whose handshakes are then rejected with that reason.
     pub fn set_forgotten(&self, nodes: BTreeSet<NodeId>) {
         *self.0.forgotten.write() = nodes;
     }
 
-    /// The numbers of the peers, without this node.
+    /// The node ids of the peers, without this node.
     pub fn nodes(&self) -> Vec<NodeId> {
         self.0.entries.read().keys().copied().collect()
     }
 
-    /// The changes of all peers, from the present states on.
+    /// Subscribes to peer state changes, starting with the current states.
     pub fn subscribe(&self) -> PeerEvents {
         self.0.board.subscribe()
     }
 
-    /// How a peer is, and the process that this is about.
+    /// A peer's state and the process that it applies to.
     pub fn state(&self, node: NodeId) -> (PeerState, Option<PeerId>) {
         self.0.board.state(node)
     }
 
-    /// What a peer last said of itself.
+    /// The status in a peer's last heartbeat.
     pub fn status(&self, node: NodeId) -> Option<Status> {
         self.0.board.status(node)
     }
 
-    /// What this node says of itself, from now on; told to all peers at once. Cut to [`STATUS_BYTES_MAX`].
+    /// Sets this node's status, truncated to [`STATUS_BYTES_MAX`], and sends a change to all peers
+    /// at once.
     pub fn set_status(&self, blob: Bytes) {
         let end = blob.len().min(STATUS_BYTES_MAX);
         let blob = blob.slice(..end);
@@ -715,8 +723,9 @@ impl Peers {
         self.0.status_changed.notify_one();
     }
 
-    /// Has all connections to a peer go through a third node, from now on: those that there are end. It lasts until that node does not reach it, or is silent, or this one
-    /// does by itself again.
+    /// Closes the connections to `node` and redials them through the relay `third`. Relaying ends
+    /// when the relay cannot reach the peer, the relay becomes unreachable, or the direct link
+    /// recovers.
     pub fn reach_through(&self, node: NodeId, third: NodeId) {
         if let Some(entry) = self.0.entry(node) {
             let relay = self.0.entry(third);
@@ -730,7 +739,7 @@ impl Peers {
         }
     }
 
-    /// The third node through which a peer is reached, if it is.
+    /// The relay in use for a peer, if any.
     pub fn through(&self, node: NodeId) -> Option<NodeId> {
         let entry = self.0.entry(node)?;
         Some(entry.through.load(Ordering::Relaxed)).filter(|third| *third != 0)
@@ -743,7 +752,7 @@ impl Peers {
         links.get(slot(purpose)?)?.clone()
     }
 
-    /// A request to a peer, and its answer's frame.
+    /// Sends a request to a peer and waits for the reply.
     ///
     /// # Errors
     /// [`RequestError`].
@@ -760,8 +769,8 @@ impl Peers {
         link.request(lane, kind, group, body, timeout).await
     }
 
-    /// One request to a node that need not be a member of the same cluster, over a connection of its own for
-    /// [`Purpose::Founding`], within `timeout`.
+    /// One request to a node that need not be a member of the same cluster, over a connection of
+    /// its own for [`Purpose::Founding`], within `timeout`.
     ///
     /// # Errors
     /// [`DialError`].
@@ -779,8 +788,8 @@ impl Peers {
         }
     }
 
-    /// Takes and dials no more connections, says goodbye to all peers, and ends everything. Takes at most a second. Afterwards the address that
-    /// it listened on is free.
+    /// Stops accepting and dialling, sends a goodbye to all peers, and closes all connections.
+    /// Takes at most a second. The listening address is free afterwards.
     pub async fn stop(&self) {
         self.0.stopping.store(true, Ordering::Relaxed);
         let tasks = std::mem::take(&mut *self.0.tasks.lock());
@@ -788,14 +797,14 @@ impl Peers {
             task.abort();
         }
         for task in tasks {
-            // It was aborted, and none of them is long without a wait.
+            // An aborted task ends promptly, because none runs long between awaits.
             let _ = task.await;
         }
         let entries: Vec<_> = self.0.entries.read().values().cloned().collect();
         let links: Vec<Link> = entries.iter().flat_map(|entry| entry.links()).collect();
         for link in &links {
             if link.purpose() == Purpose::Raft {
-                // A peer that cannot be told will see it by itself.
+                // A peer that misses the goodbye detects the exit itself.
                 let _ = link.push(Lane::Urgent, kind::GOODBYE, 0, Bytes::new());
             }
             link.sender().close();
@@ -820,9 +829,9 @@ fn heartbeat(status: Bytes) -> Option<OutFrame> {
     OutFrame::new(header, status).ok()
 }
 
-/// Sends heartbeats, and now and then something on the other connections.
+/// Sends heartbeats on `raft` connections and keepalives on the others.
 async fn heartbeats(inner: Arc<Inner>) {
-    // With those of the Raft groups.
+    // Align with the Raft groups' heartbeats.
     let first = on_second_line(Instant::now());
     let mut ticks = tokio::time::interval_at(first, inner.timing.heartbeat);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -844,15 +853,15 @@ async fn heartbeats(inner: Arc<Inner>) {
                 _ => None,
             };
             if let Some(frame) = frame {
-                // A lane that is full has enough to say.
+                // A full lane already has traffic that shows liveness.
                 let _ = link.sender().try_send(Lane::Urgent, frame);
             }
         }
     }
 }
 
-/// Those that were reached through a node that is silent are dialled without it: their connections would take seconds to end, and the network
-/// may have been whole for a while.
+/// Directly redials the peers behind an unreachable relay. Their connections would take seconds to
+/// time out, and the direct links may have recovered.
 fn dial_around(inner: &Arc<Inner>, third: NodeId) {
     for entry in inner.entries.read().values() {
         if entry.through.load(Ordering::Relaxed) == third {
@@ -861,7 +870,7 @@ fn dial_around(inner: &Arc<Inner>, third: NodeId) {
     }
 }
 
-/// Notices who falls silent, and who is heard of again.
+/// The failure detector: marks peers unreachable, and reachable again.
 async fn watch(inner: Arc<Inner>) {
     let mut ticks = tokio::time::interval_at(next_line(), WATCH_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);

@@ -11,8 +11,8 @@ use tokio::time::timeout;
 use super::Inner;
 use crate::name::NodeAddress;
 
-/// Connects to the first of a host's addresses that answers within the time, which each of them has: a firewall may swallow what goes to one of them, and
-/// not what goes to the next. The resolver has limits of its own.
+/// Tries a host's addresses in order. Each gets the full timeout, because a firewall may drop
+/// packets to only some of them. The resolver has its own timeouts.
 pub(super) async fn open(
     inner: &Inner,
     address: &NodeAddress,
@@ -23,7 +23,8 @@ pub(super) async fn open(
     }
 }
 
-/// Connects to where a host was reached last: after a failure of the network the name service may come back later than the nodes, or need them.
+/// Connects to a host's last working address. After an outage, DNS may recover later than the
+/// nodes, or depend on them.
 async fn where_it_was(inner: &Inner, address: &NodeAddress) -> Option<TcpStream> {
     let place = inner.hosts.lock().get(&address.host).copied()?;
     let socket = TcpStream::connect((place, address.port));
@@ -40,7 +41,8 @@ async fn first_of(
         if matches!(tried, Ok(Ok(_))) {
             return tried;
         }
-        // Where all refuse the process is gone. Not if one may only be out of reach: it need not listen at the others.
+        // A refusal implies that the process exited, so report it only if all addresses refuse. The
+        // peer may listen only on an unreachable one.
         if last.is_none() || !is_refused(&tried) {
             last = Some(tried);
         }
@@ -59,13 +61,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_address_that_swallows_everything_does_not_hide_the_next() {
+    async fn unresponsive_address_falls_through_to_next() {
         let within = Duration::from_millis(100);
         let socket = TcpSocket::new_v4().expect("a socket");
         socket
             .bind(SocketAddr::from(([127, 0, 0, 1], 0)))
             .expect("a port");
-        // Nobody takes its connections, and few may wait.
+        // This listener never accepts, and has a small backlog.
         let full = socket.listen(1).expect("a listener");
         let full_at = full.local_addr().expect("an address");
         let mut waiting = Vec::new();
@@ -77,7 +79,7 @@ mod tests {
         let opened = first_of(&[full_at, there_at], within).await;
         let socket = opened.expect("in time").expect("a connection");
         assert_eq!(socket.peer_addr().expect("an address"), there_at);
-        // Whoever is cut off would count as dead.
+        // Reporting the refusal would make a partitioned peer count as exited.
         drop(there);
         assert!(first_of(&[full_at, there_at], within).await.is_err());
         let gone = first_of(&[there_at, there_at], within).await;

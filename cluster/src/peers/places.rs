@@ -1,14 +1,15 @@
-//! The ports where a peer may be.
+//! The candidate ports of a peer.
 //!
-//! A node may start with another port than before, and whoever knows it hears of that from several sides: its own list of nodes, the metadata, the node
-//! itself. None of them is believed: a port is where the peer is once it has shaken hands there. So news that come late do no harm.
+//! A node may restart on another port. Its peers learn of that from their node lists, the metadata
+//! or the node itself. All of these are only hints: a port becomes current after a successful
+//! handshake on it, so stale hints are harmless.
 
 use parking_lot::Mutex;
 
-/// Ports of one peer. Who lists all nodes' new ports before they change has two of each.
+/// Maximum ports per peer. Configuring new ports ahead of a change gives each peer two.
 const PORTS_MAX: usize = 4;
 
-/// The port where the peer was reached last, then others, the latest news first. Never empty.
+/// The last working port, followed by the hints, newest first. Never empty.
 pub(super) struct Places(Mutex<Vec<u16>>);
 
 impl Places {
@@ -16,17 +17,17 @@ impl Places {
         Places(Mutex::new(vec![port]))
     }
 
-    /// Where the peer was reached last; where it is said to be, if it never was.
+    /// The last working port, or the initial one if the peer was never reached.
     pub(super) fn first(&self) -> u16 {
         self.0.lock().first().copied().unwrap_or_default()
     }
 
-    /// All of them, in the order in which they are to be tried.
+    /// All ports, in the order to try them.
     pub(super) fn all(&self) -> Vec<u16> {
         self.0.lock().clone()
     }
 
-    /// The peer is said to be there.
+    /// Adds a port as a hint.
     pub(super) fn said(&self, port: u16) {
         let mut ports = self.0.lock();
         if port != 0 && !ports.contains(&port) {
@@ -35,7 +36,7 @@ impl Places {
         }
     }
 
-    /// The peer is there. Whether it was elsewhere before.
+    /// Records a successful handshake on `port`. Returns whether the current port changed.
     pub(super) fn reached(&self, port: u16) -> bool {
         let mut ports = self.0.lock();
         if ports.first() == Some(&port) {
@@ -53,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_where_the_peer_was_reached_comes_first() {
+    fn only_a_reached_port_moves_to_front() {
         let places = Places::new(1);
         for port in [2, 0, 2, 3] {
             places.said(port);

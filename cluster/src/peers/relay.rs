@@ -1,13 +1,13 @@
-//! Connections through a third node, for two between which the network is broken.
+//! Relays connections between two nodes whose direct link is broken.
 //!
 //! ```text
 //! dialler ── handshake, then the wanted node, u64 ──▶ third node ── TCP ──▶ wanted node
 //!         ◀───────────── what came of it, u8 ────────
 //! ```
 //!
-//! From then on the third node passes on bytes, both ways. Over them the two shake hands as over a socket of their own, with TLS if there is
-//! any, so to everything above it is a connection like any other; to the third node it is what it is to a router. Only members may ask for it, and
-//! only for members that the third node knows. Absent: ways over more than one node.
+//! The relay then forwards bytes in both directions, like a router. The two nodes run their usual
+//! handshake and any TLS end to end, so higher layers see an ordinary connection. Only members may
+//! request a relay, and only to members that the relay knows. Multi-hop routes are not supported.
 
 use std::io;
 use std::sync::Arc;
@@ -22,27 +22,28 @@ use super::open::open;
 use crate::wire::hello::{NodeId, Purpose};
 use crate::wire::{ReadHalf, WriteHalf};
 
-/// Connections of others through one node. Each pair of nodes has six.
+/// Maximum connections relayed by one node. Each pair of nodes needs six.
 pub(super) const RELAYS_MAX: usize = 256;
-/// What is read of a connection before it is passed on.
+/// The size of the copy buffer in each direction.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// What came of a wish. On the wire: never renumber.
+/// The result of a relay request. On the wire: never renumber.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 enum Told {
-    /// Bytes are passed on from now on.
+    /// The relay is connected and forwards bytes.
     Reached = 0,
-    /// Nobody listens there: the process is gone.
+    /// The target refused the connection, so its process has exited.
     Nobody = 1,
-    /// The third node does not reach it either, or has no place.
+    /// The relay cannot reach the target either, or has no free slot.
     NotReached = 2,
 }
 
-/// Asks the third node at the other end of a stream for another one.
+/// Asks the relay at the other end of the stream to connect to `wanted`.
 ///
 /// # Errors
-/// `ConnectionRefused`: nobody listens there. Others: it cannot be reached this way.
+/// `ConnectionRefused` if the target is not listening. Any other error means that this relay cannot
+/// reach it.
 pub(super) async fn ask(
     inner: &Inner,
     read: &mut ReadHalf,
@@ -62,7 +63,7 @@ pub(super) async fn ask(
     }
 }
 
-/// Serves a connection that another node wants to a third one, until either end closes it.
+/// Relays one connection until either end closes it.
 pub(super) async fn serve(inner: Arc<Inner>, mut read: ReadHalf, mut write: WriteHalf) {
     let place = Arc::clone(&inner.relays).try_acquire_owned();
     let served = async {

@@ -1,4 +1,4 @@
-//! Groups whose other members are lost for good: what is left of them on this node becomes a group of one.
+//! Forced standalone recovery: makes this node the only member of each of its groups.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -10,13 +10,15 @@ use super::types::{Body, Membership, log_id};
 use crate::{LogStore, Recovered};
 
 impl LogStore {
-    /// Puts a membership of this node alone behind the end of every Raft group's log, so that it is the only one that votes in what is
-    /// started with `recovered`; durable when this returns. Uncommitted entries before it will be committed with it. Answers how many groups there are.
+    /// Durably appends a membership of only this node to every Raft log, making it the sole voter
+    /// of the groups started from `recovered`. Earlier uncommitted entries will commit with it.
+    /// Returns the number of groups.
     ///
-    /// Only for a node that never hears the other members again: they may have other entries at these places, and another leader.
+    /// The node must never reconnect to the former members: they may have different entries at
+    /// these indexes, and another leader.
     ///
     /// # Errors
-    /// The journal takes nothing more.
+    /// The journal is poisoned or closed.
     pub fn stand_alone(&self, recovered: &mut Recovered) -> io::Result<usize> {
         let mut groups = 0;
         for (group, index) in recovered.raft_logs() {

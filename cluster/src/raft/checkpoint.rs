@@ -1,11 +1,11 @@
-//! What a checkpoint of a Raft group has before the state machine's bytes.
+//! The header that precedes the state machine's bytes in a Raft group's checkpoint.
 //!
 //! ```text
 //! version u8 = 1 | member u64 | optional vote | optional log id purged | optional log id applied | stored membership
 //! ```
 //!
-//! It stands for all of the group's records below the checkpoint's location. The vote and the purged id may be newer than
-//! that; records that are replayed bring them there again.
+//! A checkpoint replaces all of the group's records below its location. The vote and the purged id
+//! may be newer than that location; replay arrives at the same values again.
 
 use bytes::Bytes;
 
@@ -14,14 +14,14 @@ use super::types::{LogId, MemberId, StoredMembership, Vote};
 
 const VERSION: u8 = 1;
 
-/// The group's part of its checkpoint.
+/// The Raft state in a checkpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Head {
-    /// Whose log it is.
+    /// The member that owns the log.
     pub member: MemberId,
     /// The vote.
     pub vote: Option<Vote>,
-    /// Up to where the log is purged.
+    /// The last purged entry.
     pub purged: Option<LogId>,
     /// The last entry that is in the state.
     pub applied: Option<LogId>,
@@ -30,7 +30,7 @@ pub struct Head {
 }
 
 impl Head {
-    /// The head's bytes and the state behind them.
+    /// Encodes the header, followed by `state`.
     pub fn encode(&self, state: &[u8]) -> Vec<u8> {
         let mut out = Vec::with_capacity(128 + state.len());
         out.push(VERSION);
@@ -46,10 +46,10 @@ impl Head {
         out
     }
 
-    /// The head and the state, a slice of `bytes`.
+    /// Decodes the header, and returns it with the state as a slice of `bytes`.
     ///
     /// # Errors
-    /// It is none, or of another version.
+    /// The header is malformed or has an unknown version.
     pub fn decode(bytes: &Bytes) -> Result<(Head, Bytes), Malformed> {
         let what = "checkpoint of a group";
         let mut reader = Reader::new(bytes);
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_encoded_is_decoded_and_cuts_are_refused() {
+    fn head_round_trips_and_rejects_truncation() {
         let membership = Membership::new_with_defaults(vec![[1, 2].into()], [3]);
         let head = Head {
             member: 7,

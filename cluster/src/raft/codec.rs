@@ -1,7 +1,8 @@
-//! Bytes of votes, memberships and entries: in the journal's records, in checkpoints and on the wire.
+//! The encoding of votes, memberships and entries in the journal, in checkpoints and on the wire.
 //!
-//! Little-endian, every count with a bound, nothing accepted that would not be written: `decode(encode(x)) == x` and
-//! `encode(decode(b)) == b`. Decoding is total: any bytes give a value or [`Malformed`], never a panic.
+//! Integers are little-endian and every count is bounded. The encoding is canonical:
+//! `decode(encode(x)) == x` and `encode(decode(b)) == b`. Decoding any input yields a value or
+//! [`Malformed`], and never panics.
 //!
 //! ```text
 //! vote        committed u8 (0, 1) | zero, 7 | term u64 | member u64                       24 bytes
@@ -18,11 +19,11 @@
 //! |---|---|---|
 //! | Entry | the entry's | body |
 //! | Vote | 0, the vote's term | vote |
-//! | Truncate | of the last entry that stays | empty; or 1 u8, and index and term 0: none stays |
-//! | Purge | of the last entry that goes | empty |
-//! | Commit | of an entry that is committed; a hint | empty |
-//! | GroupCreated | 0, 0 | member u64: whose log it is from here on |
-//! | GroupDropped | 0, 0 | empty: nothing of the group before counts any more |
+//! | Truncate | of the last entry kept | empty; or 1 u8, with index and term 0, to keep none |
+//! | Purge | of the last entry removed | empty |
+//! | Commit | of a committed entry; a hint | empty |
+//! | GroupCreated | 0, 0 | member u64: the owner of the log from here on |
+//! | GroupDropped | 0, 0 | empty: voids the group's earlier records |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,19 +33,19 @@ use super::types::{
     Body, LeaderId, LogId, MemberId, Membership, Payload, StoredMembership, Vote, body_kind, log_id,
 };
 
-/// Bytes of a vote.
+/// The encoded size of a vote.
 pub const VOTE_BYTES: usize = 24;
-/// Configurations of one membership: two while it changes.
+/// Maximum configurations in a membership. Joint consensus uses two.
 pub const CONFIGS_MAX: usize = 8;
-/// Members of one group.
+/// Maximum members of a group.
 pub const MEMBERS_MAX: usize = 256;
 
-/// Bytes that nobody encoded.
+/// A decoding error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed {0}")]
 pub struct Malformed(pub &'static str);
 
-/// Takes values off the front of bytes.
+/// A cursor that decodes values from a byte slice.
 #[derive(Clone, Debug)]
 pub struct Reader<'a>(&'a [u8]);
 
@@ -57,7 +58,7 @@ impl<'a> Reader<'a> {
     /// The next `N` bytes.
     ///
     /// # Errors
-    /// There are fewer; `what` was to be read.
+    /// The input is too short. The error names `what`.
     pub fn take<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], Malformed> {
         let (first, rest) = self.0.split_first_chunk().ok_or(Malformed(what))?;
         self.0 = rest;
@@ -67,7 +68,7 @@ impl<'a> Reader<'a> {
     /// The next byte.
     ///
     /// # Errors
-    /// There is none.
+    /// The input is too short.
     pub fn u8(&mut self, what: &'static str) -> Result<u8, Malformed> {
         self.take::<1>(what).map(|[byte]| byte)
     }
@@ -75,7 +76,7 @@ impl<'a> Reader<'a> {
     /// The next two bytes.
     ///
     /// # Errors
-    /// There are fewer.
+    /// The input is too short.
     pub fn u16(&mut self, what: &'static str) -> Result<u16, Malformed> {
         self.take(what).map(u16::from_le_bytes)
     }
@@ -83,7 +84,7 @@ impl<'a> Reader<'a> {
     /// The next eight bytes.
     ///
     /// # Errors
-    /// There are fewer.
+    /// The input is too short.
     pub fn u64(&mut self, what: &'static str) -> Result<u64, Malformed> {
         self.take(what).map(u64::from_le_bytes)
     }
@@ -91,22 +92,22 @@ impl<'a> Reader<'a> {
     /// The next `count` bytes.
     ///
     /// # Errors
-    /// There are fewer.
+    /// The input is too short.
     pub fn bytes(&mut self, count: usize, what: &'static str) -> Result<&'a [u8], Malformed> {
         let (first, rest) = self.0.split_at_checked(count).ok_or(Malformed(what))?;
         self.0 = rest;
         Ok(first)
     }
 
-    /// What is left.
+    /// The unread bytes.
     pub fn rest(self) -> &'a [u8] {
         self.0
     }
 
-    /// Nothing may be left.
+    /// Checks that all input was consumed.
     ///
     /// # Errors
-    /// Something is.
+    /// There are trailing bytes.
     pub fn end(self, what: &'static str) -> Result<(), Malformed> {
         if self.0.is_empty() {
             Ok(())
@@ -116,17 +117,17 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Puts a vote behind `out`.
+/// Appends a vote to `out`.
 pub fn put_vote(out: &mut Vec<u8>, vote: &Vote) {
     out.extend_from_slice(&[u8::from(vote.committed), 0, 0, 0, 0, 0, 0, 0]);
     out.extend_from_slice(&vote.leader_id.term.to_le_bytes());
     out.extend_from_slice(&vote.leader_id.voted_for.to_le_bytes());
 }
 
-/// Takes a vote.
+/// Decodes a vote.
 ///
 /// # Errors
-/// It is none.
+/// The input is malformed.
 pub fn take_vote(reader: &mut Reader<'_>) -> Result<Vote, Malformed> {
     let committed = match reader.u64("vote")? {
         0 => false,
@@ -141,21 +142,21 @@ pub fn take_vote(reader: &mut Reader<'_>) -> Result<Vote, Malformed> {
     })
 }
 
-/// Puts a log id behind `out`.
+/// Appends a log id to `out`.
 pub fn put_log_id(out: &mut Vec<u8>, id: &LogId) {
     out.extend_from_slice(&id.leader_id.term.to_le_bytes());
     out.extend_from_slice(&id.index.to_le_bytes());
 }
 
-/// Takes a log id.
+/// Decodes a log id.
 ///
 /// # Errors
-/// It is none.
+/// The input is too short.
 pub fn take_log_id(reader: &mut Reader<'_>) -> Result<LogId, Malformed> {
     Ok(log_id(reader.u64("log id")?, reader.u64("log id")?))
 }
 
-/// Puts a log id, or that there is none, behind `out`.
+/// Appends an optional log id to `out`.
 pub fn put_optional_log_id(out: &mut Vec<u8>, id: Option<&LogId>) {
     out.push(u8::from(id.is_some()));
     if let Some(id) = id {
@@ -163,10 +164,10 @@ pub fn put_optional_log_id(out: &mut Vec<u8>, id: Option<&LogId>) {
     }
 }
 
-/// Takes a log id, or that there is none.
+/// Decodes an optional log id.
 ///
 /// # Errors
-/// It is neither.
+/// The input is malformed.
 pub fn take_optional_log_id(reader: &mut Reader<'_>) -> Result<Option<LogId>, Malformed> {
     match reader.u8("log id")? {
         0 => Ok(None),
@@ -175,8 +176,8 @@ pub fn take_optional_log_id(reader: &mut Reader<'_>) -> Result<Option<LogId>, Ma
     }
 }
 
-/// Puts a membership behind `out`. One beyond [`CONFIGS_MAX`] or [`MEMBERS_MAX`] cannot be read again; groups see to it that
-/// there is none.
+/// Appends a membership to `out`. The caller must keep it within [`CONFIGS_MAX`] and
+/// [`MEMBERS_MAX`], or it cannot be decoded.
 pub fn put_membership(out: &mut Vec<u8>, membership: &Membership) {
     let configs = membership.get_joint_config();
     out.push(configs.len() as u8);
@@ -194,10 +195,10 @@ fn put_members<'a>(out: &mut Vec<u8>, members: impl ExactSizeIterator<Item = &'a
     }
 }
 
-/// Takes a membership.
+/// Decodes a membership.
 ///
 /// # Errors
-/// It is none, or beyond its bounds.
+/// The membership is malformed or exceeds a limit.
 pub fn take_membership(reader: &mut Reader<'_>) -> Result<Membership, Malformed> {
     let what = "membership";
     let count = usize::from(reader.u8(what)?);
@@ -235,22 +236,22 @@ fn take_members(reader: &mut Reader<'_>) -> Result<BTreeSet<MemberId>, Malformed
     Ok(members)
 }
 
-/// Puts a membership and the entry it came with behind `out`.
+/// Appends a membership and its log id to `out`.
 pub fn put_stored_membership(out: &mut Vec<u8>, stored: &StoredMembership) {
     put_optional_log_id(out, stored.log_id().as_ref());
     put_membership(out, stored.membership());
 }
 
-/// Takes a membership and the entry it came with.
+/// Decodes a membership and its log id.
 ///
 /// # Errors
-/// It is none.
+/// The input is malformed.
 pub fn take_stored_membership(reader: &mut Reader<'_>) -> Result<StoredMembership, Malformed> {
     let id = take_optional_log_id(reader)?;
     Ok(StoredMembership::new(id, take_membership(reader)?))
 }
 
-/// The bytes of an entry's body. Those of data are counted, not copied.
+/// Encodes an entry's body. A data payload is shared by reference count, not copied.
 pub fn encode_body(body: &Body) -> Bytes {
     match body {
         Body::Normal(payload) => payload.encoded().clone(),
@@ -263,10 +264,10 @@ pub fn encode_body(body: &Body) -> Bytes {
     }
 }
 
-/// The body that these bytes are. Data are counted, not copied.
+/// Decodes an entry's body. A data payload is shared by reference count, not copied.
 ///
 /// # Errors
-/// They are none.
+/// The input is malformed.
 pub fn decode_body(bytes: Bytes) -> Result<Body, Malformed> {
     let mut reader = Reader::new(&bytes);
     match reader.u8("entry")? {
@@ -293,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_put_is_taken() {
+    fn values_round_trip() {
         let vote = Vote::new_committed(7, 3);
         let stored = StoredMembership::new(Some(log_id(2, 5)), membership());
         let mut out = Vec::new();
@@ -309,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn bodies_keep_their_bytes() {
+    fn bodies_round_trip() {
         for body in [
             Body::Blank,
             Body::Membership(membership()),
@@ -326,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn the_layout_stays() {
+    fn layout_is_stable() {
         let mut out = Vec::new();
         put_vote(&mut out, &Vote::new(0x0102, 0x0304));
         assert_eq!(

@@ -1,4 +1,4 @@
-//! What a group tells an operator of itself.
+//! A Raft group's metrics for operators.
 
 use leveret_storage::Histogram;
 use openraft::rt::{AsyncRuntime, WatchReceiver};
@@ -7,12 +7,12 @@ use super::group::RaftGroup;
 use super::state_machine::Machine;
 use super::types::{MemberId, Term};
 
-/// A group at a moment, as one of its members sees it. Indexes are of the log's entries, 0 before the first.
+/// One member's current view of a group. Log indexes are 0 before the first entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Figures {
     /// The member's term.
     pub term: Term,
-    /// Who leads, if the member knows.
+    /// The leader, if known.
     pub leader: Option<MemberId>,
     /// The last entry of the log.
     pub last_log_index: u64,
@@ -26,17 +26,17 @@ pub struct Figures {
     pub voters: Vec<MemberId>,
     /// At the leader: by how many entries each other member is behind.
     pub lags: Vec<(MemberId, u64)>,
-    /// At the leader: by how many entries it is behind itself, as they are not on its disk yet (of a group that does not wait for the disk:
-    /// not written yet).
+    /// At the leader: how many entries it has not yet synced itself (or written, in a non-durable
+    /// group).
     pub own_lag: u64,
-    /// Microseconds from proposing an entry here to having applied it: of entries that this member proposed as leader.
+    /// Microseconds from proposal to local apply, for entries that this member proposed.
     pub commit_us: Histogram,
-    /// A mean of these that forgets.
+    /// The moving average of `commit_us`.
     pub commit_recent_us: u64,
 }
 
 impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
-    /// Where the group stands.
+    /// Returns the group's current metrics.
     pub fn figures(&self) -> Figures {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();

@@ -1,9 +1,10 @@
-//! Who waits for the journal's writer, in order.
+//! Ordered callbacks that wait for the journal's writer.
 //!
-//! One queue for each of the two watermarks, shared by all groups of a node. The journal's progress event drains it on the writer's
-//! thread; whoever comes too late is told at once. A group's waiters are told in the order in which they came. Two groups that
-//! append at the same moment may queue in the other order than their records lie; then the first waits for the event
-//! that covers both.
+//! The written and the durable watermark each have one queue, shared by all groups of a node. The
+//! journal's progress event drains them on the writer's thread. A callback whose record has already
+//! passed runs at once if none is queued before it. A group's callbacks run in registration order.
+//! Two groups that append concurrently may queue in the opposite order to their records; the
+//! earlier record then waits for the event that covers both.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -12,12 +13,12 @@ use std::io;
 use leveret_storage::{Failure, Location, Wait};
 use parking_lot::Mutex;
 
-/// Called once, by whoever writes or by the caller; must not block.
+/// Called once, on the writing thread or the caller's. Must not block.
 pub type Flushed = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 #[derive(Default)]
 struct Queue {
-    /// Everything below has passed.
+    /// The watermark: all records below it are flushed.
     passed: Location,
     waiting: VecDeque<(Location, Flushed)>,
 }
@@ -57,8 +58,8 @@ impl fmt::Debug for FlushQueue {
 }
 
 impl FlushQueue {
-    /// Calls `flushed` when the record at `at`, and all before it, are in a file or durable, as `wait` says; at once for
-    /// [`Wait::Nobody`].
+    /// Calls `flushed` when the record at `at`, and all before it, are in a file or durable, as
+    /// `wait` says; at once for [`Wait::Nobody`].
     pub fn push(&self, at: Location, wait: Wait, flushed: Flushed) {
         let mut inner = self.0.lock();
         if let Some(failure) = &inner.failed {
@@ -86,7 +87,7 @@ impl FlushQueue {
         !self.0.lock().durable.waiting.is_empty()
     }
 
-    /// The journal's event: everything below these places is written, and durable.
+    /// Advances both watermarks and runs the callbacks that are due.
     pub fn advance(&self, written: Location, durable: Location) {
         let mut due = Vec::new();
         let mut inner = self.0.lock();
@@ -98,7 +99,7 @@ impl FlushQueue {
         }
     }
 
-    /// The journal failed: tells all that wait, and all that come.
+    /// Reports a journal failure to all current and future waiters.
     pub fn fail(&self, failure: &Failure) {
         let text = failure.to_string();
         let mut inner = self.0.lock();
@@ -124,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn each_is_told_in_order_when_its_watermark_passes() {
+    fn callbacks_run_in_order_as_watermarks_advance() {
         let told = Arc::new(Mutex::new(Vec::new()));
         let queue = FlushQueue::default();
         let push = |place, wait, name: &'static str| {

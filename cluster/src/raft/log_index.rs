@@ -1,9 +1,11 @@
-//! Where the entries of one group are, and its vote: what of the log is in memory.
+//! The in-memory part of a group's log: entry locations and the vote.
 //!
-//! Built by the journal's replay at start-up ([`LogIndex::replay`]) and kept by the log storage; both change it by the same
-//! methods, in the order of the journal. So what a crash leaves and replay makes of it is what was there.
+//! Journal replay builds the index at startup ([`LogIndex::replay`]), and the log storage maintains
+//! it. Both use the same methods in journal order, so replay after a crash reproduces a state that
+//! existed before it.
 //!
-//! Invariants: entries follow `purged` without a gap; their locations ascend; terms do not fall. Sixteen bytes an entry; terms are runs.
+//! Invariants: entries follow `purged` without a gap, locations ascend, and terms never decrease.
+//! An entry takes sixteen bytes; terms are run-length encoded.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -17,7 +19,7 @@ use super::types::{LogId, MemberId, Term, Vote, log_id};
 /// Payload of a `Truncate` record that voids every entry, as there is no index before the first.
 pub(super) const TRUNCATE_ALL: &[u8] = &[1];
 
-/// No log comes near: so that sums of indexes stay in their type.
+/// A bound that no real log approaches. It keeps index arithmetic from overflowing.
 const INDEX_MAX: u64 = 1 << 62;
 
 #[derive(Clone, Copy, Debug)]
@@ -27,13 +29,13 @@ struct Slot {
     bytes_end: u64,
 }
 
-/// The entries of one group, from the purged ones on.
+/// The index of one group's unpurged entries.
 #[derive(Clone, Debug, Default)]
 pub struct LogIndex {
-    /// Which member's log it is.
+    /// The member that owns the log.
     pub(super) member: Option<MemberId>,
     pub(super) vote: Option<Vote>,
-    /// At least this was committed; a hint.
+    /// A lower bound on the last committed entry.
     pub(super) committed: Option<LogId>,
     purged: Option<LogId>,
     /// Index of the first slot: 0, or what follows `purged`.
@@ -42,12 +44,12 @@ pub struct LogIndex {
     /// First index and term of each run of entries of one term.
     terms: VecDeque<(u64, Term)>,
     bytes_start: u64,
-    /// Places of truncations behind the first entry.
+    /// Locations of the truncation records after the first entry.
     barriers: VecDeque<Location>,
 }
 
 impl LogIndex {
-    /// The index as a checkpoint left it: nothing is known but what is purged, and the vote.
+    /// Restores an index from a checkpoint, which has the vote and the purged id but no entries.
     pub(crate) fn restored(
         member: Option<MemberId>,
         vote: Option<Vote>,
@@ -62,17 +64,17 @@ impl LogIndex {
         }
     }
 
-    /// Index of the first entry that is there, or would be.
+    /// The index of the first entry, or of the next one if the log is empty.
     pub fn first_index(&self) -> u64 {
         self.first
     }
 
-    /// Index of the entry to come.
+    /// The index that the next entry gets.
     pub fn next_index(&self) -> u64 {
         self.first_index() + self.slots.len() as u64
     }
 
-    /// Up to where the log is purged.
+    /// The last purged entry.
     pub fn purged(&self) -> Option<LogId> {
         self.purged
     }
@@ -95,12 +97,12 @@ impl LogIndex {
         self.member
     }
 
-    /// Whether the group has left any trace.
+    /// Whether the log has no vote, no entry and no purged id.
     pub fn is_empty(&self) -> bool {
         self.vote.is_none() && self.last().is_none()
     }
 
-    /// What is known to be committed, as far as the log has it.
+    /// The commit hint, if the log contains or has purged that entry.
     pub fn committed(&self) -> Option<LogId> {
         self.committed
             .filter(|id| Some(*id) <= self.purged || self.id_of(id.index) == Some(*id))
@@ -111,7 +113,7 @@ impl LogIndex {
         self.slots.get(usize::try_from(at).ok()?)
     }
 
-    /// Where an entry is.
+    /// An entry's journal location.
     pub fn location_of(&self, index: u64) -> Option<Location> {
         self.slot(index).map(|slot| slot.location)
     }
@@ -138,8 +140,8 @@ impl LogIndex {
         Some(log_id(*term, index))
     }
 
-    /// The last id of each term in a range. (openraft's description of the method speaks of the first; what it reads is the last, as
-    /// its own tests say.)
+    /// The last id of each term in a range. (openraft's description of the method speaks of the
+    /// first; what it reads is the last, as its own tests say.)
     pub fn key_log_ids(&self, range: RangeInclusive<LogId>) -> Vec<LogId> {
         let (first, last) = range.into_inner();
         let ends = self.terms.iter().skip(1).map(|(next, _)| next - 1);
@@ -151,12 +153,13 @@ impl LogIndex {
         ids
     }
 
-    /// Place of the last truncation that has entries before it; nothing that begins before it may be read on behind it.
+    /// The location of the last truncation that has entries before it. No earlier run may extend
+    /// past it.
     pub fn barrier(&self) -> Option<Location> {
         self.barriers.back().copied()
     }
 
-    /// Whether a walk of the journal from the entry before `index` comes to `index` next: nothing was truncated between.
+    /// Whether no truncation lies in the journal between entry `index` and its predecessor.
     pub fn follows(&self, index: u64) -> bool {
         let before = index
             .checked_sub(1)
@@ -170,13 +173,13 @@ impl LogIndex {
             .is_none_or(|barrier| *barrier > here)
     }
 
-    /// Where replay must begin so that all entries that are there are found again, when the vote and what is purged are in a
-    /// checkpoint. `end` is the journal's end.
+    /// Where replay must begin to recover all current entries, given a checkpoint with the vote and
+    /// the purged id. `end` is the journal's end.
     pub fn replay_from(&self, end: Location) -> Location {
         self.slots.front().map_or(end, |slot| slot.location)
     }
 
-    /// The last id that can be purged so that what lies at `keep_from` in the journal, and behind, stays; at most `limit`.
+    /// The last id, up to `limit`, that can be purged while keeping entries from `keep_from` on.
     pub fn purge_point(&self, keep_from: Location, limit: LogId) -> Option<LogId> {
         let count = self.slots.partition_point(|slot| slot.location < keep_from);
         let index = (self.first_index() + count as u64).checked_sub(1)?;
@@ -184,12 +187,13 @@ impl LogIndex {
             .filter(|id| Some(*id) > self.purged)
     }
 
-    /// Whether an entry may come next. A log begins with 0; only openraft's own tests begin it elsewhere.
+    /// Whether an entry may come next. A log begins with 0; only openraft's own tests begin it
+    /// elsewhere.
     pub(super) fn is_next(&self, index: u64) -> bool {
         index == self.next_index() || (self.slots.is_empty() && self.purged.is_none())
     }
 
-    /// Takes the next entry, for which [`LogIndex::is_next`] holds.
+    /// Appends an entry, which must satisfy [`LogIndex::is_next`].
     pub(super) fn push(&mut self, id: LogId, location: Location, bytes: usize) {
         let (term, index) = (id.leader_id.term, id.index);
         if self.slots.is_empty() {
@@ -208,7 +212,7 @@ impl LogIndex {
         });
     }
 
-    /// Voids the entries behind `last`, all of them if there is none; `place` is where the journal says so.
+    /// Removes the entries after `last`, or all for `None`. `place` locates the truncation record.
     pub(super) fn truncate_after(&mut self, last: Option<u64>, place: Location) {
         let next = last
             .map_or(0, |index| index.saturating_add(1))
@@ -221,7 +225,7 @@ impl LogIndex {
         self.prune_barriers();
     }
 
-    /// Forgets the entries up to `id`, which may be behind the last.
+    /// Removes the entries up to `id`, which may be beyond the last entry.
     pub(super) fn purge(&mut self, id: LogId) {
         if self.purged.is_some_and(|purged| id.index <= purged.index) {
             return;
@@ -245,7 +249,7 @@ impl LogIndex {
         self.prune_barriers();
     }
 
-    /// Barriers before the first entry part nothing.
+    /// Drops the barriers before the first entry, because they separate no entries.
     fn prune_barriers(&mut self) {
         let first = self.slots.front().map(|slot| slot.location);
         while self
@@ -257,10 +261,10 @@ impl LogIndex {
         }
     }
 
-    /// Takes a record of the journal; those of other kinds change nothing.
+    /// Replays a journal record. Records of unrelated kinds are ignored.
     ///
     /// # Errors
-    /// The record contradicts those before it, or cannot be understood.
+    /// The record is malformed or contradicts earlier records.
     pub fn replay(&mut self, record: &Record) -> Result<(), ReplayError> {
         let header = &record.header;
         let id = log_id(header.term, header.index);
@@ -330,7 +334,7 @@ mod tests {
         Location::new(1, offset as u32 * 8)
     }
 
-    /// Payload bytes of the entries that are there.
+    /// Total payload bytes of the unpurged entries.
     fn bytes(index: &LogIndex) -> u64 {
         let entries = index.first_index()..index.next_index();
         entries.filter_map(|entry| index.bytes_of(entry)).sum()
@@ -349,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_have_their_term_place_and_size() {
+    fn index_tracks_term_location_and_size() {
         let index = filled();
         assert_eq!(index.last(), Some(log_id(5, 5)));
         assert_eq!(index.id_of(1), Some(log_id(1, 1)));
@@ -370,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_purge_keeps_what_follows() {
+    fn purge_keeps_later_entries() {
         let mut index = filled();
         index.purge(log_id(2, 3));
         assert_eq!((index.first_index(), index.next_index()), (4, 6));
@@ -388,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn a_truncation_parts_what_is_before_it_from_what_follows() {
+    fn truncation_sets_barrier() {
         let mut index = filled();
         index.truncate_after(Some(2), at(6));
         assert_eq!(index.last(), Some(log_id(2, 2)));
@@ -409,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn places_decide_how_far_to_purge() {
+    fn purge_point_follows_locations() {
         let index = filled();
         let limit = log_id(5, 5);
         let places: Vec<_> = index.slots.iter().map(|slot| slot.location).collect();

@@ -1,20 +1,20 @@
 //! Raft of one group over the node's journal, with openraft.
 //!
-//! - [`types`]: what openraft is told about members, votes, entries.
-//! - [`codec`]: the bytes of these.
-//! - [`log_index`]: what of a log is in memory, and how replay makes it again.
-//! - [`flush`]: who waits for the journal's writer.
-//! - [`log_storage`]: the log as openraft wants it.
-//! - [`checkpoint`]: the group's part of its checkpoint.
-//! - [`state_machine`]: what applies entries, and writes checkpoints.
-//! - [`group`]: one group of a node: who leads, proposals, members.
-//! - [`node`]: the groups of a node; [`reconcile`]: their way to the members that they are to have.
-//! - `alone`: a group whose other members are lost for good.
+//! - [`types`]: openraft's type configuration for members, votes and entries.
+//! - [`codec`]: the encoding of those types.
+//! - [`log_index`]: the in-memory log index and its replay.
+//! - [`flush`]: callbacks that wait for the journal's writer.
+//! - [`log_storage`]: openraft's log storage.
+//! - [`checkpoint`]: the Raft header of a checkpoint.
+//! - [`state_machine`]: applies entries and writes checkpoints.
+//! - [`group`]: one group's leadership, proposals and membership.
+//! - [`node`]: groups on tokio; [`reconcile`]: plans their membership changes.
+//! - `alone`: forced standalone recovery.
 //! - `seed`: the first entry of a placed group.
-//! - [`figures`]: what a group tells an operator.
-//! - [`snapshot`]: what a member far behind is given.
-//! - [`runtime`]: tokio as openraft gets it; [`deadline`]: requests with a timeout of their own.
-//! - [`rpc`]: the bytes of what members ask each other; [`network`]: how it gets there.
+//! - [`figures`]: metrics for operators.
+//! - [`snapshot`]: state transfer to a member that is far behind.
+//! - [`runtime`]: the tokio adapter; [`deadline`]: requests with a timeout of their own.
+//! - [`rpc`]: the encoding of Raft RPCs; [`network`]: their transport.
 
 mod alone;
 pub mod checkpoint;

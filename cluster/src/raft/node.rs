@@ -1,5 +1,5 @@
-//! The groups of a node, on tokio and over its peers. What openraft's types are made of is compiled here, once, and not with each
-//! kind of state machine.
+//! Raft groups on tokio and the peer network. The state machine's type is erased, so that
+//! openraft's generics are compiled only once.
 
 use std::any::Any;
 use std::io;
@@ -17,7 +17,8 @@ use crate::{LogStore, METADATA_GROUP, RecoveredGroup};
 /// A group of a node, whatever its state machine is.
 pub type NodeGroup = RaftGroup<NodeRuntime, AnyMachine>;
 
-/// A state machine of whatever kind. A type of its own: openraft's futures cannot be shown to be `Send` over a bare `Box<dyn Machine>`.
+/// A state machine of whatever kind. A type of its own: openraft's futures cannot be shown to be
+/// `Send` over a bare `Box<dyn Machine>`.
 pub struct AnyMachine(pub Box<dyn Machine>);
 
 impl Machine for AnyMachine {
@@ -54,7 +55,7 @@ impl Machine for AnyMachine {
     }
 }
 
-/// [`RaftGroup::start`] for a node.
+/// Calls [`RaftGroup::start`] with the node's runtime and network.
 ///
 /// # Errors
 /// See [`StartError`].
@@ -86,7 +87,7 @@ pub async fn start_group_electing(
     let raft =
         RaftGroup::start_electing(elects, config, store, recovered, machine, network).await?;
     raft.follow_timings(members.timing_source());
-    // What the metadata say has to be known everywhere before it is answered.
+    // Metadata changes must reach every node before they are answered, so no member is spare.
     if group != METADATA_GROUP {
         members.follow_members(&raft);
     }

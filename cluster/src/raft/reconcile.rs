@@ -1,27 +1,28 @@
-//! From the members that a group has to those that it is to have, one safe step at a time.
+//! Moves a group towards its desired membership, one safe step at a time.
 //!
-//! Each leader asks [`next`] again and again, and does what it says; so a new leader goes on where the last one stopped, whatever the
-//! last one knew. What is wanted comes from the metadata, which lets one node in or out at a time.
+//! The leader repeatedly calls [`next`] and executes the result. The function is stateless, so a
+//! new leader resumes where the previous one stopped. The desired membership comes from the
+//! metadata, which adds or removes one node at a time.
 //!
-//! A node that lost its log comes back as another member; that one takes the place of the one before in one change, so that the number of those
-//! that vote stays.
+//! A node that lost its log returns under a new member id. That id replaces the old one in a single
+//! change, which keeps the number of voters constant.
 //!
-//! Otherwise adding comes before removing: a member comes as a learner, votes when it is near the end of the log, and only then another goes. A
-//! leader that is to go hands itself over first.
+//! Otherwise additions precede removals: a member joins as a learner and is promoted when nearly
+//! caught up, and only then is another removed. A departing leader first transfers its leadership.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::types::{MemberId, Membership, node_of};
 
-/// A learner that lacks fewer entries than this is let to vote: less than is in flight on a busy group.
+/// A learner is promoted when it lags by fewer entries than this. A busy group has more in flight.
 pub(super) const NEAR_ENTRIES: u64 = 512;
 
-/// What a group is to be.
+/// A group's desired membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Wanted {
-    /// Members that are to vote.
+    /// The desired voters.
     pub voters: BTreeSet<MemberId>,
-    /// Members that are not to be there.
+    /// The members to remove.
     pub gone: BTreeSet<MemberId>,
 }
 
@@ -30,32 +31,32 @@ pub struct Wanted {
 pub struct Present<'a> {
     /// The leader.
     pub me: MemberId,
-    /// The members, as of the last entry of the log that says so.
+    /// The latest membership in the log.
     pub membership: &'a Membership,
-    /// That entry is committed.
+    /// Whether `membership` is committed.
     pub committed: bool,
     /// How far each member is behind, in entries.
     pub lag: &'a BTreeMap<MemberId, u64>,
 }
 
-/// What is to be done next.
+/// The leader's next action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Nothing: it is as it is wanted.
+    /// The membership is as desired.
     Done,
-    /// Nothing yet: a change is not committed, or a learner is not near.
+    /// Wait for a change to commit or a member to catch up.
     Wait,
-    /// A change stopped half way, with its leader: end it.
+    /// Complete a joint-consensus change that an earlier leader left unfinished.
     Flatten,
-    /// Take it in as a learner.
+    /// Add the member as a learner.
     Add(MemberId),
-    /// Let it vote.
+    /// Promote the learner to voter.
     Promote(MemberId),
-    /// Let the second vote in the place of the first, which is the same node with a log that it lost.
+    /// Replace the first member, whose log was lost, with the same node's new member id.
     Replace(MemberId, MemberId),
-    /// Hand the leadership to it: this member is to go.
+    /// Transfer leadership to the member, because the leader is to be removed.
     HandOver(MemberId),
-    /// Take it out.
+    /// Remove the member.
     Remove(MemberId),
 }
 
@@ -76,7 +77,8 @@ pub fn next(present: &Present<'_>, wanted: &Wanted) -> Step {
             .is_some_and(|lag| *lag < NEAR_ENTRIES)
     };
     let take_in = |member: &MemberId| {
-        // The group knows a later life of that node's log: the metadata of this leader are behind, and what they want is dead.
+        // If the group has a later member id of that node, this leader's metadata is stale and
+        // names a dead member.
         let later = |other: &MemberId| node_of(*other) == node_of(*member) && other > member;
         if membership.nodes().any(|(other, ())| later(other)) {
             return Step::Wait;
@@ -93,12 +95,12 @@ pub fn next(present: &Present<'_>, wanted: &Wanted) -> Step {
             (false, _) => Step::Wait,
         }
     };
-    // One that does not come on, or is dead, keeps none of the others from voting.
+    // A stalled or dead learner must not block the promotion of others.
     let mut steps = wanted.voters.difference(&voters).map(take_in).peekable();
     if steps.peek().is_some() {
         return steps.find(|step| *step != Step::Wait).unwrap_or(Step::Wait);
     }
-    // The leader last: what it can do, it does.
+    // Remove the leader last, so that it can make the other changes.
     let there = |member: &&MemberId| membership.get_node(member).is_some();
     let going = || wanted.gone.iter().filter(there);
     if let Some(member) = going().find(|member| **member != present.me) {
@@ -155,7 +157,7 @@ mod tests {
     const LAG: &[(u64, u64)] = &[(1, 0), (2, 3), (3, 1)];
 
     #[test]
-    fn one_comes_as_a_learner_and_votes_when_it_is_near() {
+    fn learner_is_promoted_when_caught_up() {
         let three = membership(&[&[1, 2, 3]], &[]);
         assert_eq!(step(&three, LAG, &[1, 2, 3], &[]), Step::Done);
         assert_eq!(step(&three, LAG, &[1, 2, 3, 4], &[]), Step::Add(4));
@@ -166,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn removing_comes_after_adding_and_the_leader_last() {
+    fn removals_follow_additions_with_leader_last() {
         let four = membership(&[&[1, 2, 3]], &[4]);
         assert_eq!(step(&four, LAG, &[1, 3, 4], &[2]), Step::Wait);
         let four = membership(&[&[1, 2, 3, 4]], &[]);
@@ -180,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn who_lost_its_log_learns_and_takes_its_own_place() {
+    fn node_with_lost_log_replaces_its_old_member_id() {
         let (one, two, old, new) = (
             member_id(1, 0),
             member_id(2, 0),
@@ -198,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_that_is_gone_keeps_no_other_from_voting() {
+    fn dead_learner_does_not_block_other_promotions() {
         let [one, four, five] = [1, 4, 5].map(|node| member_id(node, 0));
         let [(two, dead), (three, again)] = [2, 3].map(|n| (member_id(n, 0), member_id(n, 1)));
         let near = &[(one, 0), (again, 1), (four, 0), (five, 0)];
@@ -208,14 +210,14 @@ mod tests {
         assert_eq!(step(&membership(&[voters], &[dead])), Step::Add(again));
         let learn = membership(&[voters], &[dead, again]);
         assert_eq!(step(&learn), Step::Replace(three, again));
-        // Nobody goes before all that are to vote do.
+        // No member is removed until all desired voters are promoted.
         let votes = membership(&[&[one, two, again, four, five]], &[dead]);
         assert_eq!(step(&votes), Step::Wait);
     }
 
-    /// Seed 3958 of the simulated cluster: a fourth voter that was dead, and no majority for ever.
+    /// Regression from simulation seed 3958: a dead fourth voter cost the majority permanently.
     #[test]
-    fn a_leader_that_is_behind_takes_no_dead_member_in() {
+    fn leader_with_stale_metadata_adds_no_dead_member() {
         let (one, three) = (member_id(1, 0), member_id(3, 0));
         let [oldest, older, newer] = [0, 3, 4].map(|epoch| member_id(2, epoch));
         let near = &[(one, 0), (older, 1), (newer, 1), (three, 2)];
@@ -227,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_was_left_half_way_is_ended_first() {
+    fn unfinished_joint_change_is_completed_first() {
         let joint = membership(&[&[1, 2, 3], &[1, 2, 3, 4]], &[]);
         assert_eq!(step(&joint, LAG, &[1, 2, 3], &[4]), Step::Flatten);
         let lag = BTreeMap::new();
@@ -241,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_voter_stays() {
+    fn last_voter_is_not_removed() {
         let one = membership(&[&[1]], &[2]);
         assert_eq!(step(&one, LAG, &[], &[1]), Step::Wait);
     }

@@ -1,8 +1,8 @@
-//! Bytes of what members of a group ask each other.
+//! The encoding of Raft RPCs.
 //!
-//! A request begins with the member that it is for, so that one for an earlier life of the node is refused. An entry is its
-//! log id and its bytes as they are in the journal's record; these are counted on the way out and sliced out of the frame on the way
-//! in, never copied.
+//! A request starts with the target's member id, so that a request for a node's earlier member id
+//! is rejected. An entry is its log id and its journal payload. Payloads are never copied: they are
+//! shared by reference count when sent, and sliced from the frame when received.
 //!
 //! ```text
 //! append        target u64 | stream u64 | vote | optional log id, before | optional log id, committed | entries u32
@@ -38,32 +38,32 @@ use super::types::{Entry, LogId, MemberId, SnapshotMeta, Types, Vote};
 pub mod kind {
     /// Entries, as part of a stream.
     pub const APPEND: u8 = 1;
-    /// Entries, or none, by themselves: heartbeats.
+    /// A single append outside a stream, such as a heartbeat.
     pub const APPEND_ONE: u8 = 2;
-    /// A vote is wanted.
+    /// A vote request.
     pub const VOTE: u8 = 3;
-    /// Would a vote be given?
+    /// A pre-vote request.
     pub const PRE_VOTE: u8 = 4;
-    /// Lead.
+    /// A leadership transfer.
     pub const TRANSFER: u8 = 5;
     /// The status of [`crate::repair::Standing`], from version 3 on.
     pub const STATUS: u8 = 6;
-    /// On `stream` connections: a snapshot is to come.
+    /// A snapshot offer, on a `stream` connection.
     pub const SNAPSHOT: u8 = 16;
-    /// A part of it.
+    /// A snapshot chunk.
     pub const CHUNK: u8 = 17;
-    /// There are no more.
+    /// The end of a snapshot.
     pub const END: u8 = 18;
-    /// It will not be ended.
+    /// Aborts a snapshot transfer.
     pub const ABORT: u8 = 19;
 }
 
-/// Entries of one frame. The reader of the log gives far fewer.
+/// Maximum entries per frame. The log reader returns far fewer.
 const ENTRIES_MAX: usize = 1 << 16;
 
-/// A request to append, as it is sent: what it says, and the entries' bytes.
+/// Encodes an append request as a header followed by the entries' payloads.
 ///
-/// The stream is a number of the sender's that grows; zero for a request by itself.
+/// `stream` is the sender's increasing stream id, or zero for a single request.
 pub fn encode_append<R: AsyncRuntime>(
     target: MemberId,
     stream: u64,
@@ -88,10 +88,10 @@ pub fn encode_append<R: AsyncRuntime>(
     parts
 }
 
-/// Target, stream and request of the frame's body.
+/// Decodes an append into its target, stream id and request.
 ///
 /// # Errors
-/// It is none.
+/// The input is malformed.
 #[allow(clippy::type_complexity, reason = "a triple")]
 pub fn decode_append<R: AsyncRuntime>(
     body: &Bytes,
@@ -135,7 +135,8 @@ pub fn decode_append<R: AsyncRuntime>(
     Ok((target, stream, request))
 }
 
-/// What came of an append whose last entry (or, without any, the one before) is `last`, as openraft asks for it of a lone one.
+/// Converts a stream result to the response to a single append. `last` is the request's last entry,
+/// or its previous log id if it has no entries.
 pub fn response_of<R: AsyncRuntime>(
     last: Option<LogId>,
     result: StreamAppendResult<Types<R>>,
@@ -148,7 +149,7 @@ pub fn response_of<R: AsyncRuntime>(
     }
 }
 
-/// What came of an append.
+/// Encodes the result of an append.
 pub fn encode_appended<R: AsyncRuntime>(result: &StreamAppendResult<Types<R>>) -> Vec<u8> {
     let mut out = Vec::with_capacity(25);
     match result {
@@ -168,10 +169,10 @@ pub fn encode_appended<R: AsyncRuntime>(result: &StreamAppendResult<Types<R>>) -
     out
 }
 
-/// What came of an append.
+/// Decodes the result of an append.
 ///
 /// # Errors
-/// It is no answer to one.
+/// The input is malformed.
 pub fn decode_appended<R: AsyncRuntime>(
     body: &[u8],
 ) -> Result<StreamAppendResult<Types<R>>, Malformed> {
@@ -186,7 +187,7 @@ pub fn decode_appended<R: AsyncRuntime>(
     Ok(result)
 }
 
-/// A request for a vote, or for what would become of one.
+/// Encodes a vote or pre-vote request.
 pub fn encode_vote<R: AsyncRuntime>(target: MemberId, request: &VoteRequest<Types<R>>) -> Vec<u8> {
     let mut out = Vec::with_capacity(64);
     out.extend_from_slice(&target.to_le_bytes());
@@ -196,10 +197,10 @@ pub fn encode_vote<R: AsyncRuntime>(target: MemberId, request: &VoteRequest<Type
     out
 }
 
-/// Target and request.
+/// Decodes a vote or pre-vote request and its target.
 ///
 /// # Errors
-/// It is none.
+/// The input is malformed.
 pub fn decode_vote<R: AsyncRuntime>(
     body: &[u8],
 ) -> Result<(MemberId, VoteRequest<Types<R>>), Malformed> {
@@ -214,7 +215,7 @@ pub fn decode_vote<R: AsyncRuntime>(
     Ok((target, request))
 }
 
-/// The answer to a request for a vote.
+/// Encodes a vote response.
 pub fn encode_voted<R: AsyncRuntime>(response: &VoteResponse<Types<R>>) -> Vec<u8> {
     let mut out = Vec::with_capacity(48);
     put_vote(&mut out, &response.vote);
@@ -223,10 +224,10 @@ pub fn encode_voted<R: AsyncRuntime>(response: &VoteResponse<Types<R>>) -> Vec<u
     out
 }
 
-/// The answer to a request for a vote.
+/// Decodes a vote response.
 ///
 /// # Errors
-/// It is none.
+/// The input is malformed.
 pub fn decode_voted<R: AsyncRuntime>(body: &[u8]) -> Result<VoteResponse<Types<R>>, Malformed> {
     let mut reader = Reader::new(body);
     let vote = take_vote(&mut reader)?;
@@ -240,7 +241,7 @@ pub fn decode_voted<R: AsyncRuntime>(body: &[u8]) -> Result<VoteResponse<Types<R
     })
 }
 
-/// A request to lead.
+/// Encodes a leadership transfer request.
 pub fn encode_transfer<R: AsyncRuntime>(
     target: MemberId,
     request: &TransferLeaderRequest<Types<R>>,
@@ -253,10 +254,10 @@ pub fn encode_transfer<R: AsyncRuntime>(
     out
 }
 
-/// Target and request.
+/// Decodes a leadership transfer request and its target.
 ///
 /// # Errors
-/// It is none.
+/// The input is malformed.
 pub fn decode_transfer<R: AsyncRuntime>(
     body: &[u8],
 ) -> Result<(MemberId, TransferLeaderRequest<Types<R>>), Malformed> {
@@ -269,7 +270,7 @@ pub fn decode_transfer<R: AsyncRuntime>(
     Ok((target, TransferLeaderRequest::new(from, to, last)))
 }
 
-/// The answer to a request to lead.
+/// Encodes a leadership transfer response.
 pub fn encode_transferred<R: AsyncRuntime>(response: &TransferLeaderResponse<Types<R>>) -> Vec<u8> {
     let mut out = Vec::with_capacity(64);
     match response {
@@ -288,10 +289,10 @@ pub fn encode_transferred<R: AsyncRuntime>(response: &TransferLeaderResponse<Typ
     out
 }
 
-/// The answer to a request to lead.
+/// Decodes a leadership transfer response.
 ///
 /// # Errors
-/// It is none.
+/// The input is malformed.
 pub fn decode_transferred<R: AsyncRuntime>(
     body: &[u8],
 ) -> Result<TransferLeaderResponse<Types<R>>, Malformed> {
@@ -312,7 +313,7 @@ pub fn decode_transferred<R: AsyncRuntime>(
     Ok(response)
 }
 
-/// A snapshot is to come.
+/// Encodes a snapshot offer.
 pub fn encode_snapshot(target: MemberId, vote: &Vote, meta: &SnapshotMeta) -> Vec<u8> {
     let mut out = target.to_le_bytes().to_vec();
     put_vote(&mut out, vote);
@@ -321,10 +322,10 @@ pub fn encode_snapshot(target: MemberId, vote: &Vote, meta: &SnapshotMeta) -> Ve
     out
 }
 
-/// Target, the sender's vote, and what the snapshot is.
+/// Decodes a snapshot offer into its target, the sender's vote and the snapshot's metadata.
 ///
 /// # Errors
-/// It is none.
+/// The input is malformed.
 pub fn decode_snapshot(body: &[u8]) -> Result<(MemberId, Vote, SnapshotMeta), Malformed> {
     let mut reader = Reader::new(body);
     let target = reader.u64("snapshot")?;
@@ -339,15 +340,15 @@ pub fn decode_snapshot(body: &[u8]) -> Result<(MemberId, Vote, SnapshotMeta), Ma
     Ok((target, vote, meta))
 }
 
-/// The number of a transfer, and bytes behind it: what the receiver has, or a chunk. They are not copied.
+/// Prefixes a chunk, or the receiver's inventory, with its transfer id, without copying it.
 pub fn encode_part(transfer: u64, bytes: Bytes) -> Vec<Bytes> {
     vec![Bytes::copy_from_slice(&transfer.to_le_bytes()), bytes]
 }
 
-/// The number of a transfer, and the bytes behind it.
+/// Splits a body into its transfer id and the remaining bytes.
 ///
 /// # Errors
-/// There is no number.
+/// The input is too short.
 pub fn decode_part(body: &Bytes) -> Result<(u64, Bytes), Malformed> {
     let transfer = Reader::new(body).u64("chunk")?;
     Ok((transfer, body.slice(8..)))
@@ -395,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn appends_keep_what_they_say_and_share_their_bytes() {
+    fn appends_round_trip_without_copying() {
         let request = request();
         let parts = encode_append(5, 6, &request);
         let Body::Normal(payload) = &request.entries[1].body else {
@@ -421,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_keep_what_they_say() {
+    fn votes_transfers_and_replies_round_trip() {
         let vote = Vote::new(4, 2);
         let results: [StreamAppendResult<TokioTypes>; 4] = [
             Ok(None),
@@ -464,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshots_keep_what_they_say() {
+    fn snapshot_messages_round_trip() {
         let vote = Vote::new_committed(4, 2);
         let membership = Membership::new_with_defaults(vec![BTreeSet::from([1, 2])], []);
         let meta = SnapshotMeta {

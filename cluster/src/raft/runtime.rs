@@ -1,8 +1,8 @@
-//! openraft's runtime on a node: tokio, with timers that go off together.
+//! openraft's runtime on a node: tokio with coalesced timers.
 //!
-//! Each group has a timer that looks every few milliseconds whether a heartbeat or an election is due. Seventeen groups would wake an idle
-//! node a thousand times a second with them, each for itself. On a grid of time that all share they are one wake-up, and the heartbeats
-//! that they send leave in one write to each node and are answered in one.
+//! Each group polls every few milliseconds for a due heartbeat or election. Seventeen unaligned
+//! groups would wake an idle node a thousand times a second. On shared ticks they cause one wakeup,
+//! and their heartbeats and replies each take one write per peer.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -20,11 +20,13 @@ use tokio::time::Instant;
 use crate::grid::{first_line, on_second_line};
 use crate::raft::deadline::Timeout;
 
-/// For so long openraft waits whether more of what a disk has done is told. A timer of tokio would make a millisecond of it, for which commits wait.
+/// How long openraft waits to batch flush notifications. A tokio timer would round this up to a
+/// millisecond and delay commits.
 const AT_ONCE: Duration = Duration::from_micros(1);
 
-/// Tokio, whose [`AsyncRuntime::sleep_until`] ends on every second line of the grid, or at once if it is a microsecond away: openraft's ticks use it, and what
-/// gathers news of the disk.
+/// Tokio with a coarse [`AsyncRuntime::sleep_until`]. Deadlines, such as openraft's ticks, round up
+/// to every second shared tick. A deadline within a microsecond, as used to batch flush
+/// notifications, fires at once.
 pub struct NodeRuntime(TokioRuntime);
 
 impl fmt::Debug for NodeRuntime {
@@ -60,7 +62,7 @@ impl AsyncRuntime for NodeRuntime {
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        // openraft's kind of time does not say which it is, only how far off.
+        // openraft's instant is opaque, so convert it through the remaining duration.
         let left = deadline - <TokioInstant as openraft::Instant>::now();
         tokio::time::sleep_until(match left <= AT_ONCE {
             true => first_line(),
@@ -115,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_a_runtime_as_openraft_wants_it() {
+    fn passes_openraft_runtime_suite() {
         type Suite = openraft::rt::testing::Suite<NodeRuntime>;
         // The whole suite has wall-clock bounds: a sleep of 50 ms must end within 200 ms.
         if std::env::var_os("LEVERET_TEST_TIMING").is_some() {
@@ -130,7 +132,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_a_disk_has_done_does_not_wait_for_the_grid() {
+    async fn flush_batching_does_not_wait_for_tick() {
         let now = <TokioInstant as openraft::Instant>::now;
         let start = Instant::now();
         NodeRuntime::sleep_until(now() + AT_ONCE).await;

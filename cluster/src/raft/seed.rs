@@ -1,8 +1,8 @@
 //! The state with which a generation of a placed group begins: empty, or a surviving replica's.
 //!
-//! In an empty group, each initial member writes the same first entry before it starts. openraft's own initialisation would
-//! be refused by a member that has already voted, so a group could not form if its first candidate
-//! failed for good.
+//! In an empty group, each initial member writes the same first entry before it starts. openraft's
+//! own initialisation would be refused by a member that has already voted, so a group could not
+//! form if its first candidate failed for good.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -25,7 +25,7 @@ impl LogStore {
     /// members, or an empty log if there are none. Starting the group makes the entry durable.
     ///
     /// # Errors
-    /// The journal takes nothing more.
+    /// The journal is poisoned or closed.
     pub fn seed_group(
         &self,
         group: GroupId,

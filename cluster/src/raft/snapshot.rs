@@ -1,19 +1,23 @@
-//! What a member that is new or far behind is given in place of the log.
+//! Snapshots, which replace the log for a member that is new or far behind.
 //!
-//! A snapshot is a handle ([`SnapshotHandle`]), not bytes: openraft passes it from the state machine to the network of the
-//! sender, and from the receiver's network to its state machine. Between the two is a conversation that the network carries:
+//! openraft sees a snapshot only as a [`SnapshotHandle`], which it passes between the state machine
+//! and the network on each side. The network runs this protocol:
 //!
-//! 1. The receiver makes a [`SnapshotSink`] and sends what it [has](SnapshotSink::have).
-//! 2. The sender [opens](SnapshotSource::open) the handle's source with it, and sends chunk after chunk. They are the state machine's:
-//!    its checkpoint first, then the live messages in the order of the sender's files, without those that the receiver has.
-//! 3. The receiver gives each to the sink, which puts messages into its own journal. After the last it
-//!    [finishes](SnapshotSink::finish), which makes them durable, and hands openraft a handle of what was received.
+//! 1. The receiver creates a [`SnapshotSink`] and sends an inventory of the data that it
+//!    [has](SnapshotSink::have).
+//! 2. The sender [opens](SnapshotSource::open) the source with that inventory and streams the
+//!    chunks. The state machine defines them: first its checkpoint, then the live messages that the
+//!    receiver lacks, in the sender's file order.
+//! 3. The receiver's sink writes the messages to its journal. It then
+//!    [finishes](SnapshotSink::finish), which makes them durable, and openraft gets a handle to the
+//!    result.
 //!
-//! A transfer that breaks begins again; what the sink has staged is in the next `have`. While a handle is out, the sender's log is not
-//! purged past its index ([`Sending`]), and what its source refers to stays in the journal (the source is the pin).
+//! A failed transfer restarts, and the next `have` includes the data already staged. While a handle
+//! exists, the sender's log is not purged past its index ([`Sending`]), and the source pins the
+//! journal data that it refers to.
 //!
-//! [`memory_source`] and [`MemorySink`] are for a state that has no messages outside of it; such a state is held in memory whole, on
-//! both sides.
+//! [`memory_source`] and [`MemorySink`] serve a self-contained state, which both sides hold
+//! entirely in memory.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -24,54 +28,57 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 
-/// Bytes of a chunk, unless one message is larger.
+/// Maximum size of a chunk, unless one message is larger.
 pub const CHUNK_BYTES_MAX: usize = 1 << 20;
 /// The largest state of [`MemorySink`].
 pub const MEMORY_BYTES_MAX: usize = 1 << 30;
 
-/// One state of a group, to be sent; what it refers to stays as long as this lives.
+/// A point-in-time state of a group, ready to send. It pins the data that it refers to.
 pub trait SnapshotSource: Send + Sync + 'static {
-    /// The chunks for a receiver that has what `have` says ([`SnapshotSink::have`]; empty for nothing).
+    /// Opens the chunks for a receiver whose inventory ([`SnapshotSink::have`]) is `have`. An empty
+    /// inventory requests everything.
     ///
     /// # Errors
-    /// `have` cannot be understood, or the state cannot be read.
+    /// `have` is malformed, or the state cannot be read.
     fn open(&self, have: &[u8]) -> io::Result<Box<dyn SnapshotChunks>>;
 }
 
 /// The chunks of a snapshot, in order.
 pub trait SnapshotChunks: Send + 'static {
-    /// The next chunk, about [`CHUNK_BYTES_MAX`] at most; nothing after the last. May read the disk.
+    /// The next chunk, of up to about [`CHUNK_BYTES_MAX`], or `None` at the end. May read the disk.
     ///
     /// # Errors
     /// It cannot be read.
     fn next_chunk(&mut self) -> io::Result<Option<Bytes>>;
 }
 
-/// Where a receiver puts the chunks. Dropped if the transfer breaks; what it staged may stay for the next.
+/// Receives a snapshot's chunks. It is dropped if the transfer fails, but staged data may be
+/// reused.
 pub trait SnapshotSink: Send + 'static {
-    /// What the receiver has already, as [`SnapshotSource::open`] wants it.
+    /// The receiver's inventory, in the format that [`SnapshotSource::open`] expects.
     fn have(&self) -> Bytes;
 
     /// Takes the next chunk.
     ///
     /// # Errors
-    /// It cannot be understood, or not be stored.
+    /// The chunk is malformed or cannot be stored.
     fn chunk(&mut self, chunk: Bytes) -> io::Result<()>;
 
-    /// There are no more. What comes of it is given to the state machine's `install`. May wait for the disk.
+    /// Completes the transfer and returns the input of the state machine's `install`. May block on
+    /// the disk.
     ///
     /// # Errors
     /// Chunks are missing, or they could not be made durable.
     fn finish(self: Box<Self>) -> io::Result<Box<dyn Any + Send>>;
 }
 
-/// A snapshot in openraft's hands.
+/// A snapshot as openraft sees it.
 pub enum SnapshotHandle {
-    /// A checkpoint was written here; there is nothing to be sent of it.
+    /// A local checkpoint, which is never sent.
     Local,
-    /// To be sent.
+    /// A snapshot to send.
     Outgoing(Outgoing),
-    /// Was received, and is to be installed: what [`SnapshotSink::finish`] gave.
+    /// The result of [`SnapshotSink::finish`], ready to install.
     Received(Received),
 }
 
@@ -85,16 +92,16 @@ impl fmt::Debug for SnapshotHandle {
     }
 }
 
-/// What a sink gave, on its way to the state machine. In a mutex as openraft wants to share handles; it is never locked.
+/// A finished sink's result. The mutex only makes it `Sync` for openraft, and is never locked.
 pub struct Received(Mutex<Box<dyn Any + Send>>);
 
 impl Received {
-    /// What a sink gave.
+    /// Wraps a sink's result.
     pub fn new(received: Box<dyn Any + Send>) -> Self {
         Received(Mutex::new(received))
     }
 
-    /// The same again.
+    /// Unwraps the sink's result.
     pub fn into_inner(self) -> Box<dyn Any + Send> {
         self.0.into_inner()
     }
@@ -108,12 +115,12 @@ pub struct Outgoing {
     pub(super) _sending: Arc<SendingGuard>,
 }
 
-/// At which indexes snapshots are being sent: the log is not purged past the lowest.
+/// The indexes of outgoing snapshots. The log is not purged past the lowest.
 #[derive(Debug, Default)]
 pub struct Sending(Mutex<BTreeMap<u64, usize>>);
 
 impl Sending {
-    /// Holds the log behind `index` until the guard is dropped.
+    /// Retains the log after `index` until the guard is dropped.
     pub(super) fn hold(self: &Arc<Self>, index: u64) -> Arc<SendingGuard> {
         *self.0.lock().entry(index).or_default() += 1;
         Arc::new(SendingGuard {
@@ -147,7 +154,7 @@ impl Drop for SendingGuard {
     }
 }
 
-/// A state that is all in `state`.
+/// Creates a source for a self-contained `state`.
 pub fn memory_source(state: Bytes) -> Arc<dyn SnapshotSource> {
     Arc::new(MemorySource(state))
 }
@@ -172,7 +179,7 @@ impl SnapshotChunks for MemoryChunks {
     }
 }
 
-/// Gathers a state that is all in its chunks; finishes with [`Bytes`].
+/// Collects a self-contained state in memory. Its result is a [`Bytes`].
 #[derive(Debug, Default)]
 pub struct MemorySink(BytesMut);
 
@@ -194,10 +201,10 @@ impl SnapshotSink for MemorySink {
     }
 }
 
-/// All of a snapshot from a source to a sink, without a network.
+/// Copies a snapshot from a source to a sink, without a network.
 ///
 /// # Errors
-/// Those of the two.
+/// The source or the sink fails.
 pub fn copy(
     source: &dyn SnapshotSource,
     mut sink: Box<dyn SnapshotSink>,
@@ -214,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_state_in_memory_arrives_whole() {
+    fn memory_snapshot_round_trips() {
         for len in [0, 1, CHUNK_BYTES_MAX, CHUNK_BYTES_MAX * 2 + 17] {
             let state: Bytes = (0..len).map(|i| (i % 251) as u8).collect();
             let source = memory_source(state.clone());
@@ -224,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_is_held_as_long_as_the_lowest_is_sent() {
+    fn log_is_retained_from_lowest_outgoing_snapshot() {
         let sending = Arc::new(Sending::default());
         let (high, low) = (sending.hold(9), sending.hold(4));
         let again = sending.hold(4);

@@ -1,11 +1,12 @@
-//! What applies a group's entries, and its checkpoints.
+//! Applies a group's entries and writes its checkpoints.
 //!
-//! [`Machine`] is ours: it knows nothing of Raft but indexes and terms. [`StateMachine`] adapts it to openraft. All calls
-//! come from one task, so a machine needs no lock of its own against them.
+//! A [`Machine`] knows nothing of Raft except indexes and terms. [`StateMachine`] adapts it to
+//! openraft. All calls come from one task, so they need no locking against each other.
 //!
-//! A machine begins as its last checkpoint left it; openraft applies the entries behind that again as soon as it knows that they are
-//! committed. A checkpoint is what openraft calls building a snapshot. A snapshot for another member is a different thing: it is made of
-//! the present state when it is asked for ([`snapshot`](super::snapshot)).
+//! A machine starts from its last checkpoint. openraft reapplies later entries once it knows that
+//! they are committed. Writing a checkpoint is what openraft calls building a snapshot. A
+//! [`snapshot`](super::snapshot) for another member is separate, and is taken from the current
+//! state on demand.
 
 use std::any::Any;
 use std::fmt;
@@ -32,13 +33,13 @@ use super::types::{
 };
 use crate::LogStore;
 
-/// Entries that are applied in one call.
+/// Maximum entries applied in one call.
 pub const BATCH_ENTRIES_MAX: usize = 256;
 
-/// How long a snapshot waits until its checkpoint is tried again.
+/// The retry interval for the checkpoint of a received snapshot.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// Whether the system did not take a checkpoint: the disk is full, or there are no file descriptors left.
+/// Whether a checkpoint failed with an I/O error, such as a full disk or no free file descriptor.
 fn is_refused(error: &io::Error) -> bool {
     let error = error
         .get_ref()
@@ -53,8 +54,8 @@ pub struct Committed {
     pub log_id: LogId,
     /// Where it is in this node's journal.
     pub location: Location,
-    /// A walk of the journal from the entry that the machine was given before comes to this one with nothing between that is not in the
-    /// log. Otherwise something was truncated between them, and no run may go on from there to here.
+    /// Whether no truncation lies in the journal between the machine's previous entry and this one.
+    /// If false, no run may extend from that entry to this one.
     pub follows: bool,
     /// The payload of the record, which begins with the kind byte.
     pub data: Bytes,
@@ -110,18 +111,21 @@ impl Pending {
     }
 }
 
-/// What a group replicates. Deterministic: the same entries give the same state on every member, but for locations.
+/// A replicated state machine. The same entries must produce the same state on every member, except
+/// for journal locations.
 pub trait Machine: Send + 'static {
-    /// Applies entries in order. It stops at an entry that it cannot apply, and reports that entry through [`Machine::failure`].
-    /// Blank entries and memberships are not given to it, so indexes may leap.
+    /// Applies entries in order. It stops at an entry that it cannot apply, and reports that entry
+    /// through [`Machine::failure`]. Blank entries and memberships are not given to it, so indexes
+    /// may leap.
     fn apply(&mut self, entries: &mut dyn Iterator<Item = Committed>);
 
-    /// The committed entry that it could not apply, if any. The group then stops: it applies nothing more and writes no checkpoint.
+    /// The committed entry that it could not apply, if any. The group then stops: it applies
+    /// nothing more and writes no checkpoint.
     fn failure(&self) -> Option<&Unapplied> {
         None
     }
 
-    /// All of its state, with this node's locations; at most 1 GiB.
+    /// Serializes the whole state, with this node's locations, in at most 1 GiB.
     fn checkpoint(&mut self) -> Vec<u8>;
 
     /// Takes the state for a checkpoint. No entry is applied meanwhile, so a machine with a large
@@ -130,35 +134,35 @@ pub trait Machine: Send + 'static {
         Box::new(self.checkpoint())
     }
 
-    /// Begins as [`Machine::checkpoint`] left it. Called at most once, before anything else.
+    /// Restores the result of [`Machine::checkpoint`]. Called at most once, before other methods.
     ///
     /// # Errors
-    /// The state cannot be understood.
+    /// The state is malformed.
     fn restore(&mut self, state: Bytes) -> io::Result<()>;
 
-    /// Its present state, for another member. What comes after does not change it.
+    /// Takes a snapshot for another member. Later entries do not affect it.
     fn snapshot(&mut self) -> Arc<dyn SnapshotSource>;
 
-    /// Where another member's snapshot is to be put.
+    /// Creates a sink for another member's snapshot.
     fn sink(&mut self) -> Box<dyn SnapshotSink>;
 
-    /// Takes what its sink gave in place of its state.
+    /// Replaces the state with a finished sink's result.
     ///
     /// # Errors
-    /// It cannot be understood.
+    /// The snapshot is malformed.
     fn install(&mut self, received: Box<dyn Any + Send>) -> io::Result<()>;
 }
 
-/// What is known of a group's checkpoints; shared by the state machine and the group's handle.
+/// A group's checkpoint progress, shared by the state machine and the group's handle.
 #[derive(Debug, Default)]
 pub struct CheckpointState {
     inner: Mutex<Covered>,
-    /// Checkpoints of which the state was taken, and the number of the last of them that is durable.
+    /// The sequence number of the last checkpoint started. `written` is the last durable one.
     begun: AtomicU64,
     written: AtomicU64,
-    /// Held while one is written: they share a file.
+    /// Serializes checkpoint writes, which share a file.
     writing: Mutex<()>,
-    /// Number of the last one that could not be written, and why.
+    /// The sequence number and error of the last failed checkpoint.
     unwritten: Mutex<Option<(u64, String)>>,
     /// A snapshot was installed, and waits until its checkpoint can be written.
     waits: AtomicBool,
@@ -172,7 +176,7 @@ pub struct CheckpointState {
 pub struct Covered {
     /// The last entry that is in it.
     pub applied: Option<LogId>,
-    /// Replay of the group goes on here; nothing of its log is in earlier segments.
+    /// The start of the group's replay. Earlier segments hold none of its log.
     pub replay_from: Location,
 }
 
@@ -182,7 +186,7 @@ impl CheckpointState {
         *self.inner.lock()
     }
 
-    /// Number of the last checkpoint of which the state was taken.
+    /// The sequence number of the last checkpoint started.
     pub(super) fn begun(&self) -> u64 {
         self.begun.load(Ordering::Acquire)
     }
@@ -229,7 +233,7 @@ impl<R> Clone for Writer<R> {
 }
 
 impl<R: AsyncRuntime> Writer<R> {
-    /// Waits until all that the checkpoint knows of is durable, and writes it.
+    /// Writes the checkpoint once all journal data that it refers to is durable.
     async fn write(
         &self,
         number: u64,
@@ -259,7 +263,8 @@ impl<R: AsyncRuntime> Writer<R> {
         let mut write = move || {
             let _one = known.writing.lock();
             if known.covered().applied > covered.applied {
-                // A snapshot was installed meanwhile, and what this one needs of the log may be gone.
+                // A newer snapshot was installed, so the log that this checkpoint needs may be
+                // purged.
                 return Ok(());
             }
             let state = pending.encode();
@@ -283,19 +288,20 @@ impl<R: AsyncRuntime> Writer<R> {
     }
 }
 
-/// A [`Machine`] as openraft wants it.
+/// Adapts a [`Machine`] to openraft.
 pub struct StateMachine<R: AsyncRuntime, M> {
-    /// In a mutex for openraft, which wants to share it; it is never locked.
+    /// The mutex only makes the machine `Sync` for openraft, and is never locked.
     machine: Mutex<M>,
     member: MemberId,
     applied: Option<LogId>,
     membership: StoredMembership,
-    /// Something was truncated behind the last entry that the machine was given, before one that is not for it.
+    /// Whether a truncation follows the machine's last entry. Carried across blank and membership
+    /// entries, which the machine does not see.
     parted: bool,
     writer: Writer<R>,
-    /// Tells the term of the last applied entry when it changes.
+    /// Publishes the applied log id when its term changes.
     term: Mutex<<R::Watch as Watch>::Sender<Option<LogId>>>,
-    /// openraft has read what it needs to begin.
+    /// Whether openraft has read its initial state.
     started: bool,
 }
 
@@ -306,13 +312,13 @@ impl<R: AsyncRuntime, M> fmt::Debug for StateMachine<R, M> {
 }
 
 impl<R: AsyncRuntime, M: Machine> StateMachine<R, M> {
-    /// `machine` as of the checkpoint, if there is one. Without one, an empty one is written before this returns, so that replay need not
-    /// look for the group in what is before.
+    /// Restores `machine` from the checkpoint. If there is none, writes an empty one before
+    /// returning, so that replay can skip the earlier journal for this group.
     ///
-    /// `term` is told the first applied entry of each term.
+    /// `term` receives the first applied entry of each term.
     ///
     /// # Errors
-    /// The checkpoint cannot be understood, is another member's, or the first one cannot be written.
+    /// The checkpoint is malformed or another member's, or the first one cannot be written.
     pub async fn new(
         mut machine: M,
         member: MemberId,
@@ -334,7 +340,7 @@ impl<R: AsyncRuntime, M: Machine> StateMachine<R, M> {
                 if head.member != member {
                     return Err(io::Error::other("the checkpoint belongs to another member"));
                 }
-                // The first checkpoint is of nothing.
+                // The initial checkpoint has no state.
                 if head.applied.is_some() {
                     machine.restore(bytes)?;
                 }
@@ -386,7 +392,7 @@ impl<R: AsyncRuntime, M: Machine> StateMachine<R, M> {
         self.applied
     }
 
-    /// openraft has begun: snapshots are made of the present state from now on.
+    /// Marks openraft as started. From now on, snapshots are taken from the current state.
     pub(super) fn start(&mut self) {
         self.started = true;
     }
@@ -417,7 +423,7 @@ impl<R: AsyncRuntime, M: Machine> StateMachine<R, M> {
     }
 
     fn builder(&mut self, with_source: bool) -> Builder<R> {
-        // Before the state: what is applied meanwhile is behind it.
+        // Read the position before the state, so that replay covers anything applied in between.
         let mut position = self.writer.log.position();
         let handle = match with_source {
             true => self.outgoing(),
@@ -425,7 +431,7 @@ impl<R: AsyncRuntime, M: Machine> StateMachine<R, M> {
         };
         let number = self.writer.state.begin();
         let state = Pending::of(self.machine.get_mut());
-        // Again: messages may have been moved since, and the state has their new places.
+        // Reread the end: the state may refer to messages that were relocated meanwhile.
         position.end = self.writer.store.journal().end();
         Builder {
             number,
@@ -482,7 +488,7 @@ impl<R: AsyncRuntime, M: Machine> StateMachine<R, M> {
             }
         });
         self.machine.get_mut().apply(&mut entries);
-        // A machine that does not want all of them has them applied nevertheless.
+        // Entries that the machine did not consume still count as applied.
         entries.for_each(drop);
         if let Some(Unapplied { log_id, reason }) = self.machine.get_mut().failure().cloned() {
             let (index, term) = (log_id.index, log_id.leader_id.term);
@@ -569,22 +575,22 @@ impl<R: AsyncRuntime, M: Machine> RaftStateMachine<Types<R>> for StateMachine<R,
         self.membership = meta.last_membership.clone();
         let mut position = self.writer.log.position();
         let mut head = self.head(&position);
-        // openraft purges up to here next; a start before that must not believe the old entries, nor meet those that were truncated
-        // among them: they may go further.
+        // openraft purges up to the snapshot next. A restart before then must not replay the old
+        // entries, including truncated ones, whose indexes may be higher.
         head.purged = head.purged.max(meta.last_log_id);
         let next = meta.last_log_id.map_or(0, |id| id.index + 1);
         let behind = self.writer.log.with_index(|index| index.location_of(next));
         position.replay_from = behind.unwrap_or(position.end);
         loop {
-            // Before the state: who asks for a checkpoint from now on gets a later one.
+            // Take the number before the state, so that later requests wait for a later checkpoint.
             let number = self.writer.state.begin();
             let state = Pending::of(self.machine.get_mut());
-            // Again: messages may have been moved since, and the state has their new places.
+            // Reread the end: the state may refer to messages that were relocated meanwhile.
             position.end = self.writer.store.journal().end();
             let head = head.clone();
             let written = self.writer.write(number, head, state, position).await;
             match written {
-                // The log may not be purged without it, and an error would end the group.
+                // Retry: the purge needs this checkpoint, and an error would stop the group.
                 Err(error) if is_refused(&error) => {
                     if !self.writer.state.waits.swap(true, Ordering::AcqRel) {
                         let group = self.writer.log.group();
@@ -625,7 +631,7 @@ impl<R: AsyncRuntime, M: Machine> RaftStateMachine<Types<R>> for StateMachine<R,
             let (meta, snapshot) = (self.meta(), self.outgoing());
             return Ok(Some(Snapshot { meta, snapshot }));
         }
-        // What openraft takes to be on disk when it begins, and so purgeable.
+        // At startup openraft treats this snapshot as durable, and the log below it as purgeable.
         let covered = self.writer.state.covered();
         let Some(applied) = covered.applied else {
             return Ok(None);
@@ -639,7 +645,7 @@ impl<R: AsyncRuntime, M: Machine> RaftStateMachine<Types<R>> for StateMachine<R,
     }
 }
 
-/// Writes one checkpoint, beside the state machine's work.
+/// Writes one checkpoint while the state machine keeps applying entries.
 pub struct Builder<R> {
     number: u64,
     head: Head,
@@ -666,10 +672,12 @@ impl<R: AsyncRuntime> RaftSnapshotBuilder<Types<R>> for Builder<R> {
         let head = self.head.clone();
         let number = self.number;
         match self.writer.write(number, head, state, self.position).await {
-            // The disk is full, or there are no file descriptors left. A disk that is broken fails the journal too.
+            // The disk is full, or there are no file descriptors left. A disk that is broken fails
+            // the journal too.
             Err(error) if error.get_ref().is_some_and(|e| e.is::<CheckpointError>()) => {
                 *self.writer.state.unwritten.lock() = Some((number, error.to_string()));
-                // An error would end the group. The last checkpoint counts on: openraft passes over one that has nothing new.
+                // An error would stop the group. openraft ignores a snapshot with nothing new, so
+                // the previous checkpoint stays in effect.
                 let meta = SnapshotMeta {
                     last_log_id: None,
                     ..self.meta.clone()

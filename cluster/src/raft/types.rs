@@ -1,14 +1,15 @@
-//! What openraft is told about our types.
+//! openraft's type configuration.
 //!
-//! [`Types`] is generic over the async runtime, so that the same code runs on tokio ([`TokioTypes`]) and in the
-//! deterministic simulation. Everything else is fixed:
+//! [`Types`] is generic over the async runtime, so that the same code runs on tokio
+//! ([`TokioTypes`]) and in the deterministic simulation. Everything else is fixed:
 //!
-//! - a member is a [`MemberId`]: node id and log epoch in one integer, never used twice;
-//! - a leader id is standard Raft's: one leader a term, so a log id is (term, index), as a journal record has it;
-//! - the data of an entry is a [`Payload`]: counted bytes, encoded once, the same in the journal, in memory and on the wire;
-//! - an [`Entry`] read from the log knows its [`Location`] in this node's journal;
-//! - the result of an entry is `()`: who applies it tells what came of it. A [`Responder`] only says that a proposal was
-//!   applied or refused.
+//! - A [`MemberId`] packs the node id and log epoch into one integer, and is never reused.
+//! - As in standard Raft, a term has one leader. A log id is thus (term, index), as in a journal
+//!   record.
+//! - A [`Payload`] is reference-counted and encoded once, for the journal, memory and the wire.
+//! - An [`Entry`] read from the log carries its [`Location`] in this node's journal.
+//! - An entry's result is `()`, because the state machine reports outcomes itself. A [`Responder`]
+//!   reports only whether a proposal was applied.
 //!
 //! [`Responder`]: openraft::raft::responder::Responder
 
@@ -25,31 +26,32 @@ use crate::GroupId;
 /// A Raft term.
 pub type Term = u64;
 
-/// A member of a group: `admission << 55 | generation << 32 | node id << 16 | log epoch`, see [`member_of`].
+/// A member of a group: `admission << 55 | generation << 32 | node id << 16 | log epoch`, see
+/// [`member_of`].
 pub type MemberId = u64;
 
-/// Who leads, or wants to, in which term. One leader a term.
+/// A leader or candidate, and its term. A term has at most one leader.
 pub type LeaderId = openraft::impls::leader_id_std::LeaderId<Term, MemberId>;
 
 /// The leader of an entry: only its term.
 pub type CommittedLeaderId = openraft::vote::leader_id_std::CommittedLeaderId<Term>;
 
-/// A vote, or a granted one.
+/// A vote, which is committed once a majority has granted it.
 pub type Vote = openraft::impls::Vote<LeaderId>;
 
 /// Term and index of an entry.
 pub type LogId = RaftLogId<CommittedLeaderId>;
 
-/// Who votes and who learns.
+/// A group's voters and learners.
 pub type Membership = openraft::Membership<MemberId, ()>;
 
-/// A membership and the entry it came with.
+/// A membership and its log id.
 pub type StoredMembership = openraft::StoredMembership<CommittedLeaderId, MemberId, ()>;
 
 /// What an entry carries: data, nothing, or a membership.
 pub type Body = EntryPayload<Payload, MemberId, ()>;
 
-/// What a snapshot says about itself.
+/// A snapshot's last log id and membership.
 pub type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, MemberId, ()>;
 
 /// The types of a group on the runtime `R`.
@@ -58,14 +60,14 @@ pub struct Types<R>(PhantomData<fn() -> R>);
 /// The types of a group on tokio.
 pub type TokioTypes = Types<crate::raft::runtime::NodeRuntime>;
 
-/// Generations end here: above them is a term's place, see [`lasting_term`].
+/// The largest generation. It shares an integer with the term; see [`lasting_term`].
 pub const GENERATION_MAX: u32 = (1 << 23) - 1;
 
-/// Bits of a lasting term that are Raft's own.
+/// The number of low bits that hold the Raft term in a `lasting_term`.
 const TERM_BITS: u32 = 40;
 
-/// The order in which members of a group stand for election after the death of the leader of `term`: the groups' leaders spread. The leader waits for the first
-/// ones' answers, see `network::quorum`.
+/// The sort key of candidates after the leader of `term` fails. It is a hash, to spread the groups'
+/// leaders over the nodes. Replication prefers the first members; see `network::quorum`.
 pub fn rank(group: GroupId, member: MemberId, term: Term) -> u64 {
     let mut hash = u64::from(group) << 32 ^ term ^ member.rotate_left(17);
     // splitmix64
@@ -75,19 +77,19 @@ pub fn rank(group: GroupId, member: MemberId, term: Term) -> u64 {
     hash ^ hash >> 31
 }
 
-/// The member that `node` (16 bits) is in the first generation of a group, with the log of `epoch`: a node that lost a group's log takes
-/// part again under the next epoch.
+/// The member id of `node` (16 bits) in a group's first generation. A node that lost the group's
+/// log rejoins under the next `epoch`.
 pub const fn member_id(node: u64, epoch: u16) -> MemberId {
     member_of(0, node, epoch)
 }
 
-/// The member that `node` (16 bits) is in a generation of a group, with the log of `epoch`. A group whose log was lost by a majority is formed
-/// anew, as the next generation.
+/// The member id of `node` (16 bits) for a group generation and log epoch. A group is recreated in
+/// the next generation when a majority has lost its log.
 pub const fn member_of(generation: u32, node: u64, epoch: u16) -> MemberId {
     (generation as u64) << 32 | node << 16 | epoch as u64
 }
 
-/// The node that a member is.
+/// The node id of a member.
 pub const fn node_of(member: MemberId) -> u64 {
     member >> 16 & 0xffff
 }
@@ -111,7 +113,7 @@ pub const fn admission_of(member: MemberId) -> u16 {
     (member >> ADMISSION_SHIFT) as u16
 }
 
-/// A term that grows over the generations of a group: Raft's term begins anew with each.
+/// A term that keeps rising across group generations, although the Raft term restarts in each.
 pub const fn lasting_term(generation: u32, term: Term) -> u64 {
     (generation as u64) << TERM_BITS | term
 }
@@ -135,25 +137,26 @@ pub fn log_id(term: Term, index: u64) -> LogId {
 pub mod body_kind {
     /// Data of the state machine.
     pub const NORMAL: u8 = 1;
-    /// Nothing: the first entry of a leader.
+    /// A new leader's no-op entry.
     pub const BLANK: u8 = 2;
     /// A membership.
     pub const MEMBERSHIP: u8 = 3;
 }
 
-/// The data of an entry, as they are in the journal and on the wire: [`body_kind::NORMAL`], then the state machine's bytes.
+/// The data of an entry, as they are in the journal and on the wire: [`body_kind::NORMAL`], then
+/// the state machine's bytes.
 ///
-/// Cloning counts a reference. Formatting prints the length only: openraft puts entries into traces.
+/// Clones share the bytes. Formatting prints only the length, because openraft traces entries.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Payload(Bytes);
 
 impl Payload {
-    /// Bytes that begin with [`body_kind::NORMAL`]; nothing for others.
+    /// Wraps encoded bytes. Returns `None` unless they start with [`body_kind::NORMAL`].
     pub fn new(encoded: Bytes) -> Option<Payload> {
         (encoded.first() == Some(&body_kind::NORMAL)).then_some(Payload(encoded))
     }
 
-    /// A copy of the state machine's bytes with their kind before them.
+    /// Copies the state machine's bytes and prepends the kind byte.
     pub fn copied(data: &[u8]) -> Payload {
         let mut encoded = Vec::with_capacity(data.len() + 1);
         encoded.push(body_kind::NORMAL);
@@ -171,7 +174,7 @@ impl Payload {
         self.0.slice(1..)
     }
 
-    /// Bytes of the whole, with the kind.
+    /// The length, including the kind byte.
     #[allow(clippy::len_without_is_empty, reason = "a payload has its kind")]
     pub fn len(&self) -> usize {
         self.0.len()
@@ -195,14 +198,14 @@ impl fmt::Display for Payload {
 pub struct Entry {
     /// Its term and index.
     pub log_id: LogId,
-    /// What it carries.
+    /// The entry's content.
     pub body: Body,
-    /// Where it is in this node's journal; [`Location::ZERO`] while it is not.
+    /// The location in this node's journal, or [`Location::ZERO`] before the entry is appended.
     pub location: Location,
 }
 
 impl PartialEq for Entry {
-    /// The same entry, wherever it lies.
+    /// Ignores the location.
     fn eq(&self, other: &Self) -> bool {
         self.log_id == other.log_id && self.body == other.body
     }
@@ -243,9 +246,9 @@ impl openraft::entry::RaftEntry for Entry {
     }
 }
 
-/// Who hears what became of a proposal: called once, on the core's task. It must not block.
+/// A proposal's completion callback. It runs once, on the Raft core's task, and must not block.
 ///
-/// A core that ends drops it uncalled; whoever must know has a guard in the closure.
+/// A stopping core drops it without calling it. Put a drop guard in the closure to detect that.
 pub struct Answer<T>(Box<dyn FnOnce(T) + Send>);
 
 impl<T> Answer<T> {
@@ -291,7 +294,7 @@ impl<R: AsyncRuntime> RaftTypeConfig for Types<R> {
     type ErrorSource = openraft::impls::BoxedErrorSource;
 }
 
-// By hand: a derive would ask the same of the runtime.
+// Implemented manually, because deriving would put the same bounds on `R`.
 impl<R> Clone for Types<R> {
     fn clone(&self) -> Self {
         *self
@@ -337,7 +340,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_is_a_node_and_an_epoch() {
+    fn member_id_packs_node_and_epoch() {
         let member = member_id(7, 3);
         assert_eq!((node_of(member), epoch_of(member)), (7, 3));
         assert!(member_id(7, 4) > member);
@@ -350,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_term_of_a_later_generation_is_a_later_term() {
+    fn lasting_term_rises_across_generations() {
         let early = lasting_term(0, 900);
         assert_eq!(early, 900);
         let late = lasting_term(GENERATION_MAX, 3);

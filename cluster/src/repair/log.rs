@@ -1,8 +1,8 @@
 //! One group's log as it is pieced together from a damaged journal and from the peers' copies.
 //!
 //! The pieces are entries with links to their predecessors. The log is the chain of links from the
-//! highest log id down to the checkpoint. By Raft's log matching property, that chain is a prefix of
-//! some leader's log, even if the damage hides a truncation.
+//! highest log id down to the checkpoint. By Raft's log matching property, that chain is a prefix
+//! of some leader's log, even if the damage hides a truncation.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -235,15 +235,16 @@ impl PiecedLog {
         if !is_everyone {
             return answers.iter().any(|peer| peer.leads && has_all(peer));
         }
-        // A committed entry is on a majority, so on at least one peer, unless this node votes alone.
+        // A committed entry is on a majority, so on at least one peer, unless this node votes
+        // alone.
         let voters = self.head.membership.voter_ids();
         let has_other_voter =
             !answers.is_empty() && !voters.eq([self.head.member]) && !self.may_have_shrunk;
         has_other_voter && answers.iter().all(|peer| peer.is_whole) || answers.iter().any(has_all)
     }
 
-    /// The wanted entry, if this node is the one to replace it: no peer has applied it, and none has
-    /// a longer log, on which the replacement depends. `answers` are those of all peers.
+    /// The wanted entry, if this node is the one to replace it: no peer has applied it, and none
+    /// has a longer log, on which the replacement depends. `answers` are those of all peers.
     pub(super) fn lost_entry(&self, answers: &[Offered]) -> Option<LogId> {
         let id = self.wanted().filter(|_| !self.lacks_checkpoint)?;
         let lacks_it = |peer: &Offered| match peer.is_whole {

@@ -1,4 +1,4 @@
-//! Frames: what connections between nodes carry once both sides are known.
+//! Framing on authenticated connections between nodes.
 //!
 //! ```text
 //!  0           4      5       6        8      16          20
@@ -6,8 +6,9 @@
 //!  | u32, body | u8   | u8    | u16    | u64  | u32       | length bytes
 //! ```
 //!
-//! Little-endian. The checksum covers the first 16 bytes and the body. A frame that is too long, has unknown flags or a
-//! wrong checksum ends the connection: nothing behind it can be believed. A large body comes in several frames: see [`super::pieces`].
+//! Integers are little-endian. The checksum covers the first 16 bytes and the body. An oversized
+//! frame, unknown flags or a wrong checksum close the connection, because later bytes cannot be
+//! trusted. A large body is fragmented; see [`super::pieces`].
 
 use std::io;
 
@@ -18,43 +19,43 @@ use super::pieces::{Joiner, PIECE_BYTES, cut};
 
 /// Bytes before a frame's body.
 pub const HEADER_BYTES: usize = 20;
-/// The largest body: what fits into a record of the journal, and 2 MiB around it.
+/// The largest body: a journal record's maximum payload plus 2 MiB of overhead.
 pub const BODY_BYTES_MAX: usize = leveret_storage::record::PAYLOAD_BYTES_MAX + (2 << 20);
-/// What is read at a time where frames are small.
+/// The size of the read buffer for small frames.
 const CHUNK_BYTES: usize = 64 << 10;
-/// A body's buffer up to this size is taken at once, a larger one as the body comes.
+/// A body's buffer is allocated up front up to this size, and grows beyond it as data arrives.
 const RESERVE_BYTES: usize = 2 << 20;
 
-/// What a frame is to who receives it.
+/// Frame flags.
 pub mod flags {
-    /// It wants an answer with the same id.
+    /// The frame expects a reply with the same id.
     pub const REQUEST: u8 = 1;
-    /// It is the answer.
+    /// The frame is a reply.
     pub const ANSWER: u8 = 2;
-    /// With [`ANSWER`]: there is none, and the body is the reason, in text.
+    /// With [`ANSWER`]: the request failed, and the body is the reason as text.
     pub const FAILED: u8 = 4;
-    /// The body is a piece of one: see [`crate::wire::pieces`].
+    /// The body is a fragment; see [`crate::wire::pieces`].
     pub const PIECE: u8 = 8;
-    /// With [`PIECE`]: the last one.
+    /// With [`PIECE`]: the last fragment.
     pub const LAST: u8 = 16;
-    /// All.
+    /// The mask of all defined flags.
     pub const KNOWN: u8 = REQUEST | ANSWER | FAILED | PIECE | LAST;
 }
 
 /// A frame's header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Header {
-    /// What the body is; each purpose has its own numbers. 240 and above belong to the connection itself.
+    /// The message type, numbered per connection purpose. 240 and above are control frames.
     pub kind: u8,
-    /// Of [`flags`].
+    /// A combination of [`flags`].
     pub flags: u8,
     /// The group, where the kind has one.
     pub group: u16,
-    /// Of the request, where there is one.
+    /// The request id, in requests and replies.
     pub id: u64,
 }
 
-/// A frame as it was received. The body is a buffer of its own size, so keeping a slice keeps the frame only.
+/// A received frame. The body has its own buffer, so a retained slice pins only this frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
     /// Its header.
@@ -63,19 +64,19 @@ pub struct Frame {
     pub body: Bytes,
 }
 
-/// Why bytes are no frame.
+/// A framing error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// Longer than [`BODY_BYTES_MAX`].
     #[error("a frame of {0} bytes is over the limit")]
     TooLong(u32),
-    /// Flags that nobody sends.
+    /// Unknown or invalid flags.
     #[error("a frame has unknown flags {0:#04x}")]
     Flags(u8),
     /// The checksum differs.
     #[error("a frame's checksum is wrong")]
     Checksum,
-    /// A piece that belongs to nothing.
+    /// A fragment is empty or does not continue the current body.
     #[error("a fragment of a frame body is out of order")]
     Piece,
 }
@@ -86,10 +87,10 @@ impl From<FrameError> for io::Error {
     }
 }
 
-/// A body to be sent: parts that are written one behind the other and never copied.
+/// An outgoing body, whose parts are written in sequence without copying.
 #[derive(Clone, Debug, Default)]
 pub enum Body {
-    /// Nothing.
+    /// An empty body.
     #[default]
     Empty,
     /// One part.
@@ -113,7 +114,7 @@ impl Body {
         self.parts().iter().map(Bytes::len).sum()
     }
 
-    /// Whether there are none.
+    /// Whether the body has no bytes.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -137,14 +138,14 @@ impl From<Vec<Bytes>> for Body {
     }
 }
 
-/// A frame to be sent, its header encoded; or the frames of its pieces.
+/// An encoded outgoing frame, or all fragments of a large one.
 #[derive(Clone, Debug)]
 pub struct OutFrame {
     pub(super) head: [u8; HEADER_BYTES],
     pub(super) body: Body,
-    /// With those of `more`.
+    /// The wire size, including `more`.
     bytes: usize,
-    /// The other pieces.
+    /// The remaining fragments.
     more: Vec<OutFrame>,
 }
 
@@ -206,24 +207,24 @@ impl OutFrame {
         }
     }
 
-    /// Whether it leaves in pieces.
+    /// Whether the frame is fragmented.
     pub fn is_cut(&self) -> bool {
         !self.more.is_empty()
     }
 
-    /// The frames that leave, in order.
+    /// The frames to write, in order.
     pub(super) fn into_pieces(mut self) -> impl Iterator<Item = OutFrame> {
         let more = std::mem::take(&mut self.more);
         self.bytes -= more.iter().map(OutFrame::len).sum::<usize>();
         std::iter::once(self).chain(more)
     }
 
-    /// Bytes on the wire, of all pieces.
+    /// The wire size of all fragments.
     pub fn len(&self) -> usize {
         self.bytes
     }
 
-    /// Never: a frame has a header.
+    /// Always false, because a frame has a header.
     pub fn is_empty(&self) -> bool {
         false
     }
@@ -241,7 +242,7 @@ impl OutFrame {
     }
 }
 
-/// A header as it is on the wire, its length judged.
+/// A decoded header with validated length and flags.
 struct Parsed {
     header: Header,
     length: usize,
@@ -272,10 +273,11 @@ fn parse(head: &[u8; HEADER_BYTES]) -> Result<Parsed, FrameError> {
     })
 }
 
-/// The first frame of `bytes` and how many it takes; nothing if it is not there as a whole. The body is copied. A piece is a frame here.
+/// Decodes the first frame and returns it with its wire size, or `None` if it is incomplete. Copies
+/// the body and does not reassemble fragments.
 ///
 /// # Errors
-/// [`FrameError`]; what follows is not worth reading.
+/// A [`FrameError`]. The remaining input is unusable.
 pub fn decode(bytes: &[u8]) -> Result<Option<(Frame, usize)>, FrameError> {
     let Some((head, rest)) = bytes.split_first_chunk() else {
         return Ok(None);
@@ -294,10 +296,10 @@ pub fn decode(bytes: &[u8]) -> Result<Option<(Frame, usize)>, FrameError> {
     Ok(Some((frame, HEADER_BYTES + parsed.length)))
 }
 
-/// Takes frames off a stream.
+/// Reads frames from a stream.
 ///
-/// Small frames are read many at a time, and each body is copied into a buffer of its size; what is left of a large one is
-/// read into its own buffer.
+/// Small frames are read in batches, and each body is copied to an exactly sized buffer. The rest
+/// of a large body is read directly into its own buffer.
 pub struct FrameReader<R> {
     stream: R,
     chunk: BytesMut,
@@ -324,10 +326,10 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         self.bytes
     }
 
-    /// The next frame that was read already.
+    /// Returns the next complete frame in the buffer, without reading.
     ///
     /// # Errors
-    /// As [`FrameReader::advance`].
+    /// The buffered bytes are not a valid frame.
     pub fn buffered(&mut self) -> Result<Option<Frame>, FrameError> {
         while let Some(frame) = self.buffered_piece()? {
             if let Some(whole) = self.joiner.join(frame)? {
@@ -365,7 +367,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// Reads once; false at the end of the stream. Cancel safe: what was read is kept.
     ///
     /// # Errors
-    /// The stream's, and an end within a frame as `UnexpectedEof`.
+    /// An I/O error, or `UnexpectedEof` if the stream ends inside a frame.
     pub async fn advance(&mut self) -> io::Result<bool> {
         let read = match &mut self.large {
             Some((parsed, body)) => {
@@ -390,10 +392,10 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Ok(read > 0)
     }
 
-    /// The next frame; nothing at the end of the stream. Cancel safe.
+    /// The next frame, or `None` at the end of the stream. Cancel safe.
     ///
     /// # Errors
-    /// The stream's, and bytes that are no frame as `InvalidData`.
+    /// An I/O error, or `InvalidData` for an invalid frame.
     pub async fn next(&mut self) -> io::Result<Option<Frame>> {
         loop {
             if let Some(frame) = self.buffered()? {
@@ -439,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn the_layout_stays() {
+    fn layout_is_stable() {
         let bytes = frame(7, b"abc");
         let expected = [3, 0, 0, 0, 7, 1, 2, 1, 4, 3, 0, 0, 0, 0, 0, 0];
         assert_eq!(bytes[..16], expected);
@@ -450,18 +452,18 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_is_noticed() {
+    fn every_bit_flip_is_detected() {
         let whole = frame(7, b"a body");
         for bit in 0..whole.len() * 8 {
             let mut bytes = whole.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
-            // A longer length waits for more.
+            // A larger length field makes the frame look incomplete.
             assert!(!matches!(decode(&bytes), Ok(Some(_))), "bit {bit}");
         }
     }
 
     #[tokio::test]
-    async fn frames_come_out_however_they_come_in() {
+    async fn frames_decode_for_any_read_size() {
         let bodies: Vec<Vec<u8>> = [0, 1, 19, 1000, 70_000, 3, 40_000, 5 << 20, 0, 32_000]
             .iter()
             .enumerate()
@@ -490,7 +492,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_end_inside_a_frame_is_an_error() {
+    async fn eof_inside_frame_is_an_error() {
         for body in [10, 100_000] {
             let whole = frame(1, &vec![1; body]);
             for cut in [1, 19, 20, 25, whole.len() - 1] {

@@ -1,6 +1,7 @@
-//! What the fuzz targets of the wire in `fuzz/` call, and what their corpus is run through by `cargo test`.
+//! Entry points of the wire fuzz targets in `fuzz/`. `cargo test` runs their corpus through them.
 //!
-//! Each function takes any bytes, panics if the crate breaks one of its promises about them, and says how often they were accepted.
+//! Each function accepts arbitrary bytes, panics if an invariant is violated, and returns the
+//! number of successful decodes.
 
 use bytes::Bytes;
 
@@ -13,7 +14,7 @@ use crate::wire::pieces::Joiner;
 
 type Runtime = crate::raft::runtime::NodeRuntime;
 
-/// Bytes as a hello: never a panic, and one that is accepted is the one that was sent.
+/// Decodes a hello. Accepted input must re-encode to the same bytes.
 pub fn hello(data: &[u8]) -> usize {
     let Ok(hello) = Hello::decode(data) else {
         return 0;
@@ -22,8 +23,9 @@ pub fn hello(data: &[u8]) -> usize {
     1
 }
 
-/// Bytes as what came from a socket: frames are taken off it as long as they are some, however it came in pieces, and one that
-/// is accepted is the one that was sent. The first byte says whether checksums are made good before, so that more gets past them.
+/// Decodes frames up to the first error. The result must not depend on the read size, and each
+/// frame must re-encode to the same bytes. The first byte selects whether checksums are fixed
+/// first, so that more input passes them.
 pub fn frames(data: &[u8]) -> usize {
     let Some((mode, data)) = data.split_first() else {
         return 0;
@@ -62,13 +64,13 @@ pub fn frames(data: &[u8]) -> usize {
                 }
             }
         });
-        // It never waits, and finds the same.
+        // The reader must never be pending, and must yield the same frames.
         assert!(read.is_some_and(|(read, end)| end && read == frames));
     }
     frames.len()
 }
 
-/// Bytes as each kind of message: never a panic, and one that is accepted is the one that was sent.
+/// Decodes the input as each message type. Accepted input must re-encode to the same bytes.
 pub fn messages(data: &[u8]) -> usize {
     let mut accepted = 0;
     let body = Bytes::copy_from_slice(data);
@@ -123,7 +125,7 @@ pub fn messages(data: &[u8]) -> usize {
     accepted
 }
 
-/// Gives good checksums to frames one behind the other.
+/// Fixes the checksums of consecutive frames.
 fn repair(mut data: &mut [u8]) {
     while data.len() >= HEADER_BYTES {
         let length = u32::from_le_bytes([data[0], data[1], data[2], data[3]]) as usize;
@@ -139,7 +141,7 @@ fn repair(mut data: &mut [u8]) {
     }
 }
 
-/// A stream that gives so many bytes at a time.
+/// A stream that yields a fixed number of bytes per read.
 struct Pieces<'d>(&'d [u8], usize);
 
 impl tokio::io::AsyncRead for Pieces<'_> {

@@ -1,4 +1,4 @@
-//! Both sides prove that they know the cookie, then agree that they are meant for each other.
+//! The handshake: both sides authenticate with the cookie, then accept or reject each other.
 //!
 //! ```text
 //! dialler   hello                  proof                    verdict
@@ -6,8 +6,9 @@
 //! verdict   length u8 | reason, text; no reason: agreed
 //! ```
 //!
-//! The acceptor proves after the dialler has, and a dialler that cannot is told nothing. No side reads more than what it has
-//! to: at most [`BYTES_MAX`]. The time is the caller's to bound ([`TIME_MAX`]).
+//! The dialler proves itself first, and gets no proof or verdict if it fails. Neither side reads
+//! past the handshake, which is at most [`BYTES_MAX`]. The caller applies the timeout
+//! ([`TIME_MAX`]).
 
 use std::io;
 use std::time::Duration;
@@ -17,51 +18,51 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use super::hello::{Cookie, HELLO_BYTES_MAX, Hello, PROOF_BYTES, Role};
 use crate::raft::codec::Malformed;
 
-/// The time that a handshake may take, TLS with it.
+/// The handshake timeout, including TLS.
 pub const TIME_MAX: Duration = Duration::from_secs(5);
-/// Bytes that one side reads.
+/// The most bytes that one side reads in a handshake.
 pub const BYTES_MAX: usize = 2 + HELLO_BYTES_MAX + PROOF_BYTES + 1 + REASON_BYTES_MAX;
 const REASON_BYTES_MAX: usize = 255;
 
 const _: () = assert!(BYTES_MAX <= 4096);
 
-/// Why there is no connection.
+/// Why a handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HandshakeError {
-    /// The stream failed or ended. A peer whose cookie is another one ends it without a word.
+    /// The stream failed or ended. A peer with a different cookie closes it without a reply.
     #[error("the connection ended in the handshake: {0} (is the cookie the same on both nodes?)")]
     Stream(#[from] io::Error),
-    /// What came is no hello.
+    /// The peer's hello is malformed.
     #[error(transparent)]
     Malformed(#[from] Malformed),
     /// The peer does not know the cookie.
     #[error("{0} has another cookie; all nodes need the same one")]
     Cookie(crate::name::NodeName),
-    /// This side does not want the peer.
+    /// This node rejected the peer.
     #[error("{peer} is not accepted: {reason}")]
     Unfit {
-        /// The peer, as it says.
+        /// The name that the peer gave.
         peer: crate::name::NodeName,
-        /// Why.
+        /// The reason for the rejection.
         reason: String,
     },
-    /// The peer does not want this side.
+    /// The peer rejected this node.
     #[error("{peer} refuses this node: {reason}")]
     Refused {
         /// The peer.
         peer: crate::name::NodeName,
-        /// What it says.
+        /// The peer's reason.
         reason: String,
     },
-    /// It took too long.
+    /// The handshake timed out.
     #[error("the handshake timed out")]
     TimedOut,
 }
 
-/// The dialling side. Gives the peer's hello once both have agreed; `judge` says why not, if not.
+/// Runs the dialler's side and returns the peer's hello. `judge` may reject the peer with a reason.
 ///
 /// # Errors
-/// [`HandshakeError`]; the stream is of no use then.
+/// A [`HandshakeError`]. The stream is then unusable.
 pub async fn dial<R, W>(
     read: &mut R,
     write: &mut W,
@@ -89,10 +90,11 @@ where
     agree(peer, verdict, their_verdict)
 }
 
-/// The accepting side, as [`dial`]. `me` gives this side's hello for the peer's, which is not proved at that time.
+/// Runs the acceptor's side, like [`dial`]. `me` builds the local hello from the peer's, which is
+/// not yet authenticated.
 ///
 /// # Errors
-/// [`HandshakeError`]; the stream is of no use then.
+/// A [`HandshakeError`]. The stream is then unusable.
 pub async fn accept<R, W>(
     read: &mut R,
     write: &mut W,
@@ -148,7 +150,7 @@ async fn put<W: AsyncWrite + Unpin>(write: &mut W, bytes: &[u8]) -> io::Result<(
     write.flush().await
 }
 
-/// A hello with the length before it.
+/// Reads a hello, including its length prefix.
 async fn read_hello<R: AsyncRead + Unpin>(read: &mut R) -> Result<Vec<u8>, HandshakeError> {
     let mut length = [0; 2];
     read.read_exact(&mut length).await?;
@@ -168,7 +170,7 @@ fn encode_verdict(verdict: &Result<(), String>) -> Vec<u8> {
     while !reason.is_char_boundary(end) {
         end -= 1;
     }
-    // An empty reason would agree.
+    // An empty reason would mean acceptance.
     let reason = match (&verdict, &reason[..end]) {
         (Err(_), "") => "refused",
         (_, reason) => reason,
@@ -182,7 +184,7 @@ async fn read_verdict<R: AsyncRead + Unpin>(read: &mut R) -> io::Result<Option<S
     let length = read.read_u8().await?;
     let mut reason = vec![0; usize::from(length)];
     read.read_exact(&mut reason).await?;
-    // It goes into logs.
+    // Strip control characters, because the reason is logged.
     let text = String::from_utf8_lossy(&reason);
     let text: String = text.chars().filter(|c| !c.is_control()).collect();
     Ok((length > 0).then_some(text))
@@ -193,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn verdicts_are_cut_at_a_character() {
+    fn verdict_is_truncated_at_char_boundary() {
         assert_eq!(encode_verdict(&Ok(())), [0]);
         assert_eq!(encode_verdict(&Err(String::new())), *b"\x07refused");
         let long = encode_verdict(&Err("é".repeat(200)));

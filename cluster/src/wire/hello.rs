@@ -1,4 +1,4 @@
-//! Who a peer says that it is, and the proof that it knows the cookie.
+//! The hello, in which a peer states its identity, and the proof that it knows the cookie.
 //!
 //! ```text
 //! hello   length u16 of what follows | magic "LEVN" | version u16 | purpose u8 | zero u8 | cluster, 16 | node u64
@@ -7,11 +7,12 @@
 //! proof   HMAC-SHA-256 of (role u8 | length u32, first hello | length u32, second hello) under the cookie
 //! ```
 //!
-//! Little-endian. The dialling side's hello is the first. Each side proves with its own role, so a proof cannot be sent
-//! back to who made it, and with both nonces, so none can be used twice.
+//! Integers are little-endian. The dialler's hello is the first. A proof covers the sender's role,
+//! which prevents reflection, and both nonces, which prevents replay.
 //!
-//! Release 0.1.0 accepts no other layout, so a node's [`VersionRange`] travels in its nonce, which that release treats as random bytes.
-//! A nonce without the tag is that release's. The proof covers the range.
+//! Release 0.1.0 accepts no other layout, so a node's [`VersionRange`] travels in its nonce, which
+//! that release treats as random bytes. A nonce without the tag is that release's. The proof covers
+//! the range.
 
 use std::fmt;
 use std::io::Read;
@@ -27,7 +28,8 @@ use crate::name::{NAME_BYTES_MAX, NodeName};
 use crate::raft::codec::{Malformed, Reader};
 use crate::version::VersionRange;
 
-/// The version of the hello's layout. Everything after the handshake is negotiated ([`Hello::versions`]).
+/// The version of the hello's layout. Everything after the handshake is negotiated
+/// ([`Hello::versions`]).
 pub const VERSION: u16 = 1;
 /// Bytes of a proof.
 pub const PROOF_BYTES: usize = 32;
@@ -38,16 +40,16 @@ const MAGIC: [u8; 4] = *b"LEVN";
 /// The start of a nonce that carries a version range.
 const VERSIONS_TAG: [u8; 8] = *b"VERSIONS";
 const FIXED_BYTES: usize = 4 + 2 + 1 + 1 + 16 + 8 + 8 + 8 + NONCE_BYTES;
-/// The most that the length before a hello may say.
+/// The maximum value of a hello's length prefix.
 pub const HELLO_BYTES_MAX: usize = FIXED_BYTES + NAME_BYTES_MAX;
 
-/// Bytes of a cookie file: a cookie is a line.
+/// The maximum size of a cookie file, which holds one line.
 const COOKIE_BYTES_MAX: usize = 4096;
 
-/// A cluster's uuid; zero before it is founded.
+/// A cluster's uuid; zero before bootstrap.
 pub type ClusterId = [u8; 16];
 
-/// A node's number in its cluster, from 1; zero before it has one.
+/// A node's id in its cluster, from 1; zero until assigned.
 pub type NodeId = u64;
 
 /// What a connection is for. On the wire: never renumber.
@@ -56,18 +58,18 @@ pub type NodeId = u64;
 pub enum Purpose {
     /// Votes, heartbeats, appends.
     Raft = 1,
-    /// What connections of one node do with queues that the other leads.
+    /// Client operations on queues that the other node leads.
     Session = 2,
     /// A snapshot's messages.
     Stream = 3,
-    /// Finding a cluster: before the nodes are members of one.
+    /// Bootstrap and other requests that need no cluster membership.
     Founding = 4,
-    /// Reaching a third member, to which the dialling one has no connection.
+    /// A relayed connection to a member that the dialler cannot reach directly.
     Relay = 5,
 }
 
 impl Purpose {
-    /// Those that each member keeps to each other one, in the order of their numbers.
+    /// The connections that each member keeps to every other, in numeric order.
     pub const OF_MEMBERS: [Purpose; 3] = [Purpose::Raft, Purpose::Session, Purpose::Stream];
 
     fn from_u8(byte: u8) -> Option<Purpose> {
@@ -82,16 +84,16 @@ impl Purpose {
     }
 }
 
-/// What a node says of itself.
+/// The identity that a node presents in the handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
     /// What the connection is for.
     pub purpose: Purpose,
-    /// The cluster that it is a member of; zero if of none.
+    /// The node's cluster; zero if it has none.
     pub cluster: ClusterId,
-    /// Its number there; zero if none.
+    /// The node id; zero until assigned.
     pub node: NodeId,
-    /// Of its disk: random, from its identity.
+    /// The node's disk id.
     pub incarnation: u64,
     /// The boot number of its process. On a cluster member it rises with every start (see
     /// [`crate::boot`]), and peers rely on that order to tell which of two processes has ended. A
@@ -119,7 +121,7 @@ impl Hello {
         range.map_or(VersionRange::FIRST_RELEASE, VersionRange::from_bytes)
     }
 
-    /// Its bytes, with the length before them.
+    /// Encodes the hello with its length prefix.
     pub fn encode(&self) -> Vec<u8> {
         let name = self.name.as_str().as_bytes();
         let length = FIXED_BYTES + name.len();
@@ -137,10 +139,10 @@ impl Hello {
         out
     }
 
-    /// The hello that these bytes are, without the length before them.
+    /// Decodes a hello without its length prefix.
     ///
     /// # Errors
-    /// They are none of this version.
+    /// The hello is malformed or has an unknown layout version.
     pub fn decode(bytes: &[u8]) -> Result<Hello, Malformed> {
         let mut reader = Reader::new(bytes);
         if reader.take("hello")? != MAGIC {
@@ -173,7 +175,7 @@ impl Hello {
     }
 }
 
-/// Which side of a connection proves.
+/// The side of a connection that sends a proof.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Role {
@@ -200,7 +202,7 @@ pub struct CookieError {
 }
 
 impl Cookie {
-    /// These bytes.
+    /// Creates a cookie from a fixed secret.
     pub fn new(secret: impl Into<Vec<u8>>) -> Cookie {
         Cookie {
             secret: secret.into(),
@@ -208,10 +210,10 @@ impl Cookie {
         }
     }
 
-    /// The content of a file, without white space around it. Blocks.
+    /// Reads a cookie file and trims surrounding whitespace. Blocks.
     ///
     /// # Errors
-    /// It cannot be read, is empty or longer than 4 KiB, or others than its owner may read it.
+    /// The file is unreadable, empty, longer than 4 KiB, or accessible to other users.
     pub fn load(path: &Path) -> Result<Cookie, CookieError> {
         let wrong = |reason: String| CookieError {
             path: path.to_owned(),
@@ -239,14 +241,14 @@ impl Cookie {
         Ok(Cookie::new(secret))
     }
 
-    /// Its MD5, by which operators compare the cookies of nodes, as RabbitMQ has it. Not for proofs.
+    /// The MD5 by which operators compare cookies, as in RabbitMQ. Not used for authentication.
     pub fn md5(&self) -> [u8; 16] {
         use md5::Digest;
         md5::Md5::digest(&self.secret).into()
     }
 
     fn mac(&self, role: Role, first: &[u8], second: &[u8]) -> Option<Hmac<Sha256>> {
-        // A key of any length is allowed, so there always is one.
+        // HMAC accepts a key of any length, so this cannot fail.
         let mut mac = <Hmac<Sha256> as Mac>::new_from_slice(&self.secret).ok()?;
         mac.update(&[role as u8]);
         for hello in [first, second] {
@@ -262,7 +264,7 @@ impl Cookie {
             .map_or([0; PROOF_BYTES], |mac| mac.finalize().into_bytes().into())
     }
 
-    /// Whether `proof` is that of `role`, in a time that does not depend on where it differs.
+    /// Verifies the proof of `role` in constant time.
     pub fn verify(&self, role: Role, first: &[u8], second: &[u8], proof: &[u8]) -> bool {
         self.mac(role, first, second)
             .is_some_and(|mac| mac.verify_slice(proof).is_ok())
@@ -310,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hello_keeps_its_bytes() {
+    fn hello_round_trips_and_rejects_corruption() {
         let bytes = hello().encode();
         assert_eq!(bytes[..10], [88, 0, b'L', b'E', b'V', b'N', 1, 0, 2, 0]);
         assert_eq!(Hello::decode(&bytes[2..]), Ok(hello()));
@@ -342,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proof_is_of_one_role_cookie_and_pair_of_hellos() {
+    fn proof_is_bound_to_role_cookie_and_hellos() {
         let cookie = Cookie::new("secret");
         let proof = cookie.prove(Role::Dialler, b"one", b"two");
         assert!(cookie.verify(Role::Dialler, b"one", b"two", &proof));
@@ -356,7 +358,7 @@ mod tests {
 
     #[test]
     #[cfg(unix)]
-    fn a_cookie_file_is_its_owners_only() {
+    fn cookie_file_must_be_private_and_bounded() {
         use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("cookie");
@@ -376,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn random_is_random() {
+    fn random_draws_differ() {
         let draw = || random::<32>().expect("random bytes");
         assert_ne!(draw(), draw());
     }

@@ -1,14 +1,15 @@
-//! The wire between nodes: connections that both sides have proved, and frames on them. See `docs/internals/transport.md`.
+//! The inter-node transport: mutually authenticated, framed connections. See
+//! `docs/internals/transport.md`.
 //!
-//! - [`hello`]: who somebody says that it is, and the proof that it knows the cookie: pure bytes.
-//! - [`handshake`]: both of these over a stream, within its bounds.
-//! - [`frame`]: the bytes of a frame, and [`frame::FrameReader`], which takes them off a stream.
-//! - [`pieces`]: large bodies in several frames.
-//! - [`sender`]: two lanes of frames that wait for a stream, and the task that writes them.
-//! - [`tls`]: a stream from a socket, optionally TLS with certificates on both sides.
+//! - [`hello`]: the encoding of a node's identity and its cookie proof.
+//! - [`handshake`]: exchanges both over a stream, within size limits.
+//! - [`frame`]: the frame encoding and [`frame::FrameReader`].
+//! - [`pieces`]: fragmentation of large bodies.
+//! - [`sender`]: two priority lanes of outgoing frames, and their writer task.
+//! - [`tls`]: plain or mutual-TLS streams.
 //!
-//! Everything that came from a peer is bounded before it is believed. After the handshake a connection is not protected
-//! against somebody in the middle unless it is TLS: the cookie says who may connect, as Erlang's does.
+//! All peer input is bounds-checked before use. As in Erlang, the cookie only controls who may
+//! connect. Without TLS, a connection has no man-in-the-middle protection after the handshake.
 
 pub mod frame;
 pub mod fuzzing;
@@ -19,8 +20,8 @@ mod rotation;
 pub mod sender;
 pub mod tls;
 
-/// Bytes that are read, in the order in which they are read.
+/// The read half of a connection.
 pub type ReadHalf = Box<dyn tokio::io::AsyncRead + Send + Unpin>;
 
-/// Where bytes are written.
+/// The write half of a connection.
 pub type WriteHalf = Box<dyn tokio::io::AsyncWrite + Send + Unpin>;

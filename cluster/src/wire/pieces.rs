@@ -1,16 +1,17 @@
-//! Large bodies in pieces, so that urgent frames need not wait for all of one.
+//! Fragments large bodies, so that they do not block urgent frames.
 //!
-//! A body over [`PIECE_BYTES`] leaves as several frames with the same kind, group and id, one behind the other in the bulk lane; each has
-//! [`flags::PIECE`], the last one [`flags::LAST`] as well. Frames that are whole may come between them. Who reads gets one frame.
+//! A body over [`PIECE_BYTES`] is sent as consecutive frames in the bulk lane, with the same kind,
+//! group and id. Each has [`flags::PIECE`], and the last also has [`flags::LAST`]. Unfragmented
+//! frames may be interleaved. The reader reassembles the fragments into one frame.
 
 use bytes::{Bytes, BytesMut};
 
 use super::frame::{BODY_BYTES_MAX, Frame, FrameError, Header, flags};
 
-/// The largest body that leaves in one frame: a sixtieth of a second of a gigabit a second.
+/// The largest unfragmented body. It takes a sixtieth of a second at 1 Gbit/s.
 pub const PIECE_BYTES: usize = 2 << 20;
 
-/// Cuts a body into what the frames of its pieces have; the parts are not copied.
+/// Splits a body into fragments without copying.
 pub(super) fn cut(parts: &[Bytes]) -> Vec<Vec<Bytes>> {
     let mut pieces = Vec::new();
     let mut piece = Vec::new();
@@ -33,19 +34,20 @@ pub(super) fn cut(parts: &[Bytes]) -> Vec<Vec<Bytes>> {
     pieces
 }
 
-/// Makes one frame of the pieces that came.
+/// Reassembles fragments into a frame.
 #[derive(Debug, Default)]
 pub struct Joiner {
     header: Header,
-    /// What has come of the body. It grows with each piece, as all of it at once would hold up what else is to be heard.
+    /// The body so far. It grows with each fragment, because one large copy would delay other
+    /// frames.
     body: BytesMut,
 }
 
 impl Joiner {
-    /// Takes a frame as it came: answers it if it is whole, or what it was the last piece of.
+    /// Returns an unfragmented frame as it is, and a reassembled frame after its last fragment.
     ///
     /// # Errors
-    /// It is no piece of what came before, or there are too many.
+    /// The fragment does not continue the current body, or the body is too long.
     pub fn join(&mut self, frame: Frame) -> Result<Option<Frame>, FrameError> {
         let mut header = frame.header;
         let last = header.flags & flags::LAST != 0;
@@ -66,7 +68,8 @@ impl Joiner {
             let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
             return Err(FrameError::TooLong(bytes));
         }
-        // An empty piece would be forgotten, and nobody sends one.
+        // No sender produces an empty fragment, and an empty buffer means that no body is in
+        // progress.
         if frame.body.is_empty() {
             return Err(FrameError::Piece);
         }
@@ -98,7 +101,7 @@ mod tests {
     const LAST: u8 = flags::PIECE | flags::LAST;
 
     #[test]
-    fn pieces_are_cut_at_their_size_and_nothing_is_lost() {
+    fn fragments_have_full_size_and_keep_all_bytes() {
         for sizes in [
             vec![PIECE_BYTES],
             vec![PIECE_BYTES, 0, 1],
@@ -123,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_come_out_as_one_with_others_between_them() {
+    fn fragments_reassemble_around_interleaved_frames() {
         let mut joiner = Joiner::default();
         assert_eq!(joiner.join(frame(1, flags::PIECE, b"ab")), Ok(None));
         let other = frame(2, flags::REQUEST, b"urgent");
@@ -136,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_piece_ends_the_connection() {
+    fn invalid_fragment_is_rejected() {
         let mut joiner = Joiner::default();
         let error = joiner.join(frame(1, flags::LAST, b"a"));
         assert_eq!(error, Err(FrameError::Flags(flags::LAST)));
@@ -148,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_are_bounded_together() {
+    fn reassembled_size_is_bounded() {
         let mut joiner = Joiner::default();
         let piece = frame(1, flags::PIECE, &[0; PIECE_BYTES]);
         for _ in 0..BODY_BYTES_MAX / PIECE_BYTES {

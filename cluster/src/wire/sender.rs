@@ -1,8 +1,8 @@
-//! Frames on their way out: two lanes, bounded in bytes, and the task that writes them.
+//! Outgoing frames: two priority lanes with byte limits, and their writer task.
 //!
-//! Frames of one lane leave in the order in which they were put. The urgent lane goes first: what it has to wait for is the
-//! batch that is being written ([`BATCH_BYTES`], or one frame, which is at most a piece of a large one), what the socket holds, and one look at the
-//! tasks that can run (`Looks`).
+//! Each lane is FIFO, and the urgent lane goes first. An urgent frame waits only for the current
+//! batch ([`BATCH_BYTES`], or one frame of at most a fragment's size), the socket's buffer, and one
+//! yield to other tasks (`Looks`).
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -17,14 +17,14 @@ use tokio::time;
 use super::frame::OutFrame;
 use super::hello::Purpose;
 
-/// What is handed to the stream at a time.
+/// The size limit of one write batch.
 pub const BATCH_BYTES: usize = 128 << 10;
 /// Slices of one vectored write (Linux takes 1024).
 const SLICES_MAX: usize = 256;
-/// How long frames wait that may leave later, if no other comes.
+/// How long a deferred frame waits for another frame to share its write.
 const LATER: Duration = Duration::from_millis(1);
 
-/// Which frames go first.
+/// A frame's priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
     /// Votes, heartbeats, short answers.
@@ -33,18 +33,18 @@ pub enum Lane {
     Bulk,
 }
 
-/// Bytes that may wait in each lane. A frame is taken while its lane is below its bound, so one frame may exceed it.
+/// The byte limits of the lanes. A lane accepts frames while below its limit, so one may exceed it.
 #[derive(Clone, Copy, Debug)]
 pub struct LaneBounds {
-    /// Of the urgent lane.
+    /// The limit of the urgent lane.
     pub urgent_bytes: usize,
-    /// Of the bulk lane.
+    /// The limit of the bulk lane.
     pub bulk_bytes: usize,
 }
 
 impl LaneBounds {
-    /// Of a connection: what sessions send is bounded where it comes from, by what each client may have unconfirmed and each consumer has
-    /// granted, and nothing of it may be left out.
+    /// The limits for a connection of `purpose`. Sessions get a much larger bulk lane: their frames
+    /// must not be dropped, and publisher backpressure and consumer credit already bound them.
     pub fn of(self, purpose: Purpose) -> LaneBounds {
         const SESSION_BYTES: usize = 4 << 30;
         match purpose {
@@ -66,7 +66,7 @@ impl Default for LaneBounds {
     }
 }
 
-/// Why a frame was not taken.
+/// Why a frame was not queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
     /// The lane is full.
@@ -77,24 +77,25 @@ pub enum SendError {
     Closed,
 }
 
-/// Who has woken the writer is mostly not alone: timers of many groups go off together, and what one look at the sockets brought goes to many. As a
-/// task that was woken is the next to run, each frame would leave by itself. So those that can run do so first; but where they are so many that this
-/// takes long, votes and heartbeats would be late, and it is left for a while.
+/// Batches frames by yielding before a write. Frames tend to come in bursts, because many groups'
+/// timers fire together and one socket poll wakes many tasks. A woken writer runs next, so without
+/// a yield it would write each frame separately. A slow yield would delay votes and heartbeats, so
+/// it suspends yielding for a while.
 ///
-/// With one request in flight no other frame comes, and a look only delays the one that is there.
-/// After a few such looks most are skipped.
+/// With one request in flight no other frame comes, and a yield only adds latency. After a few such
+/// yields most are skipped.
 struct Looks {
     from: Instant,
-    /// Wakeups since a look last brought another frame.
+    /// Wakeups since a yield last brought another frame.
     fruitless: u32,
 }
 
 impl Looks {
-    /// What a look may take.
+    /// A yield that takes longer than this is slow.
     const LONG: Duration = Duration::from_millis(5);
-    /// Until the next one, if it took longer.
+    /// How long yielding is suspended after a slow yield.
     const REST: Duration = Duration::from_secs(1);
-    /// After this many fruitless looks in a row, only one wakeup in [`Looks::PROBE_INTERVAL`] looks.
+    /// After this many fruitless yields in a row, one wakeup in [`Looks::PROBE_INTERVAL`] yields.
     const FRUITLESS_MAX: u32 = 8;
     const PROBE_INTERVAL: u32 = 8;
 
@@ -124,7 +125,7 @@ impl Looks {
 #[derive(Default)]
 struct Queue {
     frames: VecDeque<OutFrame>,
-    /// Of `frames` and of those that are being written.
+    /// The size of `frames` plus the frames being written.
     bytes: usize,
 }
 
@@ -134,9 +135,9 @@ struct State {
     bulk: Queue,
     /// The writer waits for frames.
     idle: bool,
-    /// All that there are may wait until then.
+    /// The write deadline, while all queued frames are deferred.
     later: Option<time::Instant>,
-    /// No more frames are taken; those there are still written.
+    /// New frames are rejected, but queued ones are still written.
     closing: bool,
     closed: bool,
 }
@@ -157,12 +158,13 @@ struct Shared {
     room: Notify,
 }
 
-/// Puts frames into the lanes of one connection. Clones are the same lanes.
+/// Queues frames for one connection. Clones share the lanes.
 #[derive(Clone)]
 pub struct FrameSender(Arc<Shared>);
 
 impl FrameSender {
-    /// Empty lanes, and the task that writes them to `stream`; it ends when the stream fails or the lanes are closed.
+    /// Returns a sender and its writer task, which runs until `stream` fails or the sender is
+    /// closed.
     pub fn new<W>(
         stream: W,
         bounds: LaneBounds,
@@ -189,7 +191,7 @@ impl FrameSender {
         }
     }
 
-    /// Puts a frame behind those of its lane. What leaves in pieces is not urgent, whatever is said.
+    /// Queues a frame. A fragmented frame always uses the bulk lane.
     ///
     /// # Errors
     /// The lane is full, or the connection closed.
@@ -197,8 +199,8 @@ impl FrameSender {
         self.put(lane, frame, None)
     }
 
-    /// The same with a frame that nobody waits for: it leaves with the next one that somebody does, or soon. That is a write less here, and there a
-    /// wake-up.
+    /// Queues a deferred frame, which is written with the next regular frame or after a short
+    /// delay. This saves a write here and a wakeup on the peer.
     ///
     /// # Errors
     /// As [`FrameSender::try_send`].
@@ -225,7 +227,7 @@ impl FrameSender {
         }
         queue.bytes += frame.len();
         queue.frames.extend(frame.into_pieces());
-        // One that may leave later does not hold up others, nor call the writer again.
+        // A deferred frame neither delays queued frames nor wakes the writer again.
         let decides = is_first || later.is_none();
         if decides {
             state.later = later;
@@ -238,7 +240,7 @@ impl FrameSender {
         Ok(())
     }
 
-    /// Waits until the lane takes a frame, or the connection is closed. Another sender may be faster. Cancel safe.
+    /// Waits until the lane has capacity or is closed. Reserves nothing. Cancel safe.
     pub async fn room(&self, lane: Lane) {
         loop {
             let notified = self.0.room.notified();
@@ -253,7 +255,7 @@ impl FrameSender {
         }
     }
 
-    /// Puts a frame behind those of its lane as soon as there is room. Senders that wait at the same time are in no order.
+    /// Queues a frame once the lane has capacity. Concurrent waiters are not ordered.
     ///
     /// # Errors
     /// The connection is closed.
@@ -271,19 +273,19 @@ impl FrameSender {
         }
     }
 
-    /// Bytes that wait in a lane, with those that are being written.
+    /// The bytes queued in a lane, including those being written.
     pub fn waiting_bytes(&self, lane: Lane) -> usize {
         self.0.state.lock().queue(lane).bytes
     }
 
-    /// Takes no more frames; what waits is written, then the stream is shut down.
+    /// Rejects new frames, writes the queued ones, and then shuts the stream down.
     pub fn close(&self) {
         self.0.state.lock().closing = true;
         self.0.frames.notify_one();
         self.0.room.notify_waiters();
     }
 
-    /// Waits until the writer is gone: everything was written, or it failed. Cancel safe.
+    /// Waits until the writer has finished or failed. Cancel safe.
     pub async fn ended(&self) {
         loop {
             let notified = self.0.room.notified();
@@ -294,13 +296,13 @@ impl FrameSender {
         }
     }
 
-    /// Whether frames are no longer taken.
+    /// Whether new frames are rejected.
     pub fn is_closed(&self) -> bool {
         let state = self.0.state.lock();
         state.closing || state.closed
     }
 
-    /// Takes no more frames and drops what waits.
+    /// Rejects new frames and drops the queued ones.
     pub fn abort(&self) {
         let mut state = self.0.state.lock();
         state.closed = true;
@@ -312,7 +314,7 @@ impl FrameSender {
         self.0.room.notify_waiters();
     }
 
-    /// The next frames to write, into `batch`; false when there will be none.
+    /// Fills `batch` with the next frames to write. Returns false when the writer should stop.
     async fn gather(&self, batch: &mut Vec<(Lane, OutFrame)>, looks: &mut Looks) -> bool {
         loop {
             let later = {
@@ -352,7 +354,7 @@ impl FrameSender {
             match later {
                 None => called.await,
                 Some(until) => {
-                    // Others have come, or it is time.
+                    // Continue on either a new frame or the deadline.
                     let _ = time::timeout_at(until, called).await;
                 }
             }
@@ -396,7 +398,7 @@ impl FrameSender {
     }
 }
 
-/// Whoever waits for room must hear that the writer is gone, however it ended.
+/// Wakes blocked senders when the writer ends for any reason.
 struct AbortOnDrop<'s>(&'s FrameSender);
 
 impl Drop for AbortOnDrop<'_> {
@@ -434,7 +436,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_urgent_lane_goes_first_and_lanes_keep_their_order() {
+    async fn urgent_lane_goes_first_and_lanes_are_fifo() {
         let (write, read) = tokio::io::duplex(1 << 20);
         let (sender, writer) = FrameSender::new(write, LaneBounds::default());
         for id in 0..100 {
@@ -461,9 +463,9 @@ mod tests {
         assert_eq!(ids, expected);
     }
 
-    /// A frame of 60 MB is on its way when a vote is put into the urgent lane.
+    /// A vote enters the urgent lane while a 60 MB frame is being written.
     #[tokio::test]
-    async fn an_urgent_frame_does_not_wait_for_all_of_a_large_one() {
+    async fn urgent_frame_overtakes_large_frame() {
         let (write, read) = tokio::io::duplex(1 << 16);
         let (sender, writer) = FrameSender::new(write, LaneBounds::default());
         let large = frame(1, 60_000_000);
@@ -489,9 +491,9 @@ mod tests {
         assert_eq!(sender.waiting_bytes(Lane::Bulk), 0);
     }
 
-    /// An acknowledgement, and the next message.
+    /// Models an acknowledgement followed by the next message.
     #[tokio::test(start_paused = true)]
-    async fn what_may_leave_later_leaves_with_the_next_frame_or_soon() {
+    async fn deferred_frame_is_sent_with_next_frame_or_after_delay() {
         let (write, read) = tokio::io::duplex(1 << 16);
         let (sender, writer) = FrameSender::new(write, LaneBounds::default());
         tokio::spawn(writer);
@@ -509,7 +511,7 @@ mod tests {
         let begun = time::Instant::now();
         let sent = sender.try_send_later(Lane::Bulk, frame(3, 10));
         sent.expect("room");
-        // The writer has seen it, and waits.
+        // Let the writer see the deferred frame and start waiting.
         tokio::task::yield_now().await;
         sender.try_send(Lane::Bulk, frame(4, 10)).expect("room");
         for id in [3, 4] {
@@ -555,7 +557,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_waits_hears_of_the_end() {
+    async fn blocked_sender_fails_when_writer_ends() {
         let (write, read) = tokio::io::duplex(10);
         let bounds = LaneBounds {
             urgent_bytes: 1,

@@ -1,4 +1,4 @@
-//! Streams between nodes: plain, or TLS where both sides show a certificate of the cluster's authority.
+//! Streams between nodes: plain TCP, or mutual TLS with certificates from the cluster's CA.
 
 use std::io;
 use std::path::PathBuf;
@@ -17,16 +17,16 @@ use super::{ReadHalf, WriteHalf};
 /// The PEM files of TLS between nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The authorities that a peer's certificate has to be of.
+    /// The CAs trusted to issue peer certificates.
     pub ca: PathBuf,
-    /// This node's certificate, and those between it and the authority. It names the host that others connect to, and
-    /// may be used for both sides of a connection.
+    /// This node's certificate chain. The certificate must name the host that peers dial, and be
+    /// valid for both server and client authentication.
     pub cert: PathBuf,
     /// Its private key.
     pub key: PathBuf,
 }
 
-/// Files that make no TLS configuration.
+/// An invalid TLS configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file cannot be used.
@@ -34,10 +34,10 @@ pub enum TlsError {
     File {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         reason: String,
     },
-    /// The parts do not fit together.
+    /// The files are incomplete or inconsistent.
     #[error("inter-node TLS certificates: {0}")]
     Parts(String),
 }
@@ -78,7 +78,7 @@ impl Loaded for Configs {
     }
 }
 
-/// TLS of both sides, from files that may be read again.
+/// The server and client TLS configuration, from reloadable files.
 #[derive(Debug)]
 pub struct Tls(Arc<Watched<Configs, TlsError>>);
 
@@ -118,10 +118,10 @@ impl Tls {
         self.0.is_outdated()
     }
 
-    /// Reads the files again; new connections get what they say now. Blocks.
+    /// Reloads the files for new connections. Blocks.
     ///
     /// # Errors
-    /// [`TlsError`]; what was there stays.
+    /// A [`TlsError`]. The previous configuration stays in use.
     pub fn reload(&self) -> Result<(), TlsError> {
         self.0.reload(true).unwrap_or(Ok(()))
     }
@@ -161,7 +161,7 @@ pub async fn accepted(socket: TcpStream, tls: Option<&Tls>) -> io::Result<(ReadH
 /// The stream of a socket that was connected to `host`.
 ///
 /// # Errors
-/// TLS failed; the peer's certificate is not for `host`, for one.
+/// The TLS handshake failed, for example because the peer's certificate is not valid for `host`.
 pub async fn connected(
     socket: TcpStream,
     host: &str,
@@ -173,7 +173,7 @@ pub async fn connected(
     }
 }
 
-/// As [`connected`], of a stream that somebody else has to `host`.
+/// Like [`connected`], over a relayed stream to `host`.
 ///
 /// # Errors
 /// TLS failed.

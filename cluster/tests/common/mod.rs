@@ -1,4 +1,4 @@
-//! What the tests of Raft groups share: a machine that remembers what was applied, nodes with a store, a network between them.
+//! Fixtures for Raft group tests: a recording state machine, stores and an in-process network.
 
 #![allow(dead_code, reason = "each test uses a part of it")]
 
@@ -23,23 +23,24 @@ use parking_lot::Mutex;
 pub struct Applied {
     /// Index, term and data of every entry with data.
     pub entries: Vec<(u64, u64, Bytes)>,
-    /// Where each lies in this node's journal, and whether it follows the one before; as far as it was applied by entry.
+    /// Each entry's journal location and `follows` flag. Omits entries from checkpoints and
+    /// snapshots.
     pub places: Vec<(Location, bool)>,
     /// Snapshots that were installed.
     pub installed: usize,
 }
 
-/// A machine that keeps every entry, and lets the test look.
+/// A state machine that records every entry for inspection.
 #[derive(Clone, Debug, Default)]
 pub struct Remember(pub Arc<Mutex<Applied>>);
 
 impl Remember {
-    /// What was applied so far.
+    /// The entries applied so far.
     pub fn entries(&self) -> Vec<(u64, u64, Bytes)> {
         self.0.lock().entries.clone()
     }
 
-    /// Data of what was applied so far.
+    /// The payloads applied so far.
     pub fn data(&self) -> Vec<Bytes> {
         let applied = self.0.lock();
         applied
@@ -169,7 +170,7 @@ pub fn try_open(
     Ok((Arc::new(store), recovered))
 }
 
-/// A simulated disk, as the store wants it.
+/// A simulated disk as a trait object.
 pub fn sim(disk: &SimDisk) -> Arc<dyn Disk> {
     Arc::new(disk.clone())
 }

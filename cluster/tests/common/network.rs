@@ -1,4 +1,5 @@
-//! A network between the members of one process: direct calls, with replication pipelined. Members can be cut off.
+//! A network between the members of one process: direct calls, with replication pipelined. Members
+//! can be cut off.
 
 use std::collections::{HashMap, HashSet};
 use std::future::Future;
@@ -30,7 +31,7 @@ struct State<R> {
     snapshots: usize,
 }
 
-/// All members there are.
+/// Routes requests between all registered members.
 pub struct Router<R>(Arc<Mutex<State<R>>>);
 
 impl<R> Clone for Router<R> {
@@ -55,12 +56,12 @@ impl<R: AsyncRuntime> Router<R> {
         self.0.lock().groups.insert(key, group);
     }
 
-    /// The member's process is gone.
+    /// Simulates the exit of a member's process.
     pub fn remove(&self, group: GroupId, member: MemberId) {
         self.0.lock().groups.remove(&(group, member));
     }
 
-    /// The member hears and says nothing, or does again.
+    /// Partitions a member from all others, or reconnects it.
     pub fn cut(&self, member: MemberId, cut: bool) {
         let mut state = self.0.lock();
         if cut {
@@ -75,7 +76,7 @@ impl<R: AsyncRuntime> Router<R> {
         self.0.lock().snapshots
     }
 
-    /// What a member's group sends with.
+    /// The network factory for one member of a group.
     pub fn factory(&self, group: GroupId, from: MemberId) -> Factory<R> {
         let router = self.clone();
         Factory {

@@ -1,4 +1,5 @@
-//! One follower, with the test as its leader: the defects of openraft that the group guards against.
+//! One follower, with the test as its leader: the defects of openraft that the group guards
+//! against.
 
 use futures_util::{FutureExt, StreamExt};
 use leveret_cluster::raft::group::Inbound;

@@ -19,7 +19,7 @@ use tokio::net::TcpListener;
 
 pub const CLUSTER: [u8; 16] = *b"a cluster's uuid";
 
-/// However slow the machine is.
+/// A timeout that suffices even on a slow host.
 pub const LONG: Duration = Duration::from_secs(60);
 
 static BOOTS: AtomicU64 = AtomicU64::new(1);
@@ -80,7 +80,8 @@ pub async fn node(config: PeersConfig, handlers: Handlers) -> (Peers, u16) {
     (peers, port)
 }
 
-/// Nodes 1, with this configuration, and 2, with these handlers: each a peer of the other, both up.
+/// Starts and connects node 1, with the configuration `first`, and node 2, with the handlers
+/// `second`.
 pub async fn connected(first: PeersConfig, second: Handlers) -> [Peers; 2] {
     let nodes = [
         node(first, Handlers::default()).await,
@@ -114,7 +115,7 @@ pub async fn all_up(peers: &Peers) {
     .await;
 }
 
-/// Times that make what takes long take a second or so: enough for a good peer on a busy machine.
+/// Timeouts of about a second, which still suffice for a healthy peer on a busy host.
 pub fn short() -> Timing {
     Timing {
         handshake: Duration::from_secs(1),
@@ -138,7 +139,7 @@ pub fn until(what: &str, mut condition: impl FnMut() -> bool) -> impl Future<Out
     }
 }
 
-/// What `future` gives, which it does soon.
+/// Awaits `future`, and panics after `LONG`.
 #[track_caller]
 pub fn soon<F: Future>(future: F) -> impl Future<Output = F::Output> {
     let caller = std::panic::Location::caller();
@@ -167,7 +168,7 @@ where
 pub struct Certificates(tempfile::TempDir);
 
 impl Certificates {
-    /// An authority, and a certificate of it for each host.
+    /// Generates a CA and a certificate for each host.
     pub fn new(hosts: &[&str]) -> Certificates {
         let dir = tempfile::tempdir().expect("a directory");
         let key = rcgen::KeyPair::generate().expect("a key");

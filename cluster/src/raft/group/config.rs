@@ -8,16 +8,17 @@ use crate::GroupId;
 use crate::raft::types::MemberId;
 use crate::silence::Silence;
 
-/// How often a leader is heard, and when it is taken for gone.
+/// The heartbeat interval and election timeouts.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// Milliseconds between heartbeats; a node sends them with its next look, see [`crate::grid`]: each 200 ms by default.
+    /// Milliseconds between heartbeats. Rounding up to a tick of [`crate::grid`] makes the default
+    /// 200 ms in effect.
     pub heartbeat_ms: u64,
-    /// The shortest random time that a follower waits behind the lease.
+    /// The minimum random delay for which a follower waits after the lease expires.
     pub election_min_ms: u64,
-    /// The longest, and the lease.
+    /// The maximum random delay, which is also the length of the lease.
     pub election_max_ms: u64,
-    /// Milliseconds between the candidates that follow the first after a leader's death.
+    /// Milliseconds between successive candidates after a leader fails.
     pub candidate_step_ms: u64,
 }
 
@@ -28,7 +29,8 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// Those of a node that gives others up after this silence. Who sets a longer one may have a slow network: candidates leave each other more time, too.
+    /// Derives the timers from the failure-detection timeout. A longer timeout suggests a slow
+    /// network, so candidates are also spaced further apart.
     pub fn of(silence: Silence) -> Timing {
         let lease_ms = silence.lease().as_millis() as u64;
         Timing {
@@ -39,7 +41,8 @@ impl Timing {
         }
     }
 
-    /// How often members look whether it is their turn after a leader's death; and how much later than a candidate a voter may notice that death.
+    /// The poll interval of waiting candidates after a leader fails. It also bounds how much later
+    /// than a candidate a voter may detect the failure.
     pub(super) fn candidate_tick(&self) -> Duration {
         Duration::from_millis(self.candidate_step_ms) / 5
     }
@@ -48,23 +51,24 @@ impl Timing {
 /// Settings of a group.
 #[derive(Clone, Debug)]
 pub struct GroupConfig {
-    /// Which.
+    /// The group id.
     pub group: GroupId,
-    /// Who this node is in it.
+    /// This node's member id.
     pub member: MemberId,
-    /// Log that stays behind a checkpoint, for members that were away: what lies in the last so many bytes of the journal, which all
-    /// groups share.
+    /// Entries in this many trailing bytes of the shared journal are kept after a checkpoint, so
+    /// that returning members can catch up from the log.
     pub log_keep_bytes: u64,
-    /// Proposals in flight.
+    /// Maximum proposals in flight.
     pub in_flight_max: u64,
-    /// Payload bytes of those.
+    /// Maximum payload bytes in flight.
     pub in_flight_bytes_max: u64,
     /// Timers.
     pub timing: Timing,
 }
 
 impl GroupConfig {
-    /// The defaults: 256 MiB of log; 65,536 proposals, 16 GiB. Who proposes has a bound of his own, and must not meet these.
+    /// The defaults: 256 MiB of retained log, and 65,536 proposals or 16 GiB in flight. Proposers
+    /// must apply their own, lower limits.
     pub fn new(group: GroupId, member: MemberId) -> Self {
         GroupConfig {
             group,
@@ -80,8 +84,8 @@ impl GroupConfig {
         Config {
             cluster_name: format!("group-{}", self.group),
             heartbeat_interval: self.timing.heartbeat_ms,
-            // An answer to something else takes a heartbeat's place only if it is new: what a leader gives away counts on one of the last 500 ms, and has to
-            // go on if the first heartbeat after the traffic is late.
+            // Only a recent reply may replace a heartbeat. The leader lease needs a reply from the
+            // last 500 ms, and must hold even if the first heartbeat after traffic is late.
             heartbeat_min_interval: Some(self.timing.heartbeat_ms / 3),
             election_timeout_min: self.timing.election_min_ms,
             election_timeout_max: self.timing.election_max_ms,
@@ -93,8 +97,8 @@ impl GroupConfig {
             max_append_entries: Some(4096),
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
-            // A member whose data directory was put back from an older copy gets again what it lacks. Asked for ever what it has no more, it would hold up
-            // all changes of the metadata.
+            // Resend missing entries to a member restored from an older copy of its data directory.
+            // Otherwise it would never catch up, and would block all metadata changes.
             allow_log_reversion: Some(true),
             ..Config::default()
         }

@@ -127,7 +127,8 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     }
 }
 
-/// Whether a leader that no majority has answered for `age` withholds its heartbeats (*CheckQuorum*).
+/// Whether a leader that no majority has answered for `age` withholds its heartbeats
+/// (*CheckQuorum*).
 ///
 /// Its heartbeats would renew the leases of the followers that it still reaches, whose votes the
 /// others need. It alternates between silence and probing, because the majority may return.

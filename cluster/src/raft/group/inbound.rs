@@ -1,4 +1,4 @@
-//! What comes in from other members.
+//! Handles requests from other members.
 
 use std::sync::Arc;
 
@@ -19,23 +19,23 @@ use crate::raft::types::{MemberId, SnapshotMeta, Types, Vote};
 use super::gate::refused;
 use super::{BoxFuture, RaftGroup, elections, guards};
 
-/// The answer to come to another member.
+/// A pending reply to another member.
 pub type Asked<T, E> = BoxFuture<'static, Result<T, E>>;
 
-/// The answers to come to a leader.
+/// The stream of replies to a leader's appends.
 pub type Appended<R> = BoxStream<'static, Result<StreamAppendResult<Types<R>>, Fatal<Types<R>>>>;
 
-/// What comes in from other members, without the state machine's type.
+/// A group's request handlers, with the state machine's type erased.
 ///
-/// Every future and stream is the group's own: it does not borrow from the handle.
+/// The returned futures and streams do not borrow from the handle.
 pub trait Inbound<R: AsyncRuntime>: Send + Sync {
     /// The group's number.
     fn group(&self) -> GroupId;
 
-    /// Who this node is in it.
+    /// This node's member id.
     fn member(&self) -> MemberId;
 
-    /// The answer to each request, in order: of replication, which is one stream for each connection of a leader.
+    /// Handles a replication stream and replies in order. Each connection of a leader has one.
     fn append(&self, requests: BoxStream<'static, AppendEntriesRequest<Types<R>>>) -> Appended<R>;
 
     /// The reply to a single append from the leader's heartbeat.
@@ -48,28 +48,28 @@ pub trait Inbound<R: AsyncRuntime>: Send + Sync {
         Box::pin(async move { replies.next().await.unwrap_or(Err(Fatal::Stopped)) })
     }
 
-    /// A request for a vote.
+    /// Handles a vote request.
     fn vote(
         &self,
         request: VoteRequest<Types<R>>,
     ) -> Asked<VoteResponse<Types<R>>, RaftError<Types<R>>>;
 
-    /// A question for a vote, which changes nothing.
+    /// Handles a pre-vote request, which changes no Raft state.
     fn pre_vote(
         &self,
         request: VoteRequest<Types<R>>,
     ) -> Asked<VoteResponse<Types<R>>, RaftError<Types<R>>>;
 
-    /// The leader hands itself over.
+    /// Handles a leadership transfer.
     fn transfer_leader(
         &self,
         request: TransferLeaderRequest<Types<R>>,
     ) -> Asked<TransferLeaderResponse<Types<R>>, Fatal<Types<R>>>;
 
-    /// Where a snapshot's chunks are to be put.
+    /// Creates a sink for a snapshot's chunks.
     fn sink(&self) -> Asked<Box<dyn SnapshotSink>, Fatal<Types<R>>>;
 
-    /// Installs what the sink gave in the end, for the leader with this vote.
+    /// Installs a finished sink's result, sent by the leader with `vote`.
     fn install(
         &self,
         vote: Vote,
@@ -131,7 +131,7 @@ impl<R: AsyncRuntime, M: Machine> Inbound<R> for RaftGroup<R, M> {
             let theirs = request.last_log_id;
             let mut answer = raft.pre_vote(request.clone()).await?;
             if !answer.vote_granted && answer.vote.committed {
-                // Who asks may have noticed the leader's death a moment before this member does.
+                // The candidate may have detected the leader's exit just before this member does.
                 let leader = Some(answer.vote);
                 let noticed = gone.wait_until(move |gone| *gone == leader);
                 if let Ok(Ok(_)) = R::timeout(patience, noticed).await {

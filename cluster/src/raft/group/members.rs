@@ -1,4 +1,4 @@
-//! Changes of a group's members, by its leader.
+//! Membership changes, made by a group's leader.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,16 +15,16 @@ use crate::raft::types::{LogId, MemberId, Membership, Types};
 use super::{GroupError, RaftGroup, stopped};
 
 impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
-    /// Takes in a member that does not vote; returns when that is committed, not when it has the log.
+    /// Adds a learner. Returns once the change is committed, without waiting for it to catch up.
     ///
     /// # Errors
-    /// This member does not lead, a change is under way, or the group has stopped.
+    /// This member is not the leader, another change is in progress, or the group has stopped.
     pub async fn add_learner(&self, member: MemberId) -> Result<LogId, GroupError> {
         let _one = openraft::rt::Mutex::lock(&self.changing).await;
         done(self.raft.add_learner(member, (), false).await)
     }
 
-    /// Lets a learner vote.
+    /// Promotes a learner to voter.
     ///
     /// # Errors
     /// As [`RaftGroup::add_learner`].
@@ -33,7 +33,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
             .await
     }
 
-    /// Lets a learner vote in the place of a voter, which goes.
+    /// Promotes the learner `new` and removes the voter `old` in one change.
     ///
     /// # Errors
     /// As [`RaftGroup::add_learner`].
@@ -44,7 +44,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         self.change(ChangeMembers::ReplaceAllVoters(voters)).await
     }
 
-    /// Takes a member out, whether it votes or not.
+    /// Removes a voter or learner.
     ///
     /// # Errors
     /// As [`RaftGroup::add_learner`].
@@ -68,7 +68,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         done(self.raft.change_membership(change, true).await)
     }
 
-    /// Ends a change of members whose leader did not live to end it.
+    /// Completes a joint-consensus change that an earlier leader left unfinished.
     ///
     /// # Errors
     /// As [`RaftGroup::add_learner`].
@@ -77,7 +77,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
             .await
     }
 
-    /// The members that are committed, if there is no later change that is not.
+    /// The committed membership, or `None` while a later change is uncommitted.
     pub fn committed_membership(&self) -> Option<Membership> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -111,7 +111,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         heard.is_some_and(|at| openraft::Instant::elapsed(&**at) < LATELY)
     }
 
-    /// What a leader does next for the group to have the wanted members. One that does not answer is not let to vote.
+    /// The leader's next step towards `wanted`. An unresponsive learner is not promoted.
     pub fn next_step(&self, wanted: &Wanted) -> Step {
         let membership = self.membership();
         let members = membership.nodes().map(|(member, ())| *member);
@@ -128,7 +128,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         )
     }
 
-    /// Does such a step; it is committed when this returns.
+    /// Executes `step`. A membership change is committed when this returns.
     ///
     /// # Errors
     /// As [`RaftGroup::add_learner`].

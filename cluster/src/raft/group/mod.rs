@@ -1,19 +1,20 @@
-//! One Raft group of a node: start, propose, lead, be led, change members, stop.
+//! One Raft group on a node: its lifecycle, proposals, leadership and membership.
 //!
-//! [`RaftGroup`] is what the node holds. The network is the caller's: what goes out is an openraft network factory that is given to
-//! [`RaftGroup::start`], what comes in goes through [`Inbound`], which hides the state machine's type.
+//! [`RaftGroup`] is the node's handle. The caller provides the network. Outgoing requests use the
+//! openraft network factory passed to [`RaftGroup::start`]. Incoming requests go through
+//! [`Inbound`], which hides the state machine's type.
 //!
-//! Who leads is a [`Role`], watched by whoever must act on it. A proposal is for one term: a leader that was deposed and elected again
-//! finds its old proposals refused, not appended behind its new ones.
+//! Callers watch the [`Role`] for leadership changes. A proposal is bound to one term, so a
+//! re-elected leader's old proposals are rejected rather than appended after its new ones.
 //!
-//! Settings are those of RAFT's research: no snapshots, purges or leader's comeback by openraft's own policy.
+//! openraft's automatic snapshots, log purges and leader restoration are disabled.
 //!
 //! - `config`: settings and timers.
-//! - `propose`: entries of the leader's, and those that wait for openraft.
-//! - `role`: who leads, elections after a leader's death, and leaders that hand themselves over.
+//! - `propose`: the leader's proposals and their backlog.
+//! - `role`: leadership state, failover elections and leadership transfer.
 //! - `elections`: timeouts that follow slow disks, slow links and busy nodes.
-//! - `members`: changes of the members.
-//! - `inbound`: what other members ask.
+//! - `members`: membership changes.
+//! - `inbound`: requests from other members.
 //! - `pause`: members to which the leader sends no entries.
 //! - `fork`: refuses a leader whose log contradicts applied entries.
 //! - `gate`: the restrictions of a node that may have lost data.
@@ -59,7 +60,7 @@ use propose::{Backlog, InFlight, send_backlog};
 pub use role::Role;
 use role::watch_role;
 
-/// A future that somebody else polls.
+/// A boxed `Send` future.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Why a group does not start.
@@ -70,29 +71,29 @@ pub enum StartError {
     Storage {
         /// The group.
         group: GroupId,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
-    /// openraft refuses.
+    /// openraft failed to start.
     #[error("group {group}: {reason}")]
     Raft {
         /// The group.
         group: GroupId,
-        /// Why.
+        /// The cause.
         reason: String,
     },
 }
 
-/// Why something that a group was asked for was not done.
+/// Why a group operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum GroupError {
     /// This member does not lead.
     #[error("this member is not the leader")]
     NotLeader {
-        /// Who does, if that is known.
+        /// The leader, if known.
         leader: Option<MemberId>,
     },
-    /// openraft refuses.
+    /// openraft rejected the operation.
     #[error("{0}")]
     Refused(String),
     /// A checkpoint could not be written.
@@ -120,7 +121,7 @@ pub struct RaftGroup<R: AsyncRuntime, M: Machine> {
     role: <R::Watch as Watch>::Receiver<Role>,
     /// Counts the pre-votes that were refused because this member has more of the log.
     ahead: Arc<Mutex<<R::Watch as Watch>::Sender<u64>>>,
-    /// The vote of the last leader whose lease was ended here, as its process is gone.
+    /// The vote of the last leader whose lease was revoked here because its process exited.
     gone: Mutex<<R::Watch as Watch>::Sender<Option<Vote>>>,
     elections: Arc<elections::Elections<R::Instant>>,
     /// One change of members at a time.
@@ -132,7 +133,7 @@ pub struct RaftGroup<R: AsyncRuntime, M: Machine> {
     standing: std::sync::OnceLock<Arc<crate::repair::Standing>>,
 }
 
-/// Where the last so many bytes of the journal begin.
+/// The location at which the last `bytes` bytes of the journal begin.
 fn last_bytes(journal: &leveret_storage::Journal, bytes: u64) -> leveret_storage::Location {
     let mut left = bytes;
     let mut from = journal.end();
@@ -158,8 +159,9 @@ impl<R: AsyncRuntime, M: Machine> fmt::Debug for RaftGroup<R, M> {
 }
 
 impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
-    /// Starts the group with what start-up found of it. Applies what is known to be committed before it returns. In a group that does
-    /// not wait for the disk, the log of an earlier member of the same node is dropped: that member lost some of it, or its generation is over.
+    /// Starts the group from its recovered state, and applies the entries known to be committed
+    /// before returning. A non-durable group drops a log that belongs to an earlier member id of
+    /// this node, because that log is incomplete or from a past generation.
     ///
     /// # Errors
     /// See [`StartError`].
@@ -293,7 +295,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         self.config.group
     }
 
-    /// Who this node is in it.
+    /// This node's member id.
     pub fn member(&self) -> MemberId {
         self.config.member
     }
@@ -308,17 +310,17 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         &self.raft
     }
 
-    /// The members, as of the last entry of the log that says so.
+    /// The latest membership in the log, committed or not.
     pub fn membership(&self) -> Membership {
         let metrics = self.raft.server_metrics();
         let membership = metrics.borrow_watched().membership_config.clone();
         membership.membership().clone()
     }
 
-    /// Makes these the first members. Every founder may call it with the same members; a group that has a log refuses.
+    /// Sets the initial membership. Every initial member may call this with the same set.
     ///
     /// # Errors
-    /// It was done before, or the group has stopped.
+    /// The group already has a log, or has stopped.
     pub async fn initialize(&self, members: BTreeSet<MemberId>) -> Result<(), GroupError> {
         match self.raft.initialize(members).await {
             Ok(()) => Ok(()),
@@ -327,23 +329,25 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         }
     }
 
-    /// The last durable checkpoint: what it has, and from where on the group needs the journal.
+    /// The applied entry and replay location of the last durable checkpoint.
     pub fn covered(&self) -> Covered {
         self.checkpoints.covered()
     }
 
-    /// Whether the state machine is there, and may apply entries, or a checkpoint of it is being written: that goes on when the group has stopped, and
-    /// the next one of its number writes the same file.
+    /// Whether the state machine may still apply entries, or a checkpoint is being written. Both
+    /// can outlast a shutdown, and the next group with this id writes the same file.
     pub fn may_write(&self) -> bool {
         Arc::strong_count(&self.checkpoints) > 1
     }
 
-    /// The message for the operator, if the group has stopped at an entry or a snapshot that it cannot apply.
+    /// The message for the operator, if the group has stopped at an entry or a snapshot that it
+    /// cannot apply.
     pub fn failure(&self) -> Option<&str> {
         self.checkpoints.failure.get().map(String::as_str)
     }
 
-    /// Whether the group has a snapshot whose checkpoint the disk has no room for. It applies nothing until there is.
+    /// Whether a received snapshot is waiting for disk space for its checkpoint. The group applies
+    /// nothing meanwhile.
     pub fn waits_for_room(&self) -> bool {
         self.checkpoints.waits()
     }
@@ -351,7 +355,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     /// Writes a checkpoint of a state that is not older than this call; durable when this returns.
     ///
     /// # Errors
-    /// It could not be written: the last one stays. Or the group has stopped.
+    /// The write failed, which leaves the previous checkpoint in place, or the group has stopped.
     pub async fn checkpoint(&self) -> Result<Covered, GroupError> {
         let wanted = self.checkpoints.begun() + 1;
         let mut done = self.raft.data_metrics();
@@ -368,8 +372,9 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         Ok(self.covered())
     }
 
-    /// Purges the log that the last checkpoint covers, but for the last [`GroupConfig::log_keep_bytes`], and what a snapshot that is being sent needs.
-    /// openraft holds back what live members have not got yet. Answers up to where.
+    /// Purges the log that the last checkpoint covers, except for the last
+    /// [`GroupConfig::log_keep_bytes`] and the entries that an outgoing snapshot needs. openraft
+    /// retains entries that live members have yet to receive. Returns the purge point.
     ///
     /// # Errors
     /// The group has stopped.
@@ -399,7 +404,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         Ok(point)
     }
 
-    /// How far a member is behind the end of the log, in entries; only the leader knows, once the member has said what it has.
+    /// A member's lag in entries. Known only on the leader, after the member has replied.
     pub fn lag(&self, member: MemberId) -> Option<u64> {
         let metrics = self.raft.data_metrics();
         let metrics = metrics.borrow_watched();
@@ -408,13 +413,14 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         Some(last.saturating_sub(matched.index))
     }
 
-    /// Whether a member has nearly all of the log, as far as this leader knows. Nobody leads for a while if it hands over to another one: that one does not
-    /// stand, as it lacks what is committed. A paused member is never near.
+    /// Whether this leader knows a member to be nearly caught up. A transfer to any other member
+    /// leaves the group leaderless for a while, because a target that lacks committed entries
+    /// starts no election. A paused member never qualifies.
     pub fn is_near(&self, member: MemberId) -> bool {
         !self.pauses.has(member) && self.lag(member).is_some_and(|lag| lag < NEAR_ENTRIES)
     }
 
-    /// Index of the last entry that is committed as far as this member has heard, whether it has it or not.
+    /// The highest commit index known to this member. It may be beyond the local log.
     pub fn known_committed(&self) -> u64 {
         let metrics = self.raft.data_metrics();
         let committed = metrics.borrow_watched().cluster_committed;
@@ -435,7 +441,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         }
     }
 
-    /// The store that it is in.
+    /// The group's log store.
     pub fn store(&self) -> &Arc<LogStore> {
         &self.store
     }

@@ -104,7 +104,8 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
     }
 
     /// Compacts the log although replication waits at the unreadable entry `index`. The members
-    /// that lack the entry are paused meanwhile, because openraft purges nothing that it is sending.
+    /// that lack the entry are paused meanwhile, because openraft purges nothing that it is
+    /// sending.
     ///
     /// # Errors
     /// As for [`Self::compact_log`].

@@ -1,4 +1,4 @@
-//! Entries that a leader proposes, in order, without waiting for the earlier ones.
+//! Ordered, pipelined proposals.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,22 +18,22 @@ use crate::raft::types::{Answer, LogId, MemberId, Payload, Term, Types};
 
 use super::{BoxFuture, RaftGroup};
 
-/// What became of a proposal that was not applied.
+/// Why a proposal was not applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Too many or too large proposals in flight: come again when one of them is answered. Nothing was proposed.
+    /// An in-flight limit is reached, and nothing was proposed. Retry after a proposal completes.
     #[error("too many proposals in flight")]
     Full,
-    /// This member does not lead, or not in that term. It will never be committed.
+    /// This member is not the leader of that term. The entry will never be committed.
     #[error("this member is not the leader")]
     NotLeader {
-        /// Who does, if that is known.
+        /// The leader, if known.
         leader: Option<MemberId>,
     },
     /// It was appended here, and another leader's log replaced it: it may be committed or not.
     #[error("the entry was replaced by another leader's; it may be committed or not")]
     Replaced {
-        /// Who leads now, if that is known.
+        /// The new leader, if known.
         leader: Option<MemberId>,
     },
     /// The group has stopped: it may be committed or not.
@@ -46,18 +46,18 @@ pub enum ProposeError {
 pub(super) struct InFlight {
     pub(super) count: AtomicU64,
     bytes: AtomicU64,
-    /// Microseconds from proposing to having applied.
+    /// Microseconds from proposal to apply.
     commit_us: HistogramCell,
-    /// A mean of these that forgets.
+    /// The moving average of `commit_us`.
     commit_recent_us: AtomicU64,
 }
 
 impl InFlight {
-    /// An entry was applied so long after it was proposed.
+    /// Records an entry's latency from proposal to apply.
     fn committed(&self, took: Duration) {
         let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         self.commit_us.record(us);
-        // Two at once may count as one.
+        // Concurrent updates may lose a sample.
         let mean = self.commit_recent_us.load(Ordering::Relaxed);
         let next = match mean {
             0 => us,
@@ -67,7 +67,7 @@ impl InFlight {
     }
 }
 
-/// Tells a proposer, at the latest when it is dropped.
+/// Runs a proposal's callback exactly once, on drop at the latest.
 struct Told<F: FnOnce(Result<LogId, ProposeError>)> {
     answer: Option<F>,
     flight: Arc<InFlight>,
@@ -94,21 +94,22 @@ impl<F: FnOnce(Result<LogId, ProposeError>)> Drop for Told<F> {
 #[derive(Default)]
 pub(super) struct Backlog {
     waiting: VecDeque<BoxFuture<'static, ()>>,
-    /// One of them is being sent.
+    /// Whether a proposal from the backlog is being sent.
     busy: bool,
     closed: bool,
     waker: Option<Waker>,
 }
 
 impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
-    /// Microseconds from proposing an entry here to having applied it: counts, and a mean that forgets.
+    /// The histogram and moving average of the microseconds from proposal to local apply.
     pub fn commit_us(&self) -> (Histogram, u64) {
         let recent = self.flight.commit_recent_us.load(Ordering::Relaxed);
         (self.flight.commit_us.read(), recent)
     }
 
-    /// Proposes an entry as the leader of `term`, behind all that were proposed before; does not wait. `answer` is called once,
-    /// on a task of the group, when the entry is applied here, or will not be; it must not block, and not call the group.
+    /// Proposes an entry as the leader of `term`, after all earlier proposals, without waiting.
+    /// `answer` is called once, on a task of the group, when the entry is applied locally or the
+    /// proposal fails. It must not block or call into the group.
     ///
     /// # Errors
     /// [`ProposeError::Full`]: nothing is proposed, and `answer` is not called.
@@ -121,7 +122,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         let bytes = payload.len() as u64;
         let count_before = self.flight.count.fetch_add(1, Ordering::AcqRel);
         let bytes_before = self.flight.bytes.fetch_add(bytes, Ordering::AcqRel);
-        // One alone is taken whatever its size.
+        // The byte limit does not apply when nothing else is in flight.
         if count_before >= self.config.in_flight_max
             || (count_before > 0 && bytes_before + bytes > self.config.in_flight_bytes_max)
         {
@@ -155,7 +156,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         });
         let raft = self.raft.clone();
         let mut send: BoxFuture<'static, ()> = Box::pin(async move {
-            // If the core has stopped, the answer is dropped with the message, and tells so.
+            // If the core has stopped, dropping the responder reports `Stopped`.
             let _ = raft
                 .write(payload)
                 .with_leader(term)
@@ -166,7 +167,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         if backlog.closed {
             return Ok(());
         }
-        // The channel has room, as a rule: then the message is in it at once.
+        // Fast path: the channel usually has capacity, so one poll completes the send.
         if !backlog.busy && backlog.waiting.is_empty() {
             let mut context = Context::from_waker(Waker::noop());
             if send.as_mut().poll(&mut context).is_ready() {
@@ -191,12 +192,12 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         if let Some(waker) = waker {
             waker.wake();
         }
-        // Answers those proposals; not under the lock.
+        // Dropping the proposals runs their callbacks, so do it outside the lock.
         drop(waiting);
     }
 }
 
-/// Sends what could not be sent at once, in order, until the group stops.
+/// Sends the backlog in order until the group stops.
 pub(super) async fn send_backlog(backlog: Arc<Mutex<Backlog>>) {
     loop {
         let next = poll_fn(|context| {

@@ -1,4 +1,4 @@
-//! Who leads a group: what is known of it, the election after a leader's death, and handing over.
+//! Leadership state, failover elections and leadership transfer.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,19 +12,19 @@ use crate::raft::types::{LogId, MemberId, Term, Types, Vote, node_of, rank};
 
 use super::{GroupError, RaftGroup, stopped};
 
-/// Who leads, as this member knows it.
+/// This member's view of the group's leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Nobody that is known of.
+    /// No leader is known.
     NoLeader {
         /// The highest term that was seen.
         term: Term,
     },
-    /// Another member.
+    /// Another member leads.
     Following {
         /// Its term.
         term: Term,
-        /// Which.
+        /// The leader's member id.
         leader: MemberId,
     },
     /// This member was elected; what was committed before may not all be applied yet.
@@ -43,38 +43,41 @@ pub enum Role {
     Stopped,
 }
 
-/// What becomes of a lost leader's lease.
+/// Whether a failed leader's lease is revoked or left to expire.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Lease {
     IsEnded,
     RunsOut,
 }
 
-/// When a member stands for election after a leader's death; see [`RaftGroup::leader_is_gone`].
+/// This member's slot in a failover election; see [`RaftGroup::leader_is_gone`].
 struct Turn {
-    /// The dead leader's.
+    /// The failed leader's term.
     term: Term,
     place: u32,
-    /// Not before this much was waited; never, if it may not.
+    /// The delay before starting an election, or `None` if this member is not eligible.
     at: Option<Duration>,
     seen: Vote,
 }
 
 impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
-    /// Who leads.
+    /// This member's current role.
     pub fn role(&self) -> Role {
         *self.role.borrow_watched()
     }
 
-    /// Tells of each change of who leads. A change that is over before it was looked at is not seen; terms tell.
+    /// Watches the role. A receiver can miss a brief change, but can detect it by the term.
     pub fn watch_role(&self) -> <R::Watch as Watch>::Receiver<Role> {
         self.role.clone()
     }
 
-    /// The process of `node` is gone, and `alive` are the nodes that are known to live, with this one. If that node led, its lease
-    /// ends here, and the living voters stand for election one after the other until one leads. To be called on all who live. Returns when
-    /// this member has nothing more to do for it, at the latest after [`super::Timing::election_max_ms`]: then the timers decide. Drop it if the node is
-    /// heard again.
+    /// Reports that the process of `node` has exited. `alive` has the nodes known to be running,
+    /// including this one. If `node` was the leader, its lease is revoked locally, and the
+    /// surviving voters start staggered elections until one wins.
+    ///
+    /// Call this on every surviving node, and drop the future if `node` reconnects. It returns once
+    /// there is a new leader, or after [`super::Timing::election_max_ms`] plus four round trips.
+    /// The regular election timers then take over.
     ///
     /// A wrong report costs an election at worst: a vote needs a majority and an up-to-date log.
     ///
@@ -84,8 +87,9 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         self.stand_in_turn(node, alive, Lease::IsEnded).await
     }
 
-    /// The same for a node that has not been heard for longer than a lease, and may live: nobody stands or votes while a lease runs. By their timers
-    /// members would stand later, and now and then two at once.
+    /// Like `leader_is_gone`, for a node that has been unreachable for longer than a lease but may
+    /// still run. No member campaigns or votes before its lease expires. The regular timers would
+    /// start elections later, and sometimes two at once.
     ///
     /// # Errors
     /// The group has stopped.
@@ -108,7 +112,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         let step = Duration::from_millis(self.config.timing.candidate_step_ms) + travel;
         let tick = self.config.timing.candidate_tick();
         let limit = Duration::from_millis(self.config.timing.election_max_ms) + travel * 2;
-        // Who has more of the log than one that stands before it need not wait for its turn.
+        // A member with a more recent log than an earlier candidate skips its delay.
         let mut ahead = self.ahead.lock().subscribe();
         let mut waited = Duration::ZERO;
         let mut turn: Option<Turn> = None;
@@ -124,8 +128,9 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
                 leader.term,
             );
             if led && lease == Lease::IsEnded {
-                // Also when it was seen before: what the dead node had sent may arrive late, and begin the lease again. As if it had handed
-                // itself over to somebody else, which ends the lease here and no more.
+                // Revoke on every pass, because a late message from the dead node can renew the
+                // lease. A simulated transfer to another member ends the local lease and has no
+                // other effect.
                 let request = TransferLeaderRequest::new(vote, leader.voted_for, None);
                 let handed = self.raft.handle_transfer_leader(request).await;
                 let _ended = handed.map_err(stopped)?;
@@ -147,11 +152,12 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
                     return Ok(());
                 }
                 if vote != turn.seen {
-                    // An election is under way, here or elsewhere: it is not to be disturbed.
+                    // An election is in progress, here or elsewhere. Do not disrupt it.
                     turn.seen = vote;
                     turn.at = turn.at.map(|_| waited + step * (turn.place + 1));
                 } else if turn.at.is_some_and(|at| at <= waited) && self.may_campaign() {
-                    // A pre-vote changes no term: it is refused by who has not noticed yet, or has more of the log, and asked again.
+                    // A pre-vote changes no term, so it is safe to retry. Voters reject it if they
+                    // have not yet detected the failure or have a more recent log.
                     self.raft.trigger().elect(true).await.map_err(stopped)?;
                     turn.at = Some(waited + tick * (turn.place + 1));
                 }
@@ -167,7 +173,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         Ok(())
     }
 
-    /// After how many others this member stands for election, if it may.
+    /// This member's position in the order of candidates, if it is eligible.
     fn place(&self, dead: u64, term: Term, alive: &BTreeSet<u64>) -> Option<u32> {
         let mut candidates: Vec<MemberId> = self
             .membership()
@@ -179,7 +185,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         u32::try_from(place).ok()
     }
 
-    /// Hands the leadership to another voter; returns when the request is on its way.
+    /// Starts a leadership transfer to another voter, without waiting for it to complete.
     ///
     /// # Errors
     /// The group has stopped.
@@ -192,8 +198,9 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
         trigger.transfer_leader(to).await.map_err(stopped)
     }
 
-    /// How long ago this leader sent what a majority has answered since; `None`: it does not lead, or nobody has answered. Nobody else leads
-    /// as long as this is below the time after which members elect another. The only voter asks nobody.
+    /// The time since this leader sent the latest request that a majority answered. `None` if it is
+    /// not the leader or has no such reply. No other leader can exist while this is below the
+    /// election timeout. It is zero for a sole voter.
     pub fn quorum_age(&self) -> Option<Duration> {
         let leads = matches!(self.role(), Role::Elected { .. } | Role::Leading { .. });
         let own = self.config.member;
@@ -208,7 +215,7 @@ impl<R: AsyncRuntime, M: Machine> RaftGroup<R, M> {
 
 type ServerMetrics<R> = openraft::metrics::RaftServerMetrics<Types<R>>;
 
-/// Makes roles of what openraft tells of its state.
+/// Derives the role from openraft's metrics and publishes each change.
 pub(super) async fn watch_role<R: AsyncRuntime>(
     mut metrics: <R::Watch as Watch>::Receiver<ServerMetrics<R>>,
     mut terms: <R::Watch as Watch>::Receiver<Option<LogId>>,

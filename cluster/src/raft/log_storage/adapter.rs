@@ -31,7 +31,7 @@ pub struct LogStorage<R> {
 }
 
 impl<R> LogStorage<R> {
-    /// The log, for openraft.
+    /// Wraps a log for openraft.
     pub fn new(log: Arc<RaftLog>) -> Self {
         LogStorage {
             log,
@@ -45,7 +45,7 @@ impl<R> LogStorage<R> {
     }
 }
 
-/// A range as its first index and the one behind its last.
+/// Converts a range to its inclusive start and exclusive end.
 fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let start = match range.start_bound() {
         Bound::Included(start) => *start,
@@ -60,7 +60,7 @@ fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     (start, end)
 }
 
-/// Reads a range piece by piece as it is asked for.
+/// Reads a range lazily, in batches.
 struct Pieces {
     log: Arc<RaftLog>,
     next: u64,
@@ -122,7 +122,8 @@ impl<R: AsyncRuntime> RaftLogReader<Types<R>> for LogStorage<R> {
                 return None;
             }
             let next = pieces.next();
-            // After the read: what was read before a change of the vote was the leader's log.
+            // Check the vote after the read: entries read before a vote change belong to the
+            // leader's log.
             let vote = pieces.log.with_index(LogIndex::vote);
             if !vote.is_some_and(|vote| vote.committed && vote.leader_id == leader) {
                 ended = true;
@@ -271,7 +272,7 @@ impl<R: AsyncRuntime> RaftLogStorage<Types<R>> for LogStorage<R> {
         let mut inner = self.log.inner.lock();
         let kept = last_log_id.map_or(0, |id| id.index);
         if kept < inner.applied {
-            // Its state would be another one than everybody else's.
+            // Truncating applied entries would make this replica diverge.
             let lost = format!(
                 "the other nodes have lost committed entries of group {} after index {kept}, which \
                  this node has applied up to {}. Their data may have been restored from an older \

@@ -1,18 +1,21 @@
-//! A group's log over the node's journal, as openraft wants it.
+//! openraft's log storage, implemented on the node's journal.
 //!
-//! [`RaftLog`] is what the core, its readers, the state machine and the checkpoints share: the index, and the bodies that were appended last.
-//! [`LogStorage`] is openraft's handle of it. Order is the contract: the core is the only one that appends for a group, and the
-//! journal is one stream; so a vote is before the entries of its term, a truncation before what replaces it, and a crash takes
-//! away the end of all of it.
+//! The Raft core, log readers, state machine and checkpoints share a [`RaftLog`], which holds the
+//! index and the most recent bodies. [`LogStorage`] is openraft's handle to it. Correctness rests
+//! on ordering: only the core appends for a group, and the journal is a single stream. A vote
+//! therefore precedes the entries of its term, a truncation precedes the replacement entries, and a
+//! crash loses only a suffix.
 //!
-//! - `append` returns when the entries can be read. openraft hears of them when the journal's watermark has passed the last:
-//!   durable, or written for a group that does not wait for the fsync.
+//! - `append` returns once the entries are readable. openraft is notified when the last one is
+//!   durable, or written in a non-durable group.
 //! - `save_vote` waits until the vote is durable, in every group, without blocking its thread.
-//! - `truncate_after` and `purge` write a record and wait for nothing: what must not overtake them comes later in the stream.
-//! - `save_committed` is a hint for the next start, written at most once for each [`COMMIT_HINT_ENTRIES`] entries.
+//! - `truncate_after` and `purge` append a record without waiting, because records that depend on
+//!   them come later in the stream.
+//! - `save_committed` is a hint for the next start, written at most once per
+//!   [`COMMIT_HINT_ENTRIES`] entries.
 //!
-//! Reading copies nothing: a body is the proposer's bytes, the frame's it came in, or a slice of the mapped segment. Bodies are held
-//! until they are applied, at most [`RECENT_BYTES_MAX`] of a group.
+//! Reads are zero-copy: a body refers to the proposer's buffer, the received frame or the mapped
+//! segment. Bodies are cached until applied, up to [`RECENT_BYTES_MAX`] per group.
 
 mod adapter;
 mod recent;
@@ -36,33 +39,35 @@ use recent::Recent;
 
 /// Payload bytes of one read for replication, unless one entry is larger.
 pub const READ_BYTES_MAX: u64 = 1 << 20;
-/// Bytes of bodies that a group holds in memory for its readers; the others are read from the journal.
+/// Bytes of bodies that a group holds in memory for its readers; the others are read from the
+/// journal.
 pub const RECENT_BYTES_MAX: usize = 4 << 20;
-/// Entries between two hints of what is committed.
+/// Minimum number of entries between two commit hints.
 pub const COMMIT_HINT_ENTRIES: u64 = 1024;
 
 struct Inner {
     index: LogIndex,
     recent: Recent,
-    /// What the last hint in the journal says.
+    /// The last commit hint in the journal.
     hinted: Option<LogId>,
-    /// Index of the last entry that was applied here: it is committed, and stays.
+    /// The index of the last applied entry, which is committed and cannot be truncated.
     applied: u64,
 }
 
-/// Who is told first what the disk has done for a group, and knows when Raft has a use for it.
+/// Intercepts a group's flush notifications and decides when to pass them to Raft.
 pub trait Keeper: Send + Sync {
     /// The log has grown up to `last`.
     fn appended(&self, _last: LogId) {}
 
-    /// The log is here up to `last`, as durable as the group wants it. `tell` says so to Raft, and may be dropped for that of a later entry.
+    /// The local log is flushed up to `last`. `tell` notifies Raft, and may be dropped in favour of
+    /// a later entry's callback.
     fn flushed(&self, last: LogId, tell: Box<dyn FnOnce() + Send>);
 }
 
 /// The log of one group on this node.
 pub struct RaftLog {
     group: GroupId,
-    /// What an append waits for before it counts.
+    /// The watermark that an append must pass before it is acknowledged.
     wait: Wait,
     journal: Arc<Journal>,
     flushes: Arc<FlushQueue>,
@@ -84,19 +89,20 @@ impl fmt::Debug for RaftLog {
 pub struct Position {
     /// The vote.
     pub vote: Option<Vote>,
-    /// Up to where the log is purged.
+    /// The last purged entry.
     pub purged: Option<LogId>,
-    /// Nothing of the log is before.
+    /// No entry of the log precedes this location.
     pub replay_from: Location,
     /// The end of the journal.
     pub end: Location,
 }
 
-/// A body, or where it is.
+/// An entry's id, location and cached body.
 type Found = (LogId, Location, Option<Body>);
 
 impl RaftLog {
-    /// The log that `index` is about. `durable`: an entry counts once it is durable, not when it is written.
+    /// Opens the log that `index` describes. If `durable`, entries are acknowledged after the fsync
+    /// rather than after the write.
     pub fn new(
         group: GroupId,
         durable: bool,
@@ -132,7 +138,7 @@ impl RaftLog {
         self.group
     }
 
-    /// From now on Raft hears through `keeper` what the disk has done. Only the first one counts.
+    /// Routes flush notifications through `keeper`. Only the first call has an effect.
     pub fn keep_with(&self, keeper: Arc<dyn Keeper>) {
         let _ = self.keeper.set(keeper);
     }
@@ -147,15 +153,15 @@ impl RaftLog {
         &self.journal
     }
 
-    /// Looks at the index, under its lock: `look` must be quick.
+    /// Calls `look` with the index locked. It must return quickly.
     pub fn with_index<T>(&self, look: impl FnOnce(&LogIndex) -> T) -> T {
         look(&self.inner.lock().index)
     }
 
-    /// Says in the journal whose log this is, before anything else of it. Does nothing if it is said.
+    /// Records `member` as the log's owner, before any other record of the log. Idempotent.
     ///
     /// # Errors
-    /// It is another member's, or the journal takes nothing more.
+    /// Another member owns the log, or the journal is poisoned or closed.
     pub fn claim(&self, member: MemberId) -> io::Result<()> {
         let mut inner = self.inner.lock();
         match inner.index.member {
@@ -175,11 +181,11 @@ impl RaftLog {
         Ok(())
     }
 
-    /// Forgets the whole log, vote and all: its member never takes part again. For a group that lost entries which it had
-    /// acknowledged, before it takes part under the next epoch.
+    /// Discards the log and the vote, which retires the member id. A replica that lost acknowledged
+    /// entries does this before it rejoins under the next log epoch.
     ///
     /// # Errors
-    /// The journal takes nothing more.
+    /// The journal is poisoned or closed.
     pub fn drop_log(&self) -> io::Result<()> {
         let mut inner = self.inner.lock();
         let payload = bytes::Bytes::new();
@@ -191,8 +197,8 @@ impl RaftLog {
         Ok(())
     }
 
-    /// Vote, purged id, and where replay must begin to find all else again; everything up to the last location must be
-    /// durable before a checkpoint says so.
+    /// The vote, the purged id and the replay location. The journal must be durable up to `end`
+    /// before a checkpoint records them.
     pub fn position(&self) -> Position {
         let inner = self.inner.lock();
         let end = self.journal.end();
@@ -209,7 +215,7 @@ impl RaftLog {
         self.inner.lock().applied
     }
 
-    /// Bodies of entries up to `applied` need not be in memory any more, and the entries cannot be taken back.
+    /// Marks the entries up to `applied` as final, and evicts their cached bodies.
     pub fn applied(&self, applied: u64) {
         let mut inner = self.inner.lock();
         inner.applied = inner.applied.max(applied);
@@ -251,9 +257,10 @@ impl RaftLog {
             term: entry.log_id.leader_id.term,
             payload: codec::encode_body(&entry.body),
         };
-        // Held throughout: whoever asks where replay must begin sees the entries in the index or not yet in the journal.
+        // Hold the lock throughout, so that `position` never sees entries that are in the journal
+        // but not in the index.
         let mut inner = self.inner.lock();
-        // Before they are written: no start would take them.
+        // Check before writing: replay would reject a gap at every later start.
         check_next(&inner.index, &entries)?;
         let committed = inner.index.committed;
         let hinted = inner.hinted.map_or(0, |id| id.index);
@@ -272,13 +279,14 @@ impl RaftLog {
         let hints = usize::from(hint.is_some());
         let records = hint.into_iter().chain(entries.iter().map(record));
         let mut locations = Vec::with_capacity(entries.len() + 1);
-        // What waits for a write has it below, not under the lock.
+        // A non-durable group requests its write below, outside the lock.
         let wait = match self.wait {
             Wait::Written => Wait::Nobody,
             wait => wait,
         };
-        // This never waits for the disk: the threads that append send heartbeats, too. Groups commit by other nodes while this one's disk
-        // stalls, and the memory alarm bounds what waits for it.
+        // This never waits for the disk: the threads that append send heartbeats, too. Groups
+        // commit by other nodes while this one's disk stalls, and the memory alarm bounds what
+        // waits for it.
         self.journal
             .append_all(records, wait, &mut locations)
             .map_err(io::Error::other)?;
@@ -297,7 +305,7 @@ impl RaftLog {
         Ok(locations.last().copied())
     }
 
-    /// What is known of the entries from `start` up to `end`, exclusive: until about `bytes_max`, at least one if there is one.
+    /// Looks up the entries in `start..end`, up to about `bytes_max` but at least one if any exist.
     fn find(&self, start: u64, end: u64, bytes_max: u64) -> Vec<Found> {
         let inner = self.inner.lock();
         let index = &inner.index;
@@ -348,10 +356,10 @@ impl RaftLog {
         })
     }
 
-    /// Entries from `start` up to `end`, exclusive, as far as they are there: until about `bytes_max`.
+    /// Reads the available entries in `start..end`, up to about `bytes_max`.
     ///
     /// # Errors
-    /// An entry that is there cannot be read.
+    /// An indexed entry cannot be read.
     pub fn entries(&self, start: u64, end: u64, bytes_max: u64) -> io::Result<Vec<Entry>> {
         loop {
             let found = self.find(start, end, bytes_max);

@@ -1,4 +1,4 @@
-//! Asks one member of one group: single requests, the stream of appends, and a snapshot in chunks.
+//! The Raft RPC client: single requests, append streams and chunked snapshots.
 
 use std::collections::VecDeque;
 use std::io;
@@ -35,16 +35,16 @@ use super::{AppendResult, C, GroupNetwork, RpcError, WINDOW_CHUNKS, blocking};
 
 type SnapshotOf = Snapshot<CommittedLeaderId, MemberId, (), SnapshotHandle>;
 
-/// How long an append to a member waits that there is no connection to.
+/// How long an append to a disconnected member waits before it fails.
 const UNREACHABLE_PAUSE: Duration = Duration::from_millis(100);
 
-/// Asks one member of one group.
+/// The RPC client for one member of one group.
 pub struct Client {
     pub(super) network: GroupNetwork,
     pub(super) target: MemberId,
     /// Appends are single requests in the urgent lane.
     pub(super) heartbeat: bool,
-    /// Streams that ended as no answer came in time, since one last came soon.
+    /// The number of streams that timed out since the last prompt reply.
     pub(super) given_up: AtomicU32,
 }
 
@@ -72,7 +72,7 @@ impl Client {
                 },
             }
             .into(),
-            // The next try may wait.
+            // `Unreachable` makes openraft back off before it retries.
             RequestError::NotConnected | RequestError::Full | RequestError::Failed(_) => {
                 Unreachable::new(&error).into()
             }
@@ -127,7 +127,8 @@ impl Client {
         let offer = rpc::encode_snapshot(self.target, &vote, &snapshot.meta);
         let offered = link.begin(Lane::Bulk, kind::SNAPSHOT, group, offer);
         let taken_up = taken_up(link.clone(), group, offered.map_err(failed)?);
-        // A task of its own: if nobody waits for the answer any more, the receiver is told so when it comes.
+        // A separate task can still abort the transfer if the reply arrives after the caller has
+        // stopped waiting.
         let answered = match timeout(config.chunk, tokio::spawn(taken_up)).await {
             Ok(answered) => answered.unwrap_or(Err(RequestError::Broken)),
             Err(_) => Err(RequestError::TimedOut),
@@ -178,7 +179,7 @@ impl Client {
     }
 }
 
-/// Tells the receiver that there will be no more, unless it was ended.
+/// Aborts an unfinished transfer on the receiver when dropped.
 struct AbortOnDrop {
     link: Option<Link>,
     group: u16,
@@ -189,13 +190,14 @@ impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         if let Some(link) = &self.link {
             let number = self.transfer.to_le_bytes().to_vec();
-            // Ahead of the chunks, with which the other lane may be full. A connection that has ended says as much.
+            // Use the urgent lane, because chunks may fill the bulk lane. A closed connection
+            // aborts the transfer too.
             let _ = link.push(Lane::Urgent, kind::ABORT, self.group, number);
         }
     }
 }
 
-/// The receiver's answer to an offer: the transfer, and what it has.
+/// Awaits the reply to a snapshot offer: the transfer id and the data that the receiver has.
 async fn taken_up(
     link: Link,
     group: u16,
@@ -224,7 +226,7 @@ async fn next_chunk(
     .await
 }
 
-/// The oldest chunk was taken.
+/// Waits for the acknowledgement of the oldest chunk.
 async fn taken(window: &mut VecDeque<Answer>, within: Duration) -> Result<(), RequestError> {
     let Some(answer) = window.pop_front() else {
         return Ok(());
@@ -261,7 +263,7 @@ impl RaftNetworkV2<C> for Client {
                 return Ok(answers.boxed());
             }
             if self.link(Purpose::Raft).is_err() {
-                // openraft would ask again at once, some twenty times before its own pause.
+                // openraft would retry at once, about twenty times, before backing off.
                 tokio::time::sleep(UNREACHABLE_PAUSE).await;
             }
             let link = self
@@ -310,7 +312,8 @@ impl RaftNetworkV2<C> for Client {
             if self.link(Purpose::Stream).is_ok() {
                 return self.send_snapshot(vote, snapshot).await;
             }
-            // openraft takes a new one for each try, a copy of all that the group has: not as long as the node is away.
+            // openraft copies the group's whole state for each attempt, so delay the failure until
+            // the node reconnects.
             drop(snapshot);
             while self.link(Purpose::Stream).is_err() {
                 tokio::time::sleep(UNREACHABLE_PAUSE).await;
@@ -336,7 +339,7 @@ impl RaftNetworkV2<C> for Client {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        // A connection that is back is not known here: ask soon.
+        // A reconnect does not interrupt the backoff, so keep it short.
         let waits = std::iter::successors(Some(10u64), |wait| Some((wait * 2).min(200)));
         Some(Backoff::new(waits.map(Duration::from_millis)))
     }
@@ -364,7 +367,7 @@ mod tests {
     use crate::wire::hello::Cookie;
     use crate::{GroupId, METADATA_GROUP};
 
-    /// A member that counts appends and offers of snapshots, and answers when it may.
+    /// A member that counts appends and snapshot offers, and replies only when permitted.
     struct Slow {
         group: GroupId,
         asked: Arc<Semaphore>,
@@ -482,7 +485,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_snapshot_that_is_given_up_while_it_is_offered_keeps_no_place() {
+    async fn snapshot_cancelled_during_offer_frees_its_slot() {
         let (asked, may_answer) = (Arc::new(Semaphore::new(0)), Arc::new(Semaphore::new(0)));
         let service = Arc::new(RaftService::new());
         service.add(Arc::new(Slow {
@@ -577,9 +580,9 @@ mod tests {
         }
     }
 
-    /// openraft makes the next one as soon as it hears that this one failed.
+    /// openraft builds another snapshot as soon as one fails.
     #[tokio::test]
-    async fn a_snapshot_for_a_node_that_is_away_fails_when_it_is_back() {
+    async fn snapshot_to_disconnected_node_fails_only_after_reconnect() {
         let nodes = two(Arc::new(RaftService::new())).await;
         let is_there = || nodes[0].link(2, Purpose::Stream).is_some();
         // The runtime has no other thread, so nobody has dialled yet.
@@ -597,9 +600,9 @@ mod tests {
         }
     }
 
-    /// Its disk was full, and after some minutes the node voted in no group any more.
+    /// Regression: after some minutes with a full disk, a node stopped voting in every group.
     #[tokio::test]
-    async fn a_group_that_says_nothing_takes_no_place_from_others() {
+    async fn stalled_group_releases_request_slots() {
         let service = Arc::new(RaftService::new());
         service.add(Arc::new(Slow {
             group: 256,
@@ -635,7 +638,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_metadata_come_while_snapshots_of_queues_take_their_time() {
+    async fn queue_snapshots_do_not_block_metadata_snapshot() {
         let asked = Arc::new(Semaphore::new(0));
         let service = Arc::new(RaftService::new());
         for (group, answers) in [(METADATA_GROUP, 1), (256, 0), (257, 0)] {

@@ -1,15 +1,18 @@
-//! openraft's network over the peers: what this node's members ask others, and what they answer.
+//! openraft's network, implemented on the peer connections.
 //!
-//! - [`Network`] gives each group what makes its client for each other member. Appends are a stream of requests over the peer's `raft`
-//!   connection, up to 64 and 16 MiB unanswered; heartbeats, votes and transfers are single requests in the urgent lane.
-//!   A snapshot goes over the `stream` connection in chunks, at a bounded rate.
-//! - [`RaftService`] serves both connections: it gives what comes to the groups' `Raft`s, appends of one stream in their
-//!   order, and never waits for a group, so none holds up another.
+//! - [`Network`] gives each group a client factory. Appends are pipelined on the peer's `raft`
+//!   connection, with up to 64 requests and 16 MiB in flight. Heartbeats, votes and transfers are
+//!   single requests in the urgent lane. Snapshots use the `stream` connection, in rate-limited
+//!   chunks.
+//! - [`RaftService`] serves both connections. It dispatches requests to the groups and keeps each
+//!   stream's appends in order. It never waits for a group, so groups cannot block each other.
 //!
-//! openraft's time limits are not used for streams: a follower answers when its disk is done, and a peer that ended is known from
-//! its connections. What is here is for a peer that answers other things and not this.
+//! Streams ignore openraft's timeouts: a follower replies only after its flush, and closed
+//! connections reveal a peer's exit. The timeouts here cover a reachable peer that fails to answer
+//! a particular request.
 //!
-//! `client` asks one member, `pipeline` is its stream of appends, `quorum` says who gets them at once, `service` answers.
+//! `client` sends to one member, `pipeline` is its append stream, `quorum` chooses the members that
+//! get entries immediately, and `service` handles requests.
 
 mod client;
 mod commits;
@@ -46,23 +49,24 @@ type C = TokioTypes;
 type RpcError = RPCError<C>;
 type AppendResult = StreamAppendResult<C>;
 
-/// Appends of one stream without an answer.
+/// Maximum appends in flight per stream.
 const WINDOW_REQUESTS: usize = 64;
-/// Chunks of one snapshot without an answer.
+/// Maximum chunks in flight per snapshot.
 const WINDOW_CHUNKS: usize = 8;
 
-/// Time limits and rates.
+/// Timeouts and rate limits.
 #[derive(Clone, Copy, Debug)]
 pub struct NetworkConfig {
-    /// A stream of appends that has no answer for this long has failed. Slow disks and links lengthen it.
+    /// A stream of appends that has no answer for this long has failed. Slow disks and links
+    /// lengthen it.
     pub append: Duration,
-    /// Of pre-votes and transfers.
+    /// The timeout of pre-votes and leadership transfers.
     pub short: Duration,
-    /// Of a snapshot's beginning and of each of its chunks.
+    /// The timeout of a snapshot offer and of each chunk.
     pub chunk: Duration,
-    /// Of its installation.
+    /// The timeout of a snapshot's installation.
     pub install: Duration,
-    /// Of all snapshots that this node sends, together.
+    /// The combined rate limit of this node's outgoing snapshots.
     pub snapshot_bytes_per_second: u64,
 }
 
@@ -78,22 +82,22 @@ impl Default for NetworkConfig {
     }
 }
 
-/// What the clients of a node share.
+/// State shared by a node's Raft clients.
 struct Shared {
     peers: Peers,
     config: NetworkConfig,
     /// The last stream's number.
     streams: AtomicU64,
-    /// When the next chunk may go.
+    /// The earliest time to send the next snapshot chunk.
     next_chunk: Mutex<Instant>,
 }
 
-/// Makes the networks of this node's groups, which share the rate of snapshots.
+/// Creates the networks of this node's groups, which share the snapshot rate limit.
 #[derive(Clone)]
 pub struct Network(Arc<Shared>);
 
 impl Network {
-    /// Over these peers.
+    /// Creates a network over `peers`.
     pub fn new(peers: Peers, config: NetworkConfig) -> Network {
         Network(Arc::new(Shared {
             peers,
@@ -103,12 +107,12 @@ impl Network {
         }))
     }
 
-    /// What the member `me` of `group` sends with.
+    /// The client factory for member `me` of `group`.
     pub fn group(&self, group: GroupId, me: MemberId) -> GroupNetwork {
         GroupNetwork {
             shared: Arc::clone(&self.0),
             quorum: Arc::default(),
-            // Numbers end at `GROUPS_END`; one that does not fit reaches nobody.
+            // Group ids are below `GROUPS_END`, so the fallback matches no group.
             group: u16::try_from(group).unwrap_or(u16::MAX),
             me,
         }
@@ -125,8 +129,10 @@ pub struct GroupNetwork {
 }
 
 impl GroupNetwork {
-    /// Goes on telling the network who votes, until the group ends: a majority gets each entry at once, the others what gathers in some milliseconds, and
-    /// Raft hears of this node's disk when it counts. Until this is called all get all at once.
+    /// Tracks the group's voters until it stops, which enables thrifty replication. A majority gets
+    /// each entry immediately, the others get batches every few milliseconds, and local flushes
+    /// reach Raft when they can advance the commit. Before this call, all members get entries
+    /// immediately.
     pub fn follow_members<M: Machine>(&self, group: &RaftGroup<NodeRuntime, M>) {
         let quorum = Arc::clone(&self.quorum);
         group.log().keep_with(quorum.clone());

@@ -1,4 +1,4 @@
-//! Appends on their way to one member, up to 64 and 16 MiB of them unanswered.
+//! Pipelined appends to one member, with up to 64 requests and 16 MiB in flight.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -32,17 +32,18 @@ const COMMIT_HOLD: Duration = Duration::from_millis(5);
 /// For this long after it sent the last entry of the log, a stream asks openraft for requests only
 /// when the log grows. A commit then does not wake it.
 const COMMIT_IGNORED: Duration = Duration::from_millis(5);
-/// How long a member has at first to answer an append of the metadata.
+/// The initial timeout of an append in the metadata group.
 const METADATA_PATIENCE: Duration = Duration::from_millis(500);
-/// Bytes a second that a way to a member must do, or nothing large would ever be through it.
+/// The lowest supported link throughput. It extends the timeout for large appends.
 const SLOWEST_BYTES_PER_SECOND: usize = 1 << 20;
-/// Their bytes; one more may go.
+/// The limit on bytes in flight. The last request may exceed it.
 const WINDOW_BYTES: usize = 16 << 20;
-/// A member whose append has more entries than this, or more bytes, is behind, or there is much to do: then nothing gathers for anybody.
+/// An append above either limit indicates a lagging member or heavy load. The member is then marked
+/// late, and its next append is not delayed.
 const GATHER_ENTRIES: usize = 64;
 const GATHER_BYTES: usize = 128 << 10;
 
-/// An append without an answer.
+/// An append in flight.
 struct Owed {
     answer: Answer,
     bytes: usize,
@@ -53,32 +54,32 @@ struct Owed {
     is_superseded: bool,
 }
 
-/// Appends on their way to one member, and the answers in the same order.
+/// A stream of appends to one member, which yields the replies in order.
 pub(super) struct Pipeline<'c, S> {
     client: &'c Client,
     link: Link,
     stream: u64,
-    /// Nothing when it has ended.
+    /// Requests from openraft; `None` once they have ended.
     input: Option<S>,
-    /// Taken from the input; its lane was full.
+    /// The next request to send. It waits here while the lane is full.
     staged: Option<AppendEntriesRequest<C>>,
-    /// Has only news of what is committed, and goes by then if nothing else does before.
+    /// A commit-only request, and the time to send it unless another request replaces it.
     held: Option<(AppendEntriesRequest<C>, Instant)>,
-    /// Id of the last entry that was sent; nothing before anything was.
+    /// The id of the last entry sent; `None` before the first request.
     sent: Option<Option<LogId>>,
     window: VecDeque<Owed>,
     window_bytes: usize,
     /// When an answer last came, or something was sent with nothing in flight.
     progress: Instant,
-    /// After how long an answer is late; nothing: one is.
+    /// The time after which a reply is late; `None` if one already is.
     late_after: Option<Duration>,
     /// What slow disks and links add to the timeout; read when the timeout expires.
     allowance: Duration,
-    /// The leader's, once something was sent.
+    /// The leader's term, set by each request.
     term: Term,
-    /// Until when entries gather, if the member is spare.
+    /// The end of the batching delay, if the member is spare.
     gathers: Instant,
-    /// Up to where the member has the log, as openraft was told with the last answer.
+    /// The member's matched log id in the last reply given to openraft.
     has: Option<LogId>,
     commits: CommitPacer,
     /// The end of [`COMMIT_IGNORED`].
@@ -121,15 +122,18 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
 
     pub(super) async fn next(&mut self) -> Option<Result<AppendResult, RpcError>> {
         let client = self.client;
-        // openraft has passed on the answer that it got last. What this node's disk has done follows, and both are looked at in one go.
+        // openraft has forwarded the previous reply. Release the local flush notification now, so
+        // that the core handles both in one pass.
         if let Some(last) = self.has.take() {
             client.network.quorum.has(last);
         }
         let failed = |error| Some(Err(client.error(RPCTypes::AppendEntries, error)));
         let append = client.network.shared.config.append;
         let idle = match u32::from(client.network.group) {
-            // All nodes wait for one that lacks metadata, and its disk may be slow: it is asked anew, and what it answers to the old stream counts for nothing.
-            // Each time it has longer: it answers when all is synced that it was given by then, and would never be in time while changes come.
+            // All nodes wait for a member that lacks metadata, so retry early on a new stream,
+            // which discards replies to the old one. Double the timeout each time: a member replies
+            // only after syncing all it has received, so a slow disk would never meet a fixed
+            // timeout while changes continue.
             METADATA_GROUP => {
                 let times = client.given_up.load(Ordering::Relaxed).min(5);
                 append.min(METADATA_PATIENCE * (1 << times))
@@ -137,7 +141,7 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
             _ => append,
         };
         loop {
-            // A large entry takes its time on the way.
+            // Allow for the transfer time of large entries.
             let idle =
                 idle + Duration::from_secs((self.window_bytes / SLOWEST_BYTES_PER_SECOND) as u64);
             if let Some(request) = self.staged.take() {
@@ -222,8 +226,9 @@ impl<'c, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'c, S> {
         }
     }
 
-    /// What is committed goes along with the next entries, if some come soon: a follower needs it for nothing but its own state. Of
-    /// the metadata all nodes have to know it at once.
+    /// Stages a request. A commit index is piggybacked on the next entries if they come soon, since
+    /// a follower needs it only for its own state. Metadata commits are sent at once, because all
+    /// nodes must learn of them.
     ///
     /// openraft credits an answer to all requests that end with the same entry, and renews the
     /// leader lease from the time of the last. If this request is [`OWED_MAX`] younger than such an

@@ -1,19 +1,23 @@
-//! Which members get entries at once, and which a little later.
+//! Thrifty replication: chooses the members that get entries immediately.
 //!
-//! A leader waits for the answers of a majority. When entries come one by one, as from a publisher that waits for each confirm, the others cost as much
-//! again: each of them wakes, syncs and answers for every message, and the leader reads answers that change nothing. So the others are *spare*: they
-//! get what has gathered every [`GATHER`]. EPaxos calls sending only to a quorum *thrifty*.
+//! A leader needs replies from only a majority. When entries arrive singly, as from a publisher
+//! that awaits each confirm, the other members double the cost: each wakes, syncs and replies per
+//! message, and the leader reads replies that change nothing. Those members are *spare*, and get
+//! one batch every [`GATHER`]. The term *thrifty* is from EPaxos.
 //!
-//! - Who is needed is the member that stands for election first when the leader dies: so it has everything. But one that takes much longer to
-//!   answer than another is not needed, if that one is enough.
-//! - Nobody counts on one that takes several times as long as it mostly does, or is sent a lot, until [`LATE_FOR`] after its answer: the next one is
-//!   needed instead. If too few are prompt, all get everything at once.
-//! - Nothing here decides what is committed: to Raft a spare member is one whose network takes some milliseconds.
+//! - The member that would campaign first after a leader failure is preferred, so that its log is
+//!   complete. A much faster member takes precedence if it suffices for the majority.
+//! - A member is late if a reply takes several times its average, or if it is sent a large append.
+//!   The next member replaces it until [`LATE_FOR`] after its reply. If too few members are prompt,
+//!   all get entries immediately.
+//! - The commit rule is unaffected: to Raft, a spare member has a few milliseconds more latency.
 //!
-//! Learners, members of a group that is changing, and those of the metadata, which all nodes wait for, are never spare.
+//! No member is spare during a membership change or in the metadata group, for which all nodes
+//! wait. Learners are never spare.
 //!
-//! What this node's own disk has done counts with an answer only, and mostly comes first. Told at once it would wake the group's tasks for nothing. So it is
-//! kept until a member has something that Raft does not know this node to have.
+//! The leader's own flush usually finishes first, but commits nothing without a follower's reply.
+//! To save a wakeup, its notification is deferred until a follower has an entry that Raft does not
+//! know to be flushed locally.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,18 +32,19 @@ use crate::GroupId;
 use crate::raft::log_storage::Keeper;
 use crate::raft::types::{LogId, MemberId, Term, rank};
 
-/// How long entries gather for a spare member.
+/// The batching interval for a spare member.
 pub(super) const GATHER: Duration = Duration::from_millis(10);
-/// An answer is late after so many times what the member's answers mostly take, but not before [`LATE_MIN`], and after [`GATHER`] in any case.
+/// A reply is late after this multiple of the member's average latency, clamped between
+/// [`LATE_MIN`] and [`GATHER`].
 const LATE_TIMES: u32 = 4;
-/// See [`LATE_TIMES`].
+/// The minimum time before a reply is late.
 const LATE_MIN: Duration = Duration::from_millis(2);
-/// One that takes twice as long as the quickest member, and this, is slow.
+/// A member is slow if its latency exceeds twice the fastest member's plus this margin.
 const SLOW_MIN: Duration = Duration::from_millis(1);
-/// How long one that was late counts as late after its answer.
+/// How long a member remains late after its late reply.
 const LATE_FOR: Duration = Duration::from_millis(20);
 
-/// The members of one group as its leader sends to them.
+/// A leader's view of its followers' responsiveness.
 #[derive(Default)]
 pub(super) struct Quorum {
     state: Mutex<State>,
@@ -51,21 +56,21 @@ pub(super) struct Quorum {
 
 #[derive(Default)]
 struct State {
-    /// With this member; nobody while that is changing.
+    /// The voters, including this member. Empty during a membership change.
     voters: BTreeSet<MemberId>,
-    /// Those that appends go to.
+    /// The open append streams, by target.
     streams: BTreeMap<MemberId, Streamed>,
-    /// Up to where another member has the log.
+    /// The highest log id that a follower has acknowledged.
     answered: Option<LogId>,
-    /// Up to where Raft knows that this one has it.
+    /// The highest local flush reported to Raft.
     told: Option<LogId>,
-    /// Up to where it has it, and what tells that.
+    /// A deferred local flush and its callback.
     kept: Option<(LogId, Tell)>,
 }
 
 type Tell = Box<dyn FnOnce() + Send>;
 
-/// Tells what was kept, if it counts by now. Not under the lock.
+/// Releases the lock, then runs the deferred flush callback if it is due.
 fn tell_due(mut state: MutexGuard<'_, State>) {
     let due = state.take_due();
     drop(state);
@@ -75,13 +80,13 @@ fn tell_due(mut state: MutexGuard<'_, State>) {
 }
 
 impl State {
-    /// Whether this node leads, and nothing is committed without the answer of a member that appends go to.
+    /// Whether this node leads and needs a follower's reply to commit.
     fn needs_answers(&self) -> bool {
         let votes = |member: &MemberId| self.voters.contains(member);
         self.voters.len() > 1 && self.streams.keys().any(votes)
     }
 
-    /// What is to be told now, if anything was kept.
+    /// Takes the deferred flush callback if it is due.
     fn take_due(&mut self) -> Option<Tell> {
         if self.needs_answers() && self.answered <= self.told {
             return None;
@@ -93,18 +98,18 @@ impl State {
 }
 
 struct Streamed {
-    /// The stream's number: one that is over may end after the next has begun.
+    /// The stream id. An old stream may be dropped after its successor has started.
     stream: u64,
-    /// What it mostly takes to answer.
+    /// The moving average of the reply latency.
     takes: Duration,
-    /// It owes an answer that is late.
+    /// Whether a reply is overdue.
     owes: bool,
     /// Until when it counts as late although it has answered.
     late_until: Option<Instant>,
 }
 
 impl Quorum {
-    /// Who votes, with this member; nobody if that is changing.
+    /// Sets the voters, including this member. Pass an empty set during a membership change.
     pub(super) fn set_voters(&self, voters: BTreeSet<MemberId>) {
         let mut state = self.state.lock();
         state.voters = voters;
@@ -112,14 +117,14 @@ impl Quorum {
         tell_due(state);
     }
 
-    /// A member has the log up to `last`, and Raft has heard that.
+    /// Records that Raft has received a follower's acknowledgement up to `last`.
     pub(super) fn has(&self, last: LogId) {
         let mut state = self.state.lock();
         state.answered = state.answered.max(Some(last));
         tell_due(state);
     }
 
-    /// Appends go to this member from now on. It counts as late until it has answered one: perhaps it never does.
+    /// Registers an append stream. The member is late until its first reply, which may never come.
     pub(super) fn begin(&self, member: MemberId, stream: u64) {
         let streamed = Streamed {
             stream,
@@ -130,7 +135,7 @@ impl Quorum {
         self.state.lock().streams.insert(member, streamed);
     }
 
-    /// None go any more over this stream.
+    /// Unregisters an append stream.
     pub(super) fn end(&self, member: MemberId, stream: u64) {
         let mut state = self.state.lock();
         if state
@@ -144,7 +149,7 @@ impl Quorum {
         tell_due(state);
     }
 
-    /// An answer is late, or the member itself is behind.
+    /// Marks a member late, because a reply is overdue or the member lags.
     pub(super) fn late(&self, member: MemberId) {
         if let Some(streamed) = self.state.lock().streams.get_mut(&member) {
             streamed.owes = true;
@@ -152,7 +157,7 @@ impl Quorum {
         }
     }
 
-    /// It has answered after so long. Says after how long the next answer is late.
+    /// Records a reply's latency. Returns the time after which the next reply is late.
     pub(super) fn answered(&self, member: MemberId, took: Duration) -> Duration {
         let mut state = self.state.lock();
         let Some(streamed) = state.streams.get_mut(&member) else {
@@ -168,7 +173,7 @@ impl Quorum {
         (streamed.takes * LATE_TIMES).clamp(LATE_MIN, GATHER)
     }
 
-    /// Ends when somebody else is needed than before, if that comes after this call.
+    /// Completes when the spare members may have changed after this call.
     pub(super) fn changed(&self) -> Notified<'_> {
         self.changed.notified()
     }
@@ -183,7 +188,7 @@ impl Quorum {
         index > 0 && self.last_index.load(Ordering::SeqCst) == index
     }
 
-    /// Whether a majority is there without this member, which answers at once.
+    /// Whether prompt, preferred members form a majority without `member`.
     pub(super) fn is_spare(&self, group: GroupId, term: Term, member: MemberId) -> bool {
         let state = self.state.lock();
         if !state.voters.contains(&member) {
@@ -224,11 +229,11 @@ impl Keeper for Quorum {
     fn flushed(&self, last: LogId, tell: Tell) {
         let mut state = self.state.lock();
         if state.kept.as_ref().is_some_and(|(kept, _)| *kept > last) {
-            // Two threads tell, or another leader's entries took the place of this one's.
+            // Two threads raced to notify, or a new leader's entries replaced this leader's.
             drop(state);
             return tell();
         }
-        // Raft takes it for the earlier ones, too.
+        // This notification also covers earlier entries.
         state.kept = Some((last, tell));
         tell_due(state);
     }
@@ -243,7 +248,7 @@ mod tests {
 
     const GROUP: GroupId = 256;
 
-    /// Who is spare of nodes 2 and up, whose leader is node 1.
+    /// The spare members among nodes 2 and up. Node 1 leads.
     fn spare(quorum: &Quorum, nodes: u64) -> Vec<u64> {
         let is_spare = |node: &u64| quorum.is_spare(GROUP, 1, member_id(*node, 0));
         (2..=nodes).filter(is_spare).collect()
@@ -273,7 +278,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn whoever_a_majority_does_not_need_is_spare() {
+    async fn members_beyond_majority_are_spare() {
         for (nodes, expected) in [(2, 0), (3, 1), (4, 1), (5, 2), (7, 3)] {
             let quorum = of(nodes);
             assert_eq!(spare(&quorum, nodes).len(), expected, "of {nodes}");
@@ -281,13 +286,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_that_is_late_changes_places_for_a_while() {
+    async fn late_member_is_temporarily_spare() {
         let quorum = of(3);
         let first = spare(&quorum, 3)[0];
         let needed = 5 - first;
         late(&quorum, needed);
         assert_eq!(spare(&quorum, 3), [needed]);
-        // Both are: each gets everything at once.
+        // With both late, both get entries immediately.
         late(&quorum, first);
         assert!(spare(&quorum, 3).is_empty());
         tokio::time::advance(LATE_FOR).await;
@@ -302,7 +307,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_is_much_slower_than_another_is_not_needed() {
+    async fn much_slower_member_is_spare() {
         let quorum = of(3);
         let first = spare(&quorum, 3)[0];
         let needed = 5 - first;
@@ -320,7 +325,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nobody_is_spare_beside_one_that_is_gone_or_members_that_change() {
+    async fn no_spare_after_stream_loss_or_during_membership_change() {
         let quorum = of(3);
         let first = spare(&quorum, 3);
         let needed = member_id(5 - first[0], 0);
@@ -341,7 +346,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_the_own_disk_has_done_is_told_when_it_counts() {
+    async fn local_flush_is_deferred_until_follower_replies() {
         let quorum = of(3);
         let told = Arc::new(Mutex::new(Vec::new()));
         let flushed = |index| {
@@ -355,13 +360,13 @@ mod tests {
         assert!(take().is_empty());
         quorum.has(log_id(1, 1));
         assert_eq!(take(), [2]);
-        // The disk is the last.
+        // The local flush finishes after the follower's.
         quorum.has(log_id(1, 4));
         for index in [3, 4, 5] {
             flushed(index);
         }
         assert_eq!(take(), [3, 4]);
-        // It leads no more: somebody else may wait for it.
+        // After stepping down, the new leader may be waiting for this flush.
         quorum.end(member_id(2, 0), 1);
         assert!(take().is_empty());
         quorum.end(member_id(3, 0), 1);
@@ -376,7 +381,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_waits_hears_that_somebody_is_late() {
+    async fn late_member_wakes_waiters() {
         let quorum = of(3);
         let changed = quorum.changed();
         quorum.late(member_id(2, 0));

@@ -1,4 +1,4 @@
-//! Serves what other members ask of this node's groups: votes, appends in the order of their stream, and snapshots.
+//! The Raft RPC server: votes, ordered append streams and snapshots.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -32,14 +32,15 @@ use crate::wire::sender::Lane;
 
 use super::{C, WINDOW_CHUNKS, WINDOW_REQUESTS, blocking};
 
-/// Snapshots that a node receives at once: of queues, and as many of the metadata.
+/// Maximum concurrent incoming snapshots, counted separately for queue groups and the metadata.
 const TRANSFERS_MAX: usize = 2;
-/// How long a chunk for which the disk has no room waits until it is refused: the sender comes again at once.
+/// The delay before a chunk is rejected for lack of disk space, since the sender retries at once.
 const NO_ROOM: Duration = Duration::from_secs(10);
-/// Single requests of all groups that wait for an answer, before more are refused.
+/// Maximum pending single requests across all groups. Further ones are rejected.
 pub(super) const ANSWERING_MAX: usize = 1024;
-/// How long a group may take to answer one: whoever asked has given up long before. A group says nothing as long as its disk hangs, or has no room for a
-/// snapshot's checkpoint, and its leader asks five times a second.
+/// The timeout for handling a single request; its sender has long given up by then. A group does
+/// not reply while its disk stalls or has no space for a snapshot's checkpoint, and its leader
+/// sends five requests a second.
 pub(super) const PATIENCE: Duration = Duration::from_secs(5);
 
 /// One of this node's groups.
@@ -49,11 +50,11 @@ fn text(error: impl ToString) -> String {
     error.to_string()
 }
 
-/// The groups that peers may ask, for [`crate::peers::Handlers`]: of `raft` and of `stream` connections.
+/// Dispatches `raft` and `stream` connections to the local groups; see [`crate::peers::Handlers`].
 pub struct RaftService {
     groups: RwLock<HashMap<u16, Group>>,
     transfers: Arc<Semaphore>,
-    /// The metadata wait for no queues: as long as they are not here, changes of them wait on all nodes.
+    /// Separate slots for metadata snapshots, because metadata changes on all nodes wait for them.
     metadata: Arc<Semaphore>,
     next_transfer: AtomicU64,
     answering: Arc<Semaphore>,
@@ -77,14 +78,14 @@ impl Default for RaftService {
 }
 
 impl RaftService {
-    /// No groups yet.
+    /// Creates a service without groups.
     pub fn new() -> RaftService {
         RaftService::default()
     }
 
-    /// From now on this group may be asked. It takes the place of an earlier one with its number.
+    /// Registers a group, replacing any with the same id.
     pub fn add(&self, group: Group) {
-        // Numbers end at `GROUPS_END`.
+        // Group ids are below `GROUPS_END`, so they fit.
         if let Ok(number) = u16::try_from(group.group()) {
             self.groups.write().insert(number, group);
         }
@@ -103,7 +104,7 @@ impl RaftService {
         Ok(())
     }
 
-    /// The group is not to be asked any more.
+    /// Unregisters a group.
     pub fn remove(&self, group: u16) {
         self.groups.write().remove(&group);
     }
@@ -142,13 +143,13 @@ impl RaftService {
                 _ => self.single(&answers, &frame),
             };
             if let Err(reason) = taken {
-                // Who does not take answers asks again.
+                // The peer retries if the reply is dropped.
                 let _ = answers.fail(Lane::Urgent, &header, &reason);
             }
         }
     }
 
-    /// Gives a part of a stream of appends to its group.
+    /// Forwards a streamed append to its group.
     fn stream(
         &self,
         streams: &mut HashMap<u16, Streaming>,
@@ -211,7 +212,7 @@ impl RaftService {
             let Ok(answered) = timeout(patience, answer).await else {
                 return;
             };
-            // Who does not take answers asks again.
+            // The peer retries if the reply is dropped.
             let _ = match answered {
                 Ok(body) => answers.answer(Lane::Urgent, &header, body),
                 Err(reason) => answers.fail(Lane::Urgent, &header, &reason),
@@ -237,13 +238,13 @@ impl RaftService {
                 unknown => Err(format!("unknown request {unknown}")),
             };
             if let Err(reason) = taken {
-                // Who does not take answers gives up.
+                // The peer times out if the reply is dropped.
                 let _ = answers.fail(Lane::Bulk, &frame.header, &reason);
             }
         }
     }
 
-    /// A snapshot is offered.
+    /// Handles a snapshot offer.
     fn receive(
         &self,
         transfers: &mut HashMap<u64, Receiving>,
@@ -259,7 +260,7 @@ impl RaftService {
         let permit = Arc::clone(places).try_acquire_owned();
         let permit = permit.map_err(|_| "this node receives other snapshots")?;
         let transfer = self.next_transfer.fetch_add(1, Ordering::Relaxed);
-        // One for the end.
+        // The extra slot is for the end marker.
         let (parts, input) = mpsc::channel(WINDOW_CHUNKS + 1);
         let receiver = Receiver {
             group,
@@ -285,7 +286,7 @@ impl Handler for RaftService {
     }
 }
 
-/// A stream of appends from one peer to one group. Dropped, its input ends.
+/// An append stream from one peer to one group. Dropping it closes the input.
 struct Streaming {
     number: u64,
     input: mpsc::Sender<(Header, AppendEntriesRequest<C>)>,
@@ -317,7 +318,7 @@ impl Streaming {
                     Err(fatal) => answers.fail(Lane::Urgent, &header, &fatal.to_string()),
                 };
                 if told.is_err() {
-                    // Answers have an order: none after one that is missing.
+                    // Replies are ordered, so send none after a dropped one.
                     return;
                 }
             }
@@ -326,7 +327,7 @@ impl Streaming {
     }
 }
 
-/// A snapshot that is being received. Dropped, it is given up.
+/// An incoming snapshot. Dropping it aborts the transfer.
 struct Receiving {
     parts: mpsc::Sender<(Header, Option<Bytes>)>,
     task: AbortHandle,
@@ -334,12 +335,12 @@ struct Receiving {
 
 impl Drop for Receiving {
     fn drop(&mut self) {
-        // One that is being installed is in openraft's hands.
+        // An installation that openraft has begun continues.
         self.task.abort();
     }
 }
 
-/// A chunk, or the end, of a transfer.
+/// Forwards a chunk or the end marker to its transfer.
 fn part(transfers: &HashMap<u64, Receiving>, frame: &Frame) -> Result<(), String> {
     let (transfer, chunk) = rpc::decode_part(&frame.body).map_err(text)?;
     let receiving = transfers
@@ -370,7 +371,7 @@ impl Receiver {
         };
         let wanted = rpc::encode_part(self.transfer, sink.have());
         if self.answers.answer(Lane::Bulk, &offer, wanted).is_err() {
-            // Nobody knows the transfer's number, nor can give it up.
+            // The sender never learns the transfer id, so it could not abort the transfer.
             return;
         }
         while let Some((header, chunk)) = input.recv().await {
