@@ -1,4 +1,4 @@
-//! What the journal costs on this machine. Numbers for the README come from here.
+//! Benchmarks the journal on this machine.
 //!
 //! ```text
 //! cargo run --release -p leveret-storage --example journal_bench -- DIR flood RECORD_BYTES MEGABYTES
@@ -7,9 +7,11 @@
 //! cargo run --release -p leveret-storage --example journal_bench -- DIR walk
 //! ```
 //!
-//! `churn` in the place of `flood` removes segments as it goes, so that their files are reused.
-//! `flood` appends without waiting and syncs at the end; `commit` waits for each append before the next, as a publisher with a
-//! confirm window of one; `replay` opens what is in DIR; `walk` passes over it, with and without checksums of payloads.
+//! - `flood` appends without waiting and syncs at the end.
+//! - `churn` is like `flood`, but removes segments as it goes, so that their files are reused.
+//! - `commit` waits for each append, like a publisher with a confirm window of one.
+//! - `replay` opens the journal in DIR.
+//! - `walk` reads all records, with and without verifying payload checksums.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -47,7 +49,7 @@ fn main() -> Outcome {
     }
 }
 
-/// CPU time of the process so far, all threads, those that ended too.
+/// The CPU time of the process so far, including threads that have exited.
 fn cpu() -> Duration {
     let clock = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     Duration::new(clock.tv_sec.unsigned_abs(), clock.tv_nsec as u32)

@@ -1,8 +1,9 @@
-//! Checkpoint files: a small state and the journal location that it covers, replaced atomically. `FORMAT.md` section 5.
+//! Checkpoint files: a small state and the journal location that it covers (`FORMAT.md` section 5).
 //!
-//! A checkpoint is one file, `NAME.checkpoint`. A new one is written beside it, synced, renamed over it, and the directory is
-//! synced: after a crash there is the old one or the new one, whole. It names the journal that it belongs to by uuid.
-//! What it covers must be durable in the journal before it is written; that is the caller's to see to.
+//! A checkpoint is one file, `NAME.checkpoint`, which identifies its journal by uuid. It is
+//! replaced atomically: a temporary file is written, synced and renamed, and then the directory is
+//! synced. A crash leaves either the old or the new file intact. The caller must make the covered
+//! records durable before it writes the checkpoint.
 //!
 //! ```text
 //!  0          8          12       16           32         40       44     48       56      64       72      76      80
@@ -19,57 +20,57 @@ use crate::Location;
 use crate::disk::Disk;
 use crate::error::Damage;
 
-/// The format written, and the only one read.
+/// The only format version that this build reads and writes.
 const FORMAT_VERSION: u32 = 1;
 const MAGIC: [u8; 8] = *b"LEVCHKP\n";
 pub(crate) const HEADER_BYTES: usize = 80;
 const SUFFIX: &str = ".checkpoint";
 const TEMPORARY_SUFFIX: &str = ".checkpoint-new";
-/// Bytes of a checkpoint's name.
+/// The maximum length of a checkpoint's name.
 const NAME_BYTES_MAX: usize = 100;
 
-/// The largest data of a checkpoint: 1 GiB.
+/// The maximum size of a checkpoint's data: 1 GiB.
 pub const DATA_BYTES_MAX: usize = 1 << 30;
 
-/// What a checkpoint covers.
+/// The part of a journal and of a group's log that a checkpoint covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Covers {
     /// [`crate::Journal::uuid`] of the journal.
     pub journal: [u8; 16],
-    /// Exclusive: replay goes on here.
+    /// The exclusive end of the covered records. Replay starts here.
     pub location: Location,
-    /// The group.
+    /// The group whose state the checkpoint holds.
     pub group: u32,
-    /// The group's last index that is in it.
+    /// The last log index that the state includes.
     pub index: u64,
-    /// Its term.
+    /// The term of the entry at `index`.
     pub term: u64,
 }
 
-/// A checkpoint as it was read.
+/// A decoded checkpoint file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Checkpoint {
-    /// What it covers.
+    /// The records that the state includes.
     pub covers: Covers,
-    /// The state.
+    /// The encoded state.
     pub data: Bytes,
 }
 
 /// Why a checkpoint could not be written or read.
 #[derive(Debug, thiserror::Error)]
 pub enum CheckpointError {
-    /// The operating system refused. After an error of a write the old checkpoint is still the one that counts, but
-    /// which of the two a crash would leave is not known.
+    /// An I/O error. After a failed write the caller must treat the old checkpoint as current,
+    /// although a crash may leave either one.
     #[error("cannot {action} {}: {source}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// On which file.
+        /// The file or directory.
         path: PathBuf,
-        /// The system's answer.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Not what was written.
+    /// The file is corrupt.
     #[error("{0}")]
     Damaged(Damage),
     /// Written by another version of Leveret.
@@ -77,13 +78,13 @@ pub enum CheckpointError {
     UnsupportedVersion {
         /// The file.
         path: PathBuf,
-        /// Its version.
+        /// The file's format version.
         found: u32,
     },
     /// Names have 1 to 100 characters of `a-z 0-9 - _`.
     #[error("{0:?} is not a valid checkpoint name")]
     Name(String),
-    /// Over [`DATA_BYTES_MAX`].
+    /// The data exceed [`DATA_BYTES_MAX`].
     #[error("a checkpoint of {0} bytes is over the limit")]
     TooLarge(usize),
 }
@@ -114,10 +115,10 @@ fn path_of(dir: &Path, name: &str, suffix: &str) -> Result<PathBuf, CheckpointEr
     Ok(dir.join(format!("{name}{suffix}")))
 }
 
-/// Replaces the checkpoint `name` in `dir`; durable when this returns.
+/// Atomically and durably replaces the checkpoint `name` in `dir`.
 ///
 /// # Errors
-/// The system's, a name or a size that is not allowed.
+/// An I/O error, an invalid name, or data that exceed the size limit.
 pub fn write(
     disk: &dyn Disk,
     dir: &Path,
@@ -146,7 +147,7 @@ pub fn write(
         .map_err(failed("write", &temporary))
         .and_then(|()| file.sync_data().map_err(failed("sync", &temporary)));
     if written.is_err() {
-        // Half of a file is of no use, and may be what fills the disk.
+        // A partial file is useless and may be filling the disk.
         let _ = disk.remove(&temporary);
     }
     written?;
@@ -155,10 +156,10 @@ pub fn write(
     disk.sync_dir(dir).map_err(failed("sync", dir))
 }
 
-/// Reads the checkpoint `name` in `dir`; `None` if there is none.
+/// Reads the checkpoint `name` in `dir`. Returns `None` if it does not exist.
 ///
 /// # Errors
-/// Damage, another format, the system's errors.
+/// Damage, an unsupported format version, or an I/O error.
 pub fn read(
     disk: &dyn Disk,
     dir: &Path,
@@ -181,10 +182,10 @@ pub fn read(
     decode(Bytes::from(bytes), &path).map(Some)
 }
 
-/// Names of the checkpoints in `dir`, sorted.
+/// Returns the sorted names of the checkpoints in `dir`.
 ///
 /// # Errors
-/// The system's.
+/// The directory cannot be listed.
 pub fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<String>, CheckpointError> {
     let files = disk.list(dir).map_err(failed("list", dir))?;
     let mut names: Vec<String> = files
@@ -197,10 +198,10 @@ pub fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<String>, CheckpointError>
     Ok(names)
 }
 
-/// Removes the checkpoint `name` in `dir`, if there is one; durable when this returns.
+/// Durably removes the checkpoint `name` in `dir`, if it exists.
 ///
 /// # Errors
-/// The system's.
+/// An I/O error or an invalid name.
 pub fn remove(disk: &dyn Disk, dir: &Path, name: &str) -> Result<(), CheckpointError> {
     let path = path_of(dir, name, SUFFIX)?;
     match disk.remove(&path) {
@@ -226,10 +227,10 @@ fn encode_header(covers: &Covers, data: &[u8]) -> [u8; HEADER_BYTES] {
     out
 }
 
-/// Judges the bytes of a checkpoint file; `path` is for errors only.
+/// Verifies and decodes a checkpoint file. `path` is used only in errors.
 ///
 /// # Errors
-/// Damage, another format.
+/// Damage or an unsupported format version.
 pub fn decode(bytes: Bytes, path: &Path) -> Result<Checkpoint, CheckpointError> {
     let damaged = |offset: usize, reason: &str| {
         CheckpointError::Damaged(Damage {
@@ -250,7 +251,7 @@ pub fn decode(bytes: Bytes, path: &Path) -> Result<Checkpoint, CheckpointError> 
     if header[0..8] != MAGIC {
         return Err(damaged(0, "no checkpoint magic"));
     }
-    // Before the checksum: another version may keep it elsewhere.
+    // Check the version first, because another version may store the checksum elsewhere.
     if u32_at(8) != FORMAT_VERSION {
         let path = path.to_path_buf();
         return Err(CheckpointError::UnsupportedVersion {

@@ -1,4 +1,4 @@
-//! What can go wrong, by who has to act on it.
+//! The journal's errors, grouped by the caller that has to handle them.
 
 use std::fmt;
 use std::io;
@@ -7,17 +7,17 @@ use std::sync::Arc;
 
 use crate::Location;
 
-/// What a replay callback may fail with; handed back inside [`JournalError::Replay`].
+/// The error of a replay callback, returned inside [`JournalError::Replay`].
 pub type ReplayError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Bytes on disk that are not what was written there: named by file and offset, never repaired silently.
+/// Corrupt bytes on disk, identified by file and offset. Damage is never repaired silently.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Damage {
     /// The file.
     pub path: PathBuf,
-    /// Byte offset in the file of the record (or header) that cannot be believed.
+    /// The file offset of the corrupt record or header.
     pub offset: u64,
-    /// What is wrong there, and how it is known.
+    /// The defect, and the evidence for it.
     pub reason: String,
 }
 
@@ -36,27 +36,27 @@ impl fmt::Display for Damage {
 /// Why a journal could not be opened or a segment not be verified.
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
-    /// The operating system refused.
+    /// An I/O error.
     #[error("cannot {action} {}: {source}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// On which file or directory.
+        /// The file or directory.
         path: PathBuf,
-        /// The system's answer.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The disk could not give back a part of a file.
+    /// Part of a file could not be read.
     #[error("cannot read {} at offset {offset}: {source}", path.display())]
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// Start of the part.
+        /// The offset of the failed read.
         offset: u64,
-        /// The system's answer.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Durable bytes changed.
+    /// Durable data are corrupt.
     #[error("{0}; nothing was changed on disk")]
     Damaged(Damage),
     /// Written by a version of Leveret that this one does not understand.
@@ -64,24 +64,24 @@ pub enum JournalError {
     UnsupportedVersion {
         /// The file.
         path: PathBuf,
-        /// Its version.
+        /// The file's format version.
         found: u32,
-        /// What this code reads and writes.
+        /// The version that this build reads and writes.
         supported: u32,
     },
-    /// A segment that replay needs is not there.
+    /// A segment that replay needs is missing.
     #[error("segment {segment} is missing in {}: replay starts at {from} and the newest segment is {newest}", dir.display())]
     MissingSegment {
         /// The journal's directory.
         dir: PathBuf,
-        /// The number that is missing.
+        /// The number of the missing segment.
         segment: u32,
         /// Where replay was to start.
         from: Location,
-        /// The highest number that is there.
+        /// The number of the newest existing segment.
         newest: u32,
     },
-    /// The checkpoints say more than the journal has.
+    /// The checkpoints cover a location past the end of the journal.
     #[error("replay is to start at {from}, but the journal in {} ends at {end}", dir.display())]
     ReplayBeyondEnd {
         /// The journal's directory.
@@ -105,14 +105,14 @@ pub enum JournalError {
         /// The file.
         path: PathBuf,
     },
-    /// A journal that was written without syncs was opened as a durable one, or the other way round.
+    /// A journal that was written without syncs was opened as a durable one, or vice versa.
     #[error("{} was written {}, refusing to open it {}", path.display(),
         if *unsynced { "without syncs" } else { "with syncs" },
         if *unsynced { "with syncs" } else { "without" })]
     PolicyMismatch {
         /// The file.
         path: PathBuf,
-        /// How the file was written.
+        /// Whether the file was written without syncs.
         unsynced: bool,
     },
     /// Another process has the directory open.
@@ -151,7 +151,7 @@ impl JournalError {
     }
 }
 
-/// Why an append was not taken.
+/// Why an append was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AppendError {
     /// A write or sync failed earlier; the node must stop and recover.
@@ -174,25 +174,26 @@ pub enum AppendError {
     OutOfLocations,
 }
 
-/// The write or sync that poisoned the journal. Final: nothing is retried, nothing becomes durable after it.
+/// The failed write or sync that poisoned the journal. It is not retried, and no later record
+/// becomes durable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("journal failed: cannot {action} {}: {message}", path.display())]
 pub struct Failure {
-    /// What was tried.
+    /// The operation that failed.
     pub action: &'static str,
-    /// On which file.
+    /// The file or directory.
     pub path: Arc<Path>,
-    /// The system's answer, as text.
+    /// The text of the underlying error.
     pub message: Arc<str>,
 }
 
 /// Why a record could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The bytes there are not what was written.
+    /// The record is corrupt.
     #[error("{0}")]
     Damaged(Damage),
-    /// The segment was removed, or never was.
+    /// The segment was removed or never existed.
     #[error("the segment of location {0} is not in the journal (any more)")]
     NoSegment(Location),
     /// Nothing was appended at or after this location.
@@ -201,12 +202,12 @@ pub enum ReadError {
     /// Not the start of a record.
     #[error("no record starts at location {0}")]
     NotARecord(Location),
-    /// The operating system refused.
+    /// An I/O error.
     #[error("cannot read {}: {source}", path.display())]
     Io {
         /// The segment's file.
         path: PathBuf,
-        /// The system's answer.
+        /// The underlying error.
         source: io::Error,
     },
 }

@@ -1,6 +1,6 @@
-//! What the fuzz targets in `fuzz/` call, and what their corpus is run through by `cargo test`.
+//! The bodies of the fuzz targets in `fuzz/`. `cargo test` also runs the corpus through them.
 //!
-//! Each function takes any bytes, and panics if the crate breaks one of its promises about them.
+//! Each function accepts arbitrary bytes, and panics if the crate violates an invariant.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,8 +17,8 @@ use crate::{Journal, JournalConfig, JournalError, Location, Record, RecordKind, 
 const UUID: [u8; 16] = *b"fuzzed journal!!";
 const SEGMENT_BYTES: usize = 16 << 10;
 
-/// Bytes in the place of records: never a panic, nothing accepted with a bad checksum, nothing accepted that a bit away is
-/// accepted too.
+/// Parses `data` as records. Parsing must not panic or accept a bad checksum, and a flipped bit
+/// must invalidate an accepted record.
 pub fn records(data: &[u8]) {
     let seed = record::segment_seed(&UUID, 1);
     for offset in (0..data.len()).step_by(ALIGN_BYTES) {
@@ -39,9 +39,11 @@ pub fn records(data: &[u8]) {
     }
 }
 
-/// Bytes as what a crash left of a journal's only segment. The first byte says whether checksums are made good before
-/// (bit 0: headers, bit 1: payloads), so that fields get past them. It is refused, or opened: then it can be
-/// appended to, and all of it is there the next time.
+/// Recovers a journal whose only segment holds `data`.
+///
+/// The first byte selects the checksums to correct beforehand (bit 0: headers, bit 1: payloads), so
+/// that fuzzed fields reach the later checks. Recovery may refuse the journal as damaged. Otherwise
+/// the journal must accept an append, and replay all records when it is reopened.
 pub fn recovery(data: &[u8]) {
     let Some((mode, data)) = data.split_first() else {
         return;
@@ -92,7 +94,8 @@ pub fn recovery(data: &[u8]) {
     }
 }
 
-/// Bytes as a checkpoint: never a panic, and one that is accepted is the one that was written.
+/// Decodes `data` as a checkpoint. Decoding must not panic, and an accepted checkpoint must encode
+/// to the same bytes.
 pub fn checkpoint(data: &[u8]) {
     index_file(data);
     let (path, dir) = (Path::new("a.checkpoint"), Path::new(""));
@@ -107,7 +110,8 @@ pub fn checkpoint(data: &[u8]) {
     assert_eq!(bytes, data);
 }
 
-/// Bytes as an index file, and as the blocks of one: never a panic, and an open file is readable.
+/// Uses `data` as the blocks of an index file, and as the file itself. Neither may panic, and a
+/// file that opens must be readable.
 fn index_file(data: &[u8]) {
     let (disk, dir) = (SimDisk::new(), Path::new(""));
     let blocks: Vec<&[u8]> = data.chunks(50).collect();
@@ -146,7 +150,7 @@ fn open(disk: &SimDisk, dir: &Path) -> Result<(Arc<Journal>, Vec<Record>), Journ
     Ok((journal, records))
 }
 
-/// Gives good checksums to the chain of records from the first on.
+/// Corrects the checksums of consecutive records, starting with the first.
 fn repair(file: &mut [u8], headers: bool, payloads: bool) {
     let seed = record::segment_seed(&UUID, 1);
     let mut offset = SEGMENT_HEADER_BYTES as usize;

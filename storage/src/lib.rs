@@ -1,12 +1,12 @@
-//! Leveret's store: the journal and the checkpoints beside it.
+//! Leveret's storage layer: the journal and its checkpoints.
 //!
-//! A node has one [`Journal`]: a directory of append-only segments, written by one thread and made durable with one
-//! `fdatasync` for all that is pending, whoever appended it. Where a record lies is its [`Location`]; what is
-//! durable is one location too. Readers see records that are not yet written in memory, and written ones through
-//! `pread`. The byte-exact format is in `FORMAT.md` beside this crate.
+//! A node has one [`Journal`], a directory of append-only segments with a single writer. One
+//! `fdatasync` commits the pending records of all callers. A [`Location`] addresses a record, and
+//! also serves as the durable watermark. Readers get unwritten records from memory and written ones
+//! through `pread`. The crate's `FORMAT.md` specifies the file format.
 //!
-//! The crate knows neither AMQP nor Raft: a record has a kind, a group, an index, a term and a payload.
-//! It owns no policy about what may be removed: the caller says which segments are dead.
+//! The crate is independent of AMQP and Raft: a record has a kind, a group, an index, a term and a
+//! payload. It has no retention policy; the caller decides which segments to remove.
 
 #![deny(unsafe_code)]
 

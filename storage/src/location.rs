@@ -1,11 +1,12 @@
-//! Where a record lies.
+//! The address of a record in the journal.
 
 use std::fmt;
 
-/// A place in the journal: `segment << 32 | offset`, the offset in bytes from the start of the segment's file.
+/// A position in the journal: `segment << 32 | offset`, with a byte offset into the segment file.
 ///
-/// Locations order all records of a node by the order of their appends. Segments are numbered from 1, so
-/// [`Location::ZERO`] lies before every record. As a watermark a location is an exclusive end: what lies below it is meant.
+/// Locations sort a node's records in append order. Segments are numbered from 1, so
+/// [`Location::ZERO`] precedes every record. A location that is used as a watermark is an exclusive
+/// end.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Location(u64);
 
@@ -15,17 +16,17 @@ impl Location {
     /// No location; sorts after every record, so that a minimum over locations ignores it.
     pub const NONE: Location = Location(u64::MAX);
 
-    /// The place `offset` bytes into `segment`.
+    /// The location `offset` bytes into `segment`.
     pub const fn new(segment: u32, offset: u32) -> Location {
         Location(((segment as u64) << 32) | offset as u64)
     }
 
-    /// From the integer of [`Location::to_u64`].
+    /// The inverse of [`Location::to_u64`].
     pub const fn from_u64(value: u64) -> Location {
         Location(value)
     }
 
-    /// As one integer that orders as the location does.
+    /// Converts to an integer with the same ordering.
     pub const fn to_u64(self) -> u64 {
         self.0
     }

@@ -1,4 +1,4 @@
-//! A record on disk: its header, its two checksums, and how bytes are judged to be one. `FORMAT.md` section 3.
+//! The on-disk record format and its validation (`FORMAT.md` section 3).
 //!
 //! ```text
 //!  0        4        8        12   13     14     16       20       24              32              40
@@ -6,12 +6,13 @@
 //!  | CRC u32| CRC u32| u32    | u8 | u8   | u16  | u32    | u32    | u64           | u64           |
 //! ```
 //!
-//! All integers are little-endian. Both checksums are CRC-32C and start from the segment's seed (the journal's uuid and
-//! the segment's number), the header's also from the record's offset: a record of another segment, of
-//! another place, or of the past of a recycled file is not a record here. The header has a checksum of its own so that a
-//! walk can pass over payloads, and so that recovery can believe a header whose payload is torn.
+//! All integers are little-endian. Both checksums are CRC-32C, seeded with the journal's uuid and
+//! the segment number. The header's seed also includes the record's offset. A record is therefore
+//! invalid in another segment, at another offset, or as stale data in a recycled file. The header
+//! has its own checksum, so that a walk can skip payloads and recovery can trust a header whose
+//! payload is torn.
 //!
-//! Parsing is pure and total: any bytes give a record or a [`Fault`], never a panic. The writer encodes, everything else parses.
+//! Parsing has no side effects and never panics: any input yields a record or a [`Fault`].
 
 use std::ops::Range;
 
@@ -19,7 +20,7 @@ use bytes::Bytes;
 
 use crate::Location;
 
-/// Bytes of a record's header.
+/// The size of a record header.
 pub const HEADER_BYTES: usize = 40;
 
 /// Records start at multiples of this.
@@ -38,7 +39,7 @@ pub const FLAG_CONTINUES: u8 = 2;
 /// The flags that only the journal sets; the others are the caller's.
 pub const FLAGS_RESERVED: u8 = FLAG_MORE | FLAG_CONTINUES;
 
-/// What a record is for. An unknown kind in a file of a known version is refused.
+/// The type of a record. An unknown kind in a file of a supported version is an error.
 #[repr(u8)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum RecordKind {
@@ -46,7 +47,7 @@ pub enum RecordKind {
     Entry = 1,
     /// A Raft vote.
     Vote = 2,
-    /// Entries of the group after `index` are void.
+    /// Discards the group's entries after `index`.
     Truncate = 3,
     /// Entries of the group up to `index` are not needed any more.
     Purge = 4,
@@ -56,13 +57,14 @@ pub enum RecordKind {
     Relocated = 6,
     /// A checkpoint of the group was made.
     Checkpoint = 7,
-    /// The group exists from here on.
+    /// The group was created.
     GroupCreated = 8,
-    /// The group is gone.
+    /// The group was deleted.
     GroupDropped = 9,
     /// Last record of a segment; written by the journal only.
     Seal = 14,
-    /// Says what is durable and nothing else; written by the journal only, when it is closed.
+    /// The clean-shutdown mark, which carries only the durable watermark. Written by the journal
+    /// only.
     Mark = 15,
 }
 
@@ -85,64 +87,65 @@ impl RecordKind {
         })
     }
 
-    /// Whether only the journal itself writes such records; they are not given to replay or to a walk.
+    /// Whether only the journal writes this kind. Replay and walks skip such records.
     pub const fn is_internal(self) -> bool {
         matches!(self, RecordKind::Seal | RecordKind::Mark)
     }
 }
 
-/// What a record says about itself.
+/// A decoded record header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordHeader {
-    /// What it is for.
+    /// The record's type.
     pub kind: RecordKind,
-    /// The caller's, but for [`FLAGS_RESERVED`].
+    /// Caller-defined flags, except for [`FLAGS_RESERVED`].
     pub flags: u8,
-    /// Whose record it is.
+    /// The group that owns the record.
     pub group: u32,
-    /// The group's log index, or what the kind means by it.
+    /// The group's log index, or another value that the kind defines.
     pub index: u64,
     /// The group's term.
     pub term: u64,
-    /// Bytes of the payload.
+    /// The payload's length in bytes.
     pub len: u32,
-    /// What was known to be durable when this record was written. [`Location::ZERO`] while it is in memory only.
+    /// The durable watermark when the record was written, or [`Location::ZERO`] until then.
     pub durable: Location,
 }
 
-/// A record with its place and its payload.
+/// A record with its location and payload.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
-    /// What it says about itself.
+    /// The decoded header.
     pub header: RecordHeader,
-    /// Where it starts.
+    /// The start of the record.
     pub location: Location,
-    /// A slice of a read buffer (in replay, of the mapped segment), or of the appender's bytes while the record is not written yet.
+    /// A slice of a read buffer, or of the mapped segment during replay. An unwritten record shares
+    /// the appender's bytes.
     pub payload: Bytes,
 }
 
 /// Why bytes are not a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
-    /// Forty zeros, or no room for a header: nothing was written here.
+    /// The header is forty zero bytes or does not fit: nothing was written here.
     #[error("nothing is written here")]
     Empty,
-    /// The header's checksum does not hold.
+    /// The header's checksum does not match.
     #[error("the header's checksum does not match")]
     Header,
-    /// A header with a good checksum that no version 1 writes.
+    /// The header's checksum is valid, but format version 1 has no such kind.
     #[error("unknown record kind {0}")]
     Kind(u8),
-    /// A header with a good checksum whose fields contradict its place.
+    /// The header's checksum is valid, but a field is out of range or contradicts the location.
     #[error("the header does not match its location")]
     Fields,
     /// The payload would end after the segment does.
     #[error("the payload would end after the segment")]
     Length,
-    /// The payload's checksum does not hold.
+    /// The payload's checksum does not match.
     #[error("the payload's checksum does not match")]
     Payload,
-    /// The bytes that fill up to a multiple of 8 are not zero.
+    /// The padding to a multiple of 8 bytes is not zero.
     #[error("the padding is not zero")]
     Padding,
 }
@@ -157,7 +160,7 @@ pub fn segment_seed(journal: &[u8; 16], segment: u32) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(journal), &segment.to_le_bytes())
 }
 
-/// A header's fields as they lie on disk, with the payload's checksum.
+/// A header's on-disk fields, without the checksums.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RawHeader {
     pub kind: RecordKind,
@@ -171,7 +174,7 @@ pub(crate) struct RawHeader {
 }
 
 impl RawHeader {
-    /// The header's bytes at `offset`, for a payload with this checksum.
+    /// Encodes the header for a record at `offset` whose payload has the checksum `payload_crc`.
     pub(crate) fn encode(&self, seed: u32, offset: u32, payload_crc: u32) -> [u8; HEADER_BYTES] {
         let mut out = [0; HEADER_BYTES];
         out[4..8].copy_from_slice(&payload_crc.to_le_bytes());
@@ -203,10 +206,10 @@ fn header_crc(header: &[u8; HEADER_BYTES], seed: u32, offset: u32) -> u32 {
     crc32c::crc32c_append(seed ^ offset, &header[4..])
 }
 
-/// A parsed header and where the record's parts lie.
+/// A parsed header and the offsets that follow from it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Parsed {
-    /// What the record says.
+    /// The decoded header.
     pub header: RecordHeader,
     /// Offset of the payload in the segment.
     pub payload_start: usize,
@@ -223,10 +226,11 @@ macro_rules! field {
     }};
 }
 
-/// Judges the header at `offset` of `segment`, whose bytes start with the file's.
+/// Parses and verifies the header at `offset`, without reading the payload. `bytes` must start at
+/// the beginning of the segment file.
 ///
 /// # Errors
-/// [`Fault`] says why no record starts there. The payload was not looked at.
+/// [`Fault`] says why no record starts there.
 #[inline]
 pub fn parse_header(bytes: &[u8], segment: u32, offset: usize, seed: u32) -> Result<Parsed, Fault> {
     let header: &[u8; HEADER_BYTES] = bytes
@@ -236,7 +240,7 @@ pub fn parse_header(bytes: &[u8], segment: u32, offset: usize, seed: u32) -> Res
     parse_header_at(header, segment, offset, seed, bytes.len())
 }
 
-/// Judges a header that was read from `offset` of a segment whose records end by `limit`.
+/// Parses and verifies a header that was read from `offset`. The record must end by `limit`.
 #[inline]
 pub(crate) fn parse_header_at(
     header: &[u8; HEADER_BYTES],
@@ -276,7 +280,7 @@ pub(crate) fn parse_header_at(
     })
 }
 
-/// Judges the whole record at `offset`: header, payload and both checksums.
+/// Parses the record at `offset` and verifies both checksums.
 ///
 /// # Errors
 /// [`Fault`] says why no record starts there.
@@ -287,7 +291,7 @@ pub fn parse(bytes: &[u8], segment: u32, offset: usize, seed: u32) -> Result<Par
     Ok(parsed)
 }
 
-/// Judges the payload of the record at `offset`, whose header was parsed.
+/// Verifies the payload and padding of the record at `offset`, whose header is `parsed`.
 #[inline]
 pub(crate) fn check_payload(
     bytes: &[u8],
@@ -314,8 +318,8 @@ pub(crate) fn check_payload(
     Ok(())
 }
 
-/// Headers with a good checksum that start in `range`, found without following lengths: what recovery asks of the bytes behind
-/// a place that is no record. Payloads are not judged.
+/// Finds the intact headers that start in `range`, by trying every aligned offset. Recovery uses
+/// this to search past an invalid record. Payloads are not verified.
 pub fn scan_headers(
     bytes: &[u8],
     segment: u32,
@@ -334,7 +338,7 @@ pub fn scan_headers(
         })
 }
 
-/// A cheap test before the checksum: most of what is scanned is zeros, or the past of a recycled
+/// A cheap filter before the checksum. Most scanned bytes are zeros or stale data of a recycled
 /// file.
 #[inline]
 pub(crate) fn may_be_header(bytes: &[u8], at: usize) -> bool {
@@ -368,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_encoded_is_parsed() {
+    fn record_round_trips() {
         for len in [0, 1, 7, 8, 9, 100, 5000] {
             let payload: Vec<u8> = (0..len).map(|i| i as u8).collect();
             let bytes = sample(&payload, 16);
@@ -391,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_bound_to_its_segment_and_place() {
+    fn record_is_invalid_in_another_segment_or_offset() {
         let bytes = sample(b"x", 16);
         assert_eq!(parse(&bytes, 5, 16, SEED + 1), Err(Fault::Header));
         let mut moved = vec![0; 8];
@@ -407,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_is_a_fault() {
+    fn truncated_record_is_rejected() {
         let bytes = sample(b"a payload of some length", 16);
         for len in 0..bytes.len() {
             assert!(parse(&bytes[..len], 5, 16, SEED).is_err(), "cut at {len}");

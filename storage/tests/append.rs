@@ -1,4 +1,4 @@
-//! Several records at once, and what their appender waits for.
+//! Tests of batch appends, wait levels and inline writes.
 
 mod common;
 
@@ -58,7 +58,7 @@ fn an_append_that_waits_for_the_write_is_written_and_not_synced() {
     });
 }
 
-/// Until `holds`; a thread of the journal may take its time on a busy machine.
+/// Polls until `holds` returns true. The timeout allows for a slow writer on a busy machine.
 fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !holds() {
@@ -67,7 +67,8 @@ fn until(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// A journal with its thread, which syncs for nobody, and the threads on which its events came.
+/// Opens a threaded journal that syncs only on request. Also returns the ids of the threads on
+/// which its event callback runs.
 fn with_thread(disk: &Arc<dyn Disk>, dir: &Path) -> (Arc<Journal>, Arc<Mutex<Vec<ThreadId>>>) {
     let mut config = config(dir);
     config.sync = SyncPolicy::Always {
@@ -88,7 +89,7 @@ fn with_thread(disk: &Arc<dyn Disk>, dir: &Path) -> (Arc<Journal>, Arc<Mutex<Vec
 }
 
 #[test]
-fn whoever_waits_for_a_small_write_does_it_while_the_writer_sleeps() {
+fn small_write_runs_inline_while_the_writer_sleeps() {
     on_each_disk(|disk, dir| {
         let (journal, told) = with_thread(disk, dir);
         let me = thread::current().id();
@@ -106,7 +107,7 @@ fn whoever_waits_for_a_small_write_does_it_while_the_writer_sleeps() {
         });
         let synced = journal.durable();
         assert!(synced < journal.written(), "nobody waits for a sync");
-        // What is large is the thread's, and what waits for a sync.
+        // Large batches and batches that need a sync are left to the writer thread.
         let mine = |told: &[ThreadId]| told.iter().filter(|id| **id == me).count();
         let before = mine(&told.lock());
         append(&journal, number, 20_000, false).unwrap();
@@ -121,7 +122,7 @@ fn whoever_waits_for_a_small_write_does_it_while_the_writer_sleeps() {
 }
 
 #[test]
-fn writes_in_line_and_by_the_thread_keep_the_order_of_the_appends() {
+fn inline_and_background_writes_keep_append_order() {
     const THREADS: u64 = 4;
     const EACH: u64 = 400;
     on_each_disk(|disk, dir| {
@@ -161,12 +162,12 @@ fn writes_in_line_and_by_the_thread_keep_the_order_of_the_appends() {
 }
 
 #[test]
-fn a_write_in_line_that_fails_poisons_the_journal() {
+fn failed_inline_write_poisons_the_journal() {
     let sim = SimDisk::new();
     let disk: Arc<dyn Disk> = Arc::new(sim.clone());
     let (journal, _) = with_thread(&disk, Path::new("j"));
     let file = Path::new("j").join("0000000001.journal");
-    // Writes in line from here on, as a rule; the thread's own are poisoned the same way.
+    // Later writes are usually inline. A failure on the writer thread has the same effect.
     append(&journal, 1, 10, false).unwrap();
     journal.write_soon();
     until("written", || journal.written() == journal.end());

@@ -1,4 +1,4 @@
-//! Checkpoints: the old one or the new one, whole, whenever the power goes.
+//! Tests of checkpoints. A power cut must leave either the old or the new one intact.
 
 mod common;
 
@@ -23,7 +23,7 @@ fn covers(index: u64) -> Covers {
 }
 
 #[test]
-fn what_is_written_is_read_listed_and_removed() {
+fn checkpoints_can_be_written_read_listed_and_removed() {
     on_each_disk(|disk, dir| {
         let disk = disk.as_ref();
         disk.create_dir_all(dir).unwrap();
@@ -47,7 +47,7 @@ fn what_is_written_is_read_listed_and_removed() {
 }
 
 #[test]
-fn a_power_cut_leaves_the_old_or_the_new_one() {
+fn power_cut_leaves_the_old_or_the_new_checkpoint() {
     let dir = Path::new("j");
     let mut seen = [0; 2];
     for cut in 1..9 {
@@ -73,7 +73,7 @@ fn a_power_cut_leaves_the_old_or_the_new_one() {
 }
 
 #[test]
-fn one_that_cannot_be_written_leaves_the_old_one_and_no_half() {
+fn failed_write_keeps_old_checkpoint_and_removes_temporary_file() {
     let (disk, dir) = (SimDisk::new(), Path::new("j"));
     checkpoint::write(&disk, dir, "a", &covers(1), b"old").unwrap();
     for fault in [Fault::Write(ErrorKind::StorageFull), Fault::Sync] {
@@ -86,7 +86,7 @@ fn one_that_cannot_be_written_leaves_the_old_one_and_no_half() {
 }
 
 #[test]
-fn every_flipped_bit_and_every_cut_is_noticed() {
+fn every_flipped_bit_and_truncation_is_detected() {
     let disk = SimDisk::new();
     let dir = Path::new("j");
     checkpoint::write(&disk, dir, "a", &covers(1), b"a few bytes").unwrap();

@@ -1,4 +1,4 @@
-//! Every file of the fuzz corpus through the function that its target fuzzes, and every single byte of it changed.
+//! Runs each file of the fuzz corpus through its target, unchanged and with single bits flipped.
 
 use std::fs;
 use std::path::Path;

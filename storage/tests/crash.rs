@@ -1,4 +1,5 @@
-//! Power cuts on the simulated disk: what was durable is there, what is there is what was appended, nothing comes back.
+//! Power cuts on the simulated disk. Durable records must survive, replay must return only appended
+//! records, and a lost record must never reappear.
 
 mod common;
 
@@ -10,13 +11,13 @@ use leveret_storage::record::{FLAG_CONTINUES, FLAG_MORE};
 use leveret_storage::{Journal, Location};
 use proptest::prelude::*;
 
-/// What may be in the journal, against what is.
+/// A reference model of the records that the journal may hold.
 #[derive(Default)]
 struct Model {
     /// Everything appended and not removed, in order.
     appended: VecDeque<Kept>,
     next: u64,
-    /// Where replay starts: as a checkpoint would have it.
+    /// The start of replay, as a checkpoint would store it.
     from: Location,
 }
 
@@ -35,13 +36,13 @@ impl Model {
         self.next += lengths.len() as u64;
     }
 
-    /// A durable checkpoint at the start of the second oldest segment, then the removal of the oldest.
+    /// Simulates a checkpoint at the start of the second oldest segment, and removes the oldest.
     fn remove_oldest(&mut self, journal: &Journal) {
         let segments = journal.segments();
         let [oldest, next, ..] = segments.as_slice() else {
             return;
         };
-        // A crash may have brought older ones back.
+        // A crash may have restored removed segments.
         let from = Location::new(next.id, 0);
         let first = self.appended.iter().find(|record| record.location >= from);
         if first.is_some_and(|record| record.flags & FLAG_CONTINUES != 0) {
@@ -52,7 +53,7 @@ impl Model {
         let _ = journal.remove_segment(oldest.id);
     }
 
-    /// Checks what a reopened journal replayed, and forgets what a crash took.
+    /// Checks the records that a reopened journal replayed, and drops the lost ones from the model.
     fn check(&mut self, replayed: &[Kept], durable: Location, context: &str) {
         let mut must = self
             .appended
@@ -104,7 +105,7 @@ enum Op {
     },
     RemoveOldest,
     CleanClose,
-    /// Power cut at once, or at the n-th disk operation of what follows.
+    /// An immediate power cut. `CutAfter` schedules one for a later disk operation.
     Crash {
         seed: u64,
     },
@@ -211,7 +212,8 @@ proptest! {
     }
 }
 
-/// One fixed piece of work: rolls, an oversize record, a recycled segment. Stops when the power does.
+/// A fixed workload with segment switches, an oversize record and a recycled segment. It has no
+/// effect after a power cut.
 fn script(opened: &Opened, model: &mut Model) {
     let journal = &opened.journal;
     for round in 0..14 {
@@ -251,7 +253,7 @@ fn a_power_cut_at_every_operation() {
             let durable = opened.journal.durable();
             drop(opened);
             let opened = reopen(&disk, &mut model, durable, cut * 1000 + seed, &context);
-            // It goes on, and what the crash took stays gone.
+            // The journal accepts more appends, and lost records do not reappear.
             script(&opened, &mut model);
             let durable = opened.journal.durable();
             drop(opened);
@@ -260,7 +262,7 @@ fn a_power_cut_at_every_operation() {
     }
 }
 
-/// The next process relies on names that the killed one may not have synced.
+/// The next process relies on directory entries that the killed one may not have synced.
 #[test]
 fn a_kill_at_every_operation_and_a_power_cut_after_it() {
     let disk = SimDisk::new();
@@ -339,9 +341,9 @@ fn a_power_cut_at_every_operation_of_recovery() {
 }
 
 #[test]
-fn a_record_of_before_the_cut_never_follows_one_of_after_it() {
-    // The tail's first record is lost and the next is kept; what is appended in its place has the same length, so that
-    // the old record would be found right behind the new one.
+fn discarded_record_does_not_reappear_after_new_appends() {
+    // The crash loses the tail's first record and keeps the next. The replacement has the same
+    // length, so the stale record would directly follow it unless recovery zeroed the tail.
     let mut cuts = 0;
     for seed in 0..300 {
         let disk = SimDisk::new();
@@ -370,7 +372,7 @@ fn a_record_of_before_the_cut_never_follows_one_of_after_it() {
 }
 
 #[test]
-fn a_unit_over_several_segments_is_there_whole_or_not_at_all() {
+fn unit_spanning_segments_is_atomic() {
     let mut whole = 0;
     let mut wiped = 0;
     for cut in 1..30 {
@@ -392,7 +394,7 @@ fn a_unit_over_several_segments_is_there_whole_or_not_at_all() {
             let opened = reopen(&disk, &mut model, must, seed * 7 + cut, &context);
             whole += usize::from(opened.records.len() == 5);
             wiped += usize::from(durable_now.segment() > 2 && opened.records.len() == 1);
-            // It goes on, and nothing of the unit that was cut comes back.
+            // The journal accepts more appends, and no part of the discarded unit reappears.
             for _ in 0..30 {
                 model.append(&opened.journal, 1960, true);
                 opened.journal.step(false);

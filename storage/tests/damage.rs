@@ -1,4 +1,5 @@
-//! Bytes that changed on disk: durable ones are refused by file and offset, whatever changed; others are a torn tail.
+//! Tests of corruption. Damage to durable bytes is reported by file and offset. Damage to other
+//! bytes counts as a torn tail.
 
 mod common;
 
@@ -11,11 +12,11 @@ use leveret_storage::disk::Disk;
 use leveret_storage::disk::sim::SimDisk;
 use leveret_storage::{JournalError, Location, RecordKind, SyncPolicy};
 
-/// A journal that lost its power: synced group by group, the last one a little torn or not.
+/// A journal that was synced batch by batch and then lost power.
 struct Made {
     disk: SimDisk,
     kept: Vec<Kept>,
-    /// The end of what a record proves.
+    /// The end of the records that a later header proves durable.
     proven: Location,
 }
 
@@ -64,7 +65,7 @@ fn file(id: u32) -> PathBuf {
     segment_file(Path::new("j"), id)
 }
 
-/// The refusal of a journal that must be refused, and the proof that nothing was changed.
+/// Asserts that opening fails with damage and changes no segment. Returns the damage.
 fn refusal(disk: &SimDisk, from: Location) -> (PathBuf, u64, String) {
     let before: Vec<_> = (1..80).map(|id| disk.content(&file(id))).collect();
     match open_sim(disk, from).err() {
@@ -77,7 +78,7 @@ fn refusal(disk: &SimDisk, from: Location) -> (PathBuf, u64, String) {
     }
 }
 
-/// Flips bits all over the durable part, and checks that the record that was hit is named.
+/// Flips random bits in durable records, and checks that each error names the affected record.
 fn flip_everywhere(recycled: bool, flips: usize) {
     let made = make(if recycled { 150 } else { 60 }, recycled);
     let from = made.kept[0].location;
@@ -122,7 +123,7 @@ fn a_flipped_bit_in_a_recycled_journal_is_refused_by_file_and_offset() {
 }
 
 #[test]
-fn a_flipped_bit_in_the_last_group_cuts_it() {
+fn flipped_bit_in_the_last_batch_counts_as_a_torn_tail() {
     let made = make(30, false);
     let last = made.kept.last().unwrap();
     for hit in made
@@ -145,7 +146,7 @@ fn a_flipped_bit_in_the_last_group_cuts_it() {
 }
 
 #[test]
-fn a_closed_journal_proves_its_last_record() {
+fn clean_close_proves_the_last_record_durable() {
     let disk = SimDisk::new();
     let opened = open_sim(&disk, Location::ZERO).unwrap();
     let kept = append(&opened.journal, 1, 100, true).unwrap();
@@ -298,8 +299,8 @@ fn an_unknown_kind_is_refused_even_at_the_end() {
 }
 
 #[test]
-fn a_record_inside_a_payload_is_no_proof() {
-    // A message that carries a journal's bytes, header and all, in the torn tail: the place is another, so it is nothing.
+fn record_inside_a_payload_does_not_prove_durability() {
+    // A payload in the torn tail contains a whole record, which is invalid at that offset.
     let disk = SimDisk::new();
     let opened = open_sim(&disk, Location::ZERO).unwrap();
     let first = append(&opened.journal, 1, 100, true).unwrap();
@@ -343,9 +344,10 @@ fn replay_cannot_start_past_the_end_or_inside_a_record() {
     );
 }
 
-/// Its files were never synced: after a power cut they may hold anything, and nobody misses it.
+/// A pager's files are never synced, so after a power cut they may hold anything. They are not
+/// needed.
 #[test]
-fn a_pager_passes_over_what_a_crash_made_of_the_last_one() {
+fn pager_ignores_corrupt_files_of_the_previous_run() {
     let sim = SimDisk::new();
     let disk: Arc<dyn Disk> = Arc::new(sim.clone());
     let mut config = config(Path::new("pager"));

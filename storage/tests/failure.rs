@@ -1,4 +1,5 @@
-//! Failed writes and syncs, a full disk, a panic of the caller: final, reported once, nothing confirmed after.
+//! Failed writes and syncs, a full disk, and a panic in the event callback. A failure is permanent,
+//! is reported once, and no later record is confirmed.
 
 mod common;
 
@@ -19,7 +20,7 @@ fn poisoned_by(fault: Fault, manual: bool) {
     let safe = append(journal, 0, 100, true).unwrap();
     journal.wait_durable(safe.end()).unwrap();
     let durable = journal.durable();
-    // On this file: the next segment is prepared by a thread of its own, at any time.
+    // Limit the fault to this file, because another thread may be preparing the next segment.
     assert!(sim.fail_next_on(&Path::new("j").join("0000000001.journal"), fault));
     let lost = append(journal, 1, 100, true).unwrap();
     let error = journal.wait_durable(lost.end()).unwrap_err();
@@ -43,7 +44,7 @@ fn poisoned_by(fault: Fault, manual: bool) {
 }
 
 #[test]
-fn a_failed_write_or_sync_poisons_for_ever() {
+fn failed_write_or_sync_poisons_the_journal_permanently() {
     for manual in [true, false] {
         poisoned_by(Fault::Sync, manual);
         poisoned_by(Fault::Write(ErrorKind::Other), manual);
@@ -52,9 +53,9 @@ fn a_failed_write_or_sync_poisons_for_ever() {
 }
 
 #[test]
-fn records_behind_a_lying_sync_are_written_again() {
-    // The sync fails, the process restarts without a power cut: the page cache has the record, the disk perhaps not. Once
-    // recovery took it in, it must survive a power cut.
+fn recovery_rewrites_records_after_a_failed_sync() {
+    // After a failed sync and a process restart, the record is in the page cache but perhaps not on
+    // disk. Once recovery has replayed it, it must survive a power cut.
     for seed in 0..50 {
         let disk = SimDisk::new();
         let opened = open_sim(&disk, Location::ZERO).unwrap();
@@ -76,7 +77,7 @@ fn records_behind_a_lying_sync_are_written_again() {
 fn a_full_disk_fails_only_the_append_that_needs_the_space() {
     let sim = SimDisk::new();
     let disk: Arc<dyn Disk> = Arc::new(sim.clone());
-    // Two segments, and no third.
+    // The disk has space for exactly two segments.
     sim.set_capacity(u64::from(SEGMENT_BYTES) * 2 + 100);
     for manual in [true, false] {
         let opened = open_as(&config(Path::new("j")), &disk, Location::ZERO, manual).unwrap();
@@ -90,7 +91,7 @@ fn a_full_disk_fails_only_the_append_that_needs_the_space() {
             last = journal.wait_durable(record.end());
             number += 1;
             if last.is_ok() && record.location.segment() == 2 {
-                // The second is in use; the third could not be made, and nobody minds.
+                // Appends to the second segment succeed although the third cannot be allocated.
                 journal.step(false);
                 assert!(journal.space().unwrap().available_bytes < u64::from(SEGMENT_BYTES));
             }
@@ -98,7 +99,7 @@ fn a_full_disk_fails_only_the_append_that_needs_the_space() {
         }
         assert!(matches!(last, Err(AppendError::Poisoned(_))));
         drop(opened);
-        // Room again: recovery has all that was durable.
+        // With free space again, recovery finds all durable records.
         sim.set_capacity(u64::from(SEGMENT_BYTES) * 4);
         let opened = open_as(&config(Path::new("j")), &disk, Location::ZERO, manual).unwrap();
         assert!(opened.records.len() as u64 >= number - 1);
@@ -111,7 +112,7 @@ fn a_full_disk_fails_only_the_append_that_needs_the_space() {
 }
 
 #[test]
-fn a_start_needs_no_room_for_a_whole_segment() {
+fn journal_opens_without_space_for_a_full_segment() {
     const SEGMENT_BYTES: u64 = 4 << 20;
     let sim = SimDisk::new();
     let disk: Arc<dyn Disk> = Arc::new(sim.clone());
@@ -134,7 +135,7 @@ fn a_start_needs_no_room_for_a_whole_segment() {
         journal, records, ..
     } = open();
     assert_eq!(records, kept);
-    // Nobody needs the first segment any more, and its file is the next one.
+    // The file of the removed first segment is reused for the next one.
     append(&journal, 100, 1000, true).unwrap();
     journal.wait_durable(journal.end()).unwrap();
     journal.remove_segment(1).unwrap();
@@ -237,7 +238,7 @@ fn new_journal_on_a_suddenly_full_disk_admits_only_what_fits() {
 }
 
 #[test]
-fn an_oversize_record_without_room_takes_none_from_the_next_start() {
+fn failed_oversize_allocation_leaves_space_for_a_restart() {
     let sim = SimDisk::new();
     let opened = open_sim(&sim, Location::ZERO).unwrap();
     let kept = append(&opened.journal, 0, 1000, true).unwrap();
@@ -256,7 +257,7 @@ fn an_oversize_record_without_room_takes_none_from_the_next_start() {
 }
 
 #[test]
-fn a_full_disk_that_has_room_again_in_time_is_forgotten() {
+fn journal_continues_if_space_is_freed_before_the_segment_fills() {
     let sim = SimDisk::new();
     let disk: Arc<dyn Disk> = Arc::new(sim.clone());
     sim.set_capacity(u64::from(SEGMENT_BYTES) + 100);
@@ -272,7 +273,7 @@ fn a_full_disk_that_has_room_again_in_time_is_forgotten() {
 }
 
 #[test]
-fn a_panic_in_the_events_does_not_leave_anybody_waiting() {
+fn panic_in_the_event_callback_fails_waiters() {
     let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
     let events = Box::new(|progress: leveret_storage::Progress| {
         assert!(progress.failed.is_some(), "the panic of this test");
@@ -288,7 +289,7 @@ fn a_panic_in_the_events_does_not_leave_anybody_waiting() {
 }
 
 #[test]
-fn a_replay_that_refuses_ends_the_opening() {
+fn replay_error_fails_open() {
     let disk = SimDisk::new();
     let opened = open_sim(&disk, Location::ZERO).unwrap();
     let kept: Vec<_> = (0..3)

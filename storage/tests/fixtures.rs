@@ -1,8 +1,8 @@
-//! Journals of released formats: what was written stays readable, what is written stays the same bytes, and each kind of
-//! damage keeps its refusal. `fixtures/v1` is a journal and a checkpoint; `fixtures/v1/damage.txt` says what to change in
-//! them and what must come of it.
+//! Golden files of released formats. They must stay readable, the writer must reproduce them byte
+//! for byte, and each kind of damage must keep its error. `fixtures/v1` holds a journal and a
+//! checkpoint. `fixtures/v1/damage.txt` lists corruptions and their expected results.
 //!
-//! With `LEVERET_WRITE_FIXTURES=1` the files are written anew: only before a format is released.
+//! `LEVERET_WRITE_FIXTURES=1` regenerates the files. Use it only before a format is released.
 
 mod common;
 
@@ -35,7 +35,7 @@ fn covers() -> checkpoint::Covers {
     }
 }
 
-/// The journal of the fixture, made anew.
+/// Writes the fixture's journal and checkpoint to `dir`.
 fn write(dir: &Path) -> Vec<Kept> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let opened = open_as(&config(dir), &disk, Location::ZERO, true).unwrap();
@@ -73,7 +73,7 @@ fn format_1_is_written_byte_for_byte() {
 }
 
 #[test]
-fn format_1_is_as_the_page_says() {
+fn format_1_matches_its_specification() {
     let dir = tempfile::tempdir().unwrap();
     let kept = write(dir.path());
     for id in [1, 2] {
@@ -118,9 +118,10 @@ fn format_1_is_read() {
     );
 }
 
-/// `FILE OFFSET HEX = OUTCOME`, where HEX `cut` cuts the file there and `gone` removes it; OUTCOME is a part of the refusal's text, or `records N`.
+/// Each row is `FILE OFFSET HEX = OUTCOME`. Instead of HEX, `cut` truncates the file and `gone`
+/// removes it. OUTCOME is a substring of the error, or `records N`.
 #[test]
-fn each_damage_has_its_refusal() {
+fn each_corruption_has_its_expected_outcome() {
     let table = fs::read_to_string(fixtures().join("damage.txt")).unwrap();
     let rows: Vec<&str> = table
         .lines()

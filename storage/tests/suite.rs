@@ -1,4 +1,4 @@
-//! The journal's behaviour, the same on the simulated and on the real disk, with threads.
+//! Tests of the threaded journal, run on both the simulated and the real disk.
 
 mod common;
 
@@ -25,7 +25,7 @@ fn length(number: u64) -> usize {
 }
 
 #[test]
-fn what_was_appended_is_read_walked_and_replayed() {
+fn appended_records_are_read_walked_and_replayed() {
     on_each_disk(|disk, dir| {
         let opened = open_as(&config(dir), disk, Location::ZERO, false).unwrap();
         assert!(opened.records.is_empty());
@@ -230,7 +230,7 @@ fn removed_segments_are_recycled_and_their_readers_undisturbed() {
 }
 
 #[test]
-fn a_pager_forgets_and_never_syncs() {
+fn pager_reopens_empty_and_never_syncs() {
     on_each_disk(|disk, dir| {
         let mut config = config(dir);
         config.sync = SyncPolicy::Never;
@@ -259,7 +259,7 @@ fn a_pager_forgets_and_never_syncs() {
 }
 
 #[test]
-fn what_is_not_allowed_is_refused() {
+fn invalid_appends_reads_and_settings_are_rejected() {
     on_each_disk(|disk, dir| {
         let opened = open_as(&config(dir), disk, Location::ZERO, false).unwrap();
         let journal = &opened.journal;
@@ -291,7 +291,7 @@ fn what_is_not_allowed_is_refused() {
 }
 
 #[test]
-fn a_walk_of_headers_passes_over_payloads() {
+fn header_walk_follows_new_appends() {
     on_each_disk(|disk, dir| {
         let opened = open_as(&config(dir), disk, Location::ZERO, false).unwrap();
         let journal = &opened.journal;
@@ -309,7 +309,7 @@ fn a_walk_of_headers_passes_over_payloads() {
 }
 
 #[test]
-fn a_walk_of_one_segment_does_not_need_those_behind_it() {
+fn segment_walk_does_not_need_later_segments() {
     on_each_disk(|disk, dir| {
         let opened = open_as(&config(dir), disk, Location::ZERO, false).unwrap();
         let journal = &opened.journal;
@@ -335,7 +335,7 @@ fn a_walk_of_one_segment_does_not_need_those_behind_it() {
             journal.walk(of(2)[0].location).last(),
             Some(Err(ReadError::NoSegment(_)))
         ));
-        // The last one goes on in memory, and the one after it is another.
+        // The walk continues into the in-memory tail, but stops at the next segment.
         let last = journal.end().segment();
         let mut walk = journal.walk_segment(Location::new(last, 0));
         let mut walked = walk.by_ref().count();
@@ -365,7 +365,7 @@ fn the_tail_is_bounded() {
 }
 
 #[test]
-fn only_a_journal_that_was_closed_ended_in_order() {
+fn drop_without_close_is_not_a_clean_shutdown() {
     on_each_disk(|disk, dir| {
         let opened = open_as(&config(dir), disk, Location::ZERO, false).unwrap();
         append(&opened.journal, 0, 10, false).unwrap();
@@ -376,7 +376,7 @@ fn only_a_journal_that_was_closed_ended_in_order() {
 }
 
 #[test]
-fn a_session_without_appends_writes_nothing() {
+fn reopening_without_appends_writes_nothing() {
     on_each_disk(|disk, dir| {
         let opened = open_as(&config(dir), disk, Location::ZERO, false).unwrap();
         append(&opened.journal, 0, 10, false).unwrap();
@@ -393,7 +393,7 @@ fn a_session_without_appends_writes_nothing() {
 }
 
 #[test]
-fn the_last_handle_may_be_dropped_by_the_events() {
+fn event_callback_may_drop_the_last_handle() {
     on_each_disk(|disk, dir| {
         let held: Arc<parking_lot::Mutex<Option<Arc<Journal>>>> = Arc::default();
         let (sender, receiver) = mpsc::channel();

@@ -1,4 +1,4 @@
-//! Bytes as a checkpoint. Run it with `cargo +nightly fuzz run checkpoint`.
+//! Fuzzes checkpoint decoding. Run it with `cargo +nightly fuzz run checkpoint`.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Bytes in the place of records. Run it with `cargo +nightly fuzz run records`.
+//! Fuzzes record parsing. Run it with `cargo +nightly fuzz run records`.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! What a crash left of a journal. Run it with `cargo +nightly fuzz run recovery`.
+//! Fuzzes crash recovery of a journal. Run it with `cargo +nightly fuzz run recovery`.
 
 #![no_main]
 

@@ -1,8 +1,9 @@
-//! Mapped files. The only unsafe code of the crate.
+//! Memory-mapped files. This is the only unsafe code in the crate.
 //!
-//! A mapping covers a whole segment, part of which may still be written through the file. Nobody is ever given a slice of
-//! a part that can change: the journal asks only for ranges below its written watermark, which are not written again
-//! (a segment is recycled only when its mapping is not in use, and never while it is mapped).
+//! A mapping covers a whole segment, part of which may still be written through the file. No slice
+//! refers to bytes that can change: the journal requests only ranges below its written watermark,
+//! which are not written again. A segment is never recycled while it is mapped or its mapping is in
+//! use.
 
 #![allow(unsafe_code)]
 
@@ -67,7 +68,7 @@ fn map_part(file: &File, offset: u64, len: usize) -> io::Result<MmapRaw> {
         .map_raw_read_only(file)
 }
 
-/// A part of a mapping, which keeps the whole mapped.
+/// A range of a mapping. It keeps the whole mapping alive.
 struct Part {
     map: Arc<MmapRaw>,
     range: Range<usize>,
@@ -75,8 +76,9 @@ struct Part {
 
 impl AsRef<[u8]> for Part {
     fn as_ref(&self) -> &[u8] {
-        // SAFETY: `range` was checked against the mapping's length when the part was made, the mapping lives as long as
-        // `self.map`, and the bytes of a part handed out are not written any more (module documentation).
+        // SAFETY: `range` was checked against the mapping's length when the part was created, and
+        // `self.map` keeps the mapping alive. The bytes of a part are not written again; see the
+        // module documentation.
         unsafe {
             std::slice::from_raw_parts(self.map.as_ptr().add(self.range.start), self.range.len())
         }
@@ -106,13 +108,13 @@ impl Mapping for RealMapping {
                     .map
                     .advise_range(MapAdvice::PopulateRead, range.start, len)
                 {
-                    // Linux before 5.14 does not know it: the pages come in when they are touched.
+                    // Linux before 5.14 rejects this advice. Pages then load on first access.
                     Err(e) if e.kind() == io::ErrorKind::InvalidInput => Ok(()),
                     other => other,
                 }
             }
-            // SAFETY: on a shared file mapping this drops page table entries only; a later read faults the
-            // same bytes in again from the file.
+            // SAFETY: on a shared file mapping this only drops page table entries. A later read
+            // faults the same bytes in again from the file.
             Advice::DontNeed => unsafe {
                 self.map
                     .unchecked_advise_range(UncheckedAdvice::DontNeed, range.start, len)

@@ -1,7 +1,8 @@
-//! What the journal asks of a disk: the real file system, and a simulated one that can lose power.
+//! The file system interface of the journal and the checkpoints.
 //!
-//! The journal and the checkpoints reach files only through [`Disk`]. Two implementations: [`RealDisk`] and, for tests,
-//! [`sim::SimDisk`], which keeps written and durable bytes apart. Paths are plain files in one directory; there are no links.
+//! All file access goes through [`Disk`]. [`RealDisk`] uses the operating system. Tests use
+//! [`sim::SimDisk`], which tracks written and durable bytes separately to simulate power cuts.
+//! Paths name regular files in one directory; links are not supported.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -18,37 +19,38 @@ pub mod small;
 
 pub use real::RealDisk;
 
-/// Bytes of the file system that holds a directory.
+/// The size and free space of a file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Space {
-    /// What this process may still use.
+    /// The free space available to this process.
     pub available_bytes: u64,
-    /// The whole.
+    /// The size of the file system.
     pub total_bytes: u64,
 }
 
-/// Held as long as the directory is in use by this process.
+/// An exclusive lock on a directory, released on drop.
 pub trait DirLock: Send + Sync {}
 
 /// A file system.
 pub trait Disk: Send + Sync + 'static {
-    /// Makes the directory and its parents; durable when this returns.
+    /// Durably creates the directory and its parents.
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
-    /// Names of the plain files in `dir`, in no order.
+    /// Returns the names of the regular files in `dir`, in arbitrary order.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
-    /// A new empty file, open to read and write. Fails with `AlreadyExists`.
+    /// Creates an empty file for reading and writing. Fails with `AlreadyExists` if it exists.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
-    /// An existing file, open to read and write.
+    /// Opens an existing file for reading and writing.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
-    /// Renames, replacing what `to` named; durable only after [`Disk::sync_dir`].
+    /// Renames a file, replacing `to`. The change is durable only after [`Disk::sync_dir`].
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Removes the name; open files and mappings stay valid. Durable only after [`Disk::sync_dir`].
+    /// Unlinks a file. Open handles and mappings stay valid. The change is durable only after
+    /// [`Disk::sync_dir`].
     fn remove(&self, path: &Path) -> io::Result<()>;
-    /// Makes the names in `dir` durable.
+    /// Makes the directory entries of `dir` durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
-    /// How full the file system of `dir` is.
+    /// Returns the size and free space of the file system that holds `dir`.
     fn space(&self, dir: &Path) -> io::Result<Space>;
-    /// Takes the directory for this process; `WouldBlock` if another has it.
+    /// Locks the directory. Fails with `WouldBlock` if another process holds the lock.
     fn lock(&self, dir: &Path) -> io::Result<Box<dyn DirLock>>;
 }
 
@@ -58,19 +60,21 @@ pub trait Disk: Send + Sync + 'static {
     reason = "a question to the system, with an error"
 )]
 pub trait DiskFile: Send + Sync {
-    /// Bytes of the file.
+    /// Returns the file's size in bytes.
     fn len(&self) -> io::Result<u64>;
-    /// Cuts or extends with zeros.
+    /// Truncates the file, or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;
-    /// Extends the file, all zeros, and takes the space for it; `false` where the file system takes none before it is written.
+    /// Extends the file with zeros and reserves the disk space. Returns `false` if the file system
+    /// cannot reserve space ahead of a write.
     fn allocate(&self, len: u64) -> io::Result<bool>;
-    /// Writes all the buffers, one after the other, from `offset` on.
+    /// Writes all buffers consecutively, starting at `offset`.
     fn write_all_at(&self, buffers: &mut [IoSlice<'_>], offset: u64) -> io::Result<()>;
     /// Fills `buffer` from `offset`; `UnexpectedEof` if the file is shorter.
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
-    /// Makes written bytes durable, with what of the metadata is needed to read them.
+    /// Makes written bytes durable, with the metadata needed to read them (`fdatasync`).
     fn sync_data(&self) -> io::Result<()>;
-    /// A view of the first `len` bytes, which the file must have. The view outlives the file and its name.
+    /// Maps the first `len` bytes, which must exist. The mapping stays valid after the file is
+    /// closed or unlinked.
     fn map(&self, len: u64) -> io::Result<Arc<dyn Mapping>>;
     /// Like [`DiskFile::read_exact_at`], but fails with `WouldBlock` if the bytes are not in the page
     /// cache. Where the file system cannot tell, it waits for the disk.
@@ -83,22 +87,22 @@ pub trait DiskFile: Send + Sync {
     fn advise(&self, _range: Range<u64>, _advice: Advice) {}
 }
 
-/// What will happen with a part of a mapping.
+/// An access hint for a range of a mapping or file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Advice {
-    /// Will be read soon: start reading it from disk.
+    /// Start reading the range from disk, because it is needed soon.
     WillNeed,
-    /// Is read now: bring it in, and report what cannot be read as an error instead of a signal.
+    /// Load the range now, so that a failed read is an error instead of a signal.
     Populate,
-    /// Not needed soon: give the memory back; the bytes stay readable.
+    /// Release the range's memory. The bytes stay readable.
     DontNeed,
 }
 
 /// A read-only view of a file. Bytes handed out are never written again by the journal.
 pub trait Mapping: Send + Sync {
-    /// The bytes of `range`, without a copy where the disk can; `None` outside the view.
+    /// Returns the bytes of `range`, without copying if possible, or `None` if out of bounds.
     fn slice(&self, range: Range<usize>) -> Option<Bytes>;
-    /// A hint about `range` (rounded to pages); ignored where the disk knows no such thing.
+    /// Passes a hint about `range`, rounded to pages. An unsupported hint is ignored.
     fn advise(&self, range: Range<usize>, advice: Advice) -> io::Result<()>;
     /// Whether any [`Bytes`] of this view is still held.
     fn in_use(&self) -> bool;

@@ -1,4 +1,4 @@
-//! The file system of the machine.
+//! The disk implementation that uses the operating system's files.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, IoSlice};
@@ -18,12 +18,13 @@ use super::{Advice, DirLock, Disk, DiskFile, Mapping, Space};
 /// The most buffers one `pwritev` takes (Linux `UIO_MAXIOV`).
 const BUFFERS_PER_WRITE_MAX: usize = 1024;
 
-/// Name of the file whose lock holds a directory.
+/// The name of a directory's lock file.
 const LOCK_NAME: &str = "lock";
-/// How long another process's lock is waited for: one that was killed has left `/proc/PID/exe`, by which Pacemaker's agent knows it, before its files.
+/// How long to wait for another process's lock. A killed process loses `/proc/PID/exe`, by which
+/// Pacemaker's agent detects it, before its files are closed.
 const LOCK_PATIENCE: Duration = Duration::from_secs(1);
 
-/// Files of the operating system.
+/// The operating system's file system.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealDisk;
 

@@ -1,10 +1,13 @@
-//! A disk in memory that can lose power. For tests; deterministic from the seeds it is given.
+//! An in-memory disk that simulates power cuts for tests. It is deterministic for a given seed.
 //!
-//! Written and durable bytes are kept apart, by sectors of 512 bytes. A sync makes a file's bytes durable; [`SimDisk::crash`]
-//! gives every sector that was written since any one of its versions since, so unsynced writes are lost, torn and
-//! reordered. Names behave alike: a create, rename or removal is durable after the directory's sync, and before it may or may not
-//! be. A failed sync is as a kernel's: an arbitrary part reached the disk, and the next sync believes that all did.
-//! Handles from before a crash fail. Mappings copy.
+//! Written and durable bytes are tracked separately, in sectors of 512 bytes. A sync makes a file's
+//! bytes durable. [`SimDisk::crash`] resets each dirty sector to any of its versions since the last
+//! sync, so unsynced writes can be lost, torn or reordered. Likewise, a create, rename or removal
+//! may or may not survive a crash until the directory is synced.
+//!
+//! A failed sync behaves as in a kernel: an arbitrary part reaches the disk, and the next sync
+//! treats the rest as clean. Writes and syncs through handles from before a crash fail. Mappings
+//! return copies.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -17,24 +20,24 @@ use parking_lot::Mutex;
 
 use super::{Advice, DirLock, Disk, DiskFile, Mapping, Space};
 
-/// What a disk writes whole or not at all.
+/// The unit that a disk writes atomically.
 pub const SECTOR_BYTES: usize = 512;
 
-/// Capacity of a disk that was given none.
+/// The default capacity.
 const CAPACITY_BYTES: u64 = 1 << 40;
 
-/// A fault that is to come.
+/// A fault to inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// A write fails with this kind of error, after a part of it was done.
+    /// A write fails with this kind of error, possibly after a partial write.
     Write(io::ErrorKind),
     /// A file's sync fails with an I/O error.
     Sync,
-    /// The power goes: this operation and all after it fail, until [`SimDisk::crash`].
+    /// The power fails. This operation and all later ones fail until [`SimDisk::crash`].
     PowerCut,
 }
 
-/// What an operation does, for faults that are counted by kind.
+/// The kind of an operation. Faults are scheduled by a count for each kind.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Operation {
     Write,
@@ -42,12 +45,12 @@ enum Operation {
     Other,
 }
 
-/// A file's bytes: as read, as durable, and what lies between.
+/// A file's current and durable contents, and the unsynced versions between them.
 #[derive(Default)]
 struct Inode {
     current: Vec<u8>,
     durable: Vec<u8>,
-    /// All contents since the last sync of each sector written since, oldest first.
+    /// The versions of each dirty sector since the last sync, oldest first.
     versions: BTreeMap<usize, Vec<Vec<u8>>>,
     /// Bytes whose reads fail with an I/O error.
     unreadable: Range<usize>,
@@ -74,7 +77,7 @@ impl Inode {
         }
     }
 
-    /// Writes the sectors that count as dirty; those of a failed sync do not any more.
+    /// Makes the dirty sectors durable. Sectors of a failed sync are no longer dirty.
     fn sync(&mut self) {
         let len = self.current.len();
         self.durable.resize(len, 0);
@@ -85,7 +88,7 @@ impl Inode {
         }
     }
 
-    /// Puts an arbitrary choice of what is not durable into the durable bytes.
+    /// Makes a random subset of the unsynced writes durable, and marks all sectors clean.
     fn settle(&mut self, random: &mut Random, keep: Keep) {
         let len = if keep.pick(random) {
             self.current.len()
@@ -112,12 +115,12 @@ impl Inode {
     }
 }
 
-/// How much of what is not durable a crash leaves.
+/// How many of the unsynced changes survive a crash.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Keep {
     All,
     None,
-    /// Of 256.
+    /// Each change survives with this probability, out of 256.
     Share(u8),
 }
 
@@ -149,7 +152,7 @@ impl Random {
 }
 
 type Node = Arc<Mutex<Inode>>;
-/// One change of names that happens as a whole: each name and what it names afterwards.
+/// An atomic directory change: each path with its new inode, or `None` if it is removed.
 type NameChange = Vec<(PathBuf, Option<Node>)>;
 
 #[derive(Default)]
@@ -165,7 +168,7 @@ struct State {
     writes: u64,
     syncs: u64,
     locked: Vec<PathBuf>,
-    /// Crashes so far; a handle belongs to one life.
+    /// The number of crashes and kills so far. Each one invalidates earlier handles.
     life: u64,
     capacity: Option<u64>,
 }
@@ -208,7 +211,7 @@ impl State {
         }
     }
 
-    /// What an operation that meets this fault returns.
+    /// Triggers `fault` and returns its error.
     fn fault(&mut self, fault: Fault) -> io::Error {
         match fault {
             Fault::Write(kind) => kind.into(),
@@ -247,7 +250,7 @@ fn apply_names(names: &mut BTreeMap<PathBuf, Node>, change: &NameChange) {
     }
 }
 
-/// The simulated disk; clones are the same disk.
+/// The simulated disk. Clones share the same state.
 #[derive(Clone, Default)]
 pub struct SimDisk {
     state: Arc<Mutex<State>>,
@@ -259,8 +262,8 @@ impl SimDisk {
         SimDisk::default()
     }
 
-    /// Cuts the power and turns it on again. What was not durable is there, or not, as `seed` decides: all of it (as after the
-    /// kill of a process) for some seeds, nothing for others, any part for most.
+    /// Simulates a power cut and a reboot. `seed` decides which unsynced changes survive: all for
+    /// some seeds (as after a process kill), none for others, and a random subset for most.
     pub fn crash(&self, seed: u64) {
         let mut random = Random(seed);
         let keep = match random.below(8) {
@@ -288,8 +291,8 @@ impl SimDisk {
         state.life += 1;
     }
 
-    /// Ends the process that uses the disk, and no more: what it wrote can be read, and is as durable as it was. Faults that were to
-    /// come do not. After a [`Fault::PowerCut`] the process was killed at that operation.
+    /// Simulates a process kill, and cancels the scheduled faults. Written data stay readable, but
+    /// do not become durable. After a [`Fault::PowerCut`], this models a kill at that operation.
     pub fn kill(&self) {
         let mut state = self.state.lock();
         state.power_cut = false;
@@ -299,14 +302,15 @@ impl SimDisk {
         state.life += 1;
     }
 
-    /// Faults that were to come do not.
+    /// Cancels the scheduled faults.
     pub fn calm(&self) {
         let mut state = self.state.lock();
         state.faults.clear();
         state.file_faults.clear();
     }
 
-    /// Makes the `n`-th operation from now fail, counted from 1: the `n`-th write, sync, or (power cut) change of any kind.
+    /// Makes the `n`-th operation from now fail, counted from 1. A write fault counts writes, a
+    /// sync fault counts syncs, and a power cut counts changes of every kind.
     pub fn fail(&self, n: u64, fault: Fault) {
         let mut state = self.state.lock();
         let done = match fault {
@@ -317,8 +321,8 @@ impl SimDisk {
         state.faults.push((done + n, fault));
     }
 
-    /// Makes the next operation of the fault's kind on the file at `path` fail, whatever other files see meanwhile; `false`
-    /// if there is no such file.
+    /// Makes the next operation of the fault's kind on the file at `path` fail, regardless of
+    /// operations on other files. Returns `false` if the file does not exist.
     pub fn fail_next_on(&self, path: &Path, fault: Fault) -> bool {
         let mut state = self.state.lock();
         let Some(node) = state.names.get(path).cloned() else {
@@ -328,7 +332,7 @@ impl SimDisk {
         true
     }
 
-    /// Changes so far: writes, syncs, creates, renames, removals.
+    /// The number of writes, syncs, creates, renames and removals so far.
     pub fn operations(&self) -> u64 {
         self.state.lock().operations
     }
@@ -338,19 +342,19 @@ impl SimDisk {
         self.state.lock().power_cut
     }
 
-    /// Bytes that all files together may have.
+    /// Limits the total size of all files.
     pub fn set_capacity(&self, bytes: u64) {
         self.state.lock().capacity = Some(bytes);
     }
 
-    /// The bytes of a file, as they would be read.
+    /// Returns the current contents of a file.
     pub fn content(&self, path: &Path) -> Option<Vec<u8>> {
         let node = self.state.lock().names.get(path).cloned()?;
         let content = node.lock().current.clone();
         Some(content)
     }
 
-    /// Replaces the bytes of a file, durably; makes the file if there is none.
+    /// Durably replaces the contents of a file, creating it if necessary.
     pub fn set_content(&self, path: &Path, bytes: &[u8]) {
         let mut state = self.state.lock();
         let node = state.names.entry(path.to_path_buf()).or_default().clone();
@@ -363,7 +367,7 @@ impl SimDisk {
         node.versions.clear();
     }
 
-    /// Flips one bit of a file's durable bytes; `false` if the file is not there or shorter.
+    /// Durably flips one bit of a file. Returns `false` if the file is missing or too short.
     pub fn flip_bit(&self, path: &Path, bit: usize) -> bool {
         let Some(mut content) = self.content(path) else {
             return false;
@@ -392,7 +396,7 @@ impl SimDisk {
         })
     }
 
-    /// Counts an operation of the present life.
+    /// Counts an operation that uses no file handle, and fails it if a fault is due.
     fn step(&self, operation: Operation) -> io::Result<parking_lot::MutexGuard<'_, State>> {
         let mut state = self.state.lock();
         let life = state.life;
@@ -554,7 +558,7 @@ impl DiskFile for SimFile {
         };
         if outcome.is_err() && self.life == state.life && bytes.len() <= len.saturating_sub(offset)
         {
-            // A part of it: as much as the operation's number says.
+            // Write a prefix of random length, seeded by the operation count.
             let part = Random(state.operations).below(bytes.len() + 1);
             self.node.lock().write(&bytes[..part], offset);
         } else if outcome.is_ok() {
@@ -580,7 +584,7 @@ impl DiskFile for SimFile {
         let mut node = self.node.lock();
         match &outcome {
             Ok(()) => node.sync(),
-            // After a power cut the crash decides.
+            // After a power cut, `crash` decides which writes survive.
             Err(_) if state.power_cut || self.life != state.life => {}
             Err(_) => node.settle(&mut Random(state.operations), Keep::Share(128)),
         }
@@ -628,7 +632,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_synced_survives_and_the_rest_may_not() {
+    fn crash_keeps_synced_writes_and_any_subset_of_the_rest() {
         let path = Path::new("d/f");
         let mut outcomes = std::collections::BTreeSet::new();
         for seed in 0..200 {
@@ -654,7 +658,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_durable_with_their_directory() {
+    fn rename_is_durable_after_directory_sync() {
         let mut outcomes = std::collections::BTreeSet::new();
         for seed in 0..100 {
             let disk = SimDisk::new();
@@ -678,7 +682,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_sync_lies_afterwards() {
+    fn retry_of_failed_sync_succeeds_without_persisting_data() {
         let disk = SimDisk::new();
         let file = disk.create(Path::new("d/f")).unwrap();
         disk.sync_dir(Path::new("d")).unwrap();

@@ -1,21 +1,21 @@
-//! Small files that are replaced as a whole: after a crash there is the old one or the new one, never a part.
+//! Small files that are replaced atomically. A crash leaves either the old or the new contents.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 
 use super::Disk;
 
-/// A file beside `path` that a crash may leave: the next [`replace`] removes it.
+/// The temporary file for `path`. If a crash leaves it behind, the next [`replace`] removes it.
 fn temporary(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push("-new");
     PathBuf::from(name)
 }
 
-/// The bytes of the file at `path`; `None` if there is none.
+/// Reads the file at `path`. Returns `None` if it does not exist.
 ///
 /// # Errors
-/// The system's; the file has more than `bytes_max`.
+/// An I/O error, or the file is larger than `bytes_max`.
 pub fn read(disk: &dyn Disk, path: &Path, bytes_max: usize) -> io::Result<Option<Vec<u8>>> {
     let file = match disk.open(path) {
         Ok(file) => file,
@@ -32,19 +32,19 @@ pub fn read(disk: &dyn Disk, path: &Path, bytes_max: usize) -> io::Result<Option
     Ok(Some(bytes))
 }
 
-/// Makes `bytes` the file at `path`, in a directory that is there; durable when this returns.
+/// Atomically and durably replaces the file at `path`. Its directory must exist.
 ///
 /// # Errors
-/// The system's. Which of the two a crash would leave is not known then.
+/// An I/O error. A crash may then leave either the old or the new contents.
 pub fn replace(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     prepare(disk, path, bytes)?;
     put(disk, path)
 }
 
-/// Writes beside `path` what [`put`] is to make the file there: that needs no room on the disk any more.
+/// Writes and syncs the temporary file for `path`, so that [`put`] needs no further disk space.
 ///
 /// # Errors
-/// The system's.
+/// An I/O error.
 pub fn prepare(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = temporary(path);
     match disk.remove(&temporary) {
@@ -56,10 +56,10 @@ pub fn prepare(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.sync_data()
 }
 
-/// Makes what was prepared the file at `path`; durable when this returns.
+/// Durably renames the prepared temporary file to `path`.
 ///
 /// # Errors
-/// The system's, also if nothing was prepared.
+/// An I/O error, or no file was prepared.
 pub fn put(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     disk.rename(&temporary(path), path)?;
     disk.sync_dir(path.parent().unwrap_or(path))

@@ -1,4 +1,4 @@
-//! Several records of one caller at once, and what it waits for.
+//! Batch appends, and the level of persistence that their caller waits for.
 
 use bytes::Bytes;
 
@@ -8,14 +8,16 @@ use crate::error::AppendError;
 use crate::location::Location;
 use crate::record::{self, PAYLOAD_BYTES_MAX, RecordKind};
 
-/// What the caller of an append waits for, and so what the writer hurries to.
+/// The persistence that the caller of an append waits for. The writer provides it without delay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wait {
-    /// Nothing: written and synced with what is waited for, or when the sync interval is over.
+    /// The caller does not wait. The record is written and synced with the next awaited record, or
+    /// when the sync interval expires.
     Nobody,
-    /// That the record is in a file, where it survives this process. Synced like the others of its kind.
+    /// The caller waits until the record is written, and so survives a process crash. The sync is
+    /// not brought forward.
     Written,
-    /// That the record survives a power cut.
+    /// The caller waits until the record is synced, and so survives a power cut.
     Durable,
 }
 
@@ -28,13 +30,13 @@ impl Wait {
 /// A record to be appended.
 #[derive(Debug, Clone)]
 pub struct NewRecord {
-    /// What it is for; not one of the journal's own.
+    /// The record's kind, which must not be an internal one.
     pub kind: RecordKind,
-    /// The caller's, without [`record::FLAGS_RESERVED`].
+    /// Caller-defined flags. They must not include [`record::FLAGS_RESERVED`].
     pub flags: u8,
-    /// Whose it is.
+    /// The group that owns the record.
     pub group: u32,
-    /// The group's log index, or what the kind means by it.
+    /// The group's log index, or another value that the kind defines.
     pub index: u64,
     /// The group's term.
     pub term: u64,
@@ -43,11 +45,14 @@ pub struct NewRecord {
 }
 
 impl Journal {
-    /// Takes records in order, under one lock, and puts the location of each behind `locations`. They are no unit: a crash may
-    /// leave the first of them without the others. Never waits, though the tail be full: who appends so bounds it by other means.
+    /// Appends records in order under one lock, and pushes their locations to `locations`.
+    ///
+    /// The batch is not atomic: a crash may keep only a prefix. The call does not block when the
+    /// tail is full, so the caller must apply its own backpressure.
     ///
     /// # Errors
-    /// As [`Journal::append`]. Those before the one that was refused are in the journal, and their locations in `locations`.
+    /// As for [`Journal::append`]. The records before the rejected one stay in the journal, and
+    /// their locations are in `locations`.
     pub fn append_all(
         &self,
         records: impl IntoIterator<Item = NewRecord>,

@@ -6,9 +6,9 @@ use super::segment::SEGMENT_HEADER_BYTES;
 use crate::error::JournalError;
 use crate::record::HEADER_BYTES;
 
-/// The smallest segment that can be asked for: for tests.
+/// The minimum segment size, which is meant for tests.
 const SEGMENT_SIZE_BYTES_MIN: u32 = 16 << 10;
-/// The largest: offsets must leave room for one record over the size.
+/// The maximum segment size. Offsets must not overflow with one more record beyond it.
 const SEGMENT_SIZE_BYTES_MAX: u32 = 1 << 30;
 
 const _: () = assert!(SEGMENT_SIZE_BYTES_MIN > SEGMENT_HEADER_BYTES + 2 * HEADER_BYTES as u32);
@@ -16,37 +16,42 @@ const _: () = assert!(SEGMENT_SIZE_BYTES_MIN > SEGMENT_HEADER_BYTES + 2 * HEADER
 /// When written bytes are made durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SyncPolicy {
-    /// At once when somebody waits; else when the oldest unsynced append is this old.
+    /// Sync immediately if a caller waits, and otherwise after `interval_ms`.
     Always {
         /// Milliseconds that an append without a waiter may stay unsynced.
         interval_ms: u64,
     },
-    /// Never: a pager. What is in the directory of an earlier pager is removed at open, `durable` follows `written`.
+    /// Never sync, as in a pager. Opening removes the segments of an earlier pager, and `durable`
+    /// follows `written`.
     Never,
 }
 
 /// Settings of a journal.
 #[derive(Debug, Clone)]
 pub struct JournalConfig {
-    /// Directory of the segments; made if it is not there. Nothing else should live in it.
+    /// The directory of the segments, created if missing. It should hold no unrelated files.
     pub dir: PathBuf,
-    /// Size of a segment's file, a multiple of 4096. A record that does not fit gets a segment of its own.
-    /// The first segment has at most 8 MiB unless free space is low, and that of a pager at most 64 KiB.
+    /// The size of a segment file, a multiple of 4096. A larger record gets its own segment. The
+    /// first segment has at most 8 MiB unless free space is low, and that of a pager at most 64
+    /// KiB.
     pub segment_size_bytes: u32,
     /// When to sync.
     pub sync: SyncPolicy,
-    /// Appended and not yet written bytes above which an append waits for the writer, but for `Journal::append_all`: the last resort,
-    /// callers should hold back long before (see `Journal::pending_bytes`).
+    /// The limit on unwritten bytes at which appends block, except for `Journal::append_all`. This
+    /// is a last resort: callers should apply backpressure much earlier, using
+    /// `Journal::pending_bytes`.
     pub tail_bytes_max: u64,
-    /// Files of removed segments that are kept for reuse. A fresh file costs its zeros, written and synced, and the memory of
-    /// the page cache that was not in use before; so a busy journal needs as many as go at once.
+    /// How many files of removed segments are kept for reuse. A new file must be zero-filled and
+    /// synced, and takes fresh page cache. A busy journal therefore needs as many spares as it
+    /// removes segments at once.
     pub spare_segments_max: usize,
     /// Identity of a new journal; random when `None`. An existing journal keeps its own.
     pub uuid: Option<[u8; 16]>,
 }
 
 impl JournalConfig {
-    /// The defaults for a durable journal in `dir`: segments of 64 MiB, 100 ms, a tail of 256 MiB, six spares.
+    /// The defaults for a durable journal in `dir`: segments of 64 MiB, a sync interval of 100 ms,
+    /// a tail of 256 MiB and six spare files.
     pub fn new(dir: impl Into<PathBuf>) -> JournalConfig {
         JournalConfig {
             dir: dir.into(),

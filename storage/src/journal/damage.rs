@@ -131,7 +131,7 @@ impl Journal {
         range
     }
 
-    /// Whether the journal has this segment, which it has not once the segment is removed.
+    /// Whether the segment exists and has not been removed.
     pub fn has_segment(&self, id: u32) -> bool {
         self.shared.segment(id).is_some()
     }

@@ -1,12 +1,17 @@
-//! The journal: one directory of segments, one writer, one address space.
+//! The journal: an append-only log in one directory of segments, with a single writer.
 //!
-//! Owns the segments of its directory and the threads that write them and make them ready. Called by the group runtime:
-//! it appends under its own group lock, hears of the watermarks from whoever writes, reads by location.
+//! The journal owns its segments and the threads that write and preallocate them. The group runtime
+//! appends under its own group lock, receives the watermarks through a callback on the writing
+//! thread, and reads by location.
 //!
-//! Invariants: `durable <= written <= end`; a location given by [`Journal::append`] is never given again; what lies below
-//! `written` is in a file and does not change; what lies below `durable` survives a power cut; after a failure no watermark moves.
+//! Invariants:
+//! - `durable <= written <= end`.
+//! - [`Journal::append`] never returns the same location twice.
+//! - Records below `written` are in a file and do not change.
+//! - Records below `durable` survive a power cut.
+//! - No watermark moves after a failure.
 //!
-//! Deliberately absent: what records mean, and which segments are still needed.
+//! The caller decides what records mean and which segments are still needed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,31 +55,32 @@ pub(crate) mod walk;
 mod watermark;
 pub(crate) mod writer;
 
-/// What the writer reports after each write and each sync, on its own thread or in line ([`Journal::write_soon`]).
+/// The watermarks after a write or sync. They are reported on the writer thread, or inline by
+/// [`Journal::write_soon`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Progress {
-    /// Everything below is in a file.
+    /// Records below this location are in a file.
     pub written: Location,
-    /// Everything below survives a power cut.
+    /// Records below this location survive a power cut.
     pub durable: Location,
     /// Set once, in the last report: the journal is poisoned and the node must stop.
     pub failed: Option<Failure>,
 }
 
-/// Called by the writer after each write and sync. Must not block, and must not call [`Journal::wait_durable`] or
-/// [`Journal::close`].
+/// The writer's callback after each write and sync. It must not block, and must not call
+/// [`Journal::wait_durable`] or [`Journal::close`].
 pub type Events = Box<dyn Fn(Progress) + Send + Sync>;
 
-/// What is given every record at start-up.
+/// The callback that receives each replayed record at start-up.
 pub type Replay<'a> = &'a mut dyn FnMut(Record) -> Result<(), ReplayError>;
 
-/// What the journal, its writer and its readers share.
+/// The state shared by the journal, its writer and its readers.
 pub(crate) struct Shared {
     config: JournalConfig,
     disk: Arc<dyn Disk>,
     identity: Identity,
     tail: Mutex<Tail>,
-    /// Signals room in the tail, with its lock.
+    /// Notified when the tail has free space again. Used with the `tail` lock.
     room: Condvar,
     written: AtomicU64,
     durable: AtomicU64,
@@ -121,9 +127,9 @@ impl Shared {
 /// The journal of a node, or its pager.
 pub struct Journal {
     shared: Arc<Shared>,
-    /// The writer's thread, to be woken; `None` where [`Journal::step`] does its work.
+    /// The handle for waking the writer thread, or `None` if [`Journal::step`] drives the journal.
     writer_thread: Option<Thread>,
-    /// Held throughout a cycle, by the thread or by who does its work in line.
+    /// Locked for a whole cycle, by the writer thread or by a caller that writes inline.
     writer: Arc<Mutex<Writer>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
     closed: AtomicBool,
@@ -131,12 +137,13 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Opens the journal in `config.dir`, or makes a new one, and replays every record from `from` on. `from` is
-    /// [`Location::ZERO`] or what a durable checkpoint covers; records below it are not replayed.
+    /// Opens or creates the journal in `config.dir`, and replays every record at or after `from`.
+    /// `from` is [`Location::ZERO`] or the location of a durable checkpoint.
     ///
     /// # Errors
-    /// Damage, a missing segment, another format, a directory in use, the system's errors, and the first error of `replay`. Nothing
-    /// on disk is changed before all of it was read and judged.
+    /// Damage, a missing segment, an unsupported format, a locked directory, an I/O error, or the
+    /// first error of `replay`. Recovery changes no segment until all replayed records are read and
+    /// verified.
     pub fn open(
         config: JournalConfig,
         disk: Arc<dyn Disk>,
@@ -147,11 +154,11 @@ impl Journal {
         Journal::open_with(config, disk, events, from, replay, true)
     }
 
-    /// Like [`Journal::open`], without threads and without a clock: nothing is written until [`Journal::step`] is called. For tests
-    /// that decide what happens when.
+    /// Like [`Journal::open`], but without threads or a clock, for deterministic tests. Nothing is
+    /// written until [`Journal::step`] is called.
     ///
     /// # Errors
-    /// As [`Journal::open`].
+    /// As for [`Journal::open`].
     pub fn open_manual(
         config: JournalConfig,
         disk: Arc<dyn Disk>,
@@ -250,13 +257,16 @@ impl Journal {
         Ok(())
     }
 
-    /// Takes a record and gives its location; nothing is written yet. Appends of one caller keep their order. With
-    /// `sync` somebody waits for its durability; without, it is synced with the next record that is waited for, or when the sync interval is over.
+    /// Queues a record for writing and returns its location. One caller's appends keep their order.
+    /// `sync` requests an immediate sync. Otherwise the record is synced with the next awaited
+    /// record, or when the sync interval expires.
     ///
-    /// Cheap: a short lock, at most one wake-up of the writer. Waits only while the tail is full.
+    /// The call takes a short lock and wakes the writer at most once. It blocks only while the tail
+    /// is full.
     ///
     /// # Errors
-    /// The journal is poisoned or closed, or the payload is too large.
+    /// The journal is poisoned or closed, the payload is too large, or the kind or a flag is
+    /// reserved.
     #[allow(
         clippy::too_many_arguments,
         reason = "the fields of a record, all of them plain"
@@ -300,12 +310,15 @@ impl Journal {
         Ok(location)
     }
 
-    /// Takes several records as one unit: they follow each other with no other record between, and carry
-    /// [`record::FLAG_MORE`] and [`record::FLAG_CONTINUES`]. After a crash all of them are there, or none: recovery cuts
-    /// a unit off that is not complete. Each is (group, index, payload); all are entries of term 0. Gives the location of each.
+    /// Appends records as one atomic unit and returns their locations. Each tuple is (group, index,
+    /// payload) and becomes an entry of term 0.
+    ///
+    /// The records are consecutive, and linked by [`record::FLAG_MORE`] and
+    /// [`record::FLAG_CONTINUES`]. Recovery discards an incomplete unit, so a crash keeps all of
+    /// them or none.
     ///
     /// # Errors
-    /// As [`Journal::append`]; then none of them is in the journal.
+    /// As for [`Journal::append`]. None of the records is then in the journal.
     pub fn append_unit(
         &self,
         records: Vec<(u32, u64, Bytes)>,
@@ -373,22 +386,22 @@ impl Journal {
         }
     }
 
-    /// Exclusive end of what was appended so far.
+    /// The exclusive end of the appended records.
     pub fn end(&self) -> Location {
         self.shared.tail.lock().end()
     }
 
-    /// Exclusive end of what is in files.
+    /// The exclusive end of the records that are written to files.
     pub fn written(&self) -> Location {
         self.shared.written()
     }
 
-    /// Exclusive end of what survives a power cut; in a pager, of what is written.
+    /// The exclusive end of the records that survive a power cut; in a pager, of the written ones.
     pub fn durable(&self) -> Location {
         self.shared.durable()
     }
 
-    /// Somebody waits for the durability of all that was appended so far.
+    /// Requests an immediate sync of all appended records, without waiting for it.
     pub fn request_sync(&self) {
         let mut tail = self.shared.tail.lock();
         let end = tail.end();
@@ -398,10 +411,11 @@ impl Journal {
         }
     }
 
-    /// Blocks until everything below `location` (at most the present end) is durable; asks for the sync itself. Not for the hot path.
+    /// Requests a sync, and blocks until all records below `location` are durable. `location` is
+    /// capped at the current end. Not for the hot path.
     ///
     /// # Errors
-    /// The journal is poisoned, or closed before that.
+    /// The journal is poisoned or closed before the records are durable.
     pub fn wait_durable(&self, location: Location) -> Result<(), AppendError> {
         let location = location.min(self.end());
         if self.durable() >= location {
@@ -437,10 +451,14 @@ impl Journal {
         result
     }
 
-    /// Somebody waits until all that was appended so far is in a file. If it is little and the writer sleeps, this thread writes
-    /// it, and has heard of it when this returns: two switches of threads less than the writer's own way. Else the writer does.
+    /// Requests an immediate write of all appended records.
     ///
-    /// Blocks no longer than a write to the page cache; never for a sync, a new segment, or the writer.
+    /// If the batch is small and the writer thread is asleep, the calling thread writes it and runs
+    /// the event callback before it returns. That saves two context switches. Otherwise the writer
+    /// thread writes the batch.
+    ///
+    /// Blocks at most for a write to the page cache, and never for a sync, a new segment or the
+    /// writer.
     pub fn write_soon(&self) {
         if self.writer_thread.is_some()
             && let Some(mut writer) = self.writer.try_lock()
@@ -457,19 +475,21 @@ impl Journal {
         }
     }
 
-    /// Bytes that were appended and are not written yet: what the journal holds in memory.
+    /// The bytes that the journal holds in memory because they are not written yet.
     pub fn pending_bytes(&self) -> u64 {
         self.shared.tail.lock().bytes
     }
 
-    /// One cycle of the writer in a journal of [`Journal::open_manual`]: writes what is waited for, and syncs it; all that was appended if
-    /// `force`, as if the sync interval were over. Whether anything was done. Does nothing in a journal that has a thread.
+    /// Runs one writer cycle in a journal from [`Journal::open_manual`], which writes and syncs the
+    /// awaited records. `force` includes all records, as if the sync interval had expired.
+    ///
+    /// Returns whether any work was done. Does nothing if the journal has a writer thread.
     pub fn step(&self, force: bool) -> bool {
         self.half_step(force, true)
     }
 
-    /// As [`Journal::step`], up to where the sync would be: what is written is told to be written, and a crash may take it. The next
-    /// step syncs it.
+    /// Like [`Journal::step`], but stops before the sync. The records are reported as written, and
+    /// a crash may lose them until the next step syncs them.
     pub fn write_step(&self, force: bool) -> bool {
         self.half_step(force, false)
     }
@@ -483,10 +503,10 @@ impl Journal {
         did
     }
 
-    /// The record at `location`, its checksums verified.
+    /// Reads the record at `location` and verifies its checksums.
     ///
     /// # Errors
-    /// Damage, a removed segment, a location where no record starts.
+    /// The record is damaged, its segment was removed, or no record starts at `location`.
     pub fn read(&self, location: Location) -> Result<Record, ReadError> {
         if location >= self.written()
             && let Some(record) = self.read_tail(location)?
@@ -539,7 +559,7 @@ impl Journal {
         }
     }
 
-    /// End of the bytes of a segment that will not change any more.
+    /// The end of a segment's immutable bytes.
     fn readable_end(&self, segment: &Segment) -> usize {
         let written = self.written();
         if let Some(end) = segment.sealed_end() {
@@ -551,23 +571,26 @@ impl Journal {
         }
     }
 
-    /// The records from `from` on, in order, across segments, up to the end at the time it is reached. `from` is a record's
-    /// location, a former end, or [`Location::ZERO`] for the first record there is.
+    /// Iterates over the records from `from` to the end of the journal, including any that are
+    /// appended meanwhile. `from` is a record's location, an earlier end of the journal, or
+    /// [`Location::ZERO`] for the oldest record.
     pub fn walk(&self, from: Location) -> Walk<'_> {
         Walk::new(self, from, u32::MAX, Verify::All)
     }
 
-    /// Like [`Journal::walk`], but ends with the segment of `from`: the segments behind it may have been removed.
+    /// Like [`Journal::walk`], but stops at the end of the segment of `from`, so later segments
+    /// need not exist.
     pub fn walk_segment(&self, from: Location) -> Walk<'_> {
         Walk::new(self, from, from.segment(), Verify::All)
     }
 
-    /// Like [`Journal::walk`], with a choice of what is verified.
+    /// Like [`Journal::walk`], but `verify` selects the checksums to verify.
     pub fn walk_with(&self, from: Location, verify: Verify) -> Walk<'_> {
         Walk::new(self, from, u32::MAX, verify)
     }
 
-    /// Starts reading `bytes` bytes from `location` on into memory; a hint, does not wait. Ends with the segment.
+    /// Asks the kernel to load `bytes` bytes at `location`, at most to the end of the segment. Does
+    /// not wait.
     pub fn prefetch(&self, location: Location, bytes: usize) {
         let start = u64::from(location.offset());
         let range = start..start.saturating_add(bytes as u64);
@@ -579,7 +602,7 @@ impl Journal {
         self.advise(segment, 0..u64::MAX, Advice::DontNeed);
     }
 
-    /// All segments that have, or had, records; in order.
+    /// Lists the sealed segments and the active one, in order.
     pub fn segments(&self) -> Vec<SegmentInfo> {
         let segments: Vec<_> = self.shared.segments.read().values().cloned().collect();
         let active = self.written().segment();
@@ -592,11 +615,12 @@ impl Journal {
         segments.iter().map(info).collect()
     }
 
-    /// Removes a sealed segment. Bytes of it that readers hold stay valid; its file is reused if nobody holds any. The removal itself
-    /// is not durable at once: after a crash the segment may be there again.
+    /// Removes a sealed segment. Bytes that readers hold stay valid, and the file is reused only if
+    /// no reader refers to it. The removal is not immediately durable, so the segment may reappear
+    /// after a crash.
     ///
     /// # Errors
-    /// [`JournalError::NotSealed`] for the segment in use and for one that is not there.
+    /// [`JournalError::NotSealed`] if the segment is active or does not exist.
     pub fn remove_segment(&self, id: u32) -> Result<(), JournalError> {
         if id >= self.written().segment() {
             return Err(JournalError::NotSealed(id));
@@ -640,22 +664,23 @@ impl Journal {
         }
     }
 
-    /// What the journal did since it was opened.
+    /// The journal's counters since it was opened.
     pub fn stats(&self) -> JournalStats {
         let mut stats = self.shared.counters.read();
         (stats.appends, stats.append_bytes) = self.shared.tail.lock().appended();
         stats
     }
 
-    /// The space of the file system that the journal is on.
+    /// Returns the size and free space of the journal's file system.
     ///
     /// # Errors
-    /// The system's.
+    /// An I/O error.
     pub fn space(&self) -> std::io::Result<Space> {
         self.shared.disk.space(&self.shared.config.dir)
     }
 
-    /// There was no room for the next segment when it was last tried: when the current one is full, the journal fails.
+    /// Whether the last attempt to preallocate the next segment failed, usually for lack of space.
+    /// If that persists until the current segment is full, the journal fails.
     pub fn is_starved(&self) -> bool {
         self.shared.supply.is_starved()
     }
@@ -673,26 +698,29 @@ impl Journal {
         supply.is_unreserved()
     }
 
-    /// Whether `bytes` more may be appended by those who need not. While there is no room for the next segment, the end of this one is for those who have to.
+    /// Whether there is space for `bytes` of nonessential appends. While the next segment cannot be
+    /// allocated, the end of the current one is reserved for essential appends.
     pub fn has_room(&self, bytes: u64) -> bool {
-        /// The part of the segment that is kept for them: an eighth.
+        /// An eighth of the segment is reserved.
         const KEPT_SHARE: u64 = 8;
         if bytes > u64::from(self.shared.config.segment_size_bytes) {
-            // A record that makes its segment longer.
+            // An oversize record needs a larger file than the preallocated one.
             let has_space = || self.space().is_ok_and(|s| s.available_bytes > bytes);
             return !self.is_starved() && !self.reserve_if_space_is_low() && has_space();
         }
         self.leaves(KEPT_SHARE, bytes)
     }
 
-    /// The same for those who have to, but can do without: the rest is for the next start.
+    /// Like `has_room`, for essential appends that can still be skipped as a last resort. The
+    /// remaining space is reserved for the next start.
     pub fn has_last_room(&self, bytes: u64) -> bool {
-        /// A start needs some hundred bytes.
+        /// A start needs a few hundred bytes.
         const KEPT_SHARE: u64 = 64;
         self.leaves(KEPT_SHARE, bytes)
     }
 
-    /// Whether there will be another segment, or `bytes` more leave this share of the last one.
+    /// Whether another segment will be available, or 1/`share` of the current one stays free after
+    /// `bytes` more.
     fn leaves(&self, share: u64, bytes: u64) -> bool {
         if !self.is_starved() && !self.shared.supply.is_unreserved() {
             return true;
@@ -704,32 +732,34 @@ impl Journal {
         fits || !(self.is_starved() || self.reserve_if_space_is_low())
     }
 
-    /// Removes files that are kept for reuse, but for what the next segment may need.
+    /// Removes the spare files, unless the next segment may still need one.
     ///
     /// # Errors
-    /// The system's.
+    /// An I/O error.
     pub fn remove_spares(&self) -> std::io::Result<()> {
         self.shared.supply.remove_spares()
     }
 
-    /// Calls `hook` after each try to make the next segment ready, that is whenever the journal took room of the disk or found
-    /// none. It is called by a thread of the journal, which it must not hold up for long. Only the first hook counts.
+    /// Calls `hook` after each attempt to preallocate a segment, successful or not. The hook runs
+    /// on a journal thread and must not block for long. Only the first call has an effect.
     pub fn on_segment(&self, hook: impl Fn() + Send + Sync + 'static) {
         self.shared.supply.on_try(Box::new(hook));
     }
 
-    /// Identity of the journal, the same in all its segments and in the checkpoints that belong to it.
+    /// The journal's identity, which all of its segments and checkpoints store.
     pub fn uuid(&self) -> [u8; 16] {
         self.shared.identity.uuid
     }
 
-    /// As [`Journal::close`], but without the mark of a clean end: the next start takes it for a crash.
+    /// Like [`Journal::close`], but omits the clean-shutdown mark, so the next start assumes a
+    /// crash.
     pub fn close_unmarked(&self) {
         self.shared.tail.lock().leave_unmarked();
         self.close();
     }
 
-    /// Writes and syncs all that was appended, and ends the threads. Appends fail from now on; reads still work.
+    /// Writes and syncs all appended records, and stops the threads. Later appends fail, but reads
+    /// still work.
     pub fn close(&self) {
         if self.closed.swap(true, Ordering::AcqRel) {
             return;
@@ -740,7 +770,7 @@ impl Journal {
         if self.writer_thread.is_none() {
             self.writer.lock().step(&self.shared, true, true);
         }
-        // The writer first: it may need one more segment.
+        // Join the writer first, because it may need one more segment.
         let mut threads = std::mem::take(&mut *self.threads.lock()).into_iter();
         join(threads.next());
         self.shared.supply.close();
@@ -751,23 +781,25 @@ impl Journal {
 
 impl Drop for Journal {
     fn drop(&mut self) {
-        // A journal without threads is dropped as a crash would drop it: tests decide what was written.
+        // Dropping a journal without threads simulates a crash, so that tests control every write.
         if self.writer_thread.is_some() {
-            // Whoever has not closed it has not ended in order: a start that failed would make a clean end of the crash before it.
+            // A drop without `close` is not a clean shutdown. With a mark, a failed start would
+            // hide the crash that preceded it.
             self.close_unmarked();
         }
     }
 }
 
-/// Waits for a thread, unless it is this one: the events may have held the last handle of the journal.
+/// Joins a thread, unless it is the current one. That happens if the event callback drops the last
+/// handle of the journal.
 fn join(thread: Option<JoinHandle<()>>) {
     if let Some(thread) = thread.filter(|t| t.thread().id() != thread::current().id()) {
-        // A panic was reported as a failure by the thread itself.
+        // The thread has already reported any panic as a failure.
         let _ = thread.join();
     }
 }
 
-/// Poisons the journal if a panic ends the writer's work: nobody may wait for it for ever.
+/// Poisons the journal if the writer panics, so that no caller waits for it forever.
 struct PanicGuard<'a>(&'a Shared);
 
 impl Drop for PanicGuard<'_> {

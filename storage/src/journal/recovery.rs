@@ -1,14 +1,19 @@
-//! Start-up: reads every record from where replay starts, tells a torn tail from damage, leaves a journal to append to.
+//! Crash recovery: replays the records, distinguishes a torn tail from damage, and prepares the
+//! journal for appends (`FORMAT.md` section 4).
 //!
-//! The rule (`FORMAT.md` section 4): the first place that is no record ends the journal, if nothing proves that it was durable. The proof
-//! is the watermark file, or any believable header behind it, in its segment or a later one, that knows of a durable location past it. With
-//! proof it is damage: refused with file and offset, and nothing was changed. Without proof it is what a crash left
-//! of writes that nobody was told of: cut, and zeroed, so that none of it can follow a record that is written later.
+//! The first invalid record ends the journal, unless there is proof that it was durable. The proof
+//! is the watermark file, or a later intact header in any segment whose durable location lies past
+//! the record.
 //!
-//! A unit of records that the end cuts in two is cut off whole, also where its first part lies in an earlier segment.
+//! - With proof, the record is damaged. Recovery fails with its file and offset, and changes
+//!   nothing.
+//! - Without proof, it starts a torn tail of unacknowledged writes. The tail is discarded and
+//!   zeroed, so that no part of it can follow a record that is written later.
 //!
-//! What was read but is proven by nobody is written once more before it is synced: after a failed sync a
-//! kernel may hold pages that it believes to be clean and that never reached the disk.
+//! An incomplete unit at the end is discarded entirely, even if it starts in an earlier segment.
+//!
+//! Intact records without proof of durability are rewritten and then synced. After a failed sync,
+//! the kernel may hold pages that are marked clean but never reached the disk.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -32,42 +37,42 @@ use crate::error::JournalError;
 use crate::location::Location;
 use crate::record::{FLAG_CONTINUES, FLAG_MORE, Fault, Parsed, Record};
 
-/// Looked at together when the rest of a segment is zeroed.
+/// The granularity at which the rest of a segment is checked and zeroed.
 const BLOCK_BYTES: usize = 4096;
-/// Copied at once when unproven records are written again.
+/// The buffer size for rewriting records that are not proven durable.
 const REWRITE_BYTES: usize = 1 << 20;
 
-/// What was cut off the end.
+/// The tail that recovery discarded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cut {
     /// The segment's file.
     pub path: PathBuf,
-    /// The first place that was no record.
+    /// The start of the discarded bytes.
     pub location: Location,
-    /// Why it was none.
+    /// Why the journal ends there.
     pub reason: String,
-    /// Bytes behind it that had to be zeroed, in blocks of 4096.
+    /// The number of bytes that were zeroed, in blocks of 4096.
     pub bytes: u64,
 }
 
-/// What start-up found.
+/// The result of recovery.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RecoveryReport {
     /// Segments with records.
     pub segments: usize,
-    /// Records given to replay.
+    /// Records passed to the replay callback.
     pub records: u64,
     /// Bytes read, with headers and padding.
     pub bytes: u64,
-    /// Where the journal goes on.
+    /// The location at which appends continue.
     pub end: Location,
-    /// The last session was closed, not cut off.
+    /// Whether the journal was closed cleanly.
     pub clean: bool,
-    /// What lay behind the end, if it was not all zeros: the rest of a crash, or the past of a recycled file.
+    /// Any nonzero bytes past the end: torn writes, or stale contents of a recycled file.
     pub cut: Option<Cut>,
 }
 
-/// All that is needed to go on.
+/// The state from which a recovered journal continues.
 pub(super) struct Recovered {
     pub report: RecoveryReport,
     pub identity: Identity,
@@ -78,7 +83,7 @@ pub(super) struct Recovered {
     pub lock: Box<dyn DirLock>,
 }
 
-/// Start-up's view of the directory: all segments with a good header.
+/// A recovery in progress, with the segments that it found.
 struct Recovery<'a> {
     config: &'a JournalConfig,
     disk: &'a Arc<dyn Disk>,
@@ -91,18 +96,18 @@ struct Recovery<'a> {
 
 /// Where the records end.
 struct End {
-    /// The segment to go on in; it may have to be made.
+    /// The segment in which appends continue. It may not exist yet.
     active: u32,
     offset: usize,
-    /// Why the place at `offset` is no record; nothing for a segment that has to be made.
+    /// Why the bytes at `offset` are not a record, or `None` if the segment does not exist yet.
     fault: Option<Fault>,
-    /// The end is the start of a unit that is not complete; parts of it may lie in later segments.
+    /// Whether the end is the start of an incomplete unit, which may extend into later segments.
     cut_unit: bool,
-    /// The last stretch that was read and that no record proves: segment, and byte range.
+    /// The segment and byte range of the last records, which no header proves durable.
     unproven: Option<(u32, usize, usize)>,
 }
 
-/// The records of a unit that was begun and is not complete yet.
+/// The buffered records of an incomplete unit.
 #[derive(Default)]
 struct Unit {
     start: Option<Location>,
@@ -110,7 +115,8 @@ struct Unit {
 }
 
 impl Unit {
-    /// Takes the next record, and gives those that may be replayed: all of a unit with its last.
+    /// Adds the next record and returns those that may be replayed. A unit is held back until its
+    /// last record.
     fn take(&mut self, record: Record) -> impl Iterator<Item = Record> {
         let flags = record.header.flags;
         if flags & FLAG_CONTINUES == 0 {
@@ -148,7 +154,7 @@ pub(super) fn recover(
         },
     })?;
     if config.syncs() {
-        // A process that was killed may have left names that are not durable yet; what is written from now on relies on them.
+        // A killed process may have left unsynced directory entries, on which new writes will rely.
         disk.sync_dir(dir).map_err(JournalError::io("sync", dir))?;
     }
     let mut names = disk.list(dir).map_err(JournalError::io("list", dir))?;
@@ -190,8 +196,8 @@ pub(super) fn recover(
     })
 }
 
-/// Removes what an earlier pager left. Nothing of it was synced, so after a power cut it may hold anything; only what is clearly a
-/// synced journal's is left alone.
+/// Removes the segments of an earlier pager. They were never synced, so after a power cut they may
+/// hold anything. Fails without removing any if an intact header identifies a durable journal.
 fn clear_pager(
     config: &JournalConfig,
     disk: &Arc<dyn Disk>,
@@ -277,7 +283,7 @@ fn random_uuid() -> std::io::Result<[u8; 16]> {
     Ok(uuid)
 }
 
-/// Spares of an earlier session: nobody knows how far they were filled.
+/// Removes the spare files of an earlier run, which may be only partly zero-filled.
 fn remove_spares(
     config: &JournalConfig,
     disk: &Arc<dyn Disk>,
@@ -292,11 +298,12 @@ fn remove_spares(
 }
 
 impl Recovery<'_> {
-    /// Reads and replays; changes nothing.
+    /// Replays the records and finds their end. Changes nothing on disk.
     fn read(&mut self, replay: Replay<'_>) -> Result<End, JournalError> {
         let mut unit = Unit::default();
         let mut end = self.read_to_end(&mut unit, replay)?;
-        // The end cuts a unit in two. (A checkpoint that covers a part of it would say that it was complete.)
+        // Discard an incomplete last unit. A checkpoint that covers part of a unit would prove it
+        // complete.
         if let Some(start) = unit.start.filter(|start| *start >= self.from) {
             let (active, offset) = (start.segment(), start.offset() as usize);
             let unproven = end.unproven.filter(|(id, ..)| *id == active);
@@ -325,7 +332,7 @@ impl Recovery<'_> {
         while let Some(segment) = self.segments.get(&end.active).cloned() {
             let scan = self.read_segment(&segment, unit, replay)?;
             if scan.used {
-                // Records here prove everything in the segments before.
+                // A record in this segment proves all earlier segments durable.
                 end.unproven = Some((segment.id, scan.proven, scan.end));
                 self.report.segments += 1;
                 self.report.clean = scan.marked;
@@ -339,7 +346,7 @@ impl Recovery<'_> {
             segment.seal(scan.end as u32);
             end.active = end.active.saturating_add(1);
         }
-        // The one behind a sealed last segment may not have been made yet.
+        // The successor of a sealed last segment may not have been created yet.
         let follows = end.active > first && end.active == newest.saturating_add(1);
         let had_records = self.watermark > Location::new(end.active, SEGMENT_HEADER_BYTES);
         if (follows || fresh) && !had_records {
@@ -367,7 +374,7 @@ impl Recovery<'_> {
             report.bytes += (parsed.next - offset) as u64;
             let location = Location::new(segment.id, offset as u32);
             let next = Location::new(segment.id, parsed.next as u32);
-            // Behind a seal is a former end.
+            // `from` must be a record boundary. The end of a seal is one too.
             if location < from && next > from && from.offset() > SEGMENT_HEADER_BYTES {
                 let path = segment.path.clone();
                 return Err(JournalError::NotARecordBoundary { path, from });
@@ -384,7 +391,8 @@ impl Recovery<'_> {
         })
     }
 
-    /// Whether the place where the records end is the end, or damage.
+    /// Checks that the invalid record at the end of `scan` is a torn tail, and fails if it is
+    /// damage.
     fn judge(&self, segment: &Segment, scan: &Scan, fault: Fault) -> Result<(), JournalError> {
         let disk = self.disk.as_ref();
         let refuse = |proof: String| {
@@ -429,7 +437,8 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Makes what was read durable, and what lies behind it zero; gives the segment to go on in.
+    /// Makes the replayed records durable and zeroes the bytes after them. Returns the active
+    /// segment.
     fn settle(
         &mut self,
         end: End,
@@ -478,8 +487,9 @@ impl Recovery<'_> {
         Ok((segment, file))
     }
 
-    /// Zeroes all segments behind `active`, in which a unit goes on that is cut off; the last one first, as records in a later
-    /// segment prove the earlier ones. Then `active` is not sealed any more.
+    /// Zeroes the segments after `active`, which hold the rest of a discarded unit, and marks
+    /// `active` as unsealed. The last segment is zeroed first, because records in a later segment
+    /// prove the earlier ones durable.
     fn wipe_behind(&mut self, active: u32) -> Result<(), JournalError> {
         let behind = (Bound::Excluded(active), Bound::Unbounded);
         for (_, segment) in self.segments.range(behind).rev() {
@@ -492,7 +502,7 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Takes the segment that an earlier session made ready into use again, and removes what else was ahead.
+    /// Reuses the next segment if an earlier run preallocated it, and removes all other later ones.
     fn settle_ahead(&mut self, active: u32, supply: &Supply) -> Result<(), JournalError> {
         let next = active.saturating_add(1);
         let ahead = self.segments.split_off(&next);
@@ -534,7 +544,7 @@ fn record_at(location: Location, parsed: &Parsed, bytes: &Bytes) -> Record {
     }
 }
 
-/// Writes a stretch of a segment over itself, and syncs the file.
+/// Rewrites a range of a segment in place, and syncs the file.
 fn rewrite(
     disk: &dyn Disk,
     segment: &Segment,
@@ -563,8 +573,8 @@ fn rewrite(
     file.sync_data().map_err(JournalError::io("sync", path))
 }
 
-/// Zeroes what is not zero from `offset` to the segment's end, and syncs the file if there was any. Gives the file, and the bytes
-/// that were zeroed.
+/// Zeroes and syncs the nonzero blocks from `offset` to the end of the segment. Returns the file
+/// and the number of bytes zeroed.
 fn zero_rest(
     disk: &dyn Disk,
     segment: &Segment,

@@ -1,7 +1,7 @@
-//! Reading one segment from its first record to where its records end.
+//! Scans the records of one segment during recovery.
 //!
-//! Used by recovery. Reads through the mapping in large steps, each brought in first so that what the disk
-//! cannot give is an error with an offset, and given back behind the reader so that a scan leaves nothing resident.
+//! The scan reads through the mapping in large steps. Each step is populated first, so that a disk
+//! failure is an error with an offset. Pages are released once parsed, so that none stay resident.
 
 use std::sync::Arc;
 
@@ -14,38 +14,38 @@ use crate::disk::{Advice, Disk};
 use crate::error::{JournalError, ReadError};
 use crate::record::{self, Fault, Parsed, RecordKind};
 
-/// Brought into memory at once, ahead of what is parsed.
+/// The bytes that are loaded in one step, ahead of the parser.
 const READ_AHEAD_BYTES: usize = 4 << 20;
 
-/// Unit of what is brought in and given back.
+/// The granularity of loading and releasing memory.
 const PAGE_BYTES: usize = 4096;
 
 /// Where the records of a segment end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stop {
-    /// At its seal.
+    /// At the segment's seal.
     Sealed,
-    /// At a place that is no record.
+    /// At bytes that are not a valid record.
     Bad(Fault),
 }
 
-/// What was learned of a segment while it was read.
+/// The result of scanning a segment.
 #[derive(Debug)]
 pub(super) struct Scan {
     pub stop: Stop,
-    /// Offset behind the last record (the seal among them), which is the bad place if there is one.
+    /// The end of the last valid record, which may be the seal. Any invalid bytes start here.
     pub end: usize,
-    /// The highest durable offset that a record in it names.
+    /// The highest durable offset in the segment's record headers.
     pub proven: usize,
-    /// Its last record is a mark: the journal was closed here.
+    /// Whether the last record is a clean-shutdown mark.
     pub marked: bool,
-    /// Whether it has any record.
+    /// Whether the segment has any record.
     pub used: bool,
     /// The whole file.
     pub bytes: Bytes,
 }
 
-/// Reads records until the seal or the first place that is none, and shows each to `visit` with its offset.
+/// Passes each record and its offset to `visit`, up to the seal or the first invalid record.
 ///
 /// Checkpoints cover the records below the offset `covered`. Damage among them is skipped, provided
 /// that the journal provably reaches that offset.
@@ -151,7 +151,8 @@ fn scan_on(
     }
 }
 
-/// A header at or after `offset` that could only be written when everything below `durable_past` was durable.
+/// Returns the offset of the first intact header at or after `offset` whose durable offset exceeds
+/// `durable_past`. With `None`, any intact header matches.
 pub(super) fn find_proof(
     segment: &Segment,
     bytes: &Bytes,
@@ -181,7 +182,7 @@ pub(super) fn find_proof(
     Ok(None)
 }
 
-/// The whole file; for start-up, when nobody writes.
+/// Maps the whole file. Only for recovery, when there are no concurrent writes.
 pub(super) fn whole(segment: &Segment, disk: &dyn Disk) -> Result<Bytes, JournalError> {
     segment
         .slice(disk, 0..segment.file_bytes as usize)
@@ -205,7 +206,7 @@ struct Window<'a> {
 }
 
 impl Window<'_> {
-    /// Brings the bytes below `offset` in, and gives those back that lie below `keep`.
+    /// Loads the bytes below `offset`, and releases those below `keep`.
     #[inline]
     fn reach(&mut self, offset: usize, keep: usize) -> Result<(), JournalError> {
         if offset <= self.end {

@@ -1,4 +1,5 @@
-//! A segment's file: its name, its header (`FORMAT.md` section 2), and the mapping through which start-up reads it.
+//! Segment files: their names, their header (`FORMAT.md` section 2), and the mapping through which
+//! recovery reads them.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,8 @@ use crate::disk::{Advice, Disk, DiskFile, Mapping};
 use crate::error::{Damage, JournalError, ReadError};
 use crate::record::{HEADER_BYTES, segment_seed};
 
-/// Bytes before the first record. A block of its own, so that no write of a record ever touches the header's sectors.
+/// The offset of the first record. The header has its own block, so that writing a record never
+/// touches the header's sectors.
 pub(crate) const SEGMENT_HEADER_BYTES: u32 = 4096;
 
 /// The format that this code writes, and the only one it reads.
@@ -25,7 +27,7 @@ const FLAG_UNSYNCED: u32 = 1;
 const SUFFIX: &str = ".journal";
 const SPARE_PREFIX: &str = "spare-";
 
-/// What names the journal a segment belongs to.
+/// Identifies the journal to which a segment belongs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub uuid: [u8; 16],
@@ -33,20 +35,21 @@ pub(crate) struct Identity {
     pub unsynced: bool,
 }
 
-/// A segment as the caller sees it.
+/// The size and state of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SegmentInfo {
-    /// Its number.
+    /// The segment's number.
     pub id: u32,
-    /// Bytes up to the end of its last record. The file's size for a sealed segment that start-up did not read.
+    /// The end of the last record, or the file size for a sealed segment that recovery did not
+    /// read.
     pub bytes_used: u64,
     /// Size of the file.
     pub file_bytes: u64,
-    /// Nothing will be written to it any more.
+    /// Whether the segment is closed to further writes.
     pub sealed: bool,
 }
 
-/// A segment that has, or had, records.
+/// A sealed or active segment.
 pub(crate) struct Segment {
     pub id: u32,
     pub path: PathBuf,
@@ -89,7 +92,7 @@ impl Segment {
             || is_too_long && offset > SEGMENT_HEADER_BYTES as usize
     }
 
-    /// The bytes of `range`. The caller only asks for what is written and will not be written again.
+    /// Returns the bytes of `range`, which must already be written and must not change again.
     pub(crate) fn slice(&self, disk: &dyn Disk, range: Range<usize>) -> Result<Bytes, ReadError> {
         let mapping = self.mapping(disk)?;
         let end = range.end;
@@ -107,7 +110,7 @@ impl Segment {
         advice: Advice,
     ) -> std::io::Result<()> {
         if advice == Advice::DontNeed {
-            // Nothing to give back where nothing is mapped.
+            // An unmapped segment has no memory to release.
             let mapping = self.mapping.lock().clone();
             return mapping.map_or(Ok(()), |mapping| mapping.advise(range, advice));
         }
@@ -133,7 +136,8 @@ impl Segment {
         Ok(mapping)
     }
 
-    /// Whether bytes of the segment are still held by a reader. Meaningful for a segment that nobody can find any more.
+    /// Whether a reader still holds mapped bytes. The segment must already be removed from the
+    /// journal.
     pub(crate) fn in_use(self) -> bool {
         self.mapping
             .into_inner()
@@ -185,7 +189,7 @@ pub(crate) fn encode_header(identity: &Identity, id: u32) -> Vec<u8> {
     out
 }
 
-/// Reads and judges the header of the file that is named as segment `id`.
+/// Reads and verifies the header of segment `id`.
 pub(crate) fn read_header(
     file: &dyn DiskFile,
     path: &Path,
@@ -216,7 +220,7 @@ pub(crate) fn read_header(
     if header[0..8] != MAGIC {
         return Err(damaged("has no journal magic"));
     }
-    // Before the checksum: another version may keep it elsewhere.
+    // Check the version first, because another version may store the checksum elsewhere.
     if word(8) != FORMAT_VERSION {
         return Err(JournalError::UnsupportedVersion {
             path: path.to_path_buf(),

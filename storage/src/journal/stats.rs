@@ -1,12 +1,13 @@
-//! Counters of a journal. Kept by the writer with plain atomics, those of appends by the tail; read by metrics.
+//! The journal's metrics. The tail counts appends, and the other counters are atomics.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Buckets of a [`Histogram`].
+/// The number of buckets in a [`Histogram`].
 const BUCKETS: usize = 24;
 
-/// Counts by powers of two: bucket `i` holds values from `2^(i-1)` up to, and not with, `2^i`; the last one all above.
+/// A histogram with power-of-two buckets. Bucket `i` counts values from `2^(i-1)` to `2^i`,
+/// exclusive. The last bucket has no upper bound.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Histogram {
     /// Values per bucket.
@@ -16,7 +17,7 @@ pub struct Histogram {
 }
 
 impl Histogram {
-    /// Adds another's values.
+    /// Merges `other` into this histogram.
     pub fn add(&mut self, other: &Histogram) {
         for (count, more) in self.counts.iter_mut().zip(other.counts) {
             *count += more;
@@ -35,7 +36,7 @@ impl Histogram {
     }
 }
 
-/// A [`Histogram`] that is being counted, by any number of threads.
+/// A [`Histogram`] that several threads can update concurrently.
 #[derive(Debug, Default)]
 pub struct HistogramCell {
     counts: [AtomicU64; BUCKETS],
@@ -52,7 +53,7 @@ impl HistogramCell {
         self.sum.fetch_add(value, Relaxed);
     }
 
-    /// What was counted so far.
+    /// Returns a snapshot of the counts.
     pub fn read(&self) -> Histogram {
         let mut out = Histogram {
             counts: [0; BUCKETS],
@@ -65,7 +66,7 @@ impl HistogramCell {
     }
 }
 
-/// What a journal did since it was opened.
+/// A journal's counters since it was opened.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct JournalStats {
     /// Records appended.
@@ -78,19 +79,19 @@ pub struct JournalStats {
     pub written_bytes: u64,
     /// Sync calls.
     pub syncs: u64,
-    /// Microseconds of a sync.
+    /// Sync durations in microseconds.
     pub sync_us: Histogram,
-    /// Records written together.
+    /// Records per written batch.
     pub batch_records: Histogram,
-    /// Segments taken into use.
+    /// Segments that the writer started.
     pub segments_started: u64,
-    /// Of these, on a recycled file.
+    /// Started segments that reused a file.
     pub segments_recycled: u64,
     /// Segments removed.
     pub segments_removed: u64,
     /// Times the writer had to wait for the next segment's file.
     pub segment_waits: u64,
-    /// Times an append had to wait for room in the tail.
+    /// Times an append had to wait because the tail was full.
     pub tail_waits: u64,
 }
 
@@ -115,7 +116,7 @@ impl Counters {
             .record(u64::try_from(took.as_micros()).unwrap_or(u64::MAX));
     }
 
-    /// All but what the tail counts.
+    /// Returns a snapshot without the append counters, which the tail keeps.
     pub(crate) fn read(&self) -> JournalStats {
         JournalStats {
             appends: 0,

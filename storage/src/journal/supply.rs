@@ -1,19 +1,21 @@
-//! Segments ahead of use: the next file is ready, filled and named before the writer needs it.
+//! Segment preallocation: prepares the next file before the writer needs it.
 //!
-//! A fresh file is allocated, filled with zeros and synced, so that a later `fdatasync` of records has no metadata to write. That pays for small
-//! batches, whose syncs it halves. While the writer itself keeps the disk busy, or waits, the rest is left unfilled: zeros would take more from it
-//! than they give back (docs/internals/journal.md has the figures). The file of a removed segment is reused as it is, since the checksums of its old records
-//! hold no more under the new number. Either way the file gets its header while it still has a spare's name, is synced, renamed, and the directory
-//! is synced.
+//! A new file is allocated, zero-filled and synced, so that a later `fdatasync` has no metadata to
+//! write. That halves the sync time of small batches. Filling stops if the writer keeps the disk
+//! busy or waits for the file, because it would then cost more than it saves (see
+//! docs/internals/journal.md). The file of a removed segment is reused without filling, because its
+//! old checksums are invalid under the new segment number. In both cases the header is written and
+//! synced under a spare name; then the file is renamed and the directory is synced.
 //!
-//! [`Supply`] is shared by the writer (which takes), the journal (which gives removed files back) and one thread (which
-//! works). Without the thread the same work is done in line. A full disk is remembered and tried again; it becomes the
-//! writer's failure only when an append needs the file. Until then there is a segment's time to stop whoever fills the
-//! disk: [`Supply::is_starved`], and the hook that is called whenever room was taken or there was none.
+//! The writer takes files from the [`Supply`], the journal returns removed ones, and a background
+//! thread prepares them. Without that thread the work runs inline. On a full disk the attempt is
+//! retried, and the writer fails only when an append needs the file. The owner thus has the rest of
+//! the current segment to block publishers. It learns of the state through [`Supply::is_starved`]
+//! and a hook that runs after each attempt.
 //!
 //! A new journal begins small: its first segment is short, and the second is *deferred*, that is,
-//! not created until an eighth of the first is used or free space runs low. A journal
-//! that is [shrunk](super::Journal::shrink) continues in the same way.
+//! not created until an eighth of the first is used or free space runs low. A journal that is
+//! [shrunk](super::Journal::shrink) continues in the same way.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -28,9 +30,10 @@ use super::segment::{Identity, encode_header, segment_path, spare_path};
 use crate::disk::{Disk, DiskFile};
 use crate::location::Location;
 
-/// Written and synced at once when a file is filled: a sync of the journal's own waits for it, a millisecond on a disk that takes 500 MB/s.
+/// The zeros that are written and synced in one step. A step can delay a sync of records by one
+/// millisecond on a disk that writes 500 MB/s.
 const FILL_BYTES: usize = 512 << 10;
-/// What the writer may write during a piece of that size for the next piece to be worth while.
+/// Filling stops if the writer writes more than this during one step.
 const FILL_BESIDE_BYTES: u64 = FILL_BYTES as u64 / 4;
 /// Free space is low below this many segments.
 const LOW_SEGMENTS: u64 = 4;
@@ -39,11 +42,13 @@ const FIRST_BYTES: u64 = 8 << 20;
 /// The second segment is deferred until 1/`DEFER_SHARE` of the first is used. The rest of the first
 /// takes the appends while the second is prepared, or until publishers are blocked if it cannot be.
 const DEFER_SHARE: u64 = 8;
-/// The first segment of a pager at most, so that a node starts on a disk that is nearly full. Pages wait for the room of the next one.
+/// Maximum size of a pager's first segment, so that a node can start on a nearly full disk. Paging
+/// waits until the next segment has space.
 const PAGER_FIRST_BYTES: u64 = 64 << 10;
-/// The first segment of a start that finds no room for a whole one: enough for consumers to make some.
+/// The fallback segment size if start-up finds no space for a full one. It is enough for consumers
+/// to free some space.
 const START_BYTES: u64 = 1 << 20;
-/// How long after a failure to make a file ready it is tried again.
+/// The delay before a failed preallocation is retried.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// A segment's file that holds no record yet.
@@ -58,14 +63,14 @@ pub(crate) struct Ready {
 pub(crate) struct Retired {
     pub path: PathBuf,
     pub file_bytes: u64,
-    /// Nobody reads it any more, and it may be written to.
+    /// Whether the file is intact and has no readers, so that it may be overwritten.
     pub reusable: bool,
 }
 
 #[derive(Default)]
 struct State {
     ready: Option<Ready>,
-    /// The segment to make ready, if it is not.
+    /// The segment that still has to be prepared.
     wanted: Option<u32>,
     /// The segment that becomes `wanted` when the deferral ends.
     deferred: Option<u32>,
@@ -88,15 +93,15 @@ pub(crate) struct Supply {
     segment_size_bytes: u64,
     spares_max: usize,
     spare_number: AtomicU64,
-    /// The writer waits.
+    /// Whether the writer is waiting for the next segment.
     hurry: AtomicBool,
-    /// What the writer has written since the start.
+    /// The bytes that the writer has written since the journal was opened.
     written_bytes: AtomicU64,
     /// The value of `written_bytes` at which the deferral ends; `u64::MAX` without one.
     defer_until_bytes: AtomicU64,
     /// The second segment was deferred, and its space is not allocated yet.
     unreserved: AtomicBool,
-    /// The last try to make a file ready failed.
+    /// Whether the last preallocation failed.
     starved: AtomicBool,
     hook: OnceLock<Hook>,
     state: Mutex<State>,
@@ -129,7 +134,7 @@ impl Supply {
         }
     }
 
-    /// Asks for segment `id` to be made ready in the background.
+    /// Requests that segment `id` be prepared in the background.
     pub(crate) fn want(&self, id: u32) {
         let mut state = self.state.lock();
         if let Some((_, bytes)) = state.short.take_if(|(short, _)| *short < id) {
@@ -156,7 +161,7 @@ impl Supply {
         self.state.lock().short = Some((id, bytes.into()));
     }
 
-    /// The writer has written so much more.
+    /// Counts `bytes` written by the writer, and ends the deferral when it is due.
     pub(crate) fn wrote(&self, bytes: u64) {
         let before = self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
         if before + bytes >= self.defer_until_bytes.load(Ordering::Relaxed) {
@@ -200,22 +205,23 @@ impl Supply {
         self.unreserved.load(Ordering::Acquire)
     }
 
-    /// There was no room for the next segment when it was last tried.
+    /// Whether the last preallocation failed, usually for lack of space.
     pub(crate) fn is_starved(&self) -> bool {
         self.starved.load(Ordering::Acquire)
     }
 
-    /// Sets what to call after each try to make a segment ready. Only the first one counts.
+    /// Sets the hook that runs after each preallocation attempt. Only the first call has an effect.
     pub(crate) fn on_try(&self, hook: Hook) {
         let _ = self.hook.set(hook);
     }
 
-    /// Puts a file that start-up found ready.
+    /// Adopts a preallocated file that recovery found.
     pub(crate) fn put_ready(&self, ready: Ready) {
         self.state.lock().ready = Some(ready);
     }
 
-    /// Segment `id`, at least `bytes` long. Waits for the thread if `threaded`; the flag in the answer says whether it had to.
+    /// Takes the file of segment `id`, at least `bytes` long. Waits for the background thread if
+    /// `threaded`, and also returns whether it had to wait.
     pub(crate) fn take(&self, id: u32, bytes: u64, threaded: bool) -> io::Result<(Ready, bool)> {
         self.end_deferral();
         let mut waited = false;
@@ -223,10 +229,10 @@ impl Supply {
         let ready = loop {
             match state.ready.take() {
                 Some(ready) if ready.id == id => break Some(ready),
-                // A file that was made ready for a number that is not used next cannot be: numbers have no gaps.
+                // Segment numbers have no gaps, so a file with another number cannot occur.
                 Some(_) | None => {}
             }
-            // A removed segment's file may be the next one.
+            // Keep waiting after a failure if the file of a removed segment may be reused.
             let failed = state.failed.is_some() && state.retired.is_empty();
             if !threaded || failed || state.closing || state.wanted != Some(id) {
                 break None;
@@ -242,7 +248,7 @@ impl Supply {
         drop(state);
         let mut ready = match ready {
             Some(ready) => ready,
-            // The last try: its error is final.
+            // This is the last attempt; an error poisons the journal.
             None => self.prepare(id)?,
         };
         if let Some((_, short_bytes)) = short {
@@ -251,9 +257,9 @@ impl Supply {
             ready.file_bytes = short_bytes;
         }
         if ready.file_bytes < bytes {
-            // For one oversize record, which will fill it and is synced with the file's new size.
+            // Grow the file for one oversize record. Its sync also makes the new size durable.
             if let Err(error) = ready.file.allocate(bytes) {
-                // What it took all the same may be all that the next start has.
+                // Release a partial allocation, which may be the only space for the next start.
                 let _ = ready.file.set_len(ready.file_bytes);
                 return Err(error);
             }
@@ -262,7 +268,7 @@ impl Supply {
         Ok((ready, waited))
     }
 
-    /// Gives the file of a removed segment back.
+    /// Queues the file of a removed segment for reuse or deletion.
     pub(crate) fn retire(&self, retired: Retired) {
         self.state.lock().retired.push(retired);
         self.changed.notify_all();
@@ -273,8 +279,8 @@ impl Supply {
         self.changed.notify_all();
     }
 
-    /// The thread's loop; returns after [`Supply::close`]. It calls `on_io_error` the first time
-    /// that the device fails: unlike a lack of space, that does not pass by waiting.
+    /// Runs the background thread until [`Supply::close`]. Calls `on_io_error` the first time that
+    /// the device fails, because retrying helps only with a lack of space.
     pub(crate) fn run(&self, on_io_error: impl FnOnce(&Path, &io::Error)) {
         let mut on_io_error = Some(on_io_error);
         loop {
@@ -310,11 +316,12 @@ impl Supply {
         }
     }
 
-    /// Does what there is to do, once; what [`Supply::run`] does, and what a journal without threads calls.
+    /// Handles the retired files and prepares the wanted segment. Called by [`Supply::run`], or
+    /// directly by a journal without threads.
     pub(crate) fn work(&self) {
         let (retired, wanted) = {
             let mut state = self.state.lock();
-            // Who waits for the segment waits for this try.
+            // Clear the failure, so that the writer waits for this attempt.
             state.failed = None;
             (std::mem::take(&mut state.retired), state.wanted)
         };
@@ -335,7 +342,7 @@ impl Supply {
                 state.wanted = None;
             }
             Err(e) => {
-                // It is tried again every second: said once.
+                // Log only the first failure, because the attempt repeats every second.
                 if !starved_before {
                     tracing::warn!(
                         dir = %self.dir.display(),
@@ -353,7 +360,7 @@ impl Supply {
         }
     }
 
-    /// Removes the spares, unless the next segment is still to be made, perhaps of one.
+    /// Removes the spare files, unless the next segment is not prepared yet and may need one.
     pub(crate) fn remove_spares(&self) -> io::Result<()> {
         let spares = {
             let mut state = self.state.lock();
@@ -390,7 +397,7 @@ impl Supply {
             };
             result = result.and(done);
         }
-        // A spare gets another number in its header only when its old name is gone for good.
+        // The rename must be durable before a spare's header gets a new segment number.
         self.disk.sync_dir(&self.dir)?;
         self.state.lock().spares.append(&mut spares);
         result
@@ -400,12 +407,12 @@ impl Supply {
         spare_path(&self.dir, self.spare_number.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Makes the file of segment `id`, durable under its name and without records.
+    /// Durably creates the file of segment `id`, without records.
     pub(crate) fn prepare(&self, id: u32) -> io::Result<Ready> {
         self.prepare_of(id, self.size_of(id))
     }
 
-    /// The same for a start, which little room is enough for.
+    /// Like `prepare`, for start-up: falls back to a small file if the disk is full.
     pub(crate) fn prepare_first(&self, id: u32) -> io::Result<Ready> {
         match self.prepare(id) {
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
@@ -421,7 +428,7 @@ impl Supply {
         let path = spare.unwrap_or_else(|| self.next_spare_path());
         let made = self.prepare_at(&path, id, file_bytes, recycled);
         if made.is_err() {
-            // Half of a file is of no use, and may be what fills the disk.
+            // A partial file is useless and may be filling the disk.
             let _ = self.disk.remove(&path);
         }
         Ok(Ready {
@@ -460,7 +467,8 @@ impl Supply {
                 fill(file.as_ref(), 0, file_bytes, &mut || {
                     let written = self.written_bytes.load(Ordering::Relaxed);
                     let beside = written - std::mem::replace(&mut written_before, written);
-                    // Only zeros take the room where nothing else does: the writer must not find the disk full.
+                    // If `allocate` reserved no space, filling must finish, so that the writer
+                    // cannot run out of space.
                     is_taken && (self.hurry.load(Ordering::Relaxed) || beside > FILL_BESIDE_BYTES)
                 })?;
             }

@@ -1,10 +1,13 @@
-//! What is appended and not yet written: the only state that appenders share.
+//! The tail: records that are appended but not yet written. Appenders share no other state.
 //!
-//! The lock is held for a few instructions by an append and twice per cycle by the writer. Locations are given here, in the
-//! order of the appends; the writer follows them exactly, also from one segment to the next.
+//! An append holds the lock for a few instructions, and the writer takes it twice per cycle. The
+//! tail assigns locations in append order. The writer follows them exactly, including the switch to
+//! a new segment.
 //!
-//! Invariants: `inflight` then `pending` are in location order without gaps; `end` is the end of the last of them;
-//! `bytes` counts the stored bytes of both until they are written.
+//! Invariants:
+//! - `inflight` followed by `pending` is in location order, without gaps.
+//! - `end` is the end of the last of these records.
+//! - `bytes` is the stored size of both, until they are written.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,10 +21,10 @@ use crate::error::{AppendError, Failure};
 use crate::location::Location;
 use crate::record::{HEADER_BYTES, PAYLOAD_BYTES_MAX, RecordKind, stored_bytes};
 
-/// Pending bytes for which the writer is woken though nobody waits; half of the tail if that is less.
+/// The pending bytes that trigger a write even if no caller waits. Capped at half the tail's limit.
 const WRITE_BEHIND_BYTES: u64 = 256 << 10;
 
-/// What is written by whoever waits for it, in one call to the page cache.
+/// The largest batch that a caller writes inline, with one write to the page cache.
 const IN_LINE_BYTES_MAX: u64 = 16 << 10;
 
 /// The largest batch whose vector is kept.
@@ -58,28 +61,28 @@ impl Pending {
     }
 }
 
-/// What the writer is doing, as the appenders need to know it.
+/// The writer's state, from which an appender decides whether to wake it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum WriterState {
-    /// Will look at the tail before it sleeps.
+    /// The writer will check the tail again before it sleeps.
     Running,
-    /// Sleeps until the sync interval of what it knows is over.
+    /// The writer sleeps until the sync interval of the unsynced records expires.
     Lingering,
-    /// Sleeps until it is woken.
+    /// The writer sleeps until it is woken.
     Idle,
 }
 
 /// What the writer has to do next.
 pub(crate) enum Work {
-    /// Write these, and make everything durable below the location.
+    /// Write `batch`, and make all records below `sync_below` durable.
     Cycle {
         batch: Arc<Vec<Pending>>,
         sync_below: Location,
         closing: bool,
     },
-    /// Nothing is due before this long.
+    /// Sleep for this long, or with `None` until woken.
     Sleep(Option<Duration>),
-    /// The journal is poisoned: nothing more.
+    /// Stop, because the journal is poisoned.
     Over,
 }
 
@@ -89,25 +92,25 @@ pub(crate) struct Tail {
     /// Emptied vector of an earlier batch.
     recycled: Vec<Pending>,
     end: Location,
-    /// Bytes of the segment that `end` lies in.
+    /// The size of the segment that contains `end`.
     capacity: u32,
     segment_size_bytes: u32,
     write_behind_bytes: u64,
     pub bytes: u64,
-    /// An append waits until `bytes` is lower.
+    /// Whether an append is blocked until `bytes` drops.
     pub waiting_for_room: bool,
-    /// Somebody waits for everything below to be durable.
+    /// A caller waits for the records below this location to be durable.
     sync_wanted: Location,
-    /// Somebody waits for everything below to be written.
+    /// A caller waits for the records below this location to be written.
     write_wanted: Location,
-    /// Since when the writer knows of appends that are not durable.
+    /// When the writer first saw the current unsynced records.
     oldest: Option<Instant>,
-    /// What was durable when the writer last asked.
+    /// The durable watermark at the last call of `next_work`.
     durable_seen: Location,
     writer: WriterState,
     failed: Option<Failure>,
     closing: bool,
-    /// The next start is to take the end of this session for a crash.
+    /// Whether to omit the clean-shutdown mark, so that the next start assumes a crash.
     unmarked: bool,
     appends: u64,
     append_bytes: u64,
@@ -142,7 +145,7 @@ impl Tail {
         self.end
     }
 
-    /// The end, and the bytes of the segment that it lies in.
+    /// Returns the end of the journal and the size of the segment that contains it.
     pub(crate) fn place(&self) -> (Location, u32) {
         (self.end, self.capacity)
     }
@@ -160,7 +163,7 @@ impl Tail {
         }
     }
 
-    /// Reserves the place of a record of `stored` bytes. Every segment keeps room for its seal.
+    /// Assigns a location to a record of `stored` bytes. Every segment keeps space for its seal.
     fn reserve(&mut self, stored: usize) -> Result<Location, AppendError> {
         let stored = stored as u32; // at most PAYLOAD_BYTES_MAX and a header, checked by the caller
         let fits = u64::from(self.end.offset()) + u64::from(stored) + HEADER_BYTES as u64
@@ -180,7 +183,7 @@ impl Tail {
         Ok(location)
     }
 
-    /// Takes a record, and says whether the writer must be woken.
+    /// Appends a record. Returns its location and whether the writer must be woken.
     pub(crate) fn append(
         &mut self,
         mut record: Pending,
@@ -213,7 +216,8 @@ impl Tail {
         Ok((location, wake))
     }
 
-    /// Takes a record as the first of a new segment of `capacity` bytes. The writer must be woken.
+    /// Appends a record as the first of a new segment of `capacity` bytes. The caller must wake the
+    /// writer.
     pub(crate) fn append_in_new_segment(
         &mut self,
         record: Pending,
@@ -225,19 +229,20 @@ impl Tail {
         appended.map(|(location, _)| location)
     }
 
-    /// Somebody waits for everything below `location`; says whether the writer must be woken.
+    /// Requests a sync of the records below `location`. Returns whether the writer must be woken.
     pub(crate) fn want_sync(&mut self, location: Location) -> bool {
         self.sync_wanted = self.sync_wanted.max(location.min(self.end));
         self.wake()
     }
 
-    /// Somebody waits for all that was appended to be written; says whether the writer must be woken.
+    /// Requests a write of all appended records. Returns whether the writer must be woken.
     pub(crate) fn want_write(&mut self) -> bool {
         self.write_wanted = self.end;
         !self.pending.is_empty() && self.wake()
     }
 
-    /// What is pending, if it is little, all for this segment, and nobody waits for a sync.
+    /// Takes the pending batch for an inline write, if it is small, lies within `segment`, and no
+    /// sync is requested.
     pub(crate) fn take_small(
         &mut self,
         segment: u32,
@@ -279,8 +284,8 @@ impl Tail {
         self.failed.clone()
     }
 
-    /// The writer's question: what now? `now` is `None` in a journal without a clock, where `force` says when the
-    /// interval is over.
+    /// Returns the writer's next task. In a journal without a clock, `now` is `None` and `force`
+    /// means that the sync interval has expired.
     pub(crate) fn next_work(
         &mut self,
         durable: Location,
@@ -330,19 +335,20 @@ impl Tail {
         Work::Sleep(age.map(|age| interval - age))
     }
 
-    /// Takes the batch's records out of memory: all of them are written.
+    /// Drops the in-flight batch once it is written.
     pub(crate) fn forget_inflight(&mut self) {
         self.inflight = None;
     }
 
-    /// Gives back the vector of a batch, emptied.
+    /// Keeps the emptied vector of a batch for reuse.
     pub(crate) fn recycle(&mut self, emptied: Vec<Pending>) {
         if emptied.capacity() > 0 && emptied.capacity() <= RECYCLED_RECORDS_MAX {
             self.recycled = emptied;
         }
     }
 
-    /// Appends the last record of a session, the writer's own; nothing if this segment has no room for it, or there is to be none.
+    /// Reserves the clean-shutdown mark for the writer. Returns `None` if the mark is to be omitted
+    /// or does not fit in the segment.
     pub(crate) fn append_mark(&mut self) -> Option<Pending> {
         let location = self.end;
         let end = location.offset() + HEADER_BYTES as u32;
@@ -353,7 +359,7 @@ impl Tail {
         Some(Pending::internal(RecordKind::Mark, location))
     }
 
-    /// Records in memory from the first one at or after `location` on, at most `count` of them.
+    /// Copies up to `count` unwritten records at or after `location` to `out`.
     pub(crate) fn records_from(&self, location: Location, count: usize, out: &mut Vec<Pending>) {
         let inflight = self.inflight.as_deref().map_or(&[][..], Vec::as_slice);
         for part in [inflight, self.pending.as_slice()] {

@@ -1,4 +1,4 @@
-//! Records in order, from a location to the end: through files, then through what is in memory.
+//! Iterates over records in order: first those in files, then those in the in-memory tail.
 
 use std::collections::VecDeque;
 
@@ -11,7 +11,7 @@ use crate::error::ReadError;
 use crate::location::Location;
 use crate::record::{Record, RecordHeader, RecordKind};
 
-/// Records taken out of memory under one lock.
+/// The most records that are copied from the tail under one lock.
 const TAIL_BATCH: usize = 64;
 
 /// What a walk verifies.
@@ -23,8 +23,8 @@ pub enum Verify {
     Headers,
 }
 
-/// Iterator over records; see [`Journal::walk`]. Ends after the first error. After `None` it may be asked again, and
-/// goes on with what was appended since.
+/// An iterator over records; see [`Journal::walk`]. It ends after the first error. It is not fused:
+/// after `None`, it yields the records that were appended since.
 pub struct Walk<'a> {
     journal: &'a Journal,
     position: Location,
@@ -87,7 +87,7 @@ impl<'a> Walk<'a> {
         self.skipped.as_deref().unwrap_or_default()
     }
 
-    /// Where the next record will be looked for.
+    /// The location at which the walk continues.
     pub fn position(&self) -> Location {
         self.position
     }
@@ -169,7 +169,7 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// The same for a segment that the journal does not have.
+    /// Like `skip`, for a segment that the journal does not have.
     #[cold]
     fn skip_missing(&mut self) -> Result<(), ReadError> {
         let range = self.journal.report_missing(self.position);
@@ -181,7 +181,7 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Finds more to walk: the next file or records in memory. `false` at the end of the journal.
+    /// Opens the next file or copies records from the tail. Returns `false` at the end of the walk.
     fn refill(&mut self) -> Result<bool, ReadError> {
         self.reader = None;
         loop {
@@ -226,7 +226,7 @@ impl<'a> Walk<'a> {
                 let reason = "the file is shorter than its records".into();
                 return self.skip(Unread::Damaged(segment.damaged_from(offset, reason)));
             }
-            // A former end, right behind the seal.
+            // The position is an earlier end of the journal, just after the seal.
             self.leave_segment();
             return Ok(());
         }

@@ -1,11 +1,17 @@
-//! The writer: takes what is pending, writes it, syncs when somebody waits, publishes the watermarks.
+//! The writer implements group commit: it writes the pending records, syncs them on request, and
+//! publishes the watermarks.
 //!
-//! One cycle from idle to idle is one `pwritev`, one `fdatasync` and an update of the watermark file. Whatever arrives during the sync is the next cycle's batch.
-//! The same code runs on the journal's thread and, without it, in line ([`super::Journal::step`]). Whoever waits for a small write while the
-//! thread sleeps does it in line as well ([`super::Journal::write_soon`]); syncs and new segments are the thread's.
+//! A cycle is one `pwritev`, one `fdatasync` and an update of the watermark file. Records that
+//! arrive during the sync form the next batch. The same code runs on the writer thread or, without
+//! one, inline ([`super::Journal::step`]). A caller also writes a small batch inline while the
+//! thread sleeps ([`super::Journal::write_soon`]), but leaves syncs and new segments to the thread.
 //!
-//! Order is the contract: header and checksums are made from the bytes just before they are written; `written` moves after the write,
-//! `durable` after the sync; the old segment is sealed and synced before the first byte of the next. The first error poisons.
+//! Ordering guarantees:
+//! - Headers and checksums are computed just before the write.
+//! - `written` advances after the write, and `durable` after the sync.
+//! - A segment is sealed and synced before any record is written to the next.
+//!
+//! The first error poisons the journal.
 
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -24,13 +30,14 @@ use crate::error::Failure;
 use crate::location::Location;
 use crate::record::{ALIGN_BYTES, FLAG_MORE, HEADER_BYTES, RawHeader, RecordKind, payload_crc};
 
-/// Payloads up to this are copied beside their headers; larger ones are written from where they are.
+/// Payloads up to this size are copied into the encode buffer. Larger ones are written without a
+/// copy.
 const COPY_BYTES_MAX: usize = 2048;
-/// Bytes handed to one write call.
+/// The encoded size at which a write call is issued.
 const WRITE_BYTES_MAX: usize = 2 << 20;
-/// What the encode buffer keeps of its memory between cycles.
+/// The capacity that the encode buffer keeps between cycles.
 const BUFFER_KEPT_BYTES: usize = 1 << 20;
-/// Sync interval of a journal that never syncs: when it writes what nobody waits for.
+/// The time after which a pager writes records that no caller waits for.
 const PAGER_INTERVAL: Duration = Duration::from_millis(100);
 /// The longest sleep of a writer's thread, so that an idle one calls [`BEFORE_SLEEP`] too.
 const SLEEP_MAX: Duration = Duration::from_secs(5);
@@ -43,19 +50,19 @@ pub fn set_writer_sleep_hook(hook: fn()) {
     BEFORE_SLEEP.get_or_init(|| hook);
 }
 
-/// A stretch of what is to be written.
+/// One buffer of a vectored write.
 enum Piece {
-    /// Up to this end in the encode buffer.
+    /// The encode buffer from the previous piece up to this offset.
     Encoded(usize),
-    /// The payload of the record with this number in the batch.
+    /// The payload of the record at this index in the batch.
     Payload(usize),
 }
 
-/// What only the writer touches.
+/// The writer's private state.
 pub(super) struct Writer {
     segment: Arc<Segment>,
     file: Arc<dyn DiskFile>,
-    /// Where the next write goes, and what is durable; the watermarks follow.
+    /// The writer's copies of the watermarks, published later. The next write goes to `written`.
     written: Location,
     durable: Location,
     /// The end of the last complete unit that was encoded, and of the last durable one. Recovery
@@ -66,20 +73,20 @@ pub(super) struct Writer {
     buffer: Vec<u8>,
     pieces: Vec<Piece>,
     pieces_bytes: usize,
-    /// The end of an earlier session that was closed, behind its mark.
+    /// The end of the previous run's clean-shutdown mark, if it left one.
     marked: Option<Location>,
     threaded: bool,
-    /// The vector of the batch before, to be used again.
+    /// The previous batch's vector, kept for reuse.
     emptied: Vec<Pending>,
 }
 
-/// The loop of the writer's thread; returns after a close or a failure. The writer is free while the thread sleeps.
+/// Runs the writer thread until the journal closes or fails. `writer` is unlocked while it sleeps.
 pub(super) fn run(writer: &Mutex<Writer>, shared: &Shared) {
     loop {
         let mut writer = writer.lock();
         let work = writer.next_work(shared, Some(Instant::now()), false);
         match work {
-            // Somebody who wrote in line failed.
+            // The journal was poisoned outside this thread's cycles, such as by an inline write.
             Work::Over => return,
             Work::Sleep(time) => {
                 let due_in = writer.watermark.as_ref().and_then(Watermark::sync_due_in);
@@ -107,7 +114,7 @@ pub(super) fn run(writer: &Mutex<Writer>, shared: &Shared) {
     }
 }
 
-/// An I/O error with what was tried.
+/// A failed operation and its I/O error.
 struct Failed(&'static str, io::Error);
 
 impl Writer {
@@ -153,8 +160,9 @@ impl Writer {
         }
     }
 
-    /// Writes what is pending if that is all there is to do, and little: the work of the thread while it sleeps, without waking it. `false`
-    /// if it is the thread's. After a failure there is nothing to be done: the journal is poisoned.
+    /// Writes a small pending batch on the calling thread, without waking the writer thread.
+    /// Returns `false` if the batch is left to that thread. A failed write poisons the journal and
+    /// returns `true`, because no work remains.
     pub(super) fn write_in_line(&mut self, shared: &Shared) -> bool {
         let batch = {
             let mut tail = shared.tail.lock();
@@ -168,8 +176,8 @@ impl Writer {
         true
     }
 
-    /// One cycle without a thread: writes what is due, everything if `force`, and syncs it unless it is to stop before. Whether there was
-    /// anything to do.
+    /// Runs one cycle without a thread. Writes the due records, or all if `force`, and syncs them
+    /// if `syncs`. Returns whether any work was done.
     pub(super) fn step(&mut self, shared: &Shared, force: bool, syncs: bool) -> bool {
         match self.next_work(shared, None, force) {
             Work::Sleep(_) if force && syncs => {
@@ -201,7 +209,8 @@ impl Writer {
         tail.next_work(self.durable, interval, now, force)
     }
 
-    /// Writes and syncs a batch; `false` if that failed, and the journal is poisoned.
+    /// Writes a batch and syncs it if requested. On failure, poisons the journal and returns
+    /// `false`.
     fn cycle(
         &mut self,
         shared: &Shared,
@@ -211,7 +220,7 @@ impl Writer {
     ) -> bool {
         match self.try_cycle(shared, &batch, sync_below, closing) {
             Ok(()) => {
-                // Nobody else holds it any more: readers take records out of it under the tail's lock.
+                // This is the last reference: readers only copy records, under the tail's lock.
                 self.emptied = Arc::into_inner(batch).unwrap_or_default();
                 self.emptied.clear();
                 true
@@ -287,7 +296,7 @@ impl Writer {
         self.flush(shared, batch)
     }
 
-    /// Puts a record behind what is to be written.
+    /// Encodes a record for the next write.
     fn encode(&mut self, record: &Pending, number: usize) {
         let durable_offset = if self.durable.segment() == self.segment.id {
             self.durable.offset()
@@ -320,7 +329,7 @@ impl Writer {
         self.pieces_bytes += record.stored();
     }
 
-    /// Writes what was encoded.
+    /// Writes the encoded records.
     fn flush(&mut self, shared: &Shared, batch: &[Pending]) -> Result<(), Failed> {
         if self.pieces_bytes == 0 {
             return Ok(());
@@ -365,7 +374,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Seals and syncs the segment, and goes on in the next, which `first` is the first record of.
+    /// Seals and syncs the current segment, and switches to the one that starts with `first`.
     fn roll(&mut self, shared: &Shared, first: &Pending) -> Result<(), Failed> {
         self.encode(&Pending::internal(RecordKind::Seal, self.written), 0);
         self.flush(shared, &[])?;
@@ -399,7 +408,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Ends a session: a last record that proves all others durable.
+    /// Writes the clean-shutdown mark, a last record that proves all earlier ones durable.
     fn write_mark(&mut self, shared: &Shared) -> Result<(), Failed> {
         if self.marked == Some(self.written) {
             return Ok(());
@@ -416,8 +425,8 @@ impl Writer {
 }
 
 impl Shared {
-    /// The batch is written: readers find it in the file, and its room is free for appenders. The watermark moves
-    /// before the records leave memory, so that a reader finds them in one of the two.
+    /// Removes a written batch from the tail and wakes blocked appenders. The watermark advances
+    /// first, so that a reader always finds a record in either the file or the tail.
     fn wrote(&self, batch: &[Pending], written: Location) {
         let bytes: usize = batch.iter().map(Pending::stored).sum();
         self.written.store(written.to_u64(), Release);
@@ -442,7 +451,7 @@ impl Shared {
         });
     }
 
-    /// Poisons the journal: the first failure is the one that stays.
+    /// Poisons the journal. Only the first failure is kept.
     pub(super) fn fail(&self, action: &'static str, path: &Path, error: &io::Error) {
         let failure = Failure {
             action,

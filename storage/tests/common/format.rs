@@ -1,4 +1,4 @@
-//! `FORMAT.md` once more, written from the page and not from the crate: what the writer writes must equal this.
+//! An independent encoder, written from `FORMAT.md` alone. The writer's output must match it.
 
 use super::Kept;
 
@@ -35,7 +35,7 @@ pub fn segment_header(uuid: &[u8; 16], segment: u32, version: u32) -> Vec<u8> {
     out
 }
 
-/// A record's bytes; `kind` as a number, so that unknown ones can be made.
+/// Encodes a record. `kind` is a number, so that tests can use unknown kinds.
 pub fn record(seed: u32, offset: u32, durable: u32, kind: u8, kept: &Kept) -> Vec<u8> {
     let mut out = Vec::new();
     out.extend_from_slice(&crc(seed, &kept.payload).to_le_bytes());

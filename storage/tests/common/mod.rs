@@ -1,4 +1,4 @@
-//! What the journal's tests share: opening, models, payloads.
+//! Shared helpers of the journal's tests.
 
 #![allow(dead_code, reason = "each test file uses a part")]
 
@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 pub const SEGMENT_BYTES: u32 = 16 << 10;
 pub const UUID: [u8; 16] = *b"test journal 16b";
 
-/// What of a record must come back equal.
+/// The fields of a record that must survive a round trip.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Kept {
     pub location: Location,
@@ -55,7 +55,7 @@ impl Kept {
     }
 }
 
-/// A payload that tells which append made it, at every byte.
+/// A pseudorandom payload, seeded by `number`, so that any part identifies its append.
 pub fn payload(number: u64, len: usize) -> Bytes {
     let mut state = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut bytes = Vec::with_capacity(len + 8);
@@ -181,7 +181,7 @@ pub fn segment_file(dir: &Path, id: u32) -> PathBuf {
     dir.join(format!("{id:010}.journal"))
 }
 
-/// Runs a test on the simulated disk and on the machine's.
+/// Runs a test on both the simulated and the real disk.
 pub fn on_each_disk(test: impl Fn(&Arc<dyn Disk>, &Path)) {
     let sim: Arc<dyn Disk> = Arc::new(SimDisk::new());
     test(&sim, Path::new("j"));
