@@ -1,12 +1,12 @@
-//! The commands of the metadata machine and their encoding.
+//! The commands of the metadata state machine, and their encoding.
 //!
-//! A command is complete: time, random values and placement are in it, so that
-//! every node that applies it comes to the same state. It is JSON with a
-//! version: `{"v":1,"command":{"DeclareQueue":{...}}}`. Fields that a reader
-//! does not know are passed over, fields that are missing have their defaults,
-//! so a field that older builds may ignore can be added without a new version. A
-//! replica stops at a command that it cannot decode, so any other change must
-//! wait for the cluster version.
+//! A command carries all nondeterministic inputs, such as time, random values and placement, so
+//! every node that applies it reaches the same state.
+//!
+//! The encoding is versioned JSON: `{"v":1,"command":{"DeclareQueue":{...}}}`. Unknown fields are
+//! ignored and missing fields get defaults, so a field that older builds may ignore needs no new
+//! version. A replica stops at a command that it cannot decode, so any other change must wait for
+//! the cluster version.
 
 use std::collections::BTreeMap;
 
@@ -38,11 +38,11 @@ pub enum Command {
     DeclareQueue(DeclareQueue),
     /// queue.delete, auto-delete and expiry.
     DeleteQueue(DeleteQueue),
-    /// A connection is gone: its exclusive queues go.
+    /// Deletes the exclusive queues of a closed connection.
     CloseConnection(CloseConnection),
     /// Creates a vhost, or changes its description and tags.
     PutVhost(PutVhost),
-    /// Deletes a vhost with all that is in it.
+    /// Deletes a vhost and its contents.
     DeleteVhost(DeleteVhost),
     /// Replaces the limits of a vhost.
     SetVhostLimits(SetVhostLimits),
@@ -54,11 +54,11 @@ pub enum Command {
     SetUserLimits(SetUserLimits),
     /// Sets what a user may do in a vhost.
     SetPermissions(SetPermissions),
-    /// Takes it away.
+    /// Removes a user's permissions in a vhost.
     ClearPermissions(ClearPermissions),
     /// Sets what a user may do with a topic exchange's keys.
     SetTopicPermissions(SetTopicPermissions),
-    /// Takes it away, of one exchange or of all in the vhost.
+    /// Removes a user's topic permissions, for one exchange or for the whole vhost.
     ClearTopicPermissions(ClearTopicPermissions),
     /// Creates or replaces a policy or operator policy.
     SetPolicy(SetPolicy),
@@ -74,26 +74,26 @@ pub enum Command {
     ClearGlobalParameter(ClearGlobalParameter),
     /// A node of the cluster has started.
     NodeUp(NodeUp),
-    /// A node's process is gone: the exclusive queues of its connections go.
+    /// Marks a node down, and deletes the exclusive queues of its connections.
     NodeDown(NodeDown),
-    /// A node is let into the cluster.
+    /// Admits a node to the cluster.
     AdmitNode(AdmitNode),
-    /// All groups have it as a voter.
+    /// Completes a join, once the groups have added the node.
     NodeJoined(ChangeNode),
-    /// A node is to leave the cluster.
+    /// Starts the removal of a node from the cluster.
     ForgetNode(ChangeNode),
-    /// A node that is to leave stays after all, if not all groups have let it go yet.
+    /// Cancels a node's removal, unless it is already complete.
     KeepNode(ChangeNode),
-    /// No group has it any more: its id and its disk never come back.
+    /// Completes a removal, once no group has the node. Its node id and disk id cannot rejoin.
     NodeRemoved(ChangeNode),
-    /// A node is drained, or serves again.
+    /// Marks a node as drained, or revives it.
     SetMaintenance(SetMaintenance),
-    /// A group of which a majority has lost the log is formed anew, empty.
+    /// Recreates a group, empty, after a majority of its members lost their logs.
     FormGroup(FormGroup),
 }
 
 impl Command {
-    /// Whether it may change which nodes there are, or what is known of one.
+    /// Whether the command may change the cluster's membership, a node's state or placement.
     pub fn is_about_nodes(&self) -> bool {
         if self.is_placement_change() {
             return true;
@@ -118,15 +118,15 @@ impl Command {
 pub struct DeclareExchange {
     /// The vhost.
     pub vhost: Name,
-    /// The name, without line ends.
+    /// The name, with CR and LF removed.
     pub name: Name,
-    /// The name of the type, as it came.
+    /// The exchange type, as the client sent it.
     #[serde(rename = "type")]
     pub kind: Name,
     /// Whether it survives a restart.
     #[serde(default)]
     pub durable: bool,
-    /// Whether it goes with its last binding.
+    /// Whether the exchange is deleted when its last binding is removed.
     #[serde(default)]
     pub auto_delete: bool,
     /// Whether only exchanges publish to it.
@@ -135,10 +135,10 @@ pub struct DeclareExchange {
     /// The arguments.
     #[serde(default)]
     pub arguments: Arguments,
-    /// Who declares it.
+    /// The declaring user.
     #[serde(default)]
     pub user: Option<Name>,
-    /// Take an exchange of this name as it is (import of definitions).
+    /// Accepts an existing exchange without the equivalence check, for a definitions import.
     #[serde(default)]
     pub keep_existing: bool,
 }
@@ -150,7 +150,7 @@ pub struct DeleteExchange {
     pub vhost: Name,
     /// The name.
     pub name: Name,
-    /// Only when nothing is bound to it.
+    /// Refuses the deletion if the exchange is the source of any binding.
     #[serde(default)]
     pub if_unused: bool,
 }
@@ -162,7 +162,7 @@ pub struct ChangeBinding {
     pub vhost: Name,
     /// Name of the exchange.
     pub source: Name,
-    /// Where its messages are to go.
+    /// The destination queue or exchange.
     pub destination: Destination,
     /// The routing key.
     #[serde(default)]
@@ -170,7 +170,7 @@ pub struct ChangeBinding {
     /// The arguments, in any order.
     #[serde(default)]
     pub arguments: Arguments,
-    /// The connection that asks: an exclusive queue is its owner's to bind.
+    /// The requesting connection. Only the owner may bind or unbind an exclusive queue.
     #[serde(default)]
     pub connection: Option<OwnerId>,
 }
@@ -207,7 +207,7 @@ impl From<(&Name, &Binding)> for ChangeBinding {
     }
 }
 
-/// Where a new queue is to be put, by what it turns out to be.
+/// The proposed groups for a new queue. The choice is made when the command is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Placement {
     /// The group of a queue that is not mirrored.
@@ -221,43 +221,43 @@ pub struct Placement {
 pub struct DeclareQueue {
     /// The vhost.
     pub vhost: Name,
-    /// The name, without line ends; never empty.
+    /// The name, with CR and LF removed. Never empty.
     pub name: Name,
-    /// Whether the caller made the name up (`amq.gen-...`).
+    /// Whether the broker generated the name (`amq.gen-...`).
     #[serde(default)]
     pub server_named: bool,
-    /// As in queue.declare; an exclusive queue is not durable all the same.
+    /// The flag of queue.declare. It is ignored for an exclusive queue, which is never durable.
     #[serde(default)]
     pub durable: bool,
-    /// Whether it goes with its last consumer.
+    /// Whether the queue is deleted when its last consumer is removed.
     #[serde(default)]
     pub auto_delete: bool,
-    /// The connection it is exclusive to.
+    /// The owning connection, if the queue is exclusive.
     #[serde(default)]
     pub exclusive_owner: Option<OwnerId>,
     /// The arguments.
     #[serde(default)]
     pub arguments: Arguments,
-    /// Where to put it.
+    /// The proposed groups.
     #[serde(default)]
     pub placement: Placement,
-    /// Who declares it.
+    /// The declaring user.
     #[serde(default)]
     pub user: Option<Name>,
-    /// Take a queue of this name as it is (import of definitions).
+    /// Accepts an existing queue without the equivalence check, for a definitions import.
     #[serde(default)]
     pub keep_existing: bool,
 }
 
-/// See [`Command::DeleteQueue`]. Whether the queue is in use or empty is known
-/// to the queue machine: the caller asks it first.
+/// See [`Command::DeleteQueue`]. The caller must first check `if-unused` and `if-empty` with the
+/// queue's state machine.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct DeleteQueue {
     /// The vhost.
     pub vhost: Name,
     /// The name.
     pub name: Name,
-    /// Only this queue: one of the same name that came after it stays.
+    /// If set, only the queue with this id is deleted, and not a newer one of the same name.
     #[serde(default)]
     pub id: Option<QueueId>,
 }
@@ -274,30 +274,29 @@ pub struct CloseConnection {
 pub struct PutVhost {
     /// The name.
     pub name: Name,
-    /// What it is for.
+    /// A free-text description.
     #[serde(default)]
     pub description: String,
     /// Its tags.
     #[serde(default)]
     pub tags: Vec<Name>,
-    /// The type of queues that are declared without one: `classic`, `quorum` or
-    /// `stream`. It is set when the vhost is created; an empty one never
-    /// replaces one that is set.
+    /// The type of queues that are declared without one: `classic`, `quorum` or `stream`. `None` or
+    /// an empty name keeps the current value.
     #[serde(default)]
     pub default_queue_type: Option<Name>,
     /// Turns the firehose tracer on or off.
     #[serde(default)]
     pub tracing: Option<bool>,
-    /// Whether it cannot be deleted from now on.
+    /// Turns deletion protection on or off.
     #[serde(default)]
     pub protected_from_deletion: Option<bool>,
-    /// A user who gets every permission in it when it is new.
+    /// A user who is granted all permissions if the vhost is new.
     #[serde(default)]
     pub user: Option<Name>,
 }
 
 impl PutVhost {
-    /// What leaves a vhost as it is: to change one thing of it.
+    /// Returns a command that leaves `vhost` unchanged, as a base for changing single fields.
     pub fn unchanged(vhost: &VHost) -> PutVhost {
         PutVhost {
             name: vhost.name().clone(),
@@ -323,8 +322,7 @@ pub struct DeleteVhost {
 pub struct SetVhostLimits {
     /// The vhost.
     pub vhost: Name,
-    /// `max-connections` and `max-queues`; negative for no limit. Both absent
-    /// takes the limits away.
+    /// `max-connections` and `max-queues`. A missing or negative value means no limit.
     pub limits: Map<String, Value>,
 }
 
@@ -333,17 +331,16 @@ pub struct SetVhostLimits {
 pub struct PutUser {
     /// The name.
     pub name: Name,
-    /// The hash of the password. None keeps the one there is; a new user then
-    /// cannot log in by password.
+    /// The password hash. `None` keeps the current hash, or disables password login for a new user.
     #[serde(default)]
     pub password: Option<PasswordHash>,
-    /// Tags, such as `administrator`. None keeps the ones there are.
+    /// Tags, such as `administrator`. `None` keeps the current tags.
     #[serde(default)]
     pub tags: Option<Vec<Name>>,
-    /// Refuse when the user is there already.
+    /// Refuses the command if the user exists.
     #[serde(default)]
     pub must_be_new: bool,
-    /// Refuse when the user is not there yet.
+    /// Refuses the command if the user does not exist.
     #[serde(default)]
     pub must_exist: bool,
 }
@@ -364,8 +361,8 @@ pub struct SetUserLimits {
     pub limits: Map<String, Value>,
 }
 
-/// See [`Command::SetPermissions`]. Regular expressions, not anchored; the
-/// empty one matches the empty name alone.
+/// See [`Command::SetPermissions`]. The patterns are unanchored regular expressions. An empty
+/// pattern matches only the empty name.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SetPermissions {
     /// The user.
@@ -389,8 +386,8 @@ pub struct ClearPermissions {
     pub vhost: Name,
 }
 
-/// See [`Command::SetTopicPermissions`]. Regular expressions in which
-/// `{username}`, `{vhost}` and `{client_id}` stand for their values.
+/// See [`Command::SetTopicPermissions`]. The patterns are regular expressions in which
+/// `{username}`, `{vhost}` and `{client_id}` are expanded.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SetTopicPermissions {
     /// The user.
@@ -431,10 +428,10 @@ pub struct SetPolicy {
     pub pattern: String,
     /// The settings.
     pub definition: Map<String, Value>,
-    /// Of several policies that match, the one with the highest applies.
+    /// The matching policy with the highest priority applies.
     #[serde(default)]
     pub priority: i64,
-    /// What it applies to.
+    /// The kinds of objects that the policy applies to.
     #[serde(default, rename = "apply-to")]
     pub apply_to: ApplyTo,
 }
@@ -456,7 +453,7 @@ pub struct DeletePolicy {
 pub struct SetParameter {
     /// The vhost.
     pub vhost: Name,
-    /// What the parameter is of: `shovel`, `federation-upstream`, ...
+    /// The component, such as `shovel` or `federation-upstream`.
     pub component: Name,
     /// The name.
     pub name: Name,
@@ -469,7 +466,7 @@ pub struct SetParameter {
 pub struct ClearParameter {
     /// The vhost.
     pub vhost: Name,
-    /// What the parameter is of.
+    /// The component.
     pub component: Name,
     /// The name.
     pub name: Name,
@@ -494,22 +491,23 @@ pub struct ClearGlobalParameter {
 /// See [`Command::NodeUp`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct NodeUp {
-    /// Its id in the cluster.
+    /// The node's id.
     pub node: u64,
-    /// Its name, `name@host`.
+    /// The node's name, `name@host`.
     pub name: Name,
-    /// Which life of its process, 48 bits.
+    /// The node's boot number, 48 bits.
     pub incarnation: u64,
-    /// Which disk; zero if it does not say.
+    /// The node's disk id, or zero if not reported.
     #[serde(default)]
     pub disk: u64,
-    /// Where the others reach it, `name@host:port`; empty if it does not say.
+    /// The node's cluster address, `name@host:port`, or empty if not reported.
     #[serde(default)]
     pub address: Name,
-    /// The epoch of its logs that do not wait for the disk.
+    /// The node's log epoch, which counts the losses of its non-durable logs.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub epoch: u16,
-    /// The cluster's founders by their ids: members from the first of these commands on, whoever says it. Later ones change nothing.
+    /// The cluster's initial members, by id. The first `NodeUp` of any node registers them all.
+    /// Later values are ignored.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub founders: BTreeMap<u64, Name>,
 }
@@ -523,69 +521,72 @@ fn is_zero(epoch: &u16) -> bool {
 pub struct FormGroup {
     /// The group.
     pub group: u32,
-    /// Its next generation. Another one than the next changes nothing: it was formed meanwhile.
+    /// The group's next generation. Any other value makes the command a no-op, because the group
+    /// was already recreated.
     pub generation: u32,
-    /// Who votes in it at first, by member.
+    /// The member ids of the initial voters.
     pub members: Vec<u64>,
 }
 
 /// See [`Command::NodeDown`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct NodeDown {
-    /// Its id in the cluster.
+    /// The node's id.
     pub node: u64,
-    /// The life that is over.
+    /// The boot number of the process that is marked down.
     pub incarnation: u64,
 }
 
 /// See [`Command::AdmitNode`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct AdmitNode {
-    /// Its id: larger than any that was given before.
+    /// The new node's id, which must exceed all earlier ids.
     pub node: u64,
-    /// Its name, `name@host`, which no member has.
+    /// The node's name, `name@host`, which no other member may have.
     pub name: Name,
-    /// Where the others reach it, `name@host:port`.
+    /// The node's cluster address, `name@host:port`.
     pub address: Name,
-    /// Which disk.
+    /// The node's disk id.
     pub disk: u64,
 }
 
-/// What happens to a node; see [`Command::NodeJoined`], [`Command::ForgetNode`], [`Command::KeepNode`], [`Command::NodeRemoved`].
+/// The node that [`Command::NodeJoined`], [`Command::ForgetNode`], [`Command::KeepNode`] or
+/// [`Command::NodeRemoved`] applies to.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ChangeNode {
-    /// Its id.
+    /// The node's id.
     pub node: u64,
 }
 
 /// See [`Command::SetMaintenance`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SetMaintenance {
-    /// Its id.
+    /// The node's id.
     pub node: u64,
-    /// Whether it is drained.
+    /// Whether the node is drained.
     pub on: bool,
-    /// Refused if those of them that are not drained are no majority; None: whoever else is drained does not matter.
+    /// Refuses the command if one of these voters is drained too and the rest are not a majority.
+    /// `None` skips the check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub beside: Option<OtherVoters>,
 }
 
-/// The other voters that a node hears. See [`SetMaintenance`].
+/// The other voters that a node can reach. See [`SetMaintenance`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct OtherVoters {
-    /// Their ids.
+    /// The ids of the reachable voters.
     pub heard: Vec<u64>,
-    /// How many voters there are, the node itself and those that it does not hear among them.
+    /// The total number of voters, including the node itself and unreachable ones.
     pub of: u64,
 }
 
-/// An encoded command that cannot be read.
+/// Why a command could not be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
-    /// It is not the JSON of a command.
+    /// The bytes are not a valid JSON command.
     #[error("not a metadata command: {0}")]
     Json(#[from] serde_json::Error),
-    /// A newer program wrote it.
+    /// The command has a newer version than this build supports.
     #[error("metadata command of version {0}, newer than {COMMAND_VERSION}")]
     Version(u32),
 }
@@ -607,22 +608,23 @@ struct Envelope {
 }
 
 impl Command {
-    /// The command as octets, for the journal and the mirrors.
+    /// Encodes the command for the journal and for replication.
     pub fn encode(&self) -> Vec<u8> {
         let envelope = EnvelopeRef {
             v: COMMAND_VERSION,
             command: self,
         };
-        // The types have string keys only and no serializer of their own that fails.
+        // This cannot fail: all map keys are valid in JSON, and no custom serializer returns an
+        // error.
         serde_json::to_vec(&envelope).unwrap_or_default()
     }
 
-    /// The command that [`Command::encode`] made these octets of.
+    /// Decodes the output of [`Command::encode`].
     ///
     /// # Errors
-    /// When they are of a newer version, or no command.
+    /// The bytes have a newer version or are not a valid command.
     pub fn decode(octets: &[u8]) -> Result<Command, DecodeError> {
-        // The usual beginning saves a pass over the whole command.
+        // Recognising the usual prefix saves a pass over the whole command.
         if !octets.starts_with(br#"{"v":1,"#) {
             let Version { v } = serde_json::from_slice(octets)?;
             if v > COMMAND_VERSION {

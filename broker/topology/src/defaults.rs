@@ -1,11 +1,11 @@
-//! What a new store begins with.
+//! The initial contents of a new metadata store.
 
 use crate::access::{HashingAlgorithm, PasswordHash, SALT_SIZE};
 use crate::command::{Command, PutUser, PutVhost, SetPermissions};
 use crate::model::Name;
 
-/// One vhost and one user, as RabbitMQ's `default_vhost`, `default_user`,
-/// `default_pass`, `default_user_tags` and `default_permissions` configure them.
+/// The default vhost and user, as configured by RabbitMQ's `default_vhost`, `default_user`,
+/// `default_pass`, `default_user_tags` and `default_permissions`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DefaultContent {
     /// The vhost.
@@ -16,11 +16,11 @@ pub struct DefaultContent {
     pub password: String,
     /// The user's tags.
     pub tags: Vec<String>,
-    /// The user's permissions in the vhost.
+    /// The pattern of the user's configure permission in the vhost.
     pub configure: String,
-    /// As `configure`.
+    /// The pattern of the write permission.
     pub write: String,
-    /// As `configure`.
+    /// The pattern of the read permission.
     pub read: String,
 }
 
@@ -41,8 +41,8 @@ impl Default for DefaultContent {
 }
 
 impl DefaultContent {
-    /// The commands that bring an empty state to it; as long as there is no
-    /// vhost, they may be repeated. The salt is drawn at random by the caller.
+    /// Returns the commands that create these defaults. They may be repeated as long as no vhost
+    /// exists. The caller supplies a random salt.
     pub fn commands(&self, salt: [u8; SALT_SIZE]) -> Vec<Command> {
         let (user, vhost) = (
             Name::from(self.user.as_str()),
@@ -69,7 +69,7 @@ impl DefaultContent {
                 default_queue_type: None,
                 tracing: None,
                 protected_from_deletion: None,
-                // With the vhost come permissions, even if nothing comes after it.
+                // Grant access with the vhost, in case the next command is never applied.
                 user: Some(user.clone()),
             }),
             Command::SetPermissions(SetPermissions {
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_ends_in_between_leaves_no_vhost_or_a_user_who_may_enter_it() {
+    fn interrupted_setup_never_leaves_an_inaccessible_vhost() {
         let commands = DefaultContent::default().commands([1, 2, 3, 4]);
         for done in 1..=commands.len() {
             let mut topology = Topology::new();
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vhost_has_its_own_exchanges() {
+    fn vhost_has_the_predeclared_exchanges() {
         let state = State::new().topology;
         let exchanges = state.vhost("/").unwrap().exchanges();
         let seen: Vec<String> = exchanges

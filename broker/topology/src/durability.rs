@@ -1,5 +1,4 @@
-//! What survives a restart: which commands concern it, and what is dropped
-//! when everything has restarted.
+//! Decides which commands are durable, and drops transient objects after a full restart.
 
 use rustc_hash::FxHashSet;
 
@@ -9,15 +8,15 @@ use crate::outcome::Outcome;
 use crate::state::{Topology, VHost};
 
 impl Command {
-    /// Whether the command changes something that survives a restart, so that
-    /// its answer has to wait for the disk. Ask before it is applied.
+    /// Whether the command changes durable state, so that its reply must wait for an fsync. Call
+    /// this before the command is applied.
     ///
-    /// A transient queue or exchange, what binds it, and an exclusive queue do
-    /// not survive; a binding does when both of its ends do. A deletion counts
-    /// also when only an auto-delete exchange that it takes along would survive.
+    /// Transient queues, transient exchanges and exclusive queues do not survive a restart. A
+    /// binding survives if both of its ends do. A deletion is also durable if it may cascade to a
+    /// durable auto-delete exchange.
     ///
-    /// A command that is not durable belongs in the journal all the same, in
-    /// its order: a later one can depend on it.
+    /// A non-durable command must still be journaled in order, because a later one can depend on
+    /// it.
     pub fn is_durable(&self, state: &Topology) -> bool {
         match self {
             Command::DeclareExchange(declare) => declare.durable,
@@ -61,9 +60,9 @@ impl Topology {
         binding_is || exchange_may_go
     }
 
-    /// Drops what does not survive a restart: exclusive and transient queues,
-    /// transient exchanges, and their bindings. For when all nodes that held
-    /// the state have restarted. Auto-delete exchanges stay, as in RabbitMQ.
+    /// Drops exclusive and transient queues, transient exchanges, and their bindings. Call this
+    /// after all nodes that held the state have restarted. As in RabbitMQ, it does not trigger the
+    /// auto-deletion of exchanges.
     pub fn drop_transient(&mut self) -> Outcome {
         let mut outcome = Outcome::default();
         for vhost in self.vhosts.values_mut() {
@@ -88,8 +87,7 @@ impl VHost {
         }
     }
 
-    /// Whether `first` survives a restart, or an exchange that may be deleted
-    /// with it.
+    /// Whether `first` is durable, or deleting it may cascade to a durable auto-delete exchange.
     fn deletion_is_durable(&self, first: Destination) -> bool {
         let mut seen = FxHashSet::default();
         let mut pending = vec![first];
@@ -129,7 +127,7 @@ mod tests {
     use crate::testing::{State, bind, exchange, queue};
 
     #[test]
-    fn declarations_are_as_durable_as_what_they_declare() {
+    fn declaration_is_durable_if_its_object_is() {
         let state = State::new();
         let is_durable = |command: Command| command.is_durable(&state.topology);
         assert!(!is_durable(queue("q").into()));
@@ -166,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn deleting_a_transient_queue_is_durable_when_an_exchange_may_go_with_it() {
+    fn transient_queue_deletion_is_durable_if_it_may_cascade_to_a_durable_exchange() {
         let mut state = State::new();
         state.apply(exchange("x", "fanout").durable().auto_delete());
         state.apply(exchange("y", "fanout").auto_delete());
@@ -202,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_drops_what_is_transient() {
+    fn restart_drops_transient_objects() {
         let mut state = State::new();
         state.apply(exchange("durable", "direct").durable());
         state.apply(exchange("fading", "direct").durable().auto_delete());

@@ -1,20 +1,21 @@
-//! The metadata machine: everything that RabbitMQ keeps in its metadata store,
-//! and the routing tables that follow from it.
+//! The metadata state machine: the equivalent of RabbitMQ's metadata store, and the routing tables
+//! derived from it.
 //!
-//! [`Topology`] is the state; a [`Command`] changes it, by [`Topology::apply`],
-//! and the [`Outcome`] says what the caller has to do about it. The server
-//! applies every command on every node in the same order; the connection code
-//! reads: it checks an operation with the `check_` methods before it proposes
-//! the command, which repeats what can have changed meanwhile, and asks
-//! [`Topology::route`] where a message goes.
+//! [`Topology`] is the state. [`Topology::apply`] applies a [`Command`] and returns an [`Outcome`],
+//! which lists the changes that the caller must act on. Every node applies all commands in the same
+//! order. A connection validates an operation with the `check_` methods before it proposes the
+//! command, and applying it repeats the checks whose result may have changed. [`Topology::route`]
+//! finds a message's queues.
 //!
-//! Invariants: nodes that applied the same commands have equal states and equal
-//! [snapshots](Topology::snapshot). Nothing here does I/O, looks at a clock or
-//! draws a random number: time, salts and placement come inside commands. A
-//! refusal changes nothing. Every text that AMQP clients see is RabbitMQ's.
+//! Invariants:
+//! - Nodes that applied the same commands have equal states and equal
+//!   [snapshots](Topology::snapshot).
+//! - The crate uses no I/O, clock or random source. Commands carry times, salts and placement.
+//! - A refused command changes nothing.
+//! - Reply texts for AMQP clients match RabbitMQ's.
 //!
-//! Deliberately absent: messages and consumers (the queue machine's), counts of
-//! open connections (given to the checks of limits), direct reply-to.
+//! Messages and consumers belong to the queue state machine. The caller counts open connections for
+//! the limit checks, and handles direct reply-to.
 
 #![forbid(unsafe_code)]
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]

@@ -1,5 +1,4 @@
-//! Limits of vhosts and users, and the texts when they are reached. The
-//! connection code counts what is in use and asks here.
+//! Vhost and user limits. The caller counts the open connections and channels for these checks.
 
 use leveret_protocol::ReplyCode;
 use serde::{Deserialize, Serialize};
@@ -9,17 +8,17 @@ use crate::refusal::Refusal;
 use crate::state::{Topology, VHost};
 use crate::term;
 
-/// The limits of a vhost. None and negative numbers: no limit.
+/// The limits of a vhost. `None` or a negative number means no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct VhostLimits {
-    /// Most connections at a time.
+    /// The maximum number of open connections.
     #[serde(
         rename = "max-connections",
         default,
         skip_serializing_if = "Option::is_none"
     )]
     pub max_connections: Option<i64>,
-    /// Most queues at a time.
+    /// The maximum number of queues.
     #[serde(
         rename = "max-queues",
         default,
@@ -34,7 +33,7 @@ impl VhostLimits {
         *self == VhostLimits::default()
     }
 
-    /// The limits in this JSON object; what is wrong with it otherwise.
+    /// Parses limits from a JSON object. Fails on an unknown key or a value that is not an integer.
     pub(crate) fn from_json(limits: &Map<String, Value>) -> Result<VhostLimits, String> {
         let mut out = VhostLimits::default();
         for (name, value) in limits {
@@ -62,26 +61,25 @@ impl VhostLimits {
     }
 }
 
-/// The limit, when `in_use` leaves no room for one more.
+/// Returns the limit if `in_use` has reached it.
 fn reached(limit: Option<i64>, in_use: u64) -> Option<i64> {
     limit.filter(|limit| u64::try_from(*limit).is_ok_and(|limit| in_use >= limit))
 }
 
 impl Topology {
-    /// Whether it matters how many connections this user has, or this vhost.
+    /// Whether the user or the vhost has a limit that requires counting connections.
     pub fn limits_connections(&self, user: &str, vhost: &str) -> bool {
         let of_vhost = self
             .vhosts
             .get(vhost)
             .and_then(|v| v.limits.max_connections);
         let of_user = self.users.get(user).and_then(|u| u.limits.max_connections);
-        // With a limit of zero the number does not matter.
+        // A limit of zero refuses every connection, so it needs no count.
         of_vhost.max(of_user).is_some_and(|limit| limit > 0)
     }
 
-    /// Whether one more connection may be opened, as connection.open asks:
-    /// first by the vhost, then by the user. The numbers are the open
-    /// connections of each, over the whole cluster, without the new one.
+    /// Checks the vhost's and then the user's connection limit for connection.open. `in_vhost` and
+    /// `of_user` are cluster-wide counts that exclude the new connection.
     ///
     /// # Errors
     /// 530 NOT_ALLOWED with the limit.
@@ -118,7 +116,7 @@ impl Topology {
         Ok(())
     }
 
-    /// Whether a user may open one more channel; `of_user` are open already.
+    /// Checks that a user with `of_user` open channels may open another.
     ///
     /// # Errors
     /// 530 NOT_ALLOWED with the limit.

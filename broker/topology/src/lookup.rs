@@ -1,4 +1,4 @@
-//! Reading the state: single entities, lists, and the way of a message.
+//! Read-only queries: lookups, listings and routing.
 
 use std::sync::Arc;
 
@@ -15,21 +15,20 @@ use crate::routing::{Publication, walk};
 use crate::state::{ById, Topology, VHost, in_order};
 
 impl Topology {
-    /// A state with nothing in it: not a vhost, not a user.
+    /// Creates an empty state, without vhosts or users.
     pub fn new() -> Topology {
         Topology::default()
     }
 
-    /// Grows with every change after which some message may go elsewhere, or to
-    /// a queue whose record is another. A route is good as long as it stays.
-    /// Every node counts for itself.
+    /// A node-local counter that rises with each change to routing or to a queue's record. A cached
+    /// route is valid while it is unchanged.
     #[inline]
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// Grows with every change of users, permissions and limits. What a check
-    /// of them said is good as long as it stays.
+    /// A counter that rises with each change to users, permissions or limits. A cached access check
+    /// is valid while it is unchanged.
     #[inline]
     pub fn access_version(&self) -> u64 {
         self.access_version
@@ -67,7 +66,7 @@ impl Topology {
         self.queues_by_id.get(&id)
     }
 
-    /// Every queue, in no order that means anything.
+    /// All queues, in no particular order.
     pub fn queues(&self) -> impl Iterator<Item = &Arc<QueueInfo>> {
         self.queues_by_id.values()
     }
@@ -86,7 +85,7 @@ impl Topology {
         Some(&self.vhosts.get(vhost)?.exchanges.get(name)?.info)
     }
 
-    /// A vhost that has to be there.
+    /// Looks up a vhost that must exist.
     ///
     /// # Errors
     /// 530 NOT_ALLOWED.
@@ -100,7 +99,7 @@ impl Topology {
             .ok_or_else(|| Refusal::no_vhost(name))
     }
 
-    /// A queue that has to be there.
+    /// Looks up a queue that must exist.
     ///
     /// # Errors
     /// 404 NOT_FOUND.
@@ -109,7 +108,7 @@ impl Topology {
             .ok_or_else(|| Refusal::not_found(Resource::queue(vhost, name)))
     }
 
-    /// An exchange that has to be there.
+    /// Looks up an exchange that must exist.
     ///
     /// # Errors
     /// 404 NOT_FOUND.
@@ -118,14 +117,14 @@ impl Topology {
             .ok_or_else(|| Refusal::not_found(Resource::exchange(vhost, name)))
     }
 
-    /// Finds the queues of a message: `out` is emptied and then has each of them
-    /// once, in the order of their ids. Direct reply-to is not looked after: the
-    /// pseudo-queues `amq.rabbitmq.reply-to.*` are no queues. Answers whether
-    /// only the routing keys decided: the route then holds for the same keys
-    /// as long as [`Topology::version`] stays.
+    /// Routes a message. Replaces the contents of `out` with the target queues, sorted by id and
+    /// without duplicates. The caller handles direct reply-to (`amq.rabbitmq.reply-to.*`).
+    ///
+    /// Returns whether the route depends only on the routing keys. It may then be cached until
+    /// [`Topology::version`] changes.
     ///
     /// # Errors
-    /// 404 NOT_FOUND when there is no such exchange.
+    /// 404 NOT_FOUND if the exchange does not exist.
     pub fn route(
         &self,
         vhost: &str,
@@ -168,7 +167,7 @@ impl VHost {
         &self.name
     }
 
-    /// What it is for.
+    /// The vhost's description.
     pub fn description(&self) -> &str {
         &self.description
     }
@@ -188,7 +187,7 @@ impl VHost {
         self.tracing
     }
 
-    /// Whether it cannot be deleted.
+    /// Whether deletion protection is on.
     pub fn protected_from_deletion(&self) -> bool {
         self.protected_from_deletion
     }
@@ -232,8 +231,7 @@ impl VHost {
         exchanges
     }
 
-    /// The bindings in the order of their creation, without those by which the
-    /// default exchange has every queue.
+    /// The bindings in creation order, without the default exchange's implicit bindings.
     pub fn bindings(&self) -> Vec<Arc<Binding>> {
         let all = self.exchanges.iter().flat_map(|entry| &entry.bindings);
         in_order(all.map(|ById(binding)| binding.clone()))
@@ -246,7 +244,7 @@ impl VHost {
         in_order(all.map(|ById(binding)| binding.clone()))
     }
 
-    /// Number of an exchange's bindings, without those by which the default exchange has every queue.
+    /// The number of an exchange's bindings, without the default exchange's implicit bindings.
     pub fn binding_count(&self, source: &str) -> usize {
         let entry = self.exchanges.get(source);
         entry.map_or(0, |entry| entry.bindings.len())
@@ -264,12 +262,12 @@ impl VHost {
         )
     }
 
-    /// The permissions of users here, in the order of the users' names.
+    /// The permissions in this vhost, sorted by user name.
     pub fn permissions(&self) -> impl Iterator<Item = (&Name, &UserPermissions)> {
         self.permissions.iter()
     }
 
-    /// The topic permissions here: user, exchange, permissions.
+    /// The topic permissions in this vhost, as (user, exchange, permissions).
     pub fn topic_permissions(&self) -> impl Iterator<Item = (&Name, &Name, &TopicPermissions)> {
         self.topic_permissions
             .iter()
@@ -286,8 +284,7 @@ impl VHost {
         self.operator_policies.values()
     }
 
-    /// The runtime parameters: component, name, value. The limits of the vhost
-    /// are not among them.
+    /// The runtime parameters as (component, name, value), without the vhost's limits.
     pub fn parameters(&self) -> impl Iterator<Item = (&Name, &Name, &Value)> {
         self.parameters
             .iter()
@@ -310,7 +307,7 @@ impl VHost {
         self.parameters.get(&key)
     }
 
-    /// The settings that policy and operator policy of a queue come to.
+    /// The merged definition of a queue's policy and operator policy.
     pub fn queue_policy_definition(&self, queue: &QueueInfo) -> Map<String, Value> {
         let (policy, operator) = (queue.policy.as_ref(), queue.operator_policy.as_ref());
         merged_definition(Effective {

@@ -1,5 +1,5 @@
-//! What a command changed: the caller creates, adjusts and deletes queue
-//! machines, cancels consumers and closes connections by it.
+//! The changes that a command made. The caller uses them to create, update and delete queue state
+//! machines, cancel consumers and close connections.
 
 use std::sync::Arc;
 
@@ -8,13 +8,13 @@ use crate::model::{Binding, ExchangeInfo, Name, OwnerId, QueueInfo};
 /// A queue before and after a change of its settings, policy or placement.
 #[derive(Debug, Clone, PartialEq)]
 pub struct QueueChange {
-    /// As it was.
+    /// The old record.
     pub before: Arc<QueueInfo>,
-    /// As it is, with the same id.
+    /// The new record, with the same id.
     pub after: Arc<QueueInfo>,
 }
 
-/// A binding that came or went, with its vhost.
+/// A created or deleted binding, with its vhost.
 #[derive(Debug, Clone, PartialEq)]
 pub struct BindingChange {
     /// The vhost.
@@ -23,9 +23,8 @@ pub struct BindingChange {
     pub binding: Arc<Binding>,
 }
 
-/// Everything that a command changed, in a deterministic order. A command that
-/// found the world as it wanted it has an empty outcome (but `queue` and
-/// `exchange` tell what is there).
+/// All changes of a command, in a deterministic order. The outcome of a no-op is empty, except that
+/// `queue` or `exchange` holds the existing object of a redeclaration.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Outcome {
     /// After a DeclareQueue: the queue, whether it is new or not.
@@ -34,8 +33,8 @@ pub struct Outcome {
     pub exchange: Option<Arc<ExchangeInfo>>,
     /// Queues that were created.
     pub queues_created: Vec<Arc<QueueInfo>>,
-    /// Queues that are gone, in the order of their ids. Their consumers are to
-    /// be cancelled and their messages dropped.
+    /// Deleted queues, sorted by id. The caller must cancel their consumers and drop their
+    /// messages.
     pub queues_deleted: Vec<Arc<QueueInfo>>,
     /// Queues whose settings, policy or placement changed, in the order of
     /// their ids.
@@ -44,29 +43,28 @@ pub struct Outcome {
     pub exchanges_created: Vec<Arc<ExchangeInfo>>,
     /// Exchanges whose policy or alternate exchange changed, as they are now.
     pub exchanges_changed: Vec<Arc<ExchangeInfo>>,
-    /// Exchanges that are gone, the auto-deleted ones among them.
+    /// Deleted exchanges, including auto-deleted ones.
     pub exchanges_deleted: Vec<Arc<ExchangeInfo>>,
-    /// Bindings that were made.
+    /// Bindings that were created.
     pub bindings_created: Vec<BindingChange>,
-    /// Bindings that are gone, with their queue or exchange or by themselves.
+    /// Bindings that were unbound, or deleted with their queue or exchange.
     pub bindings_deleted: Vec<BindingChange>,
     /// The vhost that was created.
     pub vhost_created: Option<Name>,
-    /// The vhost that is gone: its connections are to be closed.
+    /// The deleted vhost. The caller must close its connections.
     pub vhost_deleted: Option<Name>,
-    /// The user that is gone: its connections are to be closed.
+    /// The deleted user. The caller must close its connections.
     pub user_deleted: Option<Name>,
     /// The connection whose exclusive queues were deleted.
     pub connection_closed: Option<OwnerId>,
-    /// Whether users, permissions or limits changed, so that what a connection
-    /// remembers of its permissions is stale.
+    /// Whether users, permissions or limits changed, which invalidates cached access checks.
     pub access_changed: bool,
-    /// Whether anything of the state is different now.
+    /// Whether the state may have changed.
     pub changed: bool,
 }
 
 impl Outcome {
-    /// Whether some message may now go elsewhere than before.
+    /// Whether the changes may affect routing.
     pub fn may_change_routes(&self) -> bool {
         let Outcome {
             queues_created,

@@ -1,4 +1,4 @@
-//! What a command or an operation is refused with.
+//! The error type of commands and checks.
 
 use std::fmt;
 
@@ -6,18 +6,18 @@ use leveret_protocol::ReplyCode;
 
 use crate::model::Resource;
 
-/// A refusal, in RabbitMQ's words. The caller adds the failing method's class
-/// and method ids when it becomes a channel.close or connection.close; whether
-/// it closes the connection is [`ReplyCode::is_hard`].
+/// An AMQP reply code with RabbitMQ's error text. The caller adds the failing method's class and
+/// method ids for channel.close or connection.close. [`ReplyCode::is_hard`] says whether the
+/// connection closes.
 ///
-/// Mutations that have no AMQP method (users, policies, ...) use the same type:
-/// `NotFound` for what is not there, `PreconditionFailed` for what is invalid.
+/// Changes without an AMQP method, such as those of users and policies, use the same type:
+/// `NotFound` for a missing object, and `PreconditionFailed` for invalid input.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
     /// The reply code.
     pub reply_code: ReplyCode,
-    /// The explanation, without the code's name in front of it. The reply text
-    /// on the wire is `reply_code.text(&text)`.
+    /// The explanation, without the code's name as a prefix. The reply text on the wire is
+    /// `reply_code.text(&text)`.
     pub text: String,
 }
 
@@ -45,7 +45,7 @@ impl Refusal {
         Refusal::new(ReplyCode::NotFound, format!("no {resource}"))
     }
 
-    /// 530 NOT_ALLOWED for a vhost that does not exist, as connection.open has it.
+    /// 530 NOT_ALLOWED for a missing vhost, the reply to connection.open.
     pub fn no_vhost(vhost: &str) -> Refusal {
         Refusal::new(ReplyCode::NotAllowed, format!("vhost {vhost} not found"))
     }

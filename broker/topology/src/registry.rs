@@ -1,5 +1,5 @@
-//! `Registry`: named entries at small stable numbers, so that routing tables
-//! hold four octets for a queue or exchange and a change of it is made once.
+//! `Registry`: a slab with an index by name. Routing tables refer to a queue or exchange by its
+//! four-byte slot, so a changed record is replaced in only one place.
 
 use std::ops::Index;
 
@@ -7,11 +7,11 @@ use rustc_hash::FxHashMap;
 
 use crate::model::Name;
 
-/// Number of an entry, its own until it is removed.
+/// The index of an entry, which is stable until the entry is removed.
 pub(crate) type Slot = u32;
 
-/// Entries by name and by slot. The slot of an entry depends on the history of
-/// the registry: it orders nothing that anyone can see.
+/// Entries by name and by slot. Slots depend on the registry's history, so they must not determine
+/// any visible order.
 #[derive(Debug)]
 pub(crate) struct Registry<T> {
     by_name: FxHashMap<Name, Slot>,
@@ -42,7 +42,7 @@ impl<T> Registry<T> {
         self.entries.get(slot as usize)?.as_ref()
     }
 
-    /// The entry at a slot, to change it.
+    /// A mutable reference to the entry at `slot`.
     pub fn at_mut(&mut self, slot: Slot) -> Option<&mut T> {
         self.entries.get_mut(slot as usize)?.as_mut()
     }
@@ -53,13 +53,13 @@ impl<T> Registry<T> {
         self.at(self.slot(name)?)
     }
 
-    /// The entry of a name, to change it.
+    /// A mutable reference to the entry named `name`.
     pub fn get_mut(&mut self, name: &str) -> Option<&mut T> {
         let slot = self.slot(name)?;
         self.at_mut(slot)
     }
 
-    /// Adds an entry; replaces the one of the same name, in its slot.
+    /// Adds an entry. An existing entry of the same name is replaced and its slot is kept.
     pub fn insert(&mut self, name: Name, entry: T) -> Slot {
         if let Some(slot) = self.slot(&name) {
             self.entries[slot as usize] = Some(entry);
@@ -79,7 +79,7 @@ impl<T> Registry<T> {
         slot
     }
 
-    /// Removes an entry; its slot may be given to another.
+    /// Removes an entry, and frees its slot for reuse.
     pub fn remove(&mut self, name: &str) -> Option<T> {
         let slot = self.by_name.remove(name)?;
         let entry = self.entries[slot as usize].take();
@@ -92,7 +92,7 @@ impl<T> Registry<T> {
         self.by_name.len()
     }
 
-    /// The entries, in no order that means anything.
+    /// The entries, in no particular order.
     pub fn iter(&self) -> impl Iterator<Item = &T> {
         self.entries.iter().flatten()
     }
@@ -101,7 +101,7 @@ impl<T> Registry<T> {
 impl<T> Index<Slot> for Registry<T> {
     type Output = T;
     /// # Panics
-    /// When the slot is free: routing tables hold slots of live entries alone.
+    /// If the slot is free. Routing tables hold only the slots of live entries.
     #[inline]
     fn index(&self, slot: Slot) -> &T {
         self.at(slot)
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slots_are_stable_and_used_again() {
+    fn slots_are_stable_and_reused() {
         let mut registry = Registry::default();
         let a = registry.insert(Name::from("a"), 1);
         let b = registry.insert(Name::from("b"), 2);

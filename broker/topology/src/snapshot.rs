@@ -1,9 +1,8 @@
-//! The whole state as octets and back: what a checkpoint and a new mirror get.
+//! Serialises the whole state, for checkpoints and new replicas.
 //!
-//! JSON of version 1. Lists are in the order of names, queues in that of their
-//! ids and bindings in that of their creation, so equal states have equal
-//! octets. What follows from the rest is not in it: routing tables, and what
-//! policies make of queues and exchanges.
+//! The format is JSON, version 1. Queues are sorted by id, bindings by creation and other lists by
+//! name, so equal states have equal bytes. Derived data are omitted: routing tables, and the
+//! effects of policies on queues and exchanges.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,16 +24,16 @@ use crate::state::{Topology, VHost};
 /// The version that is written and the newest that is read.
 const VERSION: u32 = 1;
 
-/// Octets that are no snapshot, or one that contradicts itself.
+/// Why a snapshot could not be restored.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// It is not the JSON of a snapshot.
+    /// The bytes are not a valid JSON snapshot.
     #[error("not a metadata snapshot: {0}")]
     Json(#[from] serde_json::Error),
-    /// A newer program wrote it.
+    /// The snapshot has a newer version than this build supports.
     #[error("metadata snapshot of version {0}, newer than {VERSION}")]
     Version(u32),
-    /// Something is in it twice, or refers to what is not there.
+    /// The snapshot has a duplicate object or a dangling reference.
     #[error("metadata snapshot: {0}")]
     Contradiction(String),
 }
@@ -119,8 +118,7 @@ struct QueueRecord {
 }
 
 impl Topology {
-    /// The whole state. States that the same commands made have the same
-    /// octets.
+    /// Serialises the state. The same sequence of commands always yields the same bytes.
     pub fn snapshot(&self) -> Vec<u8> {
         let snapshot = Snapshot {
             version: VERSION,
@@ -132,14 +130,15 @@ impl Topology {
             formed: self.formed.clone(),
             placement: self.table.clone(),
         };
-        // The types have string keys only and no serializer of their own that fails.
+        // This cannot fail: all map keys are valid in JSON, and no custom serializer returns an
+        // error.
         serde_json::to_vec(&snapshot).unwrap_or_default()
     }
 
-    /// The state that a snapshot was made of.
+    /// Restores the state from a snapshot.
     ///
     /// # Errors
-    /// When it is of a newer version, damaged, or contradicts itself.
+    /// The snapshot has a newer version, is malformed or is inconsistent.
     pub fn restore(snapshot: &[u8]) -> Result<Topology, SnapshotError> {
         #[derive(Deserialize)]
         struct Version {
@@ -178,7 +177,7 @@ impl Topology {
         Ok(topology)
     }
 
-    /// As [`Topology::restore`], without what does not survive a restart.
+    /// Like [`Topology::restore`], but drops the objects that do not survive a restart.
     ///
     /// # Errors
     /// As [`Topology::restore`].

@@ -1,11 +1,10 @@
-//! The state: what is kept, and the primitive changes that keep it whole.
+//! The metadata state, and the primitive updates that keep it consistent.
 //!
-//! `ops` decides what a command changes; the methods here make the change and
-//! note it in the outcome. Invariants, checked in tests by
-//! [`Topology::check_invariants`]:
-//! - both ends of every binding exist, in the vhost of the binding;
-//! - the routing tables hold exactly the bindings;
-//! - every queue is found by its id, and every exclusive one by its owner.
+//! `ops` decides what a command changes. The methods here make the change and record it in the
+//! outcome. Tests check these invariants with [`Topology::check_invariants`]:
+//! - Both ends of every binding exist in the binding's vhost.
+//! - The routing tables hold exactly the stored bindings.
+//! - Every queue is indexed by id, and every exclusive queue by owner.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -25,21 +24,21 @@ use crate::outcome::{BindingChange, Outcome};
 use crate::policy::Policy;
 use crate::routing::{Exchanges, Matcher, Queues, Target};
 
-/// The metadata machine. See the [crate documentation](crate).
+/// The metadata state machine. See the [crate documentation](crate).
 #[derive(Debug, Default)]
 pub struct Topology {
     pub(crate) vhosts: BTreeMap<Name, VHost>,
     pub(crate) users: BTreeMap<Name, User>,
     pub(crate) global_parameters: BTreeMap<Name, Value>,
-    /// Nodes of the cluster, by id; none on a node alone.
+    /// The cluster's nodes, by id. Empty on a standalone node.
     pub(crate) nodes: BTreeMap<u64, NodeInfo>,
-    /// Nodes that were members once, by id.
+    /// Removed nodes, by id.
     pub(crate) forgotten: BTreeMap<u64, ForgottenNode>,
-    /// Groups that were formed anew.
+    /// Recreated groups, by id.
     pub(crate) formed: BTreeMap<u32, Formed>,
     /// The groups that have their own members.
     pub(crate) table: crate::placement::GroupTable,
-    /// Where each queue is.
+    /// The queues of all vhosts, by id.
     pub(crate) queues_by_id: FxHashMap<QueueId, Arc<QueueInfo>>,
     /// The exclusive queues of each connection.
     pub(crate) queues_by_owner: FxHashMap<OwnerId, Vec<QueueId>>,
@@ -69,7 +68,7 @@ pub struct VHost {
     pub(crate) queues: Queues,
     /// The bindings that lead to a queue or exchange.
     pub(crate) incoming: FxHashMap<Destination, Vec<Arc<Binding>>>,
-    /// The settings that were made last: most queues are like their neighbours.
+    /// The most recently computed settings, kept for sharing. Consecutive queues are usually alike.
     pub(crate) recent_settings: Arc<EffectiveQueueSettings>,
     pub(crate) dedup: crate::dedup::DedupIndex,
 }
@@ -109,7 +108,7 @@ impl Borrow<BindingId> for ById {
 }
 
 impl VHost {
-    /// A vhost with nothing in it, not even its own exchanges.
+    /// Creates an empty vhost, without the predeclared exchanges.
     pub(crate) fn new(name: Name) -> VHost {
         VHost {
             name,
@@ -139,7 +138,7 @@ impl VHost {
         }
     }
 
-    /// Adds an exchange that is not there yet.
+    /// Adds an exchange, which must not exist yet.
     pub(crate) fn insert_exchange(&mut self, info: Arc<ExchangeInfo>, outcome: &mut Outcome) {
         let matcher = Matcher::new(info.kind, &info.arguments);
         let entry = ExchangeEntry {
@@ -154,8 +153,8 @@ impl VHost {
         outcome.changed = true;
     }
 
-    /// Removes an exchange with its bindings in both directions, and the
-    /// auto-delete exchanges that lose their last binding by it.
+    /// Removes an exchange with its incoming and outgoing bindings. Cascades to auto-delete
+    /// exchanges that lose their last binding.
     pub(crate) fn remove_exchange(&mut self, name: &str, outcome: &mut Outcome) {
         let mut emptied = Vec::new();
         self.take_exchange(name, &mut emptied, outcome);
@@ -180,8 +179,7 @@ impl VHost {
         outcome.changed = true;
     }
 
-    /// Removes the bindings that lead to `destination`; their exchanges are
-    /// appended to `emptied`.
+    /// Removes the bindings to `destination`, and appends their source exchanges to `emptied`.
     fn detach_incoming(
         &mut self,
         destination: Destination,
@@ -195,7 +193,7 @@ impl VHost {
         }
     }
 
-    /// Deletes those of the exchanges that are auto-delete and have no bindings.
+    /// Deletes the auto-delete exchanges in `emptied` that have no bindings left.
     fn auto_delete(&mut self, mut emptied: Vec<Name>, outcome: &mut Outcome) {
         let mut next = 0;
         while let Some(name) = emptied.get(next).cloned() {
@@ -207,7 +205,7 @@ impl VHost {
         }
     }
 
-    /// Adds a queue that is not there yet.
+    /// Adds a queue, which must not exist yet.
     pub(crate) fn insert_queue(&mut self, info: Arc<QueueInfo>, outcome: &mut Outcome) {
         self.queues.insert(info.name.clone(), info.clone());
         self.index_dedup(&info);
@@ -215,8 +213,8 @@ impl VHost {
         outcome.changed = true;
     }
 
-    /// Removes a queue with its bindings, and the auto-delete exchanges that
-    /// lose their last binding by it.
+    /// Removes a queue with its bindings. Cascades to auto-delete exchanges that lose their last
+    /// binding.
     pub(crate) fn remove_queue(&mut self, name: &str, outcome: &mut Outcome) {
         let mut emptied = Vec::new();
         self.take_queue(name, &mut emptied, outcome);
@@ -234,23 +232,23 @@ impl VHost {
         outcome.changed = true;
     }
 
-    /// Removes an exchange with its bindings and nothing else.
+    /// Removes an exchange with its bindings, without triggering auto-deletion.
     pub(crate) fn drop_exchange(&mut self, name: &str, outcome: &mut Outcome) {
         self.take_exchange(name, &mut Vec::new(), outcome);
     }
 
-    /// Removes a queue with its bindings and nothing else.
+    /// Removes a queue with its bindings, without triggering auto-deletion.
     pub(crate) fn drop_queue(&mut self, name: &str, outcome: &mut Outcome) {
         self.take_queue(name, &mut Vec::new(), outcome);
     }
 
-    /// The binding of this identity.
+    /// Looks up a binding.
     pub(crate) fn binding(&self, id: &BindingId) -> Option<&Arc<Binding>> {
         Some(&self.exchanges.get(&id.source)?.bindings.get(id)?.0)
     }
 
-    /// The same identity with the names that exchange and queue have anyway, so
-    /// that thousands of bindings do not keep copies of them.
+    /// Makes `id` share the name strings of its source and destination, so that thousands of
+    /// bindings do not each hold a copy.
     pub(crate) fn with_own_names(&self, id: BindingId) -> BindingId {
         let exchange = |name: Name| match self.exchanges.get(&name) {
             Some(entry) => entry.info.name.clone(),
@@ -270,7 +268,7 @@ impl VHost {
         }
     }
 
-    /// Adds a binding that is not there yet, between ends that are.
+    /// Adds a new binding. Its source and destination must exist.
     pub(crate) fn insert_binding(&mut self, binding: Arc<Binding>, outcome: &mut Outcome) {
         let Some(target) = self.target(&binding.id.destination) else {
             return;
@@ -291,8 +289,7 @@ impl VHost {
         outcome.changed = true;
     }
 
-    /// Removes a binding, and its exchange when that is auto-delete and has no
-    /// other.
+    /// Removes a binding, and auto-deletes its source exchange if applicable.
     pub(crate) fn remove_binding(&mut self, binding: &Arc<Binding>, outcome: &mut Outcome) {
         self.detach(binding, outcome);
         self.auto_delete(vec![binding.id.source.clone()], outcome);
@@ -335,8 +332,8 @@ pub(crate) fn in_order(bindings: impl Iterator<Item = Arc<Binding>>) -> Vec<Arc<
 }
 
 impl Topology {
-    /// Brings the indices over all vhosts and the versions up to date with what
-    /// a command did. The one place where they change.
+    /// Updates the cross-vhost indexes and the version counters from a command's outcome. Commands
+    /// change them only here.
     pub(crate) fn note(&mut self, outcome: &mut Outcome) {
         outcome.queues_deleted.sort_by_key(|queue| queue.id);
         outcome.queues_changed.sort_by_key(|change| change.after.id);
@@ -379,10 +376,10 @@ impl Topology {
         }
     }
 
-    /// Checks the invariants of this module.
+    /// Checks this module's invariants, for tests and simulation.
     ///
     /// # Panics
-    /// When one does not hold. For tests and simulation.
+    /// If an invariant is violated.
     #[doc(hidden)]
     pub fn check_invariants(&self) {
         let mut queues = 0;

@@ -1,4 +1,4 @@
-//! Values as RabbitMQ's reply texts print them: as Erlang terms.
+//! Formats values as Erlang terms, as in RabbitMQ's reply texts.
 
 use std::fmt::Write;
 

@@ -1,4 +1,4 @@
-//! Short ways to say what tests say often.
+//! Test helpers.
 
 use leveret_protocol::FieldValue;
 
@@ -11,7 +11,7 @@ use crate::refusal::Refusal;
 use crate::routing::{MessageAttributes, NoAttributes, Publication};
 use crate::state::Topology;
 
-/// A state with the default content, and the index of the next command.
+/// A state with the default contents, and the index of the last applied command.
 pub(crate) struct State {
     pub topology: Topology,
     pub index: u64,
@@ -53,7 +53,7 @@ impl State {
         refusal.to_string()
     }
 
-    /// The names of the queues of a message.
+    /// Routes a message and returns the names of its queues.
     pub fn route(&self, exchange: &str, keys: &[&str]) -> Vec<String> {
         self.route_with(exchange, keys, &NoAttributes)
     }

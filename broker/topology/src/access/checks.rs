@@ -1,5 +1,4 @@
-//! The questions that the connection code asks: may this user log in, enter a
-//! vhost, and do this there.
+//! Authentication, and access checks for vhosts, resources and topics.
 
 use leveret_protocol::ReplyCode;
 
@@ -9,11 +8,11 @@ use crate::model::{ExchangeInfo, ExchangeType, OwnerId, Resource};
 use crate::refusal::Refusal;
 use crate::state::Topology;
 
-/// Who this broker itself is when it connects to itself, for a shovel: may do everything, and cannot log in from outside. A user of this
-/// name cannot log in.
+/// The user of the broker's in-process connections, such as those of shovels. It has all
+/// permissions. No client can log in under this name, even if such a user is stored.
 pub const INTERNAL_USER: &str = "rmq-internal";
 
-/// Who asks.
+/// The user and connection that request an operation.
 #[derive(Debug, Clone, Copy)]
 pub struct Actor<'a> {
     /// The authenticated user.
@@ -26,7 +25,7 @@ pub struct Actor<'a> {
 }
 
 impl<'a> Actor<'a> {
-    /// This user over AMQP 0-9-1, on this connection.
+    /// Creates the actor of an AMQP 0-9-1 connection, without extra variables.
     pub fn new(user: &'a str, connection: OwnerId) -> Actor<'a> {
         Actor {
             user,
@@ -48,13 +47,11 @@ pub enum Permission {
 }
 
 impl Topology {
-    /// The user, when the password is the user's own.
-    ///
-    /// Takes as long for a user that does not exist.
+    /// Verifies a password and returns its user. An unknown user costs a hash too, so that timing
+    /// does not reveal which users exist.
     ///
     /// # Errors
-    /// What RabbitMQ writes to its log. The client is told only that the login
-    /// was refused.
+    /// The text that RabbitMQ logs. The client learns only that the login was refused.
     pub fn authenticate(&self, user: &str, password: &[u8]) -> Result<&User, String> {
         if user == INTERNAL_USER {
             return Err(format!("user '{user}' is this broker itself"));
@@ -77,11 +74,10 @@ impl Topology {
             .ok_or_else(|| format!("user '{user}' - invalid credentials"))
     }
 
-    /// Whether a user may open a connection to a vhost: with any permission
-    /// entry for it, an empty one too.
+    /// Checks that a user may connect to a vhost. Any permission entry suffices, even an empty one.
     ///
     /// # Errors
-    /// 530 NOT_ALLOWED, as connection.open has it.
+    /// 530 NOT_ALLOWED, the reply to connection.open.
     pub fn check_vhost_access(&self, user: &str, vhost: &str) -> Result<(), Refusal> {
         let entry = self
             .vhosts
@@ -100,7 +96,7 @@ impl Topology {
         }
     }
 
-    /// Whether a user may do something with a queue or exchange.
+    /// Checks a user's permission on a queue or exchange.
     ///
     /// # Errors
     /// 403 ACCESS_REFUSED.
@@ -113,7 +109,7 @@ impl Topology {
         if actor.user == INTERNAL_USER {
             return Ok(());
         }
-        // The default exchange goes by the name that permissions know it by.
+        // Permissions refer to the default exchange as `amq.default`.
         let resource = match resource == Resource::exchange(resource.vhost, "") {
             true => Resource {
                 name: "amq.default",
@@ -143,8 +139,8 @@ impl Topology {
         }
     }
 
-    /// Whether a user may use a routing key (to write) or a binding key (to
-    /// read) with an exchange. Only topic exchanges can forbid it.
+    /// Checks that a user may use a routing key (write) or a binding key (read). Only topic
+    /// exchanges restrict keys.
     ///
     /// # Errors
     /// 403 ACCESS_REFUSED.
@@ -193,9 +189,8 @@ impl Topology {
         }
     }
 
-    /// Checks a basic.publish to an exchange, before it is routed: the
-    /// permission to write, then that the exchange exists and is not internal,
-    /// then the topic permission.
+    /// Checks a basic.publish before routing: first the write permission, then that the exchange
+    /// exists and is not internal, then the topic permission.
     ///
     /// # Errors
     /// 403 ACCESS_REFUSED, 404 NOT_FOUND.

@@ -1,5 +1,4 @@
-//! Who may do what: users, passwords, permissions, and the checks that the
-//! connection code asks for.
+//! Access control: users, passwords, permissions and their checks.
 
 mod checks;
 mod external;

@@ -1,5 +1,5 @@
-//! Salted password hashes, in RabbitMQ's form: four octets of salt, then the
-//! digest of salt and password.
+//! Salted password hashes in RabbitMQ's format: four bytes of salt, then the digest of the salt and
+//! the password.
 
 use std::fmt;
 use std::hint::black_box;
@@ -10,7 +10,7 @@ use md5::Md5;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::{Digest, Sha256, Sha512};
 
-/// Octets of salt.
+/// The length of a salt in bytes.
 pub const SALT_SIZE: usize = 4;
 
 /// The digest of a password hash. The names are RabbitMQ's.
@@ -23,7 +23,7 @@ pub enum HashingAlgorithm {
     /// SHA-512.
     #[serde(rename = "rabbit_password_hashing_sha512")]
     Sha512,
-    /// MD5: users from before RabbitMQ 3.6.0. It verifies; nothing makes it.
+    /// MD5, for users that were created before RabbitMQ 3.6.0.
     #[serde(rename = "rabbit_password_hashing_md5")]
     Md5,
 }
@@ -65,8 +65,7 @@ impl HashingAlgorithm {
     }
 }
 
-/// The hash of a password. An empty one belongs to a user that cannot log in
-/// by password.
+/// A password hash. An empty hash disables password login.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct PasswordHash {
     #[serde(rename = "password_hash")]
@@ -79,8 +78,8 @@ pub struct PasswordHash {
 struct Octets(Vec<u8>);
 
 impl PasswordHash {
-    /// Hashes a password with a salt, which the caller drew at random. The
-    /// empty password gives the hash that nothing matches.
+    /// Hashes a password with a random salt from the caller. An empty password yields a hash that
+    /// never matches.
     pub fn new(password: &str, salt: [u8; SALT_SIZE], algorithm: HashingAlgorithm) -> PasswordHash {
         if password.is_empty() {
             return PasswordHash {
@@ -96,8 +95,7 @@ impl PasswordHash {
         }
     }
 
-    /// The hash of this base64 text, as definitions carry it; None when it is
-    /// not base64.
+    /// Decodes a hash from a definitions file. Returns `None` if `text` is not base64.
     pub fn from_base64(text: &str, algorithm: HashingAlgorithm) -> Option<PasswordHash> {
         let octets = STANDARD.decode(text.trim()).ok()?;
         Some(PasswordHash {
@@ -111,13 +109,12 @@ impl PasswordHash {
         STANDARD.encode(&self.octets.0)
     }
 
-    /// The digest.
+    /// The hashing algorithm.
     pub fn algorithm(&self) -> HashingAlgorithm {
         self.algorithm
     }
 
-    /// Whether this is the password. The time it takes does not depend on where
-    /// the hashes differ.
+    /// Whether `password` matches. The hashes are compared in constant time.
     pub fn verify(&self, password: &[u8]) -> bool {
         let (salt, stored) = self.octets.0.split_at(SALT_SIZE.min(self.octets.0.len()));
         let computed = self.algorithm.digest(salt, password);
@@ -161,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_algorithm_verifies_its_own() {
+    fn every_algorithm_verifies_and_round_trips() {
         for algorithm in [
             HashingAlgorithm::Sha256,
             HashingAlgorithm::Sha512,

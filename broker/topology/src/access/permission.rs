@@ -1,4 +1,4 @@
-//! Permissions: regular expressions for the names a user may touch.
+//! Permissions: regular expressions for the names that a user may access.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -19,7 +19,7 @@ impl UserPermissions {
     /// Compiles the three patterns.
     ///
     /// # Errors
-    /// The pattern that is none, with the reason.
+    /// The first invalid pattern, and the reason.
     pub fn new(
         configure: &str,
         write: &str,
@@ -71,11 +71,10 @@ pub struct TopicPermissions {
 }
 
 impl TopicPermissions {
-    /// Compiles the two patterns.
+    /// Compiles the two patterns, without expanding their variables.
     ///
     /// # Errors
-    /// The pattern that is none, with the reason. A pattern with variables is
-    /// checked as it stands.
+    /// The first invalid pattern, and the reason.
     pub fn new(write: &str, read: &str) -> Result<TopicPermissions, (String, PatternError)> {
         let compile =
             |source: &str| TopicPattern::new(source).map_err(|error| (source.to_owned(), error));
@@ -121,7 +120,7 @@ impl TopicPattern {
     /// Compiles a pattern.
     ///
     /// # Errors
-    /// When it is no regular expression before its variables are filled in.
+    /// The pattern is not a valid regular expression before its variables are expanded.
     pub fn new(source: &str) -> Result<TopicPattern, PatternError> {
         let pattern = Pattern::permission(source)?;
         Ok(TopicPattern {
@@ -135,9 +134,8 @@ impl TopicPattern {
         self.pattern.source()
     }
 
-    /// Whether the routing key matches, with the variables filled in. They are
-    /// put in as they are, in the order given, as RabbitMQ does. A pattern that
-    /// they break matches nothing.
+    /// Whether the routing key matches after variable expansion. As in RabbitMQ, values are
+    /// substituted in order and without escaping. A pattern that becomes invalid matches nothing.
     pub fn is_match(&self, routing_key: &str, variables: &[(&str, &str)]) -> bool {
         if !self.has_variables {
             return self.pattern.is_match(routing_key);

@@ -14,11 +14,11 @@ pub struct User {
     /// The hash of the password.
     #[serde(flatten)]
     pub password: PasswordHash,
-    /// Tags: `administrator`, `monitoring`, `policymaker`, `management`,
-    /// `impersonator` and any others.
+    /// The user's tags, such as `administrator`, `monitoring`, `policymaker`, `management` or
+    /// `impersonator`.
     #[serde(default)]
     pub tags: Vec<Name>,
-    /// How much of the broker the user may take.
+    /// The user's connection and channel limits.
     #[serde(default)]
     pub limits: UserLimits,
 }
@@ -30,17 +30,17 @@ impl User {
     }
 }
 
-/// The limits of a user. None and negative numbers: no limit.
+/// The limits of a user. `None` or a negative number means no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct UserLimits {
-    /// Most connections at a time.
+    /// The maximum number of open connections.
     #[serde(
         rename = "max-connections",
         default,
         skip_serializing_if = "Option::is_none"
     )]
     pub max_connections: Option<i64>,
-    /// Most channels at a time, over all connections.
+    /// The maximum number of open channels, over all connections.
     #[serde(
         rename = "max-channels",
         default,
@@ -50,7 +50,7 @@ pub struct UserLimits {
 }
 
 impl UserLimits {
-    /// The limits in this JSON object; the names that are no limits otherwise.
+    /// Parses limits from a JSON object. Fails on an unknown key or a value that is not an integer.
     pub(crate) fn from_json(limits: &Map<String, Value>) -> Result<UserLimits, String> {
         let mut out = UserLimits::default();
         for (name, value) in limits {

@@ -1,8 +1,7 @@
 //! Export of definitions.
 //!
-//! As in RabbitMQ: without exclusive queues and their bindings, without the
-//! exchanges whose names begin with `amq.`. Unlike RabbitMQ, internal exchanges
-//! are in it, because its own import takes them.
+//! As in RabbitMQ, an export omits exclusive queues, their bindings, and exchanges whose names
+//! begin with `amq.`. Unlike RabbitMQ's, it includes internal exchanges, which RabbitMQ can import.
 
 use std::collections::BTreeMap;
 use std::iter::once;
@@ -17,20 +16,22 @@ use crate::ops::VHOST_LIMITS;
 use crate::policy::Policy;
 use crate::state::{Topology, VHost};
 
-/// The version of RabbitMQ that tools are told. By it they choose what they ask for, and whether one may follow the other.
+/// The RabbitMQ version that the broker reports. Tools use it to select their requests and to check
+/// version compatibility.
 pub const RABBITMQ_VERSION: &str = "3.13.7";
 
-/// Definitions as they were at one moment. Very many queues take a while to write: nobody is to wait for the metadata meanwhile.
+/// A snapshot of the definitions. Rendering many queues is slow, so it happens later, without the
+/// metadata lock.
 #[derive(Debug, Clone)]
 pub struct Exported {
-    /// Without the objects.
+    /// All sections except queues, exchanges and bindings.
     rest: Value,
     objects: Vec<Objects>,
-    /// They say in which vhost they are.
+    /// Whether each object gets a `vhost` field.
     names_vhost: bool,
 }
 
-/// What there may be very many of in a vhost.
+/// The potentially long lists of one vhost.
 #[derive(Debug, Clone)]
 struct Objects {
     vhost: Name,
@@ -40,7 +41,7 @@ struct Objects {
 }
 
 impl Exported {
-    /// As RabbitMQ writes them.
+    /// Renders the definitions in RabbitMQ's format.
     pub fn into_json(self) -> Value {
         let (mut definitions, lists) = self.into_lists();
         for (name, items) in lists {
@@ -109,7 +110,8 @@ fn items<T: Send + Sync + 'static>(
 }
 
 impl Topology {
-    /// All definitions. `product_version` is that of the broker. Parameters have the passwords in their URIs: [`super::hide_exported`].
+    /// Exports all definitions. `product_version` is the broker's version. URIs in parameters keep
+    /// their passwords; [`super::hide_exported`] removes them.
     pub fn export_definitions(&self, product_version: &str) -> Exported {
         let each = |of: fn(&VHost) -> Vec<Value>| -> Vec<Value> {
             self.vhosts.values().flat_map(of).collect()
@@ -134,8 +136,8 @@ impl Topology {
         }
     }
 
-    /// The definitions of one vhost, whose objects do not name it; None when
-    /// there is no such vhost.
+    /// Exports the definitions of one vhost, without `vhost` fields. Returns `None` if the vhost
+    /// does not exist.
     pub fn export_vhost_definitions(&self, name: &str, product_version: &str) -> Option<Exported> {
         let vhost = self.vhost(name)?;
         let of = |list: Vec<Value>| -> Vec<Value> { list.into_iter().map(without_vhost).collect() };
@@ -229,8 +231,7 @@ fn topic_permissions(vhost: &VHost) -> Vec<Value> {
         .collect()
 }
 
-/// Runtime parameters; the limits of the vhost and its operator policies are
-/// some of them.
+/// The runtime parameters, including the vhost's limits and operator policies.
 fn parameters(vhost: &VHost) -> Vec<Value> {
     let parameter = |component: &str, name: &str, value: Value| json!({"vhost": vhost.name(), "component": component, "name": name, "value": value});
     let mut all: Vec<Value> = vhost

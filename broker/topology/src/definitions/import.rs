@@ -1,6 +1,7 @@
-//! Import of definitions: a plan of commands, in RabbitMQ's order. Each is
-//! applied by itself, since the id of a queue is the index of its command; as
-//! in RabbitMQ, what was imported before an error stays.
+//! Plans an import of definitions as a list of commands, in RabbitMQ's order.
+//!
+//! Each command is applied separately, because a queue's id is the index of its command. As in
+//! RabbitMQ, an error does not roll back earlier commands.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -61,30 +62,29 @@ const ROLES: &[&str] = &[
 
 const RESERVED: &str = "skipped, because names that start with 'amq.' are reserved";
 
-/// What the file does not say.
+/// The inputs of an import besides the file.
 pub struct ImportOptions<'a> {
-    /// The vhost of the objects that name none: for definitions of one vhost.
-    /// Then users, vhosts, permissions and global parameters are passed over.
+    /// The target of an import into one vhost. It overrides the objects' own `vhost` fields. Users,
+    /// vhosts, permissions and global parameters are then skipped.
     pub vhost: Option<&'a str>,
-    /// Who imports, and is given all permissions in vhosts that are new.
+    /// The importing user, who is granted all permissions in new vhosts.
     pub user: Option<&'a str>,
-    /// Random salts, for passwords that are there in the clear.
+    /// Generates random salts for clear-text passwords.
     pub salt: &'a mut dyn FnMut() -> [u8; SALT_SIZE],
 }
 
 /// One command of the plan. The caller sets the placement of a DeclareQueue.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ImportStep {
-    /// What is imported, for messages: `queue 'q' in vhost '/'`.
+    /// The object's name in messages, such as `queue 'q' in vhost '/'`.
     pub object: String,
     /// The command.
     pub command: Command,
 }
 
 impl ImportStep {
-    /// Whether the import goes on when this step is refused so: RabbitMQ exports
-    /// bindings of exclusive queues and internal exchanges without exporting
-    /// those, and passes over them when it imports.
+    /// Whether the import continues after this refusal. RabbitMQ exports the bindings of exclusive
+    /// queues and internal exchanges without those objects, and skips such bindings on import.
     pub fn may_be_skipped(&self, refusal: &Refusal) -> bool {
         matches!(self.command, Command::Bind(_)) && refusal.reply_code == ReplyCode::NotFound
     }
@@ -104,21 +104,19 @@ pub struct ImportPlan {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{object}: {reason}")]
 pub struct DefinitionsError {
-    /// What is wrong: `queue 'q' in vhost '/'`, or `queues[3]` when it has no
-    /// name.
+    /// The invalid object, such as `queue 'q' in vhost '/'`, or `queues[3]` if it has no name.
     pub object: String,
-    /// What is wrong with it.
+    /// Why the object is invalid.
     pub reason: String,
 }
 
-/// The commands that import a file, in order. Queues and exchanges that exist
-/// are left as they are; users, permissions, policies and parameters are
-/// replaced. Objects whose names begin with `amq.` are passed over, as are
-/// sections that are unknown.
+/// Returns the commands that import a file, in order.
+///
+/// Existing queues and exchanges stay unchanged. Users, permissions, policies and parameters are
+/// replaced. Unknown sections, and queues and exchanges whose names begin with `amq.`, are skipped.
 ///
 /// # Errors
-/// The first object that is malformed. What a command would be refused with
-/// shows when it is applied.
+/// Names the first malformed object. A command may still be refused when it is applied.
 pub fn plan_import(
     file: &[u8],
     options: ImportOptions<'_>,
@@ -220,7 +218,7 @@ impl Plan<'_, '_> {
         self.done.warnings.push(format!("{object}: {text}"));
     }
 
-    /// What an object is called, when it says enough of itself.
+    /// The object's name in messages, or `None` if an identifying field is missing.
     fn describe(&self, section: &str, fields: &Map<String, Value>) -> Option<String> {
         let text = |key: &str| fields.get(key).and_then(Value::as_str);
         let vhost = || text("vhost").or(self.options.vhost);

@@ -25,7 +25,7 @@ const FIELDS: &[&str] = &[
 /// One object of a section.
 pub(super) struct Item<'a> {
     pub fields: &'a Map<String, Value>,
-    /// What errors call it.
+    /// The object's name in errors.
     pub object: String,
 }
 
@@ -59,7 +59,7 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// The name of a queue or exchange, which AMQP bounds.
+    /// Reads the name of a queue or exchange, which AMQP limits to 255 bytes.
     pub fn short(&self, key: &str) -> Result<Name, DefinitionsError> {
         let text = self.text(key)?;
         if text.len() > 255 {

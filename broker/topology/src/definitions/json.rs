@@ -1,34 +1,33 @@
-//! Arguments as plain JSON: AMQP's types are lost on the way out, and chosen as
-//! RabbitMQ does on the way in.
+//! Converts arguments to and from plain JSON. An export loses the AMQP types, and an import infers
+//! them as RabbitMQ does.
 
 use leveret_protocol::{FieldTable, FieldValue, ShortStr};
 use serde_json::{Map, Value};
 
 use crate::model::Arguments;
 
-/// Most levels of lists and objects in an argument, in either direction.
+/// The maximum nesting depth of an argument, for both import and export.
 const DEPTH_MAX: usize = 32;
 
-/// Arguments of this object: integers become `long`, other numbers `double`,
-/// texts `longstr`.
+/// Converts a JSON object to arguments. Integers become `long`, other numbers `double`, and strings
+/// `longstr`.
 ///
 /// # Errors
-/// What of it no table can hold: null, a long name, a large number, a deep
-/// list.
+/// A value is null, a name is too long, a number is too large, or the nesting is too deep.
 pub fn arguments(fields: &Map<String, Value>) -> Result<Arguments, String> {
     let refused = |name: &str| Err(format!("argument '{name}' is null"));
     table(fields, DEPTH_MAX, refused).map(Arguments::from)
 }
 
-/// The same of what [`object`] wrote: there null is an argument without a value.
+/// Converts the output of [`object`] back to arguments. Null becomes a void value.
 ///
 /// # Errors
-/// As of [`arguments`], but for null.
+/// As for [`arguments`], except that null is accepted.
 pub fn exported(fields: &Map<String, Value>) -> Result<Arguments, String> {
     table(fields, DEPTH_MAX, |_| Ok(FieldValue::Void)).map(Arguments::from)
 }
 
-/// What null is, as the argument of this name.
+/// Converts or rejects a null value, given the argument's name.
 type Null = fn(&str) -> Result<FieldValue, String>;
 
 fn table(fields: &Map<String, Value>, depth: usize, null: Null) -> Result<FieldTable, String> {
@@ -65,9 +64,9 @@ fn field(name: &str, value: &Value, depth: usize, null: Null) -> Result<FieldVal
     })
 }
 
-/// Arguments as an object. Octets that are no text get replacement characters,
-/// a number that is none becomes null, and so does what is too deep: clients
-/// may nest deeper than readers of JSON take.
+/// Converts arguments to a JSON object. Invalid UTF-8 gets replacement characters, and non-finite
+/// numbers become null. Values beyond the depth limit also become null, because clients can nest
+/// deeper than JSON parsers accept.
 pub fn object(arguments: &FieldTable) -> Value {
     plain_table(arguments, DEPTH_MAX)
 }

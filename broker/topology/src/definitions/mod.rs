@@ -1,5 +1,5 @@
-//! Definitions: the state as RabbitMQ's `definitions.json`, of RabbitMQ 3.x
-//! and 4.x, of everything or of one vhost.
+//! Import and export in the `definitions.json` format of RabbitMQ 3.x and 4.x, for the whole broker
+//! or for one vhost.
 
 mod existing;
 mod export;

@@ -1,9 +1,10 @@
-//! Passwords in the URIs of parameters, those of shovels: what is exported has none unless that is asked for, and an import of it keeps
-//! those that are there.
+//! Redacts passwords in the URIs of parameters, such as those of shovels. An export omits them by
+//! default, and importing a redacted export keeps the stored passwords.
 
 use serde_json::Value;
 
-/// `amqp://user:secret@host/v?password=other` as `amqp://user@host/v`; `None`: there is no password in it.
+/// Turns `amqp://user:secret@host/v?password=other` into `amqp://user@host/v`. Returns `None` if
+/// the URI has no password.
 fn bare(uri: &str) -> Option<String> {
     let (scheme, rest) = uri.split_once("://")?;
     let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
@@ -24,7 +25,7 @@ fn bare(uri: &str) -> Option<String> {
     (bare.len() < uri.len()).then_some(bare)
 }
 
-/// Takes the passwords out of all URIs in a value.
+/// Removes the passwords from all URIs in `value`.
 pub fn hide_passwords(value: &mut Value) {
     match value {
         Value::String(text) => {
@@ -38,7 +39,7 @@ pub fn hide_passwords(value: &mut Value) {
     }
 }
 
-/// Takes them out of what was exported.
+/// Removes the URI passwords from the parameters of exported definitions.
 pub fn hide_exported(definitions: &mut Value) {
     for section in ["parameters", "global_parameters"] {
         if let Some(parameters) = definitions.get_mut(section) {
@@ -47,7 +48,7 @@ pub fn hide_exported(definitions: &mut Value) {
     }
 }
 
-/// Puts the passwords of `present` into what is the same without them.
+/// Restores the password of each URI in `value` that is the redacted form of the one in `present`.
 pub fn keep_passwords(value: &mut Value, present: &Value) {
     match (value, present) {
         (Value::String(text), Value::String(present)) if bare(present).as_ref() == Some(text) => {
@@ -94,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_exported_gets_its_passwords_back() {
+    fn import_of_redacted_export_keeps_stored_passwords() {
         let present = json!({"src-uri": ["amqp://a:1@h", "amqp://b:2@h"], "dest-uri": "amqp://c:3@h", "n": 1});
         let mut value = present.clone();
         hide_passwords(&mut value);
@@ -102,7 +103,7 @@ mod tests {
         let exported = value.clone();
         keep_passwords(&mut value, &present);
         assert_eq!(value, present);
-        // Another user's stays without.
+        // A URI with a different user does not get the stored password.
         let mut other = exported;
         other["dest-uri"] = json!("amqp://d@h");
         keep_passwords(&mut other, &present);

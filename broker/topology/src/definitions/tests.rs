@@ -93,7 +93,7 @@ fn an_export_of_rabbitmq_imports() {
     assert!(allowed(b"nova.x") && !allowed(b"cinder.x"));
 }
 
-/// Lists in an order of their own, and without what Leveret writes otherwise.
+/// Sorts the lists, and removes the parts in which Leveret's export differs.
 fn normalized(mut definitions: Value) -> Value {
     let sections = definitions.as_object_mut().unwrap();
     sections.remove("product_name");
@@ -140,7 +140,7 @@ fn the_export_equals_rabbitmqs() {
 }
 
 #[test]
-fn an_export_imports_to_the_same() {
+fn export_round_trips_and_import_is_idempotent() {
     let mut first = empty();
     import(&mut first, FROM_RABBITMQ, None);
     let export = first.topology.export_definitions("0.1.0").into_json();
@@ -159,7 +159,7 @@ fn an_export_imports_to_the_same() {
 }
 
 #[test]
-fn definitions_of_one_vhost_go_to_another() {
+fn vhost_export_imports_into_another_vhost() {
     let mut first = empty();
     import(&mut first, FROM_RABBITMQ, None);
     let export = first
@@ -186,7 +186,7 @@ fn definitions_of_one_vhost_go_to_another() {
     );
 }
 
-/// As kolla-ansible writes it.
+/// The file has the form that kolla-ansible generates.
 #[test]
 fn kollas_definitions_import() {
     let file = json!({
@@ -236,7 +236,7 @@ fn kollas_definitions_import() {
     }
 }
 
-/// The form of RabbitMQ 4: more fields, some of them unknown here.
+/// RabbitMQ 4 exports additional fields, some of which Leveret ignores.
 #[test]
 fn definitions_of_rabbitmq_4_import() {
     let file = json!({
@@ -274,7 +274,7 @@ fn definitions_of_rabbitmq_4_import() {
 }
 
 #[test]
-fn what_is_there_stays_as_it_is() {
+fn import_keeps_existing_queues_and_skips_reserved_names() {
     let mut state = State::new();
     state.apply(crate::testing::queue("q").arg("x-expires", 5));
     let file = json!({"queues": [{
@@ -344,7 +344,7 @@ fn errors_name_the_object() {
 }
 
 #[test]
-fn an_export_can_be_read_however_deep_clients_nest() {
+fn export_of_deeply_nested_arguments_is_parseable_json() {
     let deep = |levels| {
         (0..levels).fold(FieldValue::Int(1), |inner, _| {
             FieldValue::Array(vec![inner])
@@ -367,9 +367,9 @@ fn an_export_can_be_read_however_deep_clients_nest() {
     );
 }
 
-/// Clients send them for `None`; one of a binding stands for whatever value a header has.
+/// Clients send a void value for `None`. In a binding it matches any value of the header.
 #[test]
-fn arguments_without_a_value_come_back() {
+fn void_arguments_round_trip() {
     let mut state = State::new();
     state.apply(queue("q").arg("mine", FieldValue::Void));
     let exported = state.topology.export_definitions("1").into_json();

@@ -1,4 +1,4 @@
-//! `Arguments`: a field table that is kept exactly, types and all.
+//! `Arguments`: a field table with a lossless JSON encoding.
 
 use std::fmt;
 use std::ops::Deref;
@@ -14,12 +14,11 @@ use super::plugin::PluginRecord;
 
 /// The arguments of a queue, exchange or binding.
 ///
-/// In JSON it is a list of `[name, {type letter: value}]`, so that order,
-/// duplicates and AMQP's types are kept: a reply text tells `signedint` from
-/// `long`. Values that JSON cannot hold exactly (floats, nested tables, octets
-/// that are no text) are `{"w": BASE64}`: the AMQP encoding of a table with
-/// that one value. So the JSON never nests deeper than the arguments' own list,
-/// however deep a client nests its tables.
+/// The JSON form is a list of `[name, {type letter: value}]`. It preserves order, duplicates and
+/// AMQP types, because reply texts distinguish `signedint` from `long`. Floats, nested tables,
+/// non-UTF-8 bytes and similar values are stored as `{"w": BASE64}`, the AMQP encoding of a table
+/// with that one value. The JSON therefore has a fixed depth, however deeply a client nests its
+/// tables.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Arguments(
     FieldTable,
@@ -39,8 +38,7 @@ impl Arguments {
         &self.0
     }
 
-    /// The same fields in the order of their names, as RabbitMQ keeps the
-    /// arguments of a binding.
+    /// Sorts the fields by name, as RabbitMQ does with the arguments of a binding.
     pub fn sorted(mut self) -> Arguments {
         self.0.sort();
         self

@@ -1,4 +1,4 @@
-//! Bindings: what an exchange hands on to whom.
+//! Bindings from an exchange to a queue or another exchange.
 
 use std::hash::{Hash, Hasher};
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Arguments, Key, Name, Resource};
 
-/// What a binding leads to, by name within the vhost.
+/// The destination of a binding, by name within the vhost.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Destination {
     /// A queue.
@@ -23,7 +23,7 @@ impl Destination {
         }
     }
 
-    /// How texts name it.
+    /// The destination as reply texts name it.
     pub fn resource<'a>(&'a self, vhost: &'a str) -> Resource<'a> {
         match self {
             Destination::Queue(name) => Resource::queue(vhost, name),
@@ -32,13 +32,13 @@ impl Destination {
     }
 }
 
-/// What makes a binding itself within a vhost: two bindings of the same pair
-/// with another key or other arguments are two bindings.
+/// The identity of a binding within a vhost. Bindings with the same source and destination are
+/// distinct if their keys or arguments differ.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BindingId {
     /// Name of the exchange.
     pub source: Name,
-    /// Where its messages go.
+    /// The destination queue or exchange.
     pub destination: Destination,
     /// The routing key of the binding.
     #[serde(default)]
@@ -49,7 +49,7 @@ pub struct BindingId {
 }
 
 impl Hash for BindingId {
-    /// Leaves the values of the arguments out: equal bindings have equal hashes.
+    /// Omits the argument values. Equal bindings still have equal hashes.
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.source.hash(state);
         self.destination.hash(state);
@@ -61,12 +61,12 @@ impl Hash for BindingId {
     }
 }
 
-/// A binding that exists.
+/// A stored binding.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Binding {
-    /// What it binds, and how.
+    /// The source, destination, key and arguments.
     #[serde(flatten)]
     pub id: BindingId,
-    /// Index of the command that created it: the order of creation.
+    /// The index of the command that created the binding, which gives the creation order.
     pub created: u64,
 }

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Arguments, Name, Resource};
 
-/// The types of exchanges. The ones after `Headers` are RabbitMQ extensions
-/// that come with it as plugins; here they are always there.
+/// The exchange types. Those after `Headers` are RabbitMQ extensions, which need no plugin in
+/// Leveret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ExchangeType {
     /// The binding key equals the routing key (AMQP 0-9-1 section 3.1.3.1).
@@ -31,8 +31,7 @@ pub enum ExchangeType {
     /// One binding at random.
     #[serde(rename = "x-random")]
     Random,
-    /// One binding at random, as `x-random`: a mirrored queue has no one node
-    /// that it would be local to.
+    /// Routes like `x-random`, because a replicated queue is not local to one node.
     #[serde(rename = "x-local-random")]
     LocalRandom,
 }
@@ -78,23 +77,23 @@ impl fmt::Display for ExchangeType {
     }
 }
 
-/// An exchange, as it is until something of it changes; then another takes its
-/// place.
+/// An immutable record of an exchange. A change replaces the record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExchangeInfo {
     /// Its vhost.
     pub vhost: Name,
     /// Its name; that of the default exchange is empty.
     pub name: Name,
-    /// How it routes.
+    /// The type by which the exchange matches bindings.
     pub kind: ExchangeType,
     /// Whether it survives a restart.
     pub durable: bool,
-    /// Whether it goes with its last binding. It stays while it never had one.
+    /// Whether the exchange is deleted when its last binding is removed. One that never had a
+    /// binding stays.
     pub auto_delete: bool,
     /// Whether only other exchanges may publish to it.
     pub internal: bool,
-    /// As declared.
+    /// The declared arguments.
     pub arguments: Arguments,
     /// The user who declared it.
     pub declared_by: Option<Name>,
@@ -102,13 +101,13 @@ pub struct ExchangeInfo {
     pub policy: Option<Name>,
     /// The operator policy that applies to it.
     pub operator_policy: Option<Name>,
-    /// Where messages go that no binding takes: the argument
-    /// `alternate-exchange`, else the policy's.
+    /// The exchange for messages that match no binding. The `alternate-exchange` argument overrides
+    /// the policy.
     pub alternate_exchange: Option<Name>,
 }
 
 impl ExchangeInfo {
-    /// How texts name it.
+    /// The exchange as reply texts name it.
     pub fn resource(&self) -> Resource<'_> {
         Resource::exchange(&self.vhost, &self.name)
     }

@@ -1,5 +1,5 @@
-//! The records that the metadata machine holds. Plain data: what may become of
-//! them is decided in `ops`, where messages go in `routing`.
+//! The plain data types of the metadata. `ops` changes them, and `routing` derives its tables from
+//! them.
 
 mod arguments;
 mod binding;

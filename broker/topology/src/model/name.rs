@@ -1,4 +1,4 @@
-//! Names, keys and identities, and how RabbitMQ speaks of entities in texts.
+//! Names, keys and ids, and the form in which reply texts name a queue or exchange.
 
 use std::borrow::{Borrow, Cow};
 use std::fmt;
@@ -11,8 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// The name of a vhost, queue, exchange, user or policy: UTF-8, cheap to clone.
 ///
-/// AMQP bounds the names of queues and exchanges at 255 octets; whoever reads
-/// them from a socket has checked that.
+/// AMQP limits queue and exchange names to 255 bytes. The protocol layer enforces that limit.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Name(Arc<str>);
 
@@ -91,7 +90,7 @@ impl<'de> Deserialize<'de> for Name {
     }
 }
 
-/// A name as RabbitMQ takes it from a declaration: without line ends.
+/// Removes CR and LF from a declared name, as RabbitMQ does.
 pub fn strip_cr_lf(name: &str) -> Cow<'_, str> {
     if name.contains(['\r', '\n']) {
         Cow::Owned(name.replace(['\r', '\n'], ""))
@@ -181,8 +180,8 @@ impl<'de> Deserialize<'de> for Key {
     }
 }
 
-/// The identity of a queue: the index of the command that created it. It is
-/// never used again, not even for a queue of the same name.
+/// A queue's id: the index of the command that created it. It is never reused, even for a queue of
+/// the same name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct QueueId(pub u64);
@@ -193,14 +192,14 @@ impl fmt::Display for QueueId {
     }
 }
 
-/// The identity of a connection that owns exclusive queues, chosen by the
-/// caller and never used again, in a cluster by [`OwnerId::of_node`]. In JSON: 32 hexadecimal digits.
+/// The id of a connection that owns exclusive queues. The caller assigns it, in a cluster with
+/// [`OwnerId::of_node`], and never reuses it. Its JSON form is 32 hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct OwnerId(pub u128);
 
 impl OwnerId {
-    /// The identity of a connection of a node: 16 bits of the node's id, 48 of the incarnation of its process, and a number that is
-    /// used once in it.
+    /// Builds an id from 16 bits of the node id, 48 bits of the boot number, and a number that is
+    /// unique within that boot.
     pub fn of_node(node: u64, incarnation: u64, number: u64) -> OwnerId {
         let high = node << 48 | incarnation & ((1 << 48) - 1);
         OwnerId(u128::from(high) << 64 | u128::from(number))
@@ -211,7 +210,7 @@ impl OwnerId {
         (self.0 >> 112) as u64
     }
 
-    /// The incarnation of the node's process.
+    /// The boot number of the node's process.
     pub fn incarnation(self) -> u64 {
         (self.0 >> 64) as u64 & ((1 << 48) - 1)
     }
@@ -235,7 +234,7 @@ impl<'de> Deserialize<'de> for OwnerId {
 /// An entity as reply texts name it: `queue 'q' in vhost '/'`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Resource<'a> {
-    /// What it is.
+    /// Whether this is a queue or an exchange.
     pub kind: ResourceKind,
     /// Its vhost.
     pub vhost: &'a str,
@@ -243,7 +242,7 @@ pub struct Resource<'a> {
     pub name: &'a str,
 }
 
-/// What a [`Resource`] is.
+/// The kind of a [`Resource`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum ResourceKind {
     /// A queue.
@@ -305,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn owners_keep_all_their_bits() {
+    fn owner_id_round_trips_through_json() {
         let owner = OwnerId(u128::MAX - 1);
         let json = serde_json::to_string(&owner).unwrap();
         assert_eq!(serde_json::from_str::<OwnerId>(&json).unwrap(), owner);

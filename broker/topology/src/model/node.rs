@@ -4,43 +4,45 @@ use serde::{Deserialize, Serialize};
 
 use super::Name;
 
-/// How far a node's membership has come.
+/// A node's membership state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum NodeState {
-    /// It was let in; not all groups have it as a voter yet.
+    /// The node is admitted, and the groups are still adding it.
     Joining,
-    /// It votes in all groups.
+    /// The node is a full member.
     #[default]
     Member,
-    /// It is to be forgotten; some groups may still have it.
+    /// The node is being removed. Some groups may still include it.
     Leaving,
 }
 
-/// A node that is a member, or on its way in or out.
+/// A node that is a member, joining or leaving.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeInfo {
-    /// Its id: given once, never again.
+    /// The node's id, which is never reused.
     pub id: u64,
-    /// Its name, `name@host`.
+    /// The node's name, `name@host`.
     pub name: Name,
-    /// Which life of its process was seen last.
+    /// The latest boot number that the node reported.
     pub incarnation: u64,
-    /// Whether it was not seen to end since.
+    /// Whether the node has announced itself and was not marked down since.
     pub up: bool,
-    /// Which disk: random, new for each empty one; zero if it never told.
+    /// The disk id, drawn at random for each empty data directory. Zero if never reported.
     #[serde(default)]
     pub disk: u64,
-    /// Where the others reach it, `name@host:port`; empty if it never told.
+    /// The node's cluster address, `name@host:port`. Empty if never reported.
     #[serde(default)]
     pub address: Name,
-    /// How far it has come.
+    /// The membership state.
     #[serde(default)]
     pub state: NodeState,
-    /// It was drained: it leads nothing, and serves no clients until it is started again.
+    /// Whether the node is drained. It then leads no group and serves no clients until it is
+    /// revived or restarted.
     #[serde(default)]
     pub maintenance: bool,
-    /// The epoch of its logs that do not wait for the disk: it grows when the machine may have lost what was written. Never falls.
+    /// The log epoch. It rises when the host may have lost unsynced writes to the non-durable logs,
+    /// and never decreases.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub epoch: u16,
 }
@@ -49,25 +51,25 @@ fn is_zero(epoch: &u16) -> bool {
     *epoch == 0
 }
 
-/// A group that was formed anew, because a majority of its members had lost its log.
+/// A group that was recreated because a majority of its members lost their logs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Formed {
-    /// How often.
+    /// The number of times that the group was recreated.
     pub generation: u32,
-    /// Who votes in it at first. Whatever becomes of the nodes later, it is these.
+    /// The initial voters of this generation. Later membership changes do not update the list.
     pub members: Vec<u64>,
-    /// Index of the last command that formed it.
+    /// The index of the command that last recreated the group.
     #[serde(default)]
     pub index: u64,
 }
 
-/// A node that was a member once. Its id and its disk never come back.
+/// A node that was removed from the cluster. Its node id and disk id cannot rejoin.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForgottenNode {
-    /// Its id.
+    /// The node's id.
     pub id: u64,
-    /// Its name, which another node may have by now.
+    /// The node's name, which a new node may reuse.
     pub name: Name,
-    /// Its disk.
+    /// The node's disk id.
     pub disk: u64,
 }

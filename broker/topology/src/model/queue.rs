@@ -1,4 +1,4 @@
-//! Queues, as the metadata knows them. Their messages are the queue machine's.
+//! Queue metadata. The queue state machine holds the messages.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Arguments, EffectiveQueueSettings, Name, OwnerId, QueueId, Resource};
 
-/// What a queue was declared as. Classic and quorum are the same kind of queue
-/// here; the word is kept for whoever asks, and for policies that name a type.
+/// A queue's declared type. Classic and quorum queues share one implementation. The type is kept
+/// for listings and for policies that select a type.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Serialize, Deserialize,
 )]
@@ -56,29 +56,30 @@ impl fmt::Display for QueueType {
     }
 }
 
-/// A queue, as it is until something of it changes; then another with the same
-/// id takes its place. Routing yields it behind an `Arc`.
+/// An immutable record of a queue. A change replaces it with a new record of the same id. Routing
+/// returns it in an `Arc`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct QueueInfo {
-    /// Its identity.
+    /// The queue's id.
     pub id: QueueId,
     /// Its vhost.
     pub vhost: Name,
     /// Its name.
     pub name: Name,
-    /// What it was declared as.
+    /// The declared type.
     pub kind: QueueType,
     /// Whether it survives a restart. An exclusive queue never does.
     pub durable: bool,
-    /// Whether it goes with its last consumer.
+    /// Whether the queue is deleted when its last consumer is removed.
     pub auto_delete: bool,
-    /// The connection it belongs to and goes with, when it is exclusive.
+    /// The owner of an exclusive queue. The queue is deleted when that connection closes.
     pub exclusive_owner: Option<OwnerId>,
-    /// Whether every node keeps its contents.
+    /// Whether the queue's type, arguments or policy ask for replication. `group` determines its
+    /// actual replicas.
     pub mirrored: bool,
     /// The group that holds its messages.
     pub group: u32,
-    /// As declared.
+    /// The declared arguments.
     pub arguments: Arguments,
     /// The user who declared it.
     pub declared_by: Option<Name>,
@@ -86,12 +87,12 @@ pub struct QueueInfo {
     pub policy: Option<Name>,
     /// The operator policy that applies to it.
     pub operator_policy: Option<Name>,
-    /// What its arguments and policies come to. Queues that are alike share it.
+    /// The result of merging the arguments and policies. Queues with equal settings may share it.
     pub settings: Arc<EffectiveQueueSettings>,
 }
 
 impl QueueInfo {
-    /// How texts name it.
+    /// The queue as reply texts name it.
     pub fn resource(&self) -> Resource<'_> {
         Resource::queue(&self.vhost, &self.name)
     }

@@ -1,11 +1,11 @@
-//! What the arguments and the policies of a queue come to.
+//! A queue's effective settings, merged from its arguments and policies.
 
 use super::{Key, Name};
 
 /// What happens to a publish when the queue is at its limit (`x-overflow`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Overflow {
-    /// The oldest message makes room.
+    /// The oldest message is dropped.
     #[default]
     DropHead,
     /// The publish is refused.
@@ -36,14 +36,14 @@ impl Overflow {
     }
 }
 
-/// What becomes of a dead letter that a target refuses, or that goes nowhere
-/// (`x-dead-letter-strategy`). One that is on its way is never lost.
+/// The handling of a dead letter that is rejected or unroutable (`x-dead-letter-strategy`). Neither
+/// strategy loses a dead letter in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum DeadLetterStrategy {
-    /// It is dropped.
+    /// The dead letter is dropped.
     #[default]
     AtMostOnce,
-    /// It stays, and is tried again.
+    /// The dead letter is kept and retried.
     AtLeastOnce,
 }
 
@@ -67,24 +67,23 @@ impl DeadLetterStrategy {
     }
 }
 
-/// What the policy keys `ha-mode` and `ha-params` ask for. Any of them makes a
-/// queue mirrored; how many nodes then hold it is the cluster's affair.
+/// The replication that the policy keys `ha-mode` and `ha-params` request. Every mode marks a queue
+/// as mirrored. The cluster's placement decides the actual replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum HaMode {
     /// On every node.
     All,
-    /// On this many.
+    /// On this many nodes.
     Exactly(u32),
-    /// On the nodes of these names.
+    /// On the named nodes.
     Nodes(Vec<Name>),
 }
 
-/// The settings of a queue after the merge of its arguments, its policy and
-/// its operator policy. `None`: not set, so no limit.
+/// A queue's settings, merged from its arguments, policy and operator policy. `None` means unset,
+/// and thus no limit.
 ///
-/// The merge is RabbitMQ's: of a number in several places the smallest; of
-/// anything else the argument before the policy; the operator policy limits
-/// both.
+/// The merge follows RabbitMQ. For a numeric limit the smallest value wins, so the operator policy
+/// caps the other two. Otherwise the argument overrides the policies, except for `max-age`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct EffectiveQueueSettings {
     /// `message-ttl`: milliseconds a message may wait.
@@ -93,38 +92,37 @@ pub struct EffectiveQueueSettings {
     pub max_age_ms: Option<u64>,
     /// `expires`: milliseconds the queue may be unused. Never 0.
     pub expires_ms: Option<u64>,
-    /// `max-length`: most messages that wait.
+    /// `max-length`: the maximum number of ready messages.
     pub max_length: Option<u64>,
-    /// `max-length-bytes`: most octets of the bodies that wait.
+    /// `max-length-bytes`: the maximum total body size of the ready messages.
     pub max_length_bytes: Option<u64>,
     /// `overflow`.
     pub overflow: Overflow,
-    /// `dead-letter-exchange`, in the vhost of the queue; empty for the default
-    /// exchange. It need not exist.
+    /// `dead-letter-exchange`, in the queue's vhost. An empty name means the default exchange. The
+    /// exchange need not exist.
     pub dead_letter_exchange: Option<Name>,
-    /// `dead-letter-routing-key`; without it the message's own keys.
+    /// `dead-letter-routing-key`. If unset, a message keeps its own routing keys.
     pub dead_letter_routing_key: Option<Key>,
     /// `dead-letter-strategy`.
     pub dead_letter_strategy: DeadLetterStrategy,
-    /// `max-priority`: the highest priority that is told apart, 1 to 255.
+    /// `max-priority`: the highest distinct priority, 1 to 255.
     pub max_priority: Option<u8>,
-    /// `delivery-limit`: how often a message may come back before it is
-    /// dead-lettered.
+    /// `delivery-limit`: how often a message may be requeued before it is dead-lettered.
     pub delivery_limit: Option<u64>,
     /// `single-active-consumer`.
     pub single_active_consumer: bool,
     /// `consumer-timeout`: milliseconds a delivery may stay unacknowledged.
     pub consumer_timeout_ms: Option<u64>,
-    /// `queue-mode: lazy`. Kept for whoever asks: every queue is lazy here.
+    /// `queue-mode: lazy`. Informational only, because every queue behaves as a lazy one.
     pub lazy: bool,
-    /// `ha-mode` with `ha-params`, from policies alone.
+    /// `ha-mode` with `ha-params`, which only policies can set.
     pub ha_mode: Option<HaMode>,
 }
 
 impl EffectiveQueueSettings {
-    /// Whether dead letters stay until every target has them. As in RabbitMQ's
-    /// quorum queues that takes `overflow: reject-publish`, or a target that is
-    /// full for long could not hold back who publishes here.
+    /// Whether dead letters are kept until every target has accepted them. As in RabbitMQ's quorum
+    /// queues, this requires `overflow: reject-publish`. Otherwise a target that stays full could
+    /// not push back on this queue's publishers.
     pub fn keeps_dead_letters(&self) -> bool {
         self.dead_letter_exchange.is_some()
             && self.dead_letter_strategy == DeadLetterStrategy::AtLeastOnce

@@ -1,5 +1,5 @@
-//! The `x-` arguments of a queue and of a consumer: their types and ranges,
-//! with RabbitMQ's texts, and which of them a repeated declaration must repeat.
+//! Validates the `x-` arguments of queues and consumers, with RabbitMQ's error texts, and checks
+//! the equivalence of redeclarations.
 
 use leveret_protocol::field_table::compare_args;
 use leveret_protocol::{FieldTable, FieldValue};
@@ -15,8 +15,7 @@ const EXPIRY_MS_MAX: i64 = 315_360_000_000;
 /// The check of one argument; the error is an Erlang term.
 type Check = fn(&FieldValue, &FieldTable) -> Result<(), String>;
 
-/// The arguments of a queue that are checked, in RabbitMQ's order: the first
-/// that is wrong is named.
+/// The checks of queue arguments, in RabbitMQ's order. The first failure is reported.
 const QUEUE_CHECKS: &[(&str, Check)] = &[
     ("x-expires", expires),
     ("x-message-ttl", message_ttl),
@@ -37,7 +36,7 @@ const QUEUE_CHECKS: &[(&str, Check)] = &[
     ("x-stream-max-segment-size-bytes", non_negative),
     ("x-initial-cluster-size", positive),
     ("x-queue-leader-locator", leader_locator),
-    // Below zero there is none (RabbitMQ 4).
+    // A negative value means no limit (RabbitMQ 4).
     ("x-delivery-limit", integer),
     ("x-consumer-timeout", non_negative),
 ];
@@ -59,8 +58,7 @@ const STREAM: &[&str] = &[
     "x-queue-leader-locator",
 ];
 
-/// Arguments that mean something to a classic or quorum queue of RabbitMQ, so
-/// that a stream refuses them.
+/// Arguments of RabbitMQ's classic or quorum queues that a stream refuses.
 const NOT_STREAM: &[&str] = &[
     "x-expires",
     "x-message-ttl",
@@ -80,8 +78,7 @@ const NOT_STREAM: &[&str] = &[
     "x-delivery-limit",
 ];
 
-/// Further arguments of a queue that is no stream: they mean something here, or
-/// are taken without harm.
+/// Further arguments of classic and quorum queues that are supported or safely ignored.
 const ALSO: &[&str] = &[
     "x-queue-type",
     "x-max-length-bytes",
@@ -94,20 +91,18 @@ const ALSO: &[&str] = &[
     crate::dedup::QUEUE_ARGUMENT,
 ];
 
-/// Whether a queue that is no stream keeps its meaning here with this argument.
+/// Whether a classic or quorum queue supports this argument, or can safely ignore it.
 pub fn takes_queue_argument(name: &str) -> bool {
     NOT_STREAM.contains(&name) || ALSO.contains(&name)
 }
 
-/// Arguments that a repeated declaration has to repeat, whichever of classic
-/// and quorum the two declarations name.
+/// Arguments that must match in a redeclaration, for any combination of classic and quorum.
 ///
-/// RabbitMQ compares more, and those are deliberately left out, so that a queue
-/// that one client declares as classic and another as mirrored or quorum is the
-/// same queue: `x-queue-type` (but a stream is another queue),
-/// `x-queue-leader-locator`, `x-quorum-initial-group-size`,
-/// `x-max-in-memory-length`, `x-max-in-memory-bytes`. It compares neither
-/// `x-ha-policy` nor `x-ha-policy-params`, and nothing that it does not know.
+/// Clients may declare the same queue as classic, mirrored or quorum. So these arguments, which
+/// RabbitMQ compares, are deliberately omitted: `x-queue-type` (except for streams),
+/// `x-queue-leader-locator`, `x-quorum-initial-group-size`, `x-max-in-memory-length` and
+/// `x-max-in-memory-bytes`. RabbitMQ itself does not compare `x-ha-policy`, `x-ha-policy-params` or
+/// unknown arguments.
 const COMPARED: &[&str] = &[
     "x-expires",
     "x-message-ttl",
@@ -119,7 +114,7 @@ const COMPARED: &[&str] = &[
     "x-single-active-consumer",
 ];
 
-/// As [`COMPARED`], when both declarations are classic.
+/// Compared in addition to [`COMPARED`] if both declarations are classic.
 const COMPARED_CLASSIC: &[&str] = &[
     "x-max-priority",
     "x-queue-mode",
@@ -127,20 +122,20 @@ const COMPARED_CLASSIC: &[&str] = &[
     "x-queue-master-locator",
 ];
 
-/// As [`COMPARED`], when both declarations are quorum.
+/// Compared in addition to [`COMPARED`] if both declarations are quorum.
 const COMPARED_QUORUM: &[&str] = &["x-dead-letter-strategy", "x-delivery-limit"];
 
-/// As [`COMPARED`], when both declarations are stream.
+/// Compared instead of [`COMPARED`] if both declarations are streams.
 const COMPARED_STREAM: &[&str] = &[
     "x-max-length-bytes",
     "x-max-age",
     "x-stream-max-segment-size-bytes",
 ];
 
-/// The type that these arguments ask for.
+/// Returns the queue type that the arguments request.
 ///
 /// # Errors
-/// 406 when `x-queue-type` is none of the three.
+/// 406 if `x-queue-type` is not `classic`, `quorum` or `stream`.
 pub(crate) fn queue_type(arguments: &Arguments, queue: Resource<'_>) -> Result<QueueType, Refusal> {
     let Some(value) = arguments.get("x-queue-type") else {
         return Ok(QueueType::Classic);
@@ -160,10 +155,10 @@ pub(crate) fn queue_type(arguments: &Arguments, queue: Resource<'_>) -> Result<Q
     found.map_err(|error| invalid("x-queue-type", queue, &error))
 }
 
-/// Checks the arguments of a new queue of this type.
+/// Checks the arguments of a new queue of type `kind`.
 ///
 /// # Errors
-/// 406 with RabbitMQ's text for the first that is wrong.
+/// 406 with RabbitMQ's text for the first invalid argument.
 pub(crate) fn check_queue_arguments(
     arguments: &Arguments,
     kind: QueueType,
@@ -195,11 +190,10 @@ pub(crate) fn check_queue_arguments(
     Ok(())
 }
 
-/// Compares the arguments of a queue with those of a repeated declaration, of
-/// this type.
+/// Compares a queue's arguments with those of a redeclaration of type `kind`.
 ///
 /// # Errors
-/// 406 with RabbitMQ's text for the first that differs.
+/// 406 with RabbitMQ's text for the first mismatch.
 pub(crate) fn check_equivalent_arguments(
     current: &QueueInfo,
     received: &Arguments,
@@ -216,10 +210,10 @@ pub(crate) fn check_equivalent_arguments(
     check_equivalent(&current.arguments, received, current.resource(), names)
 }
 
-/// Compares some arguments of an entity with those of a repeated declaration.
+/// Compares the arguments `names` of a queue or exchange with those of a redeclaration.
 ///
 /// # Errors
-/// 406 with RabbitMQ's text for the first that differs.
+/// 406 with RabbitMQ's text for the first mismatch.
 pub(crate) fn check_equivalent<'a>(
     current: &FieldTable,
     received: &FieldTable,
@@ -239,7 +233,7 @@ pub(crate) fn check_equivalent<'a>(
     Ok(())
 }
 
-/// 406 for a property or argument that differs; both values come quoted.
+/// 406 for a mismatched property or argument. The caller quotes both values.
 pub(crate) fn inequivalent(
     name: &str,
     resource: Resource<'_>,
@@ -254,7 +248,7 @@ pub(crate) fn inequivalent(
 /// Checks the arguments of basic.consume.
 ///
 /// # Errors
-/// 406 with RabbitMQ's text for the first that is wrong.
+/// 406 with RabbitMQ's text for the first invalid argument.
 pub fn check_consume_arguments(queue: &QueueInfo, arguments: &FieldTable) -> Result<(), Refusal> {
     let resource = queue.resource();
     let is_stream = queue.kind == QueueType::Stream;
@@ -354,7 +348,8 @@ fn dead_letter_routing_key(value: &FieldValue, table: &FieldTable) -> Result<(),
     }
 }
 
-/// Checks a word among words that are known; others are the Erlang atom `error`.
+/// Checks that a value is a string that `is_known` accepts. Other strings fail with the Erlang term
+/// `error`.
 fn word(value: &FieldValue, error: &str, is_known: impl Fn(&str) -> bool) -> Result<(), String> {
     let word = value.as_longstr().ok_or_else(|| unacceptable(value))?;
     match std::str::from_utf8(word).is_ok_and(is_known) {

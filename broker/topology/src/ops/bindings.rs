@@ -17,13 +17,15 @@ use crate::state::{Topology, VHost};
 use crate::term;
 
 impl Topology {
-    /// Checks a bind without doing it: whether the binding is there already.
+    /// Validates a bind without applying it. Returns whether the binding already exists.
     ///
     /// # Errors
-    /// RabbitMQ's, in its order: 403 without the permission to write to the
-    /// destination or to read from the exchange, and for the default exchange;
-    /// 404 for what does not exist; 406 for a binding that the exchange cannot
-    /// have; 405 for an exclusive queue of another connection.
+    /// In RabbitMQ's order:
+    /// - 403 without write permission on the destination or read permission on the source, and for
+    ///   the default exchange.
+    /// - 404 for a missing source or destination.
+    /// - 406 for a key or arguments that are invalid for the exchange type.
+    /// - 405 for another connection's exclusive queue.
     pub fn check_bind(
         &self,
         bind: &ChangeBinding,
@@ -46,8 +48,8 @@ impl Topology {
         Ok(vhost.binding(&bind.id()).is_some())
     }
 
-    /// Checks an unbind without doing it: whether the binding is there. What
-    /// does not exist is no error.
+    /// Validates an unbind without applying it. Returns whether the binding exists. A missing
+    /// binding, source or destination is not an error.
     ///
     /// # Errors
     /// 403 and 405 as for a bind.
@@ -121,7 +123,7 @@ impl VHost {
         }
     }
 
-    /// An exclusive queue is its connection's to bind.
+    /// Refuses to bind a delay queue or another connection's exclusive queue.
     fn check_destination_access(&self, change: &ChangeBinding) -> Result<(), Refusal> {
         match &change.destination {
             Destination::Queue(name) => match self.queues.get(name) {

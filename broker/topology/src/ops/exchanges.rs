@@ -31,13 +31,14 @@ impl Topology {
             && (self.nodes.is_empty() || self.cluster_version() >= EVENT_EXCHANGE_VERSION)
     }
 
-    /// Checks an exchange.declare, not passive, without doing it: the exchange
-    /// when it is there and equivalent, None when it would be created.
+    /// Validates a non-passive exchange.declare without applying it. Returns the existing
+    /// equivalent exchange, or `None` if one would be created.
     ///
     /// # Errors
-    /// RabbitMQ's, in its order: 503 for an unknown type, 403 for the default
-    /// exchange, a permission and a reserved name, 406 for what is not
-    /// equivalent and for arguments that are invalid.
+    /// In RabbitMQ's order:
+    /// - 503 for an unknown type.
+    /// - 403 for the default exchange, a missing permission or a reserved name.
+    /// - 406 for an inequivalent redeclaration or invalid arguments.
     pub fn check_declare_exchange(
         &self,
         declare: &DeclareExchange,
@@ -122,12 +123,11 @@ impl Topology {
         Ok(outcome)
     }
 
-    /// Checks an exchange.delete without doing it. An exchange that does not
-    /// exist is no error.
+    /// Validates an exchange.delete without applying it. A missing exchange is not an error.
     ///
     /// # Errors
-    /// 403 for the default exchange, one of the broker's own and without the
-    /// permission to configure, 406 when it is in use and must not be.
+    /// - 403 for the default exchange, a system exchange, or a missing configure permission.
+    /// - 406 if `if_unused` is set and the exchange has bindings.
     pub fn check_delete_exchange(
         &self,
         delete: &DeleteExchange,
@@ -181,7 +181,7 @@ impl VHost {
         }
     }
 
-    /// Creates the exchanges that every vhost has (RabbitMQ's).
+    /// Creates the exchanges that RabbitMQ predeclares in every vhost.
     pub(super) fn insert_own_exchanges(&mut self, outcome: &mut Outcome) {
         let own = [
             ("", ExchangeType::Direct, false),
@@ -211,10 +211,10 @@ fn routing_type(declare: &DeclareExchange) -> Result<ExchangeType, Refusal> {
     }
 }
 
-/// The exchange type of a name.
+/// Parses an exchange type.
 ///
 /// # Errors
-/// 503 COMMAND_INVALID when there is none.
+/// 503 COMMAND_INVALID if the type is unknown.
 pub(crate) fn exchange_type(name: &str) -> Result<ExchangeType, Refusal> {
     ExchangeType::from_name(name).ok_or_else(|| {
         let text = format!("unknown exchange type '{name}'");
@@ -222,13 +222,10 @@ pub(crate) fn exchange_type(name: &str) -> Result<ExchangeType, Refusal> {
     })
 }
 
-/// Nothing may be done with the default exchange but publish to it.
+/// Refuses the default exchange, which allows only publishing.
 ///
 /// # Errors
-/// 403 ACCESS_REFUSED when the name is empty.
-///
-/// # Errors
-/// 403 ACCESS_REFUSED.
+/// 403 ACCESS_REFUSED if the name is empty.
 pub fn check_not_default(exchange: &str) -> Result<(), Refusal> {
     match exchange.is_empty() {
         false => Ok(()),
@@ -261,7 +258,7 @@ fn check_equivalent_exchange(
     )
 }
 
-/// What a consistent hash goes by is one thing that it knows.
+/// Checks that a consistent-hash exchange names at most one header or supported property to hash.
 fn check_hash_arguments(declare: &DeclareExchange, kind: ExchangeType) -> Result<(), Refusal> {
     if kind != ExchangeType::ConsistentHash {
         return Ok(());

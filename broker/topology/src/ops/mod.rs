@@ -1,5 +1,4 @@
-//! What each command does: its checks, then its change. A check that refuses
-//! comes before anything is changed.
+//! Applies commands. Each command runs all of its checks before it changes the state.
 
 pub(crate) mod arguments;
 mod bindings;
@@ -23,12 +22,10 @@ use crate::refusal::Refusal;
 use crate::state::Topology;
 
 impl Topology {
-    /// Applies a command. `index` is its place in the order of all commands:
-    /// never used twice, always greater than the ones before; a queue that is
-    /// created gets it as its id.
+    /// Applies a command. `index` is its position in the log, and must be strictly increasing. A
+    /// new queue gets it as its id.
     ///
-    /// Total and deterministic: any command on any state gives an outcome or a
-    /// refusal, the same on every node.
+    /// Any command on any state yields an outcome or a refusal, which is the same on every node.
     ///
     /// # Errors
     /// A refusal changes nothing.

@@ -1,4 +1,5 @@
-//! The nodes of a cluster, and what goes with one: the exclusive queues of its connections.
+//! Cluster membership commands. A node that restarts, is marked down or is removed loses its
+//! exclusive queues.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use crate::outcome::Outcome;
 use crate::refusal::Refusal;
 use crate::state::Topology;
 
-/// Nodes that were members once and are remembered. An older one that comes back is a stranger, and refused as such.
+/// How many removed nodes are remembered. An older one that returns is refused as unknown.
 pub const FORGOTTEN_MAX: usize = 1024;
 
 fn changed(changed: bool) -> Outcome {
@@ -48,7 +49,7 @@ fn unseen(id: u64, name: &Name, state: NodeState) -> NodeInfo {
 }
 
 impl Topology {
-    /// The nodes that are members, or on their way in or out, by id.
+    /// The nodes that are members, joining or leaving, sorted by id.
     pub fn nodes(&self) -> impl Iterator<Item = &NodeInfo> {
         self.nodes.values()
     }
@@ -58,17 +59,17 @@ impl Topology {
         self.nodes.get(&id)
     }
 
-    /// The nodes that were members once, by id; at most 1,024, the last ones.
+    /// The last 1,024 removed nodes at most, sorted by id.
     pub fn forgotten_nodes(&self) -> impl Iterator<Item = &ForgottenNode> {
         self.forgotten.values()
     }
 
-    /// A node that was a member once.
+    /// Looks up a removed node.
     pub fn forgotten_node(&self, id: u64) -> Option<&ForgottenNode> {
         self.forgotten.get(&id)
     }
 
-    /// The largest id that a node has or had, as far as the metadata know.
+    /// The largest id of any current or removed node in the metadata.
     pub fn last_node(&self) -> u64 {
         let last = |ids: Option<&u64>| ids.copied().unwrap_or(0);
         last(self.nodes.keys().next_back()).max(last(self.forgotten.keys().next_back()))
@@ -96,14 +97,14 @@ impl Topology {
             disk: if up.disk == 0 { disk } else { up.disk },
             address,
             state,
-            // Until its process starts anew.
+            // A restart ends maintenance.
             maintenance: known.is_some_and(|n| n.maintenance && n.incarnation == up.incarnation),
             epoch: up.epoch.max(known.map_or(0, |n| n.epoch)),
         };
         let mut outcome = Outcome::default();
         let known = self.nodes.get(&up.node);
         if known.is_some_and(|known| known.incarnation > up.incarnation) {
-            // Said late: that life is over. Incarnations of a node only grow.
+            // Boot numbers only rise, so this is a late command from an earlier boot.
             return Ok(outcome);
         }
         if known != Some(&info) {
@@ -111,7 +112,7 @@ impl Topology {
             self.table.mark_present(up.node);
             outcome.changed = true;
         }
-        // Connections of an earlier life of its process are gone, whether or not anybody saw it end.
+        // Connections of earlier boots are closed, even if the node was never marked down.
         self.close_connections_where(
             |owner| owner.node() == up.node && owner.incarnation() != up.incarnation,
             &mut outcome,
@@ -119,7 +120,8 @@ impl Topology {
         Ok(outcome)
     }
 
-    /// All founders vote from the beginning: one that never comes up has to be known, so that it can be forgotten.
+    /// Registers the initial members at bootstrap. They all vote from the start, so even one that
+    /// never starts must be recorded to be removable.
     fn found(&mut self, founders: &BTreeMap<u64, Name>) {
         if self.nodes.is_empty() && self.forgotten.is_empty() {
             let members = founders
@@ -145,7 +147,8 @@ impl Topology {
         Ok(outcome)
     }
 
-    /// Whether a connection is known to have gone with its node's process: nobody will say any more that it is closed.
+    /// Whether a connection's node has restarted or is marked down. No `CloseConnection` will
+    /// follow for it.
     pub(super) fn has_gone(&self, owner: OwnerId) -> bool {
         let node = self.nodes.get(&owner.node());
         node.is_some_and(|node| !node.up || node.incarnation != owner.incarnation())
@@ -158,7 +161,7 @@ impl Topology {
                     "{} is being removed from the cluster",
                     admit.name
                 ))),
-                // Asked twice: it has its place.
+                // A repeated request: the node is already admitted.
                 _ if known.disk == admit.disk => Ok(Outcome::default()),
                 _ => Err(Refusal::precondition(other_disk(&admit.name))),
             };
@@ -206,7 +209,7 @@ impl Topology {
         }
     }
 
-    /// It is joining then: some groups may have let it go already, and take it in again.
+    /// Returns a leaving node to `Joining`, so that groups that already removed it add it again.
     pub(super) fn apply_keep_node(&mut self, keep: &ChangeNode) -> Result<Outcome, Refusal> {
         match self.nodes.get_mut(&keep.node) {
             Some(info) => {
@@ -260,7 +263,7 @@ impl Topology {
         }
     }
 
-    /// Of nodes that are drained at the same moment the first ones are, as long as a majority is left.
+    /// Serialises concurrent drains: a further one succeeds only if a majority stays undrained.
     fn check_drained(&self, others: &OtherVoters) -> Result<(), Refusal> {
         let known = others.heard.iter().filter_map(|id| self.nodes.get(id));
         let (drained, stay): (Vec<_>, Vec<_>) = known.partition(|info| info.maintenance);
@@ -275,7 +278,7 @@ impl Topology {
         )))
     }
 
-    /// What is known of a group that was formed anew; `None`: it is in its first generation.
+    /// The last recreation of a group, or `None` if the group is in its first generation.
     pub fn formed(&self, group: u32) -> Option<&Formed> {
         self.formed.get(&group)
     }
@@ -377,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_down_takes_its_exclusive_queues_along() {
+    fn node_down_deletes_its_exclusive_queues() {
         let mut topology = with_queues();
         let down = Command::NodeDown(NodeDown {
             node: 1,
@@ -390,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_connection_declared_before_its_node_went_and_is_heard_late_is_refused() {
+    fn late_exclusive_declare_from_a_down_or_restarted_node_is_refused() {
         let mut topology = with_queues();
         let mut late = |index, incarnation, command: Option<Command>| {
             if let Some(command) = command {
@@ -410,21 +413,21 @@ mod tests {
         assert!(late(10, 8, Some(up(1, 8))));
         assert!(!late(12, 7, None));
         assert!(!late(14, 8, Some(Command::NodeDown(down))));
-        // It lived, and says so.
+        // The node was still running, and announces itself again.
         assert!(late(16, 8, Some(up(1, 8))));
         assert_eq!(names(&topology), ["late16", "q5"]);
     }
 
     #[test]
-    fn a_new_life_of_a_node_ends_what_the_earlier_ones_had() {
+    fn restart_deletes_exclusive_queues_of_earlier_boots() {
         let mut topology = with_queues();
         topology.apply(10, &up(1, 8)).unwrap();
         assert_eq!(names(&topology), ["q4", "q5"]);
         assert!(topology.node(1).is_some_and(|n| n.up));
-        // Nor does an earlier life come back.
+        // A late `NodeUp` of an earlier boot is ignored.
         assert!(!topology.apply(11, &up(1, 7)).unwrap().changed);
         assert_eq!(topology.node(1).map(|n| n.incarnation), Some(8));
-        // The end of an earlier life, told late, is nothing new.
+        // A late `NodeDown` of an earlier boot is ignored.
         let late = Command::NodeDown(NodeDown {
             node: 1,
             incarnation: 7,
@@ -435,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn founders_are_members_before_they_come_up() {
+    fn initial_members_are_registered_before_they_start() {
         let mut topology = Topology::new();
         let said = |node, founders: &[u64]| {
             let name = |id: &u64| (*id, format!("n{id}@h").as_str().into());
@@ -455,7 +458,7 @@ mod tests {
         let members = [(1, true), (2, true), (3, false)];
         let members = members.map(|(id, up)| (id, up, NodeState::Member));
         assert_eq!(nodes.collect::<Vec<_>>(), members);
-        // Its disk was lost before it came up: it is another node from then on.
+        // Node 3 lost its disk before it announced itself, so it must join as a new node.
         assert!(topology.apply(3, &admit(4, "n3@h", 33)).is_err());
         let lost = ChangeNode { node: 3 };
         topology
@@ -485,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_joins_once_leaves_once_and_never_comes_back() {
+    fn removed_node_cannot_rejoin_with_its_id_or_disk() {
         let mut topology = with_queues();
         topology.apply(10, &up(1, 7)).unwrap();
         assert!(topology.apply(11, &admit(4, "d@h", 40)).unwrap().changed);
@@ -498,7 +501,7 @@ mod tests {
             .apply(15, &Command::NodeJoined(node.clone()))
             .unwrap();
         assert_eq!(topology.node(4).unwrap().state, NodeState::Member);
-        // Only what is leaving is removed.
+        // Only a leaving node can be removed.
         let removed = Command::NodeRemoved(node.clone());
         assert!(!topology.apply(16, &removed).unwrap().changed);
         topology.apply(17, &Command::ForgetNode(node)).unwrap();
@@ -508,7 +511,7 @@ mod tests {
         let again = Topology::restore(&topology.snapshot()).unwrap();
         assert_eq!(again.snapshot(), topology.snapshot());
         assert_eq!(again.last_node(), 4);
-        // Neither the id nor the disk; the name may.
+        // The name can be reused, but neither the node id nor the disk id.
         assert!(topology.apply(20, &up(4, 9)).is_err());
         assert!(topology.apply(21, &admit(5, "d@h", 40)).is_err());
         assert!(topology.apply(22, &admit(4, "d@h", 41)).is_err());
@@ -518,7 +521,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_to_leave_may_stay_until_it_is_removed() {
+    fn removal_can_be_cancelled_until_it_completes() {
         let mut topology = Topology::new();
         let state = |topology: &Topology| topology.node(2).map(|node| node.state);
         topology.apply(1, &up(1, 7)).unwrap();
@@ -528,13 +531,13 @@ mod tests {
             Command::ForgetNode(node.clone()),
             Command::KeepNode(node.clone()),
         );
-        // One that does not leave is as it was.
+        // `KeepNode` has no effect on a node that is not leaving.
         assert!(!topology.apply(3, &keep).unwrap().changed);
         assert_eq!(state(&topology), Some(NodeState::Member));
         topology.apply(4, &forget).unwrap();
         assert!(topology.apply(5, &keep).unwrap().changed);
         assert_eq!(state(&topology), Some(NodeState::Joining));
-        // What was found before it was to stay comes late.
+        // A `NodeRemoved` that was proposed before the cancellation arrives late.
         let removed = Command::NodeRemoved(node.clone());
         assert!(!topology.apply(6, &removed).unwrap().changed);
         topology.apply(7, &Command::NodeJoined(node)).unwrap();
@@ -545,12 +548,12 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_are_drained_at_once_leave_a_majority() {
+    fn concurrent_drains_leave_a_majority() {
         let mut topology = Topology::new();
         for node in 1..=3 {
             topology.apply(node, &up(node, 7)).unwrap();
         }
-        // None of them had heard of the others when it was proposed.
+        // Each drain was proposed without knowledge of the others.
         let drain = |node| {
             let heard = (1..=3).filter(|other| *other != node).collect();
             Command::SetMaintenance(SetMaintenance {
@@ -574,7 +577,7 @@ mod tests {
     }
 
     #[test]
-    fn an_epoch_of_a_nodes_logs_never_falls() {
+    fn log_epoch_never_decreases() {
         let mut topology = Topology::new();
         let said = |incarnation, epoch| match up(1, incarnation) {
             Command::NodeUp(up) => Command::NodeUp(NodeUp { epoch, ..up }),
@@ -589,7 +592,7 @@ mod tests {
     }
 
     #[test]
-    fn a_generation_is_formed_once_by_whom_the_first_said() {
+    fn first_proposal_for_the_next_generation_wins() {
         let mut topology = Topology::new();
         let form = |generation, members: &[u64]| {
             Command::FormGroup(crate::command::FormGroup {

@@ -10,16 +10,17 @@ use crate::outcome::Outcome;
 use crate::refusal::Refusal;
 use crate::state::{Topology, VHost};
 
-/// The component whose one parameter `limits` is the limits of the vhost.
+/// The component whose only parameter, `limits`, holds the vhost's limits.
 pub(crate) const VHOST_LIMITS: &str = "vhost-limits";
 
-/// Components whose parameters are kept for whoever reads them.
+/// Components whose parameters are stored for other crates to interpret.
 const COMPONENTS: &[&str] = &["federation-upstream", "federation-upstream-set", "shovel"];
 
-/// Most parameters of a vhost, and most global ones.
+/// The maximum number of parameters in a vhost, and of global parameters.
 const PARAMETERS_MAX: usize = 10_000;
 
-/// Most levels of lists and objects in a value. Whoever reads JSON takes 127, with those that commands and snapshots put around it.
+/// The maximum nesting depth of a value. The JSON parser accepts 127 levels, including those of the
+/// enclosing command or snapshot.
 const DEPTH_MAX: usize = 32;
 
 impl Topology {
@@ -28,7 +29,7 @@ impl Topology {
         if set.component == VHOST_LIMITS {
             vhost.limits = match &set.value {
                 Value::Object(limits) => parse_limits(limits)?,
-                // So RabbitMQ exports them when the last one was cleared.
+                // RabbitMQ exports an empty list after the last limit is cleared.
                 Value::Array(list) if list.is_empty() => VhostLimits::default(),
                 _ => return Err(validation_failed("limits not a list")),
             };
@@ -142,7 +143,7 @@ fn check_depth(value: &Value) -> Result<(), Refusal> {
     }
 }
 
-/// Whether there are more than so many levels of lists and objects.
+/// Whether `value` nests more than `levels` lists and objects.
 fn is_deeper(value: &Value, levels: usize) -> bool {
     match value {
         Value::Array(values) => levels == 0 || values.iter().any(|v| is_deeper(v, levels - 1)),

@@ -1,4 +1,4 @@
-//! Policies: setting them, and what they then change.
+//! Sets and deletes policies, and updates the affected queues and exchanges.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -16,8 +16,8 @@ use crate::policy::{Effective, Policy, best, validate_definition};
 use crate::refusal::Refusal;
 use crate::state::{Topology, VHost};
 
-/// Most policies of a vhost, and as many operator policies: each declaration
-/// of a queue goes through them.
+/// The maximum number of policies in a vhost, and of operator policies. Every new queue is matched
+/// against them.
 const POLICIES_MAX: usize = 1000;
 
 impl Topology {
@@ -245,13 +245,13 @@ impl VHost {
         QueueInfo { settings, ..queue }
     }
 
-    /// A queue as its arguments and the policies make it.
+    /// Returns the queue's record with the current policies applied.
     pub(crate) fn with_policies(&mut self, queue: &QueueInfo) -> QueueInfo {
         let queue = self.queue_policies(&queue.name, queue.kind).queue(queue);
         self.with_shared_settings(queue)
     }
 
-    /// An exchange as its arguments and the policies make it.
+    /// Returns the exchange's record with the current policies applied.
     pub(crate) fn exchange_with_policies(&self, exchange: &ExchangeInfo) -> ExchangeInfo {
         self.exchange_policies(&exchange.name).exchange(exchange)
     }

@@ -1,4 +1,4 @@
-//! queue.declare, queue.delete, and what else makes queues come and go.
+//! queue.declare, queue.delete, and the deletion of a closed connection's exclusive queues.
 
 use std::sync::Arc;
 
@@ -18,16 +18,17 @@ use crate::refusal::Refusal;
 use crate::state::{Topology, VHost};
 
 impl Topology {
-    /// Checks a queue.declare, not passive, without doing it: the queue when it
-    /// is there and equivalent, None when it would be created.
+    /// Validates a non-passive queue.declare without applying it. Returns the existing equivalent
+    /// queue, or `None` if one would be created.
     ///
-    /// `actor` is whose permissions are asked; None asks for none (apply does
-    /// not: the permissions were checked where the command came from).
+    /// Permissions are checked only if `actor` is given. `apply` passes `None`, because the
+    /// proposer has checked them.
     ///
     /// # Errors
-    /// RabbitMQ's, in its order: 403 for a reserved name or a permission, 405
-    /// for an exclusive queue of another connection, 406 for what is not
-    /// equivalent, for a limit and for arguments that are invalid.
+    /// In RabbitMQ's order:
+    /// - 403 for a reserved name or a missing permission.
+    /// - 405 for another connection's exclusive queue.
+    /// - 406 for an inequivalent redeclaration, the queue limit or invalid arguments.
     pub fn check_declare_queue(
         &self,
         declare: &DeclareQueue,
@@ -63,8 +64,8 @@ impl Topology {
         Ok(None)
     }
 
-    /// The argument has to be a name, and one whom the actor may let write to
-    /// it.
+    /// Checks that `x-dead-letter-exchange` is a string, and that the actor may read from the queue
+    /// and write to that exchange.
     fn check_dead_letter_exchange(
         &self,
         declare: &DeclareQueue,
@@ -109,13 +110,12 @@ impl Topology {
         Ok(outcome)
     }
 
-    /// Checks a queue.delete: the queue, or None when there is none (then
-    /// RabbitMQ answers that no message was deleted). Whether it is in use or
-    /// empty is up to the caller: see [`in_use`] and [`not_empty`].
+    /// Validates a queue.delete and returns the queue. For a missing queue it returns `None`, and
+    /// RabbitMQ then reports zero deleted messages. The caller checks `if-unused` and `if-empty`;
+    /// see [`in_use`] and [`not_empty`].
     ///
     /// # Errors
-    /// 403 without the permission to configure, 405 for an exclusive queue of
-    /// another connection.
+    /// 403 without the configure permission, and 405 for another connection's exclusive queue.
     pub fn check_delete_queue(
         &self,
         vhost: &str,
@@ -170,8 +170,8 @@ impl Topology {
 }
 
 impl VHost {
-    /// The type of a declaration, the vhost's own when it names none. One that
-    /// is unknown counts as classic until it is refused.
+    /// The declared queue type, or else the vhost's default. An unknown type counts as classic
+    /// here, and is refused later.
     pub(crate) fn declared_type(&self, declare: &DeclareQueue) -> QueueType {
         match declare.arguments.get("x-queue-type") {
             Some(value) => value
@@ -182,9 +182,9 @@ impl VHost {
         }
     }
 
-    /// The default type of the vhost. As in RabbitMQ quorum and stream are the
-    /// default only of queues that are durable, not exclusive and not
-    /// auto-delete; by its own argument any queue can be quorum.
+    /// The vhost's default type, if it applies. As in RabbitMQ, a default of quorum or stream
+    /// applies only to durable queues that are neither exclusive nor auto-delete. With an explicit
+    /// argument, any queue can be quorum.
     fn default_type(&self, declare: &DeclareQueue) -> Option<QueueType> {
         let fits = declare.durable && !declare.auto_delete && declare.exclusive_owner.is_none();
         self.default_queue_type
@@ -230,7 +230,7 @@ impl VHost {
         QueueInfo { group, ..queue }
     }
 
-    /// The settings behind a pointer that queues with equal ones share.
+    /// Wraps `settings` in an `Arc`, reusing the previous one if it is equal.
     pub(crate) fn share_settings(
         &mut self,
         settings: EffectiveQueueSettings,
@@ -241,7 +241,7 @@ impl VHost {
         self.recent_settings.clone()
     }
 
-    /// Puts another record of the same queue in the place of one.
+    /// Replaces a queue's record, and reports the change in `outcome`.
     pub(crate) fn replace_queue(
         &mut self,
         before: Arc<QueueInfo>,
@@ -256,8 +256,8 @@ impl VHost {
     }
 }
 
-/// Whether a queue is mirrored: `x-ha-policy` all or nodes, a policy with
-/// `ha-mode`, or `x-queue-type: quorum`.
+/// Whether a queue asks for replication: by `x-ha-policy` (`all` or `nodes`), by a policy with
+/// `ha-mode`, or by `x-queue-type: quorum`.
 pub(crate) fn is_mirrored(
     kind: QueueType,
     arguments: &Arguments,
@@ -275,7 +275,7 @@ pub(crate) fn is_mirrored(
     }
 }
 
-/// Names that begin with `amq.` are the broker's own.
+/// Refuses names with the reserved prefix `amq.`.
 pub(super) fn check_reserved(resource: Resource<'_>) -> Result<(), Refusal> {
     let Resource { kind, name, .. } = resource;
     match name.starts_with("amq.") {
@@ -362,8 +362,7 @@ fn check_stream_properties(
     )))
 }
 
-/// Checks that a connection may use a queue: every one that is not exclusive,
-/// and its own.
+/// Checks that a queue is not exclusive to another connection.
 ///
 /// # Errors
 /// 405 RESOURCE_LOCKED.

@@ -14,7 +14,7 @@ use crate::pattern::PatternError;
 use crate::refusal::Refusal;
 use crate::state::{Topology, VHost};
 
-/// Most tags of a user.
+/// The maximum number of tags of a user.
 const TAGS_MAX: usize = 100;
 
 impl Topology {

@@ -42,7 +42,7 @@ impl Topology {
         Ok(outcome)
     }
 
-    /// Who makes a vhost may do everything in it, as in RabbitMQ.
+    /// Grants all permissions to the user who creates a vhost, as RabbitMQ does.
     fn grant_everything(&self, vhost: &mut VHost, put: &PutVhost, outcome: &mut Outcome) {
         let user = put
             .user
@@ -112,7 +112,7 @@ pub(super) fn parse_limits(limits: &Map<String, Value>) -> Result<VhostLimits, R
     VhostLimits::from_json(limits).map_err(|error| validation_failed(&error))
 }
 
-/// 404 for a vhost that does not exist, of a command that is no AMQP method.
+/// 404 for a missing vhost, in commands other than AMQP methods.
 pub(super) fn no_such_vhost(vhost: &str) -> Refusal {
     Refusal::new(
         ReplyCode::NotFound,

@@ -11,27 +11,25 @@ use std::fmt;
 use fancy_regex::{CompileError, Expr, Regex, RegexBuilder};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Most steps of backtracking for one match. A pattern that needs more for some
-/// name does not match that name; the limit counts steps and not time, so all
-/// nodes agree.
+/// The maximum number of backtracking steps for one match. Exceeding it counts as no match. Unlike
+/// a timeout, a step limit gives the same result on all nodes.
 const BACKTRACK_STEPS_MAX: usize = 100_000;
 
-/// Longest pattern in octets.
+/// The maximum length of a pattern in bytes.
 const PATTERN_LEN_MAX: usize = 4096;
 
-/// Groups of its own that a pattern may refer to. Compiling it goes through them
-/// once for each way in which they refer to each other.
+/// The maximum number of groups that backreferences may name. Compilation visits the groups once
+/// for each path of references between them.
 const REFERRED_MAX: usize = 2;
 
-/// Characters of a pattern whose repetitions are written out. So many steps may
-/// be taken without one back, and so much of it may be compiled.
+/// The maximum size of a pattern with its repetitions expanded. It bounds the compiled size, and
+/// the steps that a match takes without backtracking.
 const SIZE_MAX: usize = 10_000;
 
-/// What a class of characters counts for: `\w` is compiled into more than a
-/// thousand letters are.
+/// The size charged for a character class. `\w` compiles to more than a thousand literals do.
 const CLASS_SIZE: usize = 32;
 
-/// What a class without Unicode properties counts for in PCRE, where `\w` is ASCII.
+/// The size charged for a class without Unicode properties in PCRE, where `\w` is ASCII.
 const ASCII_CLASS_SIZE: usize = 2;
 
 #[cfg(test)]
@@ -49,8 +47,7 @@ pub(crate) enum Syntax {
     Pcre,
 }
 
-/// A regular expression in the dialect of Perl, with look-around, searched for
-/// anywhere in a name.
+/// An unanchored Perl-style regular expression, with look-around.
 #[derive(Clone)]
 pub struct Pattern {
     source: Box<str>,
@@ -60,14 +57,14 @@ pub struct Pattern {
 
 #[derive(Clone)]
 enum Program {
-    /// Matches every name, as `.*` and `` do.
+    /// Matches every name, like `.*` and the empty pattern.
     Everything,
     /// Matches the empty name, as `^$` does.
     Empty,
     Regex(Box<Regex>),
 }
 
-/// A pattern that is no regular expression.
+/// Why a pattern is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct PatternError(String);
@@ -102,8 +99,8 @@ impl Pattern {
         self.syntax
     }
 
-    /// Compiles a pattern of a permission: the empty one matches the empty name
-    /// alone, as in RabbitMQ.
+    /// Compiles a permission's pattern. As in RabbitMQ, the empty pattern matches only the empty
+    /// name.
     ///
     /// # Errors
     /// As [`Pattern::new`].
@@ -135,14 +132,15 @@ impl Pattern {
     }
 }
 
-/// Refuses what is compiled or looked for without end, or into more than there is
-/// memory: a group that is called (`\g<1>`) is written out for each call, also for
-/// those in it. One that takes no characters is repeated as often as it says, and
-/// each look-around is compiled by itself, with limits of its own.
+/// Rejects patterns that could take unbounded time or memory to compile or match.
+///
+/// A subroutine call (`\g<1>`) is expanded at each use, including recursive ones. A zero-width
+/// group is repeated as often as its count says. Each look-around is compiled separately, with its
+/// own limits.
 ///
 /// # Errors
-/// When it is no regular expression, longer than 4096 octets, refers to its own
-/// groups too often, or repeats too much.
+/// The pattern is invalid, is longer than 4096 bytes, refers to its own groups too often, or
+/// repeats too much.
 pub fn check_pattern(source: &str) -> Result<(), PatternError> {
     let checked = checked(source, Syntax::Native).or_else(|_| checked(source, Syntax::Pcre));
     checked.map(drop)
@@ -180,7 +178,7 @@ fn checked(source: &str, syntax: Syntax) -> Result<String, PatternError> {
     Ok(native)
 }
 
-/// Characters of an expression whose repetitions are written out.
+/// The size of an expression in characters, with its repetitions expanded.
 fn size(expr: &Expr, syntax: Syntax) -> usize {
     let parts = expr.children_iter().map(|child| size(child, syntax));
     let inner = parts.fold(0, usize::saturating_add).max(1);
@@ -248,7 +246,7 @@ impl Serialize for Pattern {
 }
 
 impl<'de> Deserialize<'de> for Pattern {
-    /// As a policy's pattern; a permission's own types read theirs.
+    /// Compiles a policy's pattern. The permission types have their own deserializers.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let source = String::deserialize(deserializer)?;
         Pattern::new(&source).map_err(serde::de::Error::custom)
@@ -286,23 +284,24 @@ mod tests {
     }
 
     #[test]
-    fn endless_backtracking_is_no_match() {
+    fn exceeding_the_backtracking_limit_does_not_match() {
         let pattern = Pattern::new(r"^(?=(a+)+$)(\1b)+$").unwrap();
         assert!(!pattern.is_match(&("a".repeat(60) + "c")));
     }
 
-    /// With more calls or references in each group these would take all memory, or for ever.
+    /// With more calls or references in each group, these patterns would exhaust memory or never
+    /// finish.
     #[test]
-    fn what_is_written_out_without_end_is_refused() {
+    fn recursion_and_chained_backreferences_are_refused() {
         for source in [r"(a|b\g<1>)", r"()(\1)(\2)(\3)\4"] {
             assert!(Pattern::new(source).is_err(), "{source}");
         }
         assert!(Pattern::new(r"^(a|b)\1$").is_ok());
     }
 
-    /// The first of them went on for ever with any name, as there is no step back in it.
+    /// The first pattern loops without backtracking, so the backtracking limit would not stop it.
     #[test]
-    fn what_repeats_too_much_is_refused() {
+    fn excessive_repetition_is_refused() {
         for source in [
             "((?=)){9000000000000000000}",
             "((?=)){20000,}",
@@ -334,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn invalid_and_overlong_patterns_are_refused() {
         let error = Pattern::new("[z-a]").unwrap_err().to_string();
         assert!(
             error.starts_with("invalid character class range"),

@@ -1,5 +1,4 @@
-//! The keys of a policy's definition and their values, with RabbitMQ's texts
-//! for what is wrong.
+//! Validates the keys and values of a policy's definition, with RabbitMQ's error texts.
 
 use serde_json::{Map, Value};
 
@@ -30,8 +29,7 @@ pub(crate) const STREAM_UNSUPPORTED: &[&str] = &[
     "target-group-size",
 ];
 
-/// Keys that an operator policy may have: RabbitMQ 3.10's, and those that came
-/// up to 4.3.
+/// The keys allowed in an operator policy: those of RabbitMQ 3.10, and those added up to 4.3.
 const OPERATOR_KEYS: &[&str] = &[
     "expires",
     "message-ttl",
@@ -51,11 +49,11 @@ const OPERATOR_KEYS: &[&str] = &[
     "delayed-retry-max",
 ];
 
-/// Largest stream segment in octets (RabbitMQ).
+/// RabbitMQ's maximum stream segment size in bytes.
 const STREAM_SEGMENT_SIZE_MAX: u64 = 3_000_000_000;
 
-/// Checks the definition of a policy. The error is the line that RabbitMQ
-/// prints under "Validation failed".
+/// Validates a policy's definition. The error is the line that RabbitMQ prints under "Validation
+/// failed".
 pub(crate) fn validate_definition(
     definition: &Map<String, Value>,
     operator: bool,
@@ -105,7 +103,7 @@ fn validate_key(key: &str, value: &Value) -> Result<(), String> {
             value.as_str().and_then(Overflow::from_name).is_some(),
             "overflow value",
         ),
-        // Below zero there is none (RabbitMQ 4).
+        // A negative value means no limit (RabbitMQ 4).
         "delivery-limit" => (value.is_i64(), "delivery limit"),
         "consumer-timeout" => (value.is_u64(), "consumer timeout"),
         "max-age" => (
@@ -130,7 +128,7 @@ fn validate_key(key: &str, value: &Value) -> Result<(), String> {
             value.as_u64().is_some_and(|n| n <= STREAM_SEGMENT_SIZE_MAX),
             "segment size",
         ),
-        // These do nothing: who comes from RabbitMQ has them.
+        // The next two keys have no effect. They are accepted for compatibility with RabbitMQ.
         "target-group-size" => (
             value.as_u64().is_some_and(|n| n > 0),
             "qq target count value",
@@ -165,7 +163,7 @@ fn is_one_of(value: &Value, names: &[&str]) -> bool {
     value.as_str().is_some_and(|text| names.contains(&text))
 }
 
-/// The `ha-` keys depend on each other.
+/// Validates the `ha-` keys together, because they depend on each other.
 fn validate_ha(definition: &Map<String, Value>) -> Result<(), String> {
     let get = |key| definition.get(key);
     let Some(mode) = get("ha-mode") else {
@@ -238,8 +236,8 @@ fn validate_ha_mode(mode: &Value, params: Option<&Value>) -> Result<(), String> 
     }
 }
 
-/// The milliseconds of an age such as `7D`: a positive number and one of the
-/// units Y, M, D, h, m, s. None when it is not that.
+/// Parses an age such as `7D` into milliseconds. Returns `None` unless it is a positive integer
+/// followed by one of the units Y, M, D, h, m or s.
 pub fn parse_max_age(age: &str) -> Option<u64> {
     let digits = age.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = age.split_at_checked(digits)?;

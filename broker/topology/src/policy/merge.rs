@@ -1,5 +1,5 @@
-//! How policy, operator policy and arguments come together (RabbitMQ 3.10,
-//! with the operator keys of 3.13).
+//! Merges a policy, an operator policy and arguments, as in RabbitMQ 3.10 with the operator keys of
+//! 3.13.
 
 use std::borrow::Cow;
 
@@ -21,7 +21,7 @@ pub(crate) struct Effective<'a> {
 }
 
 impl<'a> Effective<'a> {
-    /// The value of a key after the merge of the two.
+    /// The value of `key` after merging the policy and the operator policy.
     pub fn get(&self, key: &str) -> Option<Cow<'a, Value>> {
         let of = |policy: Option<&'a Policy>| policy.and_then(|policy| policy.definition.get(key));
         match (of(self.policy), of(self.operator)) {
@@ -100,7 +100,7 @@ impl<'a> Effective<'a> {
     }
 }
 
-/// An argument `x-KEY` beside the policies' `KEY`.
+/// Merges an argument `x-KEY` with the policies' `KEY`.
 struct Merge<'a> {
     policies: &'a Effective<'a>,
     arguments: &'a Arguments,
@@ -111,9 +111,8 @@ impl Merge<'_> {
         self.arguments.get(format!("x-{key}"))
     }
 
-    /// Of argument and policy the smaller number. A negative one counts for
-    /// nothing: it says that there is no delivery limit, and is refused
-    /// everywhere else.
+    /// The smaller of the argument and the policy value. A negative value is ignored: it means no
+    /// limit for `delivery-limit`, and validation refuses it for other keys.
     fn smallest(&self, key: &str) -> Option<u64> {
         let argument = self.argument(key).and_then(FieldValue::as_integer);
         let argument = argument.and_then(|number| u64::try_from(number).ok());
@@ -123,7 +122,7 @@ impl Merge<'_> {
         }
     }
 
-    /// The argument, else the policy.
+    /// The argument if present, and otherwise the policy value.
     fn text(&self, key: &str) -> Option<String> {
         match self.argument(key) {
             Some(value) => Some(String::from_utf8_lossy(value.as_longstr()?).into_owned()),
@@ -149,7 +148,7 @@ impl Merge<'_> {
         }
     }
 
-    /// The policy before the argument, as RabbitMQ has it for streams.
+    /// The policy overrides the argument, as for RabbitMQ's streams.
     fn max_age_ms(&self) -> Option<u64> {
         let age = match self.policies.text("max-age") {
             Some(age) => age,
@@ -172,7 +171,7 @@ impl Merge<'_> {
     }
 }
 
-/// The value that a policy's and an operator policy's come to.
+/// Merges a policy's `value` with an operator policy's `limit`.
 fn merge_value<'a>(key: &str, value: &'a Value, limit: &'a Value) -> &'a Value {
     match key {
         "message-ttl"
@@ -182,7 +181,7 @@ fn merge_value<'a>(key: &str, value: &'a Value, limit: &'a Value) -> &'a Value {
         | "max-in-memory-length"
         | "max-in-memory-bytes"
         | "delivery-limit" => {
-            // Below zero there is no limit.
+            // A negative value means no limit.
             let most = |side: &Value| side.as_u64().unwrap_or(u64::MAX);
             if most(value) <= most(limit) {
                 value
@@ -198,7 +197,7 @@ fn merge_value<'a>(key: &str, value: &'a Value, limit: &'a Value) -> &'a Value {
     }
 }
 
-/// `all` before `exactly` before `nodes`.
+/// Prefers `all`, then `exactly`, then `nodes`.
 fn stronger_ha_mode<'a>(value: &'a Value, limit: &'a Value) -> &'a Value {
     for mode in ["all", "exactly"] {
         for side in [value, limit] {
@@ -210,7 +209,7 @@ fn stronger_ha_mode<'a>(value: &'a Value, limit: &'a Value) -> &'a Value {
     value
 }
 
-/// A count before a list, the greater count, the longer list.
+/// Prefers a count to a list, and otherwise the greater count or the longer list.
 fn larger_ha_params<'a>(value: &'a Value, limit: &'a Value) -> &'a Value {
     match (value.as_u64(), limit.as_u64()) {
         (Some(a), Some(b)) => {
@@ -233,7 +232,7 @@ fn larger_ha_params<'a>(value: &'a Value, limit: &'a Value) -> &'a Value {
     }
 }
 
-/// The definition that two policies come to, for whoever asks what is in force.
+/// The effective definition of a policy and an operator policy, for listings.
 pub(crate) fn merged_definition(effective: Effective<'_>) -> Map<String, Value> {
     let keys = |policy: Option<&Policy>| -> Vec<String> {
         policy
@@ -268,9 +267,9 @@ mod tests {
         }
     }
 
-    /// Argument, policy, operator policy, and what they come to.
+    /// Each row has the argument, the policy, the operator policy and the expected result.
     #[test]
-    fn numbers_become_the_smallest() {
+    fn smallest_numeric_limit_wins() {
         type Row = (Option<i32>, Option<u64>, Option<u64>, Option<u64>);
         let table: &[Row] = &[
             (None, None, None, None),
@@ -314,9 +313,9 @@ mod tests {
         }
     }
 
-    /// Argument, policy, operator policy, and the limit.
+    /// Each row has the argument, the policy, the operator policy and the expected limit.
     #[test]
-    fn a_negative_delivery_limit_is_none() {
+    fn negative_delivery_limit_means_unlimited() {
         for (argument, own, limit, expected) in [
             (-1, -1, -1, None),
             (-1, 5, -1, Some(5)),
@@ -337,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn words_come_from_the_argument_first() {
+    fn string_argument_overrides_policy() {
         let own = policy(serde_json::json!({
             "overflow": "reject-publish", "dead-letter-exchange": "p", "queue-mode": "lazy"
         }));
@@ -361,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_says_how_old_a_stream_may_be() {
+    fn policy_max_age_overrides_argument() {
         let own = policy(serde_json::json!({"max-age": "2h"}));
         let age_ms = |policy, argument: Option<&str>| {
             let effective = Effective {
@@ -417,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn the_definition_in_force_has_the_keys_of_both() {
+    fn effective_definition_has_the_keys_of_both_policies() {
         let own = policy(serde_json::json!({"max-length": 10, "overflow": "drop-head"}));
         let limit = policy(serde_json::json!({"max-length": 5, "expires": 7}));
         let merged = merged_definition(Effective {

@@ -1,9 +1,7 @@
-//! Policies: settings that an operator puts on queues and exchanges by the
-//! pattern of their names.
+//! Policies: settings that apply to the queues and exchanges whose names match a pattern.
 //!
-//! `keys` knows which settings there are and what their values may be, `merge`
-//! how policy, operator policy and arguments come together. Applying a change
-//! of the policies to what exists is `ops::policies`.
+//! `keys` validates definitions, and `merge` combines a policy, an operator policy and arguments.
+//! `ops::policies` applies a policy change to existing objects.
 
 mod keys;
 mod merge;
@@ -69,7 +67,7 @@ impl ApplyTo {
     }
 }
 
-/// A policy or operator policy. Its vhost is the one that holds it.
+/// A policy or operator policy, stored in its vhost.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Policy {
     /// The name.
@@ -78,22 +76,21 @@ pub struct Policy {
     pub pattern: Pattern,
     /// The settings.
     pub definition: Map<String, Value>,
-    /// Of several that match, the highest applies; of equals, the one whose
-    /// name comes first.
+    /// The matching policy with the highest priority applies. A tie goes to the name that sorts
+    /// first.
     #[serde(default)]
     pub priority: i64,
-    /// What it applies to.
+    /// The kinds of objects that the policy applies to.
     #[serde(default, rename = "apply-to")]
     pub apply_to: ApplyTo,
 }
 
 impl Policy {
-    /// Whether it applies to a queue of this name and type, unless another of
-    /// higher priority does.
+    /// Whether the policy matches a queue of this name and type, regardless of priority.
     ///
-    /// RabbitMQ's rule is that a policy with a key that queues of a type cannot
-    /// have does not apply to them at all. Here classic and quorum queues have
-    /// all keys, but the rule holds for a limit that costs messages.
+    /// In RabbitMQ, a policy does not apply at all if the queue type lacks one of its keys.
+    /// Leveret's classic and quorum queues support all keys. The rule still holds for streams, and
+    /// for `delivery-limit` on classic queues, because that limit discards messages.
     pub fn matches_queue(&self, name: &str, kind: QueueType) -> bool {
         let unsupported: &[&str] = match kind {
             QueueType::Classic => &["delivery-limit"],
@@ -109,15 +106,14 @@ impl Policy {
             && self.pattern.is_match(name)
     }
 
-    /// Whether it applies to an exchange of this name, unless another of higher
-    /// priority does.
+    /// Whether the policy matches an exchange of this name, regardless of priority.
     pub fn matches_exchange(&self, name: &str) -> bool {
         matches!(self.apply_to, ApplyTo::All | ApplyTo::Exchanges) && self.pattern.is_match(name)
     }
 }
 
-/// Of the policies that match, the one that applies. They come in the order of
-/// their names.
+/// Returns the matching policy with the highest priority. `policies` must be sorted by name, which
+/// breaks ties.
 pub(crate) fn best<'a>(
     policies: impl Iterator<Item = &'a Policy>,
     matches: impl Fn(&Policy) -> bool,

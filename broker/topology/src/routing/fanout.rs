@@ -3,7 +3,7 @@
 use super::Target;
 use super::targets::Targets;
 
-/// Every target.
+/// The targets of a fanout exchange.
 #[derive(Debug, Default)]
 pub(crate) struct Fanout(Targets);
 

@@ -1,19 +1,19 @@
-//! Exchanges that choose one binding of many (RabbitMQ extensions):
-//! `x-consistent-hash`, `x-modulus-hash` and `x-random`.
+//! Exchanges that select one binding: `x-consistent-hash`, `x-modulus-hash` and `x-random`
+//! (RabbitMQ extensions).
 //!
-//! The hash is this module's own, not Erlang's: which queue a key goes to
-//! differs from RabbitMQ, that equal keys go to one queue does not.
+//! The hash function differs from Erlang's. Equal keys reach the same queue, but not necessarily
+//! the one that RabbitMQ would select.
 
 use leveret_protocol::{FieldTable, FieldValue};
 
 use super::{MessageAttributes, Publication, Target};
 use crate::model::{Binding, BindingId, Destination, Key};
 
-/// Largest weight of a binding: what one may add to the table.
+/// The maximum weight of a binding, which is its number of buckets.
 pub(crate) const WEIGHT_MAX: u32 = 1 << 16;
 
-/// FNV-1a in 64 bits, finished so that near keys come out far apart. It is part
-/// of what nodes agree on: it never changes.
+/// 64-bit FNV-1a with a final mix that spreads similar keys. All nodes must agree on the result, so
+/// this function must never change.
 fn hash(parts: &[&[u8]]) -> u64 {
     let mut state: u64 = 0xcbf2_9ce4_8422_2325;
     for part in parts {
@@ -26,8 +26,7 @@ fn hash(parts: &[&[u8]]) -> u64 {
     state ^ (state >> 32)
 }
 
-/// The order in which bindings got into a table: of creation, so that it is
-/// the same however the table came to be.
+/// Sorts bindings by creation, so that a table does not depend on the order of insertion.
 type Rank = (u64, Destination, Key);
 
 fn rank(binding: &Binding) -> Rank {
@@ -39,7 +38,7 @@ fn rank(binding: &Binding) -> Rank {
     (binding.created, destination.clone(), routing_key.clone())
 }
 
-/// One binding by a number: `x-modulus-hash`, `x-random`.
+/// Selects a binding by a number modulo the binding count, for `x-modulus-hash` and `x-random`.
 #[derive(Debug, Default)]
 pub(crate) struct Choice(Vec<(Rank, Target)>);
 
@@ -72,7 +71,7 @@ impl Choice {
     }
 }
 
-/// What a consistent hash goes by.
+/// The message field that a consistent-hash exchange hashes.
 #[derive(Debug)]
 enum HashOn {
     RoutingKey,
@@ -82,18 +81,17 @@ enum HashOn {
     Timestamp,
 }
 
-/// Bindings with as many buckets as their weights; jump consistent hashing
-/// (Lamping and Veach, 2014) picks the bucket.
+/// Jump consistent hashing (Lamping and Veach, 2014). A binding has as many buckets as its weight.
 #[derive(Debug)]
 pub(crate) struct ConsistentHash {
     hash_on: HashOn,
     bindings: Vec<(Rank, Target, u32)>,
-    /// Of each destination that has a binding, by rank: where its buckets end.
+    /// The exclusive end of each destination's bucket range, in rank order.
     ends: Vec<(u64, Target)>,
 }
 
 impl ConsistentHash {
-    /// The empty table of an exchange with these arguments, which are valid.
+    /// Creates an empty table from an exchange's validated arguments.
     pub fn new(arguments: &FieldTable) -> ConsistentHash {
         let longstr = |name: &str| arguments.get(name).and_then(FieldValue::as_longstr);
         let hash_on = match (longstr("hash-header"), longstr("hash-property")) {
@@ -154,8 +152,7 @@ impl ConsistentHash {
         }
     }
 
-    /// A message without the field hashes as if it were empty: all of them go
-    /// to one queue.
+    /// Hashes the selected field. All messages without that field go to the same queue.
     fn hash_of(&self, message: &Publication<'_>) -> u64 {
         let attributes: &dyn MessageAttributes = message.attributes;
         match &self.hash_on {
@@ -174,8 +171,8 @@ impl ConsistentHash {
     }
 }
 
-/// The weight that a binding key is; None when it is no number from 1 on.
-/// Beyond [`WEIGHT_MAX`] it counts as that.
+/// Parses a binding key as a weight, capped at [`WEIGHT_MAX`]. Returns `None` unless it is an
+/// integer of at least 1.
 pub(crate) fn weight(key: &[u8]) -> Option<u32> {
     let number: i128 = std::str::from_utf8(key).ok()?.parse().ok()?;
     (number >= 1).then(|| u32::try_from(number).unwrap_or(WEIGHT_MAX).min(WEIGHT_MAX))
@@ -244,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_arrival_does_not_matter() {
+    fn buckets_do_not_depend_on_insertion_order() {
         let bindings = [
             binding(1, "a", "2"),
             binding(2, "b", "5"),

@@ -1,5 +1,5 @@
-//! Headers exchanges (AMQP 0-9-1 section 3.1.3.4, with RabbitMQ's four values
-//! of `x-match` and its comparison of values).
+//! Headers exchanges (AMQP 0-9-1 section 3.1.3.4), with RabbitMQ's four `x-match` modes and its
+//! value comparison.
 
 use std::cmp::Ordering;
 use std::hash::{Hash, Hasher};
@@ -11,8 +11,7 @@ use rustc_hash::{FxHashMap, FxHasher};
 use super::Target;
 use super::targets::Targets;
 
-/// How many fields of a binding have to match, and whether those whose names
-/// begin with `x-` count.
+/// Whether all or any fields of a binding must match, and whether `x-` fields are included.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Match {
     All,
@@ -22,7 +21,7 @@ enum Match {
 }
 
 impl Match {
-    /// Anything that is not one of the four is `all`, as RabbitMQ has it.
+    /// Reads `x-match`. As in RabbitMQ, a missing or unknown value means `all`.
     fn of(arguments: &FieldTable) -> Match {
         match arguments.get("x-match").and_then(FieldValue::as_longstr) {
             Some(b"any") => Match::Any,
@@ -42,14 +41,14 @@ impl Match {
     }
 }
 
-/// The bindings by their fields, so that a message is held only against those
-/// that one of its own fields may satisfy.
+/// An inverted index of bindings by field. A message is tested only against the bindings that one
+/// of its headers may satisfy.
 #[derive(Debug, Default)]
 pub(crate) struct Headers {
-    /// By [`key`] of a field. One that wants any of its fields is there for each
-    /// of them, one that wants all for a single one.
+    /// Bindings by the [`key`] of a field. An `any` binding is indexed under each of its fields,
+    /// and an `all` binding under only one.
     by_field: FxHashMap<u64, Vec<Arc<Spec>>>,
-    /// Of bindings that want all of no fields: every message is theirs.
+    /// The targets of `all` bindings without fields, which match every message.
     always: Targets,
 }
 
@@ -57,7 +56,7 @@ pub(crate) struct Headers {
 struct Spec {
     target: Target,
     mode: Match,
-    /// The fields that count, sorted by name.
+    /// The fields to match, sorted by name.
     fields: Box<[(ShortStr, FieldValue)]>,
 }
 
@@ -77,13 +76,13 @@ impl Spec {
         }
     }
 
-    /// Where each of its fields is in the index.
+    /// The index keys of the binding's fields.
     fn keys(&self) -> impl Iterator<Item = u64> + '_ {
         self.fields.iter().map(|(name, value)| key(name, value))
     }
 
-    /// Walks the two sorted lists side by side. A field of the message is used
-    /// up by the first field of the binding that has its name.
+    /// Matches sorted `headers` with a merge join. Each header is consumed by the first binding
+    /// field of the same name.
     fn matches(&self, headers: &[&(ShortStr, FieldValue)]) -> bool {
         let any = self.mode.is_any();
         let mut headers = headers.iter().peekable();
@@ -101,8 +100,8 @@ impl Spec {
     }
 }
 
-/// The same for all fields that have this name and, by [`same_value`], the same
-/// value. What is in tables and arrays is left out.
+/// Hashes a field's name and value, consistently with [`same_value`]. The contents of tables and
+/// arrays are not hashed.
 fn key(name: &ShortStr, value: &FieldValue) -> u64 {
     let mut hasher = FxHasher::default();
     name.as_bytes().hash(&mut hasher);
@@ -120,9 +119,8 @@ fn key(name: &ShortStr, value: &FieldValue) -> u64 {
     hasher.finish()
 }
 
-/// Whether RabbitMQ takes the two for the same: the types do not matter, but
-/// numbers equal numbers only, and texts texts. Inside of tables and arrays the
-/// types matter too.
+/// Whether RabbitMQ considers two values equal. Numbers compare across numeric types, and strings
+/// across string types. Inside tables and arrays the types must match too.
 fn same_value(a: &FieldValue, b: &FieldValue) -> bool {
     use FieldValue::*;
     match (a, b) {
@@ -139,7 +137,7 @@ fn same_value(a: &FieldValue, b: &FieldValue) -> bool {
             };
             a.len() == b.len() && a.iter().zip(b).all(same)
         }
-        // Both are the empty list to RabbitMQ.
+        // RabbitMQ represents both an empty array and an empty table as the empty list.
         (Array(a), Table(b)) => a.is_empty() && b.is_empty(),
         (Table(a), Array(b)) => a.is_empty() && b.is_empty(),
         (a, b) => match (Number::of(a), Number::of(b)) {
@@ -153,7 +151,7 @@ fn same_typed_value(a: &FieldValue, b: &FieldValue) -> bool {
     a.type_name() == b.type_name() && same_value(a, b)
 }
 
-/// A number of whatever type.
+/// A value of any numeric type.
 #[derive(Clone, Copy)]
 enum Number {
     Integer(i128),
@@ -195,7 +193,7 @@ impl Headers {
             }
             return;
         }
-        // A message has to have all of them: it is found by the one that fewest others are found by.
+        // A matching message has all fields, so index only the one with the fewest bindings.
         let found_by = |key: &u64| self.by_field.get(key).map_or(0, Vec::len);
         match spec.keys().min_by_key(found_by) {
             Some(key) => self.by_field.entry(key).or_default().push(spec),
@@ -231,7 +229,7 @@ impl Headers {
         let mut sorted: Vec<_> = headers.into_iter().flatten().collect();
         sorted.sort_by(|a, b| a.0.cmp(&b.0));
         for (name, value) in &sorted {
-            // A binding without a value takes each.
+            // A void value in a binding matches any value.
             for value in [value, &FieldValue::Void] {
                 let specs = self.by_field.get(&key(name, value));
                 specs
@@ -271,7 +269,7 @@ mod tests {
         FieldValue::from(text)
     }
 
-    /// As `matches`, of texts: `a=1 b=2`.
+    /// Like `matches`, for string fields written as `a=1 b=2`.
     fn texts_match(binding: &str, message: &str) -> bool {
         let parse = |spec: &str| -> FieldTable {
             let pairs = spec.split(' ').filter_map(|pair| pair.split_once('='));
@@ -347,7 +345,7 @@ mod tests {
         }
     }
 
-    /// Values of which several are the same, and names that come twice.
+    /// Generates tables with duplicate names, and with values that are equal across types.
     fn any_table() -> impl Strategy<Value = FieldTable> {
         let value = prop_oneof![
             Just(FieldValue::Void),
@@ -370,9 +368,9 @@ mod tests {
     }
 
     proptest! {
-        /// A message finds by the index what it finds when it is held against every binding.
+        /// The index finds the same targets as a test of every binding.
         #[test]
-        fn the_index_hides_nothing(
+        fn index_agrees_with_a_linear_scan(
             bindings in prop::collection::vec((any_table(), any::<bool>()), 0..12),
             messages in prop::collection::vec(any_table(), 1..8),
         ) {

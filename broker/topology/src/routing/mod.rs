@@ -1,9 +1,7 @@
-//! The routing tables: for every exchange, which of its bindings take a
-//! message. One module per type of exchange; this one walks from exchange to
-//! exchange.
+//! The routing tables, which match a message against an exchange's bindings. Each exchange type has
+//! a module, and `walk` follows the routes between exchanges.
 //!
-//! The tables are derived from the bindings, and hold slots of queues and
-//! exchanges in place of their names.
+//! The tables are derived from the bindings, and refer to queues and exchanges by slot.
 
 mod direct;
 mod fanout;
@@ -23,15 +21,14 @@ pub(crate) use hash::weight as binding_weight;
 pub use hops::{HopLimit, RECEIVED_FROM, has_visited};
 pub(crate) use walk::{Exchanges, Queues, walk, walk_edges};
 
-/// What a binding leads to, by slot in the vhost.
+/// The destination of a binding, by slot in the vhost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Target {
     Queue(Slot),
     Exchange(Slot),
 }
 
-/// What some exchanges want to know of a message besides its routing key. The
-/// caller decodes nothing before it is asked.
+/// The message properties that some exchanges route by. An implementation decodes them lazily.
 pub trait MessageAttributes {
     /// The headers, when the message has any.
     fn headers(&self) -> Option<&FieldTable> {
@@ -58,7 +55,7 @@ pub trait MessageAttributes {
         crate::delay_ms(self.headers()?.get(crate::DELAY_HEADER)?)
     }
 
-    /// A random number, another one for each message: what `x-random` goes by.
+    /// A new random number for each message, used by `x-random`.
     fn random(&self) -> u64 {
         0
     }
@@ -70,12 +67,12 @@ pub struct NoAttributes;
 
 impl MessageAttributes for NoAttributes {}
 
-/// A message on its way.
+/// A message to route.
 #[derive(Clone, Copy)]
 pub struct Publication<'a> {
     /// The routing key of basic.publish, then those of the headers CC and BCC.
     pub routing_keys: &'a [&'a [u8]],
-    /// The rest.
+    /// The message's properties and headers.
     pub attributes: &'a dyn MessageAttributes,
 }
 
@@ -114,7 +111,7 @@ impl Matcher {
         }
     }
 
-    /// Whether nothing but routing keys decides where a message goes.
+    /// Whether routing depends only on the routing keys.
     pub fn goes_by_key(&self) -> bool {
         matches!(
             self,
@@ -122,7 +119,7 @@ impl Matcher {
         )
     }
 
-    /// Takes a binding in. It is not in yet.
+    /// Adds a binding, which must not be in the table yet.
     pub fn add(&mut self, binding: &Binding, target: Target) {
         let key = binding.id.routing_key.as_bytes();
         match self {
@@ -135,7 +132,7 @@ impl Matcher {
         }
     }
 
-    /// Takes a binding out that was taken in with the same target.
+    /// Removes a binding that was added with the same target.
     pub fn remove(&mut self, binding: &Binding, target: Target) {
         let key = binding.id.routing_key.as_bytes();
         match self {
@@ -148,7 +145,7 @@ impl Matcher {
         }
     }
 
-    /// Gives the targets of a message to `found`, some perhaps several times.
+    /// Calls `found` for each target of a message. A target may be reported more than once.
     pub fn route(&self, message: &Publication<'_>, mut found: impl FnMut(Target)) {
         match self {
             Matcher::Direct(table) => {

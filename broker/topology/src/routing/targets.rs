@@ -1,9 +1,8 @@
-//! `Targets`: the targets behind one key, each with the number of bindings that
-//! lead to it.
+//! `Targets`: the destinations of one key, each with a count of its bindings.
 
 use super::Target;
 
-/// A small sorted list. Several bindings may differ in their arguments alone.
+/// A small sorted multiset. It needs counts because bindings may differ only in their arguments.
 #[derive(Debug, Default)]
 pub(super) struct Targets(Vec<(Target, u32)>);
 
@@ -39,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_target_stays_until_its_last_binding_goes() {
+    fn target_stays_until_its_last_binding_is_removed() {
         let mut targets = Targets::default();
         targets.add(Target::Queue(2));
         targets.add(Target::Exchange(1));

@@ -1,7 +1,7 @@
-//! Topic exchanges (AMQP 0-9-1 section 3.1.3.3): a trie over the words of the
-//! binding keys. `*` stands for one word, `#` for any number of them, none too.
+//! Topic exchanges (AMQP 0-9-1 section 3.1.3.3): a trie over the words of the binding keys. `*`
+//! matches one word, and `#` matches zero or more.
 //!
-//! Words are what dots separate, empty ones too; the empty key has no words.
+//! Words are separated by dots and may be empty. The empty key has no words.
 
 use rustc_hash::{FxHashMap, FxHashSet};
 
@@ -22,11 +22,11 @@ pub(crate) struct Topic {
 
 #[derive(Debug, Default)]
 struct Node {
-    /// Children by word, the wildcards not among them.
+    /// Children by word, excluding the wildcards.
     words: FxHashMap<Box<[u8]>, NodeId>,
     one_word: Option<NodeId>,
     any_words: Option<NodeId>,
-    /// Whether a `#` is on the way from the root to here, this node included.
+    /// Whether the path from the root contains a `#`, including this node.
     below_any_words: bool,
     targets: Targets,
 }
@@ -57,14 +57,14 @@ impl Default for Topic {
     }
 }
 
-/// The words of a key that are left; None when there are none.
+/// The remaining words of a key, or `None` at its end.
 type Rest<'a> = Option<&'a [u8]>;
 
 fn words(key: &[u8]) -> Rest<'_> {
     (!key.is_empty()).then_some(key)
 }
 
-/// The first word and what is left after it.
+/// Splits off the first word.
 #[inline]
 fn split(rest: &[u8]) -> (&[u8], Rest<'_>) {
     match rest.iter().position(|octet| *octet == b'.') {
@@ -73,10 +73,10 @@ fn split(rest: &[u8]) -> (&[u8], Rest<'_>) {
     }
 }
 
-/// The `#` nodes below another `#` where the walk has been. A node has one way to
-/// it, and the `#` above it leaves words out one by one: so the first visit is
-/// the one with most of the key left, and a later one would find nothing new.
-/// Without this a key could be walked in exponentially many ways.
+/// The visited `#` nodes that lie below another `#`. This set prevents exponential backtracking.
+///
+/// A node has only one path from the root, and the `#` above it skips words one at a time. The
+/// first visit therefore has the longest remaining key, and later visits find nothing new.
 type Visited = FxHashSet<NodeId>;
 
 impl Topic {
@@ -152,7 +152,7 @@ impl Topic {
         }
     }
 
-    /// Gives the targets of a key to `found`.
+    /// Calls `found` for each target that matches `key`.
     pub fn route(&self, key: &[u8], found: &mut impl FnMut(Target)) {
         self.walk(ROOT, words(key), &mut Visited::default(), found);
     }
@@ -176,13 +176,13 @@ impl Topic {
         if let Some(child) = node.one_word {
             self.walk(child, after, visited, found);
         }
-        // A routing key may have `*` and `#` as words; they are no wildcards there.
+        // In a routing key, `*` and `#` are literal words.
         if let Some(child) = node.words.get(word) {
             self.walk(*child, after, visited, found);
         }
     }
 
-    /// Goes on from a `#` with every number of words left out.
+    /// Continues from a `#` node, skipping each possible number of words.
     fn walk_any_words(
         &self,
         parent: &Node,
@@ -192,7 +192,7 @@ impl Topic {
         found: &mut impl FnMut(Target),
     ) {
         if self.nodes[node as usize].is_leaf() {
-            // Whatever is left of the key, all ways end here.
+            // A trailing `#` matches any remainder.
             return self.nodes[node as usize].targets.iter().for_each(found);
         }
         if parent.below_any_words && !visited.insert(node) {
@@ -282,8 +282,8 @@ mod tests {
     }
 
     #[test]
-    fn many_wildcards_do_not_explode() {
-        // Without the memory of visited nodes this takes longer than anyone waits.
+    fn many_wildcards_do_not_take_exponential_time() {
+        // Without the set of visited nodes, this takes exponential time.
         let topic = topic(&[
             "#.a.#.a.#.a.#.a.#.a.#.a.#.a.#.a.#.a.#.b",
             "#.#.#.#.#.#.#.#.#.#.b",

@@ -1,5 +1,4 @@
-//! From exchange to exchange: bindings between exchanges and alternate
-//! exchanges, each exchange once.
+//! Follows exchange-to-exchange bindings and alternate exchanges, visiting each exchange once.
 
 use std::sync::Arc;
 
@@ -13,11 +12,11 @@ use crate::state::ExchangeEntry;
 pub(crate) type Queues = Registry<Arc<QueueInfo>>;
 pub(crate) type Exchanges = Registry<ExchangeEntry>;
 
-/// Up to here a list is searched faster than a set.
+/// The length up to which a linear search is faster than a hash set.
 const LINEAR_SEARCH_MAX: usize = 16;
 
-/// The exchanges a message has yet to go to, after those where it has been.
-/// Allocates nothing for a message that stays at one exchange.
+/// The visited exchanges, followed by the pending ones. It does not allocate for a message that
+/// passes through only one exchange.
 #[derive(Default)]
 struct Itinerary {
     slots: Vec<Slot>,
@@ -41,9 +40,9 @@ impl Itinerary {
     }
 }
 
-/// Appends the queues of a message that is published to the exchange at
-/// `start`: each once, in the order of their ids. Says whether only the routing
-/// keys decided, so that the next message with the same ones goes the same way.
+/// Appends the target queues of a message published to the exchange at `start`, sorted by id and
+/// without duplicates. Returns whether the route depends only on the routing keys, and so may be
+/// cached.
 pub(crate) fn walk(
     exchanges: &Exchanges,
     queues: &Queues,
@@ -91,7 +90,7 @@ pub(crate) fn walk_edges(
             });
         }
         if !matched && let Some(name) = &exchange.info.alternate_exchange {
-            // One that does not exist takes nothing.
+            // A missing alternate exchange is ignored.
             if let Some(slot) = exchanges.slot(name).filter(|slot| *slot != start) {
                 edge(current, Target::Exchange(slot));
                 itinerary.add(slot);

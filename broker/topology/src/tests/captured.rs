@@ -1,6 +1,5 @@
-//! What RabbitMQ 3.10.8 answered and where it routed, captured by
-//! `captures/capture.py`: here the same operations give the same texts and the
-//! same queues, but for the differences that are meant.
+//! Replays operations that `captures/capture.py` recorded from RabbitMQ 3.10.8. Reply texts and
+//! routes must match, except for deliberate differences.
 
 use leveret_protocol::{FieldTable, FieldValue, ShortStr};
 use serde::Deserialize;
@@ -211,7 +210,7 @@ impl Op {
         }
     }
 
-    /// Does what a channel does for it.
+    /// Checks and applies the operation, as a channel would.
     fn run(&self, state: &mut State) -> Result<(), Refusal> {
         let user = self.user.as_deref().unwrap_or("guest");
         let actor = Actor::new(user, self.connection());
@@ -291,11 +290,11 @@ impl Op {
     }
 }
 
-/// The cases in which Leveret means to differ.
+/// Whether Leveret deliberately differs from RabbitMQ in this case.
 fn differs_on_purpose(case: &Case) -> bool {
     let last = case.ops.last().unwrap();
     let is_quorum = |op: &Op| op.argument("x-queue-type") == Some(FieldValue::from("quorum"));
-    // A quorum queue may be transient, exclusive and whatever else a queue can be.
+    // Leveret's quorum queues allow every queue property, including transient and exclusive.
     last.r#do == "queue" && is_quorum(last)
 }
 

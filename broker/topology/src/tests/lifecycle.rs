@@ -1,5 +1,5 @@
-//! What comes and goes with what: queues, exchanges, bindings, vhosts, users,
-//! connections; and where messages go meanwhile.
+//! Tests of creation, cascading deletion and routing, for queues, exchanges, bindings, vhosts,
+//! users and connections.
 
 use leveret_protocol::FieldValue;
 use serde_json::json;
@@ -65,7 +65,7 @@ fn a_queue_has_the_index_of_its_command_as_id() {
 }
 
 #[test]
-fn a_deletion_of_one_queue_spares_its_successor() {
+fn delete_by_id_keeps_a_newer_queue_of_the_same_name() {
     let mut state = State::new();
     let first = state.apply(queue("q")).queue.unwrap().id;
     state.apply(delete_queue("q"));
@@ -81,7 +81,7 @@ fn a_deletion_of_one_queue_spares_its_successor() {
 }
 
 #[test]
-fn bindings_go_with_their_queue_and_auto_delete_exchanges_with_them() {
+fn queue_deletion_cascades_to_bindings_and_auto_delete_exchanges() {
     let mut state = State::new();
     state.apply(exchange("first", "fanout").auto_delete());
     state.apply(exchange("second", "fanout").auto_delete());
@@ -111,7 +111,7 @@ fn an_auto_delete_exchange_that_never_had_a_binding_stays() {
 }
 
 #[test]
-fn deleting_an_exchange_deletes_the_auto_delete_ones_that_lead_to_it() {
+fn exchange_deletion_cascades_to_auto_delete_sources() {
     let mut state = State::new();
     state.apply(exchange("from", "fanout").auto_delete());
     state.apply(exchange("x", "fanout"));
@@ -142,7 +142,7 @@ fn a_ring_of_auto_delete_exchanges_can_be_deleted() {
 }
 
 #[test]
-fn several_bindings_of_a_pair_are_told_apart() {
+fn bindings_with_different_arguments_are_distinct() {
     let mut state = State::new();
     state.apply(exchange("x", "direct"));
     state.apply(queue("q"));
@@ -167,7 +167,7 @@ fn several_bindings_of_a_pair_are_told_apart() {
 }
 
 #[test]
-fn the_arguments_of_a_binding_have_no_order() {
+fn binding_identity_ignores_argument_order() {
     let mut state = State::new();
     state.apply(exchange("x", "headers"));
     state.apply(queue("q"));
@@ -181,7 +181,7 @@ fn the_arguments_of_a_binding_have_no_order() {
 }
 
 #[test]
-fn exclusive_queues_go_with_their_connection() {
+fn connection_close_deletes_its_exclusive_queues() {
     let mut state = State::new();
     state.apply(exchange("x", "fanout").auto_delete());
     state.apply(queue("b").exclusive(1));
@@ -219,7 +219,7 @@ fn a_mirrored_queue_is_put_in_another_group() {
 }
 
 #[test]
-fn messages_go_from_exchange_to_exchange_and_once_to_each_queue() {
+fn exchange_cycle_routes_once_to_each_queue() {
     let mut state = State::new();
     for name in ["a", "b", "c"] {
         state.apply(exchange(name, "fanout"));
@@ -235,7 +235,7 @@ fn messages_go_from_exchange_to_exchange_and_once_to_each_queue() {
 }
 
 #[test]
-fn the_alternate_exchange_takes_what_no_binding_takes() {
+fn unmatched_message_goes_to_the_alternate_exchange() {
     let mut state = State::new();
     state.apply(exchange("main", "direct").arg("alternate-exchange", "spare"));
     state.apply(queue("main"));
@@ -257,7 +257,7 @@ fn the_alternate_exchange_takes_what_no_binding_takes() {
 }
 
 #[test]
-fn an_inner_exchange_has_its_alternate_too() {
+fn downstream_exchange_uses_its_own_alternate_exchange() {
     let mut state = State::new();
     state.apply(exchange("outer", "fanout"));
     state.apply(exchange("inner", "direct").arg("alternate-exchange", "spare"));
@@ -269,7 +269,7 @@ fn an_inner_exchange_has_its_alternate_too() {
 }
 
 #[test]
-fn the_default_exchange_knows_every_queue_by_name() {
+fn default_exchange_routes_by_queue_name() {
     let mut state = State::new();
     state.apply(queue("b"));
     state.apply(queue("a"));
@@ -325,7 +325,7 @@ fn put_vhost(name: &str) -> PutVhost {
 }
 
 #[test]
-fn a_vhost_goes_with_all_that_is_in_it() {
+fn vhost_deletion_removes_its_contents() {
     let mut state = State::new();
     let outcome = state.apply(Command::PutVhost(put_vhost("v")));
     assert_eq!(outcome.exchanges_created.len(), 7);
@@ -377,7 +377,7 @@ fn a_protected_vhost_cannot_be_deleted() {
         })
     };
     state.apply(Command::PutVhost(protect(Some(true))));
-    // Whoever changes something else of it leaves it protected.
+    // An update of other fields keeps the protection.
     state.apply(Command::PutVhost(protect(None)));
     assert_eq!(
         state.refused(delete()),
@@ -408,7 +408,7 @@ fn the_default_queue_type_holds_for_durable_queues() {
 }
 
 #[test]
-fn limits_refuse_what_is_beyond_them() {
+fn vhost_and_user_limits_are_enforced() {
     let mut state = State::new();
     let limits = |json: serde_json::Value| json.as_object().unwrap().clone();
     let set = |value| {
@@ -473,7 +473,7 @@ fn limits_refuse_what_is_beyond_them() {
 }
 
 #[test]
-fn parameters_are_of_known_components() {
+fn parameter_of_an_unknown_component_is_refused() {
     let mut state = State::new();
     let set = |component: &str| {
         let (vhost, name) = (Name::from("/"), Name::from("n"));
@@ -518,7 +518,7 @@ fn a_vhosts_limits_may_be_an_empty_list() {
 }
 
 #[test]
-fn a_user_goes_with_its_permissions() {
+fn user_deletion_removes_its_permissions() {
     let mut state = State::new();
     let put = |must_be_new| {
         let (name, tags) = (Name::from("u"), Some(vec![Name::from("t")]));
@@ -583,7 +583,7 @@ fn a_user_goes_with_its_permissions() {
 }
 
 #[test]
-fn what_leads_to_a_queue_is_listed() {
+fn bindings_to_a_queue_are_listed_in_creation_order() {
     let mut state = State::new();
     state.apply(exchange("x", "direct"));
     state.apply(queue("q"));

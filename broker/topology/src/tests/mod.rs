@@ -1,4 +1,4 @@
-//! Tests of the machine as a whole.
+//! Tests of the whole state machine.
 
 mod captured;
 mod lifecycle;

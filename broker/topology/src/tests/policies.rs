@@ -1,5 +1,4 @@
-//! Policies as they come, change and go, and what queues and exchanges make of
-//! them.
+//! Tests of how setting, changing and deleting policies affects queues and exchanges.
 
 use serde_json::json;
 
@@ -18,7 +17,7 @@ fn delete(name: &str) -> Command {
 }
 
 #[test]
-fn a_policy_applies_to_what_is_there_and_what_comes() {
+fn policy_applies_to_existing_and_new_queues() {
     let mut state = State::new();
     state.apply(queue("a.1"));
     state.apply(queue("b.1"));
@@ -67,7 +66,7 @@ fn the_highest_priority_wins_and_then_the_first_name() {
 }
 
 #[test]
-fn a_policy_applies_to_what_it_says() {
+fn policy_respects_apply_to() {
     let mut state = State::new();
     state.apply(queue("classic"));
     state.apply(queue("quorum").durable().arg("x-queue-type", "quorum"));
@@ -102,7 +101,7 @@ fn a_policy_applies_to_what_it_says() {
 }
 
 #[test]
-fn a_policy_with_a_foreign_key_does_not_apply_to_a_stream() {
+fn policy_with_an_unsupported_key_does_not_apply_to_a_stream() {
     let mut state = State::new();
     state.apply(policy(
         "p",
@@ -179,7 +178,7 @@ fn ha_policies_make_queues_mirrored_while_they_last() {
 }
 
 #[test]
-fn a_policy_gives_an_exchange_its_alternate() {
+fn policy_sets_the_alternate_exchange() {
     let mut state = State::new();
     state.apply(exchange("main", "direct"));
     state.apply(exchange("own", "direct").arg("alternate-exchange", "none"));
@@ -205,7 +204,7 @@ fn a_policy_gives_an_exchange_its_alternate() {
 }
 
 #[test]
-fn what_is_invalid_is_refused_in_rabbitmqs_form() {
+fn invalid_policy_is_refused_with_rabbitmqs_text() {
     let mut state = State::new();
     assert_eq!(
         state.refused(policy("p", "", json!({"message-ttl": "soon"}))),

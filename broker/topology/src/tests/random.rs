@@ -1,5 +1,5 @@
-//! Random commands: two machines stay equal, the invariants hold, and messages
-//! go where a simple reference sends them.
+//! Property tests with random commands: two replicas stay equal, the invariants hold, and routing
+//! matches a reference implementation.
 
 use leveret_protocol::{FieldTable, FieldValue};
 use proptest::prelude::*;
@@ -179,7 +179,7 @@ impl MessageAttributes for Headers {
     }
 }
 
-/// The rules of routing, as slowly and plainly as they can be written.
+/// A naive reference implementation of routing.
 mod reference {
     use super::*;
 
@@ -242,7 +242,7 @@ mod reference {
         }
     }
 
-    /// The names of the queues, sorted; None when a hash decides somewhere.
+    /// Returns the sorted queue names, or `None` if the route includes a hash exchange.
     pub fn route(
         vhost: &VHost,
         exchange: &str,
@@ -333,7 +333,7 @@ proptest! {
                 Ok(outcome) if !outcome.changed => prop_assert_eq!(&before, &after),
                 Ok(_) => {}
             }
-            // One of the two goes on from its snapshot, as a new mirror does.
+            // One state continues from a snapshot, as a new replica does.
             if number % 7 == 3 {
                 other.topology = Topology::restore(&after).unwrap();
                 other.topology.check_invariants();
@@ -376,7 +376,7 @@ proptest! {
     }
 
     #[test]
-    fn a_restart_keeps_exactly_what_durable_commands_made(
+    fn non_durable_commands_do_not_change_durable_state(
         commands in prop::collection::vec(command(), 1..60),
     ) {
         let mut state = State::new();

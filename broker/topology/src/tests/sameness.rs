@@ -1,5 +1,5 @@
-//! A queue is the same whether it is declared as classic, mirrored or quorum:
-//! what a cluster needs whose services are reconfigured one at a time.
+//! Classic, mirrored and quorum declarations of a queue are equivalent, so that its clients can be
+//! reconfigured one at a time.
 
 use crate::command::DeclareQueue;
 use crate::model::QueueType;
@@ -50,7 +50,7 @@ fn ways() -> Vec<(&'static str, DeclareQueue)> {
     ]
 }
 
-/// Two declarations of one type are compared as RabbitMQ does.
+/// Whether both declarations have the same type, in which case RabbitMQ's comparison applies.
 fn of_one_type(one: &DeclareQueue, other: &DeclareQueue) -> bool {
     let kind = |way: &DeclareQueue| way.arguments.text("x-queue-type") == Some("quorum");
     kind(one) == kind(other)
@@ -70,7 +70,7 @@ fn compared(way: &DeclareQueue) -> Vec<(&'static str, Option<String>)> {
 }
 
 #[test]
-fn every_way_of_declaring_a_queue_finds_the_others() {
+fn classic_mirrored_and_quorum_declarations_are_equivalent() {
     for (first_name, first) in ways() {
         for (second_name, second) in ways() {
             let mut state = State::new();
@@ -124,7 +124,7 @@ fn classic_declarations_are_compared_with_each_other() {
 }
 
 #[test]
-fn a_mirrored_queue_can_be_whatever_a_queue_can_be() {
+fn mirrored_queue_supports_all_queue_properties() {
     let mut state = State::new();
     for (number, mirrored) in [("x-ha-policy", "all"), ("x-queue-type", "quorum")]
         .iter()
@@ -157,7 +157,7 @@ fn a_mirrored_queue_can_be_whatever_a_queue_can_be() {
 }
 
 #[test]
-fn a_stream_is_another_queue() {
+fn stream_cannot_be_redeclared_as_classic() {
     let mut state = State::new();
     state.apply(queue("q").durable().arg("x-queue-type", "stream"));
     assert_eq!(

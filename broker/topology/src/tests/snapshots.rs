@@ -1,4 +1,4 @@
-//! Commands and snapshots as octets.
+//! Tests of command and snapshot encoding.
 
 use leveret_protocol::FieldValue;
 use serde_json::json;
@@ -54,7 +54,7 @@ fn furnished() -> State {
 }
 
 #[test]
-fn a_snapshot_restores_to_the_same() {
+fn snapshot_round_trips() {
     let state = furnished();
     let octets = state.topology.snapshot();
     let restored = Topology::restore(&octets).unwrap();
@@ -77,7 +77,7 @@ fn a_snapshot_restores_to_the_same() {
 }
 
 #[test]
-fn a_restart_restores_what_is_durable() {
+fn restore_durable_keeps_only_durable_objects() {
     let state = furnished();
     let restored = Topology::restore_durable(&state.topology.snapshot()).unwrap();
     restored.check_invariants();
@@ -128,7 +128,7 @@ fn commands_survive_their_encoding() {
 }
 
 #[test]
-fn parameters_that_are_taken_can_be_read_again() {
+fn depth_limit_keeps_accepted_parameters_decodable() {
     for levels in [1, 32, 33, 100, 123, 126] {
         let value = (0..levels).fold(json!(1), |inner, _| json!([inner]));
         let (name, component) = (Name::from("n"), Name::from("federation-upstream"));
@@ -154,7 +154,7 @@ fn parameters_that_are_taken_can_be_read_again() {
 }
 
 #[test]
-fn commands_of_other_versions_are_read_as_far_as_possible() {
+fn decode_ignores_unknown_fields_and_refuses_newer_versions() {
     let old = json!({"v": 1, "command": {"DeclareQueue": {"vhost": "/", "name": "q", "new": 1}}});
     let decoded = Command::decode(old.to_string().as_bytes()).unwrap();
     assert_eq!(decoded, Command::DeclareQueue(queue("q")));
