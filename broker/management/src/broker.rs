@@ -1,4 +1,4 @@
-//! What the API wants of the broker.
+//! The interface through which the API reaches the broker.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -19,24 +19,24 @@ use tokio::io::DuplexStream;
 use crate::trace_request::TraceRequest;
 use crate::waiting::Peek;
 
-/// Whose things are asked for.
+/// The nodes that a query covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reach {
-    /// Those of the node that answers.
+    /// This node only.
     Here,
-    /// Those of all nodes of its cluster that answer.
+    /// All nodes of the cluster that respond.
     Everywhere,
 }
 
 /// The broker, as the API sees it. Every method but [`Broker::dial`] may block, and is called on a blocking thread.
 pub trait Broker: Send + Sync + 'static {
-    /// The name of the node that answers.
+    /// This node's name.
     fn node_name(&self) -> &str;
     /// The cluster's name.
     fn cluster_name(&self) -> String;
     /// The names of all nodes of the cluster, this one among them.
     fn member_names(&self) -> Vec<String>;
-    /// Whether a node of the cluster, by its id, is heard now.
+    /// Whether the node with this id is currently reachable.
     fn is_heard(&self, node: u64) -> bool;
     /// Milliseconds since 1970.
     fn now_ms(&self) -> u64;
@@ -56,12 +56,12 @@ pub trait Broker: Send + Sync + 'static {
     /// # Errors
     /// The first object that is malformed or refused; those before it are imported.
     fn import(&self, file: &[u8], vhost: Option<&str>, user: &str) -> Result<(), String>;
-    /// Whether a verb of the command line shows only what anybody may see who may see everything.
+    /// Whether a CLI command is read-only and open to monitoring users.
     fn only_shows(&self, verb: &str) -> bool;
-    /// Whether what a verb shows is in one virtual host.
+    /// Whether a CLI command's output is scoped to one virtual host.
     fn is_of_vhost(&self, verb: &str) -> bool;
-    /// Does a command of the command line, and returns when it is durable; the request and the reply are those of the control socket.
-    /// `None`: it is no request.
+    /// Runs a CLI command and returns once it is durable. Request and reply use the control
+    /// socket's format. Returns `None` for a malformed request.
     fn command(&self, request: &[u8]) -> Option<Value>;
     /// Like [`Broker::command`], with the reply as JSON text, which takes far less memory.
     fn command_json(&self, request: &[u8]) -> Option<String> {
@@ -75,15 +75,15 @@ pub trait Broker: Send + Sync + 'static {
     fn audit_entries(&self, _query: &leveret_audit::Query) -> Vec<leveret_audit::Entry> {
         Vec::new()
     }
-    /// A salt that nobody can foresee.
+    /// An unpredictable password salt.
     fn salt(&self) -> [u8; 4];
-    /// Logins to the node that answers.
+    /// This node's login attempts.
     fn logins(&self) -> &Logins;
-    /// Logins to a node of the cluster, together or by address and user; `None`: it does not answer.
+    /// A node's login counters, in total or by address and user; `None` if it does not respond.
     fn logins_of(&self, node: &str, by_source: bool) -> Option<Vec<LoginReport>>;
-    /// Has a node of the cluster forget them; false: it does not answer.
+    /// Resets a node's login counters. Returns false if it does not respond.
     fn forget_logins(&self, node: &str) -> bool;
-    /// Milliseconds for which a consumer may keep a delivery; 0: without end.
+    /// The consumer ack timeout in milliseconds; 0 disables it.
     fn consumer_timeout_ms(&self) -> u64;
     /// The configured restrictions. The default has none.
     fn restrictions(&self) -> &Restrictions {
@@ -124,25 +124,26 @@ pub trait Broker: Send + Sync + 'static {
     }
     /// Users that may only come from a loopback address.
     fn loopback_users(&self) -> &[String];
-    /// What another node of the cluster answers of its traces; `None`: nothing.
+    /// Sends a trace request to another node; `None` if it does not respond.
     fn traces_of(&self, node: &str, question: TraceRequest) -> Option<Result<Value, String>>;
-    /// The folder of traces.
+    /// The directory of trace files.
     fn trace_folder(&self) -> PathBuf;
-    /// Has a node forget what rates are made of, or all nodes that answer.
+    /// Resets the rate samples of one node, or of all nodes that respond.
     fn forget_samples(&self, node: Option<&str>);
-    /// How often this node was told to.
+    /// The number of sample resets requested of this node.
     fn samples_forgotten(&self) -> u64;
-    /// The node that answers. Asks nobody else.
+    /// This node's report. Asks no other node.
     fn node(&self) -> NodeReport;
     /// The memory of the node that answers by use, in bytes.
     fn memory_breakdown(&self) -> Vec<(&'static str, u64)> {
         Vec::new()
     }
-    /// The nodes of the cluster; those that do not answer have nothing but their names.
+    /// Reports of all nodes. The report of an unresponsive node has only its name.
     fn nodes(&self) -> Vec<NodeReport>;
-    /// Numbers of queues by their ids: of those that a node leads. Those whose leader does not answer are missing.
+    /// Queue statistics by id, from each queue's leader. Omits queues whose leader does not
+    /// respond.
     fn queues(&self, reach: Reach) -> FxHashMap<u64, QueueReport>;
-    /// Numbers of one queue, of which nobody but the node that leads it is asked; `None`: it does not answer, or nobody leads it.
+    /// One queue's statistics, from its leader; `None` if it has no leader that responds.
     fn queue(&self, queue: &QueueInfo) -> Option<QueueReport>;
     /// The messages that wait for a delayed retry, in each queue that has any. The default knows of
     /// none.
@@ -153,31 +154,33 @@ pub trait Broker: Send + Sync + 'static {
     fn stuck_reports(&self, _reach: Reach) -> FxHashMap<u64, leveret_stats::StuckReport> {
         FxHashMap::default()
     }
-    /// Where a queue is.
+    /// A queue's leader and replicas.
     fn place(&self, queue: &QueueInfo) -> Place;
-    /// Called every five seconds: what is needed for rates of connections is looked at.
+    /// Samples the counters for connection rates. Called every five seconds.
     fn sample(&self);
-    /// Open connections, and what went over some of them at the times of a window.
+    /// Open connections, with traffic samples for those that `samples` selects.
     fn connections(&self, reach: Reach, samples: Option<Samples>) -> Vec<ConnectionReport>;
-    /// Open channels, with their consumers, and what went through them at the times of a window.
+    /// Open channels, with their consumers and their message samples for `window`.
     fn channels(&self, reach: Reach, which: Channels, window: Option<Window>)
     -> Vec<ChannelReport>;
-    /// What went through exchanges that were used: of each node that was used for it.
+    /// Message counters of exchanges, one report for each node on which an exchange was used.
     fn exchanges(&self, which: Exchanges, window: Option<Window>) -> Vec<ExchangeReport>;
-    /// What went through virtual hosts that had a connection, on each node that answers, with the bytes at the times of one window and the
-    /// messages at those of another.
+    /// Traffic of the virtual hosts that have had a connection, per responding node. Bytes and
+    /// messages are sampled over separate windows.
     fn vhosts(&self, bytes: Option<Window>, messages: Option<Window>) -> Vec<VhostReport>;
-    /// Messages that wait in a queue, as the API writes them; nothing changes. `None`: nobody who leads it answers, or they cannot be read.
+    /// Reads ready messages in the API's format without changing the queue. Returns `None` if no
+    /// leader responds or the read fails.
     fn peek(&self, queue: &QueueInfo, peek: &Peek) -> Option<Vec<Value>>;
-    /// Closes a connection of whichever node, 320 CONNECTION_FORCED with this text.
+    /// Closes a connection on any node with 320 CONNECTION_FORCED and `reason`.
     fn close_connection(&self, id: OwnerId, reason: &str);
-    /// A connection to this node's AMQP, without a socket, as if from this address; `None`: it is the broker's own. Does not block.
-    /// `trusted`: whoever logs in as [`leveret_topology::INTERNAL_USER`] needs no password.
+    /// Opens an in-process AMQP connection from `caller`, or from the broker itself if `None`. Does
+    /// not block. If `trusted`, [`leveret_topology::INTERNAL_USER`] needs no password.
     fn dial(&self, caller: Option<SocketAddr>, trusted: bool) -> DuplexStream;
-    /// Whether a user may set a parameter to this: of shovels, that it makes sense, and that the user may enter the virtual hosts that it names.
+    /// Checks that a user may set a parameter. A shovel must be valid, and the user must have
+    /// access to the virtual hosts that it names.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// The reason why the parameter is refused.
     fn check_parameter(&self, command: &Command, user: &str) -> Result<(), Refusal>;
     /// The id that tells this cluster from all others.
     fn cluster_id(&self) -> Option<String> {
@@ -213,7 +216,7 @@ pub trait Broker: Send + Sync + 'static {
     }
     /// The shovels of the cluster.
     fn shovels(&self) -> Vec<ShovelReport>;
-    /// Has a shovel begin anew, on whichever node it runs; false: it runs on none that answers.
+    /// Restarts a shovel. Returns false if no responding node runs it.
     fn restart_shovel(&self, vhost: &str, name: &str) -> bool;
     /// The federation links. The default knows of none.
     fn federation_links(&self, _reach: Reach) -> Vec<leveret_stats::LinkReport> {
@@ -223,7 +226,7 @@ pub trait Broker: Send + Sync + 'static {
     fn restart_federation_link(&self, _vhost: &str, _id: &str) -> bool {
         false
     }
-    /// RabbitMQ's feature flags, all of them on: names and what they stand for.
+    /// Names and descriptions of RabbitMQ's feature flags, which are all enabled.
     fn feature_flags(&self) -> &'static [(&'static str, &'static str)];
     /// The disk space of this node's journal.
     fn journal_space(&self) -> leveret_stats::JournalSpace {
@@ -248,6 +251,7 @@ pub trait Broker: Send + Sync + 'static {
     fn finalize_upgrade(&self) -> Result<(), String> {
         Ok(())
     }
-    /// Certificates that listeners show: port, file, and when it ends in milliseconds since 1970; `None` if it cannot be read.
+    /// Each listener certificate's port, file and expiry in Unix milliseconds (`None` if
+    /// unreadable).
     fn certificate_ends(&self) -> Vec<(u16, String, Option<u64>)>;
 }

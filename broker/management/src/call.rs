@@ -1,4 +1,4 @@
-//! A request on its way to its handler.
+//! The request context that handlers receive.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,30 +18,30 @@ use crate::list::{Columns, View};
 use crate::login::Caller;
 use crate::reply::{Failure, Reply, Result};
 
-/// A request of somebody who may ask it. Handlers run on a blocking thread.
+/// An authorized request. Handlers run on a blocking thread.
 pub struct Call {
     /// The API.
     pub api: Arc<Api>,
-    /// Who asks.
+    /// The authenticated user.
     pub caller: Caller,
     /// `GET` (also for HEAD), `PUT`, `POST` or `DELETE`.
     pub method: &'static str,
-    /// The path as it was asked for.
+    /// The request path.
     pub path: String,
-    /// What stands for the names in the route's path.
+    /// The path parameters.
     pub params: Vec<(String, String)>,
     /// The query.
     pub query: Vec<(String, String)>,
-    /// Headers that handlers look at: `x-reason`, by name in lower case.
+    /// The `x-reason` header.
     pub reason: Option<String>,
     /// The body.
     pub body: Bytes,
-    /// The runtime, for what is not blocking.
+    /// The runtime for async work.
     pub runtime: Handle,
 }
 
 impl std::fmt::Debug for Call {
-    /// Without what may be secret.
+    /// Omits fields that may hold secrets.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Call({} {})", self.method, self.path)
     }
@@ -58,12 +58,12 @@ impl Call {
         self.broker().topology()
     }
 
-    /// What stands for a name of the path; empty if the route has no such name.
+    /// A path parameter; empty if the route lacks it.
     pub fn param(&self, name: &str) -> &str {
         self.optional(name).unwrap_or_default()
     }
 
-    /// The same for a name that not every path of a handler has.
+    /// A path parameter that only some of a handler's routes have.
     pub fn optional(&self, name: &str) -> Option<&str> {
         let found = self.params.iter().find(|(key, _)| key == name)?;
         Some(&found.1)
@@ -88,25 +88,25 @@ impl Call {
         Some(&found.1)
     }
 
-    /// A switch of the query.
+    /// Whether a query parameter is `true`.
     pub fn is_set(&self, name: &str) -> bool {
         self.query(name) == Some("true")
     }
 
-    /// The windows that are asked for.
+    /// The requested sample ranges.
     ///
     /// # Errors
-    /// 400 for one that makes no sense, whatever it is for.
+    /// 400 if any range is invalid, even one that the route does not use.
     pub fn ranges(&self) -> Result<Ranges> {
         Ranges::of(&self.query).map_err(|error| Failure::bad_request(error.to_string()))
     }
 
-    /// A range as points in time at which every node knows what its numbers were.
+    /// Converts a range to a window that ends one interval ago, so that every node has its samples.
     fn points(&self, range: Range) -> Window {
         Window::until(self.broker().now_ms().saturating_sub(INTERVAL_MS), range)
     }
 
-    /// The points that are asked for of messages.
+    /// The requested sample window for message rates.
     ///
     /// # Errors
     /// As [`Call::ranges`].
@@ -114,7 +114,7 @@ impl Call {
         Ok(self.ranges()?.messages.map(|range| self.points(range)))
     }
 
-    /// Those of the bytes of connections.
+    /// The requested sample window for connection data rates.
     ///
     /// # Errors
     /// As [`Call::ranges`].
@@ -125,23 +125,23 @@ impl Call {
     /// The body as an object.
     ///
     /// # Errors
-    /// 400 if it is none.
+    /// 400 if the body is not a JSON object.
     pub fn json(&self) -> Result<Map<String, Value>> {
         json::body(&self.body)
     }
 
-    /// How a list is to look.
+    /// The requested sorting, pagination and columns.
     ///
     /// # Errors
-    /// 400 for pages that make no sense.
+    /// 400 for invalid pagination parameters.
     pub fn view(&self) -> Result<View> {
         View::of(&self.query)
     }
 
-    /// A list as it is asked for.
+    /// Replies with a list, sorted, filtered and paginated as requested.
     ///
     /// # Errors
-    /// 400 for pages that make no sense.
+    /// 400 for invalid pagination parameters.
     pub fn list(&self, items: Vec<Value>, order: &[&str]) -> Result {
         let selection = self.view()?.select(items, order, Value::clone)?;
         Ok(selection.reply(|item| item))
@@ -161,7 +161,7 @@ impl Call {
         Ok(selection.reply(move |row| item(&row)))
     }
 
-    /// One thing, with the columns that are asked for.
+    /// Replies with the requested columns of one object.
     pub fn one(&self, mut item: Value) -> Result {
         if let Some(columns) = Columns::of(&self.query) {
             columns.pick(&mut item);
@@ -177,10 +177,11 @@ impl Call {
         Ok(self.broker().propose(command)?)
     }
 
-    /// The virtual hosts whose contents are listed: the one of the path, or all that the user may enter (sees, for an administrator).
+    /// The virtual hosts to list: the one in the path, or else all that the user can access. An
+    /// administrator gets all.
     ///
     /// # Errors
-    /// 404 for one that is not there.
+    /// 404 if the virtual host in the path does not exist.
     pub fn visible<'a>(&self, topology: &'a Topology) -> Result<Vec<&'a VHost>> {
         match self.optional("vhost") {
             Some(name) => Ok(vec![topology.vhost(name).ok_or_else(Failure::missing)?]),
@@ -202,10 +203,10 @@ impl Call {
             .collect()
     }
 
-    /// Does something on a channel, as the user who asks.
+    /// Runs `work` on an AMQP channel as the requesting user.
     ///
     /// # Errors
-    /// As `work` has them, 401 if the user may not enter the virtual host, and 503 if the node does not answer in time.
+    /// The errors of `work`, 401 if the user cannot access the virtual host, and 503 on a timeout.
     pub fn channel<T>(&self, work: impl AsyncFnOnce(&mut Channel) -> Result<T>) -> Result<T> {
         let login = Login::User(&self.caller.login_name, &self.caller.password);
         self.runtime.block_on(async {

@@ -1,12 +1,12 @@
-//! Health checks: what is judged, once for the HTTP API and for the command line, which say it each in RabbitMQ's words for it.
+//! Health check logic shared by the HTTP API and the CLI. Each words the results as RabbitMQ does.
 
 use leveret_stats::{ListenerReport, NodeCondition, NodeReport};
 use leveret_topology::Topology;
 
-/// A listener's certificate: its port, its file, and when it ends in milliseconds since 1970; `None`: it cannot be read.
+/// A listener certificate's port, file and expiry in Unix milliseconds (`None` if unreadable).
 pub type CertificateEnd = (u16, String, Option<u64>);
 
-/// What nodes lack: a node's name, and `memory` or `disk`.
+/// Active alarms, each as a node name and `memory` or `disk`.
 pub fn alarms<'n>(nodes: impl IntoIterator<Item = &'n NodeReport>) -> Vec<(&'n str, &'static str)> {
     let mut on = Vec::new();
     for node in nodes {
@@ -25,7 +25,7 @@ pub fn ports(listeners: &[ListenerReport]) -> Vec<u16> {
     ports
 }
 
-/// The protocols that are listened for, each once.
+/// The distinct protocols of the listeners.
 pub fn protocols(listeners: &[ListenerReport]) -> Vec<&str> {
     let mut protocols: Vec<&str> = listeners.iter().map(|l| l.protocol.as_str()).collect();
     protocols.sort_unstable();
@@ -33,7 +33,7 @@ pub fn protocols(listeners: &[ListenerReport]) -> Vec<&str> {
     protocols
 }
 
-/// RabbitMQ's name of a protocol that people call many names.
+/// Resolves a protocol alias to RabbitMQ's canonical name.
 pub fn protocol_meant(name: &str) -> String {
     let lower = name.to_lowercase();
     let meant = match lower.as_str() {
@@ -47,7 +47,7 @@ pub fn protocol_meant(name: &str) -> String {
     meant.to_owned()
 }
 
-/// Milliseconds of so many of a unit of time; `None`: the unit is not known.
+/// Converts a period to milliseconds; `None` for an unknown unit.
 pub fn period_ms(count: u64, unit: &str) -> Option<u64> {
     let days = match unit.to_lowercase().as_str() {
         "days" => 1,
@@ -59,7 +59,7 @@ pub fn period_ms(count: u64, unit: &str) -> Option<u64> {
     Some(count.saturating_mul(days * 86_400_000))
 }
 
-/// Certificates that end by then. One that cannot be read is no better than one that has ended.
+/// The certificates that expire by `until_ms`. An unreadable one counts as expired.
 pub fn ending(mut all: Vec<CertificateEnd>, until_ms: u64) -> Vec<CertificateEnd> {
     all.retain(|(_, _, ends_ms)| ends_ms.is_none_or(|ends_ms| ends_ms <= until_ms));
     all
@@ -76,7 +76,7 @@ pub(crate) fn condition(all: Vec<NodeCondition>, node: &NodeReport) -> NodeCondi
     })
 }
 
-/// Whether a group would have no majority without this node of several.
+/// Whether a group would lose its majority without this cluster node.
 pub fn is_critical(node: &NodeReport) -> bool {
     node.critical.is_some() || !critical_groups(node).is_empty()
 }
@@ -96,7 +96,7 @@ pub fn critical_groups(node: &NodeReport) -> Vec<u32> {
     none_to_spare.map(|group| group.group).collect()
 }
 
-/// Whether virtual hosts can be used through this node: all, or none if it hears no majority.
+/// Whether this node serves its virtual hosts. A node in a minority serves none.
 pub fn virtual_hosts_run(node: &NodeReport) -> bool {
     !node.alarms.minority
 }
@@ -107,7 +107,7 @@ mod tests {
     use leveret_stats::{AlarmReport, GroupReport};
 
     #[test]
-    fn alarms_are_those_of_all_nodes() {
+    fn alarms_cover_all_nodes() {
         let node = |name: &str, memory, disk| NodeReport {
             name: name.to_owned(),
             alarms: AlarmReport {
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_protocol_has_many_names() {
+    fn protocol_aliases_resolve() {
         for (name, meant) in [
             ("AMQP091", "amqp"),
             ("amqp/tls", "amqp/ssl"),
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn certificates_end_within_a_period() {
+    fn finds_certificates_that_expire_within_a_period() {
         assert_eq!(period_ms(2, "Weeks"), Some(14 * 86_400_000));
         assert_eq!(period_ms(u64::MAX, "years"), Some(u64::MAX));
         assert_eq!(period_ms(1, "hours"), None);
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_critical_for_groups_with_nobody_to_spare() {
+    fn node_is_critical_for_groups_without_a_spare_replica() {
         let group = |group, spare| GroupReport {
             group,
             spare,

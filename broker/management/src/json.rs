@@ -8,10 +8,10 @@ use serde_json::{Map, Value, json};
 
 use crate::reply::{Failure, Result};
 
-/// Values that a body may have: read, an object of seven bytes takes a hundred times as many.
+/// Limit on the JSON values in a body. A seven-byte object takes a hundred times that once parsed.
 const VALUES_MAX: usize = 100_000;
 
-/// How many values a body has, or a few more: each but the first comes behind a comma or the beginning of a list or object.
+/// An upper bound on the values in a body. Each but the first follows a comma, `[` or `{`.
 fn values(bytes: &[u8]) -> usize {
     let (mut count, mut in_text, mut escaped) = (1, false, false);
     for byte in bytes {
@@ -26,10 +26,10 @@ fn values(bytes: &[u8]) -> usize {
     count
 }
 
-/// The object that a body is; nothing at all is an empty one.
+/// Parses a body as a JSON object. An empty body gives an empty object.
 ///
 /// # Errors
-/// 400, as RabbitMQ has them.
+/// 400 for an invalid body, with RabbitMQ's error texts.
 pub fn body(bytes: &[u8]) -> Result<Map<String, Value>> {
     if matches!(bytes, b"" | b"null" | b"undefined") {
         return Ok(Map::new());
@@ -48,7 +48,7 @@ pub fn body(bytes: &[u8]) -> Result<Map<String, Value>> {
     }
 }
 
-/// These fields of a body.
+/// Extracts required fields from a body.
 ///
 /// # Errors
 /// 400 that names all that are missing.
@@ -67,7 +67,7 @@ pub fn fields<'a, const N: usize>(
     Ok(names.map(|name| body.get(name).unwrap_or(&Value::Null)))
 }
 
-/// A text.
+/// Reads a string.
 ///
 /// # Errors
 /// 400 for anything else.
@@ -77,7 +77,7 @@ pub fn text<'a>(value: &'a Value, name: &str) -> Result<&'a str> {
         .ok_or_else(|| Failure::bad_request(json!(["not_string", name])))
 }
 
-/// A flag: a boolean, or its text; missing is false.
+/// Reads a boolean, which may be given as a string. Defaults to false.
 ///
 /// # Errors
 /// 400 for anything else.
@@ -88,7 +88,7 @@ pub fn flag(body: &Map<String, Value>, name: &str) -> Result<bool> {
 /// A flag that may be missing.
 ///
 /// # Errors
-/// 400 for what is no boolean.
+/// 400 if the value is not a boolean.
 pub fn optional_flag(body: &Map<String, Value>, name: &str) -> Result<Option<bool>> {
     match body.get(name) {
         None | Some(Value::Null) => Ok(None),
@@ -99,13 +99,13 @@ pub fn optional_flag(body: &Map<String, Value>, name: &str) -> Result<Option<boo
     }
 }
 
-/// A whole number, also as a text.
+/// Reads an integer, which may be given as a string.
 ///
 /// # Errors
 /// 400 for anything else.
 pub fn integer(value: &Value) -> Result<i64> {
     let number = match value {
-        // As in RabbitMQ, 5.0 will do, as some programs write no other 5.
+        // Accept 5.0, as RabbitMQ does: some clients write all numbers as floats.
         Value::Number(number) => number.as_i64().or(number.as_f64().map(|n| n as i64)),
         Value::String(text) => text.parse().ok(),
         _ => None,
@@ -116,7 +116,7 @@ pub fn integer(value: &Value) -> Result<i64> {
 /// The arguments of a declare or binding; missing or `[]` are none.
 ///
 /// # Errors
-/// 400 for what no AMQP table can hold.
+/// 400 if the value cannot be converted to an AMQP table.
 pub fn arguments(body: &Map<String, Value>) -> Result<FieldTable> {
     match body.get("arguments") {
         None | Some(Value::Null) => Ok(FieldTable::new()),
@@ -134,7 +134,7 @@ fn table(fields: &Map<String, Value>) -> Result<FieldTable> {
 /// Properties of a message to publish.
 ///
 /// # Errors
-/// 400 for unknown names and wrong kinds.
+/// 400 for a value of the wrong type or out of range.
 pub fn properties(value: &Value) -> Result<BasicProperties> {
     let mut out = BasicProperties::default();
     let fields = match value {
@@ -179,7 +179,7 @@ pub fn properties(value: &Value) -> Result<BasicProperties> {
             "user_id" => out.user_id = Some(short()?),
             "app_id" => out.app_id = Some(short()?),
             "cluster_id" => out.cluster_id = Some(short()?),
-            // As RabbitMQ has it.
+            // Ignore unknown properties, as RabbitMQ does.
             _ => {}
         }
     }
@@ -190,7 +190,7 @@ fn bad_property(name: &str) -> Failure {
     Failure::bad_request(json!(["invalid_property", name]))
 }
 
-/// Properties of a message that was fetched; none at all is an empty list, as RabbitMQ writes it.
+/// Renders a fetched message's properties. As in RabbitMQ, an empty set becomes an empty list.
 pub fn properties_value(properties: &BasicProperties) -> Value {
     let mut out = Map::new();
     let texts = [
@@ -232,7 +232,7 @@ pub fn properties_value(properties: &BasicProperties) -> Value {
 /// A body to publish.
 ///
 /// # Errors
-/// 400 for another encoding, and for what is no base64.
+/// 400 for an unknown encoding or invalid base64.
 pub fn payload(text: &str, encoding: &str) -> Result<Vec<u8>> {
     match encoding {
         "string" => Ok(text.as_bytes().to_vec()),
@@ -243,7 +243,7 @@ pub fn payload(text: &str, encoding: &str) -> Result<Vec<u8>> {
     }
 }
 
-/// A fetched body, and how it is encoded: as a text if it is one and `auto` allows it.
+/// Encodes a fetched body and names the encoding: a string if `auto` and valid UTF-8, else base64.
 pub fn payload_value(body: &[u8], auto: bool) -> (String, &'static str) {
     match std::str::from_utf8(body) {
         Ok(text) if auto => (text.to_owned(), "string"),
@@ -256,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bodies_are_objects_or_nothing() {
+    fn body_must_be_an_object_or_empty() {
         assert!(body(b"").unwrap().is_empty());
         assert!(body(b"null").unwrap().is_empty());
         for bad in [&b"[]"[..], b"x", b"1", b"{", b"\"a\""] {
@@ -265,18 +265,18 @@ mod tests {
     }
 
     #[test]
-    fn a_body_has_no_more_values_than_there_is_memory_for() {
+    fn body_with_too_many_values_is_rejected() {
         let objects = "{\"\":0},".repeat(VALUES_MAX);
         let many = format!("{{\"a\":[{objects}0]}}");
         assert_eq!(body(many.as_bytes()).unwrap_err().status, 400);
-        // What looks like them in a text is none.
+        // Delimiters inside a string do not count.
         let text = "[{,".repeat(VALUES_MAX);
         let one = format!("{{\"a\":\"{text}\\\"\"}}");
         assert_eq!(body(one.as_bytes()).unwrap()["a"], text + "\"");
     }
 
     #[test]
-    fn whole_numbers_come_in_many_forms() {
+    fn integers_parse_from_floats_and_strings() {
         for (given, number) in [
             (json!(5), Some(5)),
             (json!(5.0), Some(5)),
@@ -297,14 +297,14 @@ mod tests {
     }
 
     #[test]
-    fn properties_go_both_ways() {
+    fn properties_round_trip() {
         let given = json!({
             "content_type": "t", "headers": {"a": 1, "b": {"c": [true]}}, "delivery_mode": 2,
             "priority": 3, "expiration": "5", "timestamp": 7, "type": "k",
         });
         assert_eq!(properties_value(&properties(&given).unwrap()), given);
         assert_eq!(properties_value(&BasicProperties::default()), json!([]));
-        // What AMQP has no place for.
+        // Unknown properties are ignored.
         let unknown = properties(&json!({"nope": 1})).unwrap();
         assert_eq!(unknown, BasicProperties::default());
         for bad in [json!({"delivery_mode": 300}), json!("x")] {
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn bodies_that_are_no_text_are_encoded() {
+    fn binary_payloads_use_base64() {
         assert_eq!(payload_value(b"hi", true), ("hi".to_owned(), "string"));
         assert_eq!(payload_value(b"hi", false), ("aGk=".to_owned(), "base64"));
         assert_eq!(payload_value(&[0xff], true), ("/w==".to_owned(), "base64"));

@@ -1,14 +1,16 @@
 //! The HTTP API of a node and its metrics, in the form of RabbitMQ's management and Prometheus plugins (3.13), so that rabbitmqadmin,
 //! Kolla, Juju, Prometheus and Grafana's dashboards work unchanged.
 //!
-//! What the broker has comes through the narrow trait [`Broker`]; who calls is the server, once for each connection ([`Http::serve`]).
-//! Users, virtual hosts, policies and parameters are changed by commands of the metadata; queues, exchanges, bindings and messages by AMQP
-//! methods on a connection within the process ([`amqp`]), as the user who asks, so that permissions, equivalence and texts are those that
-//! every client meets.
+//! The API reaches the broker through the [`Broker`] trait. The server calls [`Http::serve`] once
+//! per connection. Metadata commands change users, virtual hosts, policies and parameters. Queues,
+//! exchanges, bindings and messages go through an in-process connection ([`amqp`]) as the
+//! requesting user, so permissions, equivalence checks and error texts are the same as for any
+//! client.
 //!
-//! Invariants: a change is answered when it is durable; a body is at most [`server::BODY_BYTES_MAX`] long by default; whatever may block runs on
-//! the blocking threads of the caller's runtime and holds no lock of the broker while it writes JSON; no answer holds a password, only
-//! hashes, and those to administrators only.
+//! Invariants: a change is acknowledged once it is durable. A body is at most
+//! [`server::BODY_BYTES_MAX`] long by default. Blocking work runs on the blocking threads of the
+//! caller's runtime and holds no broker lock while it writes JSON. Replies contain no user
+//! passwords, and only administrators see their hashes.
 //!
 //! Deliberately absent: BERT.
 

@@ -1,4 +1,4 @@
-//! Lists as they are asked for: sorted, filtered by name, in pages, with some columns.
+//! Sorting, name filtering, pagination and column selection for lists.
 //!
 //! A list is sorted and filtered by compact keys, and its items are rendered one at a time while
 //! they are sent. Only one item exists as a JSON tree at any moment.
@@ -9,9 +9,9 @@ use crate::pattern::Pattern;
 use crate::reply::{Failure, Reply, Result};
 use crate::stream::Pieces;
 
-/// Items of a page if its size is not said.
+/// The default page size.
 const PAGE_SIZE_DEFAULT: usize = 100;
-/// Most items of a page.
+/// The maximum page size.
 const PAGE_SIZE_MAX: usize = 500;
 
 /// A page.
@@ -46,7 +46,7 @@ impl Filter {
     }
 }
 
-/// What a query says of a list.
+/// The list options of a query.
 #[derive(Debug)]
 pub struct View {
     page: Option<Page>,
@@ -65,7 +65,7 @@ impl View {
     /// Reads a query.
     ///
     /// # Errors
-    /// 400, as RabbitMQ has them.
+    /// 400 for invalid pagination parameters, as in RabbitMQ.
     pub fn of(query: &[(String, String)]) -> Result<View> {
         let sort = value(query, "sort").filter(|sort| !sort.is_empty());
         Ok(View {
@@ -170,7 +170,7 @@ impl<T: Send + 'static> Selection<T> {
             if let Some(columns) = &columns {
                 columns.pick(&mut item);
             }
-            // Values of JSON always have a text.
+            // Serializing a JSON value cannot fail.
             let mut text = serde_json::to_string(&item).unwrap_or_default();
             if at > 0 {
                 text.insert(0, ',');
@@ -252,7 +252,7 @@ fn page(query: &[(String, String)]) -> Result<Option<Page>> {
 pub struct Columns(Vec<Vec<String>>);
 
 impl Columns {
-    /// Those of a query; `None` is all.
+    /// Parses the `columns` parameter; `None` selects all columns.
     pub fn of(query: &[(String, String)]) -> Option<Columns> {
         let text = value(query, "columns")?;
         let path = |column: &str| column.split('.').map(str::to_owned).collect();
@@ -266,7 +266,7 @@ impl Columns {
             .all(|path| path.first().is_none_or(|c| has(c)))
     }
 
-    /// Leaves the columns of an object, and of the objects of a list.
+    /// Keeps only the selected columns of an object, or of each object in a list.
     pub fn pick(&self, item: &mut Value) {
         let paths: Vec<&[String]> = self.0.iter().map(Vec::as_slice).collect();
         pick(item, &paths);
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn any_column_sorts_and_what_is_missing_is_nothing() {
+    fn sorts_by_any_column_with_missing_values_first() {
         for (query, sorted) in [
             ("sort=n", ["qa", "x", "Qb"]),
             ("sort=n&sort_reverse=true", ["Qb", "x", "qa"]),
@@ -350,9 +350,9 @@ mod tests {
         }
     }
 
-    /// If two are equal to a third one and not to each other, sorting more than twenty panics.
+    /// Sorting more than twenty items panics if equality is not transitive.
     #[test]
-    fn whatever_a_column_has_is_in_one_order() {
+    fn mixed_value_types_have_a_total_order() {
         let items = [("c", json!(false)), ("b", json!(null)), ("a", json!(true))];
         let items = items.map(|(name, value)| json!({"name": name, "v": value}));
         let list = view("sort=v").unwrap().list(items.to_vec(), &["name"]);
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_go_down_into_objects() {
+    fn columns_select_nested_fields() {
         let list = view("columns=name,s.r").unwrap();
         let list = list.list(items(), &["name"]).unwrap();
         assert_eq!(list[0], json!({"name": "Qb", "s": {"r": 1}}));
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_tell_of_the_whole() {
+    fn pages_report_total_counts() {
         let list = view("page=1&page_size=1&name=Q").unwrap();
         let list = list.list(items(), &["name"]).unwrap();
         assert_eq!(names(&list), ["Qb"]);

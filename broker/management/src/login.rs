@@ -1,4 +1,4 @@
-//! Who asks, and what they may: Basic authentication, and RabbitMQ's tags.
+//! Basic authentication, and authorization by RabbitMQ's user tags.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -13,12 +13,12 @@ use crate::broker::Broker;
 use crate::reply::{Failure, Result};
 use crate::text;
 
-/// What a route asks of a user. Everybody needs a tag of management.
+/// The access that a route requires. Every user also needs a management tag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// Anybody who may use the API.
+    /// Any management user.
     Any,
-    /// The same, but name and password are in the body, as a form.
+    /// Any management user, with the credentials in a form body.
     Form,
     /// `administrator`.
     Admin,
@@ -26,7 +26,7 @@ pub enum Access {
     Monitor,
     /// Access to the virtual host in the path, or `administrator`.
     Vhost,
-    /// The same, or `monitoring`.
+    /// Access to the virtual host in the path, `administrator` or `monitoring`.
     VhostVisible,
     /// `policymaker` with access to the virtual host in the path, or `administrator`.
     Policies,
@@ -34,14 +34,14 @@ pub enum Access {
     GlobalParameters,
 }
 
-/// Somebody who is logged in.
+/// An authenticated user.
 #[derive(Debug, Clone)]
 pub struct Caller {
     /// The user's name.
     pub name: String,
     /// The name that came with the request. It is empty with a bearer token.
     pub login_name: String,
-    /// The password that came with the request, for the connection that does what is asked for.
+    /// The request's password, used to open the in-process AMQP connection.
     pub password: String,
     /// The user's tags.
     pub tags: Vec<String>,
@@ -103,10 +103,10 @@ impl Caller {
 /// A user's name and password.
 pub type Credentials = (String, String);
 
-/// Those of an Authorization header; `None` if it is of another kind, or there is none.
+/// Parses Basic credentials; `None` if the Authorization header is absent or has another scheme.
 ///
 /// # Errors
-/// 400 for one that is malformed, as RabbitMQ has it.
+/// 400 for a malformed header, as in RabbitMQ.
 pub fn basic(headers: &HeaderMap) -> Result<Option<Credentials>> {
     let Some(value) = headers.get(header::AUTHORIZATION) else {
         return Ok(None);
@@ -123,7 +123,7 @@ pub fn basic(headers: &HeaderMap) -> Result<Option<Credentials>> {
     pair().ok_or_else(|| Failure::bad_request("the Authorization header is malformed"))
 }
 
-/// Those of a form, `username=…&password=…`.
+/// Parses credentials from a form: `username=…&password=…`.
 pub fn form(body: &[u8]) -> Option<Credentials> {
     let fields = text::query(std::str::from_utf8(body).ok()?);
     let field = |wanted: &str| {
@@ -147,7 +147,7 @@ pub fn throttled() -> Failure {
 /// Logs a request in as a stored user.
 ///
 /// # Errors
-/// 401, or 429 for who guessed too many passwords.
+/// 401, or 429 after too many wrong passwords.
 pub fn log_in(
     broker: &dyn Broker,
     credentials: Option<Credentials>,
@@ -213,7 +213,7 @@ fn is_shut_out(broker: &dyn Broker, user: &str, from: IpAddr) -> bool {
     broker.loopback_users().iter().any(|only| only == user) && !from.is_loopback()
 }
 
-/// Whether somebody may do what a route is for; `vhost` is the one in the path, if there is one.
+/// Authorizes the caller for a route. `vhost` is the virtual host in the path, if any.
 ///
 /// # Errors
 /// 401 with RabbitMQ's reason.
@@ -223,7 +223,7 @@ pub fn check(
     vhost: Option<&str>,
     topology: &Topology,
 ) -> Result<()> {
-    // One that does not exist is found to be missing later.
+    // The handler reports a missing virtual host later.
     let enters = || {
         vhost.is_none_or(|vhost| topology.vhost(vhost).is_none() || caller.enters(topology, vhost))
     };

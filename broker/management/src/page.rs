@@ -1,15 +1,16 @@
-//! The web page, and the command line tool `rabbitmqadmin`, which operators download: files that are part of the program, so that it works
-//! without a network and without an installation.
+//! The management UI and the downloadable `rabbitmqadmin`. The files are embedded in the binary, so
+//! they need no network access or installation.
 //!
-//! The files say nothing of the broker: everything comes through the API, with the name and password that the page asks for and sends
-//! with each request. There is no cookie, so nothing that another site makes a browser send is believed.
+//! The files hold no broker data. The UI gets everything from the API and sends credentials with
+//! each request. There is no cookie that a cross-site request could exploit.
 
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Response, header};
 
 use crate::reply::{empty, typed};
 
-/// Nothing but this node's own files and API: no script of a queue's name, no frame of another site.
+/// The Content Security Policy. It allows only this node's files and API, which blocks scripts
+/// injected through a queue name and framing by other sites.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
      base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
@@ -17,10 +18,10 @@ const HTML: &str = "text/html; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 const STYLE: &str = "text/css; charset=utf-8";
 const IMAGE: &str = "image/svg+xml";
-/// Browsers save it.
+/// A content type that makes browsers download the file.
 const TOOL: &str = "application/octet-stream";
 
-/// A file: its path, its type, what is in it.
+/// An embedded file: path, content type and body.
 #[derive(Debug)]
 pub struct File {
     /// Below the page's root; empty for the page itself.
@@ -67,13 +68,13 @@ pub const FILES: &[File] = files![
     "views/shovels.js" SCRIPT "views/shovels.js",
     "views/tracing.js" SCRIPT "views/tracing.js",
     "cli/" HTML "cli/index.html",
-    // Where RabbitMQ has it.
+    // The same paths as in RabbitMQ.
     "cli/index.html" HTML "cli/index.html",
     "cli/rabbitmqadmin" TOOL "cli/rabbitmqadmin",
 ];
 
 impl File {
-    /// What a newer program has in place of it, it says otherwise.
+    /// The ETag, which changes with the file's content.
     fn tag(&self) -> String {
         format!(
             "\"{:08x}-{:x}\"",
@@ -82,7 +83,7 @@ impl File {
         )
     }
 
-    /// The file, unless the browser has it.
+    /// Serves the file, or 304 if the browser's copy is current.
     pub fn serve(&self, headers: &HeaderMap) -> Response<Body> {
         let tag = self.tag();
         let known = headers.get(header::IF_NONE_MATCH);
@@ -108,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_file_that_is_imported_is_there() {
+    fn every_imported_script_is_embedded() {
         for file in FILES.iter().filter(|f| f.kind == SCRIPT) {
             for line in file.body.lines().filter(|l| l.starts_with("import ")) {
                 let name = line.rsplit('"').nth(1).unwrap_or_default();
@@ -129,14 +130,14 @@ mod tests {
     }
 
     #[test]
-    fn the_tool_has_the_version_of_the_api() {
+    fn rabbitmqadmin_version_matches_the_api() {
         let tool = FILES.iter().find(|f| f.kind == TOOL).unwrap();
         let version = format!("VERSION = \"{}\"\n", leveret_topology::RABBITMQ_VERSION);
         assert!(tool.body.contains(&version), "{version}");
     }
 
     #[test]
-    fn what_a_browser_has_is_not_sent_again() {
+    fn matching_etag_gives_304() {
         let file = &FILES[0];
         let first = file.serve(&HeaderMap::new());
         assert_eq!(first.status(), 200);
@@ -146,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_made_markup() {
+    fn scripts_never_insert_raw_html() {
         for file in FILES {
             for word in [
                 "innerHTML",

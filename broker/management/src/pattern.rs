@@ -1,6 +1,7 @@
-//! Regular expressions that come with a request, for names of what there is.
+//! Regular expressions with which requests filter objects by name.
 //!
-//! Each of them may be made to take long, so all names together have a time. No lock is to be held meanwhile.
+//! A pattern can be crafted to be slow, so one timeout covers all names. Hold no lock while
+//! matching.
 
 use std::time::{Duration, Instant};
 
@@ -9,14 +10,14 @@ use leveret_topology::compile_pattern;
 
 use crate::reply::{Failure, Result};
 
-/// Steps back that a name may cost. Each may look at the whole name.
+/// The backtracking limit per name. Each step may scan the whole name.
 const BACKTRACK_MAX: usize = 10_000;
-/// Bytes of what an expression is compiled to.
+/// Size limit of a compiled expression.
 const PROGRAM_BYTES_MAX: usize = 1 << 20;
-/// How long all names may take.
+/// Timeout for matching all names.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// A compiled name filter with bounded matching time.
 #[derive(Debug)]
 pub struct Pattern {
     regex: Box<Regex>,
@@ -24,7 +25,7 @@ pub struct Pattern {
 }
 
 impl Pattern {
-    /// Compiles an expression; `None`: it is none, or none that policies may have.
+    /// Compiles an expression; `None` if it is invalid or would be refused in a policy.
     pub fn new(source: &str, ignores_case: bool) -> Option<Pattern> {
         let regex = compile_pattern(source, &|builder| {
             builder
@@ -38,7 +39,7 @@ impl Pattern {
         })
     }
 
-    /// Leaves the items in whose names it is found.
+    /// Keeps the items whose names match.
     ///
     /// # Errors
     /// 400 if that takes too long.
@@ -61,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_looked_at_for_a_time() {
+    fn matching_filters_names_and_times_out() {
         let mut pattern = Pattern::new("^Q(?!a)", true).unwrap();
         let mut names = vec!["qa", "qb", "x"];
         pattern.retain(&mut names, |name| name).unwrap();

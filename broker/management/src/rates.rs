@@ -33,10 +33,10 @@ fn with_depths(stats: [u64; STATS], ready: u64, unacked: u64) -> [u64; WITH_DEPT
     all
 }
 
-/// Messages by what happened to them, then [`DEPTHS`].
+/// The message counters, followed by [`DEPTHS`].
 pub type Messages = Series<WITH_DEPTHS>;
 
-/// Adds `name` and `name_details` of a message's numbers; those of `names` only.
+/// Adds `name` and `name_details` for each message counter in `names`.
 pub fn put_stats(
     out: &mut Map<String, Value>,
     stats: &MessageStats,
@@ -59,7 +59,8 @@ pub fn put_stats(
     }
 }
 
-/// What went through a channel, or through a channel from one queue: the numbers that are not 0, as in RabbitMQ, and how fast they grow.
+/// The counters and rates of a channel, in total or for one queue. As in RabbitMQ, zero counters
+/// are omitted.
 pub fn flow(numbers: &Numbers, window: Option<Window>) -> Value {
     let mut out = Map::new();
     for (name, counted) in numbers {
@@ -68,7 +69,7 @@ pub fn flow(numbers: &Numbers, window: Option<Window>) -> Value {
     Value::Object(out)
 }
 
-/// A number under a name, and how fast it grows.
+/// Adds a counter and its rate.
 pub fn put_counted(
     out: &mut Map<String, Value>,
     name: &str,
@@ -79,7 +80,7 @@ pub fn put_counted(
     out.insert(format!("{name}_details"), counted.details(window));
 }
 
-/// Adds the depths and how they change.
+/// Adds the queue depths and their rates.
 pub fn put_depths(
     out: &mut Map<String, Value>,
     (ready, unacked): (u64, u64),
@@ -114,7 +115,7 @@ fn details<const N: usize>(series: Option<&Series<N>>, at: usize, range: Option<
     }
 }
 
-/// What was seen at a time.
+/// A snapshot of the cluster's statistics.
 #[derive(Debug)]
 pub struct Seen {
     now_ms: u64,
@@ -166,7 +167,7 @@ struct QueueSamples {
     reported_ms: Option<u64>,
 }
 
-/// Sums of counters of all nodes. They never shrink: a node that is down, or was started again, takes nothing away.
+/// Counters summed over all nodes. They never decrease, even when a node stops or restarts.
 #[derive(Debug)]
 struct Sums<const N: usize> {
     seen: FxHashMap<String, [u64; N]>,
@@ -183,7 +184,7 @@ impl<const N: usize> Default for Sums<N> {
 }
 
 impl<const N: usize> Sums<N> {
-    /// What a node counts now. What it had counted when it was seen for the first time happened before.
+    /// Adds a node's increase since its last sample. The first sample only sets the baseline.
     fn add(&mut self, node: &str, now: [u64; N]) {
         let Some(before) = self.seen.insert(node.to_owned(), now) else {
             return;
@@ -197,7 +198,7 @@ impl<const N: usize> Sums<N> {
 /// The samples of a cluster.
 #[derive(Debug, Default)]
 pub struct Samples {
-    /// Of all nodes together.
+    /// Message totals over all nodes.
     pub messages: Messages,
     message_sums: Sums<STATS>,
     churn: Series<CHURN>,
@@ -207,14 +208,14 @@ pub struct Samples {
     sampled_ms: u64,
     /// Bytes of memory, bytes of free disk, file descriptors, by node.
     nodes: FxHashMap<String, Series<3>>,
-    /// Of each node, whether it runs or not: its absence, and by how many entries it is behind.
+    /// The `absence` and the lag in entries of each node, running or not.
     standings: FxHashMap<String, Series<2>>,
-    /// How often all of this was forgotten.
+    /// The number of resets applied.
     forgotten: u64,
 }
 
 impl Samples {
-    /// Begins anew if it was to be forgotten more often than it was.
+    /// Clears the samples if the reset count has changed.
     pub fn forget(&mut self, times: u64) {
         if self.forgotten != times {
             *self = Samples {
@@ -224,7 +225,7 @@ impl Samples {
         }
     }
 
-    /// Looks at everything: may take a moment, so nothing is held meanwhile.
+    /// Takes a statistics snapshot. This may be slow, so hold no lock meanwhile.
     pub fn look(broker: &dyn Broker) -> Seen {
         broker.sample();
         let declared = broker.topology().queues().map(|q| q.id.0).collect();
@@ -236,7 +237,7 @@ impl Samples {
         }
     }
 
-    /// Adds what was seen.
+    /// Records a snapshot.
     pub fn take(&mut self, seen: Seen) {
         let Seen {
             now_ms,
@@ -300,7 +301,7 @@ impl Samples {
         (ready, unacked)
     }
 
-    /// A queue's.
+    /// A queue's samples.
     pub fn queue(&self, id: u64) -> Option<&Messages> {
         self.queues.get(&id).map(|queue| &queue.series)
     }
@@ -334,14 +335,14 @@ impl Samples {
         }
     }
 
-    /// What these queues come to.
+    /// The summed samples of these queues.
     pub fn queues(&self, ids: &[u64], ranges: Ranges) -> Messages {
         let series = ids.iter().filter_map(|id| self.queue(*id));
         let ranges = [ranges.messages, ranges.lengths];
         Series::sum(series, ranges.into_iter().flatten())
     }
 
-    /// Adds what came and went.
+    /// Adds the churn counters and their rates.
     pub fn put_churn(&self, out: &mut Map<String, Value>, churn: &Churn, range: Option<Range>) {
         let values = churn.values();
         for ((at, name), value) in Churn::NAMES.iter().enumerate().zip(values) {
@@ -350,7 +351,7 @@ impl Samples {
         }
     }
 
-    /// Adds how a node's resources change.
+    /// Adds the rates of a node's resource use.
     pub fn put_node(&self, out: &mut Map<String, Value>, name: &str, range: Option<Range>) {
         let series = self.nodes.get(name);
         for (at, name) in ["mem_used", "disk_free", "fd_used"].iter().enumerate() {
@@ -358,7 +359,7 @@ impl Samples {
         }
     }
 
-    /// Adds whether a node is there and how far it is behind, and how both change.
+    /// Adds a node's `absence` and replication lag, with their history.
     pub fn put_standing(
         &self,
         out: &mut Map<String, Value>,
@@ -500,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn samples_are_forgotten_once_for_each_time() {
+    fn samples_are_cleared_once_per_reset() {
         let mut samples = Samples::default();
         samples.nodes.insert("n".to_owned(), Series::default());
         samples.forget(0);
@@ -567,7 +568,7 @@ mod tests {
             ("a", 100, 0),
             ("b", 50, 0),
             ("a", 110, 10),
-            // It began anew.
+            // The node restarted.
             ("b", 7, 17),
             ("a", 110, 17),
         ] {
@@ -577,7 +578,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_grows_has_no_negative_rate() {
+    fn counters_never_have_a_negative_rate() {
         let mut series = Messages::default();
         for (ms, count) in [(5_000, 900), (10_000, 3)] {
             series.push(ms, [count; WITH_DEPTHS], SAMPLES_MAX);

@@ -1,4 +1,4 @@
-//! Answers, and RabbitMQ's form of those that refuse.
+//! HTTP replies, and errors in RabbitMQ's format.
 
 use axum::body::Body;
 use axum::http::{HeaderValue, Response, StatusCode, header};
@@ -9,16 +9,16 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::stream::Pieces;
 
-/// An answer.
+/// A handler's reply.
 #[derive(Debug)]
 pub enum Reply {
-    /// 200 with this.
+    /// 200 with a JSON body.
     Json(Value),
     /// 200 with JSON that may be long.
     Stream(Pieces),
     /// The same, which the client is to save under a name.
     Download(Pieces, String),
-    /// Another status with this.
+    /// The given status with a JSON body.
     Status(u16, Value),
     /// 200 with a text.
     Text(Vec<u8>),
@@ -26,31 +26,31 @@ pub enum Reply {
     Accepted,
     /// 204.
     Done,
-    /// 201 where something was made, else 204.
+    /// 201 if the object was created, else 204.
     Put {
-        /// It was not there before.
+        /// Whether the object was created.
         made: bool,
     },
-    /// 201, and where what was made is to be found, relative to what was asked.
+    /// 201 with the new object's location, relative to the request path.
     Created(String),
 }
 
-/// Why there is no better answer.
+/// An error reply.
 #[derive(Debug)]
 pub struct Failure {
     /// The status.
     pub status: u16,
     /// The kind: `bad_request`, `not_authorised`, ...
     pub error: String,
-    /// The reason: mostly a text.
+    /// The reason, usually a string.
     pub reason: Value,
 }
 
-/// What a handler comes to.
+/// A handler's result.
 pub type Result<T = Reply, E = Failure> = std::result::Result<T, E>;
 
 impl Failure {
-    /// Of this status and kind.
+    /// Creates an error with this status and kind.
     pub fn new(status: u16, error: &str, reason: impl Into<Value>) -> Failure {
         Failure {
             status,
@@ -64,17 +64,17 @@ impl Failure {
         Failure::new(400, "bad_request", reason)
     }
 
-    /// 404 for a resource that is not there.
+    /// A generic 404.
     pub fn missing() -> Failure {
         Failure::new(404, "Object Not Found", "Not Found")
     }
 
-    /// 404 that says what is not there.
+    /// 404 with a reason.
     pub fn not_found(reason: impl Into<Value>) -> Failure {
         Failure::new(404, "not_found", reason)
     }
 
-    /// 401 for somebody who is known and may not.
+    /// 401 for a known user who lacks permission.
     pub fn not_authorised(reason: impl Into<Value>) -> Failure {
         Failure::new(401, "not_authorised", reason)
     }
@@ -93,14 +93,14 @@ impl From<Refusal> for Failure {
     }
 }
 
-/// An answer with a body of JSON.
+/// A response with a JSON body.
 pub fn json_response(status: u16, body: &Value) -> Response<Body> {
-    // Values of JSON always have a text.
+    // Serializing a JSON value cannot fail.
     let text = serde_json::to_vec(body).unwrap_or_default();
     typed(status, "application/json", text)
 }
 
-/// An answer with a body.
+/// A response with a body of the given content type.
 pub fn typed(status: u16, kind: &'static str, body: impl Into<Body>) -> Response<Body> {
     let mut response = Response::new(body.into());
     *response.status_mut() = status_code(status);
@@ -114,7 +114,7 @@ pub fn typed(status: u16, kind: &'static str, body: impl Into<Body>) -> Response
     response
 }
 
-/// An answer without a body.
+/// A response without a body.
 pub fn empty(status: u16) -> Response<Body> {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = status_code(status);
@@ -126,7 +126,7 @@ fn status_code(status: u16) -> StatusCode {
 }
 
 impl Reply {
-    /// As it goes out.
+    /// Converts the reply to an HTTP response.
     pub fn into_response(self) -> Response<Body> {
         self.into_response_with(None)
     }
@@ -167,7 +167,7 @@ impl Reply {
 }
 
 impl Failure {
-    /// As it goes out.
+    /// Converts the error to an HTTP response.
     pub fn into_response(self) -> Response<Body> {
         let body = json!({"error": self.error, "reason": self.reason});
         let mut response = json_response(self.status, &body);
@@ -185,5 +185,5 @@ impl Failure {
     }
 }
 
-/// What a client is asked to log in to.
+/// The `WWW-Authenticate` challenge.
 pub const REALM: &str = "Basic realm=\"RabbitMQ Management\"";

@@ -1,4 +1,5 @@
-//! The routes: path, verbs, who may, what is done. One table for the router, for 405, and for the description in OpenAPI.
+//! The route table: paths, methods, required access and handlers. It drives the router, 405
+//! responses and the OpenAPI description.
 
 use crate::call::Call;
 use crate::handlers::federation;
@@ -11,16 +12,16 @@ use crate::login::Access::{
 };
 use crate::reply::Result;
 
-/// What a verb of a route does.
+/// One HTTP method of a route.
 #[derive(Debug, Clone, Copy)]
 pub struct Op {
-    /// The verb; GET stands for HEAD too.
+    /// The method; GET also covers HEAD.
     pub method: &'static str,
-    /// Who may.
+    /// The required access.
     pub access: Access,
-    /// Does it.
+    /// The handler.
     pub handler: fn(&Call) -> Result,
-    /// One line on what it does.
+    /// A one-line summary.
     pub about: &'static str,
 }
 
@@ -29,7 +30,7 @@ pub struct Op {
 pub struct Route {
     /// The path below `/api`, names in braces.
     pub path: &'static str,
-    /// Its verbs.
+    /// The supported methods.
     pub ops: &'static [Op],
 }
 

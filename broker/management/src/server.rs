@@ -1,4 +1,4 @@
-//! HTTP over a connection that was accepted: bounds, then the router.
+//! Serves HTTP on an accepted connection: enforces limits, then routes requests.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -34,16 +34,16 @@ use crate::{audit, external, openapi, page, restrictions, text};
 
 /// Maximum size of a request body, unless `management.http.max_body_size` is set.
 pub const BODY_BYTES_MAX: usize = 20_000_000;
-/// How long a client may take for the head of a request, and how long a connection may idle between requests. Many tools ask every 30 s or
-/// every minute: with just that time one of their requests would meet the end of the connection now and then.
+/// Timeout for a request head and for an idle connection. Many tools poll every 30 s or 60 s, and a
+/// timeout equal to their interval would race with their requests.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(75);
 /// How long a client may take for a body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longest form with a name and password, which is read before anybody is logged in.
+/// Size limit of a login form, which is read before authentication.
 const FORM_BYTES_MAX: usize = 4 << 10;
-/// Bytes of a request's head at most.
+/// Size limit of a request head.
 const HEAD_BYTES_MAX: usize = 64 << 10;
-/// What connections speak: the API, or metrics.
+/// An HTTP service: the API or the metrics endpoint.
 #[derive(Debug, Clone)]
 pub struct Http {
     router: Router,
@@ -87,7 +87,7 @@ impl Http {
             router = router.route(&format!("/{}", file.path), get(serve));
         }
         router = router.merge(single_sign_on(api));
-        // Pages' own addresses are relative to them.
+        // Redirect, because the page uses relative links.
         router = router.route("/cli", get(|| async { moved("cli/") }));
         let missing = || async { Failure::missing().into_response() };
         let router = match prefix.trim_matches('/') {
@@ -107,7 +107,8 @@ impl Http {
         }
     }
 
-    /// Metrics for Prometheus, below `path`. What is there itself tells of each object if `per_object`.
+    /// The Prometheus endpoint under `path`. With `per_object`, `path` itself serves per-object
+    /// metrics.
     pub fn metrics(api: &Arc<Api>, path: &str, per_object: bool) -> Http {
         let mut router = Router::new();
         let root = format!("/{}", path.trim_matches('/'));
@@ -185,7 +186,7 @@ fn single_sign_on(api: &Arc<Api>) -> Router {
         .route("/js/oidc-oauth/login-callback.html", get(callback))
 }
 
-/// 301 to an address, which may be relative to what was asked.
+/// A 301 redirect to `to`, which may be relative.
 fn moved(to: &str) -> Response<Body> {
     let mut response = empty(301);
     if let Ok(to) = HeaderValue::from_str(to) {
@@ -236,12 +237,14 @@ async fn body_of(request: Request, bytes_max: usize) -> Result<Bytes, Failure> {
     }
 }
 
-/// What the page adds to each request. Another site's cannot without being asked for it first (CORS), which nobody is granted.
+/// A header that the management UI adds to each request. Another site would need a CORS preflight
+/// to add it, and none is granted.
 const OF_PAGE: &str = "x-leveret-page";
 
-/// Whether a browser sends this for a page of another site: it may add a name and password that it remembers, without asking. It says so
-/// (Fetch Metadata, `Sec-Fetch-Site`), but not over plain HTTP to another machine: there the page's address (`Origin`, RFC 6454 section 7) is
-/// compared with the one that is asked, which a proxy may have changed for our own page. Who is no browser sends neither.
+/// Whether a browser sent this request for another site, possibly with cached credentials. Browsers
+/// report this in `Sec-Fetch-Site`, except over plain HTTP to a remote host. There, `Origin` (RFC
+/// 6454 section 7) is compared with `Host`. The management UI is exempt, since a proxy may rewrite
+/// `Host`. Other clients send neither `Sec-Fetch-Site` nor `Origin`.
 fn is_foreign(headers: &HeaderMap) -> bool {
     if let Some(site) = headers.get("sec-fetch-site") {
         return !matches!(site.as_bytes(), b"same-origin" | b"none");
@@ -255,9 +258,9 @@ fn is_foreign(headers: &HeaderMap) -> bool {
     place.is_none() || place != host.map(|host| host.as_bytes())
 }
 
-/// Whether a request waits for nobody but who tells of what there is.
+/// Whether a request only reads state, and so waits for no write.
 fn is_read_only(route: &Route, method: &str) -> bool {
-    // That one declares a queue, publishes and fetches, and load balancers ask for it all the time.
+    // The aliveness test declares, publishes and fetches, and load balancers poll it constantly.
     method == "GET" && !route.path.starts_with("/aliveness-test/")
 }
 
@@ -322,7 +325,7 @@ async fn answer(
     }
     let path = request.uri().path().to_owned();
     let query = text::query(request.uri().query().unwrap_or_default());
-    // Log in first: nobody else's body is read, but for a short form that is the login.
+    // Authenticate before reading any body other than a short login form.
     let rules = &api.broker().restrictions().api;
     let (request, credentials) = match op.access {
         Access::Form => match body_of(request, FORM_BYTES_MAX).await {
@@ -396,7 +399,7 @@ async fn handle(
             false => call.api.change_permit().await,
         };
         let shared = Arc::clone(&call);
-        // Writing a long list is work as well.
+        // Rendering a long list is blocking work too.
         let work = move || {
             let attempt = || {
                 let reply = shared.caller.scope(|| handler(&shared));
@@ -466,7 +469,7 @@ async fn enter(
     }
 }
 
-/// Runs what may block.
+/// Runs `work` on a blocking thread.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
@@ -550,7 +553,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_publishes_leaves_threads_to_those_that_look() {
+    fn aliveness_test_and_posts_are_not_read_only() {
         let waits = |route: &&Route| !is_read_only(route, "GET");
         let waiting: Vec<&str> = ROUTES.iter().filter(waits).map(|r| r.path).collect();
         assert_eq!(waiting, ["/aliveness-test/{vhost}"]);

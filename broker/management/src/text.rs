@@ -5,20 +5,20 @@ use time::UtcDateTime;
 
 const KEPT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
-/// A segment of a path, as the API's own answers have it: a space becomes `+`.
+/// Percent-encodes a path segment for API replies. A space becomes `+`.
 pub fn quote(text: &str) -> String {
     let encoded = utf8_percent_encode(text, KEPT).to_string();
     encoded.replace("%20", "+")
 }
 
-/// What [`quote`] made this of; `None` if it is not UTF-8.
+/// Reverses [`quote`]; `None` if the result is not UTF-8.
 pub fn unquote(text: &str) -> Option<String> {
     let spaced = text.replace('+', " ");
     let decoded = percent_decode_str(&spaced).decode_utf8().ok()?;
     Some(decoded.into_owned())
 }
 
-/// The parameters of a query, in order. What is not UTF-8 gets replacement characters.
+/// Parses query parameters in order. Invalid UTF-8 becomes replacement characters.
 pub fn query(text: &str) -> Vec<(String, String)> {
     let decode = |part: &str| {
         let spaced = part.replace('+', " ");
@@ -44,7 +44,7 @@ pub fn timestamp(ms: u64) -> String {
     )
 }
 
-/// A time in UTC without its parts of a second, as RabbitMQ shows when a shovel changed.
+/// Formats a UTC time in whole seconds, like RabbitMQ's shovel timestamps.
 pub fn plain_time(ms: u64) -> String {
     let whole = timestamp(ms).replacen('T', " ", 1);
     whole.get(..19).map(str::to_owned).unwrap_or(whole)
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_go_through_paths() {
+    fn quoted_names_round_trip() {
         assert_eq!(quote("a b/~c%"), "a+b%2F%7Ec%25");
         for name in ["", "a b/~c%", "ü+", "#/?&", "a.%23"] {
             assert_eq!(unquote(&quote(name)).as_deref(), Some(name));

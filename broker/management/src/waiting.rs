@@ -1,4 +1,4 @@
-//! Messages as the API shows them: those that were fetched, and those that are only looked at and stay.
+//! The API's representation of fetched and peeked messages.
 
 use leveret_protocol::BasicProperties;
 use serde::{Deserialize, Serialize};
@@ -6,16 +6,16 @@ use serde_json::{Value, json};
 
 use crate::json;
 
-/// How messages that wait are looked at.
+/// Options for peeking at ready messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peek {
-    /// Messages before the first one that is shown.
+    /// The number of messages to skip.
     pub skip: u64,
-    /// Messages at most.
+    /// The maximum number of messages.
     pub count: usize,
-    /// Bytes of each body at most.
+    /// The maximum bytes of each body.
     pub truncate: usize,
-    /// A body that is a text is shown as one, not in base64.
+    /// Whether UTF-8 bodies are shown as text rather than base64.
     pub auto: bool,
 }
 
@@ -32,7 +32,7 @@ pub struct Shown<'a> {
     pub body: &'a [u8],
     /// It was delivered before.
     pub redelivered: bool,
-    /// Messages that wait behind it.
+    /// The number of ready messages after this one.
     pub remaining: u64,
 }
 

@@ -7,7 +7,7 @@ use super::connections;
 use crate::call::Call;
 use crate::reply::{Failure, Reply, Result};
 
-/// Rows that RabbitMQ's `top` shows if no number is asked for.
+/// The default row count of RabbitMQ's `top`.
 const ROWS: u64 = 20;
 
 /// The deprecated features of RabbitMQ that Leveret lacks, as RabbitMQ lists those it has removed.
@@ -28,7 +28,7 @@ pub fn deprecated_features(call: &Call) -> Result {
     call.list(removed_features(), &["name"])
 }
 
-/// A list with nothing in it; what the path names has to be there.
+/// Replies with an empty list, or 404 if an object in the path does not exist.
 pub fn nothing(call: &Call) -> Result {
     let topology = call.topology();
     let vhost = call.optional("vhost");
@@ -42,12 +42,12 @@ pub fn nothing(call: &Call) -> Result {
     }
 }
 
-/// One of them.
+/// Always replies 404.
 pub fn missing(_: &Call) -> Result {
     Err(Failure::missing())
 }
 
-/// What a connection, which speaks AMQP 0-9-1, has of streams.
+/// A connection's stream publishers or consumers. An AMQP 0-9-1 connection has none.
 pub fn nothing_of_connection(call: &Call) -> Result {
     let connection = connections::find(call)?;
     match connection.vhost == call.vhost() {
@@ -56,14 +56,14 @@ pub fn nothing_of_connection(call: &Call) -> Result {
     }
 }
 
-/// How far the consumers of a stream are: a queue has no such leader.
+/// Stream offset tracking. Replies 503, as RabbitMQ does without a stream leader.
 pub fn tracking(call: &Call) -> Result {
     nothing(call)?;
     let reason = "The stream leader is not available";
     Err(Failure::new(503, "service_unavailable", reason))
 }
 
-/// A stream of partitions, which only clients of the stream protocol know how to use.
+/// Refuses to create a super stream, which only stream protocol clients can use.
 pub fn super_stream(call: &Call) -> Result {
     if call.topology().vhost(call.vhost()).is_none() {
         return Err(Failure::missing());
@@ -73,7 +73,7 @@ pub fn super_stream(call: &Call) -> Result {
     Err(Failure::bad_request(reason))
 }
 
-/// Sessions are AMQP 1.0's.
+/// Refuses to list sessions, which exist only in AMQP 1.0.
 pub fn sessions(call: &Call) -> Result {
     connections::find(call)?;
     Err(Failure::bad_request("connection does not use AMQP 1.0"))
@@ -97,7 +97,7 @@ pub fn tables(call: &Call) -> Result {
     top(call, "ets_tables")
 }
 
-/// What a node's tables need of memory.
+/// The memory use of ETS tables, of which Leveret has none.
 pub fn memory_of_tables(call: &Call) -> Result {
     let none = match find_node(call)?.running {
         true => "no_tables",

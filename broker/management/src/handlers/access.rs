@@ -86,7 +86,7 @@ pub fn list_topic_of_vhost(call: &Call) -> Result {
     call.list(in_vhost(call, topic_of_vhost)?, TOPIC_ORDER)
 }
 
-/// What a user has in a virtual host.
+/// The permissions of the path's user in the path's virtual host.
 fn found(call: &Call, of: fn(&VHost) -> Vec<Value>) -> Result<Vec<Value>> {
     let mut items = of_user(call, of)?;
     if call.topology().vhost(call.vhost()).is_none() {
@@ -109,7 +109,7 @@ pub fn get_topic(call: &Call) -> Result {
     call.one(Value::Array(found))
 }
 
-/// Both must be there; says whether the user has something in the virtual host already.
+/// Checks that the user and virtual host exist. Returns whether the user has permissions there.
 fn expect_both(call: &Call, of: fn(&VHost) -> Vec<Value>) -> Result<bool> {
     found(call, of)
         .map(|found| !found.is_empty())

@@ -28,8 +28,9 @@ const ORDER: &[&str] = &[
     "properties_key",
 ];
 
-/// What tells a binding from others of the same pair, for paths: the key, or `~` for the empty one, then a hash of the arguments if there
-/// are any. RabbitMQ's hash is another one; nobody computes it but the broker.
+/// Identifies a binding among those with the same source and destination: the routing key (`~` if
+/// empty), then a hash of any arguments. The hash differs from RabbitMQ's, but clients never
+/// compute it.
 fn properties_key(id: &BindingId) -> String {
     let key = id.routing_key.to_string_lossy();
     let key = match key.as_ref() {
@@ -62,7 +63,7 @@ fn value(vhost: &str, id: &BindingId) -> Value {
     })
 }
 
-/// By which the default exchange has a queue.
+/// A queue's implicit binding to the default exchange.
 fn implicit(queue: &Name) -> BindingId {
     BindingId {
         source: Name::default(),
@@ -93,7 +94,7 @@ pub fn list(call: &Call) -> Result {
     })
 }
 
-/// Those of a virtual host that `of` finds.
+/// Lists the bindings that `of` selects from the virtual host.
 fn some(call: &Call, of: impl FnOnce(&VHost) -> Vec<BindingId>) -> Result {
     let topology = call.topology();
     let vhost = topology.vhost(call.vhost()).ok_or_else(Failure::missing)?;
@@ -141,7 +142,7 @@ fn destination(call: &Call) -> Result<Destination> {
     }
 }
 
-/// Those of a pair; `exists`: there is a queue of the destination's name.
+/// The bindings from the path's source to `to`. `exists` says whether a queue has that name.
 fn pair(call: &Call, vhost: &VHost, to: &Destination, exists: bool) -> Vec<BindingId> {
     let source = call.exchange("source");
     let mut found = ids(&vhost.bindings_to(to));
@@ -209,7 +210,7 @@ pub fn bind(call: &Call) -> Result {
     let location = format!(
         "{}/{}",
         quote(call.param("destination")),
-        // Once more, as it is a segment of a path now.
+        // Escape the key again, because it becomes a path segment.
         properties_key(&id).replace('%', "%25").replace('+', "%2B")
     );
     Ok(Reply::Created(location))
@@ -269,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bindings_are_told_apart_by_key_and_arguments() {
+    fn properties_key_depends_on_routing_key_and_arguments() {
         let id = |key: &str, arguments: Arguments| BindingId {
             source: Name::from("x"),
             destination: Destination::Queue(Name::from("q")),

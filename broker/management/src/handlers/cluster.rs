@@ -101,7 +101,7 @@ pub fn overview(call: &Call) -> Result {
             set("message_account", json!(account));
         }
     }
-    // Who may not see everything is shown what the own virtual hosts come to.
+    // The totals cover only the virtual hosts that the user can see.
     let topology = call.topology();
     let seen = call.seen(&topology);
     let (mut exchanges, mut queue_count) = (0, 0);
@@ -182,7 +182,7 @@ pub fn overview(call: &Call) -> Result {
     call.one(Value::Object(out))
 }
 
-/// Why a node that runs had better not be stopped now.
+/// The reason why a running node is unsafe to stop, if any.
 fn why_not_stopped(call: &Call, node: &NodeReport) -> Option<String> {
     if call.broker().member_names().len() <= 1 {
         return Some("it is alone: what it serves pauses while it is stopped".to_owned());
@@ -192,7 +192,7 @@ fn why_not_stopped(call: &Call, node: &NodeReport) -> Option<String> {
     critical.then(|| node.critical.clone().unwrap_or_else(general))
 }
 
-/// A node, which is one of `nodes`.
+/// Renders `node`, which is one of `nodes`.
 fn node_value(call: &Call, nodes: &[NodeReport], node: &NodeReport) -> Result<Value> {
     let range = call.ranges()?.nodes;
     let mut out = Map::new();
@@ -204,7 +204,7 @@ fn node_value(call: &Call, nodes: &[NodeReport], node: &NodeReport) -> Result<Va
     set("name", json!(node.name));
     set("type", json!("disc"));
     set("running", json!(node.running));
-    // Also of one that is down: programs of typed languages want it of every node.
+    // Statically typed clients require this field even for a stopped node.
     set("being_drained", json!(node.maintenance));
     if !node.running {
         set("silent", json!(node.silent));
@@ -396,7 +396,7 @@ pub fn memory(call: &Call) -> Result {
     call.one(json!({"memory": memory}))
 }
 
-/// In percent.
+/// A node's memory breakdown in percent.
 pub fn relative_memory(call: &Call) -> Result {
     let Some(used) = Memory::of(call)? else {
         return call.one(json!({"memory": "not_available"}));
@@ -416,7 +416,7 @@ pub fn configuration(call: &Call) -> Result {
     Ok(Reply::Text(text.unwrap_or_default().into()))
 }
 
-/// Forgets what rates are made of: of the node in the path, or of all.
+/// Resets the rate samples of the node in the path, or of all nodes.
 pub fn reset_statistics(call: &Call) -> Result {
     let node = call.optional("node");
     if node.is_some() && !find(call)?.running {
@@ -426,7 +426,7 @@ pub fn reset_statistics(call: &Call) -> Result {
     Ok(Reply::Done)
 }
 
-/// Name and password were right.
+/// Confirms a login. The server has already checked the credentials.
 pub fn login(_: &Call) -> Result {
     Ok(Reply::Json(json!("ok")))
 }
@@ -472,7 +472,7 @@ pub fn deprecated_features(call: &Call) -> Result {
     call.list(Vec::new(), &["name"])
 }
 
-/// Hands leaderships over until they are spread evenly. What cannot be now the nodes do by themselves, later.
+/// Spreads leaderships evenly. The nodes later make any transfers that are not possible now.
 pub fn rebalance(call: &Call) -> Result {
     super::replicas::verb(call, "rebalance", &["all"])?;
     Ok(Reply::Done)
@@ -506,7 +506,7 @@ fn logins(call: &Call, by_source: bool) -> Result {
     let all = call.broker().logins_of(member(call)?, by_source);
     call.one(match all {
         Some(all) => all.iter().map(one).collect(),
-        // As RabbitMQ says it of a node that is down.
+        // RabbitMQ's reply for a node that is down.
         None => json!("not_available"),
     })
 }

@@ -31,7 +31,7 @@ fn connection_value(c: &ConnectionReport, window: Option<Window>) -> Value {
     out
 }
 
-/// A user without tag sees what is the user's own.
+/// Users without monitoring rights see only their own objects.
 fn is_visible(call: &Call, user: &str, vhost: &str) -> bool {
     let in_vhost = call.optional("vhost").is_none_or(|only| only == vhost);
     in_vhost && (call.caller.is_monitor() || call.caller.name == user)
@@ -65,7 +65,7 @@ pub fn list(call: &Call) -> Result {
     }))
 }
 
-/// The connection in the path, if the user may have to do with it.
+/// The connection in the path, if the user may access it.
 pub(super) fn find(call: &Call) -> Result<ConnectionReport> {
     find_over(call, None)
 }
@@ -191,7 +191,7 @@ fn channel_value(
     fields
 }
 
-/// As in RabbitMQ, a channel that did nothing has none.
+/// Adds `message_stats`. As in RabbitMQ, an unused channel has none.
 fn put_stats(fields: &mut Map<String, Value>, c: &ChannelReport, window: Option<Window>) {
     if !c.numbers.is_empty() {
         let stats = rates::flow(&c.numbers, window);
@@ -199,7 +199,7 @@ fn put_stats(fields: &mut Map<String, Value>, c: &ChannelReport, window: Option<
     }
 }
 
-/// How a channel is named in what is told of exchanges and queues.
+/// The `channel_details` object in exchange and queue replies.
 pub(super) fn channel_details(c: &ChannelReport) -> Value {
     json!({
         "name": channel_name(c), "number": c.number, "node": c.node, "user": c.user,
@@ -326,7 +326,7 @@ pub fn consumers(call: &Call) -> Result {
     })
 }
 
-/// The consumers of a queue, and what its channels had out of it.
+/// A queue's consumers, and its delivery statistics by channel.
 pub(super) fn of_queue(call: &Call, queue: u64, window: Option<Window>) -> (Value, Value) {
     let which = Channels::FromQueue(queue);
     let all = call.broker().channels(Reach::Everywhere, which, window);

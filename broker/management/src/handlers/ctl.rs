@@ -1,11 +1,11 @@
-//! The command line from elsewhere.
+//! Remote CLI commands over HTTP.
 
 use crate::call::Call;
 use crate::json;
 use crate::reply::{Failure, Reply, Result};
 use crate::stream::Pieces;
 
-/// Does a verb: any for an administrator, those that only show for who monitors.
+/// Runs a CLI command. Administrators may run any, monitoring users only read-only ones.
 pub fn run(call: &Call) -> Result {
     let body = call.json()?;
     let [verb] = json::fields(&body, ["verb"])?;
@@ -16,7 +16,8 @@ pub fn run(call: &Call) -> Result {
     if !call.caller.is_admin() && !call.broker().only_shows(verb) {
         return Err(Failure::not_authorised("Not administrator user"));
     }
-    // Who monitors sees what is in virtual hosts that he may enter, as everywhere in the API.
+    // As elsewhere in the API, a monitoring user needs access to a virtual host to see its
+    // contents.
     if !call.caller.is_admin() && call.broker().is_of_vhost(verb) {
         let options = body.get("options");
         let vhost = options.and_then(|options| options.get("vhost")?.as_str());

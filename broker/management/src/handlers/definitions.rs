@@ -1,4 +1,4 @@
-//! Definitions, whole and of a virtual host.
+//! Export and import of definitions, for the cluster or one virtual host.
 
 use leveret_topology::{Topology, definitions_text};
 
@@ -6,7 +6,7 @@ use crate::call::Call;
 use crate::reply::{Failure, Reply, Result};
 use crate::stream::Pieces;
 
-/// Passwords in the URIs of parameters are in it only if the query says `secrets=true`.
+/// Exports definitions. Passwords in parameter URIs are included only with `secrets=true`.
 pub fn export(call: &Call) -> Result {
     let version = env!("CARGO_PKG_VERSION");
     let topology = call.topology();
@@ -23,13 +23,14 @@ pub fn export(call: &Call) -> Result {
     }
 }
 
-/// What stands before and behind the first `needle`.
+/// Splits `bytes` around the first `needle`.
 fn split<'b>(bytes: &'b [u8], needle: &[u8]) -> Option<(&'b [u8], &'b [u8])> {
     let at = bytes.windows(needle.len()).position(|w| w == needle)?;
     Some((bytes.get(..at)?, bytes.get(at + needle.len()..)?))
 }
 
-/// The part `file` of a form (RFC 7578), as RabbitMQ's page and `curl -F file=@definitions.json` send it. No JSON begins as a form does.
+/// Extracts the `file` part of a multipart form (RFC 7578), as sent by RabbitMQ's UI and `curl -F
+/// file=@definitions.json`. Valid JSON never starts with a form's `--`.
 fn uploaded(body: &[u8]) -> Option<&[u8]> {
     let (delimiter, mut rest) = split(body, b"\r\n").filter(|(d, _)| d.starts_with(b"--"))?;
     let end = [b"\r\n", delimiter].concat();
@@ -46,7 +47,7 @@ fn uploaded(body: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// What was imported before something is refused stays.
+/// Imports definitions. Objects imported before an error are kept.
 pub fn import(call: &Call) -> Result {
     let vhost = call.optional("vhost");
     if vhost.is_some_and(|name| call.topology().vhost(name).is_none()) {
@@ -73,7 +74,7 @@ mod tests {
     use super::uploaded;
 
     #[test]
-    fn a_form_has_the_file_in_a_part() {
+    fn extracts_file_part_from_multipart_form() {
         let part = |name: &str, text: &str| {
             let head =
                 format!("Content-Disposition: form-data; name=\"{name}\"; filename=\"file\"");

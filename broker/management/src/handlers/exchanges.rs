@@ -27,7 +27,7 @@ fn value(exchange: &ExchangeInfo) -> Map<String, Value> {
         "arguments".to_owned(),
         arguments_to_json(&exchange.arguments),
     );
-    // RabbitMQ says `rmq-internal` of those that it made.
+    // RabbitMQ reports `rmq-internal` for built-in exchanges.
     let by = exchange.declared_by.as_deref().unwrap_or("rmq-internal");
     out.insert("user_who_performed_action".to_owned(), json!(by));
     if let Some(policy) = &exchange.policy {
@@ -49,7 +49,7 @@ fn flows(call: &Call, which: Exchanges, window: Option<Window>) -> Flows {
         let sum = all.entry((report.vhost, report.name)).or_default();
         sum.incoming += report.incoming;
         sum.outgoing += report.outgoing;
-        // By queue they are added up where they are shown.
+        // The per-queue counters are summed when they are rendered.
         sum.queues.extend(report.queues);
     }
     all
@@ -62,14 +62,14 @@ fn put_stats(out: &mut Map<String, Value>, flow: &ExchangeReport, window: Option
     out.insert("message_stats".to_owned(), Value::Object(stats));
 }
 
-/// What was published from one to the other.
+/// Publish statistics for one source and destination.
 fn published(counted: &Counted, window: Option<Window>) -> Value {
     let mut stats = Map::new();
     rates::put_counted(&mut stats, "publish", counted, window);
     Value::Object(stats)
 }
 
-/// What came to a queue, by exchange.
+/// A queue's incoming messages by exchange.
 pub(super) fn incoming(call: &Call, vhost: &str, queue: u64, window: Option<Window>) -> Value {
     let mut by_exchange: BTreeMap<String, Counted> = BTreeMap::new();
     for report in call.broker().exchanges(Exchanges::ToQueue(queue), window) {

@@ -26,7 +26,7 @@ fn failed(reason: &str, more: Value) -> Result {
     Ok(Reply::Status(503, Value::Object(body)))
 }
 
-/// The node that answers.
+/// This node's report.
 fn this(call: &Call) -> NodeReport {
     call.broker().node()
 }
@@ -203,7 +203,7 @@ fn is_in_service(node: &NodeReport) -> Result {
     }
 }
 
-/// In service, listening, and with room for one more connection.
+/// Checks that the node is in service, listening, and below its connection limit.
 pub fn ready(call: &Call) -> Result {
     is_ready(&this(call))
 }
@@ -212,7 +212,8 @@ fn is_ready(node: &NodeReport) -> Result {
     let is_amqp = |listener: &ListenerReport| listener.protocol.starts_with("amqp");
     match is_in_service(node)? {
         failed @ Reply::Status(..) => Ok(failed),
-        // Its listeners are suspended, or it hears a majority again and is about to listen.
+        // The listeners are suspended, or the node has just regained a majority and is about to
+        // listen.
         _ if !node.listeners.iter().any(is_amqp) => {
             failed("the node does not listen for clients", Value::Null)
         }
@@ -253,7 +254,7 @@ pub fn metadata(call: &Call) -> Result {
     }
 }
 
-/// Of the queues whose names fit the pattern in the path, or of all.
+/// Checks that queues have leaders: those that match the path's pattern, or all.
 pub fn leaders(call: &Call) -> Result {
     let mut queues: Vec<_> = {
         let topology = call.topology();
@@ -285,7 +286,7 @@ pub fn leaders(call: &Call) -> Result {
     }
 }
 
-/// The old check: alarms, and that the node answers.
+/// The legacy health check: the node responds and has no alarms.
 pub fn node(call: &Call) -> Result {
     let nodes = call.broker().nodes();
     let name = call.optional("node").unwrap_or(call.broker().node_name());

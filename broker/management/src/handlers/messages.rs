@@ -16,10 +16,10 @@ use crate::json;
 use crate::reply::{Failure, Reply, Result};
 use crate::waiting::{Peek, Shown};
 
-/// Messages of one request at most, and bytes of their bodies.
+/// Limits on the messages and body bytes that one request fetches.
 const COUNT_MAX: i64 = 10_000;
 const BYTES_MAX: usize = 128 << 20;
-/// Messages that are looked at at once: their queue waits meanwhile.
+/// Limit on the messages of one peek, which blocks their queue.
 const PEEKED_MAX: u64 = 1_000;
 
 pub fn publish(call: &Call) -> Result {
@@ -49,7 +49,7 @@ pub fn publish(call: &Call) -> Result {
     let routed = call.channel(async |channel| {
         let routed = confirmed(channel, publish, &properties, &payload).await;
         routed.map_err(|closed| match closed {
-            // As in RabbitMQ, also if the user may not write.
+            // As in RabbitMQ, a missing write permission also gives 400.
             Closed::ByServer(code, text) => Failure::bad_request(format!("{code} {text}")),
             lost => refused_in_full(lost),
         })
@@ -82,7 +82,7 @@ async fn confirmed(
     }
 }
 
-/// What becomes of fetched messages.
+/// How fetched messages are settled.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum AckMode {
     AckRequeueTrue,
@@ -101,7 +101,7 @@ fn ack_mode(text: &str) -> Result<AckMode> {
     }
 }
 
-/// Whether bodies that are texts are shown as such.
+/// Whether UTF-8 bodies are returned as text rather than base64.
 fn is_auto(encoding: &str) -> Result<bool> {
     match encoding {
         "auto" => Ok(true),
@@ -165,7 +165,7 @@ async fn fetch(
             _ => break,
         }
     }
-    // Only now: what is given back would be fetched again.
+    // Settle only after the last fetch, or requeued messages would be fetched again.
     for (method, _) in &messages {
         let Method::BasicGetOk(got) = method else {
             continue;
@@ -208,7 +208,7 @@ fn message(method: &Method, content: &Content, auto: bool, truncate: usize) -> V
     shown.value(truncate, auto)
 }
 
-/// A number of the query, or what it is without one.
+/// A numeric query parameter, or `default` if it is absent.
 fn number(call: &Call, name: &str, default: u64, least: u64) -> Result<u64> {
     let Some(text) = call.query(name) else {
         return Ok(default);
@@ -217,7 +217,7 @@ fn number(call: &Call, name: &str, default: u64, least: u64) -> Result<u64> {
     number.ok_or_else(|| Failure::bad_request(json!(["bad_number", name, text])))
 }
 
-/// Messages that wait, which stay as they are: not RabbitMQ's. It takes the permission that fetching them takes.
+/// Reads ready messages without changing them. This Leveret extension requires read permission.
 pub fn peek(call: &Call) -> Result {
     let peek = Peek {
         skip: number(call, "position", 1, 1)? - 1,

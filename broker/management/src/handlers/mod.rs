@@ -1,4 +1,4 @@
-//! What the routes do. A file for each kind of object.
+//! Route handlers, one module for each kind of object.
 
 pub mod absent;
 pub mod access;

@@ -18,7 +18,7 @@ use crate::rates::{self, Samples};
 use crate::reply::{Failure, Reply, Result};
 use crate::text::timestamp;
 
-/// What is known of a queue without asking it.
+/// The columns that are available without querying the queue.
 const BASIC: &[&str] = &[
     "vhost",
     "name",
@@ -50,7 +50,7 @@ fn basic(queue: &QueueInfo, place: &Place) -> Map<String, Value> {
     out
 }
 
-/// Everything that a list shows.
+/// Adds the remaining fields of a full queue listing.
 fn put_more(
     out: &mut Map<String, Value>,
     queue: &QueueInfo,
@@ -80,18 +80,18 @@ fn put_more(
         set(out, "recoverable_slaves", Value::Null);
     }
     let Some(report) = report else {
-        // Its leader does not answer, or there is none at this moment.
+        // The queue has no leader, or its leader does not respond.
         set(out, "state", "down");
         return;
     };
     let series = samples.queue(report.id);
     set(out, "state", "running");
     rates::put_depths(out, (report.ready, report.unacked), series, ranges.lengths);
-    // What a queue that is not durable has in the journal of a cluster does not outlive it.
+    // A cluster journals the messages of a non-durable queue, but they are not persistent.
     let persistent = if queue.durable { report.journaled } else { 0 };
     set(out, "messages_persistent", persistent);
     let hot = report.hot.min(report.ready);
-    // The sizes of bodies that wait are taken to be alike.
+    // This estimate assumes that ready messages have equal sizes.
     let hot_bytes = (u128::from(report.ready_bytes) * u128::from(hot))
         .checked_div(u128::from(report.ready))
         .unwrap_or(0) as u64;
@@ -180,13 +180,13 @@ fn put_stuck(
     }
 }
 
-/// What its policies come to.
+/// The queue's effective policy definition.
 fn definition(topology: &Topology, queue: &QueueInfo) -> Map<String, Value> {
     let vhost = topology.vhost(&queue.vhost);
     vhost.map_or_else(Map::new, |vhost| vhost.queue_policy_definition(queue))
 }
 
-/// Places by group: a queue's place is its group's.
+/// Caches placement by group, since all queues of a group share it.
 #[derive(Default)]
 struct Places(FxHashMap<u32, Place>);
 
@@ -328,7 +328,7 @@ pub fn put(call: &Call) -> Result {
     let known = find(call).is_some();
     let body = call.json()?;
     let mut arguments = json::arguments(&body)?;
-    // The newer form of the API has the type beside the arguments as well.
+    // Newer API versions also accept the type outside the arguments.
     if let Some(kind) = body.get("type").and_then(Value::as_str)
         && QueueType::from_name(kind).is_some()
         && !arguments.contains("x-queue-type")
@@ -373,7 +373,8 @@ pub fn purge(call: &Call) -> Result {
     Ok(Reply::Done)
 }
 
-/// A mirror is brought up to date by itself, while the queue works.
+/// Accepts `sync` and `cancel_sync` as no-ops: replicas catch up automatically while the queue
+/// runs.
 pub fn action(call: &Call) -> Result {
     let missing = || match call.topology().vhost(call.vhost()) {
         None => Failure::not_found("vhost_not_found"),

@@ -66,7 +66,7 @@ fn is_member(call: &Call, node: &str) -> bool {
     call.broker().member_names().iter().any(|name| name == node)
 }
 
-/// A node that is no member has nothing to lose.
+/// Removes a replica. Does nothing if the node is not a member.
 pub fn delete(call: &Call) -> Result {
     expect_queue(call)?;
     let node = node(call)?;
@@ -113,7 +113,7 @@ pub fn shrink(call: &Call) -> Result {
     Ok(Reply::Accepted)
 }
 
-/// What each member says of itself, by RabbitMQ's words.
+/// Each member's Raft status, with RabbitMQ's field names.
 pub fn status(call: &Call) -> Result {
     let queue = {
         let topology = call.topology();
@@ -121,7 +121,7 @@ pub fn status(call: &Call) -> Result {
     };
     let queue = queue.ok_or_else(Failure::missing)?;
     let (place, nodes) = (call.broker().place(&queue), call.broker().nodes());
-    // The leader alone knows how far the others are, those that are down too.
+    // Only the leader knows the lag of every follower, including those that are down.
     let groups = nodes.iter().flat_map(|node| &node.groups);
     let led = groups.filter(|group| group.group == queue.group && group.leads);
     let led = led.max_by_key(|group| group.term);
@@ -149,7 +149,7 @@ pub fn status(call: &Call) -> Result {
             "Node Name": name, "Raft State": state, "Membership": "voter",
             "Entries Behind": behind(name),
         });
-        // A node alone has no groups.
+        // A standalone node has no Raft groups.
         let group = node.groups.iter().find(|group| group.group == queue.group);
         if let (Some(fields), Some(group)) = (out.as_object_mut(), group) {
             let numbers = [

@@ -1,4 +1,4 @@
-//! Shovels: how they are. What they do is a runtime parameter.
+//! Shovel status. A shovel's definition is a runtime parameter.
 
 use leveret_stats::ShovelReport;
 use leveret_topology::{ClearParameter, Command, Name};
@@ -52,7 +52,7 @@ fn item(report: &ShovelReport) -> Value {
     item
 }
 
-/// Those of the virtual hosts that the user may enter.
+/// Lists the shovels of the virtual hosts that the user can access.
 pub fn list(call: &Call) -> Result {
     let mut reports = call.broker().shovels();
     let topology = call.topology();
@@ -78,7 +78,7 @@ fn value(call: &Call) -> Result<Value> {
         .ok_or_else(Failure::missing)
 }
 
-/// The parameter, with the passwords in its URIs for those only who may set it.
+/// A shovel's parameter. Its URIs may hold passwords, so only users who may set it see them.
 pub fn get(call: &Call) -> Result {
     let mut value = value(call)?;
     if !call.caller.is_policymaker()

@@ -8,7 +8,7 @@ use crate::reply::{Failure, Reply, Result};
 use crate::trace_request::{Format, TraceRequest, TraceSpec};
 use crate::traces::{Traces, piece};
 
-/// Those whose traces a path is about: the node that it names; or else all, the one that answers first.
+/// The nodes that a request addresses: the one in the path, or else all, with this node first.
 fn nodes(call: &Call) -> Result<Vec<String>> {
     let (own, mut members) = (call.broker().node_name(), call.broker().member_names());
     match call.optional("node") {
@@ -21,7 +21,7 @@ fn nodes(call: &Call) -> Result<Vec<String>> {
     }
 }
 
-/// Asks a node; `None`: it does not answer.
+/// Sends a request to a node; `None` if it does not respond.
 fn ask(call: &Call, node: &str, request: TraceRequest) -> Option<Result<Value, String>> {
     match node == call.broker().node_name() {
         true => Some(Traces::answer(&call.api, request)),
@@ -29,7 +29,7 @@ fn ask(call: &Call, node: &str, request: TraceRequest) -> Option<Result<Value, S
     }
 }
 
-/// What nodes answer. One that the path names has to.
+/// Collects the nodes' replies. An unresponsive node is an error only if the path names it.
 fn answers(call: &Call, request: impl Fn() -> TraceRequest) -> Result<Vec<Value>> {
     let mut answers = Vec::new();
     for node in nodes(call)? {
@@ -46,7 +46,7 @@ fn unreachable(node: &str) -> Failure {
     Failure::bad_request(format!("Node {node} could not be contacted"))
 }
 
-/// The lists of nodes as one.
+/// Concatenates the nodes' lists.
 fn joined(answers: Vec<Value>) -> Vec<Value> {
     let lists = answers.into_iter().filter_map(|answer| match answer {
         Value::Array(items) => Some(items),
@@ -70,7 +70,8 @@ pub fn get(call: &Call) -> Result {
     call.one(trace.ok_or_else(Failure::missing)?)
 }
 
-/// Who consumes, if the body names somebody. The broker does otherwise: whoever may trace need not be allowed to declare queues.
+/// The tracer's credentials, if the body has any. Otherwise the broker consumes as itself, so
+/// tracing needs no permission to declare queues.
 fn login(body: &Map<String, Value>) -> Result<Option<(String, String)>> {
     let field = |name: &str| match body.get(name) {
         None | Some(Value::Null) => Ok(""),
@@ -81,7 +82,7 @@ fn login(body: &Map<String, Value>) -> Result<Option<(String, String)>> {
     Ok((!user.is_empty()).then(|| (user.to_owned(), password.to_owned())))
 }
 
-/// Begins one on the node that is named, or else on the one that answers.
+/// Starts a trace on the node in the path, or else on this node.
 pub fn put(call: &Call) -> Result {
     let node = nodes(call)?.swap_remove(0);
     if call.topology().vhost(call.vhost()).is_none() {
@@ -112,7 +113,8 @@ pub fn put(call: &Call) -> Result {
     Ok(Reply::Put { made: true })
 }
 
-/// Done by the first node that has it: the one that shows it, should several have one of this name.
+/// Runs a request on the first node that has the object. If several have one of that name, this is
+/// the node that a GET reads.
 fn by_first(call: &Call, request: impl Fn() -> TraceRequest) -> Result {
     for node in nodes(call)? {
         if let Some(Ok(done)) = ask(call, &node, request())
@@ -134,7 +136,7 @@ pub fn files(call: &Call) -> Result {
     call.one(Value::Array(joined(answers(call, || TraceRequest::Files)?)))
 }
 
-/// Of several files of this name, that of the node that answers.
+/// Downloads a trace file. If several nodes have one of that name, this node's is preferred.
 pub fn file(call: &Call) -> Result {
     let name = call.param("name");
     for node in nodes(call)? {

@@ -39,7 +39,7 @@ pub fn get(call: &Call) -> Result {
     call.one(user.ok_or_else(Failure::missing)?)
 }
 
-/// Tags of a user or virtual host: a list, or a text with commas.
+/// Parses user or virtual host tags from a list or a comma-separated string.
 pub fn tags(value: &Value) -> Result<Vec<Name>> {
     let trimmed = |text: &str| Some(text.trim()).filter(|t| !t.is_empty()).map(Name::from);
     let bad = || Failure::bad_request("tags are neither a text nor a list of texts");

@@ -14,11 +14,11 @@ use crate::rates::{self, Samples};
 use crate::reply::{Failure, Reply, Result};
 use crate::totals::Totals;
 
-/// What AMQP can name.
+/// The longest name that AMQP can carry.
 const NAME_BYTES_MAX: usize = 255;
 
-/// Where virtual hosts are: on the nodes that are up and heard. They are read from the metadata that the caller holds already: a second look would wait
-/// for whoever wants to change them, who waits for the first.
+/// The nodes on which virtual hosts run: those that are up and reachable. Uses the caller's
+/// metadata guard, because a second read lock would deadlock with a waiting writer.
 fn states(call: &Call, topology: &Topology) -> Map<String, Value> {
     let is_up = |node: &&NodeInfo| node.up && call.broker().is_heard(node.id);
     let up = topology.nodes().filter(is_up);
@@ -52,12 +52,12 @@ fn basic(vhost: &VHost, states: &Map<String, Value>) -> Map<String, Value> {
     out
 }
 
-/// Which queues are in a virtual host.
+/// The ids of a virtual host's queues.
 fn queues_of(vhost: &VHost) -> Vec<u64> {
     vhost.queues().iter().map(|queue| queue.id.0).collect()
 }
 
-/// Adds what is in these queues of a virtual host. With many of them it takes a while: the metadata are not to be held then.
+/// Adds the totals of these queues. This is slow for many queues, so do not hold the metadata lock.
 fn put_totals(
     out: &mut Map<String, Value>,
     call: &Call,
@@ -80,7 +80,7 @@ fn put_totals(
     out.insert("message_stats".to_owned(), Value::Object(all));
 }
 
-/// What went over the connections of virtual hosts and through their channels, on all nodes, by name.
+/// Connection and channel traffic by virtual host name, summed over all nodes.
 fn flows(
     call: &Call,
     bytes: Option<Window>,
@@ -98,7 +98,7 @@ fn flows(
     all
 }
 
-/// As in RabbitMQ, a virtual host that nobody was connected to has none.
+/// Adds traffic statistics. As in RabbitMQ, a virtual host that never had a connection has none.
 fn put_flow(
     out: &mut Map<String, Value>,
     flow: &VhostReport,
@@ -112,7 +112,7 @@ fn put_flow(
         ("drop_unroutable", &flow.dropped),
         ("return_unroutable", &flow.returned),
     ];
-    // Without queues and publishes there are no messages to tell of.
+    // Omit `message_stats` if there are no queues and no publishes.
     if !out.contains_key("message_stats") && numbers.iter().all(|(_, n)| n.count == 0) {
         return;
     }
@@ -219,7 +219,7 @@ pub fn delete(call: &Call) -> Result {
         .broker()
         .propose(Command::DeleteVhost(DeleteVhost { name }));
     match deleted {
-        // It is protected.
+        // The virtual host is protected from deletion.
         Err(refusal) if refusal.reply_code == ReplyCode::PreconditionFailed => {
             Err(Failure::new(412, "precondition_failed", refusal.text))
         }
@@ -248,7 +248,7 @@ pub fn unprotect(call: &Call) -> Result {
     set_protection(call, false)
 }
 
-/// A virtual host runs wherever its node does.
+/// Checks only that the node is up, since a running node runs all virtual hosts.
 pub fn start(call: &Call) -> Result {
     let node = call.param("node");
     let members = call.broker().member_names();
@@ -265,7 +265,7 @@ pub fn start(call: &Call) -> Result {
     }
 }
 
-/// The samples, for whoever wants rates.
+/// Runs `work` with the rate samples.
 pub(super) fn with_samples<T>(call: &Call, work: impl FnOnce(&Samples) -> T) -> T {
     work(&call.api.samples())
 }

@@ -6,7 +6,7 @@ use super::text::{Text, labels};
 
 type Of = fn(&GroupReport) -> u64;
 
-/// Of the groups together; the first word is RabbitMQ's up to 3.13, the second what it is called later.
+/// Sums over all groups, each with RabbitMQ's metric name up to 3.13 and its later name.
 const SUMS: &[(&str, &str, &str, Of)] = &[
     ("raft_term_total", "raft_term", "Raft terms", |g| g.term),
     (
@@ -35,7 +35,7 @@ const SUMS: &[(&str, &str, &str, Of)] = &[
     ),
 ];
 
-/// Raft groups: nothing but zeros of a node alone.
+/// Writes the Raft metrics, which are all zero on a standalone node.
 pub(super) fn raft(text: &mut Text, node: &NodeReport) {
     let groups = &node.groups;
     for (name, later, help, of) in SUMS {
@@ -119,7 +119,7 @@ pub(super) fn raft(text: &mut Text, node: &NodeReport) {
     }
 }
 
-/// The journal by RabbitMQ's names for what goes to disk: its family `node_persister_metrics`.
+/// Writes journal I/O as RabbitMQ's family `node_persister_metrics`.
 pub(super) fn persister(text: &mut Text, node: &NodeReport) {
     let syncs = &node.journal_sync_seconds;
     let count: u64 = syncs.buckets.iter().map(|(_, count)| count).sum();

@@ -1,7 +1,8 @@
 //! Metrics in Prometheus' text format, by the names of RabbitMQ's plugin, and Leveret's own.
 //!
-//! A node tells of itself; Prometheus scrapes every node. `rabbitmq_identity_info` is what RabbitMQ's dashboards join everything
-//! with. The metrics of the Erlang runtime are absent but for those that the Overview dashboard asks for.
+//! Each node reports only itself, so Prometheus scrapes every node. RabbitMQ's dashboards join all
+//! series with `rabbitmq_identity_info`. Erlang runtime metrics are absent, except those that the
+//! Overview dashboard needs.
 
 mod accounts;
 mod backends;
@@ -32,12 +33,12 @@ use objects::{
 };
 use text::{Text, labels};
 
-/// How much is told.
+/// The level of detail of a scrape.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
-    /// Queues, connections and channels together.
+    /// Totals over queues, connections and channels.
     Aggregated,
-    /// Each queue by itself.
+    /// Separate series for each object.
     PerObject,
     /// Families and virtual hosts as the query says.
     Detailed,
@@ -45,7 +46,7 @@ pub enum Scope {
     Memory,
 }
 
-/// Ends of paths, and what is told there.
+/// Path suffixes and their scopes.
 pub const SCOPES: &[(&str, Scope)] = &[
     ("", Scope::Aggregated),
     ("/per-object", Scope::PerObject),
@@ -53,7 +54,7 @@ pub const SCOPES: &[(&str, Scope)] = &[
     ("/memory-breakdown", Scope::Memory),
 ];
 
-/// Everything that a scope has.
+/// Renders all metrics of a scope.
 pub fn write(api: &Api, scope: Scope, query: &[(String, String)]) -> String {
     pieces(api, scope, query).collect()
 }
@@ -107,7 +108,7 @@ pub(crate) fn pieces(api: &Api, scope: Scope, query: &[(String, String)]) -> Pie
     text.into_pieces()
 }
 
-/// What is told of the node whether its objects are told of together or each by itself.
+/// Writes the node metrics that the aggregated and per-object scopes share.
 fn of_node(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Named]) {
     node::whole(text, api, node, queues);
     node::global(text, node, queues);
@@ -170,9 +171,9 @@ fn identity(text: &mut Text, api: &Api, endpoint: &str) {
     text.line("identity_info", &identity, 1);
 }
 
-/// What the query names: `family=` and `vhost=`, any number of each.
+/// Writes the metrics selected by the repeatable `family=` and `vhost=` parameters.
 fn detailed(text: &mut Text, api: &Api, query: &[(String, String)]) {
-    // Each once, however often it is named.
+    // Ignore repeated values.
     let all = |name: &str| -> BTreeSet<&str> {
         let named = query.iter().filter(|(key, _)| key == name);
         named.map(|(_, value)| value.as_str()).collect()
@@ -234,7 +235,7 @@ fn detailed(text: &mut Text, api: &Api, query: &[(String, String)]) {
     text.prefix = "rabbitmq_";
 }
 
-/// The exchanges of the cluster but the default ones, with a number each.
+/// Writes one gauge per exchange, except for the default exchanges.
 fn exchanges(
     text: &mut Text,
     api: &Api,

@@ -1,4 +1,4 @@
-//! What a node has besides its objects: resources, what came and went, messages.
+//! Node metrics: resources, churn and message counters.
 
 use leveret_stats::{LoginReport, MessageStats, NodeReport, QueueReport};
 
@@ -6,7 +6,7 @@ use super::objects::{Named, sum};
 use super::text::Text;
 use crate::api::Api;
 
-/// What a node has besides its objects.
+/// Writes the node-wide metrics.
 pub(super) fn whole(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Named]) {
     let condition = crate::checks::condition(api.broker().conditions(), node);
     let alarms = [
@@ -86,7 +86,7 @@ pub(super) fn whole(text: &mut Text, api: &Api, node: &NodeReport, queues: &[Nam
     logins(text, api);
 }
 
-/// What came and went: RabbitMQ's family `connection_churn_metrics`.
+/// Writes RabbitMQ's family `connection_churn_metrics`.
 pub(super) fn churn(text: &mut Text, node: &NodeReport) {
     let churn = &node.churn;
     for (name, help, value) in [
@@ -130,7 +130,7 @@ pub(super) fn churn(text: &mut Text, node: &NodeReport) {
     }
 }
 
-/// What is used: RabbitMQ's family `node_coarse_metrics`.
+/// Writes resource use: RabbitMQ's family `node_coarse_metrics`.
 pub(super) fn resources(text: &mut Text, node: &NodeReport) {
     for (name, help, value) in [
         ("process_open_fds", "Open file descriptors", node.fd_used),
@@ -158,7 +158,7 @@ fn uptime_s(node: &NodeReport) -> f64 {
     node.uptime_ms as f64 / 1000.0
 }
 
-/// What there may be: RabbitMQ's family `node_metrics`.
+/// Writes resource limits: RabbitMQ's family `node_metrics`.
 pub(super) fn limits(text: &mut Text, node: &NodeReport) {
     for (name, help, value) in [
         (
@@ -187,7 +187,7 @@ pub(super) fn limits(text: &mut Text, node: &NodeReport) {
     text.gauge("erlang_uptime_seconds", "Node uptime", uptime_s(node));
 }
 
-/// Who logged in: RabbitMQ's family `auth_attempt_metrics`.
+/// Writes RabbitMQ's family `auth_attempt_metrics`.
 pub(super) fn logins(text: &mut Text, api: &Api) {
     let logins = api.broker().logins().report(false);
     for (name, help, value) in [
@@ -215,7 +215,7 @@ pub(super) fn logins(text: &mut Text, api: &Api) {
 }
 
 const PROTOCOL: &str = "protocol=\"amqp091\"";
-/// The queue type is kept as a word only, so all queues count as classic ones.
+/// These counters are not split by queue type, so all queues count as classic.
 const TYPED: &str = "protocol=\"amqp091\",queue_type=\"rabbit_classic_queue\"";
 
 fn consumers(queue: &QueueReport) -> u64 {
@@ -352,7 +352,8 @@ pub(super) fn global(text: &mut Text, node: &NodeReport, queues: &[Named]) {
     text.line("global_publishers", PROTOCOL, node.publishers);
 }
 
-/// What channels count, together: the names that older dashboards ask for. Unlike RabbitMQ's they do not shrink when a channel closes.
+/// Writes channel totals under the names that older dashboards use. Unlike RabbitMQ's, the counters
+/// do not drop when a channel closes.
 pub(super) fn channels(text: &mut Text, node: &NodeReport, queues: &[Named]) {
     let s = &node.stats;
     text.gauge(

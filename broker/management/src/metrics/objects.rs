@@ -1,4 +1,4 @@
-//! Queues, connections and channels of this node, together or each by itself.
+//! Metrics of this node's queues, connections and channels, aggregated or per object.
 
 use std::collections::BTreeMap;
 
@@ -145,7 +145,7 @@ fn heads<T>(
     families.iter().map(|family| (family.0, family.1, family.2))
 }
 
-/// Queues that this node leads: each is told of once in a cluster.
+/// The queues that this node leads, so that a cluster reports each queue once.
 pub(super) fn own_queues(api: &Api, wanted: &[&str]) -> Vec<Named> {
     let broker = api.broker();
     let mut reports = broker.queues(Reach::Here);
@@ -158,7 +158,7 @@ pub(super) fn own_queues(api: &Api, wanted: &[&str]) -> Vec<Named> {
             continue;
         }
         if let Some(mut report) = reports.remove(&queue.id.0) {
-            // What is in the journal of a queue that is not durable is there for other nodes, not for a restart.
+            // A non-durable queue is journaled for replication, not for persistence.
             report.journaled *= u64::from(queue.durable);
             named.push(Named {
                 vhost: queue.vhost.to_string(),
@@ -171,7 +171,8 @@ pub(super) fn own_queues(api: &Api, wanted: &[&str]) -> Vec<Named> {
     named
 }
 
-/// Each by itself. Those whose labels are the same are one series: a connection may have the name of one that is just closing.
+/// Writes one series per object. Objects with equal labels are summed, because a new connection may
+/// reuse the name of one that is closing.
 fn told<'a, T: 'a>(
     text: &mut Text,
     families: &[Family<T>],
@@ -246,7 +247,7 @@ fn channel_name(channel: &ChannelReport) -> String {
     format!("{} ({})", channel.connection, channel.number)
 }
 
-/// A family of what a channel counts: name, help, and the number's name in [`Numbers`].
+/// A family of channel counters: name, help, and key in [`Numbers`].
 type OfChannel = (&'static str, &'static str, &'static str);
 
 /// By exchange, as RabbitMQ's family `channel_exchange_metrics`.
@@ -319,7 +320,7 @@ fn counted<'a>(
     kind: &str,
     parts: impl Iterator<Item = (&'a ChannelReport, &'a str, &'a Numbers)>,
 ) {
-    // A queue that was deleted and declared again goes on where the first one ended.
+    // A redeclared queue continues the series of the deleted one.
     let mut series: BTreeMap<String, Vec<&Numbers>> = BTreeMap::new();
     for (channel, name, numbers) in parts {
         let id = channel_name(channel);
@@ -347,7 +348,7 @@ pub(super) fn own_channels(api: &Api, vhosts: &[&str]) -> Vec<ChannelReport> {
     all
 }
 
-/// What each is like at this moment, as RabbitMQ's family `channel_metrics`.
+/// Writes per-channel gauges: RabbitMQ's family `channel_metrics`.
 pub(super) fn channels(text: &mut Text, all: &[ChannelReport]) {
     let families: &[Family<ChannelReport>] = &[
         (
@@ -397,7 +398,7 @@ pub(super) fn channels(text: &mut Text, all: &[ChannelReport]) {
     told(text, families, all.iter().map(|c| (named(c), c)));
 }
 
-/// What each published, by exchange.
+/// Writes each channel's publishes by exchange.
 pub(super) fn publishes(text: &mut Text, all: &[ChannelReport]) {
     let parts = all.iter().flat_map(|channel| {
         let to = channel.publishes.iter();
@@ -406,7 +407,7 @@ pub(super) fn publishes(text: &mut Text, all: &[ChannelReport]) {
     counted(text, TO_EXCHANGES, "exchange", parts);
 }
 
-/// What each had out of queues, by queue.
+/// Writes each channel's deliveries by queue.
 pub(super) fn deliveries(text: &mut Text, all: &[ChannelReport]) {
     let parts = all.iter().flat_map(|channel| {
         let from = channel.deliveries.iter();

@@ -10,7 +10,7 @@ use crate::stream::Pieces;
 /// Series of the same name follow each other, after their type.
 pub(super) struct Text {
     pub out: String,
-    /// What names begin with.
+    /// The prefix of metric names.
     pub prefix: &'static str,
     /// The text before `out`. Tables are rendered only when it is sent.
     earlier: Vec<Pieces>,
@@ -19,7 +19,7 @@ pub(super) struct Text {
 /// The labels of an object, and its value in each family of a table.
 pub(super) type Row = (String, Vec<u64>);
 
-/// `name="value",...` with what would end a value escaped.
+/// Formats labels as `name="value",...`, escaping the values.
 pub(super) fn labels(pairs: &[(&str, &str)]) -> String {
     let mut out = String::new();
     for (name, value) in pairs {
@@ -41,7 +41,7 @@ pub(super) fn labels(pairs: &[(&str, &str)]) -> String {
     out
 }
 
-/// A bucket's bound as dashboards name it: as Prometheus writes it since its version 3, whatever a target sends.
+/// Formats a bucket bound as Prometheus 3 normalizes it, which is the form that dashboards match.
 fn bound_label(bound: f64) -> String {
     if (1e-4..1e6).contains(&bound) {
         return format!("{bound:?}");
@@ -86,7 +86,7 @@ impl Text {
         Pieces::new(self.earlier.into_iter().flatten().chain([self.out]))
     }
 
-    /// Leveret's own are not RabbitMQ's.
+    /// The prefix for a metric. Leveret's own metrics get no RabbitMQ prefix.
     fn prefix(&self, name: &str) -> &'static str {
         match name.starts_with("leveret_") {
             true => "",

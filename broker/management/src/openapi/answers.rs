@@ -1,18 +1,19 @@
-//! What the API answers, for its description: `answers.txt` has it, in a short notation.
+//! Response schemas for the OpenAPI description, read from a compact notation in `answers.txt`.
 //!
-//! Handlers put JSON together field by field, so it is kept by hand; `tests/http/test_http_openapi.py` holds real answers against it.
+//! Handlers build JSON field by field, so that file cannot be generated.
+//! `tests/http/test_http_openapi.py` validates real responses against it.
 
 use serde_json::{Map, Value, json};
 
 const TEXT: &str = include_str!("answers.txt");
 
-/// Paragraphs but for comments: the first line without its colon, and the rest.
+/// The non-comment paragraphs, each as its heading without the colon, and its body.
 fn entries() -> impl Iterator<Item = (&'static str, &'static str)> {
     let all = TEXT.split("\n\n").filter(|entry| !entry.starts_with('#'));
     all.filter_map(|entry| entry.split_once(":\n"))
 }
 
-/// The fields of an object: each with its name, whether it is always there, and its kind.
+/// An object's fields: name, whether it is always present, and type.
 fn fields(object: &str) -> impl Iterator<Item = (&str, bool, &str)> {
     object.split(',').map(|field| {
         let field = field.trim();
@@ -44,7 +45,7 @@ fn schema(kind: &str) -> Value {
     }
 }
 
-/// The schema of an object. None of its fields has to be there: `columns` leaves out what it does not name, also further down.
+/// The schema of an object. No field is required, because `columns` can omit fields at any depth.
 fn object(text: &str) -> Value {
     let mut properties = Map::new();
     for (name, always, kind) in fields(text) {
@@ -66,7 +67,7 @@ pub(super) fn objects() -> impl Iterator<Item = (String, Value)> {
     objects.map(|(name, text)| (name.to_owned(), object(text)))
 }
 
-/// The schema of a kind, with the fields that are there if nobody asks for columns.
+/// The schema of a type when no columns are selected, with its required fields.
 fn whole(kind: &str) -> Value {
     if let Some(item) = item(kind) {
         return json!({"type": "array", "items": whole(item)});
@@ -81,7 +82,7 @@ fn whole(kind: &str) -> Value {
     schema
 }
 
-/// A list of which pages and columns can be asked for.
+/// The schema of a list that supports pagination and column selection.
 fn pages(list: &Value) -> Value {
     let numbers = [
         "page",
@@ -99,7 +100,7 @@ fn pages(list: &Value) -> Value {
     json!({"anyOf": [list, page]})
 }
 
-/// What a 200 of a verb of a route has; `None`: nothing.
+/// The type of an operation's 200 response, if it has one.
 pub(super) fn kind_of(method: &str, path: &str) -> Option<&'static str> {
     let mut of_verb = entries().filter_map(|(head, paths)| {
         let (verb, kind) = head.split_once(' ')?;
@@ -109,7 +110,7 @@ pub(super) fn kind_of(method: &str, path: &str) -> Option<&'static str> {
     found.map(|(kind, _)| kind)
 }
 
-/// The body of a 200 of a verb of a route; `None`: it has none.
+/// The content of an operation's 200 response, if it has one.
 pub(super) fn content(method: &str, path: &str, has_pages: bool) -> Option<Value> {
     let kind = kind_of(method, path)?;
     Some(match (kind, has_pages) {
@@ -119,7 +120,7 @@ pub(super) fn content(method: &str, path: &str, has_pages: bool) -> Option<Value
     })
 }
 
-/// The body of a 503: why it is refused, or what a check found.
+/// The content of a 503 response: an error or a health check result.
 pub(super) fn unavailable(path: &str) -> Value {
     let refusal = schema("Refusal");
     let schema = match kind_of("GET", path) {
@@ -137,7 +138,7 @@ mod tests {
     use super::*;
     use crate::routes::ROUTES;
 
-    /// What there never is.
+    /// Paths whose GET never succeeds.
     const NOTHING: &[&str] = &[
         "/process/{pid}",
         "/connections/{connection}/sessions",
@@ -146,7 +147,7 @@ mod tests {
     ];
 
     #[test]
-    fn every_get_says_what_it_has() {
+    fn every_get_has_a_response_schema() {
         for route in ROUTES {
             let has_get = route.ops.iter().any(|op| op.method == "GET");
             let told = content("GET", route.path, LISTS.contains(&route.path)).is_some();
@@ -156,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_told_is_there() {
+    fn described_routes_and_types_exist() {
         let objects: BTreeSet<String> = objects().map(|(name, _)| name).collect();
         assert!(objects.len() > 30);
         for (head, body) in entries() {
@@ -189,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn the_notation_of_fields() {
+    fn parses_field_notation() {
         let seen = object("name, apply-to?, n: count,\nall?: [Queue]");
         let at = |path: &str| seen.pointer(&format!("/properties/{path}")).cloned();
         assert_eq!(at("name/type"), Some(json!("string")));

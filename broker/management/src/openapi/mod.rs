@@ -1,4 +1,4 @@
-//! The API's description in OpenAPI 3.1, made of the routes.
+//! The OpenAPI 3.1 description, generated from the route table.
 
 mod answers;
 
@@ -53,7 +53,7 @@ fn paging() -> Vec<Value> {
     ]
 }
 
-/// What a GET has rates of over windows, by how its path begins: the names of their parameters, and of what they are.
+/// The sample windows that a GET supports, by path prefix: parameter prefix and description.
 const WINDOWS: &[(&str, &[(&str, &str)])] = &[
     ("/overview", &[MESSAGES, LENGTHS]),
     ("/nodes", &[("node_stats", "memory, disk and descriptors")]),
@@ -66,9 +66,9 @@ const WINDOWS: &[(&str, &[(&str, &str)])] = &[
 const MESSAGES: (&str, &str) = ("msg_rates", "what happened to messages");
 const LENGTHS: (&str, &str) = ("lengths", "messages that wait");
 
-/// Parameters of a window: how far it goes back, and its steps. Both have to be there.
+/// The age and increment parameters of sample windows. They must be given together.
 fn windows(path: &str) -> Vec<Value> {
-    // Of things, and not of what is done with them.
+    // Match only object paths, not actions on objects.
     let is_of = |start: &str| {
         let rest = path.strip_prefix(start);
         rest.is_some_and(|rest| rest.split('/').skip(1).all(|part| part.starts_with('{')))
@@ -91,7 +91,7 @@ fn windows(path: &str) -> Vec<Value> {
     both.collect()
 }
 
-/// Parameters of a look at a queue's messages.
+/// The parameters for peeking at a queue's messages.
 fn peeking() -> Vec<Value> {
     let number =
         |least: u64, most: u64| json!({"type": "integer", "minimum": least, "maximum": most});
@@ -121,7 +121,7 @@ fn peeking() -> Vec<Value> {
     ]
 }
 
-/// An object with these fields, of which the first `required` have to be there.
+/// An object schema whose first `required` fields are mandatory.
 fn object(fields: &[(&str, Value)], required: usize) -> Value {
     let names: Vec<&str> = fields
         .iter()
@@ -135,7 +135,7 @@ fn object(fields: &[(&str, Value)], required: usize) -> Value {
     json!({"type": "object", "required": names, "properties": all})
 }
 
-/// What a body has to be; `None`: there is none, or it is not looked at.
+/// The schema of a request body; `None` if the operation reads no body.
 fn body(path: &str, method: &str) -> Option<Value> {
     let (text, flag) = (json!({"type": "string"}), json!({"type": "boolean"}));
     let (number, any) = (json!({"type": "integer"}), json!({}));
@@ -170,7 +170,7 @@ fn body(path: &str, method: &str) -> Option<Value> {
             let hash = json!({"type": "string", "pattern": "^([A-Za-z0-9+/]{4})*$"});
             let mut either = object(&[("tags", tags)], 1);
             if let Some(fields) = either.as_object_mut() {
-                // Not both.
+                // `password` and `password_hash` are mutually exclusive.
                 let none = json!(false);
                 let plain = object(
                     &[("password", password), ("password_hash", none.clone())],
@@ -525,7 +525,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_and_bodies_are_of_routes_that_there_are() {
+    fn list_and_body_schemas_refer_to_existing_routes() {
         let known = |path: &str, method: &str| {
             let route = ROUTES.iter().find(|route| route.path == path);
             route.is_some_and(|route| route.ops.iter().any(|op| op.method == method))
@@ -537,12 +537,12 @@ mod tests {
             let ops = route.ops.iter();
             ops.filter(|op| body(route.path, op.method).is_some())
         });
-        // As many as there are arms, with those that share one.
+        // One for each operation that an arm of `body` matches.
         assert_eq!(all.count(), 29);
     }
 
     #[test]
-    fn windows_are_of_what_has_rates() {
+    fn only_routes_with_rates_have_window_parameters() {
         let named = |path: &str| {
             let all = windows(path);
             let names = all.iter().filter_map(|p| p["name"].as_str());
@@ -563,7 +563,7 @@ mod tests {
     }
 
     #[test]
-    fn every_operation_has_a_name_of_its_own() {
+    fn operation_ids_are_unique() {
         let mut seen = std::collections::BTreeSet::new();
         let all = description();
         for (path, ops) in all["paths"].as_object().unwrap() {

@@ -1,4 +1,4 @@
-//! What a trace writes of a message: for programs a line of JSON, for people some lines of text.
+//! Trace record formats: one JSON line, or several lines of readable text.
 
 use std::fmt::Write;
 
@@ -23,7 +23,7 @@ impl Format {
         };
         match self {
             Format::Json => {
-                // RabbitMQ writes the word for what a kind does not have.
+                // RabbitMQ writes "none" for fields that do not apply.
                 let routed = if queue.is_some() {
                     &json!("none")
                 } else {
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn programs_get_a_line_of_json() {
+    fn json_record_is_one_line() {
         let line = Format::Json.record("now", "publish.x", &headers(), b"\xff\n");
         assert!(line.ends_with('\n') && line.matches('\n').count() == 1);
         let record: Value = serde_json::from_str(&line).unwrap();
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn people_get_lines() {
+    fn text_record_has_labelled_lines() {
         let text = Format::Text.record("now", "publish.x", &headers(), b"hello");
         for part in [
             "now: Message published\n",
