@@ -1,4 +1,4 @@
-//! The bytes of a group's checkpoint: positions and small state, no bodies.
+//! The checkpoint format of a group: locations and small state, without bodies.
 //!
 //! Version 1 lists every run in 24 bytes. Version 3 has the same frame around the states of
 //! `compact`. Little-endian:
@@ -145,7 +145,7 @@ fn encode_plain_state(state: &QueueState, out: &mut Vec<u8>) {
     }
 }
 
-/// Reads a checkpoint's bytes; whatever is not there is an error.
+/// A bounds-checked reader of checkpoint bytes.
 pub(crate) struct Cursor<'a> {
     bytes: &'a [u8],
     at: usize,
@@ -191,7 +191,7 @@ impl<'a> Cursor<'a> {
         })
     }
 
-    /// A count of items of at least `size` bytes that must still be there.
+    /// Reads an item count, and checks that at least `size` bytes remain for each item.
     pub fn count(&mut self, size: usize) -> Result<usize, EntryError> {
         let at = self.at;
         let n = self.u32()? as usize;
@@ -201,12 +201,12 @@ impl<'a> Cursor<'a> {
         Ok(n)
     }
 
-    /// Says that what was just read is wrong.
+    /// Returns a `Malformed` error at the current offset.
     pub fn malformed<T>(&self) -> Result<T, EntryError> {
         Err(EntryError::Malformed(self.at))
     }
 
-    /// All must have been read.
+    /// Fails if any bytes are left.
     pub fn end(&self) -> Result<(), EntryError> {
         match self.at == self.bytes.len() {
             true => Ok(()),

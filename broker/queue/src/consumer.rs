@@ -1,4 +1,4 @@
-//! Consumers of a queue, and what they hold.
+//! A queue's consumers and their unacked messages.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -10,7 +10,8 @@ use crate::queue::Place;
 use crate::ready::Hot;
 use crate::{Limiter, Link, PLACES_MAX, Seq};
 
-/// A consumer's place in its queue: index and generation, so that a stale name finds nobody.
+/// Identifies a consumer in its queue. The generation keeps a stale slot from matching a new
+/// consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ConsumerSlot {
     pub(crate) index: u32,
@@ -35,33 +36,33 @@ impl ConsumerSlot {
 /// A range of a consumer's delivery numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnackedRange {
-    /// Who got them.
+    /// The consumer that received the deliveries.
     pub slot: ConsumerSlot,
     /// First number.
     pub first: u64,
-    /// How many.
+    /// The number of deliveries.
     pub count: u32,
 }
 
-/// Where a consumer of a stream begins. Where there is no such message, with the first behind it.
+/// A stream consumer's start position. If that message does not exist, the next one is used.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Start {
-    /// With the first message that is there.
+    /// The oldest retained message.
     First,
-    /// With the last one.
+    /// The newest message.
     Last,
-    /// With what comes from now on.
+    /// The next message to be published.
     #[default]
     Next,
-    /// With this number, but never later than [`Start::Next`]: it may be that of a stream that is gone.
+    /// This sequence number, capped at [`Start::Next`] because it may come from a deleted stream.
     From(Seq),
-    /// With the first message that came at this time or later, milliseconds since 1970.
+    /// The first message published at or after this time, in Unix milliseconds.
     Since(u64),
-    /// Behind this number, which it has had.
+    /// The message after this sequence number, which the consumer has already received.
     After(Seq),
 }
 
-/// What a channel asks for in basic.consume, or to hold what basic.get gave it.
+/// The options of a basic.consume, or of the passive consumer that holds basic.get messages.
 #[derive(Clone)]
 pub struct ConsumerSpec {
     /// Its connection.
@@ -70,17 +71,17 @@ pub struct ConsumerSpec {
     pub handle: u64,
     /// Deliveries are settled as they leave.
     pub no_ack: bool,
-    /// Refuses, and is refused beside, any other consumer.
+    /// The consumer must be the queue's only one.
     pub exclusive: bool,
     /// `x-priority`.
     pub priority: i32,
-    /// Unacknowledged messages at most; 0 means unlimited.
+    /// The limit on unacked messages; 0 means unlimited.
     pub prefetch: u32,
     /// The window shared by the channel's consumers.
     pub limiter: Option<Arc<Limiter>>,
-    /// It never gets deliveries by itself: it stands for basic.get.
+    /// The consumer represents basic.get and receives no pushed deliveries.
     pub passive: bool,
-    /// Where it begins to read a stream; `None` for other queues.
+    /// The start position in a stream; `None` for other queues.
     pub start: Option<Start>,
 }
 
@@ -111,43 +112,43 @@ impl std::fmt::Debug for ConsumerSpec {
     }
 }
 
-/// What a consumer is in a queue with a single active one, whoever leads the queue.
+/// A consumer's status under single active consumer. It survives a leader change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Standing {
-    /// Its place in the order of arrival, from 1.
+    /// The position in arrival order, from 1.
     pub arrival: u64,
     /// It is the single active consumer.
     pub active: bool,
 }
 
-/// A look at one consumer, for listings.
+/// A snapshot of one consumer, for listings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConsumerView {
-    /// Its place in the queue.
+    /// The consumer's slot in the queue.
     pub slot: ConsumerSlot,
     /// `x-priority`.
     pub priority: i32,
-    /// Unacknowledged messages at most; 0 means unlimited.
+    /// The limit on unacked messages; 0 means unlimited.
     pub prefetch: u32,
     /// Refuses any other consumer.
     pub exclusive: bool,
-    /// It gets deliveries; otherwise another one is the single active consumer.
+    /// False if another consumer is the single active one.
     pub active: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
-    /// In the round of its priority.
+    /// In the round-robin of its priority.
     Active,
     /// Its own window is full.
     Prefetch,
-    /// Its connection has no room, or its channel's window is full: resumed by a waiter.
+    /// Its connection has no credit, or its channel's window is full. A `Waiter` resumes it.
     Waiting,
     /// Another consumer is the single active one.
     Standby,
-    /// It has had all that there is of a stream.
+    /// It has reached the end of a stream.
     AtEnd,
-    /// Cancelled, or passive: only holds what it has.
+    /// Cancelled or passive: it only holds its unacked messages.
     Holding,
 }
 
@@ -162,21 +163,22 @@ pub(crate) struct Consumer {
     unacked: VecDeque<Option<Hot>>,
     /// Number of the front of `unacked`.
     base: u64,
-    /// Those that stayed while most around them were settled: numbers below `base`.
+    /// Unacked messages numbered below `base`, moved here when `unacked` became sparse.
     stragglers: BTreeMap<u64, Hot>,
     pub unacked_len: u32,
-    /// Messages that wait until its session has said whether it has places for them.
+    /// Messages reserved until the consumer's session answers a request for prefetch slots.
     pub promised: u32,
     /// Where its deliveries are staged.
     pub stage: Place,
-    /// Its place among the consumers in the order of their arrival, whoever led the queue then.
+    /// The position in arrival order, kept across leader changes.
     pub arrival: u64,
 }
 
-/// Past this many unacknowledged messages a consumer's further ones keep no body in memory if it is on disk.
+/// Beyond this many unacked messages, a consumer drops further bodies from memory if they are on
+/// disk.
 const HELD_BODIES_MAX: u32 = 4096;
 
-/// Places of settled messages that are kept before the few unsettled between them are put aside.
+/// The minimum length at which a sparse `unacked` is moved to `stragglers`.
 const PLACES_SPARSE_MIN: usize = 1024;
 
 impl Consumer {
@@ -199,7 +201,7 @@ impl Consumer {
         number
     }
 
-    /// The message that it was given last stays where it is: of it only the place in the window is held.
+    /// Drops the body of the latest delivery, which still occupies its prefetch slot.
     pub fn forget_last_body(&mut self) {
         if let Some(Some(hot)) = self.unacked.back_mut() {
             hot.message = None;
@@ -260,8 +262,8 @@ impl Consumer {
         }
     }
 
-    /// Takes held messages back by their numbers in the queue. `hint`: the number among the consumer's deliveries that the
-    /// first had, the others following it; where that is wrong they are searched for.
+    /// Removes unacked messages by sequence number. `hint` is the expected delivery number of the
+    /// first, with the rest consecutive. Falls back to a search if the hint is wrong.
     pub fn take_seqs(&mut self, hint: u64, first: Seq, count: u32, out: &mut Vec<Hot>) {
         let (before, end) = (out.len(), first.saturating_add(u64::from(count)));
         let mut next = first;
@@ -285,7 +287,7 @@ impl Consumer {
         self.taken(out.len() - before);
     }
 
-    /// Takes a held message if the delivery of that number is it.
+    /// Removes delivery `number` if it is message `seq`.
     fn take_if(&mut self, number: u64, seq: Seq) -> Option<Hot> {
         match number.checked_sub(self.base) {
             Some(at) => {
@@ -299,7 +301,7 @@ impl Consumer {
         }
     }
 
-    /// `count` messages were taken out.
+    /// Updates the bookkeeping after `count` messages were removed.
     fn taken(&mut self, count: usize) {
         self.unacked_len -= count as u32;
         while let Some(None) = self.unacked.front() {
@@ -322,21 +324,21 @@ impl Consumer {
         size_of::<Consumer>() + slots * size_of::<Hot>()
     }
 
-    /// What it holds.
+    /// The unacked messages.
     pub fn held(&self) -> impl Iterator<Item = &Hot> {
         self.stragglers
             .values()
             .chain(self.unacked.iter().flatten())
     }
 
-    /// What it holds, to be pointed elsewhere.
+    /// The unacked messages, for updating their locations.
     pub fn held_mut(&mut self) -> impl Iterator<Item = &mut Hot> {
         self.stragglers
             .values_mut()
             .chain(self.unacked.iter_mut().flatten())
     }
 
-    /// Messages that it takes now, as far as its own window says.
+    /// The free slots in the consumer's own prefetch window.
     pub fn window_left(&self) -> u32 {
         match self.spec.prefetch {
             0 => u32::MAX,
@@ -355,22 +357,24 @@ impl Consumer {
 pub(crate) struct Consumers {
     slots: SmallVec<[Option<Box<Consumer>>; 1]>,
     generation: u32,
-    /// Active consumers by descending priority, each in its round.
+    /// One round-robin of active consumers per priority, highest first.
     rounds: SmallVec<[(i32, VecDeque<u32>); 1]>,
-    /// What is promised to all of them together.
+    /// The sum of all consumers' `promised`.
     pub promised: u64,
-    /// Who has just got places, and for how many messages it is its turn before anybody else's.
+    /// The consumer that was just granted prefetch slots, and the number of messages for which it
+    /// goes first.
     pub served: Option<(u32, u32)>,
     /// Attached consumers (passive and cancelled ones not counted).
     pub attached: u32,
-    /// The one that gets everything, with single active consumer.
+    /// The single active consumer, if any.
     pub single: Option<u32>,
     pub exclusive: bool,
     /// Attached consumers in order of arrival, kept only with single active consumer.
     pub order: VecDeque<u32>,
-    /// The last arrival.
+    /// The highest arrival number so far.
     pub arrivals: u64,
-    /// The single active consumer was it under the last leader, too, or has it from this one: nobody who claims takes its place.
+    /// The single active consumer was active under the previous leader too, or was chosen by this
+    /// one. A reattaching consumer cannot displace it.
     pub kept: bool,
 }
 
@@ -428,7 +432,7 @@ impl Consumers {
             .filter_map(|(i, c)| Some((i, c.as_deref()?)))
     }
 
-    /// Those that are attached.
+    /// Snapshots of the attached consumers.
     pub fn views(&self) -> impl Iterator<Item = ConsumerView> {
         let attached = self.iter().filter(|(_, c)| c.state != State::Holding);
         attached.map(|(index, consumer)| ConsumerView {
@@ -484,7 +488,7 @@ impl Consumers {
         }
     }
 
-    /// There is more of a stream: those who have had all of it are in the round again.
+    /// Reactivates the consumers at the end of a stream after it has grown.
     pub fn wake_read(&mut self) {
         for index in 0..self.slots.len() as u32 {
             if self.get(index).is_some_and(|c| c.state == State::AtEnd) {
@@ -517,7 +521,7 @@ impl Consumers {
         }
     }
 
-    /// Whose turn it is.
+    /// The next consumer to deliver to.
     #[inline]
     pub fn next(&self) -> Option<u32> {
         match self.served {
@@ -526,17 +530,19 @@ impl Consumers {
         }
     }
 
-    /// Messages that wait for others than the one whose turn it is.
+    /// The number of reserved messages that the next consumer may not take.
     #[inline]
     pub fn promised_elsewhere(&self) -> u64 {
-        // Who has places gets something: two that share the last one could decline in turn for ever.
+        // A consumer with granted slots must get a message. Otherwise two that share the last slot
+        // could decline alternately forever.
         match self.served {
             Some(_) => 0,
             None => self.promised,
         }
     }
 
-    /// The one whose turn it is was asked for places: a message waits for the answer, and the next one is for the next consumer.
+    /// Reserves a message for a consumer that has requested prefetch slots, and moves on to the
+    /// next consumer.
     pub fn promise(&mut self, index: u32) {
         let Some(consumer) = self.get(index) else {
             return;
@@ -550,7 +556,7 @@ impl Consumers {
         }
     }
 
-    /// Ends the turn of the one that [`Consumers::next`] named.
+    /// Advances past the consumer that [`Consumers::next`] returned.
     #[inline]
     pub fn rotate(&mut self) {
         if let Some((_, left)) = &mut self.served {
@@ -583,7 +589,7 @@ impl Consumers {
         }
     }
 
-    /// Tells a consumer what it is among those that have arrived.
+    /// Notifies a consumer of its `Standing`.
     pub fn tell_standing(&mut self, index: u32) {
         let active = self.single == Some(index);
         if let Some(consumer) = self.get(index) {
@@ -593,7 +599,8 @@ impl Consumers {
         }
     }
 
-    /// Puts an attached consumer into the order of arrival. `arrival`: its place under an earlier leader.
+    /// Inserts an attached consumer in arrival order. `arrival` is its position under an earlier
+    /// leader.
     pub fn arrive(&mut self, index: u32, arrival: Option<u64>) {
         let arrival = arrival.unwrap_or(self.arrivals + 1);
         self.arrivals = self.arrivals.max(arrival);
@@ -608,7 +615,8 @@ impl Consumers {
         }
     }
 
-    /// Who follows the single active consumer: of the highest priority, the one that came first (RabbitMQ's classic queues).
+    /// The next single active consumer: the earliest with the highest priority, as in RabbitMQ's
+    /// classic queues.
     pub fn next_single(&self) -> Option<u32> {
         let priority = |index: &u32| {
             let consumer = self.slots.get(*index as usize)?.as_deref();
@@ -617,7 +625,7 @@ impl Consumers {
         self.order.iter().rev().copied().max_by_key(priority)
     }
 
-    /// Begins or ends single active consumer among those that are attached.
+    /// Turns single active consumer on or off for the attached consumers.
     pub fn set_single(&mut self, single: bool) {
         let attached = self.iter().filter(|(_, c)| c.state != State::Holding);
         let mut attached: Vec<(u32, u32)> = attached.map(|(i, c)| (c.generation, i)).collect();
@@ -645,7 +653,7 @@ impl Consumers {
         }
     }
 
-    /// How many messages the active consumers would take now, as far as their own windows say.
+    /// The free slots in the active consumers' own prefetch windows.
     pub fn takes(&self) -> u64 {
         self.iter()
             .filter(|(_, c)| c.state == State::Active)
@@ -663,9 +671,10 @@ mod tests {
     use crate::queue::{Ctx, Queue, Staging};
     use crate::{Effects, Location, NoStore, Settings};
 
-    /// What a consumer held that had got more than four billion messages stayed with it when its channel was gone.
+    /// Regression: after four billion deliveries, closing the channel did not requeue unacked
+    /// messages.
     #[test]
-    fn what_is_held_returns_however_many_messages_came_before() {
+    fn unacked_messages_requeue_after_delivery_numbers_exceed_u32() {
         let mut queue = Queue::new(1, Settings::default(), 0);
         let spec = ConsumerSpec::new(Arc::new(()), 1);
         let slot = queue.attach(spec, None, 0).expect("nothing in the way");

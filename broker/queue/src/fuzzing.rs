@@ -10,7 +10,7 @@ use crate::{
     Replica, Seq, Settings, checkpoint,
 };
 
-/// An entry: what is read is within bounds, writes again to an entry that reads the same, and neither `apply` nor
+/// Checks that an entry is read within bounds and round-trips, and that neither `apply` nor
 /// `replay` panics on it.
 pub fn entry(data: &[u8]) {
     let buf = EntryBuf::shared(Bytes::copy_from_slice(data));
@@ -101,7 +101,7 @@ pub fn entry(data: &[u8]) {
     replay(&buf);
 }
 
-/// Machines take any entry that reads.
+/// Checks that a machine handles any entry that parses.
 fn replay(buf: &std::sync::Arc<EntryBuf>) {
     let Ok(reader) = EntryReader::new(buf) else {
         return;
@@ -129,7 +129,7 @@ fn replay(buf: &std::sync::Arc<EntryBuf>) {
     assert_eq!(checkpoint::decode(&checkpoint::encode(&state)), Ok(state));
 }
 
-/// A checkpoint: what decodes also encodes, to the same bytes, and restores.
+/// Checks that a decodable checkpoint round-trips and restores.
 pub fn checkpoint(data: &[u8]) {
     if let Some(block) = Block::parse(data) {
         assert_eq!(block.runs().count(), block.run_count());
@@ -161,8 +161,8 @@ pub fn checkpoint(data: &[u8]) {
     let _ = machine.snapshot();
 }
 
-/// A batch: what reads writes again to the same bytes; two replicas that apply it are equal wherever it lies, and a leader's
-/// machine takes what they took.
+/// Checks that a decodable batch round-trips, that two replicas agree after applying it at any
+/// location, and that a leader's machine accepts what they accepted.
 pub fn batch(data: &[u8]) {
     let payload = Bytes::copy_from_slice(data);
     let mut found = Vec::new();
@@ -230,7 +230,7 @@ pub fn batch(data: &[u8]) {
     assert_eq!(machine.check_lists(), Ok(()));
 }
 
-/// A replica's checkpoint: what decodes encodes to the same bytes, and leads.
+/// Checks that a decodable replica checkpoint round-trips and can start a leader.
 pub fn replica(data: &[u8]) {
     let Ok(replica) = Replica::decode(data) else {
         return;

@@ -5,9 +5,10 @@
 //! no clock: the time is a parameter, bodies that left memory come through the [`Store`] trait, and deliveries leave
 //! through the [`Link`] trait.
 //!
-//! What is replicated (equal on every mirror at equal index) is a queue's `next_seq`, its live messages, their delivery counts and TTLs.
-//! What is the leader's own: the order of waiting, consumers, prefetch, what is unacknowledged, timers.
-//! Deliberately absent: routing, names, permissions (topology), frames and channels (broker), disk (storage).
+//! The replicated state, equal on all replicas at the same index, is each queue's `next_seq`, live
+//! messages, delivery counts and TTLs. Only the leader has the ready order, consumers, prefetch,
+//! unacked messages and timers. Other crates handle routing, names and permissions (topology),
+//! frames and channels (broker), and the disk (storage).
 
 #![forbid(unsafe_code)]
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -60,7 +61,8 @@ pub use ttl::TtlHistory;
 /// A queue's identity: the metadata index of the command that created it. Never reused.
 pub type QueueId = u64;
 
-/// A message's number in its queue. Grows by one for each message enqueued; gaps are allowed, reuse never.
+/// A message's sequence number in its queue. It rises by one per enqueue, may have gaps, and is
+/// never reused.
 pub type Seq = u64;
 
 /// The maximum number of body bytes that one peek reads.

@@ -1,4 +1,4 @@
-//! The two sides of the machine: where deliveries go, and where bodies come from.
+//! The machine's two interfaces: `Link` takes deliveries, and `Store` supplies bodies.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
@@ -17,7 +17,7 @@ impl Location {
     /// Set in the locations of the pager.
     pub const PAGED: u64 = 1 << 63;
 
-    /// The place behind this one.
+    /// The smallest location after this one.
     pub(crate) fn next(self) -> Location {
         Location(self.0.saturating_add(1))
     }
@@ -47,11 +47,11 @@ impl Location {
     }
 }
 
-/// Places that an emptied list of deliveries keeps, wherever it is passed on: what one read of a socket can bring. A list that is let go
-/// and grown anew with each read costs page faults.
+/// The capacity that an emptied delivery vector retains: enough for one socket read. Freeing and
+/// regrowing it on each read would cause page faults.
 pub const DELIVERIES_KEPT: usize = 2048;
 
-/// One message on its way to a consumer.
+/// A message in flight to a consumer.
 #[derive(Debug)]
 pub struct Delivery {
     /// The connection's own handle of the consumer, from [`crate::ConsumerSpec::handle`].
@@ -64,13 +64,13 @@ pub struct Delivery {
     pub message: Message,
     /// It may have been delivered before.
     pub redelivered: bool,
-    /// Times it came back to the queue, if the queue counts them.
+    /// The number of requeues, if the queue counts them.
     pub delivery_count: Option<u32>,
     /// Grows with every delivery of the queue, so that those of several consumers can be put in order.
     pub turn: u64,
 }
 
-/// A consumer that waits for room; handed back to [`crate::Machine::resume`].
+/// A consumer that waits for credit; passed back to [`crate::Machine::resume`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Waiter {
     /// The group of the queue, as given to [`crate::Machine::new`].
@@ -83,17 +83,20 @@ pub struct Waiter {
 
 /// A consumer's connection, seen from the queue.
 pub trait Link: Send + Sync {
-    /// Bytes of deliveries that it takes now.
+    /// The connection's credit: the bytes of deliveries that it accepts now.
     fn room(&self) -> usize;
     /// Takes the deliveries (leaves the vector empty) and wakes the connection.
     fn deliver(&self, deliveries: &mut Vec<Delivery>);
-    /// Asks for [`crate::Machine::resume`] once there is room. `false`: there is room already, nothing was registered.
+    /// Requests a [`crate::Machine::resume`] once there is credit. Returns `false` without
+    /// registering if there already is.
     fn wait_room(&self, waiter: Waiter) -> bool;
-    /// The queue is gone or passed on: the consumer is cancelled (RabbitMQ extension, consumer_cancel_notify).
+    /// Cancels the consumer because its queue was deleted or handed over (RabbitMQ's
+    /// consumer_cancel_notify).
     fn cancelled(&self, handle: u64);
     /// Other consumers may have got the messages that wait in this link: marks them as redelivered.
     fn mark_redelivered(&self) {}
-    /// What the consumer is from now on; `None`: its queue has no single active one any more.
+    /// Reports the consumer's new status; `None` if its queue no longer uses single active
+    /// consumer.
     fn stands(&self, _handle: u64, _standing: Option<Standing>) {}
     /// Whether the connection takes messages to publish them elsewhere, as a shovel does. Its acks
     /// count as [`crate::account::Reason::Moved`].
@@ -127,7 +130,7 @@ pub struct Stored {
     pub seq: Seq,
     /// Its bytes, a slice of the record.
     pub message: Message,
-    /// Where it is.
+    /// The location of its record.
     pub location: Location,
 }
 
@@ -196,7 +199,7 @@ pub trait Store: Send + Sync {
         None
     }
 
-    /// `count` messages from a run at `location` of the pager are in memory again, or gone.
+    /// Releases `count` paged messages of the run at `location`, which were loaded or removed.
     fn release(&self, _location: Location, _count: u32) {}
 
     /// Whether the memory budget is exceeded: new waiting messages go to disk.
@@ -218,13 +221,14 @@ pub trait Store: Send + Sync {
         None
     }
 
-    /// Counts the dead letters of all queues that are under way; without it only each queue has a bound.
+    /// The counter of in-flight dead letters across all queues. Without it, only the per-queue
+    /// limit applies.
     fn under_way(&self) -> Option<&Arc<UnderWay>> {
         None
     }
 }
 
-/// A store of nothing, for machines whose messages all stay in memory (tests, simulation).
+/// An empty store, for machines that keep all messages in memory (tests, simulation).
 #[derive(Debug, Default)]
 pub struct NoStore;
 
@@ -252,16 +256,17 @@ impl Store for NoStore {
     }
 }
 
-/// Places of a window that are granted at a time, so that what many queues have for a channel does not cost a question for each message.
+/// The maximum prefetch slots per grant. Batching avoids a request per message when many queues
+/// feed one channel.
 pub const PLACES_MAX: u32 = 32;
 
-/// Called by a window of granted places when it has none left.
+/// The callback with which a granted window requests more prefetch slots.
 pub type Wanted = Box<dyn Fn() + Send + Sync>;
 
 /// The prefetch window that all consumers of a channel share (basic.qos with global=true as RabbitMQ means it).
 ///
-/// Of a consumer that is elsewhere it has the places that were granted to it ([`Limiter::granted`]): each is good for one delivery, and
-/// what is settled makes no room by itself.
+/// For a remote consumer it holds granted prefetch slots ([`Limiter::granted`]). Each allows one
+/// delivery, and settling does not free it.
 pub struct Limiter {
     limit: AtomicU32,
     used: AtomicU32,
@@ -286,7 +291,7 @@ impl Limiter {
         }
     }
 
-    /// A window without places, that asks for some when it needs one ([`crate::Machine::grant`]).
+    /// An empty window that requests prefetch slots on demand ([`crate::Machine::grant`]).
     pub fn granted(wanted: Wanted) -> Self {
         Limiter {
             wanted: Some(wanted),
@@ -294,22 +299,23 @@ impl Limiter {
         }
     }
 
-    /// Whether its places come from elsewhere.
+    /// Whether the slots are granted by another window.
     pub(crate) fn is_granted(&self) -> bool {
         self.wanted.is_some()
     }
 
-    /// Adds places.
+    /// Adds granted slots.
     pub(crate) fn grant(&self, places: u32) {
         self.limit.fetch_add(places, Ordering::SeqCst);
     }
 
-    /// Takes back the granted places that are left.
+    /// Takes back the unused granted slots.
     pub(crate) fn take_unused(&self) -> u32 {
         self.limit.swap(0, Ordering::SeqCst)
     }
 
-    /// Takes up to `max` places to grant them elsewhere. If there is none, registers the waiter and answers 0.
+    /// Takes up to `max` slots to grant to another window. If none is free, registers the waiter
+    /// and returns 0.
     pub fn take_some(&self, max: u32, waiter: Waiter) -> u32 {
         if max == 0 || !self.try_take(waiter) {
             return 0;
@@ -328,18 +334,20 @@ impl Limiter {
         self.limit.store(limit, Ordering::SeqCst);
     }
 
-    /// Takes one place, or registers the waiter, or asks for places, and says `false`.
+    /// Takes one slot. If none is free, registers the waiter or requests a grant, and returns
+    /// `false`.
     pub(crate) fn try_take(&self, waiter: Waiter) -> bool {
         if self.take() {
             return true;
         }
         if let Some(wanted) = &self.wanted {
-            // Places come under the lock that this call is made under.
+            // Grants take the lock that the caller holds, so none can be missed.
             wanted();
             return false;
         }
         self.lock().push(waiter);
-        // A place may have come free between the two: look once more, so that no wake-up is missed.
+        // A slot may have been freed before the waiter was registered. Retry to avoid a lost
+        // wakeup.
         if self.take() {
             self.lock().retain(|w| *w != waiter);
             return true;
@@ -363,12 +371,12 @@ impl Limiter {
             .is_ok()
     }
 
-    /// Takes `n` places, whatever the limit: what was delivered before there was one.
+    /// Takes `n` slots regardless of the limit, for deliveries made before it was set.
     pub fn occupy(&self, n: u32) {
         self.used.fetch_add(n, Ordering::SeqCst);
     }
 
-    /// Gives `n` places back.
+    /// Frees `n` slots.
     pub fn release(&self, n: u32) {
         let _ = self
             .used
@@ -377,8 +385,8 @@ impl Limiter {
             });
     }
 
-    /// What was delivered is settled: its places are free. Answers those who wait for one; of granted places nobody, as who granted them
-    /// counts what is settled.
+    /// Frees the slots of `n` settled deliveries and returns the waiters. Does nothing in a granted
+    /// window, whose grantor counts the settles.
     pub(crate) fn settled(&self, n: u32) -> Vec<Waiter> {
         if self.wanted.is_some() {
             return Vec::new();
@@ -387,7 +395,7 @@ impl Limiter {
         self.take_waiters()
     }
 
-    /// Gives back a place that was taken and not used.
+    /// Returns an unused slot.
     pub(crate) fn give_back(&self) {
         match self.wanted {
             Some(_) => self.grant(1),
@@ -395,7 +403,8 @@ impl Limiter {
         }
     }
 
-    /// Those who wait for a place; they are to be resumed by the caller, outside of any group's lock.
+    /// Takes the consumers that wait for a slot. The caller must resume them outside any group
+    /// lock.
     pub fn take_waiters(&self) -> Vec<Waiter> {
         std::mem::take(&mut *self.lock())
     }

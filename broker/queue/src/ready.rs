@@ -1,10 +1,13 @@
-//! What waits in a queue: a head in memory, a tail of runs, and what came after a failed page-out.
+//! A queue's ready messages: a head in memory, a tail of runs on disk, and messages that arrived
+//! after a failed page-out.
 //!
-//! Invariant per level: numbers in `head` < numbers in `tail` and in `beside` < numbers in `late`; each ascending. What is delivered
-//! has a smaller number than anything in the tail, because deliveries leave from the head only; but a consumer may claim
-//! what it held under another leader out of the tail, and what of that comes back is kept `beside` it.
+//! Invariant per level: sequence numbers ascend within each part, and from `head` to `tail` and
+//! `beside` to `late`. Deliveries come only from the head, so they precede the tail. The exception
+//! is a message that a reattaching consumer reclaims from the tail; if requeued, it goes to
+//! `beside`.
 //!
-//! A stream is all in the tail, but for the oldest messages once it is to be seen whether they are to go.
+//! A stream is entirely in the tail, except for the oldest messages, which are loaded for retention
+//! checks.
 
 mod hot;
 mod level;
@@ -29,10 +32,10 @@ pub(crate) use self::shed::shrink;
 pub(crate) use self::slice::{ByTime, read_run};
 use crate::{Location, QueueId, RunSet, Seq, Store, StoreError};
 
-/// All waiting messages of a queue, by priority level.
+/// All ready messages of a queue, by priority level.
 #[derive(Debug)]
 pub(crate) struct Ready {
-    /// Up to the highest that was ever used.
+    /// The levels up to the highest ever used.
     levels: SmallVec<[Level; 1]>,
     max_level: u8,
     messages: u64,
@@ -52,7 +55,8 @@ impl Ready {
         }
     }
 
-    /// From now on no run that begins before `barrier` is extended: records that a walk must not read may lie before it.
+    /// Stops extending runs that begin before `barrier`, because records that a scan must not read
+    /// may precede it.
     pub fn set_barrier(&mut self, barrier: Location) {
         self.barrier = barrier;
     }
@@ -92,7 +96,8 @@ impl Ready {
             level.head.push_back(hot);
             return;
         }
-        // A copy, so that nothing has the address of the one above: it is written straight to its place.
+        // Copy the fields so that the value's address is never taken, and the fast path can build
+        // it in place.
         let Hot {
             seq,
             message,
@@ -129,7 +134,7 @@ impl Ready {
         self.level_mut(hot.level).put_back(hot);
     }
 
-    /// Takes many messages back, ascending by number.
+    /// Requeues messages, which must be sorted by sequence number.
     pub fn put_all_back(&mut self, mut back: Vec<Hot>) {
         for (at, level) in self.levels.iter_mut().enumerate() {
             let is_here = |hot: &Hot| usize::from(hot.level) == at;
@@ -145,7 +150,7 @@ impl Ready {
         back.into_iter().for_each(|hot| self.put_back(hot));
     }
 
-    /// The number of what [`Ready::front`] shows; reads nothing.
+    /// The sequence number of [`Ready::front`], without a disk read.
     #[inline]
     pub fn next_seq(&self) -> Option<Seq> {
         let mut levels = self.levels.iter().rev();
@@ -164,7 +169,8 @@ impl Ready {
         Ok(None)
     }
 
-    /// Takes what [`Ready::front`] showed. Always in place: by way of the stack it costs a stall for each message.
+    /// Removes the message that [`Ready::front`] returned. Always inlined: returning through the
+    /// stack costs a stall per message.
     #[inline(always)]
     pub fn pop(&mut self) -> Option<Hot> {
         let level = self.levels.iter_mut().rev().find(|l| l.len() > 0)?;
@@ -231,7 +237,7 @@ impl Ready {
         Ok(self.levels.iter().filter_map(|l| l.head.front()))
     }
 
-    /// Everything that waits, level by level; leaves it empty.
+    /// Removes and returns all messages, level by level.
     pub fn drain(&mut self) -> (Vec<Hot>, Vec<RunSet>) {
         let mut hot = Vec::new();
         let mut tails = Vec::new();
@@ -272,7 +278,7 @@ impl Ready {
         })
     }
 
-    /// How many there are that somebody may claim; on disk those are the ones with numbers below `end`.
+    /// The number of messages that consumers may reclaim. On disk, these are the ones below `end`.
     pub fn claimable(&self, end: Seq) -> u64 {
         let parts = self.parts().map(|(_, hot, tail)| {
             hot.filter(|hot| hot.claimable).count() as u64 + tail.count_below(end)

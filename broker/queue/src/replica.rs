@@ -1,10 +1,11 @@
-//! What a mirrored group replicates: its queues' live messages, and how far each session has come.
+//! A group's replicated state: its queues' live messages and each session's progress.
 //!
-//! Every mirror has a [`Replica`] and applies the group's committed entries to it, in order. It is the same on all mirrors
-//! at the same index but for the locations, which are those of the mirror's own journal: [`Replica::digest`] is equal.
-//! The leader makes its [`crate::Machine`] from it. Owned by the group's state machine.
+//! On every member, the group's state machine owns a [`Replica`] and applies committed entries to
+//! it in order. At the same index, replicas differ only in locations, which refer to each node's
+//! own journal, so [`Replica::digest`] is equal. The leader builds its [`crate::Machine`] from it.
 //!
-//! Deliberately absent: settings but the priority levels and which TTL a message came under, time, bodies, consumers.
+//! A replica holds no time, bodies or consumers, and no settings except priority levels and the TTL
+//! history.
 
 use std::collections::BTreeMap;
 
@@ -18,25 +19,26 @@ use crate::entry::{EntryBuf, EntryError, EntryReader};
 use crate::state::{self, Keeps, Target, Targets};
 use crate::{Location, QueueId, QueueState, Run, RunSet, Seq};
 
-/// What became of a part of a batch.
+/// The result of applying one part of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PartOutcome {
     /// It was applied.
     Applied,
     /// Its number was applied before: skipped.
     Repeated,
-    /// An earlier number of its session is missing, or the original of a duplicate in it: skipped. Only a leader with a fault proposes this: it has to step down, and the
-    /// session sends everything from `last + 1` on to the next leader.
+    /// Skipped, because an earlier part of the session or the original of a duplicate is missing.
+    /// Only a faulty leader proposes this. It must step down, and the session resends from `last +
+    /// 1` to the next leader.
     Gap {
         /// The session's last applied number.
         last: u64,
     },
 }
 
-/// What an entry did.
+/// The result of applying a batch.
 #[derive(Clone, Debug, Default)]
 pub struct Applied {
-    /// The parts of the batch and what became of each, in order.
+    /// The batch's parts and their outcomes, in order.
     pub parts: Vec<(Part, PartOutcome)>,
 }
 
@@ -48,13 +50,13 @@ impl Applied {
     }
 }
 
-/// A mirrored queue.
+/// A replicated queue.
 #[derive(Clone, Debug)]
 struct Mirrored {
     max_priority: u8,
     /// It has had a consumer ([`Part::Used`]).
     used: bool,
-    /// It is to be deleted ([`Part::Leaving`]), and whether as it is empty.
+    /// Set if the queue is marked for deletion ([`Part::Leaving`]); true for an if-empty delete.
     leaving: Option<bool>,
     state: QueueState,
 }
@@ -74,13 +76,14 @@ impl Mirrored {
     }
 }
 
-/// See the module.
+/// One node's copy of a queue group's replicated state.
 #[derive(Clone, Debug, Default)]
 pub struct Replica {
     queues: FxHashMap<QueueId, Mirrored>,
     sessions: BTreeMap<SessionId, u64>,
     keys: SeenKeys,
-    /// Runs that begin before it came with a checkpoint: what the log between held is not known, so they are not extended.
+    /// Runs that begin before this location came from a checkpoint. They are not extended, because
+    /// the records in between are unknown.
     floor: Location,
     /// The copy that [`Replica::start_capture`] made.
     capture: Option<Box<Replica>>,
@@ -116,8 +119,9 @@ impl Replica {
         Replica::default()
     }
 
-    /// Makes a queue; one that is there stays as it is. [`Part::Create`] does this in the order of the log, which is what
-    /// keeps mirrors equal: a queue that is made by other means has to be there before the first entry that names it.
+    /// Creates a queue unless it exists. [`Part::Create`] does this in log order, which keeps
+    /// replicas equal. A queue created otherwise must exist before the first entry that refers to
+    /// it.
     pub fn create(&mut self, id: QueueId, max_priority: u8) {
         self.queues.entry(id).or_insert_with(|| Mirrored {
             max_priority,
@@ -145,7 +149,7 @@ impl Replica {
         &self.keys
     }
 
-    /// Takes a queue away; says whether it was there. [`Part::Remove`] does this in the order of the log.
+    /// Removes a queue and returns whether it existed. [`Part::Remove`] does this in log order.
     pub fn remove(&mut self, id: QueueId) -> bool {
         self.keys.remove_queue(id);
         self.queues.remove(&id).is_some()
@@ -174,12 +178,12 @@ impl Replica {
         self.queues.get(&id).map(|q| q.max_priority)
     }
 
-    /// Whether a queue that goes with its last consumer has had one.
+    /// Whether an auto-delete queue has had a consumer.
     pub fn was_used(&self, id: QueueId) -> bool {
         self.queues.get(&id).is_some_and(|q| q.used)
     }
 
-    /// Queues that are to be deleted, in no order, and whether as they are empty.
+    /// The queues marked for deletion, unordered, each with its if-empty flag.
     pub fn leaving(&self) -> impl Iterator<Item = (QueueId, bool)> {
         let queues = self.queues.iter();
         queues.filter_map(|(id, queue)| Some((*id, queue.leaving?)))
@@ -200,14 +204,15 @@ impl Replica {
         self.sessions.iter().map(|(id, last)| (*id, *last))
     }
 
-    /// Applies a committed entry's payload. `location`: its record in this node's journal. `barrier`:
-    /// where the journal ended when the group's log was truncated last before that record; no run goes across it.
+    /// Applies a committed entry's payload, whose record is at `location` in this node's journal.
+    /// `barrier` is the journal's end at the group's last log truncation before that record. No run
+    /// crosses it.
     ///
-    /// A part whose number was applied before, or comes too early, is skipped; only the numbers that its messages were
-    /// given are used up. Ops of unknown queues are skipped.
+    /// A repeated or out-of-order part is skipped, but its sequence numbers are consumed. Ops of
+    /// unknown queues are skipped.
     ///
     /// # Errors
-    /// The batch is malformed; it has been applied up to there, on every mirror alike.
+    /// The batch is malformed. Every replica has applied it up to the same point.
     pub fn apply(
         &mut self,
         payload: &Bytes,
@@ -257,7 +262,7 @@ impl Replica {
                     }
                     PartOutcome::Applied
                 }
-                // Whoever keeps the mirror looks at it.
+                // The replica's owner handles this part.
                 Part::Check { .. } => PartOutcome::Applied,
             };
             applied.parts.push((part, outcome));
@@ -312,15 +317,16 @@ impl Replica {
         Ok(outcome)
     }
 
-    /// Points to where a message is in this node's journal now. `barrier`: as for [`Replica::apply`].
+    /// Updates a relocated message's location. `barrier` is as for [`Replica::apply`].
     pub fn relocated(&mut self, id: QueueId, seq: Seq, to: Location, barrier: Location) {
         if let Some(queue) = self.queues.get_mut(&id) {
             queue.state.relocate(seq, to, barrier.max(self.floor));
         }
     }
 
-    /// Takes the places of its messages from `find`: it came from another mirror, whose locations mean nothing in this node's journal. `find` is
-    /// asked for each run, with its queue and level, and answers runs of the same messages in their order; what it leaves out is not there any more.
+    /// Replaces the locations in a replica received from another node with local ones. `find` is
+    /// called with each run and its queue and level, and returns local runs of the same messages in
+    /// order. Messages that it omits are removed.
     pub fn place(&mut self, mut find: impl FnMut(QueueId, usize, &Run) -> Vec<Run>) {
         self.floor = Location::START;
         for (id, queue) in &mut self.queues {
@@ -341,8 +347,8 @@ impl Replica {
         queues
     }
 
-    /// What is equal on all mirrors at the same index: everything but the locations. 24 bytes for each range of live messages with
-    /// neighbouring numbers, 16 for each message that came back and each change of the TTL.
+    /// The state without locations, which is equal on all replicas at the same index. It takes 24
+    /// bytes per range of consecutive live messages, and 16 per requeued message or TTL change.
     pub fn digest(&self) -> Vec<u8> {
         let mut out = Vec::new();
         self.digest_words(|word| out.extend_from_slice(&word.to_le_bytes()));
@@ -369,7 +375,7 @@ impl Replica {
             ];
             head.into_iter().for_each(&mut put);
             for (level, set) in state.levels.iter().enumerate() {
-                // Where one run ends and the next begins is a matter of the journal.
+                // Use ranges, because run boundaries depend on each node's journal.
                 for range in set.ranges() {
                     [level as u64, range.start, range.end]
                         .into_iter()
@@ -395,7 +401,7 @@ impl Replica {
     /// sessions × { node u64, incarnation u64, last u64 }                     ascending
     /// queues × { queue_id u64, max_priority u32, flags u32, state }           ascending; state: see crate::checkpoint
     /// sections                                                               see crate::checkpoint
-    /// flags: 1 it has had a consumer, 2 it is to be deleted, 4 (with 2) as it is empty
+    /// flags: 1 it has had a consumer, 2 it is to be deleted, 4 (with 2) if-empty
     /// ```
     pub fn encode(&self) -> Vec<u8> {
         self.encode_as(Format::Plain)

@@ -25,7 +25,7 @@ pub struct Run {
     pub first: Seq,
     /// Record of the first message, or of an earlier one of the same run.
     pub location: Location,
-    /// How many, at least 1.
+    /// The number of messages, at least 1.
     pub count: u32,
     /// Distance in bytes from `location` to the record of the last message.
     pub span: u32,
@@ -48,21 +48,21 @@ impl Run {
         self.first.saturating_add(u64::from(self.count))
     }
 
-    /// Whether a walk through it comes past a record behind its first.
+    /// Whether `location` is within the run's span, after its first record.
     pub(crate) fn passes(&self, location: Location) -> bool {
         location.segment() == self.location.segment()
             && location.offset() > self.location.offset()
             && location.offset() - self.location.offset() <= self.span
     }
 
-    /// Whether a record is one of those that a walk through it comes past.
+    /// Whether `location` is within the run's span.
     pub fn covers(&self, location: Location) -> bool {
         location == self.location || self.passes(location)
     }
 
-    /// Foreign bytes that a run may step over between two of its messages: bounds the cost of reading it.
+    /// Limit on the unrelated bytes between two messages of a run, which bounds its read cost.
     pub const GAP_BYTES_MAX: u32 = 64 * 1024;
-    /// A longer step is taken as long as the run has no more bytes a message than this.
+    /// A larger gap is allowed while the run averages at most this many bytes per message.
     pub const BYTES_PER_MESSAGE_MAX: u64 = 4096;
 
     /// Adds a message if it is this run's neighbour.
@@ -76,7 +76,7 @@ impl Run {
             return false;
         }
         let span = location.offset() - self.location.offset();
-        // Large records may be far apart without anything foreign between them.
+        // Large records may be far apart without unrelated data between them.
         let dense = u64::from(span) <= u64::from(self.count) * Self::BYTES_PER_MESSAGE_MAX;
         if span < self.span || (span - self.span > Self::GAP_BYTES_MAX && !dense) {
             return false;
@@ -117,12 +117,12 @@ impl std::fmt::Debug for RunSet {
 }
 
 impl RunSet {
-    /// Messages in it.
+    /// The number of messages.
     pub fn len(&self) -> u64 {
         self.count
     }
 
-    /// No message.
+    /// Whether the set has no messages.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
@@ -320,13 +320,13 @@ impl RunSet {
         next.filter(|run| run.first <= seq)
     }
 
-    /// Adds a message behind all others, or in its place if it is not the last (a message that moved).
+    /// Appends a message, or inserts it in order if it is not the last (after a relocation).
     pub fn insert(&mut self, seq: Seq, location: Location) {
         self.insert_behind(seq, location, Location::START);
     }
 
-    /// As [`RunSet::insert`]; no run that begins before `barrier` is extended, because between it and the message
-    /// there may be records that a walk must not read.
+    /// Like [`RunSet::insert`], but extends no run that begins before `barrier`, because records
+    /// that a scan must not read may lie in between.
     pub fn insert_behind(&mut self, seq: Seq, location: Location, barrier: Location) {
         match self.recent.back_mut() {
             Some(last) if seq >= last.end() => {
@@ -384,7 +384,7 @@ impl RunSet {
         older.push_runs(self.recent.drain(..runs));
     }
 
-    /// Adds a whole run behind all others.
+    /// Appends a whole run.
     pub fn push_run(&mut self, run: Run) {
         if run.count == 0 {
             return;
@@ -425,7 +425,7 @@ impl RunSet {
         }
     }
 
-    /// Adds the runs of another set, which has no number of this one.
+    /// Merges a disjoint set into this one.
     pub fn merge(&mut self, mut other: RunSet) {
         let mut own = std::mem::take(self);
         while let (Some(first), Some(others)) = (own.first_seq(), other.first_seq()) {
@@ -458,7 +458,7 @@ impl RunSet {
         }
     }
 
-    /// Takes `seq` messages in `first..first + count` out; says how many were there.
+    /// Removes the messages in `first..first + count` and returns how many were present.
     pub fn remove(&mut self, first: Seq, count: u32) -> u64 {
         if count == 0 {
             return 0;
@@ -500,7 +500,7 @@ impl RunSet {
         Some(taken)
     }
 
-    /// The rest of the first run, of which some was taken, begins no earlier than here: shortens the next read's walk.
+    /// Advances the start of a partly consumed first run to `location`, to shorten the next scan.
     pub fn advance_front(&mut self, location: Location) {
         if let Some(run) = self.front_runs().front_mut()
             && run.passes(location)

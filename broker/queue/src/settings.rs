@@ -1,9 +1,9 @@
-//! What of a queue's arguments and policies the machine acts on.
+//! The queue arguments and policy settings that the machine acts on.
 
 /// What happens to a message that does not fit a length limit (RabbitMQ extension, `x-overflow`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Overflow {
-    /// The oldest waiting message goes.
+    /// The oldest ready message is dropped.
     #[default]
     DropHead,
     /// The new message is refused: basic.nack to a confirming publisher.
@@ -27,7 +27,7 @@ pub enum DeadReason {
 }
 
 impl DeadReason {
-    /// The word of the `reason` field in an `x-death` header.
+    /// The value of the `reason` field in an `x-death` header.
     pub fn as_str(self) -> &'static str {
         match self {
             DeadReason::Rejected => "rejected",
@@ -49,16 +49,16 @@ pub struct Settings {
     pub message_ttl_ms: Option<u64>,
     /// `x-expires`, milliseconds without consumer, get or declare.
     pub expires_ms: Option<u64>,
-    /// `x-max-length`, waiting messages.
+    /// `x-max-length`, in ready messages.
     pub max_length: Option<u64>,
-    /// `x-max-length-bytes`, bytes of waiting bodies.
+    /// `x-max-length-bytes`, in bytes of ready bodies.
     pub max_length_bytes: Option<u64>,
     /// `x-overflow`.
     pub overflow: Overflow,
-    /// A dead-letter exchange is set; which one is the topology's business.
+    /// A dead-letter exchange is set. The metadata holds its name.
     pub dead_letter: bool,
-    /// A dead letter stays until every queue that it is routed to has taken it, and there is one (`x-dead-letter-strategy`). Meanwhile it counts for
-    /// the length limit.
+    /// At-least-once dead-lettering (`x-dead-letter-strategy`): a letter stays until it has a
+    /// target and all its targets have accepted it. Meanwhile it counts towards the length limit.
     pub sure_dead_letters: bool,
     /// `x-max-priority`, 0 to 255; 0 means no priorities.
     pub max_priority: u8,
@@ -68,8 +68,8 @@ pub struct Settings {
     pub count_deliveries: bool,
     /// `x-single-active-consumer`.
     pub single_active_consumer: bool,
-    /// A stream: each consumer reads it from a place of its own, and takes nothing out. It is durable, its messages all are, and `message_ttl_ms` is its
-    /// `x-max-age`.
+    /// The queue is a stream: each consumer reads from its own offset and removes nothing. The
+    /// stream and all its messages are durable, and `message_ttl_ms` is its `x-max-age`.
     pub stream: bool,
 }
 

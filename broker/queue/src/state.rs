@@ -1,7 +1,7 @@
-//! The replicated part of a queue: which messages live, where, and how often they came back.
+//! A queue's replicated state: its live messages, their locations and their delivery counts.
 //!
-//! One implementation of what an entry does to it serves recovery of local groups ([`crate::Machine::replay`]) and the
-//! mirrors of a replicated group ([`crate::Replica`]).
+//! The same code applies entries for the recovery of local groups ([`crate::Machine::replay`]) and
+//! for replicated groups ([`crate::Replica`]).
 
 use std::collections::BTreeMap;
 
@@ -9,12 +9,14 @@ use crate::delay::RETRY_TIME;
 use crate::entry::{EntryError, EntryReader, Op, OpRef, SettledRange};
 use crate::{Location, QueueId, RunSet, Seq, TtlHistory};
 
-/// A queue's replicated state, as a checkpoint has it. Equal on all mirrors at equal index but for the locations.
+/// A queue's replicated state, as stored in a checkpoint. At the same index, replicas differ only
+/// in locations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QueueState {
     /// The next message's number.
     pub next_seq: Seq,
-    /// Numbers up to here may have been delivered (exclusive). Of a local group it is exact only after a clean stop.
+    /// Messages below this number may have been delivered. In a local group it is exact only after
+    /// a clean shutdown.
     pub delivered_end: Seq,
     /// Bytes of the live messages' bodies.
     pub bytes: u64,
@@ -22,7 +24,7 @@ pub struct QueueState {
     pub levels: Vec<RunSet>,
     /// Delivery counts above zero, by number. With bit 63 set in the number, the message's retry time.
     pub returns: BTreeMap<Seq, u32>,
-    /// Which TTLs the messages have; none of a stream, whose messages go by what holds now.
+    /// The TTL history. It is empty for a stream, which uses the current setting.
     pub ttls: TtlHistory,
 }
 
@@ -41,7 +43,7 @@ impl QueueState {
         levels.fold(0, u64::saturating_add)
     }
 
-    /// Whether a message lives.
+    /// Whether a message is live.
     pub fn contains(&self, seq: Seq) -> bool {
         self.levels.iter().rev().any(|level| level.contains(seq))
     }
@@ -56,7 +58,8 @@ impl QueueState {
         self.levels.iter().find_map(|level| level.find(seq))
     }
 
-    /// A number is used up, whether its message is kept or not. `false`: it was before.
+    /// Consumes a sequence number, whether or not its message is kept. Returns `false` if it was
+    /// already used.
     fn use_up(&mut self, seq: Seq) -> bool {
         match seq.checked_add(1).filter(|_| seq >= self.next_seq) {
             Some(next) => {
@@ -107,7 +110,7 @@ impl QueueState {
         }
     }
 
-    /// Points to where a message is now, if it lives.
+    /// Updates a relocated message's location, if it is live.
     pub fn relocate(&mut self, seq: Seq, to: Location, barrier: Location) {
         for level in &mut self.levels {
             if level.relocate(seq, to, barrier) {
@@ -122,11 +125,11 @@ pub(crate) struct Target<'a> {
     pub state: &'a mut QueueState,
     /// Highest priority level.
     pub max_priority: u8,
-    /// What is kept of it.
+    /// The messages that the state retains.
     pub keeps: Keeps,
 }
 
-/// Which messages of a queue live on in the log.
+/// Which of a queue's logged messages its state retains.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Keeps {
     /// None: a queue of this node that is not durable.
@@ -139,7 +142,7 @@ pub(crate) enum Keeps {
 
 /// Finds queues by their ids.
 pub(crate) trait Targets {
-    /// `None`: the queue is not known, what names it is skipped.
+    /// Returns `None` for an unknown queue, whose ops are skipped.
     fn target(&mut self, id: QueueId) -> Option<Target<'_>>;
 
     /// Whether settled messages stay live.
@@ -148,7 +151,7 @@ pub(crate) trait Targets {
     }
 }
 
-/// Does to the queues what an entry says.
+/// Applies an entry to the queue states.
 ///
 /// # Errors
 /// The entry is malformed; it has been applied up to there.
@@ -211,8 +214,9 @@ pub(crate) fn apply(
     Ok(())
 }
 
-/// Uses up the numbers that an entry's messages were given, without keeping them: no other message may get them, as a
-/// reader that walks the journal would find these first. What it says of the TTL counts for those that follow.
+/// Consumes an entry's sequence numbers without keeping its messages. The numbers must not be
+/// reused, because a journal scan would find these messages first. The entry's TTL changes still
+/// apply.
 pub(crate) fn use_up(
     reader: &EntryReader<'_>,
     queues: &mut impl Targets,
@@ -244,7 +248,7 @@ fn named(table: &[(QueueId, Seq)], slot: u16) -> Option<QueueId> {
     table.get(usize::from(slot)).map(|(id, _)| *id)
 }
 
-/// The queues of an Enqueue and the message's number in each; counts the table on.
+/// Calls `f` with each queue and sequence number of an Enqueue, and advances the table.
 #[inline]
 fn each_number(op: &OpRef<'_>, table: &mut [(QueueId, Seq)], mut f: impl FnMut(QueueId, Seq)) {
     for slot in op.slots() {

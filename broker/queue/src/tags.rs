@@ -202,7 +202,7 @@ impl<T> Tags<T> {
 pub struct SettleRange {
     /// The queue.
     pub queue: QueueId,
-    /// How.
+    /// How the deliveries are settled.
     pub how: Settle,
     /// The consumer and its delivery numbers.
     pub range: UnackedRange,

@@ -1,43 +1,46 @@
-//! Which `message-ttl` held when. A message keeps the one that its queue had when it came, as in RabbitMQ, whoever leads and however often nodes start: a
-//! change is told apart by the numbers of messages, and no clock has a say in it.
+//! The history of a queue's `message-ttl`. As in RabbitMQ, a message keeps the TTL in effect when
+//! it arrived, across leader changes and restarts. Changes are keyed by sequence number, so no
+//! clock is involved.
 
 use crate::Seq;
 
-/// The TTLs of a queue's messages, in milliseconds, by the number from which on each holds; `None`: they do not expire.
+/// A queue's TTLs in milliseconds, each with the first sequence number that it applies to. `None`
+/// means no expiry.
 ///
 /// Numbers ascend. Messages below the first have no TTL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TtlHistory(Vec<(Seq, Option<u64>)>);
 
 impl TtlHistory {
-    /// Changes that are remembered. What came before them shares the longest TTL of that time, so that nothing goes too early.
+    /// The maximum number of changes kept. Older ones merge into their longest TTL, so that nothing
+    /// expires early.
     const CHANGES_MAX: usize = 16;
 
-    /// The same for all messages.
+    /// A history with one TTL for all messages.
     pub(crate) fn always(ttl_ms: Option<u64>) -> Self {
         TtlHistory(ttl_ms.map(|ttl| (0, Some(ttl))).into_iter().collect())
     }
 
-    /// For messages that come now.
+    /// The TTL of new messages.
     #[inline]
     pub(crate) fn now_ms(&self) -> Option<u64> {
         self.0.last().and_then(|(_, ttl)| *ttl)
     }
 
-    /// Whether any message may have one.
+    /// Whether any message may have a TTL.
     #[inline]
     pub(crate) fn any(&self) -> bool {
         self.0.iter().any(|(_, ttl)| ttl.is_some())
     }
 
-    /// That of a message.
+    /// The TTL of a message.
     #[inline]
     pub(crate) fn of(&self, seq: Seq) -> Option<u64> {
         let found = self.0.iter().rev().find(|(first, _)| *first <= seq);
         found.and_then(|(_, ttl)| *ttl)
     }
 
-    /// Messages from `first` on have this one. What is said of numbers before the last change is known already.
+    /// Sets the TTL from `first` on. A change before the latest one is a replay and is ignored.
     pub(crate) fn set(&mut self, first: Seq, ttl_ms: Option<u64>) {
         let last = self.0.last().map_or(0, |(last, _)| *last);
         if last > first {
@@ -58,12 +61,13 @@ impl TtlHistory {
         }
     }
 
-    /// As a checkpoint has it.
+    /// The history in checkpoint encoding.
     pub(crate) fn words(&self) -> impl ExactSizeIterator<Item = (Seq, u64)> {
         self.0.iter().map(|(first, ttl)| (*first, to_word(*ttl)))
     }
 
-    /// Adds the next of [`TtlHistory::words`]. `false`: it cannot be.
+    /// Appends an item of [`TtlHistory::words`]. Returns `false` if it is out of order or the
+    /// history is full.
     pub(crate) fn add_words(&mut self, (first, ttl): (Seq, u64)) -> bool {
         let ascends = self.0.last().is_none_or(|(last, _)| *last < first);
         let is_good = ascends && self.0.len() < Self::CHANGES_MAX;
@@ -74,12 +78,12 @@ impl TtlHistory {
     }
 }
 
-/// A TTL as entries and checkpoints have it.
+/// Encodes a TTL for entries and checkpoints.
 pub(crate) fn to_word(ttl_ms: Option<u64>) -> u64 {
     ttl_ms.unwrap_or(u64::MAX)
 }
 
-/// What [`to_word`] made a word of.
+/// The inverse of [`to_word`].
 pub(crate) fn from_word(word: u64) -> Option<u64> {
     (word != u64::MAX).then_some(word)
 }
@@ -89,24 +93,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_has_the_ttl_that_held_when_it_came() {
+    fn message_keeps_the_ttl_in_effect_at_enqueue() {
         let mut history = TtlHistory::default();
         assert!(!history.any());
         history.set(5, Some(100));
-        // Nothing came under this one.
+        // No message arrives under this TTL.
         history.set(8, Some(7));
         history.set(8, None);
         history.set(9, None);
         let ttls = [1, 4, 5, 7, 8, 20].map(|seq| history.of(seq));
         assert_eq!(ttls, [None, None, Some(100), Some(100), None, None]);
         assert_eq!((history.any(), history.now_ms()), (true, None));
-        // The log says again what a checkpoint has.
+        // The log replays a change that the checkpoint already has.
         history.set(5, Some(100));
         assert_eq!(history.words().len(), 2);
     }
 
     #[test]
-    fn a_change_that_is_taken_back_before_a_message_comes_is_none() {
+    fn change_reverted_before_any_message_is_not_recorded() {
         let mut history = TtlHistory::always(Some(5));
         history.set(3, None);
         history.set(3, Some(5));
@@ -114,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn of_many_changes_the_first_become_the_longest_of_them() {
+    fn oldest_changes_merge_into_their_longest_ttl() {
         let mut history = TtlHistory::default();
         let changes = TtlHistory::CHANGES_MAX as u64 + 3;
         for seq in 1..=changes {
@@ -122,7 +126,7 @@ mod tests {
         }
         assert_eq!(history.words().len(), TtlHistory::CHANGES_MAX);
         assert_eq!(history.of(9), None);
-        // Three have gone into the first.
+        // Three changes were merged into the first.
         assert_eq!([10, 45].map(|seq| history.of(seq)), [Some(999); 2]);
         assert_eq!(history.of(50), Some(995));
         assert_eq!(history.now_ms(), Some(1000 - changes));
@@ -134,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_checkpoint_has_reads_the_same() {
+    fn checkpoint_encoding_round_trips() {
         let mut history = TtlHistory::always(Some(0));
         history.set(7, None);
         let mut again = TtlHistory::default();

@@ -1,8 +1,8 @@
-//! Batches: what one Raft entry of a mirrored group carries.
+//! Batches: the payload of one Raft entry in a replicated group.
 //!
-//! A batch gathers what several sessions sent, and what the leader's machine settled by itself, so that one commit serves
-//! them all. Little-endian; every part and the entry in it are aligned to 8 bytes from the batch's start, so that a
-//! message is read in place.
+//! A batch combines entries from several sessions with the leader's own settles, so that they share
+//! one commit. It is little-endian. Each part and its entry are aligned to 8 bytes from the batch's
+//! start, so that messages can be read in place.
 //!
 //! ```text
 //! batch   0  kind u8 = 1
@@ -14,19 +14,20 @@
 //! part    0  node u64                 the session; both 0: the leader's own part
 //!         8  incarnation u64
 //!        16  number u64               the session's number of this part, from 1; Create, Remove, Used, Leaving: the queue's id
-//!        24  length u32               of the entry behind, a multiple of 8
+//!        24  length u32               of the following entry, a multiple of 8
 //!        28  what u8, argument u8, reserved u16
 //!        32  entry                    as in the module above
 //!
 //! what    0  Entry                    the ops of the entry
-//!         1  Forget                   the session is gone for good; length 0
-//!         2  Create                   the queue is there from here on, argument: its highest priority level; length 0
-//!         3  Remove                   the queue is gone with all that is in it; length 0
-//!         4  Used                     the queue has had a consumer, with the last of which it goes; length 0
-//!         5  Begin                    a session that is not known here goes on behind `number`: the group was formed anew; length 0
-//!         6  Check                    changes nothing: each mirror notes its digest here; the session is the asking node's, `number` that of
-//!                                     its question; length 0
-//!         7  Leaving                  whoever leads is to have the queue deleted, argument 1: as it is empty; length 0
+//!         1  Forget                   ends the session permanently; length 0
+//!         2  Create                   creates the queue; argument: highest priority; length 0
+//!         3  Remove                   removes the queue and its messages; length 0
+//!         4  Used                     the auto-delete queue has had a consumer; length 0
+//!         5  Begin                    resumes an unknown session after `number`, in a recreated
+//!                                     group; length 0
+//!         6  Check                    each replica records its digest; the session and `number`
+//!                                     identify the request; length 0
+//!         7  Leaving                  marks the queue for deletion; argument 1: if-empty; length 0
 //! ```
 
 use std::ops::Range;
@@ -55,12 +56,12 @@ const WHAT_BEGIN: u8 = 5;
 const WHAT_CHECK: u8 = 6;
 const WHAT_LEAVING: u8 = 7;
 
-/// A node's process as a source of parts: what is repeated under one session is applied once.
+/// Identifies the process that sent a part. A part resent within a session is applied once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct SessionId {
     /// The node.
     pub node: u64,
-    /// The incarnation of its process.
+    /// The boot number of the node's process.
     pub incarnation: u64,
 }
 
@@ -83,48 +84,49 @@ impl SessionId {
 /// A part of a batch.
 #[derive(Clone, Debug)]
 pub enum Part {
-    /// Ops.
+    /// An entry with ops.
     Entry {
-        /// Whose.
+        /// The sending session.
         session: SessionId,
-        /// Its number there; 0 for the leader's own.
+        /// The part's number in the session; 0 for the leader's own.
         number: u64,
         /// The ops: a slice of the batch.
         entry: Arc<EntryBuf>,
     },
-    /// A session is gone for good.
+    /// Ends a session permanently.
     Forget(SessionId),
-    /// A queue is there from here on.
+    /// Creates a queue.
     Create {
         /// Its id.
         queue: QueueId,
         /// Its highest priority level.
         max_priority: u8,
     },
-    /// A queue is gone.
+    /// Removes a queue.
     Remove(QueueId),
     /// A queue has had a consumer.
     Used(QueueId),
-    /// A leader has found that a queue may go as a client wants it (if-empty, if-unused): whoever leads has it deleted, and lets nobody use it until then.
+    /// A conditional delete (if-empty, if-unused) passed its check. This leader or a later one has
+    /// the queue deleted, and blocks its use until then.
     Leaving {
         /// Its id.
         queue: QueueId,
-        /// It goes as it is empty: nothing is to be published to it either.
+        /// The delete is if-empty, so publishes are blocked too.
         is_empty: bool,
     },
-    /// A session that the group does not know goes on behind a number. What came before it was lost with the group's log.
+    /// Resumes an unknown session after `number`. Its earlier parts were lost with the group's log.
     Begin {
-        /// Which.
+        /// The session to resume.
         session: SessionId,
-        /// The last number that is not to come.
+        /// The last part number that will not be sent again.
         number: u64,
     },
-    /// Changes nothing: each mirror notes its digest when it applies this. In a batch of its own, as a program that does not know it passes
-    /// the whole batch over.
+    /// Makes each replica record its digest, and changes no state. It needs its own batch, because
+    /// a build that does not know it skips the whole batch.
     Check {
-        /// Who asks.
+        /// The requesting session.
         session: SessionId,
-        /// The number of the question there, from 1.
+        /// The request number in that session, from 1.
         number: u64,
     },
 }
@@ -150,7 +152,7 @@ impl BatchBuilder {
         BatchBuilder { buf, parts: 0 }
     }
 
-    /// No part so far.
+    /// Whether the batch has no parts.
     pub fn is_empty(&self) -> bool {
         self.parts == 0
     }
@@ -183,7 +185,7 @@ impl BatchBuilder {
         self.add(session, number, WHAT_ENTRY, 0, entry);
     }
 
-    /// Adds what the leader's machine settled ([`crate::Effects::journal`]), unless it is nothing.
+    /// Adds the leader's own settles ([`crate::Effects::journal`]), if there are any.
     pub fn own(&mut self, journal: super::EntryBuilder) {
         if !journal.is_empty() {
             let entry = journal.finish(None);
@@ -191,38 +193,38 @@ impl BatchBuilder {
         }
     }
 
-    /// Adds that a session is gone for good.
+    /// Adds a part that ends a session permanently.
     pub fn forget(&mut self, session: SessionId) {
         self.add(session, 0, WHAT_FORGET, 0, &[]);
     }
 
-    /// Adds that a queue is there from here on.
+    /// Adds a part that creates a queue.
     pub fn create(&mut self, queue: QueueId, max_priority: u8) {
         self.add(SessionId::LEADER, queue, WHAT_CREATE, max_priority, &[]);
     }
 
-    /// Adds that a queue is gone.
+    /// Adds a part that removes a queue.
     pub fn remove(&mut self, queue: QueueId) {
         self.add(SessionId::LEADER, queue, WHAT_REMOVE, 0, &[]);
     }
 
-    /// Adds that a queue has had a consumer.
+    /// Records that a queue has had a consumer.
     pub fn used(&mut self, queue: QueueId) {
         self.add(SessionId::LEADER, queue, WHAT_USED, 0, &[]);
     }
 
-    /// Adds that a queue is to be deleted.
+    /// Marks a queue for deletion.
     pub fn leaving(&mut self, queue: QueueId, is_empty: bool) {
         let argument = u8::from(is_empty);
         self.add(SessionId::LEADER, queue, WHAT_LEAVING, argument, &[]);
     }
 
-    /// Adds that a session goes on behind a number, if the group does not know it.
+    /// Adds a part that resumes a session after `number` if the group does not know it.
     pub fn begin(&mut self, session: SessionId, number: u64) {
         self.add(session, number, WHAT_BEGIN, 0, &[]);
     }
 
-    /// Adds that each mirror is to note its digest.
+    /// Adds a part that makes each replica record its digest.
     pub fn check(&mut self, session: SessionId, number: u64) {
         self.add(session, number, WHAT_CHECK, 0, &[]);
     }
@@ -236,7 +238,8 @@ impl BatchBuilder {
     }
 }
 
-/// Whether a record's payload is a batch; otherwise it is an entry of a local group or of relocated messages, or has none.
+/// Whether a record's payload is a batch. Other records hold a local group's entry, relocated
+/// messages, or no entry.
 pub fn is_batch(payload: &[u8]) -> bool {
     matches!(payload, [KIND_BATCH, version, ..] if version & 0x80 != 0)
 }
@@ -254,7 +257,7 @@ pub fn parts(batch: &Bytes) -> Result<Vec<Part>, EntryError> {
     Ok(parts)
 }
 
-/// What stands before a part's entry.
+/// The header that precedes a part's entry.
 struct PartHeader {
     session: SessionId,
     number: u64,
@@ -264,7 +267,7 @@ struct PartHeader {
 }
 
 impl PartHeader {
-    /// `at`: where the entry begins.
+    /// Decodes the part whose entry starts at offset `at`.
     fn part(&self, batch: &Bytes, at: usize) -> Part {
         match self.what {
             WHAT_FORGET => Part::Forget(self.session),
@@ -295,7 +298,7 @@ impl PartHeader {
     }
 }
 
-/// Goes over the parts' headers.
+/// An iterator over the part headers.
 struct Headers<'a> {
     bytes: &'a [u8],
     at: usize,
@@ -376,8 +379,8 @@ impl Iterator for Headers<'_> {
     }
 }
 
-/// The entries of a record's payload, whether it is a batch or a plain entry. A mirrored group's blank and membership records have
-/// other first bytes, and no entries.
+/// The entries in a record's payload, which is a batch or a plain entry. A replicated group's blank
+/// and membership records start with other bytes and have no entries.
 ///
 /// # Errors
 /// The batch is malformed.
@@ -400,11 +403,12 @@ pub fn entries(payload: &Bytes) -> Result<Vec<Arc<EntryBuf>>, EntryError> {
     Ok(entries)
 }
 
-/// Reads from a record at `location` the messages of `queue` with numbers in `wanted` above those in `out`, ascending, until
-/// `out` has `max`. For stores, which walk from record to record ([`crate::Store::read`]).
+/// Appends to `out`, in ascending order, the record's messages of `queue` that are in `wanted` and
+/// follow those already in `out`. Stops when `out` has `max`. Stores call this for each record that
+/// they scan ([`crate::Store::read`]).
 ///
-/// From record to record a run's numbers ascend. Within one they need not: where messages moved together, they lie in the order of
-/// the places that they came from.
+/// A run's sequence numbers ascend across records, but not always within one: relocated messages
+/// are ordered by their previous locations.
 ///
 /// # Errors
 /// The batch or an entry is malformed.
@@ -454,7 +458,8 @@ fn read_entry(
             },
             Op::Enqueue | Op::Settle(..) | Op::Return(_) | Op::Deliver(_) | Op::Ttl(_) => continue,
         };
-        // Copies of a message that was moved before may lie here too: only the awaited numbers count.
+        // The record may also hold stale copies from an earlier relocation, so take only the
+        // expected numbers.
         if !(awaited..wanted.end).contains(&seq) {
             continue;
         }

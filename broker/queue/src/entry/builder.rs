@@ -22,7 +22,7 @@ pub struct NewMessage<'a> {
     pub routing_key: &'a [u8],
     /// Property flags and list as they are on the wire.
     pub properties: &'a [u8],
-    /// The body, possibly in several pieces (one a frame).
+    /// The body, possibly in several pieces (one per frame).
     pub body: &'a [&'a [u8]],
     /// delivery_mode 2.
     pub persistent: bool,
@@ -55,7 +55,7 @@ pub(crate) enum Verdict {
 
 /// An entry being filled.
 ///
-/// The queue table goes behind the ops, so nothing moves when the entry is finished.
+/// The queue table follows the ops, so finishing the entry moves no bytes.
 ///
 /// # Panics
 /// The methods panic rather than build an entry that cannot be read back: one with more than 65,534
@@ -71,11 +71,11 @@ pub struct EntryBuilder {
     last: Option<(QueueId, u16)>,
     /// Where the last Settle op begins, if it is the last op: ranges are added to it.
     open_settle: Option<(usize, u16, u8)>,
-    /// How far the clock here is ahead of the one that its messages' times are by, if that is known.
+    /// The offset of this node's clock ahead of the one that timestamped the messages, if known.
     ahead_ms: Option<i64>,
 }
 
-/// Queues named by one entry at most; a fan-out to more is split over entries by the caller.
+/// The maximum number of queues in an entry. The caller splits a wider fanout across entries.
 pub const SLOTS_MAX: usize = 0xFFF0;
 const LINEAR_SLOTS: usize = 8;
 
@@ -207,8 +207,8 @@ impl EntryBuilder {
         self.buf[at + 4..at + 8].copy_from_slice(&length.to_le_bytes());
     }
 
-    /// Adds one message for all of `queues` (none twice). `journal`: one of them keeps it on disk.
-    /// Returns the op's number, by which a refusal names it.
+    /// Adds one message for `queues`, which must be distinct. `journal` says that one of them
+    /// stores it on disk. Returns the op number, which identifies the message in a refusal.
     pub fn enqueue(&mut self, queues: &[QueueId], message: &NewMessage<'_>, journal: bool) -> u32 {
         let op = self.ops;
         let body_len: usize = message.body.iter().map(|part| part.len()).sum();
@@ -327,7 +327,7 @@ impl EntryBuilder {
         restores
     }
 
-    /// A message by itself, in no queue.
+    /// Builds a message that belongs to no queue.
     pub fn single(message: &NewMessage<'_>) -> Option<super::Message> {
         Self::single_counted(message, None)
     }
@@ -398,7 +398,7 @@ impl EntryBuilder {
         true
     }
 
-    /// Adds messages that came back to the queue, with their new delivery counts.
+    /// Records requeued messages and their new delivery counts.
     pub fn returned(&mut self, queue: QueueId, seqs: &[(Seq, u32)]) {
         if seqs.is_empty() {
             return;
@@ -416,7 +416,7 @@ impl EntryBuilder {
         self.end(at);
     }
 
-    /// Adds that the queue's messages with numbers below `end` may be delivered from now on.
+    /// Records that the queue's messages below `end` may be delivered from now on.
     pub fn deliver(&mut self, queue: QueueId, end: Seq) {
         self.durable = true;
         let slot = self.slot(queue);
@@ -428,7 +428,7 @@ impl EntryBuilder {
         self.end(at);
     }
 
-    /// Adds which `message-ttl` the queue's messages have from `first` on.
+    /// Records the `message-ttl` of the queue's messages from `first` on.
     pub fn ttl(&mut self, queue: QueueId, first: Seq, ttl_ms: Option<u64>) {
         let slot = self.slot(queue);
         let at = self.begin(KIND_TTL, 0, 1);
@@ -440,7 +440,7 @@ impl EntryBuilder {
         self.end(at);
     }
 
-    /// Adds a message that moved, with its queues and its numbers there.
+    /// Adds a relocated message, with its sequence number in each queue.
     pub fn relocated(&mut self, places: &[(QueueId, Seq)], message: &super::Message) {
         self.durable = true;
         let (exchange, routing_key, properties, body) = message.content();
@@ -481,8 +481,8 @@ impl EntryBuilder {
         self.end(at);
     }
 
-    /// Opens a finished entry again, so that [`crate::Machine::admit`] can give its messages numbers: what a session sent. It may
-    /// enqueue only.
+    /// Reopens a finished entry from a session, so that [`crate::Machine::admit`] can assign
+    /// sequence numbers. The entry may contain only enqueues.
     ///
     /// # Errors
     /// The entry is malformed, or has other ops.
@@ -532,7 +532,8 @@ impl EntryBuilder {
         })
     }
 
-    /// Calls `refuse` for each (op, its offset, slot, body) of every Enqueue, in order; where it says so, the message is not for that queue.
+    /// Calls `refuse` with (op, offset, slot, body length) for each target of every Enqueue, in
+    /// order. Marks the slot as refused if it returns true.
     pub(crate) fn refuse_where(&mut self, mut refuse: impl FnMut(u32, usize, usize, u32) -> bool) {
         self.judge(|op, at, slot, body| match refuse(op, at, slot, body) {
             true => Verdict::Refuse,
@@ -573,12 +574,13 @@ impl EntryBuilder {
         }
     }
 
-    /// The times of its messages are by a clock that the one here is ahead of by so much.
+    /// Records that this node's clock is `ahead_ms` ahead of the one that timestamped the messages.
     pub fn dated_by(&mut self, ahead_ms: i64) {
         self.ahead_ms = Some(ahead_ms);
     }
 
-    /// Gives its messages the times at which they were published by the clock here, by which it is `now_ms`. Where the other clock is not known, they arrive now.
+    /// Converts the publish times to this node's clock, capped at `now_ms`. Uses `now_ms` if the
+    /// clock offset is unknown.
     pub fn date(&mut self, now_ms: u64) {
         let ahead_ms = self.ahead_ms;
         self.each_message(|head| {
@@ -602,7 +604,7 @@ impl EntryBuilder {
         }
     }
 
-    /// All its messages may be in their queues already, or may have been there: they count as redelivered.
+    /// Flags all messages as possible duplicates, so that they count as redelivered.
     pub fn may_be_again(&mut self) {
         self.each_message(|head| head[1] |= FLAG_AGAIN);
     }
@@ -612,7 +614,7 @@ impl EntryBuilder {
         self.each_message(|head| head[19] = deaths);
     }
 
-    /// Shows the header of each message that is enqueued.
+    /// Calls `change` on the header of each enqueued message.
     fn each_message(&mut self, mut change: impl FnMut(&mut [u8; MESSAGE_HEADER])) {
         let mut at = HEADER;
         for _ in 0..self.ops {

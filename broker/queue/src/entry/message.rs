@@ -9,20 +9,20 @@ use bytes::Bytes;
 use super::{EntryBuilder, NewMessage};
 use super::{FLAG_EXPIRATION, FLAG_PERSISTENT, MESSAGE_HEADER, u16_at, u32_at, u64_at};
 
-/// Counts the bytes of entries in memory, for the memory budget, and keeps a few emptied buffers for the next ones: at full
-/// speed an entry is made by one thread and let go by another thousands of times a second, which allocators answer with
-/// memory that they do not give back.
+/// Counts the bytes of entries in memory for the memory budget, and pools a few empty buffers.
+/// Under load, one thread allocates entries and another frees them thousands of times a second,
+/// which makes allocators retain memory.
 #[derive(Debug, Default)]
 pub struct MemoryGauge {
     bytes: AtomicI64,
     spare: Mutex<Vec<Vec<u8>>>,
 }
 
-/// Buffers from this size on are kept.
+/// The smallest buffer that is pooled.
 const SPARE_BYTES_MIN: usize = 16 << 10;
-/// And up to this size.
+/// The largest buffer that is pooled.
 const SPARE_BYTES_MAX: usize = 512 << 10;
-/// How many.
+/// The maximum number of pooled buffers.
 const SPARES_MAX: usize = 8;
 
 impl MemoryGauge {
@@ -31,12 +31,12 @@ impl MemoryGauge {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// An empty buffer of `bytes` or up to half more: one that was used before, if there is one.
+    /// An empty buffer with a capacity of 1 to 1.5 times `bytes`, from the pool if possible.
     pub fn take_buffer(&self, bytes: usize) -> Vec<u8> {
         if bytes < SPARE_BYTES_MIN {
             return Vec::with_capacity(bytes);
         }
-        // Few sizes, so that they are found again: powers of two, and three quarters of them.
+        // Few size classes make reuse likely: powers of two, and three quarters of each.
         let power = bytes.next_power_of_two();
         let size = if bytes <= power / 4 * 3 {
             power / 4 * 3
@@ -51,7 +51,7 @@ impl MemoryGauge {
         Vec::with_capacity(size)
     }
 
-    /// Keeps an emptied buffer, and lets go of the one that was wanted least.
+    /// Returns a buffer to the pool, evicting the oldest if the pool is full.
     pub fn give_back(&self, mut buffer: Vec<u8>) {
         if (SPARE_BYTES_MIN..=SPARE_BYTES_MAX).contains(&buffer.capacity())
             && let Ok(mut spare) = self.spare.lock()
@@ -68,15 +68,16 @@ impl MemoryGauge {
 enum Data {
     Owned(Vec<u8>, Option<Arc<MemoryGauge>>),
     Shared(Bytes),
-    /// A part of a batch, which counts its bytes itself. All of them stay in memory with it: how many.
+    /// A slice of a batch, and the size of the whole batch that it pins. The batch does its own
+    /// accounting.
     Part(Bytes, usize),
 }
 
-/// The bytes of one entry, shared by the messages in it, the journal's writer and the mirrors.
+/// The bytes of one entry, shared by its messages, the journal writer and replication.
 pub struct EntryBuf(Data);
 
 impl EntryBuf {
-    /// Bytes in memory, counted by `gauge` until the last user lets go.
+    /// Owned bytes, counted by `gauge` until the last reference is dropped.
     pub fn owned(data: Vec<u8>, gauge: Option<Arc<MemoryGauge>>) -> Arc<Self> {
         if let Some(gauge) = &gauge {
             gauge
@@ -91,7 +92,7 @@ impl EntryBuf {
         Arc::new(EntryBuf(Data::Shared(data)))
     }
 
-    /// A slice of a batch in memory, which has so many bytes.
+    /// A slice of an in-memory batch of `batch_bytes` bytes.
     pub(crate) fn part(data: Bytes, batch_bytes: usize) -> Arc<Self> {
         Arc::new(EntryBuf(Data::Part(data, batch_bytes)))
     }
@@ -104,7 +105,7 @@ impl EntryBuf {
         }
     }
 
-    /// The bytes, taken out if nobody else uses them.
+    /// Takes the bytes, copying them if they are shared.
     pub(crate) fn into_vec(entry: Arc<Self>) -> Vec<u8> {
         match Arc::try_unwrap(entry) {
             Ok(mut entry) => match &mut entry.0 {
@@ -164,10 +165,10 @@ impl fmt::Debug for EntryBuf {
     }
 }
 
-/// One message: a reference into its entry. Cloning is a reference count.
+/// A reference to one message in its entry. Cloning increments a reference count.
 ///
-/// Invariant: the op at `at` was checked by the reader or written by the builder, so the accessors find what they ask
-/// for; on bytes that break it they answer with empty slices.
+/// Invariant: the op at `at` was validated by the reader or written by the builder. If it is
+/// malformed anyway, the accessors return empty slices.
 #[derive(Clone)]
 pub struct Message {
     entry: Arc<EntryBuf>,
@@ -188,7 +189,7 @@ impl Message {
         Message { entry, at }
     }
 
-    /// What counts the bytes of its entry.
+    /// The gauge that counts the message's entry.
     pub(crate) fn gauge(&self) -> Option<Arc<MemoryGauge>> {
         match &self.entry.0 {
             Data::Owned(_, gauge) => gauge.clone(),
@@ -227,7 +228,7 @@ impl Message {
         })
     }
 
-    /// Everything at once: exchange, routing key, properties (as they came), body.
+    /// The exchange, routing key, encoded properties and body.
     #[inline]
     pub fn content(&self) -> (&[u8], &[u8], &[u8], &[u8]) {
         let op = self.op();
@@ -268,7 +269,7 @@ impl Message {
         u32_at(self.op(), 8).unwrap_or(0)
     }
 
-    /// Wall clock of its publishing, milliseconds since 1970.
+    /// The publish time in Unix milliseconds.
     #[inline]
     pub fn time_ms(&self) -> u64 {
         u64_at(self.op(), 24).unwrap_or(0)
@@ -316,12 +317,13 @@ impl Message {
         self.at
     }
 
-    /// The op that holds it: what [`Message::in_buffer`] makes the message of again, elsewhere.
+    /// The encoded op, from which [`Message::in_buffer`] can rebuild the message.
     pub fn op_bytes(&self) -> &[u8] {
         self.op().get(..self.encoded_len()).unwrap_or_default()
     }
 
-    /// The message whose op is at this place of a buffer; `None` if there is no such op.
+    /// The message whose op occupies this byte range; `None` if the range holds no valid message
+    /// op.
     pub fn in_buffer(entry: &Arc<EntryBuf>, place: std::ops::Range<usize>) -> Option<Message> {
         let op = entry.get(place.clone())?;
         let kind = *op.first()?;
@@ -337,7 +339,7 @@ impl Message {
         ))
     }
 
-    /// An earlier copy of it may be in its queues, or may have been there: it counts as redelivered.
+    /// Whether the message may be a duplicate, and so counts as redelivered.
     #[inline]
     pub fn may_be_again(&self) -> bool {
         self.flags() & super::FLAG_AGAIN != 0
@@ -382,13 +384,14 @@ impl Message {
         })
     }
 
-    /// Whether its entry is a part of something larger, perhaps of a mapped segment, whose file stays on the disk as long as the entry lives.
+    /// Whether the entry is a slice of a larger buffer. If that is a mapped segment, the entry
+    /// keeps its file on disk.
     pub(crate) fn is_part(&self) -> bool {
         !matches!(self.entry.0, Data::Owned(..))
     }
 
-    /// Whether its entry is mostly held in memory for few messages: `true` if less than a quarter of the
-    /// entry's bytes can still be in use by messages like this one.
+    /// Whether a few messages pin a large entry: judging by this message's size, under a quarter of
+    /// the entry is still in use.
     pub fn pins_entry(&self) -> bool {
         let users = Arc::strong_count(&self.entry);
         self.entry.memory_bytes() > 4096

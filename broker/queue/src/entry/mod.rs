@@ -1,7 +1,8 @@
 //! Entries: batches of commands, encoded once.
 //!
-//! The same bytes are the messages' home in memory, the journal record's payload and (mirrored) the Raft entry.
-//! Little-endian throughout; everything is aligned to 8 bytes from the entry's start.
+//! The same bytes serve as the messages' storage in memory, the journal record's payload and, if
+//! replicated, the Raft entry. All fields are little-endian, and everything is aligned to 8 bytes
+//! from the entry's start.
 //!
 //! ```text
 //! entry   0  version u8 = 1
@@ -40,7 +41,7 @@
 //!        16  seqs × { seq u64, delivery_count u32, reserved u32 }
 //!            bit 31 of a delivery count: a dead letter that waits; see `queue/dead/mark.rs`
 //!
-//! Deliver (5)   slots = 1; only of a mirrored queue
+//! Deliver (5)   slots = 1; replicated queues only
 //!         8  slot u16, 6 reserved
 //!        16  end u64, reserved u64      numbers up to here (exclusive) may be delivered from now on
 //!
@@ -88,7 +89,7 @@ pub(crate) const FLAG_EXPIRATION: u8 = 2;
 pub(crate) const FLAG_EXPIRATION_SECONDS: u8 = 4;
 pub(crate) const FLAG_AGAIN: u8 = 8;
 
-/// Flag of an entry.
+/// Entry flag: a queue refused one of the messages.
 pub(crate) const HAS_REFUSED: u8 = 1;
 /// Flag of an entry of [`EntryBuilder::restore`]. Admission clears it, so no log has it.
 pub(crate) const RESTORES: u8 = 2;

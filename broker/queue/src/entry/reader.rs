@@ -16,42 +16,42 @@ use crate::{QueueId, Seq, ttl};
 pub struct SettledRange {
     /// First number.
     pub first: Seq,
-    /// How many.
+    /// The number of messages.
     pub count: u32,
-    /// Bytes of their bodies together.
+    /// The total size of the bodies.
     pub bytes: u32,
 }
 
-/// A message that came back.
+/// A requeued message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SeqReturn {
     /// Its number.
     pub seq: Seq,
-    /// How often it has come back now.
+    /// The number of times that it has been requeued.
     pub delivery_count: u32,
 }
 
-/// What an op is.
+/// The kind of an op.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Op {
     /// A message for the slots.
     Enqueue,
-    /// Messages of one slot that are done with, and the reason byte.
+    /// Settles messages of one slot, with a reason byte.
     Settle(u16, u8),
-    /// Messages of one slot that came back.
+    /// Requeues messages of one slot.
     Return(u16),
     /// Messages of one slot may be delivered from now on.
     Deliver(u16),
-    /// Messages of one slot have another TTL from a number on.
+    /// Changes one slot's TTL from a sequence number on.
     Ttl(u16),
-    /// A message that moved.
+    /// A relocated message.
     Relocated,
 }
 
 /// One op of an entry.
 #[derive(Clone, Copy, Debug)]
 pub struct OpRef<'a> {
-    /// What it is.
+    /// The op's kind.
     pub op: Op,
     /// Its offset in the entry.
     pub at: u32,
@@ -128,7 +128,7 @@ impl<'a> OpRef<'a> {
         u64_at(self.bytes, 16).unwrap_or(0)
     }
 
-    /// What a Ttl op says: the number from which on it holds, and the TTL in milliseconds.
+    /// A Ttl op's first sequence number and its TTL in milliseconds.
     pub fn ttl(&self) -> (Seq, Option<u64>) {
         let word = |at| u64_at(self.bytes, at).unwrap_or(0);
         (word(16), ttl::from_word(word(24)))
@@ -194,7 +194,7 @@ impl<'a> EntryReader<'a> {
         })
     }
 
-    /// The ops of which a queue refused the message, in order.
+    /// The numbers of the ops whose message a queue refused, in order.
     pub fn refused(&self) -> Vec<u32> {
         if self
             .entry

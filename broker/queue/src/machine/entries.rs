@@ -1,4 +1,4 @@
-//! Entries at the machine: who is refused, which numbers they get, and what they enqueue.
+//! Admitting and applying entries: refusals, sequence numbers and enqueues.
 
 use std::sync::Arc;
 
@@ -12,8 +12,9 @@ use crate::{DeadReason, Location, Overflow, QueueId, Seq, Store};
 impl Machine {
     /// Decides who refuses what (overflow with reject-publish), drops duplicates, and gives the entry its sequence numbers.
     ///
-    /// The entry must then be finished, logged, and applied, with no other entry between; if the group is mirrored, proposed and,
-    /// once it is committed, applied ([`Machine::apply_batch`]), in the order of admission.
+    /// The caller must then finish, log and apply the entry before any other. A replicated group
+    /// instead proposes entries and applies them once committed ([`Machine::apply_batch`]), in
+    /// admission order.
     pub fn admit(
         &mut self,
         entry: &mut EntryBuilder,
@@ -26,7 +27,8 @@ impl Machine {
         let (restores, has_keys) = (entry.take_restores(), !entry.keys.is_empty());
         if is_mirrored {
             if !restores {
-                // Their publisher's node may have another clock than this one, by which they expire.
+                // Messages expire by this node's clock, which may differ from that of the
+                // publisher's node.
                 entry.date(now_ms);
             }
             self.announce_all(entry, effects);
@@ -51,13 +53,14 @@ impl Machine {
                 has_stream |= queue.stream.is_some() && (slot.enqueues > 0 || has_keys);
                 has_new_ttl |= slot.enqueues > 0 && queue.has_new_ttl(is_mirrored);
             } else if is_mirrored {
-                // Nobody's number: should the queue come to be, a walk must not find these messages.
+                // Use an invalid number, so that a scan cannot find these messages if the queue is
+                // created later.
                 slot.seq_first = Seq::MAX;
                 outcome.unknown.push(slot.queue);
             }
         }
         if has_stream {
-            // A stream keeps what is not persistent, too.
+            // A stream also journals transient messages.
             entry.set_durable();
         }
         if has_new_ttl && (is_mirrored || entry.is_durable()) {
@@ -74,20 +77,21 @@ impl Machine {
         outcome
     }
 
-    /// Whether something in an entry is to be journaled: it is persistent, or for a stream.
+    /// Whether an entry must be journaled: it is durable, or targets a stream.
     pub fn keeps(&self, entry: &EntryBuilder) -> bool {
         let is_stream = |id: QueueId| self.queues.get(&id).is_some_and(|q| q.stream.is_some());
         entry.is_durable() || entry.slots.iter().any(|slot| is_stream(slot.queue))
     }
 
-    /// Queues that the replica does not have yet are to be made there first.
+    /// Announces each of the entry's queues that the replica does not have yet.
     fn announce_all(&mut self, entry: &EntryBuilder, effects: &mut Effects) {
         for slot in &entry.slots {
             self.announce(slot.queue, effects);
         }
     }
 
-    /// The log of a mirrored group is about to name a queue: if the replica does not have it yet, it is in [`Effects::created`].
+    /// Adds a queue to [`Effects::created`] if the replica does not have it yet. Call this before a
+    /// replicated group's log refers to the queue.
     pub fn announce(&mut self, id: QueueId, effects: &mut Effects) {
         if let Some(queue) = self.queues.get_mut(&id)
             && !std::mem::replace(&mut queue.announced, true)
@@ -96,7 +100,8 @@ impl Machine {
         }
     }
 
-    /// Says in the entry which TTLs its messages have, where the log does not: so it is known whenever they are there.
+    /// Adds TTLs that are not logged yet to the entry, so that they are recovered with its
+    /// messages.
     fn log_ttls(&mut self, entry: &mut EntryBuilder) {
         let is_mirrored = self.lead != Lead::Local;
         for slot in entry.slots.clone() {
@@ -109,7 +114,7 @@ impl Machine {
         }
     }
 
-    /// Counts what is admitted and not applied yet.
+    /// Counts messages that are admitted but not yet applied.
     fn note_admitted(&mut self, entry: &mut EntryBuilder) {
         let ids: Vec<QueueId> = entry.slots.iter().map(|slot| slot.queue).collect();
         entry.refuse_where(|_, _, slot, body| {
@@ -140,7 +145,8 @@ impl Machine {
         effects: &mut Effects,
         outcome: &mut Outcome,
     ) {
-        // What each slot's queue still takes: (messages, bytes, what its consumers take at once, dead-letter).
+        // Each slot's remaining capacity: (messages, bytes, free prefetch slots, whether to
+        // dead-letter).
         let armed = self.lead == Lead::Armed;
         let mut left: Vec<Option<(u64, u64, u64, bool)>> = entry
             .slots
@@ -155,7 +161,8 @@ impl Machine {
                 } else {
                     0
                 };
-                // What was admitted before waits, or will be taken by consumers first.
+                // Messages admitted earlier use up the prefetch slots first; the rest will be
+                // ready.
                 let (mut admitted, mut admitted_bytes) = queue.admitted;
                 if admitted <= takes {
                     takes -= admitted;
@@ -229,7 +236,7 @@ impl Machine {
                     location: Location::NONE,
                     size,
                     returns: 0,
-                    // What sessions send again comes before the leader goes.
+                    // Sessions resend their batches before the leader resumes delivery.
                     redelivered: armed,
                     claimable: false,
                     level: 0,

@@ -1,8 +1,9 @@
-//! Leading a mirrored group: the machine is made from the replica, waits for claims, and goes.
+//! Leading a replicated group: the machine is built from the replica, waits for consumers to
+//! reattach, and resumes delivery.
 //!
-//! Every message of such a group is journaled, whatever its persistence. An entry is admitted when it is proposed and applied when it is
-//! committed, with others between; what is admitted and not applied counts for the limits. A machine whose proposal
-//! failed is dropped: whatever it did without commit is gone with it.
+//! Such a group journals every message, persistent or not. An entry is admitted when proposed and
+//! applied when committed, with other entries in between. Admitted messages already count towards
+//! length limits. If a proposal fails, the machine is dropped with all its uncommitted changes.
 
 use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
@@ -17,11 +18,12 @@ use crate::{
 };
 
 impl Machine {
-    /// A machine that is to lead the group: its queues hold what the replica says. Nothing is delivered, expires or is dropped until
+    /// Builds a leader's machine from the replica. Nothing is delivered, expired or dropped until
     /// [`Machine::go`].
     ///
-    /// `queues`: what the metadata has, with settings (priority levels are the replica's where it has the queue). `end`: the journal's
-    /// end now; everything that was ever truncated from the group's log lies before it.
+    /// `queues` comes from the metadata, but a queue that the replica has keeps its priority
+    /// levels. `end` is the journal's current end, which follows every record truncated from the
+    /// group's log.
     pub fn lead(
         group: u32,
         replica: &Replica,
@@ -74,24 +76,24 @@ impl Machine {
         }
     }
 
-    /// No message gets a number below `first` from now on. For a group that was formed anew: what clients hold of the messages before must
-    /// not be taken for messages of now.
+    /// Starts new sequence numbers at `first` or higher. A recreated group needs this so that
+    /// deliveries that clients still hold are not mistaken for new messages.
     pub fn number_from(&mut self, first: Seq) {
         for queue in self.queues.values_mut() {
             queue.next_seq = queue.next_seq.max(first);
         }
     }
 
-    /// Queues with ids below `id` count as having had a consumer. For a group that was formed anew: its log does not say it of those that were there
-    /// before, and one that goes with its last consumer would stay for ever.
+    /// Marks queues with ids below `id` as having had a consumer. A recreated group has lost that
+    /// record, so its auto-delete queues would otherwise stay forever.
     pub fn used_below(&mut self, id: QueueId) {
         for queue in self.queues.values_mut() {
             queue.had_consumer |= queue.id < id;
         }
     }
 
-    /// Begins: what nobody claimed waits for delivery again, marked redelivered if somebody may have had it; timers run, and unused times
-    /// count from now.
+    /// Resumes delivery. Messages that no consumer reclaimed are ready again, and are marked
+    /// redelivered if they may have been delivered. Timers start, and idle times count from now.
     pub fn go(&mut self, now_ms: u64, store: &dyn Store, effects: &mut Effects) {
         if self.lead != Lead::Armed {
             return;
@@ -103,14 +105,14 @@ impl Machine {
                 let next = queue.consumers.next_single();
                 queue.consumers.make_single(next);
             }
-            // Who claims later comes too late for it.
+            // A consumer that reattaches later cannot displace the single active one.
             queue.consumers.kept = true;
         }
         self.run_all(now_ms, store, effects);
     }
 
-    /// Queues that go with their last consumer, and have lost it: called once every consumer that there can be has claimed, which may be
-    /// later than [`Machine::go`].
+    /// Reports auto-delete queues that have lost their last consumer. Call it once all possible
+    /// consumers have reattached, which may be after [`Machine::go`].
     pub fn left(&self, effects: &mut Effects) {
         let left = self.queues.values().filter(|queue| queue.is_left());
         effects.unused.extend(left.map(|queue| queue.id));
@@ -121,15 +123,17 @@ impl Machine {
         self.lead == Lead::Armed
     }
 
-    /// Another node leads from now on. Nothing is given back and nobody is told: sessions attach their consumers there, and claim what
-    /// they hold. Shared windows keep their count: who claims counts anew, in a new [`crate::Limiter`].
+    /// Gives up leadership without requeuing or notifying: sessions reattach their consumers to the
+    /// new leader. Shared windows keep their count, since a reattaching consumer is counted in a
+    /// new [`crate::Limiter`].
     pub fn step_down(self) {}
 
-    /// Applies what a committed entry did to the replica: the messages of the parts that were applied wait from now on. The rest of
-    /// it was done to the machine before it was proposed. `location`: as given to [`Replica::apply`].
+    /// Enqueues the messages of the parts that the replica applied. The entry's other ops took
+    /// effect in the machine before it was proposed. `location` is the one given to
+    /// [`Replica::apply`].
     ///
     /// # Errors
-    /// An entry is malformed; the replica would have said so.
+    /// An entry is malformed, which the replica would already have reported.
     pub fn apply_batch(
         &mut self,
         applied: &Applied,
@@ -161,7 +165,8 @@ impl Machine {
         Ok(())
     }
 
-    /// What the leader's own part says may be delivered from now on is. Answers whether it enqueues something.
+    /// Applies the Deliver ops of the leader's own part. Returns whether the part also has
+    /// enqueues.
     fn let_out(
         &mut self,
         reader: &EntryReader<'_>,
@@ -187,7 +192,7 @@ impl Machine {
         enqueues
     }
 
-    /// What an entry enqueues is not merely admitted any more.
+    /// Subtracts an entry's messages from the `admitted` counts.
     fn let_in(&mut self, reader: &EntryReader<'_>) {
         let table: Vec<QueueId> = reader.queues().map(|(id, _)| id).collect();
         for op in reader.ops().map_while(Result::ok) {
@@ -234,14 +239,17 @@ impl Machine {
         }
     }
 
-    /// A session says what a consumer of it held under the last leader. What it gets is its own as before: not redelivered, and
-    /// its settles count. Answers the new delivery number of each, in the order of `held`; `None`: the message is gone or somebody
-    /// else's, and its settle is void.
+    /// Reassigns to a consumer the messages that it held under the previous leader. They are not
+    /// redelivered, and its settles apply. Returns their new delivery numbers in the order of
+    /// `held`. `None` means that the message is gone or held by another consumer, so its settle is
+    /// ignored.
     ///
-    /// Before [`Machine::go`] a consumer gets whatever lives and nobody else claimed; after it, what still waits and was not delivered
-    /// since. Nothing is delivered by it: call [`Machine::run`] when all consumers of the session have claimed. A session that comes
-    /// after [`Machine::go`] has its uncommitted settles done first, or what they name is delivered to others meanwhile. A message that a
-    /// consumer gave back and got again from the last leader is claimed, and not given back again with what is sent again.
+    /// Before [`Machine::go`], a consumer can reclaim any live, unclaimed message. Afterwards it
+    /// can reclaim only ready messages that were not delivered since. This call delivers nothing:
+    /// call [`Machine::run`] once all the session's consumers have reattached. For a session that
+    /// arrives after [`Machine::go`], apply its uncommitted settles first, or their messages go to
+    /// other consumers meanwhile. A message that a consumer requeued and received again from the
+    /// previous leader is reclaimed, and the resent settles do not requeue it again.
     pub fn claim(
         &mut self,
         id: QueueId,

@@ -1,4 +1,5 @@
-//! The leader's own calls: consumers, settling, timers. What they settle is journaled by [`Effects::journal`].
+//! Leader-only operations: consumers, settles and timers. Settles are journaled through
+//! [`Effects::journal`].
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -23,19 +24,20 @@ pub enum Settle {
     Requeue,
 }
 
-/// Messages with consecutive numbers that a consumer settles, named by their numbers in the queue.
+/// A range of consecutive sequence numbers that a consumer settles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SeqRange {
-    /// The number that the first had among the consumer's deliveries; the others follow. It makes them quick to find, and may be wrong.
+    /// The first message's delivery number, with the rest consecutive. It is only a lookup hint and
+    /// may be wrong.
     pub number: u64,
-    /// The first one's number in the queue.
+    /// The first sequence number.
     pub first: Seq,
-    /// How many.
+    /// The number of messages.
     pub count: u32,
 }
 
 impl Machine {
-    /// basic.consume. `None`: an exclusive consumer is in the way, or the queue is gone.
+    /// basic.consume. Returns `None` on an exclusivity conflict, or if the queue does not exist.
     pub fn consume(
         &mut self,
         id: QueueId,
@@ -45,7 +47,8 @@ impl Machine {
         self.queues.get_mut(&id)?.attach(spec, None, now_ms).ok()
     }
 
-    /// [`Machine::consume`] of a consumer that there was under an earlier leader: before [`Machine::go`], the single active one stays it.
+    /// [`Machine::consume`] for a reattaching consumer. Before [`Machine::go`], a single active
+    /// consumer keeps its role.
     pub fn consume_again(
         &mut self,
         id: QueueId,
@@ -57,8 +60,9 @@ impl Machine {
         queue.attach(spec, Some(before), now_ms).ok()
     }
 
-    /// A queue that goes with its last consumer is about to have one, or has: its replica is to know, so that a later leader does. Answers whether it
-    /// did not: until [`Machine::apply_batch`] says that it does, nobody is to hear that he consumes.
+    /// Replicates that an auto-delete queue has a consumer, so that later leaders know. Returns
+    /// true if this is not committed yet. The consume-ok must then wait until
+    /// [`Machine::apply_batch`] has applied it.
     pub fn note_use(&mut self, id: QueueId, effects: &mut Effects) -> bool {
         let Some(queue) = self.queues.get(&id) else {
             return false;
@@ -71,8 +75,9 @@ impl Machine {
         true
     }
 
-    /// The number with which a new consumer of a stream goes on. Whoever leads next is to hear it ([`crate::Start::After`] the one before), or what comes until
-    /// then would be missed by one that has had nothing yet. `None`: it is no consumer of a stream.
+    /// The sequence number at which a new stream consumer starts; `None` for other consumers. Pass
+    /// it to the next leader as [`crate::Start::After`] the preceding number. Otherwise a consumer
+    /// without deliveries would miss the messages published in between.
     pub fn goes_on_with(
         &mut self,
         id: QueueId,
@@ -89,12 +94,12 @@ impl Machine {
         })?
     }
 
-    /// Delivers what waits; called after [`Machine::consume`] once consume-ok is on its way.
+    /// Delivers ready messages. Call it after [`Machine::consume`], once consume-ok is in flight.
     pub fn run(&mut self, id: QueueId, now_ms: u64, store: &dyn Store, effects: &mut Effects) {
         self.with(id, now_ms, store, effects, |queue, ctx| queue.run(ctx));
     }
 
-    /// basic.cancel: what the consumer holds stays unacknowledged.
+    /// basic.cancel. The consumer keeps its unacked messages.
     pub fn cancel(
         &mut self,
         id: QueueId,
@@ -109,8 +114,9 @@ impl Machine {
         });
     }
 
-    /// The consumer's channel is about to go ([`Machine::release`], which must follow): it gets nothing more. So what one consumer of it held is not
-    /// given to the next, and the successor of a single active consumer begins with what that one held.
+    /// Stops deliveries to a consumer whose channel is closing; [`Machine::release`] must follow.
+    /// Requeued messages then do not go to the channel's other consumers, and the successor of a
+    /// single active consumer gets them first.
     pub fn silence(
         &mut self,
         id: QueueId,
@@ -124,7 +130,7 @@ impl Machine {
         });
     }
 
-    /// The channel is gone: the consumer goes and what it holds returns.
+    /// Removes the consumer of a closed channel and requeues its unacked messages.
     pub fn release(
         &mut self,
         id: QueueId,
@@ -139,7 +145,8 @@ impl Machine {
         });
     }
 
-    /// The consumer's node cannot be heard: as [`Machine::release`], but who comes back may claim what nobody else got meanwhile.
+    /// Like [`Machine::release`], for a consumer whose node is unreachable. If it returns, it can
+    /// reclaim the messages that were not redelivered meanwhile.
     pub fn give_up(
         &mut self,
         id: QueueId,
@@ -246,8 +253,8 @@ impl Machine {
         }
     }
 
-    /// Settles messages by their numbers in the queue, wherever they are: with the consumer `slot`, or waiting. What another
-    /// consumer holds and what is gone stays as it is. Answers how many were settled.
+    /// Settles messages by sequence number, whether they are ready or held by `slot`. Skips
+    /// messages that are gone or held by another consumer. Returns the number settled.
     #[allow(clippy::too_many_arguments, reason = "as the other calls, and where")]
     pub fn settle_seqs(
         &mut self,
@@ -299,8 +306,9 @@ impl Machine {
         settled.unwrap_or(0)
     }
 
-    /// basic.get. `holder`: a passive consumer that holds the message until it is settled; `None`: it is settled at once. Not before
-    /// [`Machine::go`]: nothing is there then. It may have to be called again ([`Effects::is_unfinished`]).
+    /// basic.get. The passive consumer `holder` holds the message until it is settled; without one
+    /// it is settled at once. Returns nothing before [`Machine::go`]. The call may need repeating
+    /// ([`Effects::is_unfinished`]).
     pub fn get(
         &mut self,
         id: QueueId,
@@ -349,14 +357,15 @@ impl Machine {
                     queue.leave(&hot, Reason::Acknowledged, ctx);
                 }
             }
-            // What is behind it may have expired before.
+            // The following messages may already have expired.
             queue.run(ctx);
             result.remaining = queue.ready.messages();
             Some(result)
         })?
     }
 
-    /// queue.purge: drops what waits; answers how many. Not before [`Machine::go`]: nothing waits then.
+    /// queue.purge. Drops the ready messages and returns their number. Does nothing before
+    /// [`Machine::go`].
     pub fn purge(
         &mut self,
         id: QueueId,
@@ -371,7 +380,7 @@ impl Machine {
             .unwrap_or(0)
     }
 
-    /// Puts a consumer under a window that all consumers of its channel share; what it holds counts from now on.
+    /// Puts a consumer under its channel's shared prefetch window, counting its unacked messages.
     pub fn share_window(&mut self, id: QueueId, slot: ConsumerSlot, limiter: &Arc<Limiter>) {
         if let Some(queue) = self.queues.get_mut(&id)
             && let Some(consumer) = queue.consumers.find(slot)
@@ -388,8 +397,8 @@ impl Machine {
         }
     }
 
-    /// A consumer's session was asked for places in its channel's window ([`Limiter::granted`]), and has some; 0: none, it says so when there are. Answers
-    /// how many are left over.
+    /// Applies a session's grant of prefetch slots ([`Limiter::granted`]). After a grant of 0, the
+    /// session reports when slots become free. Returns the number of unused slots.
     pub fn grant(
         &mut self,
         id: QueueId,
@@ -405,7 +414,7 @@ impl Machine {
         left.unwrap_or(places)
     }
 
-    /// A consumer that waited for room or for its channel's window may go on.
+    /// Resumes a consumer that waited for credit or for its channel's window.
     pub fn resume(
         &mut self,
         waiter: Waiter,
@@ -419,7 +428,7 @@ impl Machine {
         });
     }
 
-    /// A dead-lettered message is safe at its targets (or had none): it is settled here.
+    /// Settles a dead letter that its targets have stored, or that had no target.
     pub fn dead_lettered(
         &mut self,
         id: QueueId,
@@ -434,8 +443,8 @@ impl Machine {
         });
     }
 
-    /// A dead letter that has to arrive ([`super::DeadLetter::sure`]) did not, or not everywhere: it comes again after some seconds. `done`: queues that
-    /// have it.
+    /// Schedules a retry of an at-least-once dead letter ([`super::DeadLetter::sure`]) that did not
+    /// reach every target. `done` lists the queues that have it.
     pub fn dead_refused(
         &mut self,
         id: QueueId,
@@ -455,8 +464,8 @@ impl Machine {
         self.timers.peek().map(|Reverse((at, _))| *at)
     }
 
-    /// Does what is due by `now_ms`: expiry of messages and queues. At most `max` timers, and no more once many messages have moved, so that others get the
-    /// lock.
+    /// Runs the message and queue expiry timers due by `now_ms`. Stops after `max` timers or a
+    /// slice of messages, so that the lock is released.
     pub fn tick(&mut self, now_ms: u64, max: usize, store: &dyn Store, effects: &mut Effects) {
         let mut moved = 0;
         for _ in 0..if self.lead == Lead::Armed { 0 } else { max } {
@@ -480,10 +489,11 @@ impl Machine {
         }
     }
 
-    /// Copies messages out of entries that they alone keep in memory; for use when memory is tight. It does so in some of these queues, which leave the list:
-    /// others get the lock before the next.
+    /// Copies messages out of entries that only they pin, to relieve memory pressure. Each call
+    /// handles one slice of `queues` and removes it from the list, so that the lock is released
+    /// between calls.
     pub fn unpin(&mut self, queues: &mut Vec<QueueId>) -> usize {
-        /// Messages that are looked at: a millisecond or two.
+        /// Messages examined per call: one or two milliseconds of work.
         const LOOKS_MAX: usize = 16 * 1024;
         let (mut looks, mut moved) = (0, 0);
         while looks < LOOKS_MAX
@@ -507,7 +517,7 @@ impl Machine {
         moved
     }
 
-    /// Writes messages of the pager out anew, where `leaves` says that they are not to stay; about `bytes_max` bytes.
+    /// Rewrites about `bytes_max` bytes of paged messages whose locations `leaves` selects.
     pub fn page_anew(
         &mut self,
         leaves: &dyn Fn(Location) -> bool,

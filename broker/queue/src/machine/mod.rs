@@ -1,7 +1,8 @@
 //! The queues of one group, driven by entries and by the leader's calls.
 //!
-//! `entries`: what an entry does; `leader`: consumers, settling, timers; `recovery`: starting from a checkpoint and a log; `lead`:
-//! leading a mirrored group; `backup`: capturing and restoring messages.
+//! `entries`: admitting and applying entries; `leader`: consumers, settles and timers; `recovery`:
+//! starting from a checkpoint and a log; `lead`: leading a replicated group; `backup`: capturing
+//! and restoring messages.
 
 mod account;
 mod backup;
@@ -35,61 +36,63 @@ use crate::{
     Share, Store, StoreError, Waiter,
 };
 
-/// A message on its way to the dead-letter exchange.
+/// A message in flight to the dead-letter exchange.
 #[derive(Debug)]
 pub struct DeadLetter {
-    /// The queue that it leaves.
+    /// The source queue.
     pub queue: QueueId,
-    /// Its number there.
+    /// The sequence number in the source queue.
     pub seq: Seq,
     /// The message.
     pub message: Message,
-    /// Why.
+    /// The reason for dead-lettering.
     pub reason: DeadReason,
-    /// An earlier leader, or this node before it started again, may have sent it there too.
+    /// An earlier leader, or this node before a restart, may already have sent it.
     pub again: bool,
     /// It is still live at the source: call [`Machine::dead_lettered`] once it is enqueued at its targets.
     pub held: bool,
-    /// If a target refuses it, or there is none, call [`Machine::dead_refused`] instead.
+    /// At-least-once: call [`Machine::dead_refused`] instead if a target refuses it or none exists.
     pub sure: bool,
     /// It was refused before.
     pub refused: bool,
-    /// Queues that took it then.
+    /// The queues that accepted an earlier attempt.
     pub done: Vec<QueueId>,
-    /// To be kept for as long as a copy of the message is in memory.
+    /// The letter's share of the in-flight limit. Keep it while a copy of the message is in memory.
     pub share: Share,
 }
 
-/// What the driver has to do after a call. Nothing in it is done by the machine.
+/// Actions that the driver must perform after a call. The machine performs none of them.
 #[derive(Debug, Default)]
 pub struct Effects {
-    /// What the machine settled by itself: to be journaled behind what caused it ([`Effects::take_journal`]).
+    /// The machine's own settles, to be journaled after the entry that caused them
+    /// ([`Effects::take_journal`]).
     pub journal: EntryBuilder,
-    /// The same, of so many queues before that one entry cannot name them all.
+    /// Earlier `journal` entries whose queue tables filled up.
     full: Vec<EntryBuilder>,
-    /// A delivery waits until what is in `journal` is committed.
+    /// A delivery is waiting for `journal` to be committed.
     pub is_awaited: bool,
     /// basic.get has to wait for the disk, or for more slices of expiry or of a requeue: call [`Machine::get`] again.
     pub is_unfinished: bool,
-    /// Queues of a mirrored group that are named for the first time, and their highest priority levels: to be proposed before the
-    /// entry that names them ([`crate::BatchBuilder::create`]).
+    /// Queues that are new to a replicated group's log, with their highest priority levels. Propose
+    /// them before the entry that refers to them ([`crate::BatchBuilder::create`]).
     pub created: Vec<(QueueId, u8)>,
-    /// Queues of a mirrored group that have had a consumer, and are deleted with their last one: to be proposed
-    /// ([`crate::BatchBuilder::used`]).
+    /// Replicated auto-delete queues that have had a consumer, to be proposed with
+    /// [`crate::BatchBuilder::used`].
     pub used: Vec<QueueId>,
     /// To be routed to dead-letter exchanges, outside of the group's lock.
     pub dead: Vec<DeadLetter>,
     /// Queues that became unused (auto-delete, expires): to be proposed for deletion.
     pub unused: Vec<QueueId>,
-    /// Consumers of any group that may go on: call [`Machine::resume`], outside of the group's lock.
+    /// Consumers of any group to wake with [`Machine::resume`], outside the group's lock.
     pub wakes: Vec<Waiter>,
     /// A body could not be read. Its queue waits until [`Machine::resume_all`].
     pub failure: Option<StoreError>,
-    /// Messages came to a queue faster than its consumers take them, for long enough: who published them should rest for a moment.
+    /// A queue is congested: its consumers lag behind, so the publisher should be throttled
+    /// briefly.
     pub crowded: bool,
-    /// Somebody wants to know which messages leave: [`Effects::gone`] is filled.
+    /// Enables recording of removed messages in [`Effects::gone`].
     pub watched: bool,
-    /// Messages that left their queues since the driver looked last; of very many not all.
+    /// Messages removed since the driver last took this list, up to `GONE_MAX` ranges.
     pub gone: Vec<Gone>,
     pub(crate) timers: Vec<(u64, QueueId)>,
     pub(crate) reads: ReadBudget,
@@ -97,10 +100,10 @@ pub struct Effects {
     pub(crate) dead_letter_pause: std::sync::Weak<()>,
 }
 
-/// Notes in [`Effects::gone`] at most; of more is not told.
+/// The maximum length of [`Effects::gone`]. Further removals are not reported.
 pub(crate) const GONE_MAX: usize = 64 * 1024;
 
-/// Messages that are delivered, expire or are dropped in several queues before others get the group: a few milliseconds.
+/// Messages delivered, expired or dropped across queues in one slice: a few milliseconds of work.
 const MOVED_AT_ONCE: u64 = 4096;
 
 /// Messages with consecutive numbers that have left a queue.
@@ -110,22 +113,22 @@ pub struct Gone {
     pub queue: QueueId,
     /// The first number.
     pub first: Seq,
-    /// How many.
+    /// The number of messages.
     pub count: u32,
-    /// Why: the reason byte of an entry's Settle.
+    /// The reason byte of the Settle op.
     pub reason: u8,
-    /// When, milliseconds since 1970.
+    /// The time of removal in Unix milliseconds.
     pub at_ms: u64,
 }
 
 impl Effects {
-    /// Takes what is to be journaled, in order: one entry, or several if it is about very many queues.
+    /// Takes the entries to journal, in order. There are several only if a queue table filled up.
     pub fn take_journal(&mut self) -> impl Iterator<Item = EntryBuilder> {
         let last = (!self.journal.is_empty()).then(|| std::mem::take(&mut self.journal));
         std::mem::take(&mut self.full).into_iter().chain(last)
     }
 
-    /// Another queue may be about to write into `journal`.
+    /// Ensures that `journal` can refer to one more queue.
     #[inline]
     pub(crate) fn make_room(&mut self) {
         if !self.journal.has_slots(1) {
@@ -133,7 +136,7 @@ impl Effects {
         }
     }
 
-    /// Notes what has left, if anybody wants to know.
+    /// Records removed messages if `watched` is set.
     #[inline]
     pub(crate) fn note_gone(&mut self, gone: Gone) {
         if self.watched && self.gone.len() < GONE_MAX {
@@ -142,12 +145,13 @@ impl Effects {
     }
 }
 
-/// What became of the ops of an entry at admission.
+/// The result of admitting an entry.
 #[derive(Debug, Default)]
 pub struct Outcome {
     /// Numbers of Enqueue ops that a queue refused, ascending; once for each refusing queue.
     pub refused: Vec<u32>,
-    /// Queues of a mirrored group that this node does not know: messages for them are lost, if the entry is proposed.
+    /// Queues of a replicated group that this node does not know. Their messages are lost if the
+    /// entry is proposed.
     pub unknown: Vec<QueueId>,
 }
 
@@ -162,22 +166,23 @@ pub struct GetResult {
     pub number: u64,
     /// It may have been delivered before.
     pub redelivered: bool,
-    /// Times it came back, if the queue counts them.
+    /// The number of requeues, if the queue counts them.
     pub delivery_count: Option<u32>,
-    /// Messages that wait behind it.
+    /// The number of ready messages after this one.
     pub remaining: u64,
 }
 
-/// What was in a queue that is gone.
+/// The result of removing a queue.
 #[derive(Debug)]
 pub struct Removed {
-    /// Its depth at the end.
+    /// The queue's final depth.
     pub depth: Depth,
-    /// Consumers of other queues that may go on, as [`Effects::wakes`]: places of their channels' windows came free.
+    /// Consumers of other queues to wake, as in [`Effects::wakes`], because shared prefetch slots
+    /// were freed.
     pub wakes: Vec<Waiter>,
 }
 
-/// A look at one queue's state.
+/// A read-only view of one queue.
 #[derive(Debug)]
 pub struct QueueRef<'a>(&'a Queue);
 
@@ -187,7 +192,7 @@ impl QueueRef<'_> {
         self.0.id
     }
 
-    /// How much it holds.
+    /// The queue's message and consumer counts.
     pub fn depth(&self) -> Depth {
         self.0.depth()
     }
@@ -202,7 +207,7 @@ impl QueueRef<'_> {
         self.0.tally.streak()
     }
 
-    /// For listings.
+    /// A statistics snapshot for listings.
     pub fn view(&self) -> QueueView {
         self.0.view()
     }
@@ -222,8 +227,9 @@ impl QueueRef<'_> {
         &self.0.settings
     }
 
-    /// A look at messages that wait, in the order of delivery: without the first `skip`, at most `messages_max`, and none more once their
-    /// bodies have `bytes_max` bytes. Nothing changes; what has just expired may still be among them.
+    /// Reads ready messages in delivery order without changing them. Skips the first `skip`, and
+    /// stops at `messages_max` messages or once the bodies reach `bytes_max`. The result may
+    /// include messages that have just expired.
     ///
     /// # Errors
     /// A message cannot be read.
@@ -243,7 +249,8 @@ impl QueueRef<'_> {
         self.0.ready.upcoming(skip, messages_max as u64)
     }
 
-    /// Whether the log says that a message may have been delivered: before that, nobody is to get it.
+    /// Whether the log records that a message may have been delivered. No client may receive it
+    /// earlier.
     pub fn may_have_delivered(&self, seq: Seq) -> bool {
         self.0.ahead.covers(seq)
     }
@@ -265,14 +272,14 @@ impl QueueRef<'_> {
     }
 }
 
-/// What the group is to this node.
+/// This node's role in the group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Lead {
-    /// Its own: nothing is mirrored.
+    /// The group is not replicated.
     Local,
-    /// Mirrored, and this node is about to lead it: consumers claim what they hold, nothing is delivered.
+    /// This node is a new leader: consumers reattach, and nothing is delivered yet.
     Armed,
-    /// Mirrored, and led by this node.
+    /// This node leads the replicated group.
     Leading,
 }
 
@@ -287,7 +294,7 @@ pub struct Machine {
     keyed: BTreeSet<QueueId>,
     timers: BinaryHeap<Reverse<(u64, QueueId)>>,
     table: Vec<(QueueId, Seq)>,
-    /// Deliveries that their connections have not got yet; empty between calls.
+    /// Deliveries not yet passed to their connections; empty between calls.
     staging: Staging,
     /// The counts of deleted queues, and of the messages that still arrived for them.
     deleted: Tally,
@@ -321,7 +328,7 @@ impl Machine {
         }
     }
 
-    /// Makes a queue. An id that is there already stays as it is.
+    /// Creates a queue unless it exists.
     pub fn create(&mut self, id: QueueId, settings: Settings, now_ms: u64) {
         let Entry::Vacant(vacant) = self.queues.entry(id) else {
             return;
@@ -339,8 +346,8 @@ impl Machine {
         }
     }
 
-    /// Takes over changed settings (a policy was applied). Priority levels stay as declared. What has to leave by them does so with [`Machine::tick`]: a policy
-    /// may be about thousands of queues.
+    /// Applies changed settings, except for priority levels. Any resulting expiry or overflow is
+    /// left to [`Machine::tick`], because a policy may affect thousands of queues.
     pub fn update(&mut self, id: QueueId, settings: Settings, now_ms: u64) {
         if let Some(queue) = self.queues.get_mut(&id) {
             queue.set(settings, now_ms);
@@ -349,7 +356,7 @@ impl Machine {
         }
     }
 
-    /// Takes a queue away; its consumers are told.
+    /// Removes a queue and cancels its consumers.
     pub fn remove(&mut self, id: QueueId, store: &dyn Store) -> Option<Removed> {
         let mut queue = self.queues.remove(&id)?;
         self.keyed.remove(&id);
@@ -364,7 +371,7 @@ impl Machine {
             }
             let is_attached =
                 !consumer.spec.passive && consumer.state != crate::consumer::State::Holding;
-            // A session keeps those that only hold something, too.
+            // A session also tracks passive and cancelled consumers.
             if is_attached || self.lead != Lead::Local {
                 consumer.spec.link.cancelled(consumer.spec.handle);
             }
@@ -375,7 +382,7 @@ impl Machine {
         Some(Removed { depth, wakes })
     }
 
-    /// A look at a queue.
+    /// A read-only view of a queue.
     pub fn queue(&self, id: QueueId) -> Option<QueueRef<'_>> {
         self.queues.get(&id).map(|q| QueueRef(q))
     }
@@ -390,7 +397,7 @@ impl Machine {
         self.queues.len()
     }
 
-    /// No queue.
+    /// Whether the group has no queues.
     pub fn is_empty(&self) -> bool {
         self.queues.is_empty()
     }
@@ -402,7 +409,7 @@ impl Machine {
             .is_some_and(|q| q.consumers.attached == 0)
     }
 
-    /// The same, and nobody has used it in another way either since it was found to be unused.
+    /// Whether a queue has no consumer and has not been used since it was reported as unused.
     pub fn is_still_unused(&self, id: QueueId) -> bool {
         let queue = self.queues.get(&id);
         self.is_unused(id) && queue.is_some_and(|q| q.expired || q.is_left())
@@ -434,17 +441,17 @@ impl Machine {
 
     fn set_timers(&mut self, effects: &mut Effects) {
         self.timers.extend(effects.timers.drain(..).map(Reverse));
-        // A queue whose timer moves to an earlier time and back leaves the later ones behind.
+        // Rescheduled timers leave stale heap entries, so rebuild the heap when they accumulate.
         if self.timers.len() > 2 * self.queues.len() + 64 {
             let set = self.queues.values().filter(|q| q.timer_ms != u64::MAX);
             self.timers = set.map(|q| Reverse((q.timer_ms, q.id))).collect();
         }
     }
 
-    /// Checks what must always hold; for tests and simulation.
+    /// Checks the invariants, for tests and simulation.
     ///
     /// # Errors
-    /// Says what does not.
+    /// Describes the violated invariant.
     pub fn check(&self) -> Result<(), String> {
         let mut result = self.check_lists();
         self.visit_accounts(&mut |id, account| {

@@ -1,4 +1,4 @@
-//! Starting again: from a checkpoint and the entries behind it; and what goes into a checkpoint.
+//! Recovery from a checkpoint and the entries after it, and the state that a checkpoint stores.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::ready::Hot;
 use crate::state::{self, Keeps, Target, Targets};
 use crate::{Location, QueueId, QueueState, RunSet, Seq, Store};
 
-/// The states of the queues that there are, while entries are replayed.
+/// The states of the existing queues during replay.
 struct Replaying<'a> {
     queues: &'a FxHashMap<QueueId, Box<Queue>>,
     states: &'a mut FxHashMap<QueueId, QueueState>,
@@ -56,7 +56,7 @@ impl Machine {
         state::apply(&reader, location, Location::START, &mut queues)
     }
 
-    /// Ends the replay: what was restored waits for delivery. `clean`: the last run ended by a clean stop, so that
+    /// Ends the replay and makes the restored messages ready. After a `clean` shutdown
     /// `delivered_end` is exact; otherwise every restored message may have been delivered.
     pub fn finish_replay(
         &mut self,
@@ -82,12 +82,12 @@ impl Machine {
             queue.adopt(state, delivered_end);
             queue.began_ms = now_ms;
             if clean && !queue.settings.sure_dead_letters {
-                // What was sent was settled.
+                // A clean shutdown settled every dead letter that was sent.
                 queue.restored_below = 0;
             }
         }
         for queue in self.queues.values_mut() {
-            // Nobody could use it while the node was down.
+            // Downtime does not count as idle time.
             queue.last_used_ms = now_ms;
             if !clean {
                 queue.pass_over_lost(now_ms);
@@ -96,10 +96,11 @@ impl Machine {
         self.run_all(now_ms, store, effects);
     }
 
-    /// Does what is due in every queue. Where messages wait they are read: that is done in some queues at once, first in those that are consumed from, and in the
-    /// others by their timers, so that a group of thousands is not kept from everybody meanwhile.
+    /// Runs the due work of every queue. Non-empty queues need a read, so only some run now,
+    /// starting with those that have consumers. The rest run from their timers, so that thousands
+    /// of queues do not block the group.
     pub(super) fn run_all(&mut self, now_ms: u64, store: &dyn Store, effects: &mut Effects) {
-        /// Queues that are read.
+        /// The maximum number of queues read in this call.
         const QUEUES_AT_ONCE: usize = 256;
         let ids = self.queues.values();
         let mut ids: Vec<(bool, QueueId)> =
@@ -134,9 +135,9 @@ impl Machine {
         FrozenQueues(durable.map(|q| (q.id, freeze_queue(q))).collect())
     }
 
-    /// Points to where messages are now (they were relocated).
+    /// Updates the locations of relocated messages.
     pub fn relocated(&mut self, moved: &[(QueueId, Seq)], to: Location) {
-        // A consumer may hold very many: they are gone through once.
+        // A consumer may hold many messages, so scan them only once.
         let mut held: BTreeMap<QueueId, Vec<Seq>> = BTreeMap::new();
         for (id, seq) in moved {
             if let Some(queue) = self.queues.get_mut(id)
@@ -220,7 +221,7 @@ fn freeze_queue(q: &Queue) -> FrozenQueue {
             level.push((hot.seq, hot.location));
         }
         if hot.returns > 0 {
-            // The highest count of each number.
+            // Keep the highest count for each message.
             let count = returns.entry(hot.seq).or_default();
             *count = hot.returns.max(*count);
         }

@@ -1,5 +1,5 @@
-//! How far a mirrored queue may deliver. The log says so before anybody gets the messages: so the next leader knows which nobody can have had, and
-//! marks only the others as redelivered.
+//! The delivery watermark of a replicated queue. It is committed before messages below it are
+//! delivered, so the next leader marks only those as redelivered.
 
 use std::ops::RangeInclusive;
 
@@ -7,27 +7,28 @@ use super::{Ctx, Queue};
 use crate::Seq;
 use crate::machine::Effects;
 
-/// Numbers that are asked for at once, at least and at most.
+/// The bounds of one watermark advance, in sequence numbers.
 const STEP: RangeInclusive<u64> = 8..=65536;
-/// Half a step should last for this long: so many messages may be marked with the next leader although nobody had them.
+/// The target time to consume half a step. This bounds the undelivered messages that the next
+/// leader marks as redelivered.
 const HALF_STEP_MS: u64 = 50;
 
-/// See the module.
+/// A queue's delivery watermark.
 #[derive(Debug)]
 pub(crate) struct Ahead {
-    /// Numbers up to here may be delivered (exclusive): a majority knows it.
+    /// The committed watermark: lower sequence numbers may be delivered.
     end: Seq,
-    /// The same, once what is on its way is committed.
+    /// The highest proposed watermark.
     asked: Seq,
     step: u64,
     asked_ms: u64,
 }
 
 impl Ahead {
-    /// Of a queue that no other node will lead.
+    /// The watermark of a queue that is not replicated.
     pub const UNLIMITED: Ahead = Ahead::from(Seq::MAX);
 
-    /// As the log has it.
+    /// Starts from the watermark in the log.
     pub const fn from(end: Seq) -> Ahead {
         Ahead {
             end,
@@ -48,7 +49,7 @@ impl Ahead {
         seq < self.asked
     }
 
-    /// Where to ask for, so that `seq` and what follows it may be delivered; `None`: that is on its way.
+    /// The watermark to propose for `seq` and its successors; `None` if the last proposal suffices.
     fn next(&mut self, seq: Seq, now_ms: u64) -> Option<Seq> {
         if seq.saturating_add(self.step / 2) < self.asked {
             return None;
@@ -69,7 +70,7 @@ impl Ahead {
 }
 
 impl Queue {
-    /// Messages up to number `seq` are delivered, or will be soon: asks in time for what follows.
+    /// Advances the watermark ahead of deliveries, which have reached `seq` or soon will.
     #[inline]
     pub fn keep_ahead(&mut self, seq: Seq, now_ms: u64, effects: &mut Effects) {
         if let Some(end) = self.ahead.next(seq, now_ms) {
@@ -78,7 +79,7 @@ impl Queue {
         }
     }
 
-    /// Messages were admitted whose consumers wait for them: that they may get them is to be in the log at once.
+    /// Advances the watermark at admission if consumers are waiting for the new messages.
     pub fn foresee(&mut self, now_ms: u64, effects: &mut Effects) {
         let last = self.next_seq.saturating_sub(1);
         if !self.ahead.is_asked(last) && self.ready.is_empty() && self.consumers.takes() > 0 {
@@ -86,7 +87,7 @@ impl Queue {
         }
     }
 
-    /// The log has it: numbers up to `end` may be delivered.
+    /// Applies a committed watermark and delivers the messages below `end`.
     pub fn may_deliver(&mut self, end: Seq, ctx: &mut Ctx<'_>) {
         self.ahead.end = self.ahead.end.max(end);
         self.run_staged(ctx);

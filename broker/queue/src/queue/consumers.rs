@@ -1,4 +1,4 @@
-//! Consumers come and go, and what they held comes back.
+//! Attaching and detaching consumers, and requeuing their unacked messages.
 
 use super::{Ctx, Queue};
 use crate::consumer::{Consumers, Standing, State};
@@ -6,7 +6,8 @@ use crate::ready::Hot;
 use crate::{ConsumerSlot, ConsumerSpec, DeadReason, Seq, SeqRange, StoreError};
 
 impl Queue {
-    /// Attaches a consumer. `Err`: an exclusive consumer is in the way. `before`: what it was under an earlier leader.
+    /// Attaches a consumer; fails on an exclusivity conflict. `before` is its status under an
+    /// earlier leader.
     pub fn attach(
         &mut self,
         spec: ConsumerSpec,
@@ -35,14 +36,15 @@ impl Queue {
                 self.consumers.kept |= keeps;
                 self.consumers.make_single(Some(index));
             } else if before.is_none_or(|b| b.active) {
-                // It is new, or another has its place since it was away: the next leader is not to hear of two.
+                // The consumer is new or was replaced while away. Update it, so that the next
+                // leader does not see two active consumers.
                 self.consumers.tell_standing(index);
             }
         } else {
             if before.is_some()
                 && let Some(consumer) = self.consumers.get(index)
             {
-                // The queue had a single active one under the last leader, and has none now.
+                // Single active consumer was turned off since the previous leader.
                 consumer.spec.link.stands(consumer.spec.handle, None);
             }
             self.consumers.activate(index);
@@ -50,7 +52,7 @@ impl Queue {
         Ok(slot)
     }
 
-    /// basic.cancel: no more deliveries; what it holds stays its own.
+    /// basic.cancel. Stops deliveries; the consumer keeps its unacked messages.
     pub fn detach(&mut self, slot: ConsumerSlot, ctx: &mut Ctx<'_>) {
         if self.consumers.find(slot).is_none() {
             return;
@@ -63,7 +65,8 @@ impl Queue {
         }
     }
 
-    /// Its channel is about to go ([`Queue::release`]): no more deliveries. If it is the single active one, nobody else is before that.
+    /// Stops deliveries to a consumer whose channel is closing. A single active consumer gets no
+    /// successor until [`Queue::release`].
     pub fn silence(&mut self, slot: ConsumerSlot, ctx: &mut Ctx<'_>) {
         let Some(consumer) = self.consumers.find(slot) else {
             return;
@@ -85,12 +88,13 @@ impl Queue {
         }
     }
 
-    /// Its last consumer went, and it goes with it (`auto_delete`).
+    /// Whether this is an auto-delete queue that has lost its last consumer.
     pub fn is_left(&self) -> bool {
         self.consumers.attached == 0 && self.settings.auto_delete && self.had_consumer
     }
 
-    /// The channel is gone: everything that the consumer holds returns to its place. `claimable`: it may come back and claim it.
+    /// Removes a consumer and requeues its messages at their original positions. If `claimable`, it
+    /// may reattach and reclaim them.
     pub fn release(&mut self, slot: ConsumerSlot, claimable: bool, ctx: &mut Ctx<'_>) {
         let count = self.consumers.find(slot).map_or(0, |c| c.unacked_len);
         if self.requeues_in_slices(count, ctx) {
@@ -149,7 +153,7 @@ impl Queue {
         };
         let mut counted = Vec::new();
         held.sort_unstable_by_key(|hot| hot.seq);
-        // In place: a consumer without a window may have held a million.
+        // Filter in place: a consumer without a prefetch limit may have held a million messages.
         let dead = held.extract_if(.., |hot| {
             self.unacked = self.unacked.saturating_sub(1);
             self.unacked_bytes = self.unacked_bytes.saturating_sub(u64::from(hot.size));
@@ -175,13 +179,13 @@ impl Queue {
             None => self.ready.put_all_back(held),
         }
         ctx.effects.journal.returned(self.id, &counted);
-        // Behind their counts, in place of which they may have a mark.
+        // Discard after journaling the counts, because a dead-letter mark may replace a count.
         for hot in dead {
             self.discard(hot, DeadReason::DeliveryLimit, ctx);
         }
     }
 
-    /// Takes held messages from a consumer; gives its window back.
+    /// Takes unacked messages from a consumer and frees their prefetch slots.
     pub fn take_held(
         &mut self,
         slot: ConsumerSlot,
@@ -214,7 +218,7 @@ impl Queue {
         self.gave_up(slot, (out.len() - before) as u32, ctx);
     }
 
-    /// A consumer does not hold `taken` of its messages any more: its window moves.
+    /// Frees `taken` prefetch slots of a consumer.
     pub(super) fn gave_up(&mut self, slot: ConsumerSlot, taken: u32, ctx: &mut Ctx<'_>) {
         let Some(consumer) = self.consumers.find(slot).filter(|_| taken > 0) else {
             return;
@@ -233,7 +237,7 @@ impl Queue {
         }
     }
 
-    /// Takes what waits, whoever had it before.
+    /// Takes ready messages by sequence number, regardless of which consumer had them before.
     pub fn take_waiting(
         &mut self,
         first: Seq,
@@ -242,7 +246,7 @@ impl Queue {
         out: &mut Vec<Hot>,
     ) -> Result<(), StoreError> {
         if self.stream.is_some() {
-            // It was held by somebody who has said so before, or is gone.
+            // The delivery was already settled, or its consumer is gone.
             return Ok(());
         }
         self.finish_requeue(ctx);
@@ -254,15 +258,16 @@ impl Queue {
         let (ready, refill, _) = self.refill(ctx.store);
         let result = ready.take(&refill, first, end, &|_| true, out);
         for hot in out.iter().skip(before) {
-            // Settled like those that somebody holds.
+            // Count the message as unacked, so that it is settled like a held one.
             self.unacked += 1;
             self.unacked_bytes += u64::from(hot.size);
         }
         result
     }
 
-    /// Gives a consumer what it held before this leader began, or before its node could not be heard: what waits and was not delivered since.
-    /// Answers its new numbers. A message that cannot be read gets none, and is delivered again.
+    /// Reassigns to a consumer the messages that it held before a leader change or before its node
+    /// became unreachable, if they are ready and were not delivered since. Returns their new
+    /// delivery numbers. An unreadable message gets none and is redelivered.
     pub fn claim(
         &mut self,
         slot: ConsumerSlot,
@@ -340,7 +345,7 @@ impl Queue {
         window.take_unused()
     }
 
-    /// A consumer that waited may go on.
+    /// Resumes a waiting consumer.
     pub fn resume(&mut self, slot: ConsumerSlot) {
         if let Some(consumer) = self.consumers.find(slot)
             && consumer.state == State::Waiting

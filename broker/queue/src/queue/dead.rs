@@ -1,8 +1,10 @@
-//! Dead letters that have not arrived: how many are under way at once, which wait for their turn, which are tried again.
+//! Pending dead letters: the in-flight limits, the waiting list and retries.
 //!
-//! A dead letter is live at its source until its targets have it. Its body is in memory only while it is under way, and of those there are few:
-//! while there is no room for more, what has expired or is over a length limit stays where it is ([`Queue::holds_back`]). What has to leave
-//! its place all the same (a client rejects it, or it has expired and what is behind it is wanted) waits here without its body. The first ones leave first.
+//! A dead letter stays live in its source queue until its targets have it. Its body is in memory
+//! only while it is in flight. At the in-flight limit, expired and overflowing messages stay in the
+//! ready list ([`Queue::holds_back`]). Messages that must leave anyway, because they were rejected
+//! or have expired and block a delivery, wait here without their bodies. They are sent in FIFO
+//! order.
 
 mod mark;
 mod stuck;
@@ -23,11 +25,12 @@ use crate::machine::DeadLetter;
 use crate::ready::Hot;
 use crate::{DeadReason, Message, QueueId, Run, Seq, Store, StoreError, Stored};
 
-/// Bytes of a queue's dead letters under way that hold back the next.
+/// Per-queue limit on the bytes of in-flight dead letters.
 const BYTES_MAX: u64 = 8 << 20;
-/// The same in messages.
+/// Per-queue limit on the number of in-flight dead letters.
 const MESSAGES_MAX: usize = 8 * 1024;
-/// Dead letters that have left their places, under way or not, from which on a consumer waits for what is behind further ones: each costs about 150 bytes.
+/// Limit on pending dead letters, in flight or not; each costs about 150 bytes. At the limit,
+/// deliveries wait behind further expired messages.
 const LETTERS_MAX: usize = 256 * 1024;
 /// The memory of a queue's stuck letters at which it sends no others.
 const STUCK_BYTES_MAX: u64 = 16 << 20;
@@ -35,21 +38,21 @@ const STUCK_BYTES_MAX: u64 = 16 << 20;
 const STUCK_BYTES_MAX_TIGHT: u64 = 256 << 10;
 /// The most letters that one read serves.
 const READ_MAX: usize = 512;
-/// How soon a queue looks again that found the node's bound reached, and has nothing under way itself.
+/// The poll interval of a queue that hit the node-wide limit and has no letters in flight itself.
 const NODE_WAIT_MS: u64 = 20;
 /// The poll interval of a queue that is held back and has letters in flight. Their arrival wakes it
 /// sooner, but their target may have stalled.
 const IN_FLIGHT_WAIT_MS: u64 = 1000;
 
-/// Counts the bytes of all dead letters of a node that are under way.
+/// Counts the bytes of a node's in-flight dead letters.
 #[derive(Debug, Default)]
 pub struct UnderWay(AtomicU64);
 
 impl UnderWay {
-    /// Bytes that hold back the dead letters of all queues.
+    /// Node-wide limit on the bytes of in-flight dead letters.
     pub const BYTES_MAX: u64 = 32 << 20;
 
-    /// Bytes now.
+    /// The bytes in flight.
     pub fn bytes(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
@@ -85,7 +88,7 @@ impl Drop for Share {
 struct Letter {
     hot: Hot,
     reason: DeadReason,
-    /// Its place in the order.
+    /// The position in send order.
     place: u64,
     /// The number of its attempt among those of the queue, while it is in flight.
     attempt: Option<u64>,
@@ -97,16 +100,16 @@ struct Letter {
     inherited: TargetFilter,
 }
 
-/// See the module.
+/// A queue's pending dead letters.
 #[derive(Debug, Default)]
 pub(crate) struct Dead {
-    /// All that are live at their source.
+    /// All letters that are still live in the source queue.
     letters: FxHashMap<Seq, Letter>,
     /// Bytes of their bodies.
     bodies: u64,
-    /// How many are under way.
+    /// The number of letters in flight.
     sent: usize,
-    /// What those count for.
+    /// The total `weight` of the letters in flight.
     bytes: u64,
     /// The letters that wait for their first attempt, by place.
     waiting: BTreeMap<u64, Seq>,
@@ -118,17 +121,17 @@ pub(crate) struct Dead {
     stuck_memory: u64,
     attempts: u64,
     last: u64,
-    /// What it was when the queue expired last.
+    /// The value of `last` when the queue last expired.
     awaited: u64,
-    /// Something was held back, and goes on once there is room.
+    /// Work was held back, and resumes when fewer letters are in flight.
     holds: bool,
-    /// Restored messages that a leader or process before this one knew to be dead letters.
-    /// Each comes with its place and its mark. The first place is last.
+    /// Restored messages that an earlier leader or process marked as dead letters, each with its
+    /// position and mark, in reverse send order.
     marked: Vec<(u64, Seq, u32)>,
 }
 
 impl Dead {
-    /// All that are live at their source.
+    /// All letters that are still live in the source queue.
     pub fn hot(&self) -> impl Iterator<Item = &Hot> {
         self.letters.values().map(|letter| &letter.hot)
     }
@@ -195,13 +198,13 @@ impl Dead {
         ))
     }
 
-    /// Points to where a message is now.
+    /// Updates the location of a relocated message.
     pub fn relocate(&mut self, seq: Seq, to: crate::Location) -> bool {
         let found = self.letters.get_mut(&seq);
         found.map(|letter| letter.hot.moved(to)).is_some()
     }
 
-    /// No more is to be under way.
+    /// Whether no further letter may be sent now.
     fn is_full(&self, ctx: &Ctx<'_>) -> bool {
         self.sent >= MESSAGES_MAX || self.bytes >= BYTES_MAX || is_paused(ctx)
     }
@@ -237,12 +240,12 @@ impl Dead {
         holds
     }
 
-    /// Enough has arrived for the next to be worth a turn.
+    /// Whether enough letters have arrived to make another round worthwhile.
     fn has_room(&self) -> bool {
         self.sent <= MESSAGES_MAX / 2 && self.bytes <= BYTES_MAX / 2
     }
 
-    /// Takes one that waits, or one that was under way and is not any more.
+    /// Removes a letter that is waiting or whose attempt has ended.
     fn remove(&mut self, seq: Seq) -> Option<Letter> {
         let letter = self.letters.remove(&seq)?;
         self.waiting.remove(&letter.place);
@@ -261,7 +264,7 @@ impl Dead {
         self.remove(seq)
     }
 
-    /// A letter is about to be settled.
+    /// Removes a letter from the counters before it is settled.
     fn forget(&mut self, letter: &Letter) {
         self.bodies -= u64::from(letter.hot.size);
         if let Some((line, memory)) = &letter.stuck {
@@ -273,7 +276,7 @@ impl Dead {
     }
 }
 
-/// What a dead letter counts for: its body, and about what is around it.
+/// A letter's size for the in-flight limit: its body plus estimated overhead.
 fn weight(hot: &Hot) -> u64 {
     u64::from(hot.size) + 256
 }
@@ -285,7 +288,7 @@ fn is_paused(ctx: &Ctx<'_>) -> bool {
 }
 
 impl Queue {
-    /// A message leaves without acknowledgement: to the dead-letter exchange if there is one.
+    /// Removes a message without an ack, dead-lettering it if the queue has a dead-letter exchange.
     pub fn discard(&mut self, hot: Hot, reason: DeadReason, ctx: &mut Ctx<'_>) {
         self.discard_at(None, hot, reason, ctx);
     }
@@ -334,7 +337,7 @@ impl Queue {
         }
     }
 
-    /// Whether dead letters that can stay where they are have to.
+    /// Whether expired and overflowing messages must stay in the ready list for now.
     pub(super) fn holds_back(&mut self, ctx: &Ctx<'_>) -> bool {
         if self.dead.is_none() && !is_paused(ctx) {
             return false;
@@ -342,8 +345,9 @@ impl Queue {
         self.dead.get_or_insert_default().holds_back(ctx)
     }
 
-    /// Writes down that a message is a dead letter for ever. What has expired does so again under the next leader; nothing else would say that this
-    /// one is not to be delivered. Any letter is marked if only some targets are `lacking` it.
+    /// Journals a permanent dead-letter mark, so that the next leader does not deliver the message.
+    /// An expired message needs none, since it expires again. Any letter is marked if only some
+    /// targets are `lacking` it.
     fn note(&mut self, letter: &mut Letter, lacking: TargetFilter, ctx: &mut Ctx<'_>) {
         let hot = &mut letter.hot;
         let is_taken_out = matches!(
@@ -362,7 +366,7 @@ impl Queue {
         }
     }
 
-    /// Without its body, if that can be read again.
+    /// Makes a letter wait, dropping its body if that can be read again.
     fn wait(&mut self, mut letter: Letter) {
         if letter.hot.location.is_journaled() {
             letter.hot.message = None;
@@ -375,7 +379,7 @@ impl Queue {
         dead.letters.insert(letter.hot.seq, letter);
     }
 
-    /// False: it cannot be read, and waits.
+    /// Sends a letter. If its body cannot be read, returns false and leaves it waiting.
     fn send(&mut self, mut letter: Letter, ctx: &mut Ctx<'_>) -> bool {
         let hot = &mut letter.hot;
         if hot.message.is_none() {
@@ -448,7 +452,7 @@ impl Queue {
         };
         dead.holds = false;
         if !self.settings.dead_letter {
-            // There is no exchange for them any more.
+            // The queue no longer has a dead-letter exchange.
             let left = dead.take_unsent(MESSAGES_MAX);
             if left.len() == MESSAGES_MAX {
                 self.ring(ctx.now_ms.saturating_add(1), ctx);
@@ -490,7 +494,8 @@ impl Queue {
         Ok(())
     }
 
-    /// Whether so many have left their places that the next had better not. Those that have to arrive may stay for ever, and nobody waits for them.
+    /// Whether `LETTERS_MAX` is reached. At-least-once letters may stay forever, so they never
+    /// block consumers.
     pub(super) fn has_many_letters(&self) -> bool {
         let dead = self.dead.as_ref();
         !self.settings.sure_dead_letters && dead.is_some_and(|d| d.letters.len() >= LETTERS_MAX)
@@ -514,8 +519,8 @@ impl Queue {
         self.dead.as_ref().is_some_and(|dead| dead.holds)
     }
 
-    /// Whether dead letters have left their places that are not at their targets, and an unused queue is to wait for them. If it has expired before, those
-    /// that came since are not waited for: while somebody publishes there are always some.
+    /// Whether an unused queue must wait for pending dead letters. Letters added since it last
+    /// expired do not count, because a steady publisher would keep it alive forever.
     pub(super) fn has_letters(&mut self) -> bool {
         let Some(dead) = &mut self.dead else {
             return false;
@@ -525,7 +530,7 @@ impl Queue {
         letters.any(|letter| !self.expired || letter.place <= before)
     }
 
-    /// When what is held back is to be looked at again, unless dead letters that arrive say so before.
+    /// The time to recheck held-back work, unless an arriving letter resumes it earlier.
     pub(super) fn held_until_ms(&self, now_ms: u64) -> u64 {
         let Some(dead) = &self.dead else {
             return u64::MAX;
@@ -542,7 +547,7 @@ impl Queue {
         }
     }
 
-    /// All its targets have a dead letter, or nobody wants it: it is settled.
+    /// Settles a dead letter that reached all its targets or has none.
     pub fn dead_lettered(&mut self, seq: Seq, reason: DeadReason, ctx: &mut Ctx<'_>) {
         let Some((dead, letter)) = self.dead.as_mut().and_then(|dead| {
             let letter = dead.remove_sent(seq)?;
@@ -554,12 +559,12 @@ impl Queue {
         let goes_on = dead.holds && dead.has_room() || letter.stuck.is_some() && dead.stuck > 0;
         self.leave(&letter.hot, reason.into(), ctx);
         if goes_on {
-            // Others get the group first.
+            // Continue from the timer, so that the group's lock is released first.
             self.ring(ctx.now_ms, ctx);
         }
     }
 
-    /// An earlier leader sent it, which this one has not done yet.
+    /// Settles a letter that an earlier leader sent and this one has not.
     fn arrived_before(&mut self, seq: Seq, reason: DeadReason, ctx: &mut Ctx<'_>) {
         if seq >= self.restored_below {
             return;
@@ -622,7 +627,7 @@ impl Queue {
         }
     }
 
-    /// Restored delivery counts, some of which say that a message is a dead letter.
+    /// Finds the dead-letter marks among the restored delivery counts.
     pub fn restore_marks(&mut self) {
         let counts = self.returns.iter().map(|(seq, returns)| (*seq, *returns));
         let mut marks: Vec<_> = counts.filter(|(_, it)| marked(*it).is_some()).collect();
@@ -637,7 +642,7 @@ impl Queue {
         }
     }
 
-    /// Whether restored messages wait that are dead letters: nobody else is to get them.
+    /// Whether the ready list still has restored dead letters, which consumers must not receive.
     pub fn has_marks(&self) -> bool {
         self.dead.as_ref().is_some_and(|d| !d.marked.is_empty())
     }

@@ -1,4 +1,4 @@
-//! Delivering: what waits goes to whoever may take it, staged by connection.
+//! Delivery of ready messages to consumers, staged by connection.
 
 use std::sync::Arc;
 
@@ -8,25 +8,25 @@ use crate::consumer::State;
 use crate::ready::Hot;
 use crate::{ConsumerSlot, DELIVERIES_KEPT, Delivery, Link, Overflow, StoreError, Waiter};
 
-/// Deliveries on their way to one connection.
+/// The staged deliveries of one connection.
 struct Stage {
     link: Arc<dyn Link>,
     deliveries: Vec<Delivery>,
-    /// Bytes that the connection still takes, as far as is known.
+    /// The connection's estimated remaining credit in bytes.
     room: isize,
 }
 
-/// Deliveries on their way, by connection, so that each gets them in the order of the queues, and all of them at once.
+/// Groups deliveries by connection, so that each receives one batch in queue order.
 #[derive(Default)]
 pub(crate) struct Staging {
     stages: Vec<Stage>,
-    /// Counts from one flush to the next.
+    /// Incremented by each flush.
     round: u64,
     /// Emptied buffers of deliveries.
     spare: Vec<Vec<Delivery>>,
 }
 
-/// A consumer's stage in one round.
+/// A consumer's cached stage index, valid for one round.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Place {
     /// Counted from 1.
@@ -67,7 +67,7 @@ impl Staging {
 
     /// Passes staged deliveries to their connections.
     pub fn flush(&mut self) {
-        /// Buffers kept.
+        /// The number of buffers kept for reuse.
         const SPARES: usize = 4;
         self.round += 1;
         for mut stage in self.stages.drain(..) {
@@ -81,7 +81,7 @@ impl Staging {
         }
     }
 
-    /// As [`Self::flush`], if a look at all connections begins to cost.
+    /// Calls [`Self::flush`] once there are enough stages to make the linear search costly.
     pub fn flush_if_many(&mut self) {
         const STAGES_MAX: usize = 16;
         if self.stages.len() > STAGES_MAX {
@@ -94,7 +94,7 @@ impl Staging {
 const DELIVERY_OVERHEAD: isize = 160;
 
 impl Queue {
-    /// Gives what waits to whoever may take it. `false`: there may be more, and the timer is to go on with it.
+    /// Delivers ready messages. Returns `false` if the timer has to continue the work.
     pub(super) fn deliver(&mut self, ctx: &mut Ctx<'_>) -> Result<bool, StoreError> {
         if self.pauses_for_letters(ctx) {
             return Ok(true);
@@ -108,7 +108,7 @@ impl Queue {
     }
 
     fn hand_out(&mut self, ctx: &mut Ctx<'_>) -> Result<bool, StoreError> {
-        // For all of it: what expired may lie between messages that are delivered.
+        // One quota covers the whole loop, because expired messages may lie between delivered ones.
         let mut quota = Quota::expired();
         let mut deliveries = Quota::surplus();
         while let Some(index) = self.consumers.next() {
@@ -116,7 +116,8 @@ impl Queue {
                 return Ok(false);
             }
             if self.expires() {
-                // What can be delivered at once is, even with a TTL of zero; the rest must not have expired before.
+                // A new message that can be delivered at once does not expire, even with a TTL of
+                // zero. Older ones are checked first.
                 if !self.expire(ctx, Expire::ForDelivery, &mut quota)? {
                     return Ok(false);
                 }
@@ -128,7 +129,8 @@ impl Queue {
             if self.ready.messages() <= promised {
                 break;
             }
-            // Before anybody is asked for a place: it would be given back, and asked for again, until the log has it.
+            // Check the watermark before requesting a prefetch slot, which would otherwise be
+            // returned and requested again until the commit.
             let next = self.ready.next_seq();
             if let Some(seq) = next.filter(|seq| !self.ahead.covers(*seq)) {
                 self.offer(ctx.now_ms);
@@ -160,10 +162,12 @@ impl Queue {
         Ok(true)
     }
 
-    /// Whether nothing may wait for who was asked for places: it would be dropped for a limit, or the next one refused, while others had room.
+    /// Whether a length limit forbids reserving messages for pending grants. A reserved message
+    /// could be dropped, or the next one refused, while other consumers have free slots.
     fn is_near_limit(&self) -> bool {
         let settings = &self.settings;
-        // Half of the room is left for what comes at once. Who refuses goes by what waits before that.
+        // Drop-head leaves half the limit for a burst. The reject modes never reserve, because they
+        // count the ready messages at admission.
         let is_near = |max: Option<u64>, now: u64| {
             max.is_some_and(|max| settings.overflow != Overflow::DropHead || now >= max / 2)
         };
@@ -180,7 +184,8 @@ impl Queue {
         }
     }
 
-    /// Whether the consumer takes one more now; if not it leaves the round until it is resumed.
+    /// Whether the consumer can take a message now. If not, it leaves the round-robin until
+    /// resumed.
     #[inline]
     pub(super) fn may_take(&mut self, index: u32, ctx: &mut Ctx<'_>) -> bool {
         let id = self.id;
@@ -244,7 +249,7 @@ impl Queue {
             return;
         };
         let no_ack = consumer.spec.no_ack;
-        // What is on its way to another node's client is not there yet: its session settles it.
+        // In a replicated group, the session settles a no-ack delivery once it has arrived.
         let goes = no_ack && !ctx.is_mirrored;
         let Some(message) = (if goes {
             hot.message.take()

@@ -1,21 +1,21 @@
-//! What leaves a queue without being delivered: expired messages, those beyond its length, its own expiry.
+//! Message expiry, overflow and queue expiry.
 
 use super::{Ctx, Queue};
 use crate::ready::Hot;
 use crate::{DeadReason, QueueClock, Seq, StoreError, TtlHistory};
 
-/// What may still leave in one go, so that a million messages that fall due together hold nobody up, and their dead letters are not in memory at once. The timer
-/// takes the next.
+/// The remaining budget of one slice. A million messages that fall due together then neither block
+/// the group nor become dead letters in memory at once. The timer runs the next slice.
 pub(super) struct Quota {
     messages: usize,
-    /// Of their bodies, which are read from the disk.
+    /// The budget for body bytes, which are read from disk.
     bytes: u64,
 }
 
 impl Quota {
     const BYTES: u64 = 32 << 20;
 
-    /// Of expired messages.
+    /// The quota for expired messages.
     pub(super) fn expired() -> Quota {
         Quota {
             messages: 2048,
@@ -23,8 +23,9 @@ impl Quota {
         }
     }
 
-    /// Of messages over a length limit, or for consumers: more than one entry can bring, so that a limit holds after every publish, and takes nothing that a consumer
-    /// has room for, but for a moment where large ones have to leave.
+    /// The quota for overflow and deliveries. It exceeds what one entry can enqueue, so a length
+    /// limit holds after every publish and drops nothing that a consumer could take. Large messages
+    /// can cause a brief exception.
     pub(super) fn surplus() -> Quota {
         Quota {
             messages: 32 * 1024,
@@ -50,37 +51,41 @@ impl Quota {
     }
 }
 
-/// A mirrored message that comes so long after its deadline is not offered to anybody before it expires: it waited for a leader, or for a majority.
-/// One that comes a moment after it is: with a TTL of zero it can have no other consumer.
+/// A replicated message applied this long after its deadline, having waited for a leader or a
+/// majority, expires without being offered. One that is less late is offered first; otherwise a TTL
+/// of zero would never deliver.
 const LATE_MS: u64 = 1000;
-/// What expires while somebody is there for it, and only the log or his session has still to say that he gets it, stays for so long at most.
+/// The grace period of an expired message whose consumer only awaits a watermark commit or a
+/// prefetch grant.
 const OFFERED_MS: u64 = 50;
 
-/// When a message leaves that has this deadline.
+/// The time at which a message with this deadline is removed.
 fn leaves_at(deadline_ms: u64, offered_until_ms: u64) -> u64 {
     offered_until_ms.clamp(deadline_ms, deadline_ms.saturating_add(OFFERED_MS))
 }
 
-/// Why expired messages are looked for.
+/// The reason for an expiry pass.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Expire {
-    /// Their time has come. They stay while the queue has many dead letters under way.
+    /// Regular expiry. It pauses while too many dead letters are in flight.
     InTime,
-    /// A consumer is to get what is behind them. Only those past their deadline go, not those that reach it now, nor those that have not been
-    /// offered to a consumer yet, unless they came late.
+    /// Expiry before a delivery. It removes only messages strictly past their deadline, and spares
+    /// those not yet offered to a consumer unless they arrived late.
     ForDelivery,
-    /// The same for basic.get, with those that reach it now: what is behind must not be taken for an empty queue.
+    /// Expiry before a basic.get. It also removes messages exactly at their deadline, so that the
+    /// queue is not mistaken for empty.
     ForGet,
 }
 
-/// The queue's `message-ttl` for each message. A message keeps the one that held when it came, as in RabbitMQ; what a stream keeps is up to the one
-/// that holds now.
+/// The queue's `message-ttl` for each message. As in RabbitMQ, a message keeps the TTL in effect
+/// when it arrived. A stream's retention uses the current value.
 #[derive(Debug)]
 pub(super) struct Ttls {
-    /// Messages have no expiration of their own: those of a stream.
+    /// Streams ignore per-message expiration.
     is_stream: bool,
     history: TtlHistory,
-    /// What the log says of messages that come now. The metadata do not tell the next leader, or the next start, what held before.
+    /// The TTL that the log records for new messages. The metadata has no history from which a new
+    /// leader or a restart could learn earlier values.
     logged_ms: Option<u64>,
 }
 
@@ -128,7 +133,7 @@ impl Queue {
         self.has_expiration || self.ttls.any()
     }
 
-    /// Whether the log is to say which `message-ttl` the messages have that come now.
+    /// Whether the current `message-ttl` still has to be logged.
     #[inline]
     pub fn has_new_ttl(&self, is_mirrored: bool) -> bool {
         let ttls = &self.ttls;
@@ -136,14 +141,15 @@ impl Queue {
         is_new && (is_mirrored || self.settings.durable)
     }
 
-    /// The log says it from now on.
+    /// Marks the current TTL as logged and returns it.
     pub fn log_ttl(&mut self) -> Option<u64> {
         self.ttls.logged_ms = self.ttls.history.now_ms();
         self.ttls.logged_ms
     }
 
-    /// Which TTLs the messages have, for a checkpoint. For those behind it the log says only what is new to the log: a change that no message has come
-    /// under would else hold for them, taken back or not.
+    /// The TTL history for a checkpoint. It ends with the logged TTL, because the log records only
+    /// changes to that. An unlogged change would otherwise apply to later messages even if it was
+    /// reverted.
     pub fn ttl_history(&self) -> TtlHistory {
         if self.ttls.is_stream {
             return TtlHistory::default();
@@ -158,7 +164,7 @@ impl Queue {
         self.ttls.history.clone()
     }
 
-    /// Takes over what the log says of the messages that are there. What is set now holds for those that come.
+    /// Restores the logged TTLs of existing messages. The current setting applies to new ones.
     pub fn restore_ttls(&mut self, logged: TtlHistory) {
         if !self.ttls.is_stream {
             let now_ms = self.ttls.history.now_ms();
@@ -168,7 +174,8 @@ impl Queue {
         }
     }
 
-    /// Takes expired messages from the front. `false`: there may be more, and the timer is to go on with them.
+    /// Removes expired messages from the front. Returns `false` if the timer has to continue the
+    /// work.
     pub(super) fn expire(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -205,19 +212,20 @@ impl Queue {
             self.counters.expired += 1;
             self.discard(hot, DeadReason::Expired, ctx);
             if why != Expire::InTime && self.has_many_letters() {
-                // In their places the others cost hardly any memory. What is behind them is given out once enough have arrived.
+                // The rest cost little memory in the ready list. Delivery resumes once enough dead
+                // letters have arrived.
                 return Ok(false);
             }
         }
         Ok(false)
     }
 
-    /// Somebody is there for what waits, and is about to get it.
+    /// Starts the grace period for ready messages that a consumer is about to receive.
     pub(super) fn offer(&mut self, now_ms: u64) {
         self.offered_until_ms = now_ms.saturating_add(OFFERED_MS);
     }
 
-    /// Drops from the front what is over the limits. `false`: there is more.
+    /// Drops messages from the front until the length limits hold. Returns `false` if unfinished.
     pub(super) fn drop_excess(&mut self, ctx: &mut Ctx<'_>) -> Result<bool, StoreError> {
         let (retrying, retrying_bytes) = self.retrying();
         let left = |max: Option<u64>, used| max.unwrap_or(u64::MAX).saturating_sub(used);
@@ -246,13 +254,13 @@ impl Queue {
         Ok(true)
     }
 
-    /// `unfinished`: a slice ended before its work did; the timer goes on with it.
+    /// Schedules the queue's timer. If `unfinished`, it fires soon to run the next slice.
     pub(super) fn set_timer(
         &mut self,
         ctx: &mut Ctx<'_>,
         unfinished: bool,
     ) -> Result<(), StoreError> {
-        // Not now: others get the group first.
+        // Wait 1 ms, so that others get the group's lock first.
         let soon = ctx.now_ms.saturating_add(1);
         let mut at = if unfinished { soon } else { u64::MAX };
         at = at.min(self.held_until_ms(ctx.now_ms));
@@ -281,7 +289,7 @@ impl Queue {
         Ok(())
     }
 
-    /// The timer rang.
+    /// Handles the queue's timer.
     pub fn tick(&mut self, ctx: &mut Ctx<'_>) {
         self.timer_ms = u64::MAX;
         let is_unused = self.settings.expires_ms.is_some_and(|expires| {
@@ -289,7 +297,7 @@ impl Queue {
         });
         let last_used_ms = self.last_used_ms;
         if is_unused {
-            // Should the deletion not come about, look again after a while.
+            // Check again after another period in case the deletion fails.
             self.last_used_ms = ctx.now_ms;
         }
         let is_deferred = self.run_staged(ctx);
@@ -305,8 +313,9 @@ impl Queue {
         }
     }
 
-    /// Whether dead letters would go with the queue: not all have room at once, and those under way may be in this process only. Those that have to arrive may
-    /// wait for ever.
+    /// Whether deleting the queue would lose dead letters: some may be held back, and those in
+    /// flight may exist only in this process. At-least-once letters do not count, since they may
+    /// wait forever.
     fn owes_letters(&mut self, ctx: &mut Ctx<'_>) -> bool {
         if !self.settings.dead_letter || self.settings.sure_dead_letters {
             return false;

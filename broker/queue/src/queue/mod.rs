@@ -1,9 +1,10 @@
-//! One queue: what waits, who consumes, what is unacknowledged.
+//! One queue: its ready messages, consumers and unacked messages.
 //!
-//! `deliver`: from what waits to consumers; `ahead`: how far that may go; `expiry`: what leaves undelivered; `dead`: what of that has to arrive
-//! elsewhere; `consumers`: attach, release, what comes back; `stream`: what is read and stays; `reading`: reads that do not
-//! wait for the disk; `requeue`: large requeues in slices; `purge`: dropping all ready messages; `parked`: messages
-//! that wait for a time, in a `delay_queue` or for a `retry`.
+//! `deliver`: delivery to consumers; `ahead`: the delivery watermark; `expiry`: TTLs and overflow;
+//! `dead`: pending dead letters; `consumers`: attach, release and requeue; `stream`:
+//! non-destructive reads; `reading`: reads that do not wait for the disk; `requeue`: large requeues
+//! in slices; `purge`: dropping all ready messages; `parked`: messages that wait for a time, in a
+//! `delay_queue` or for a `retry`.
 
 mod ahead;
 mod consumers;
@@ -43,11 +44,11 @@ use crate::{DeadReason, Location, QueueId, Run, Seq, Settings, Store, StoreError
 /// How many messages a queue holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Depth {
-    /// Waiting.
+    /// Ready for delivery.
     pub ready: u64,
     /// Delivered and not acknowledged.
     pub unacked: u64,
-    /// Bytes of waiting bodies.
+    /// Bytes of ready bodies.
     pub ready_bytes: u64,
     /// Bytes of unacknowledged bodies.
     pub unacked_bytes: u64,
@@ -55,7 +56,7 @@ pub struct Depth {
     pub consumers: u32,
 }
 
-/// What has happened in a queue since it was made on this node.
+/// A queue's event counters since it was created on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// Enqueued.
@@ -80,7 +81,7 @@ pub struct Counters {
     pub dropped: u64,
 }
 
-/// A look at one queue, for listings.
+/// A statistics snapshot of one queue, for listings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueueView {
     /// Its id.
@@ -95,11 +96,12 @@ pub struct QueueView {
     pub active_consumer: Option<u64>,
     /// Messages in memory.
     pub hot_messages: u64,
-    /// Messages in the journal, settled or not yet.
+    /// Live messages in the journal, ready or not.
     pub journaled_messages: u64,
 }
 
-/// In the order in which a message needs it: with thousands of queues, each line of it that is touched comes from memory.
+/// A queue. The fields are in the order in which a message uses them: with thousands of queues,
+/// every cache line touched is a miss.
 #[derive(Debug)]
 #[repr(C)]
 pub(crate) struct Queue {
@@ -112,20 +114,20 @@ pub(crate) struct Queue {
     /// Numbers up to here may have been delivered (exclusive).
     pub delivered_end: Seq,
     pub ahead: Ahead,
-    /// When its timer is set to; `u64::MAX` if not.
+    /// The timer's deadline; `u64::MAX` if unset.
     pub timer_ms: u64,
     /// Numbers from here on came with the entry that is being applied; `u64::MAX` otherwise.
     pub fresh_from: Seq,
-    /// How many deliveries there were when it was crowded last.
+    /// The value of `turn` when the queue was last congested.
     crowded_turn: u64,
-    /// A message with its own expiration may be in it.
+    /// The queue may hold a message with a per-message TTL.
     pub has_expiration: bool,
-    /// Its replica has it: nothing is admitted before.
+    /// The queue was announced to the replica, which precedes any admission.
     pub announced: bool,
     pub had_consumer: bool,
-    /// Its replica knows that it had one.
+    /// The replica records that the queue has had a consumer.
     pub use_noted: bool,
-    /// What it has besides if it is a stream.
+    /// The additional state of a stream.
     pub stream: Option<Box<Stream>>,
     /// Its deduplication keys, once it has had one.
     pub keys: Option<Box<QueueKeys>>,
@@ -136,44 +138,45 @@ pub(crate) struct Queue {
     /// Unacked messages that are being requeued in slices.
     returning: Vec<Returning>,
     ttls: Ttls,
-    /// Until then what has just expired waits for who is about to get it.
+    /// The end of the grace period for expired messages that a consumer is about to receive.
     offered_until_ms: u64,
     pub last_used_ms: u64,
-    /// It was not used for as long as it may be, nor since.
+    /// `x-expires` has elapsed, and the queue has not been used since.
     pub expired: bool,
     pub settings: Settings,
     pub ready: Ready,
     pub consumers: Consumers,
     pub tally: Tally,
     pub counters: Counters,
-    /// Live persistent messages, settled or not yet: what a checkpoint keeps.
+    /// Live journaled messages, ready or not, which a checkpoint keeps.
     pub journaled_messages: u64,
     /// Bytes of their bodies.
     pub journaled_bytes: u64,
-    /// Messages that were admitted and not applied yet, and bytes of their bodies; only of a mirrored queue.
+    /// The count and body bytes of messages admitted but not yet applied. Replicated queues only.
     pub admitted: (u64, u64),
-    /// Taken out to be dead-lettered; still live until that is done. `None`: there was none yet.
+    /// Pending dead letters, which stay live until they arrive. Allocated on first use.
     pub dead: Option<Box<Dead>>,
     /// Delivery counts of restored messages.
     pub returns: FxHashMap<Seq, u32>,
     /// Restored messages below this number count as delivered before.
     pub redelivered_below: Seq,
-    /// Messages below this number were there when this leader or process began; whoever was before it may have sent their dead letters.
+    /// Messages below this number predate this leader or process, whose predecessor may have
+    /// dead-lettered them.
     pub restored_below: Seq,
     pub began_ms: u64,
 }
 
-/// What a queue's methods need from outside.
+/// The context that a queue's methods run in.
 pub(crate) struct Ctx<'a> {
     pub group: u32,
-    /// The leader has not begun yet: nothing is delivered, expires or is dropped.
+    /// The new leader has not resumed yet: nothing is delivered, expired or dropped.
     pub is_armed: bool,
-    /// Sessions pass on what is delivered, and settle what has arrived and needs no acknowledgement.
+    /// The group is replicated: sessions forward deliveries, and settle no-ack ones on arrival.
     pub is_mirrored: bool,
     pub now_ms: u64,
     pub store: &'a dyn Store,
     pub effects: &'a mut Effects,
-    /// Deliveries that their connections have not got yet.
+    /// Deliveries not yet passed to their connections.
     pub staging: &'a mut Staging,
 }
 
@@ -219,14 +222,14 @@ impl Queue {
         }
     }
 
-    /// Its time without use begins anew.
+    /// Restarts the idle time for `x-expires`.
     pub fn used(&mut self, now_ms: u64) {
         self.last_used_ms = now_ms;
         self.expired = false;
     }
 
     pub fn depth(&self) -> Depth {
-        // What consumers of a stream hold is there besides.
+        // A stream's unacked messages are still counted as ready.
         let (unacked, unacked_bytes) = match self.stream {
             Some(_) => (0, 0),
             None => (self.unacked, self.unacked_bytes),
@@ -242,11 +245,12 @@ impl Queue {
         }
     }
 
-    /// Messages that wait, and about as many bytes of their bodies, before the leader goes: without those that consumers may be about to claim.
+    /// The count and estimated bytes of ready messages before the leader resumes, excluding those
+    /// that consumers may reclaim.
     pub fn surely_ready(&self) -> (u64, u64) {
         let (messages, bytes) = (self.ready.messages(), self.ready.bytes());
         let surely = messages.saturating_sub(self.ready.claimable(self.redelivered_below));
-        // How large each one is, is not known.
+        // Individual sizes are unknown, so use the average.
         let share = u128::from(bytes) * u128::from(surely);
         let share = share.checked_div(messages.into()).unwrap_or(0);
         (surely, u64::try_from(share).unwrap_or(bytes))
@@ -262,10 +266,11 @@ impl Queue {
         self.ready.push(self.id, hot, store);
     }
 
-    /// Much waits although there are consumers who take messages: they have taken some since this was last true. A queue
-    /// without consumers, or with one that is stuck, is never crowded; neither is a stream, where everything stays.
+    /// Whether the queue is congested: it has a large backlog, and has delivered since this last
+    /// returned true. Streams, and queues with no consumer or a stalled one, are never congested.
     pub fn is_crowded(&mut self) -> bool {
-        /// What keeps fast consumers busy for longer than a publisher rests, and is far from what leaves memory.
+        /// Enough to keep fast consumers busy while a publisher is throttled, and well below the
+        /// paging threshold.
         const BYTES: u64 = 16 << 20;
         const MESSAGES: u64 = 64 * 1024;
         let is_short = self.ready.bytes() < BYTES && self.ready.messages() < MESSAGES;
@@ -275,7 +280,7 @@ impl Queue {
         std::mem::replace(&mut self.crowded_turn, self.turn) != self.turn
     }
 
-    /// Splits `self` into the ready list, what reading it back needs, and when its messages expire.
+    /// Splits `self` into the ready list, its read context and the TTLs.
     fn refill<'a>(&'a mut self, store: &'a dyn Store) -> (&'a mut Ready, Refill<'a>, &'a Ttls) {
         let refill = Refill {
             queue: self.id,
@@ -286,7 +291,7 @@ impl Queue {
         (&mut self.ready, refill, &self.ttls)
     }
 
-    /// Takes over changed settings. Priority levels stay as declared.
+    /// Applies changed settings. Priority levels stay as declared.
     pub fn set(&mut self, settings: Settings, now_ms: u64) {
         if settings.expires_ms != self.settings.expires_ms {
             self.used(now_ms);
@@ -307,8 +312,8 @@ impl Queue {
         ctx.staging.flush();
     }
 
-    /// As [`Self::run`], but the deliveries stay on their stages.
-    /// Returns `true` if it stopped at a deferred read or in a requeue; the timer is set then.
+    /// Like [`Self::run`], but does not flush the staged deliveries. Returns `true`, with the timer
+    /// set, if it stopped at a deferred read or in a requeue.
     pub fn run_staged(&mut self, ctx: &mut Ctx<'_>) -> bool {
         if ctx.is_armed {
             return false;
@@ -357,7 +362,7 @@ impl Queue {
         self.set_timer(ctx, !finished)
     }
 
-    /// Does something, and answers how many messages it delivers, lets expire or drops.
+    /// Runs `f` and returns the number of messages that it delivered, expired or dropped.
     pub fn moved_by(&mut self, f: impl FnOnce(&mut Queue)) -> u64 {
         let moved = |of: &Queue| of.turn + of.counters.expired + of.counters.dropped;
         let before = moved(self);
@@ -365,13 +370,15 @@ impl Queue {
         moved(self) - before
     }
 
-    /// Whether an earlier leader, or this node before it started again, may have sent a dead letter already.
+    /// Whether an earlier leader, or this node before a restart, may already have sent a dead
+    /// letter.
     fn may_be_sent(&self, hot: &Hot, reason: DeadReason, ctx: &Ctx<'_>) -> bool {
-        /// What an earlier leader was about to do by its clock, this one does within this time.
+        /// This leader repeats within this margin any work that was due by the earlier leader's
+        /// clock.
         const MARGIN_MS: u64 = 10_000;
         let until_ms = self.began_ms.saturating_add(MARGIN_MS);
         if hot.seq == 0 {
-            // Refused as it came.
+            // The message was refused at admission.
             return hot.redelivered;
         }
         // Doubt makes a deadline later, and the earlier leader may have had none.
@@ -379,7 +386,7 @@ impl Queue {
         clock.doubt_ms = 0;
         hot.seq < self.restored_below
             && match reason {
-                // One that was held all the time is rejected for the first time: what was rejected before is not held.
+                // A message that a consumer held throughout cannot have been rejected before.
                 DeadReason::Rejected | DeadReason::DeliveryLimit => hot.redelivered,
                 DeadReason::Expired if self.settings.is_delay_queue() => {
                     let message = hot.message.as_ref();
@@ -416,8 +423,8 @@ impl Queue {
         }
     }
 
-    /// What was taken from consumers, or from what waits, is done with or comes back.
-    /// An ack counts under `ack_reason`.
+    /// Settles or requeues messages taken from consumers or the ready list. An ack counts under
+    /// `ack_reason`.
     pub fn settle(&mut self, taken: Vec<Hot>, how: Settle, ack_reason: Reason, ctx: &mut Ctx<'_>) {
         if self.stream.is_some() {
             self.counters.acked += taken.len() as u64;
@@ -460,7 +467,7 @@ impl Queue {
         Ok(true)
     }
 
-    /// Takes the first waiting message for basic.get; of a stream there is none to take.
+    /// Takes the first ready message for basic.get. A stream returns none.
     pub fn get(&mut self, ctx: &mut Ctx<'_>) -> Result<Option<Hot>, StoreError> {
         if self.stream.is_some() || self.settings.is_held() || self.settings.is_delay_queue() {
             return Ok(None);
@@ -473,7 +480,7 @@ impl Queue {
             };
         if !is_at_front {
             ctx.effects.is_unfinished = true;
-            // Its dead letters are to leave meanwhile.
+            // Send pending dead letters meanwhile.
             self.run(ctx);
             return Ok(None);
         }
@@ -499,7 +506,7 @@ impl Queue {
         Ok(Some(hot))
     }
 
-    /// A look at what waits: see [`Ready::peek`].
+    /// Reads ready messages without changing them; see [`Ready::peek`].
     fn peek_ready(
         &self,
         skip: u64,
@@ -532,7 +539,7 @@ impl Queue {
         Ok(shown.collect())
     }
 
-    /// Messages in the journal that are not waiting.
+    /// Journaled messages outside the ready list.
     fn held(&self) -> impl Iterator<Item = &Hot> {
         let held = self.consumers.iter().flat_map(|(_, c)| c.held());
         held.chain(self.aside())
@@ -549,7 +556,7 @@ impl Queue {
         self.parked.iter().flat_map(|parked| parked.hot())
     }
 
-    /// Messages in the journal, one by one: what `journaled_messages` has to be.
+    /// Recounts the journaled messages, to verify `journaled_messages`.
     pub fn count_journaled(&self) -> u64 {
         let waiting = self.ready.parts().map(|(_, hot, tail)| {
             hot.filter(|hot| hot.location.is_journaled()).count() as u64 + tail.journaled_len()
@@ -557,10 +564,10 @@ impl Queue {
         self.held().count() as u64 + waiting.sum::<u64>()
     }
 
-    /// Points to where a message is now. `false`: a consumer holds it, if anybody does.
+    /// Updates a relocated message's location. Returns `false` if it is held by a consumer or gone.
     pub fn relocate(&mut self, seq: Seq, to: Location) -> bool {
         if let Some(stream) = &mut self.stream {
-            // What was read from the place before would keep its file. Consumers hold nothing that could move.
+            // Cached messages would pin the old segment. Stream consumers hold no locations.
             stream.forget();
             self.ready.relocate(seq, to);
             return true;
@@ -570,13 +577,13 @@ impl Queue {
             || self.parked.as_mut().is_some_and(|p| p.relocate(seq, to))
     }
 
-    /// The same for messages that consumers may hold, in order.
+    /// Updates the locations of unacked messages. `seqs` must be sorted.
     pub fn relocate_held(&mut self, seqs: &[Seq], to: Location) {
         let (Some(first), Some(last)) = (seqs.first(), seqs.last()) else {
             return;
         };
         let held = self.consumers.iter_mut().flat_map(|c| c.held_mut());
-        // Most lie beside them.
+        // The range check skips most messages without a search.
         for hot in held.filter(|hot| (*first..=*last).contains(&hot.seq)) {
             if seqs.binary_search(&hot.seq).is_ok() {
                 hot.moved(to);

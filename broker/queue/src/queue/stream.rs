@@ -1,10 +1,11 @@
-//! Streams: each consumer reads what is there from a place of its own, and takes nothing out.
+//! Streams: each consumer reads from its own offset and removes nothing.
 //!
-//! Messages go when the stream is too long or they are too old, and for no other reason. The last ones are in memory until all consumers have had them. Who is
-//! further behind gets them from the disk, in slices that consumers near each other share: however much there is, and however many read it, few
-//! messages are in memory for them.
+//! Only the length and age limits remove messages. The newest stay in memory until all consumers
+//! have received them. Consumers further behind read from disk, in slices that nearby consumers
+//! share. Memory use therefore stays small for any stream length and number of readers.
 //!
-//! What a consumer holds is a number that fills its window. An acknowledgement gives the place back, and so does everything else that a client may say of it.
+//! An unacked delivery is only a number that occupies a prefetch slot. Any ack, nack or reject
+//! frees it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -14,59 +15,63 @@ use crate::consumer::State;
 use crate::ready::{ByTime, Hot, Seek};
 use crate::{ConsumerSlot, Location, Message, Seq, Start, Store, StoreError, Stored};
 
-/// The last messages in memory at most, while some consumer has not had them.
+/// Limit on the recent messages cached for consumers that have not received them.
 const RECENT_MESSAGES_MAX: usize = 4096;
-/// The same in bytes of their bodies, but for a single one.
+/// Limit on the body bytes of cached recent messages. A single message may exceed it.
 const RECENT_BYTES_MAX: u64 = 4 << 20;
-/// What stays of them when the node's memory budget is exceeded.
+/// Limit on cached recent messages while the node exceeds its memory budget.
 const RECENT_TIGHT_MAX: usize = 64;
-/// Messages read from the disk at once. After as many deliveries it is the next consumer's turn, so that those who are near each other stay so.
+/// Messages per disk read. Consumers also rotate after this many deliveries, so that nearby
+/// consumers stay together.
 const SLICE_MESSAGES: u32 = 256;
-/// Slices in memory: that many consumers can be far apart, and far behind, before they are read for each of them as far as its window goes.
+/// Limit on cached slices. If more lagging consumers are far apart, each reads only as much as its
+/// prefetch window allows.
 const SLICES_MAX: usize = 16;
-/// Places of messages that are remembered, so that who begins behind one is not led there through a whole segment.
+/// Limit on cached message locations, which save a new consumer from scanning a whole segment.
 const PLACES_MAX: usize = 256;
-/// Deliveries after which others get the group; the timer goes on.
+/// Deliveries before the group's lock is released. The timer continues the work.
 const DELIVERIES_MAX: u32 = 16 * 1024;
-/// Numbers for each millisecond since 1970, for a node alone that did not end in order: more than messages come.
+/// Sequence numbers per Unix millisecond, used after an unclean shutdown of a standalone node. It
+/// exceeds the publish rate.
 const NUMBERS_A_MS: u64 = 1 << 10;
-/// Numbers that it passes over if its clock went back. So many cannot have been lost: each takes more than 40 bytes of memory until it is on disk.
+/// Sequence numbers skipped instead if the clock went back. That many messages cannot have been
+/// lost, since each takes over 40 bytes of memory until it is on disk.
 const NUMBERS_LOST_MAX: u64 = 1 << 32;
 
-/// See the module.
+/// A stream's consumer cursors and read caches.
 #[derive(Debug)]
 pub(crate) struct Stream {
     /// One past the last message's number.
     end: Seq,
-    /// Up to here, those who had read everything were told that there is more.
+    /// The value of `end` when the consumers at the end were last woken.
     told: Seq,
-    /// All messages with numbers from `recent_from` on that have come since.
+    /// All messages from `recent_from` on.
     recent: VecDeque<Stored>,
     recent_from: Seq,
     /// Bytes of their bodies.
     recent_bytes: u64,
-    /// Parts of the stream that were read lately, the last one behind the others.
+    /// Recently read slices, newest last.
     slices: VecDeque<Slice>,
-    /// Where the first messages of such parts were. They may have moved.
+    /// The locations of the first messages of such slices. Relocation may make them stale.
     places: BTreeMap<Seq, Location>,
-    /// Where a consumer began that asked for a time: others who ask for about the same are not led there through a whole segment.
+    /// A recent timestamp seek, which saves seeks for a similar time from scanning a whole segment.
     by_time: Option<ByTime>,
-    /// How far the attached consumers are, by their indexes.
+    /// The cursors of attached consumers, by consumer index.
     cursors: Vec<Option<Cursor>>,
-    /// Who was the furthest behind when that was looked for last, and what it was to get next.
+    /// The next sequence number and the index of the slowest consumer at the last check.
     slowest: Option<(Seq, u32)>,
     /// The searches for a time that a deferred read has interrupted, by consumer index.
     seeks: BTreeMap<u32, Seek>,
 }
 
-/// How far a consumer is.
+/// A consumer's position in the stream.
 #[derive(Clone, Copy, Debug)]
 struct Cursor {
-    /// It has had, or does not want, what is before this number.
+    /// The lowest sequence number still to deliver.
     next: Seq,
-    /// It begins with the first message of this time or later, which is still to be found.
+    /// A pending seek to the first message at or after this time.
     since_ms: Option<u64>,
-    /// Where the last message was that it got, so that the next one is found without a long walk.
+    /// The location of the last delivered message, which shortens the scan for the next.
     near: Location,
 }
 
@@ -80,7 +85,7 @@ impl Cursor {
     }
 }
 
-/// All messages with numbers in `from..=last`, whose last is there.
+/// All messages in `from..=last`. Message `last` always exists.
 #[derive(Debug)]
 struct Slice {
     from: Seq,
@@ -88,13 +93,13 @@ struct Slice {
     messages: Vec<Stored>,
 }
 
-/// The first of them with a number from `from` on.
+/// The first message numbered `from` or higher.
 fn first_from(messages: &[Stored], from: Seq) -> Option<&Stored> {
     messages.get(messages.partition_point(|stored| stored.seq < from))
 }
 
 impl Stream {
-    /// One whose next message has this number, or a higher one.
+    /// A stream whose next message is numbered `next` or higher.
     pub fn new(next: Seq) -> Stream {
         Stream {
             end: next,
@@ -111,7 +116,7 @@ impl Stream {
         }
     }
 
-    /// Notes where a consumer is; `None`: it reads no more.
+    /// Sets or clears a consumer's cursor.
     fn place(&mut self, index: u32, cursor: Option<Cursor>) {
         let at = index as usize;
         if at >= self.cursors.len() {
@@ -135,7 +140,7 @@ impl Stream {
         *self.cursors.get(index as usize)?
     }
 
-    /// A message has come.
+    /// Caches a new message.
     fn remember(&mut self, stored: Stored, store: &dyn Store) {
         self.end = stored.seq.saturating_add(1);
         self.recent_bytes += u64::from(stored.message.body_len());
@@ -159,7 +164,7 @@ impl Stream {
         }
     }
 
-    /// Lets go of all messages in memory; answers how many there were.
+    /// Drops all cached messages and returns their number.
     pub fn forget(&mut self) -> usize {
         let read = self.slices.drain(..).map(|slice| slice.messages.len());
         let messages = read.sum::<usize>() + self.recent.len();
@@ -169,17 +174,17 @@ impl Stream {
         messages
     }
 
-    /// What all consumers have had need not stay in memory.
+    /// Drops cached messages that all consumers have received.
     fn forget_read(&mut self) {
         if self.recent.is_empty() && self.slices.is_empty() {
             return;
         }
-        // Thousands may read, and one may be stuck: they are not looked through for each acknowledgement.
+        // Avoid scanning thousands of cursors on every ack while the slowest has not moved.
         let is_there = |(next, at): (Seq, u32)| self.cursor(at).is_some_and(|c| c.next == next);
         if self.slowest.is_some_and(is_there) {
             return;
         }
-        // Of several the last one: they acknowledge in their order, mostly.
+        // Break ties by the highest index, because consumers usually ack in index order.
         let places = (0..).zip(&self.cursors);
         self.slowest = places
             .filter_map(|(index, cursor)| Some((cursor.as_ref()?.next, index)))
@@ -194,7 +199,7 @@ impl Stream {
         self.slices.retain(|slice| slice.last >= first);
     }
 
-    /// The first message from this number on, if it is known without a look at the disk.
+    /// The first message numbered `from` or higher, if it is cached.
     fn in_memory(&self, from: Seq) -> Option<&Stored> {
         if from >= self.recent_from {
             let at = self.recent.partition_point(|stored| stored.seq < from);
@@ -204,7 +209,7 @@ impl Stream {
         first_from(&self.slices.iter().rev().find(slice)?.messages, from)
     }
 
-    /// Where a message is that comes before the one that a consumer gets next, or is that one.
+    /// A known location at or before the consumer's next message.
     fn near(&self, cursor: &Cursor) -> Location {
         if cursor.near.is_some() {
             return cursor.near;
@@ -233,7 +238,7 @@ impl Stream {
     }
 }
 
-/// What a consumer holds of a message that it has had.
+/// The placeholder for an unacked stream delivery.
 fn held(seq: Seq) -> Hot {
     Hot {
         seq,
@@ -248,7 +253,7 @@ fn held(seq: Seq) -> Hot {
 }
 
 impl Queue {
-    /// A message has come. All of a stream's are kept, whatever their delivery mode.
+    /// Appends a message. A stream keeps all messages, whatever their delivery mode.
     pub fn append(&mut self, seq: Seq, message: Message, location: Location, store: &dyn Store) {
         let size = message.body_len();
         self.counters.published += 1;
@@ -273,7 +278,7 @@ impl Queue {
         self.ready.append(self.id, hot, store);
     }
 
-    /// Gives a new consumer its place.
+    /// Sets a new consumer's cursor.
     pub(super) fn begin(&mut self, index: u32, start: Option<Start>) {
         let Some(stream) = &mut self.stream else {
             return;
@@ -293,7 +298,7 @@ impl Queue {
         stream.place(index, Some(cursor));
     }
 
-    /// A consumer gets no more.
+    /// Removes a consumer's cursor.
     pub(super) fn end_reading(&mut self, index: u32) {
         if let Some(stream) = &mut self.stream {
             stream.place(index, None);
@@ -323,7 +328,7 @@ impl Queue {
         Ok(self.cursor(slot.index).map(|cursor| cursor.next))
     }
 
-    /// Looks for the message with which a consumer begins that asked for a time.
+    /// Runs a consumer's pending timestamp seek.
     fn find_start(&mut self, index: u32, ctx: &Ctx<'_>) -> Result<(), StoreError> {
         let Some(cursor) = self.cursor(index) else {
             return Ok(());
@@ -344,7 +349,7 @@ impl Queue {
         let found = seek.found;
         let is_there = ready.last_seq().is_some_and(|last| found.next <= last);
         if let Some(stream) = &mut self.stream {
-            // The next one may ask for a moment earlier.
+            // Keep a nearby earlier result, since the next seek may be for a slightly earlier time.
             let is_near = |known: ByTime| {
                 known.since_ms <= since_ms
                     && found.next.saturating_sub(known.next) < u64::from(SLICE_MESSAGES)
@@ -357,7 +362,8 @@ impl Queue {
                     near: found.near,
                     ..Cursor::at(found.next)
                 },
-                // Without such a message it begins with the next, as it was when it came.
+                // No message is that recent, so start where the stream ended when the consumer
+                // attached.
                 false => Cursor::at(cursor.next),
             };
             stream.place(index, Some(cursor));
@@ -365,7 +371,8 @@ impl Queue {
         Ok(())
     }
 
-    /// Gives consumers what they have not had, as far as they take it. `false`: there is more, and the timer is to go on with it.
+    /// Delivers unread messages while consumers accept them. Returns `false` if the timer has to
+    /// continue the work.
     pub(super) fn read_out(&mut self, ctx: &mut Ctx<'_>) -> Result<bool, StoreError> {
         let Some(stream) = &mut self.stream else {
             return Ok(true);
@@ -396,7 +403,7 @@ impl Queue {
             }
             match self.read(index, cursor, ctx) {
                 Ok(Some(stored)) => self.pass_on(index, stored, ctx),
-                // All of it was too old, or too much.
+                // Retention has removed all the remaining messages.
                 Ok(None) => self.consumers.deactivate(index, State::AtEnd),
                 Err(error) => {
                     self.give_back_place(index);
@@ -424,7 +431,7 @@ impl Queue {
         Ok(())
     }
 
-    /// The first message that a consumer has not had.
+    /// Reads a consumer's next message.
     fn read(
         &mut self,
         index: u32,
@@ -438,7 +445,8 @@ impl Queue {
             return Ok(Some(known.clone()));
         }
         let near = stream.near(&cursor);
-        // Where more readers are far apart than there are slices, what is read for later is gone by then. Not if what was read before this is still there.
+        // With more scattered readers than slices, read-ahead would be evicted before use. It is
+        // still worthwhile if this reader's previous slice has survived.
         let slices = &stream.slices;
         let is_kept = slices.len() < SLICES_MAX
             || slices
@@ -458,7 +466,7 @@ impl Queue {
         Ok(first)
     }
 
-    /// Delivers a message that stays where it is.
+    /// Delivers a message without removing it.
     fn pass_on(&mut self, index: u32, stored: Stored, ctx: &mut Ctx<'_>) {
         if let Some(stream) = &mut self.stream {
             let cursor = Cursor {
@@ -479,7 +487,7 @@ impl Queue {
         }
     }
 
-    /// What is gone need not stay in memory either: its file would keep its room on the disk.
+    /// Drops cached slices of removed messages, which would pin their segments on disk.
     pub(super) fn forget_gone(&mut self) {
         let first = self.ready.next_seq();
         if let Some(stream) = &mut self.stream {
@@ -488,7 +496,7 @@ impl Queue {
         }
     }
 
-    /// A consumer does not hold these any more, whatever its client said of them.
+    /// Releases unacked deliveries, whether they were acked or rejected.
     pub(super) fn let_go(&mut self, held: &[Hot]) {
         for hot in held {
             self.unacked = self.unacked.saturating_sub(1);
@@ -496,14 +504,16 @@ impl Queue {
         }
     }
 
-    /// A consumer held these under the last leader: they fill its window still.
+    /// Restores unacked deliveries from the previous leader, which still occupy prefetch slots.
     pub(super) fn hold_read(&mut self, slot: ConsumerSlot, seqs: &[Seq]) -> Vec<Option<u64>> {
         let hold = |seq: &Seq| self.hold_again(slot, held(*seq));
         seqs.iter().map(hold).collect()
     }
 
-    /// Consumers may have had messages that the process before this one had not brought to the disk. Should others get their numbers, a consumer that goes on
-    /// behind those would miss them. So the numbers go on by the clock: of a process that ended soon after its start, too, nothing says how far it came.
+    /// Skips the sequence numbers that a crash may have lost. Consumers may have received messages
+    /// that never reached the disk, and would miss new ones that reused their numbers. The next
+    /// number comes from the clock, because even a short-lived process leaves no record of how far
+    /// it got.
     pub fn pass_over_lost(&mut self, now_ms: u64) {
         // No consumer has had a message of a held stream.
         if self.stream.is_some() && !self.settings.is_held() {

@@ -2,7 +2,7 @@
 
 use crate::{Location, Message, QueueId, Seq, Store, Stored};
 
-/// A message that the machine handles one by one.
+/// A message that is tracked individually rather than in a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Hot {
     pub seq: Seq,
@@ -11,16 +11,18 @@ pub(crate) struct Hot {
     pub location: Location,
     /// Bytes of the body.
     pub size: u32,
-    /// How often it came back to the queue.
+    /// The number of requeues.
     pub returns: u32,
     pub redelivered: bool,
-    /// It was live when this leader began, or came back from a node that could not be heard, and was not delivered since: who held it before may claim it.
+    /// The previous holder may reclaim the message. It predates this leader or was requeued from an
+    /// unreachable node, and has not been delivered since.
     pub claimable: bool,
     pub level: u8,
 }
 
 impl Hot {
-    /// It has moved in the journal. What was read from the place before is let go, or a removed segment would not give its room back.
+    /// Records a relocation. Drops a body read from the old location, which would pin the removed
+    /// segment's disk space.
     pub fn moved(&mut self, to: Location) {
         self.location = to;
         if self.message.as_ref().is_some_and(Message::is_part) {
@@ -28,8 +30,8 @@ impl Hot {
         }
     }
 
-    /// Copies a small message out of an entry that it alone keeps in memory, or lets go of the body if it is on disk.
-    /// Says whether it did.
+    /// Copies a small message out of an entry that it pins, or drops the body if it is on disk.
+    /// Returns whether it did either.
     pub fn unpin(&mut self) -> bool {
         let Some(message) = self.message.as_ref().filter(|m| m.pins_entry()) else {
             return false;
@@ -47,7 +49,7 @@ impl Hot {
     }
 }
 
-/// What reading messages back needs to know.
+/// The context for reading messages back from disk.
 pub(crate) struct Refill<'a> {
     pub queue: QueueId,
     pub store: &'a dyn Store,

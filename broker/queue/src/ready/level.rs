@@ -11,23 +11,23 @@ const HEAD_BYTES_MAX: u64 = 16 << 20;
 /// Transient messages cost a write to leave memory, so they may stay longer.
 const TRANSIENT_MESSAGES_MAX: usize = 256 * 1024;
 const TRANSIENT_BYTES_MAX: u64 = 64 << 20;
-/// What a queue keeps in memory even when the node's budget is exceeded.
+/// The messages that a queue keeps in memory even when the node exceeds its budget.
 const TIGHT_MESSAGES_MAX: usize = 128;
-/// Fewer messages than these go back to their places one by one.
+/// Smaller requeues are inserted one by one instead of merged.
 const MERGE_MIN: usize = 8;
 /// The most messages that are shifted to make room for one that comes back. A head that would need
 /// more is cut there, and its rest waits beside the tail.
 pub(super) const SHIFT_MAX: usize = 256;
-/// Places that an empty head keeps for what comes next: what one read of a socket can bring.
+/// The capacity that an empty head retains: enough for one socket read.
 const HEAD_PLACES_KEPT: usize = 2048;
-/// Messages that leave memory with each that comes, where the pager had no room for them.
+/// The number of `late` messages paged out with each new message.
 const LATE_AT_ONCE: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct Level {
     pub head: VecDeque<Hot>,
     pub head_bytes: u64,
     pub tail: RunSet,
-    /// Messages that the last read into the head was for.
+    /// The number of messages that the last refill requested.
     pub refilled: u32,
     /// The last message that was read for the tail, and its record.
     pub walked: Option<(Seq, Location)>,
@@ -55,7 +55,7 @@ impl Level {
         n >= messages || self.head_bytes >= bytes || store.memory_tight()
     }
 
-    /// Whether the next message belongs into the head.
+    /// Whether the next message belongs in the head.
     #[inline]
     pub fn takes(&self, journaled: bool, store: &dyn Store) -> bool {
         self.tail.is_empty()
@@ -85,7 +85,8 @@ impl Level {
         }
     }
 
-    /// What stayed in memory as the pager had no room leaves it once there is some; or all that follows would stay, too.
+    /// Retries paging out the `late` messages. Until they are gone, all newer messages stay in
+    /// memory too.
     fn page_late(&mut self, queue: QueueId, store: &dyn Store, barrier: Location) {
         for _ in 0..LATE_AT_ONCE {
             let Some(hot) = self.late.front_mut() else {
@@ -109,7 +110,7 @@ impl Level {
         Some(hot)
     }
 
-    /// The number of what [`Level::fill`] has at the front.
+    /// The sequence number that [`Level::fill`] puts at the front.
     #[inline]
     pub fn next_seq(&self) -> Option<Seq> {
         let behind = || match self.head_end() {
@@ -153,7 +154,7 @@ impl Level {
         }
     }
 
-    /// As `put_back` for each, but every message that has to make room moves once.
+    /// Like `put_back` for each message, but shifts existing messages only once.
     pub fn put_all_back(&mut self, mut back: Vec<Hot>) {
         // Merging shifts the whole head up to the last message that comes back.
         let shifted_max = SHIFT_MAX + 4 * back.len();
@@ -175,7 +176,7 @@ impl Level {
         };
         let before = self.head.partition_point(|hot| hot.seq < last);
         if before == 0 && back.len() > self.head.len().max(HEAD_PLACES_KEPT) {
-            // All that a consumer held: not copied one by one.
+            // Reuse a large requeue's buffer as the head instead of copying each message.
             self.head_bytes += back.iter().map(|hot| u64::from(hot.size)).sum::<u64>();
             let behind = std::mem::replace(&mut self.head, back.into());
             self.head.extend(behind);
@@ -197,7 +198,8 @@ impl Level {
     }
 }
 
-/// Whether a message that waits is on disk, or can be brought there, so that a run may have it. Marks that a run cannot carry keep it out.
+/// Pages a message out if needed, and returns whether it can join a run. A message with a delivery
+/// count or mark cannot.
 fn is_on_disk(queue: QueueId, hot: &mut Hot, store: &dyn Store) -> bool {
     if !hot.location.is_some()
         && let Some(message) = &hot.message

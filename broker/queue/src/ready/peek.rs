@@ -1,4 +1,4 @@
-//! A look at messages that wait, which changes nothing: they keep their places, and are not marked as delivered.
+//! Peeking at ready messages, which keep their positions and are not marked as delivered.
 
 use super::{Hot, Level, Ready, Refill};
 use crate::{Location, Run, Seq, StoreError};
@@ -6,13 +6,13 @@ use crate::{Location, Run, Seq, StoreError};
 /// Messages read from a run at once.
 const READ_MESSAGES: u64 = 64;
 
-/// What is looked at, in the order in which it would be delivered.
+/// Collects peeked messages in delivery order.
 struct Look<'a> {
     refill: &'a Refill<'a>,
-    /// Messages before the first one that is wanted.
+    /// The number of messages still to skip.
     skip: u64,
     messages_max: usize,
-    /// Once the bodies have so many bytes, no more are read.
+    /// Reading stops once the bodies reach this size.
     bytes_max: u64,
     bytes: u64,
     found: Vec<Hot>,
@@ -28,7 +28,8 @@ impl Look<'_> {
         self.found.push(hot);
     }
 
-    /// Reads messages of a run from `first` on, walking from `from`; says where the last one is.
+    /// Reads a run's messages from `first` on, scanning from `from`. Returns the last one's
+    /// location.
     fn read(
         &mut self,
         first: Seq,
@@ -72,7 +73,7 @@ impl Look<'_> {
             return Ok(());
         }
         self.read(hot.seq, 1, hot.location, level)?;
-        // Its marks are those that it has here.
+        // The in-memory redelivered flag and count are authoritative.
         if let Some(read) = self.found.last_mut() {
             (read.redelivered, read.returns) = (hot.redelivered, hot.returns);
         }
@@ -114,7 +115,8 @@ impl Look<'_> {
 }
 
 impl Ready {
-    /// Messages with their bodies, without the first `skip`: at most `messages_max`, and none more once they have `bytes_max` bytes.
+    /// Reads messages with their bodies. Skips the first `skip`, and stops at `messages_max`
+    /// messages or once the bodies reach `bytes_max`.
     ///
     /// # Errors
     /// A message cannot be read.

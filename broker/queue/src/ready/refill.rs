@@ -6,7 +6,8 @@ use crate::{Run, Seq, StoreError, Stored};
 
 /// Messages read back at once.
 pub(super) const REFILL_MESSAGES: u32 = 512;
-/// The first read of a backlog is for one message, which says when it expires: perhaps nobody wants more. Each further one is for so many times as many.
+/// The growth factor of successive reads. A backlog's first read is for one message, since only its
+/// expiry time may be needed.
 pub(super) const REFILL_GROWTH: u32 = 8;
 
 impl Level {
@@ -39,8 +40,8 @@ impl Level {
     fn walk_run(&self, ctx: &Refill<'_>, run: &Run, count: u32) -> Result<Vec<Stored>, StoreError> {
         let mut stored = Vec::with_capacity(count as usize);
         let (first, max) = (run.first, count as usize);
-        // The pieces of a run that was split all point to where it began: try where the piece before it ended.
-        // Another run's records may lie there too, so it need not be right.
+        // All pieces of a split run point to its start, so first try where the previous piece
+        // ended. This is only a hint, because another run's records may be there too.
         let near = self
             .walked
             .filter(|(seq, at)| *seq < first && run.passes(*at));
@@ -64,7 +65,7 @@ impl Level {
     /// Makes the head hold a message with its body, unless the level is empty.
     pub(super) fn fill(&mut self, ctx: &Refill<'_>, level: u8) -> Result<(), StoreError> {
         while self.head.is_empty() {
-            // Up to the next one beside.
+            // Read the tail only up to the next message in `beside`.
             let next = self.beside.keys().next().copied().unwrap_or(Seq::MAX);
             let tail_first = self.tail.first_seq().unwrap_or(Seq::MAX);
             if tail_first < next && !self.tail.is_first_cached() && ctx.store.defer() {
@@ -108,7 +109,8 @@ impl Level {
             && front.message.is_none()
         {
             let (first, at) = (front.seq, front.location);
-            // With those behind it that moved into the same record: for each one all of that is read.
+            // Also load the following messages relocated to the same record, since each read scans
+            // all of it.
             let beside = self.head.iter().zip(first..).take_while(|(hot, seq)| {
                 hot.seq == *seq && hot.location == at && hot.message.is_none()
             });

@@ -1,16 +1,16 @@
-//! Reading a stream: its messages stay where they are.
+//! Non-destructive reads of a stream.
 
 use super::{Hot, Ready, Refill};
 use crate::{Location, QueueId, Run, Seq, Store, StoreError, Stored};
 
-/// Where a stream goes on from a time.
+/// The result of a timestamp seek.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ByTime {
     /// The time, milliseconds since 1970.
     pub since_ms: u64,
-    /// The first message that came then or later, or the number behind the last one.
+    /// The first message at or after that time, or one past the last message.
     pub next: Seq,
-    /// Where that message is, or the one before it. It may have moved.
+    /// The location of that message or its predecessor. Relocation may make it stale.
     pub near: Location,
 }
 
@@ -32,7 +32,7 @@ pub(crate) fn read_run(
     let are_right = |stored: &[Stored]| {
         !stored.is_empty() && stored.iter().zip(run.first..).all(|(s, n)| s.seq == n)
     };
-    // They may have moved since, so it need not be right.
+    // `near` is only a hint, because the messages may have been relocated.
     if run.passes(near) {
         match walk(near) {
             Ok(stored) if are_right(&stored) => return Ok(stored),
@@ -54,7 +54,8 @@ pub(crate) fn read_run(
 }
 
 impl Ready {
-    /// Adds a message behind all others, but none to those in memory: consumers get it before, or much later.
+    /// Appends a stream message to the tail, bypassing the head: consumers read it either at once
+    /// from the cache or much later.
     pub fn append(&mut self, queue: QueueId, hot: Hot, store: &dyn Store) {
         self.messages += 1;
         self.bytes += u64::from(hot.size);
@@ -63,8 +64,9 @@ impl Ready {
         level.push_behind(queue, hot, store, barrier);
     }
 
-    /// Messages with numbers from `from` on, ascending: the first of them, and at most `max` that lie with it; nothing if there are none. `near`: where one
-    /// was that comes before them.
+    /// Reads up to `max` messages that are stored together, ascending from the first numbered
+    /// `from` or higher. The result is empty if there is none. `near` is a hint: the location of an
+    /// earlier message.
     pub fn slice(
         &self,
         refill: &Refill<'_>,
@@ -75,7 +77,7 @@ impl Ready {
         let Some(level) = self.levels.first() else {
             return Ok(Vec::new());
         };
-        // The oldest ones, which are looked at to see whether they are to go.
+        // The head holds the oldest messages, loaded for retention checks.
         let at = level.head.partition_point(|hot| hot.seq < from);
         let with_body = |hot: &Hot| {
             Some(Stored {

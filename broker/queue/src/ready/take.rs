@@ -27,7 +27,7 @@ fn take_from(
 }
 
 impl Level {
-    /// Takes the messages with numbers in `first..end` out; of those in memory, only what `may_take` allows.
+    /// Removes the messages in `first..end`. Those in memory must also pass `may_take`.
     fn take(
         &mut self,
         ctx: &Refill<'_>,
@@ -102,8 +102,8 @@ impl Ready {
         of_levels.take(RUNS_MAX).collect()
     }
 
-    /// Takes waiting messages with numbers in `first..end` out; of those in memory, only what `may_take` allows. On an error `out`
-    /// has what was taken before.
+    /// Removes the ready messages in `first..end`. Those in memory must also pass `may_take`. After
+    /// an error, `out` holds the messages removed so far.
     pub fn take(
         &mut self,
         ctx: &Refill<'_>,
