@@ -1,4 +1,4 @@
-//! The parameter of a shovel, read: what it does, and how it changes messages.
+//! A shovel's parsed parameter: its endpoints, options and message rewriting.
 
 use std::time::Duration;
 
@@ -12,15 +12,15 @@ use serde_json::{Map, Value};
 
 use crate::validate::{PROPERTIES, validate};
 
-/// Messages that are on their way at once if the parameter does not say.
+/// The default limit on messages in flight.
 const PREFETCH: u16 = 1000;
-/// Seconds from a failure to the next try if the parameter does not say: RabbitMQ's.
+/// The default reconnect delay in seconds, as in RabbitMQ.
 const RECONNECT_S: f64 = 5.0;
-/// Longest such time.
+/// The maximum reconnect delay in seconds.
 const RECONNECT_S_MAX: f64 = 86_400.0;
-/// The header that says which way a message came.
+/// The header that lists the shovels that a message has passed through.
 const FORWARD_HEADER: &str = "x-shovelled";
-/// The header that says when.
+/// The header with the time at which a message was shovelled.
 const TIMESTAMP_HEADER: &str = "x-shovelled-timestamp";
 
 /// When a message is acknowledged at the source.
@@ -30,7 +30,7 @@ pub enum AckMode {
     OnConfirm,
     /// Once it was written to the destination's connection.
     OnPublish,
-    /// The source is told that no acknowledgement will come.
+    /// Never: the shovel consumes in no-ack mode.
     NoAck,
 }
 
@@ -41,18 +41,18 @@ pub enum DeleteAfter {
     Never,
     /// After as many messages as the queue had when the shovel began.
     QueueLength,
-    /// After so many.
+    /// After this many messages.
     Count(u64),
 }
 
-/// A queue that is used, and made if it is not there.
+/// A source or destination queue, declared if it is missing.
 #[derive(Debug, Clone)]
 pub struct Queue {
     /// Its name.
     pub name: String,
-    /// The arguments that it is made with.
+    /// The arguments to declare it with.
     pub arguments: FieldTable,
-    /// It has to be there: it is not made.
+    /// The queue must already exist and is never created.
     pub predeclared: bool,
 }
 
@@ -65,12 +65,12 @@ pub enum Source {
     Exchange(String, String),
 }
 
-/// Where they go.
+/// Where messages are published.
 #[derive(Debug, Clone)]
 pub enum Target {
-    /// A queue, by the default exchange.
+    /// A queue, through the default exchange.
     Queue(Queue),
-    /// An exchange and a routing key; those of the message where they are not given.
+    /// An exchange and a routing key, each defaulting to the message's own.
     Exchange(Option<String>, Option<String>),
 }
 
@@ -87,7 +87,7 @@ pub struct Definition {
     pub source: Source,
     /// Arguments of the consumer.
     pub consumer_arguments: FieldTable,
-    /// Messages on their way at most; 0: no limit of the source's.
+    /// The limit on messages in flight; 0 sets no prefetch limit at the source.
     pub prefetch: u16,
     /// When it ends.
     pub delete_after: DeleteAfter,
@@ -97,11 +97,11 @@ pub struct Definition {
     pub target: Target,
     /// When a message is acknowledged.
     pub ack_mode: AckMode,
-    /// From a failure to the next try; `None`: there is none.
+    /// The delay before retrying after a failure; `None` disables retries.
     pub reconnect: Option<Duration>,
-    /// Messages get a header that says which way they came.
+    /// Whether to add the `x-shovelled` header.
     pub forward_headers: bool,
-    /// Messages get a header that says when.
+    /// Whether to add the `x-shovelled-timestamp` header.
     pub timestamp_header: bool,
     properties: Map<String, Value>,
 }
@@ -138,7 +138,7 @@ impl Definition {
     /// Reads a parameter.
     ///
     /// # Errors
-    /// What is wrong with it: as [`validate`], whose texts have no password.
+    /// The errors from [`validate`], which contain no password.
     pub fn parse(vhost: &str, name: &str, value: &Value) -> Result<Definition, String> {
         let wrong = validate(name, value, &|_| Ok(()));
         let (true, Some(fields)) = (wrong.is_empty(), value.as_object()) else {
@@ -216,7 +216,7 @@ impl Definition {
         })
     }
 
-    /// What the ends are called in RabbitMQ's lists: names and values.
+    /// The source and destination as fields of RabbitMQ's shovel status.
     pub fn ends(&self) -> Vec<(&'static str, String)> {
         let mut ends = match &self.source {
             Source::Queue(queue) => vec![("src_queue", queue.name.clone())],
@@ -250,7 +250,8 @@ impl Definition {
             Target::Queue(queue) => {
                 publish.exchange = ShortStr::default();
                 publish.routing_key = short(&queue.name)?;
-                // A queue that is gone is made anew when the shovel begins again; RabbitMQ drops the message.
+                // If the queue was deleted, the return restarts the shovel, which redeclares it.
+                // RabbitMQ drops the message instead.
                 publish.mandatory = self.ack_mode == AckMode::OnConfirm;
             }
             Target::Exchange(exchange, key) => {
@@ -301,7 +302,7 @@ impl Definition {
         Some(edit.to_bytes())
     }
 
-    /// Adds where the message came from to the front of a list of such ways.
+    /// Prepends this hop to the `x-shovelled` header.
     fn put_way(&self, headers: &mut FieldTable, way: &Way<'_>) {
         let mut table = FieldTable::new();
         table.insert("shovelled-by", way.cluster);
@@ -321,10 +322,10 @@ impl Definition {
     }
 }
 
-/// How a message is published, and its properties if they are others than it came with.
+/// The publish method for a message, and its encoded properties if they changed.
 pub type Forward = (BasicPublish, Option<Vec<u8>>);
 
-/// Which way messages go.
+/// The details of one hop, for the forwarding headers.
 #[derive(Debug, Clone, Copy)]
 pub struct Way<'a> {
     /// The cluster's name.
@@ -372,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_are_rabbitmqs() {
+    fn defaults_match_rabbitmq() {
         let shovel = shovel(json!({}));
         assert_eq!(shovel.ack_mode, AckMode::OnConfirm);
         assert_eq!(shovel.delete_after, DeleteAfter::Never);
@@ -383,7 +384,7 @@ mod tests {
         let (publish, properties) = shovel
             .forward(&delivery(&BasicProperties::default()), &WAY)
             .unwrap();
-        // Exchange and key stay as they are, and properties as octets.
+        // The exchange, routing key and property bytes are unchanged.
         assert_eq!(
             (publish.exchange, publish.routing_key),
             (short("x").unwrap(), short("k").unwrap())
@@ -404,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn properties_and_headers_are_added_to_what_is_there() {
+    fn configured_properties_and_headers_merge_with_existing_ones() {
         let shovel = shovel(json!({
             "dest-exchange": "y", "dest-publish-properties": {"delivery_mode": 2, "app_id": "me", "timestamp": 9},
             "add-forward-headers": true, "add-timestamp-header": true,

@@ -1,4 +1,5 @@
-//! A shovel's life: it connects, moves messages, and begins again after a failure, until it is stopped or has moved all that it was to.
+//! A shovel's lifecycle: it connects, moves messages and retries after failures, until it is
+//! stopped or reaches its `delete-after` limit.
 
 use std::sync::Arc;
 
@@ -22,7 +23,8 @@ const TICK: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// The broker that shovels run in.
 pub trait Host: Send + Sync + 'static {
-    /// A connection to this broker without a socket; `trusted`: whoever logs in as [`leveret_topology::INTERNAL_USER`] needs no password.
+    /// Opens an in-process connection. If `trusted`, [`leveret_topology::INTERNAL_USER`] needs no
+    /// password.
     fn dial(&self, trusted: bool) -> DuplexStream;
     /// The cluster's name.
     fn cluster_name(&self) -> String;
@@ -47,20 +49,20 @@ pub trait Host: Send + Sync + 'static {
     }
 }
 
-/// What a shovel does at the moment.
+/// A shovel's current state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum State {
-    /// It connects.
+    /// Connecting.
     Starting,
-    /// It moves what comes.
+    /// Moving messages.
     Running,
-    /// It does nothing: it failed, and begins again after a while.
+    /// Failed, and waiting to retry unless retries are disabled.
     Terminated,
 }
 
 impl State {
-    /// RabbitMQ's word for it.
+    /// RabbitMQ's name for the state.
     pub fn as_str(self) -> &'static str {
         match self {
             State::Starting => "starting",
@@ -70,7 +72,7 @@ impl State {
     }
 }
 
-/// What is to be known of a shovel. No text in it has a password.
+/// A shovel's status. No field contains a password.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Status {
     /// The virtual host that its parameter is in.
@@ -79,17 +81,17 @@ pub struct Status {
     pub name: String,
     /// The node that it runs on.
     pub node: String,
-    /// What it does.
+    /// The current state.
     pub state: State,
-    /// The destination takes nothing for now.
+    /// The destination has blocked the connection.
     pub blocked: bool,
-    /// Why it does nothing.
+    /// The reason for the `Terminated` state.
     pub reason: String,
-    /// Where it takes messages from, while it runs.
+    /// The source URI, while running.
     pub src_uri: String,
-    /// Where it puts them, while it runs.
+    /// The destination URI, while running.
     pub dest_uri: String,
-    /// What is at both ends, by RabbitMQ's names.
+    /// The source and destination, with RabbitMQ's field names.
     pub ends: Vec<(String, String)>,
     /// Messages that it has moved since it was started on this node.
     pub moved: u64,
@@ -98,7 +100,7 @@ pub struct Status {
 }
 
 impl Status {
-    /// Of a shovel that has just been made.
+    /// The status of a new shovel.
     pub fn new(vhost: &str, name: &str, node: &str, now_ms: u64) -> Status {
         Status {
             vhost: vhost.to_owned(),
@@ -116,7 +118,7 @@ impl Status {
     }
 }
 
-/// A shovel that is told what to do, and tells how it is.
+/// Runs a definition and publishes its status.
 pub struct Shovel {
     definition: Definition,
     status: Arc<Mutex<Status>>,
@@ -133,12 +135,12 @@ impl std::fmt::Debug for Shovel {
     }
 }
 
-/// What [`Shovel::run`] ends with.
+/// The result of [`Shovel::run`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    /// It has moved all that it was to, and its parameter is to be deleted.
+    /// The shovel reached its limit, and the caller must delete its parameter.
     Done,
-    /// It failed and is not to begin again.
+    /// The shovel failed, and retries are disabled.
     Failed,
 }
 
@@ -209,7 +211,7 @@ impl Watch for Watching<'_> {
 }
 
 impl Shovel {
-    /// Of a definition, in a broker.
+    /// Creates a shovel that runs in `host`.
     pub fn new(definition: Definition, status: Arc<Mutex<Status>>, host: Arc<dyn Host>) -> Shovel {
         let ends = definition.ends().into_iter();
         status.lock().ends = ends.map(|(name, value)| (name.to_owned(), value)).collect();
@@ -230,7 +232,8 @@ impl Shovel {
         status.changed_ms = self.host.now_ms();
     }
 
-    /// Moves messages until all are moved, or for ever. Safe to be dropped at any point.
+    /// Moves messages until the limit is reached, or forever. The future can be dropped at any
+    /// point.
     pub async fn run(&self) -> End {
         let Definition { vhost, name, .. } = &self.definition;
         let mut attempt = 0;
@@ -467,7 +470,7 @@ impl Shovel {
             "shovel started"
         );
         let ack_mode = match (definition.ack_mode, limit) {
-            // What the source gives beyond the limit is to go back, so it has to be acknowledged.
+            // Deliveries beyond the limit must be requeued, which requires acks.
             (AckMode::NoAck, Some(_)) => AckMode::OnPublish,
             (ack_mode, _) => ack_mode,
         };
@@ -519,13 +522,13 @@ impl Shovel {
             let _ = source.close_within(TICK).await;
             return Err(failure);
         }
-        // The source first: what was acknowledged is so then.
+        // Close the source first, so that its acks take effect.
         source.close().await.map_err(Failure::Source)?;
         destination.close().await.map_err(Failure::Destination)
     }
 }
 
-/// Makes sure that a queue is there, durable if it has to be made; its number of messages.
+/// Declares a missing queue as durable, unless it is predeclared. Returns its message count.
 async fn declare(client: &mut Client, queue: &Queue) -> Result<u64, Closed> {
     let passive = QueueDeclare {
         queue: short(&queue.name)?,

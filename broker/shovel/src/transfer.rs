@@ -1,10 +1,12 @@
-//! Messages from one client to another, in order.
+//! Moves messages from one client to another, in order.
 //!
-//! With [`AckMode::OnConfirm`] a message is acknowledged at the source once the destination has confirmed it, so at every moment each message is at one of
-//! the two, or at both. What ends in between comes again from the source, marked redelivered. With [`AckMode::OnPublish`] it is acknowledged once it was written
-//! to the destination's connection: what is lost with that connection is lost.
+//! With [`AckMode::OnConfirm`], a message is acked at the source once the destination confirms it,
+//! so at least one side always has it. After an interruption, the source redelivers the messages in
+//! flight. With [`AckMode::OnPublish`], a message is acked once written to the destination's
+//! connection, and may be lost with that connection.
 //!
-//! What is on its way is bounded: by the prefetch count, by [`UNCONFIRMED_MAX`], and by what waits to be written to the destination.
+//! Messages in flight are bounded by the prefetch count, [`UNCONFIRMED_MAX`], and the destination's
+//! write backlog.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -18,16 +20,16 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::definition::{AckMode, Forward};
 
-/// Messages that the destination has not confirmed, at most.
+/// The limit on unconfirmed messages.
 pub const UNCONFIRMED_MAX: usize = 65_536;
-/// How long the source is left alone after the destination refused a message.
+/// The pause in consuming after the destination nacks a message.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 /// Bytes of unacknowledged messages from which no more are taken.
 const KEPT_BYTES_MAX: usize = 64 << 20;
 /// The consumer's tag.
 pub(crate) const CONSUMER_TAG: &str = "shovel";
 
-/// What is moved.
+/// The options of a transfer.
 #[derive(Debug)]
 pub struct Plan<'a> {
     /// The queue; empty: the one that was declared last.
@@ -36,30 +38,30 @@ pub struct Plan<'a> {
     pub arguments: &'a FieldTable,
     /// When messages are acknowledged.
     pub ack_mode: AckMode,
-    /// Messages on their way at most; 0: no limit of the source's.
+    /// The limit on messages in flight; 0 sets no prefetch limit at the source.
     pub prefetch: u16,
-    /// So many messages; `None`: all that come, for ever.
+    /// The number of messages to move; `None` means unlimited.
     pub limit: Option<u64>,
     /// A destination that refuses a message is a failure; else the message is published again.
     pub refusal_fails: bool,
-    /// How long no message may come while some are to come; `None`: for ever.
+    /// Timeout for an expected delivery; `None` waits forever.
     pub patience: Option<Duration>,
 }
 
-/// Why no more is moved.
+/// The reason why a transfer failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Failure {
     /// The source's channel or connection is closed.
     Source(Closed),
-    /// The source has cancelled the consumer: the queue is gone, or its leader.
+    /// The source cancelled the consumer, because the queue was deleted or lost its leader.
     Cancelled,
     /// The destination's channel or connection is closed.
     Destination(Closed),
-    /// A message had nowhere to go.
+    /// The destination returned a message as unroutable.
     Unroutable(String),
     /// The destination refused a message.
     Refused,
-    /// No message came for as long as [`Plan::patience`].
+    /// No message arrived within [`Plan::patience`].
     Silent,
 }
 
@@ -76,16 +78,16 @@ impl std::fmt::Display for Failure {
     }
 }
 
-/// What whoever has something moved decides and hears.
+/// The caller's hooks for routing messages and observing progress.
 pub trait Watch {
     /// Where a message goes, and with which properties.
     ///
     /// # Errors
-    /// It cannot go anywhere.
+    /// The message cannot be forwarded.
     fn forward(&mut self, delivery: &Delivery) -> Result<Forward, Closed>;
-    /// So many more messages are at the destination, and acknowledged at the source.
+    /// Reports more messages that reached the destination and were acked at the source.
     fn moved(&mut self, messages: u64);
-    /// Whether the destination has said that it takes nothing for now.
+    /// Reports that the destination blocked or unblocked the connection.
     fn blocked(&mut self, blocked: bool);
     /// Why messages do not arrive; `None` once they do again.
     fn stalled(&mut self, _reason: Option<&str>) {}
@@ -127,12 +129,12 @@ struct Kept {
     set_aside: Option<String>,
 }
 
-/// What is on its way.
+/// The messages in flight.
 #[derive(Default)]
 struct OnTheWay {
     /// Tags at the source, in the order of publishing.
     messages: VecDeque<(u64, State)>,
-    /// The destination's number of the first of them.
+    /// The publish sequence number of the first message.
     first: u64,
     kept: Kept,
 }
@@ -172,14 +174,15 @@ pub struct Transfer<'a, W> {
     published: Option<(u64, u64)>,
     /// Messages that may still be taken.
     to_take: Option<u64>,
-    /// The source is left alone until then.
+    /// Consuming is paused until this time.
     pause: Option<Instant>,
     heard: Instant,
     was_blocked: bool,
 }
 
-/// Moves messages until [`Plan::limit`] is reached: then all of them are confirmed, and their acknowledgements are on their way to the source.
-/// Both channels must be fresh. Safe to be dropped: what was not acknowledged is still at the source.
+/// Moves messages until [`Plan::limit`] is reached. On return all are confirmed, and their acks are
+/// in flight to the source. Both channels must be fresh. The future is safe to drop: unacked
+/// messages stay at the source.
 ///
 /// # Errors
 /// See [`Failure`].
@@ -267,7 +270,7 @@ impl<'a, W: Watch> Transfer<'a, W> {
         self.watch
     }
 
-    /// Whether the source may give more.
+    /// Whether the transfer can accept another delivery.
     fn takes(&self) -> bool {
         self.to_take != Some(0)
             && self.pause.is_none()
@@ -279,8 +282,8 @@ impl<'a, W: Watch> Transfer<'a, W> {
             && self.on_the_way.messages.len() < UNCONFIRMED_MAX
     }
 
-    /// When the source has been silent for too long. While nothing can come, silence says nothing: what is on its way may fill the
-    /// source's window, and the destination take its time.
+    /// The deadline for the next delivery. There is none while messages are in flight, since they
+    /// may fill the prefetch window while the destination is slow.
     fn patient_until(&self, takes: bool) -> Option<Instant> {
         let patience = self.plan.patience?;
         let can_come = takes && self.on_the_way.messages.is_empty();
@@ -345,7 +348,8 @@ impl<'a, W: Watch> Transfer<'a, W> {
                 return stepped;
             }
         }
-        // What is not acknowledged is written by then; whoever closes the connection waits for the rest.
+        // Flush the publishes, then their acks. The caller waits for the rest when it closes the
+        // connections.
         while !self.destination.is_written() {
             let event = self.destination.step(true).await;
             event.map_err(Failure::Destination)?;
@@ -483,7 +487,7 @@ impl<'a, W: Watch> Transfer<'a, W> {
         });
     }
 
-    /// Acknowledges what was published, once nothing of it waits here.
+    /// Acks the published messages once all have been written to the destination.
     fn ack_written(&mut self) {
         if self.destination.is_written()
             && let Some((tag, count)) = self.published.take()
@@ -578,7 +582,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_acknowledged_before_what_came_earlier_is_confirmed() {
+    fn acks_wait_for_earlier_confirms() {
         let mut way = on_the_way(5);
         way.settle(3, false, State::Confirmed);
         assert_eq!(way.take(), None);
@@ -607,7 +611,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn on_publish_acknowledges_what_has_left_the_process() {
+    async fn on_publish_acks_only_written_messages() {
         let (source, _source) = tokio::io::duplex(1 << 20);
         let (destination, mut peer) = tokio::io::duplex(64);
         let mut source = Client::over(Box::new(source));
@@ -655,7 +659,7 @@ mod tests {
         run.ack_written();
         assert!(run.source.backlog() > 0);
         assert_eq!(run.watch.0, 2);
-        // What could not be written was not: the source keeps it.
+        // A message whose write failed is not acked, so the source keeps it.
         run.publish(&Delivery::default()).unwrap();
         drop(peer);
         let _ = run.destination.step(true).await;
@@ -664,7 +668,7 @@ mod tests {
     }
 
     #[test]
-    fn a_source_is_silent_only_if_nothing_is_on_the_way() {
+    fn source_times_out_only_with_nothing_in_flight() {
         let client = || Client::over(Box::new(tokio::io::duplex(64).0));
         let plan = Plan {
             queue: "",
@@ -695,16 +699,16 @@ mod tests {
     }
 
     #[test]
-    fn what_was_refused_is_told_apart() {
+    fn nacked_messages_are_separated_from_confirmed_ones() {
         let mut way = on_the_way(4);
         way.settle(2, false, State::Refused);
-        // A later word on all does not change what was said of one.
+        // A later multiple ack does not override a nack.
         way.settle(4, true, State::Confirmed);
         assert_eq!(way.take(), Some((10, State::Confirmed)));
         assert_eq!(way.take(), Some((20, State::Refused)));
         assert_eq!(way.take(), Some((30, State::Confirmed)));
         assert_eq!(way.take(), Some((40, State::Confirmed)));
-        // Of numbers that are settled nothing is heard.
+        // Numbers that are already settled are ignored.
         way.settle(1, true, State::Refused);
         assert_eq!(way.take(), None);
     }

@@ -1,4 +1,4 @@
-//! What is wrong with the parameter of a shovel, in RabbitMQ's words and order.
+//! Validates a shovel's parameter, with RabbitMQ's error texts and order.
 
 use std::fmt::Write;
 
@@ -6,11 +6,11 @@ use leveret_client::amqp::uri::{Uri, VHOST};
 use leveret_protocol::properties::Property;
 use serde_json::{Map, Value};
 
-/// Whether the user who sets the parameter may enter a virtual host of this broker: the text that refuses it. A URI without a host is
-/// served without a password, so this is all that protects a virtual host from its neighbours' shovels.
+/// Checks that the user who sets the parameter can access a local virtual host. A URI without a
+/// host needs no password, so only this check protects a virtual host from the shovels of others.
 pub type MayEnter<'a> = &'a dyn Fn(&str) -> Result<(), String>;
 
-/// What is wrong with a field; `None`: nothing.
+/// A field's validation error, if any.
 pub(crate) type Wrong = Option<String>;
 pub(crate) type Check = fn(&str, &Value) -> Wrong;
 
@@ -97,7 +97,7 @@ pub(crate) fn ack_mode(name: &str, value: &Value) -> Wrong {
     one_of(name, value, &["no-ack", "on-publish", "on-confirm"])
 }
 
-/// AMQP 1.0 is known to RabbitMQ and not to us: that is said in words of our own.
+/// Validates the protocol. RabbitMQ supports AMQP 1.0, so that error text is Leveret's own.
 fn protocol(name: &str, value: &Value) -> Wrong {
     match value.as_str() {
         Some("amqp10") => Some(format!(
@@ -176,7 +176,7 @@ fn uri(name: &str, value: &Value, may_enter: MayEnter<'_>) -> Wrong {
             return should(name, "binary", value);
         };
         match Uri::parse(whole) {
-            // RabbitMQ repeats the URI, with its password.
+            // RabbitMQ echoes the URI with its password; hide it here.
             Err(error) => Some(format!("\"{}\" not a valid URI: {error}", hidden(whole))),
             Ok(uri) => match uri.host {
                 None => may_enter(uri.vhost.as_deref().unwrap_or(VHOST)).err(),
@@ -186,7 +186,7 @@ fn uri(name: &str, value: &Value, may_enter: MayEnter<'_>) -> Wrong {
     })
 }
 
-/// A text that may be a URI, without what may be its password.
+/// Strips the credentials from a string that may be a URI.
 pub(crate) fn hidden(whole: &str) -> String {
     let (scheme, rest) = whole.split_once("://").unwrap_or(("", whole));
     let place = rest.rsplit_once('@').map_or(rest, |(_, place)| place);
@@ -196,7 +196,7 @@ pub(crate) fn hidden(whole: &str) -> String {
     }
 }
 
-/// In the order in which RabbitMQ complains. Without a check: a URI, which there has to be.
+/// The fields, in the order of RabbitMQ's errors. A field without a check is a required URI.
 const FIELDS: &[(&str, Option<Check>)] = &[
     ("dest-publish-properties", Some(properties)),
     ("publish-properties", Some(properties)),
@@ -229,7 +229,7 @@ const FIELDS: &[(&str, Option<Check>)] = &[
     ("internal", Some(boolean)),
 ];
 
-/// Terms that nobody knows, in one line; `None`: there are none.
+/// One error that lists all unknown keys, if there are any.
 pub(crate) fn unrecognised(terms: &[String], name: &str) -> Wrong {
     let terms = terms.join(",");
     (!terms.is_empty()).then(|| format!("Unrecognised terms [{terms}] in {name}"))
@@ -243,7 +243,7 @@ fn has(fields: &Map<String, Value>, name: &str) -> bool {
     fields.contains_key(name)
 }
 
-/// Everything that is wrong with a shovel's parameter, a line each; empty: nothing.
+/// Returns one line for each error in a shovel's parameter.
 pub fn validate(name: &str, value: &Value, may_enter: MayEnter<'_>) -> Vec<String> {
     let Value::Object(fields) = value else {
         return vec![format!("{name} not a list {}", term(value))];
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_right_is_taken() {
+    fn accepts_valid_parameters() {
         assert_eq!(wrong(json!({})), Vec::<String>::new());
         let all = json!({
             "src-uri": ["amqp://a", "amqps://b?verify=verify_none"], "src-queue": null, "src-exchange": "x", "src-exchange-key": "k",
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn reports_invalid_parameters() {
         for (change, line) in [
             (
                 json!({"src-queue": null}),

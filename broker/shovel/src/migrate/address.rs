@@ -1,4 +1,4 @@
-//! `amqp+http://user:password@host:15672/vhost`: a broker, by its HTTP API.
+//! A broker's HTTP API address: `amqp+http://user:password@host:15672/vhost`.
 
 use leveret_client::amqp::uri::{TlsOptions, Uri};
 
@@ -6,10 +6,11 @@ use super::http::quote;
 
 /// The port of RabbitMQ's HTTP API.
 const HTTP_PORT: u16 = 15672;
-/// The same with TLS.
+/// The port of RabbitMQ's HTTP API over TLS.
 const HTTPS_PORT: u16 = 15671;
 
-/// A broker. With `amqp+https` both APIs are spoken with TLS; the parameters are those of [`Uri`].
+/// A broker's address. `amqp+https` selects TLS for both HTTP and AMQP. The query parameters are
+/// those of [`Uri`].
 #[derive(Debug, Clone)]
 pub struct Address {
     uri: Uri,
@@ -22,7 +23,7 @@ impl Address {
     /// Reads an address.
     ///
     /// # Errors
-    /// It is none. The text has no password.
+    /// The address is invalid. The error contains no password.
     pub fn parse(text: &str) -> Result<Address, String> {
         let (rest, port) = if let Some(rest) = text.strip_prefix("amqp+http://") {
             (rest, HTTP_PORT)
@@ -38,7 +39,7 @@ impl Address {
         if !uri.port_named {
             uri.port = port;
         }
-        // A path of `/` alone is what people write behind an address that has none.
+        // A bare trailing slash names no virtual host.
         uri.vhost = uri.vhost.filter(|vhost| !vhost.is_empty());
         Ok(Address {
             uri,
@@ -57,12 +58,13 @@ impl Address {
         self.uri.port
     }
 
-    /// Host and port, for people and state files.
+    /// Host and port, for messages and state files.
     pub fn place(&self) -> String {
         leveret_client::uri::host_and_port(&self.host, self.uri.port)
     }
 
-    /// The same of one virtual host, if one is given: its migration says nothing of users, nor of the definitions of others.
+    /// Host, port and virtual host, if any. Migrating one virtual host covers neither users nor
+    /// other virtual hosts, so its state must be kept apart.
     pub fn place_of(&self, vhost: Option<&str>) -> String {
         match vhost {
             Some(vhost) => format!("{}/{}", self.place(), quote(vhost)),
@@ -80,7 +82,7 @@ impl Address {
         self.uri.vhost.as_deref()
     }
 
-    /// The same broker by AMQP, at this port, with TLS or without.
+    /// The broker's AMQP URI for this port, with or without TLS.
     pub fn amqp(&self, port: u16, tls: bool) -> Uri {
         let mut uri = self.uri.clone();
         uri.port = port;
@@ -90,7 +92,7 @@ impl Address {
         uri
     }
 
-    /// What TLS needs to know, if it is spoken.
+    /// The TLS options, if the HTTP API uses TLS.
     pub fn tls(&self) -> Option<&TlsOptions> {
         self.uri.tls.as_ref()
     }
@@ -101,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_read() {
+    fn parses_addresses() {
         let address = Address::parse("amqp+http://ann:s3cret@old/%2Fv?heartbeat=9").unwrap();
         assert_eq!((address.host(), address.port()), ("old", 15672));
         assert_eq!(address.login(), ("ann", "s3cret"));

@@ -1,4 +1,4 @@
-//! The definitions of the source: what of them can be imported here, and what is to be said about the rest.
+//! Filters the source's definitions for import, with remarks on those that are unsupported.
 
 use std::collections::BTreeSet;
 
@@ -8,20 +8,21 @@ use serde_json::{Map, Value};
 use super::http::{Http, quote};
 use super::{queues, text};
 
-/// Parameters that are kept here.
+/// The parameter components that are imported.
 const COMPONENTS: &[&str] = &["federation-upstream-set", "operator_policy", "vhost-limits"];
 
-/// Remarks of one kind that are shown; of more only the number.
+/// The maximum number of remarks shown. Further ones are only counted.
 const REMARKS_MAX: usize = 200;
 
-/// Queues or bindings of one request. A broker takes 20 MB: so many of them may have 2000 bytes each.
+/// The maximum queues or bindings per request. A broker accepts 20 MB, which allows 2000 bytes
+/// each.
 const OBJECTS_MAX: usize = 10_000;
-/// What there may be very many of, in the order in which they are imported.
+/// The kinds of object that may need several requests, in import order.
 const MANY: [&str; 2] = ["queues", "bindings"];
-/// What is said of users.
+/// The sections that describe users.
 const OF_USERS: &[&str] = &["users", "permissions", "topic_permissions"];
 
-/// See the module.
+/// The importable definitions of the source, and remarks about them.
 #[derive(Debug)]
 pub struct Definitions {
     value: Value,
@@ -35,16 +36,16 @@ fn items(value: &mut Value, name: &str) -> Vec<Value> {
     }
 }
 
-/// An object and its virtual host; the export of one virtual host does not name it.
+/// An object's virtual host and name. The virtual host is empty in a single-vhost export.
 fn key(item: &Value, name: &str) -> (String, String) {
     (text(item, "vhost").to_owned(), text(item, name).to_owned())
 }
 
 impl Definitions {
-    /// Those of the source.
+    /// Fetches the source's definitions.
     ///
     /// # Errors
-    /// It cannot be reached, or refuses.
+    /// The source is unreachable or refuses the request.
     pub async fn fetch(source: &Http, vhost: Option<&str>) -> Result<Definitions, String> {
         let path = match vhost {
             Some(vhost) => format!("/definitions/{}", quote(vhost)),
@@ -62,7 +63,7 @@ impl Definitions {
             let arguments = queue.get("arguments").and_then(Value::as_object);
             let kind = arguments.and_then(|a| a.get("x-queue-type")?.as_str());
             if queues::why_not(&name.1, kind, false).is_some() {
-                // Why is said with the queue's messages.
+                // The reason is reported with the list of skipped queues.
                 gone.insert(("queue", name));
                 continue;
             }
@@ -123,7 +124,8 @@ impl Definitions {
         Definitions { value, remarks }
     }
 
-    /// These queues alone, by virtual host and name as they are named here, with what is bound to them and how.
+    /// Keeps only the `wanted` queues, their bindings and the source exchanges of those. The keys
+    /// are (virtual host, name) as the export spells them.
     pub fn only(mut self, wanted: &BTreeSet<(String, String)>) -> Definitions {
         let mut queues = items(&mut self.value, "queues");
         queues.retain(|queue| wanted.contains(&key(queue, "name")));
@@ -141,7 +143,7 @@ impl Definitions {
         Definitions { value, ..self }
     }
 
-    /// How many there are of each kind.
+    /// A summary of the object counts by kind.
     pub fn counts(&self) -> String {
         let kinds = [
             "vhosts",
@@ -158,7 +160,7 @@ impl Definitions {
         counts.collect::<Vec<_>>().join(", ")
     }
 
-    /// What is to be said about them, a line each.
+    /// The remarks for the user, one per line.
     pub fn remarks(&self) -> Vec<String> {
         let mut lines: Vec<String> = self.remarks.iter().take(REMARKS_MAX).cloned().collect();
         if self.remarks.len() > REMARKS_MAX {
@@ -170,10 +172,10 @@ impl Definitions {
         lines
     }
 
-    /// Imports them at the destination.
+    /// Imports the definitions at the destination.
     ///
     /// # Errors
-    /// It cannot be reached, or refuses one; those before it are imported then.
+    /// The destination is unreachable or refuses an object. Earlier objects stay imported.
     pub async fn import(&self, destination: &Http, vhost: Option<&str>) -> Result<(), String> {
         let path = match vhost.map(quote) {
             None => "/definitions".to_owned(),
@@ -188,10 +190,10 @@ impl Definitions {
         Ok(())
     }
 
-    /// The same in requests that are not too long, one after the other. Users come last: the password that this is done with may be
-    /// another one then.
+    /// Splits the definitions into requests of bounded size. Users come last, because importing
+    /// them may change the password that the migration uses.
     fn parts(&self) -> Vec<Value> {
-        // The version is in each: by it passwords are read.
+        // Each part includes the version, which determines how password hashes are read.
         let some = |wanted: fn(&str) -> bool| -> Value {
             let fields = self.value.as_object().into_iter().flatten();
             let fields = fields.filter(|(name, value)| value.is_string() || wanted(name));
@@ -248,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_objects_go_in_several_requests_and_users_last() {
+    fn large_imports_are_split_with_users_last() {
         let many = |count| vec![json!({"name": "q"}); count];
         let told = Definitions {
             value: json!({
@@ -303,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_here_goes_with_what_hangs_on_it_and_is_named() {
+    fn unsupported_objects_and_their_dependents_are_dropped_and_reported() {
         let queue = |name: &str, arguments: Value| json!({"vhost": "/", "name": name, "arguments": arguments});
         let bound = |source: &str, to: &str| json!({"vhost": "/", "source": source, "destination": to, "destination_type": "queue"});
         let told = Definitions::of(json!({
@@ -331,7 +333,7 @@ mod tests {
             assert!(remarks.contains(word), "{word}: {remarks}");
         }
         assert!(!remarks.contains("s3cret"), "{remarks}");
-        // Of a later run there is nothing but what is missing.
+        // A later run imports only the missing objects.
         let key = |name: &str| ("/".to_owned(), name.to_owned());
         let kept = told.only(&[key("kept"), key("other")].into());
         let names = |kind: &str| kept.value[kind].as_array().map_or(0, Vec::len);

@@ -30,7 +30,7 @@ pub fn quote(name: &str) -> String {
 }
 
 impl Http {
-    /// Of the broker at an address.
+    /// A client for the broker at `address`.
     pub fn new(address: Address) -> Http {
         Http { address }
     }
@@ -54,7 +54,7 @@ impl Http {
         self.send(Method::POST, path, body.into()).await.map(|_| ())
     }
 
-    /// Makes what a path below `/api` names, if it is not there.
+    /// Creates the object at a path below `/api` if it is missing.
     ///
     /// # Errors
     /// The broker cannot be reached, or refuses.
@@ -96,10 +96,10 @@ impl Http {
         response.map_err(|error| error.to_string())
     }
 
-    /// Where the same node takes AMQP: with TLS if that is how the API is spoken to, and there is such a listener.
+    /// The AMQP URI of the same node. Prefers a TLS listener if the HTTP API uses TLS.
     ///
     /// # Errors
-    /// It cannot be reached, or has no such listener.
+    /// The broker is unreachable or has no AMQP listener.
     pub async fn amqp(&self) -> Result<Uri, String> {
         let overview = self.get("/overview").await?;
         let node = text(&overview, "node");
@@ -124,10 +124,11 @@ impl Http {
         Ok(self.address.amqp(port, tls))
     }
 
-    /// Whether the user may pass on messages that others published.
+    /// Whether the user has the `impersonator` tag, which preserving another user's `user_id`
+    /// requires.
     ///
     /// # Errors
-    /// It cannot be reached, or refuses.
+    /// The broker is unreachable or refuses the request.
     pub async fn may_impersonate(&self) -> Result<bool, String> {
         let who = self.get("/whoami").await?;
         let tags: Vec<&str> = match who.get("tags") {

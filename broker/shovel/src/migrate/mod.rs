@@ -1,8 +1,9 @@
-//! From a RabbitMQ to this broker: definitions first, then the messages of one queue after the other.
+//! Migration from RabbitMQ: first the definitions, then the messages, one queue at a time.
 //!
-//! Definitions go over both HTTP APIs, messages over AMQP. A message is acknowledged at the source once it is confirmed here, so it is never nowhere; when
-//! the migration is ended in between, however that happens, it goes on from its state file, and what was on its way comes again, marked.
-//! Everything runs on one thread, with two connections at a time.
+//! Definitions move over the HTTP APIs and messages over AMQP. A message is acked at the source
+//! only after the destination confirms it, so none is lost. An interrupted migration resumes from
+//! its state file; messages that were in flight are sent again and marked. Everything runs on one
+//! thread, with two connections at a time.
 
 mod address;
 mod definitions;
@@ -25,10 +26,11 @@ use progress::Progress;
 use queues::{Mover, Outcome, Queue};
 use state::State;
 
-/// Times that all queues are gone through: whoever still publishes to the source cannot be caught up with for ever.
+/// Limit on the passes over all queues, so that the migration ends even if clients keep publishing
+/// to the source.
 const PASSES_MAX: usize = 4;
 
-/// What is to be done.
+/// The options of a migration.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The source.
@@ -37,16 +39,16 @@ pub struct Options {
     pub to: String,
     /// Only this virtual host.
     pub vhost: Option<String>,
-    /// Where it is written down how far the migration is.
+    /// The file that records the migration's progress.
     pub state: PathBuf,
-    /// Only say what would be done.
+    /// Only print what would be done.
     pub dry_run: bool,
 }
 
-/// Migrates, and says on standard output what it does. The exit code is 0 if everything is here.
+/// Runs a migration and reports on standard output. The exit code is 0 if it is complete.
 ///
 /// # Errors
-/// Why it could not begin or go on; it may be called again.
+/// The migration could not start or continue. It is safe to run again.
 pub fn run(options: &Options) -> Result<ExitCode, String> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -81,7 +83,7 @@ async fn migrate(options: &Options) -> Result<ExitCode, String> {
         println!("Nothing was changed (--dry-run).");
         return Ok(ExitCode::SUCCESS);
     }
-    // Before anything changes: whether the destination can be reached at all.
+    // Check that both brokers are reachable before changing anything.
     let amqp_from = source.amqp().await.map_err(|e| format!("--from: {e}"))?;
     let amqp_to = destination.amqp().await.map_err(|e| format!("--to: {e}"))?;
     let may_say_who = destination.may_impersonate().await?;
@@ -111,7 +113,7 @@ async fn migrate(options: &Options) -> Result<ExitCode, String> {
         for queue in &queues {
             moved += mover.queue(queue).await?;
         }
-        // What was on its way back to its queue, or was published meanwhile.
+        // Repeat for messages that were being requeued or were published meanwhile.
         if moved == 0 && pass > 0 {
             break;
         }
@@ -143,7 +145,8 @@ fn tell_plan(told: &Definitions, queues: &[Queue], skipped: &[Queue]) {
     }
 }
 
-/// Says what became of it. `goes_on`: messages came to the source until the end, so that some may be there.
+/// Prints the result. `goes_on` means that the last pass still found messages, so the source may
+/// have more.
 fn summary(
     state: &State,
     (queues, skipped): (&[Queue], &[Queue]),
@@ -200,8 +203,8 @@ fn summary(
     ExitCode::FAILURE
 }
 
-/// Imports queues that were made at the source since the definitions were imported: their messages would have nowhere to go. What is at the
-/// destination stays as it is.
+/// Imports queues created at the source since the definitions were imported, so that their messages
+/// have a destination. Existing queues are left unchanged.
 async fn import_new(
     told: Definitions,
     queues: &[Queue],
@@ -213,12 +216,12 @@ async fn import_new(
     let vhosts = destination.get("/vhosts?columns=name").await?;
     let vhosts = vhosts.as_array().into_iter().flatten();
     let vhosts: BTreeSet<&str> = vhosts.map(|vhost| text(vhost, "name")).collect();
-    // One that goes with its last consumer may have gone here.
+    // An auto-delete queue may have been imported and since deleted at the destination.
     let is_new = |queue: &&Queue| {
         let is_wanted = queue.messages > 0 || !queue.auto_delete;
         is_wanted && vhosts.contains(&*queue.vhost) && !there.contains(&queue.key())
     };
-    // The definitions of one virtual host do not name it.
+    // A single-vhost export omits the virtual host.
     let named = |queue: &Queue| match vhost {
         Some(_) => (String::new(), queue.name.clone()),
         None => (queue.vhost.clone(), queue.name.clone()),
@@ -231,12 +234,12 @@ async fn import_new(
     Ok(())
 }
 
-/// A text field of an object; empty if there is none.
+/// A string field of an object; empty if absent.
 fn text<'v>(value: &'v Value, name: &str) -> &'v str {
     value.get(name).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// A number of an object; 0 if there is none.
+/// A numeric field of an object; 0 if absent.
 fn count(value: &Value, name: &str) -> u64 {
     value.get(name).and_then(Value::as_u64).unwrap_or_default()
 }
@@ -246,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_no_success_while_messages_come_at_the_source() {
+    fn fails_while_the_source_still_receives_messages() {
         let state = State::open("/no/such/file".as_ref(), "old", "new").unwrap();
         for (goes_on, code) in [(false, ExitCode::SUCCESS), (true, ExitCode::FAILURE)] {
             let said = summary(&state, (&[], &[]), &Outcome::default(), goes_on);

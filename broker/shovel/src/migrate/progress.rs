@@ -1,4 +1,4 @@
-//! How far it is: a bar on a terminal, plain lines elsewhere.
+//! Progress output: a bar on a terminal, plain lines otherwise.
 
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 const DRAW: Duration = Duration::from_millis(200);
 /// How often a line is written where there is no terminal.
 const LINE: Duration = Duration::from_secs(10);
-/// Letters of the bar.
+/// The bar's width in characters.
 const WIDTH: u64 = 30;
 
-/// See the module.
+/// Reports a migration's progress on standard output.
 #[derive(Debug)]
 pub struct Progress {
     terminal: bool,
@@ -22,7 +22,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Of so many messages, as far as that is known before.
+    /// Starts with an estimated total of messages.
     pub fn new(total: u64) -> Progress {
         let now = Instant::now();
         Progress {
@@ -35,13 +35,13 @@ impl Progress {
         }
     }
 
-    /// It is at this queue.
+    /// Sets the current queue.
     pub fn at(&mut self, queue: &str) {
-        // A name may have what a terminal takes for commands.
+        // A queue name may contain terminal control characters.
         self.queue = queue.chars().filter(|c| !c.is_control()).take(40).collect();
     }
 
-    /// So many more are here.
+    /// Counts newly moved messages.
     pub fn add(&mut self, messages: u64) {
         self.moved += messages;
         // Statistics of the source lag behind.
@@ -64,11 +64,11 @@ impl Progress {
         } else {
             println!("{percent} %: {moved} of {total} messages, {rate} a second, at {queue}");
         }
-        // Nobody reads it: the migration goes on.
+        // The migration continues even if the flush fails.
         let _ = std::io::stdout().flush();
     }
 
-    /// A line of its own.
+    /// Prints a line, replacing the bar on a terminal.
     pub fn line(&self, text: &str) {
         let text: String = text.chars().filter(|c| !c.is_control()).collect();
         match self.terminal {

@@ -1,4 +1,4 @@
-//! The queues of the source, and moving what is in them.
+//! Lists the source's queues and moves their messages.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,25 +21,25 @@ use super::{count, text};
 use crate::definition::{AckMode, Forward};
 use crate::transfer::{Failure, Plan, Watch, transfer};
 
-/// Messages on their way at most: so many may come twice after a run that was ended.
+/// The limit on messages in flight, and therefore on duplicates after an interrupted run.
 pub const WINDOW: u16 = 500;
-/// The header of messages that may be here already.
+/// The header that marks a possible duplicate.
 pub const AGAIN_HEADER: &str = "x-leveret-migrated-again";
-/// What the header `CC` is called here: with its own name it would route the message once more.
+/// The new name of the `CC` header, which would otherwise route the message again.
 pub const CC_HEADER: &str = "x-leveret-original-cc";
-/// The user who published a message, where it cannot be passed on as what it is.
+/// The header that keeps a message's `user_id` when the migrating user may not set it.
 pub const USER_HEADER: &str = "x-leveret-original-user-id";
 /// The exchange and routing key of a message. The destination applies and removes this header.
 const ORIGIN_HEADER: &str = "x-leveret-origin";
-/// How long the source may have messages and give none out.
+/// Timeout for a source queue that has messages but delivers none.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// How often that may be so in turn.
+/// The limit on consecutive rounds without progress.
 const SILENT_MAX: u32 = 10;
-/// How long an answer of the source may take.
+/// Timeout for a reply from the source.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
-/// Connections that are tried for one queue.
+/// The limit on connection attempts per queue.
 const ATTEMPTS_MAX: u32 = 6;
-/// How the connections are called in lists.
+/// The client-provided connection name.
 const NAME: &str = "leveret migrate";
 
 /// A queue of the source.
@@ -49,13 +49,13 @@ pub struct Queue {
     pub vhost: String,
     /// Its name.
     pub name: String,
-    /// Messages that it has, as far as the source's statistics know.
+    /// The message count from the source's statistics.
     pub messages: u64,
-    /// Of these, those that consumers hold.
+    /// The number of unacked messages, included in `messages`.
     pub unacked: u64,
-    /// It goes with its last consumer, so there must be none.
+    /// The queue is auto-delete, so the migration must not consume from it.
     pub auto_delete: bool,
-    /// Why it is not moved.
+    /// The reason for skipping the queue, if any.
     pub why_not: Option<&'static str>,
 }
 
@@ -72,7 +72,7 @@ impl fmt::Display for Queue {
     }
 }
 
-/// Why a queue is not moved; `None`: it is.
+/// The reason for skipping a queue; `None` if it is moved.
 pub fn why_not(name: &str, kind: Option<&str>, exclusive: bool) -> Option<&'static str> {
     let is_reply = name
         .strip_prefix("reply_")
@@ -93,7 +93,7 @@ pub fn why_not(name: &str, kind: Option<&str>, exclusive: bool) -> Option<&'stat
 /// The queues of the source.
 ///
 /// # Errors
-/// It cannot be reached, or refuses.
+/// The source is unreachable or refuses the request.
 pub async fn list(source: &Http, vhost: Option<&str>) -> Result<Vec<Queue>, String> {
     const COLUMNS: &str =
         "vhost,name,messages,messages_unacknowledged,exclusive,auto_delete,type,arguments";
@@ -125,32 +125,32 @@ fn queue(item: &Value) -> Queue {
     }
 }
 
-/// What is to be said at the end.
+/// The data for the final report.
 #[derive(Debug, Default)]
 pub struct Outcome {
-    /// Messages that may be here twice.
+    /// Messages that may be duplicates.
     pub again: u64,
-    /// Messages whose header `CC` has another name now.
+    /// Messages whose `CC` header was renamed.
     pub renamed: u64,
-    /// Messages that do not say any more who published them.
+    /// Messages whose `user_id` was moved to a header.
     pub anonymous: u64,
-    /// Queues that are not whole here, and why.
+    /// Queues that were not moved completely, with the reasons.
     pub failures: BTreeMap<String, String>,
 }
 
-/// Why a queue is not moved further.
+/// An error while moving a queue, by scope.
 enum Trouble {
-    /// It is this queue's.
+    /// Only this queue is affected.
     Queue(String),
-    /// A connection is gone; others may do.
+    /// A connection was lost; a retry may succeed.
     Connection(String),
-    /// Nothing more can be done.
+    /// The migration cannot continue.
     All(String),
 }
 
 fn closed(side: &str, closed: Closed) -> Trouble {
     match closed {
-        // Its node stops, or somebody has closed it: that is not the queue's fault.
+        // The node is stopping or an operator closed the connection, so the queue is not at fault.
         _ if closed.is(ReplyCode::ConnectionForced) => {
             Trouble::Connection(format!("{side}: {closed}"))
         }
@@ -185,7 +185,8 @@ struct Pair {
 }
 
 impl Pair {
-    /// Whether both lead to one broker, whatever the addresses say: the source knows a queue that was just made at the destination.
+    /// Detects that both connections reach the same broker, by declaring a queue at the destination
+    /// and looking it up at the source.
     async fn is_one(&mut self) -> Result<bool, Trouble> {
         let to_us = |why: Closed| closed("source", why);
         let from_us = |why: Closed| closed("destination", why);
@@ -202,7 +203,7 @@ impl Pair {
                 )));
             }
             Err(why) if why.is(ReplyCode::AccessRefused) => {
-                // Who may only publish there is not asked for more.
+                // Skip the check for a user who may only publish.
                 self.destination.open_again().await.map_err(from_us)?;
                 return Ok(false);
             }
@@ -244,7 +245,7 @@ pub struct Mover<'a> {
 
 struct Watching<'a> {
     queue: &'a Queue,
-    /// What comes redelivered may be here.
+    /// Redelivered messages may already be at the destination.
     again: bool,
     may_say_who: bool,
     user: &'a str,
@@ -333,7 +334,7 @@ impl Watching<'_> {
 }
 
 impl<'a> Mover<'a> {
-    /// Between two brokers.
+    /// Creates a mover between two brokers.
     pub fn new(
         from: Uri,
         to: Uri,
@@ -352,15 +353,16 @@ impl<'a> Mover<'a> {
         }
     }
 
-    /// What became of it.
+    /// Returns the data for the final report.
     pub fn end(self) -> Outcome {
         self.outcome
     }
 
-    /// Moves what is in a queue, and answers how many messages that were. One that cannot be moved is noted.
+    /// Moves a queue's messages and returns their number. A failure of this queue alone is recorded
+    /// in the outcome.
     ///
     /// # Errors
-    /// Nothing can be moved any more.
+    /// The migration cannot continue.
     pub async fn queue(&mut self, queue: &Queue) -> Result<u64, String> {
         let shown = queue.to_string();
         if self.outcome.failures.contains_key(&shown) {
@@ -374,7 +376,7 @@ impl<'a> Mover<'a> {
                 Ok(()) => break,
                 Err(trouble) => trouble,
             };
-            // What was on its way goes back to the source.
+            // Dropping the connections requeues the in-flight messages at the source.
             self.pair = None;
             match trouble {
                 Trouble::All(why) => return Err(why),
@@ -406,7 +408,7 @@ impl<'a> Mover<'a> {
             return Ok(());
         }
         if let Some(pair) = self.pair.take() {
-            // Nothing is on its way, so it does not matter how they end.
+            // Nothing is in flight, so errors on close do not matter.
             let _ = pair.source.close().await;
             let _ = pair.destination.close().await;
         }
@@ -452,7 +454,7 @@ impl<'a> Mover<'a> {
                 Some(again) => again,
                 None => self.state.begin(vhost, name).map_err(Trouble::All)?,
             };
-            // Whatever goes wrong from here on, some may be.
+            // Any failure from here on may cause duplicates.
             again = Some(true);
             let before = self.state.moved(vhost, name);
             let mut watching = Watching {
@@ -473,7 +475,7 @@ impl<'a> Mover<'a> {
                 return Err(Trouble::All(error));
             }
             if !moved? {
-                // Others took what was counted, or somebody else has all of it.
+                // Other consumers may have taken the counted messages, or may get all deliveries.
                 silent = match self.state.moved(vhost, name) > before {
                     true => 0,
                     false => silent + 1,
@@ -482,7 +484,7 @@ impl<'a> Mover<'a> {
                     return Err(Failure::Silent.into());
                 }
             }
-            // What was acknowledged is so once the channel is closed, and the rest is back.
+            // Closing the channel completes the acks and requeues the remaining messages.
             source.reopen().await.map_err(|why| closed("source", why))?;
             let reopened = destination.reopen().await;
             reopened.map_err(|why| closed("destination", why))?;
@@ -497,7 +499,7 @@ impl<'a> Mover<'a> {
     }
 }
 
-/// Messages that a queue of the source has to give out; none if there is no such queue any more.
+/// The number of ready messages in a source queue; 0 if it no longer exists.
 async fn waiting(source: &mut Client, name: &str) -> Result<u64, Trouble> {
     let to_us = |why: Closed| closed("source", why);
     let declare = QueueDeclare {
@@ -509,7 +511,7 @@ async fn waiting(source: &mut Client, name: &str) -> Result<u64, Trouble> {
         Ok(Method::QueueDeclareOk(ok)) => Ok(u64::from(ok.message_count)),
         Ok(other) => Err(Trouble::Connection(format!("source: {}", other.name()))),
         Err(why) if is_gone(&why) => {
-            // It went meanwhile: an auto-delete queue, most likely.
+            // The queue was deleted meanwhile, probably by auto-delete.
             source.open_again().await.map_err(to_us)?;
             Ok(0)
         }
@@ -517,12 +519,13 @@ async fn waiting(source: &mut Client, name: &str) -> Result<u64, Trouble> {
     }
 }
 
-/// Whether there is no such queue. RabbitMQ has the same code for one whose node is down or does not answer: its messages are still there.
+/// Whether the error means that the queue does not exist. RabbitMQ uses the same code when a
+/// queue's node is down or unresponsive, but then its messages still exist.
 fn is_gone(why: &Closed) -> bool {
     matches!(why, Closed::Refused(_, text) if text.starts_with("NOT_FOUND - no queue "))
 }
 
-/// Moves messages by a consumer; false: they did not all come.
+/// Moves messages with a consumer. Returns false if the source timed out before `limit`.
 async fn by_consumer(
     source: &mut Client,
     destination: &mut Client,
@@ -552,7 +555,8 @@ fn refused_login(side: &str, why: Closed, hint: &str) -> Trouble {
     }
 }
 
-/// Moves messages one by one, without a consumer: an auto-delete queue would go with it. True: that is all there is.
+/// Moves messages with basic.get, because cancelling a consumer would delete an auto-delete queue.
+/// Returns true when done.
 async fn by_get(
     source: &mut Client,
     destination: &mut Client,
@@ -588,7 +592,7 @@ async fn by_get(
             .as_deref()
             .unwrap_or(&delivery.content.properties);
         destination.publish(publish, properties, &delivery.content.body);
-        // An alarm may hold it back for long: the source hears meanwhile that we are there.
+        // An alarm may delay the confirm, so keep sending heartbeats to the source.
         loop {
             let event = tokio::select! {
                 biased;
@@ -621,7 +625,7 @@ mod tests {
 
     use super::*;
 
-    /// What comes of a queue when the source answers so.
+    /// The result of `waiting` when the source replies 404 with this text.
     async fn waiting_when(text: &str) -> Result<u64, Trouble> {
         let (stream, mut peer) = tokio::io::duplex(1 << 16);
         let close = ChannelClose {
@@ -637,7 +641,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_queue_that_is_down_is_not_gone() {
+    async fn unavailable_queue_is_not_treated_as_deleted() {
         let gone = waiting_when("no queue 'q' in vhost '/'").await;
         assert!(matches!(gone, Ok(0)));
         for text in [
@@ -650,7 +654,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_moved_has_a_reason() {
+    fn skipped_queues_have_a_reason() {
         assert_eq!(why_not("q", Some("classic"), false), None);
         assert_eq!(why_not("reply_to_me", None, false), None);
         for (name, kind, exclusive) in [
@@ -668,7 +672,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_stops_is_no_fault_of_a_queue() {
+    fn forced_close_is_a_connection_error() {
         let refused =
             |code: ReplyCode| closed("source", Closed::Refused(code.code(), "why".into()));
         assert!(matches!(

@@ -1,7 +1,7 @@
-//! How far a migration is, in a file that a later run reads.
+//! The state file from which a later run resumes a migration.
 //!
-//! It is written whole into a file beside it, which then takes its place, so that it is whole after whatever ends the process. What it says of messages may lag
-//! behind by what [`SAVE`] allows: whether a message has to be moved is known by the source alone.
+//! The file is replaced atomically by a rename, so a crash leaves it intact. Its message counts may
+//! lag by [`SAVE`]. Only the source determines which messages remain to be moved.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-/// How often it is written while messages move.
+/// The interval between saves while messages move.
 const SAVE: Duration = Duration::from_secs(1);
 const VERSION: u32 = 1;
 
@@ -20,7 +20,7 @@ struct Entry {
     vhost: String,
     name: String,
     moved: u64,
-    /// Messages may be on their way.
+    /// Messages may be in flight.
     open: bool,
 }
 
@@ -33,7 +33,7 @@ struct Content {
     queues: Vec<Entry>,
 }
 
-/// See the module.
+/// A migration's persistent progress.
 #[derive(Debug)]
 pub struct State {
     path: PathBuf,
@@ -45,10 +45,10 @@ pub struct State {
 }
 
 impl State {
-    /// Reads what an earlier run has left, or begins anew.
+    /// Loads an earlier run's state, or starts empty if the file is missing.
     ///
     /// # Errors
-    /// The file cannot be read, or is of another migration.
+    /// The file cannot be read, or belongs to another migration.
     pub fn open(path: &Path, from: &str, to: &str) -> Result<State, String> {
         let wrong = |why: &str| format!("{}: {why}", path.display());
         let content = match std::fs::read(path) {
@@ -85,10 +85,10 @@ impl State {
         })
     }
 
-    /// Writes it.
+    /// Writes the state file.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// The state file cannot be written.
     pub fn save(&mut self) -> Result<(), String> {
         self.saved = Instant::now();
         let entries = self.queues.iter();
@@ -122,10 +122,10 @@ impl State {
         self.definitions
     }
 
-    /// They are.
+    /// Records that the definitions are imported.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// The state file cannot be written.
     pub fn set_definitions_done(&mut self) -> Result<(), String> {
         self.definitions = true;
         self.save()
@@ -142,20 +142,21 @@ impl State {
         self.queues.entry(key).or_default()
     }
 
-    /// Messages of a queue are about to be on their way; true: some may be from an earlier run.
+    /// Records that a queue's messages are about to be in flight. Returns true if an earlier
+    /// attempt was interrupted.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// The state file cannot be written.
     pub fn begin(&mut self, vhost: &str, name: &str) -> Result<bool, String> {
         let before = std::mem::replace(&mut self.entry(vhost, name).1, true);
         self.save()?;
         Ok(before)
     }
 
-    /// So many more messages of a queue are moved.
+    /// Adds to a queue's count of moved messages.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// The state file cannot be written.
     pub fn add(&mut self, vhost: &str, name: &str, messages: u64) -> Result<(), String> {
         self.entry(vhost, name).0 += messages;
         match self.saved.elapsed() >= SAVE {
@@ -164,10 +165,10 @@ impl State {
         }
     }
 
-    /// No message of a queue is on its way.
+    /// Records that a queue has no messages in flight.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// The state file cannot be written.
     pub fn end(&mut self, vhost: &str, name: &str) -> Result<(), String> {
         self.entry(vhost, name).1 = false;
         self.save()
