@@ -1,4 +1,5 @@
-//! What a message costs in the machine: `cargo run --release -p leveret-queue --example queue_cost`.
+//! Measures the machine's cost per message: `cargo run --release -p leveret-queue --example
+//! queue_cost`.
 //!
 //! Batches of 500 messages of 16 bytes to one consumer: build the entry, admit, apply, deliver, acknowledge. Then ten
 //! million journaled messages in one queue: the index's size and the time of a snapshot.
@@ -15,7 +16,7 @@ use leveret_queue::{
 const BATCH: u64 = 500;
 const QUEUE: u64 = 1;
 
-/// A connection that always has room, and drops what it gets.
+/// A connection with unlimited credit that discards its deliveries.
 #[derive(Default)]
 struct Sink {
     got: AtomicUsize,
@@ -60,14 +61,14 @@ fn batch() -> EntryBuilder {
     builder
 }
 
-/// Nanoseconds that this thread has run: the machine may be busy with other things.
+/// This thread's CPU time in nanoseconds, which excludes other load on the host.
 fn cpu_nanos() -> u64 {
     let stat = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     let first = stat.split_whitespace().next();
     first.and_then(|n| n.parse().ok()).unwrap_or(0)
 }
 
-/// Nanoseconds a message of: building, admit and apply with delivery, acknowledgement.
+/// Nanoseconds per message to build, to admit, apply and deliver, and to ack.
 fn throughput(rounds: u64, durable: bool, no_ack: bool) -> [f64; 3] {
     let mut machine = Machine::new(0);
     let settings = Settings {

@@ -1,4 +1,4 @@
-//! Dead letters: how many are under way at once, and what becomes of those that are refused.
+//! Dead letters: in-flight limits and retries after a refusal.
 
 mod common;
 #[path = "common/delays.rs"]
@@ -18,7 +18,7 @@ use leveret_queue::{
 
 const Q: QueueId = 1;
 const MIB: usize = 1 << 20;
-/// What a queue has under way before it holds back the next.
+/// The per-queue limit on in-flight bytes.
 const QUEUE_BYTES_MAX: u64 = 8 << 20;
 const RETRY_MS: u64 = 3000;
 
@@ -45,7 +45,7 @@ struct Sender {
     node: Node,
     under_way: VecDeque<DeadLetter>,
     arrived: Vec<(QueueId, u64)>,
-    /// The most that there were at once.
+    /// The peak of in-flight bytes.
     bytes_max: u64,
     steps: u64,
 }
@@ -105,7 +105,7 @@ impl Sender {
         self.take(effects);
     }
 
-    /// The first letter is at its targets.
+    /// Completes the oldest in-flight letter.
     fn arrive(&mut self) {
         let letter = self.under_way.pop_front().expect("a letter");
         let (queue, seq, reason) = (letter.queue, letter.seq, letter.reason);
@@ -128,7 +128,7 @@ impl Sender {
         (seq, letter.refused)
     }
 
-    /// Lets everything arrive, as fast as it comes.
+    /// Completes every letter as soon as it is sent.
     fn settle_down(&mut self) {
         for _ in 0..1000 {
             while !self.under_way.is_empty() {
@@ -167,9 +167,9 @@ fn ids(queue: QueueId, ids: std::ops::Range<u64>) -> Vec<(QueueId, u64)> {
     ids.map(|id| (queue, id)).collect()
 }
 
-/// A length limit that is set on a backlog once had all of it in memory at the same time.
+/// Regression: setting a length limit on a backlog loaded all of it into memory.
 #[test]
-fn a_backlog_over_a_new_limit_leaves_in_pieces() {
+fn backlog_over_a_new_limit_is_dead_lettered_in_batches() {
     let mut sender = Sender::new([Q], dead_lettering());
     sender.publish(Q, 0..30, MIB);
     let limited = Settings {
@@ -188,7 +188,7 @@ fn a_backlog_over_a_new_limit_leaves_in_pieces() {
 }
 
 #[test]
-fn what_expires_together_leaves_in_pieces() {
+fn mass_expiry_is_dead_lettered_in_batches() {
     let expiring = Settings {
         message_ttl_ms: Some(1000),
         ..dead_lettering()
@@ -203,7 +203,8 @@ fn what_expires_together_leaves_in_pieces() {
     assert!(sender.bytes_max <= QUEUE_BYTES_MAX + MIB as u64);
 }
 
-/// A queue for delays, which expires soon after its messages, took those along that had no room yet.
+/// Regression: a queue that expired soon after its messages lost the dead letters that were held
+/// back.
 #[test]
 fn a_queue_expires_after_its_dead_letters() {
     let expiring = Settings {
@@ -214,7 +215,7 @@ fn a_queue_expires_after_its_dead_letters() {
     for (count, size) in [(30, MIB), (5000, 8)] {
         let mut sender = Sender::new([Q], expiring);
         sender.publish(Q, 0..count, size);
-        // Both times have come, as the node stood still.
+        // Both deadlines pass while the node is paused.
         sender.node.now += 2000;
         let ((), effects) = sender.node.call(|m, now, s, e| m.tick(now, 1000, s, e));
         assert!(effects.unused.is_empty());
@@ -227,7 +228,7 @@ fn a_queue_expires_after_its_dead_letters() {
     }
 }
 
-/// It never went, as there was always a letter on its way.
+/// Regression: the queue never expired, because a letter was always in flight.
 #[test]
 fn a_queue_that_is_published_to_expires_too() {
     let expiring = Settings {
@@ -247,13 +248,13 @@ fn a_queue_that_is_published_to_expires_too() {
         }
         is_unused
     });
-    // The first time it waits for the one that is on its way then.
+    // The first expiry waits for the letter that is in flight at that time.
     assert_eq!(gone, Some(19));
 }
 
-/// Small ones are counted, not weighed.
+/// Small letters reach the count limit before the byte limit.
 #[test]
-fn many_small_dead_letters_leave_in_pieces() {
+fn many_small_dead_letters_are_sent_in_batches() {
     let mut sender = Sender::new([Q], dead_lettering());
     sender.publish(Q, 0..20_000, 8);
     let limited = Settings {
@@ -266,9 +267,9 @@ fn many_small_dead_letters_leave_in_pieces() {
     assert_eq!(sender.arrived, ids(Q, 0..20_000));
 }
 
-/// What a client rejects has to leave the client's hands; what expires meanwhile follows it.
+/// Rejected messages leave the consumer at once. Messages that expire meanwhile follow them.
 #[test]
-fn what_is_rejected_together_leaves_in_pieces_and_in_order() {
+fn mass_reject_is_dead_lettered_in_ordered_batches() {
     let mut sender = Sender::new([Q], dead_lettering());
     sender.publish(Q, 0..20, MIB);
     let link = FakeLink::new(usize::MAX >> 8);
@@ -318,7 +319,7 @@ fn a_dead_letter_that_cannot_be_read_stops_the_node() {
 }
 
 #[test]
-fn all_queues_together_have_a_bound() {
+fn in_flight_limit_applies_across_queues() {
     let queues = 1..11;
     let mut sender = Sender::new(queues.clone(), dead_lettering());
     for id in queues.clone() {
@@ -341,9 +342,9 @@ fn all_queues_together_have_a_bound() {
     assert_eq!(sender.node.store.under_way.bytes(), 0);
 }
 
-/// A consumer does not get what has expired, however many dead letters wait; nor does it wait for them.
+/// However many dead letters are pending, a consumer neither receives expired messages nor waits.
 #[test]
-fn what_is_behind_held_back_messages_is_delivered() {
+fn held_back_messages_do_not_block_delivery() {
     let mut sender = Sender::new([Q], dead_lettering());
     let expiring = Settings {
         message_ttl_ms: Some(1000),
@@ -363,7 +364,7 @@ fn what_is_behind_held_back_messages_is_delivered() {
     assert_eq!(sender.arrived, ids(Q, 0..20));
 }
 
-/// Nor, however many they are, for their dead letters to arrive.
+/// Even a large number of expired messages does not make a consumer wait for their dead letters.
 #[test]
 fn a_consumer_does_not_wait_for_the_dead_letters_before_it() {
     let expiring = Settings {
@@ -382,9 +383,10 @@ fn a_consumer_does_not_wait_for_the_dead_letters_before_it() {
     assert_eq!(sender.under_way.len(), 8192);
 }
 
-/// But for most of very many: those that wait outside of their places were in memory, all of them.
+/// A very large expired backlog does block consumers. Regression: all of it became pending letters
+/// in memory.
 #[test]
-fn most_of_a_large_expired_backlog_stays_where_it_is() {
+fn most_of_a_large_expired_backlog_stays_in_the_ready_list() {
     const ENTRIES: u64 = 600;
     const EACH: u64 = 512;
     let expiring = Settings {
@@ -418,9 +420,9 @@ fn most_of_a_large_expired_backlog_stays_where_it_is() {
     assert!(link.take().is_empty(), "what has expired is nobody's");
 }
 
-/// `at-least-once`: a refused dead letter comes again, some at a time, and nothing overtakes more than those.
+/// `at-least-once`: refused letters are retried a few at a time, which bounds reordering.
 #[test]
-fn a_refused_dead_letter_comes_again() {
+fn refused_dead_letter_is_retried() {
     let mut sender = Sender::new([Q], sure());
     sender.publish(Q, 0..100, 8);
     let link = FakeLink::new(usize::MAX >> 8);
@@ -441,9 +443,9 @@ fn a_refused_dead_letter_comes_again() {
     assert_eq!(sender.arrived, ids(Q, 0..100));
 }
 
-/// What cannot leave counts for the length limit, so the publishers are held back.
+/// Stuck letters count towards the length limit, which holds publishers back.
 #[test]
-fn dead_letters_that_cannot_leave_fill_their_queue() {
+fn stuck_dead_letters_fill_their_queue() {
     let limited = Settings {
         max_length: Some(3),
         ..sure()
@@ -465,9 +467,10 @@ fn dead_letters_that_cannot_leave_fill_their_queue() {
     assert_eq!(sender.arrived, ids(Q, 0..3));
 }
 
-/// Nobody gets a message again that was rejected, because the process ended before its dead letter was taken.
+/// A rejected message is not redelivered if the process ends before a target accepts its dead
+/// letter.
 #[test]
-fn a_refused_dead_letter_comes_again_after_a_restart() {
+fn refused_dead_letter_is_retried_after_a_restart() {
     for use_checkpoint in [false, true] {
         let mut sender = Sender::new([Q], sure());
         sender.publish(Q, 0..3, 8);
@@ -488,9 +491,10 @@ fn a_refused_dead_letter_comes_again_after_a_restart() {
     }
 }
 
-/// A start looks at the first of them at once: in the others basic.get found it.
+/// Regression: startup ran only the first queues at once, so basic.get returned the dead letter
+/// from a later one.
 #[test]
-fn a_refused_dead_letter_is_nobodys_among_hundreds_of_queues() {
+fn refused_dead_letter_is_not_fetched_among_hundreds_of_queues() {
     const LAST: QueueId = 300;
     let mut sender = Sender::new(1..=LAST, sure());
     for id in 1..=LAST {
@@ -518,9 +522,9 @@ fn a_refused_dead_letter_is_nobodys_among_hundreds_of_queues() {
     assert_eq!(sender.under_way.len(), 1);
 }
 
-/// Those that wait behind the refused ones neither.
+/// Letters that wait behind refused ones are not redelivered after a restart.
 #[test]
-fn a_dead_letter_that_waits_for_others_is_one_after_a_restart() {
+fn waiting_dead_letter_survives_a_restart() {
     let limited = Settings {
         delivery_limit: Some(0),
         ..sure()

@@ -1,4 +1,4 @@
-//! The entry format: it is on disk, so its bytes are frozen here; and nothing that is not an entry makes it panic.
+//! Pins the on-disk bytes of the entry format, and checks that malformed input causes no panic.
 
 use std::sync::Arc;
 
@@ -128,7 +128,7 @@ fn the_bytes_of_each_op_are_frozen() {
 }
 
 #[test]
-fn the_frozen_bytes_read() {
+fn frozen_bytes_decode() {
     let entry = shared(&unhex(ENQUEUE));
     let reader = EntryReader::new(&entry).expect("good");
     assert_eq!(reader.queues().collect::<Vec<_>>(), [(0x0a0b, 0), (3, 0)]);
@@ -188,7 +188,7 @@ fn the_frozen_bytes_read() {
     is_the_message(&reader.message(&op));
 }
 
-/// What does not fit 32 bits of milliseconds is kept in seconds, rounded up, as far as those fit.
+/// An expiration beyond 32 bits of milliseconds is stored in seconds, rounded up and saturated.
 fn kept(expiration_ms: u64) -> u64 {
     match expiration_ms {
         0..=0xffff_ffff => expiration_ms,
@@ -225,7 +225,7 @@ fn is_the_message(message: &Message) {
     assert_eq!(message.body_len(), 5);
 }
 
-/// A refused queue stays in the entry as a slot that is nobody's.
+/// A refusing queue stays in the entry as a `REFUSED` slot.
 #[test]
 fn a_refused_slot_is_not_read() {
     let mut machine = Machine::new(0);
@@ -260,7 +260,7 @@ fn other_versions_and_wrong_lengths_are_errors() {
     let mut newer = good.clone();
     newer[0] = 2;
     assert_eq!(read(&newer), Err(EntryError::Version(2)));
-    // Fewer ops than there are.
+    // The op count is too low.
     let mut fewer = good.clone();
     fewer[4] = 1;
     assert_eq!(read(&fewer), Err(EntryError::Malformed(64)));
@@ -360,7 +360,8 @@ fn a_compact_checkpoint_has_these_bytes_and_survives_damage() {
     damage(&good);
 }
 
-/// What the TTLs of a queue's messages were is behind all else of it. No message has come, so the log does not say yet which one holds.
+/// The TTL history comes last in a queue's state. No message has arrived, so the current TTL is not
+/// logged yet.
 #[test]
 fn a_checkpoint_has_the_ttls_of_messages() {
     let mut machine = Machine::new(0);
@@ -401,7 +402,7 @@ fn damage(good: &[u8]) {
 }
 
 #[test]
-fn the_corpus_holds() {
+fn fuzz_corpus_passes() {
     let root = concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus");
     type Target = (&'static str, fn(&[u8]));
     let targets: [Target; 2] = [
@@ -498,7 +499,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_is_written_reads_the_same(ops in prop::collection::vec(any_op(), 0..20)) {
+    fn entries_round_trip(ops in prop::collection::vec(any_op(), 0..20)) {
         let mut builder = EntryBuilder::default();
         for op in &ops {
             match op {
@@ -528,7 +529,7 @@ proptest! {
         let reader = EntryReader::new(&entry).map_err(|e| TestCaseError::fail(e.to_string()))?;
         let table: Vec<u64> = reader.queues().map(|(id, _)| id).collect();
         let id = |slot: u16| table[usize::from(slot)];
-        // Neighbours are merged: what is settled is compared as a whole.
+        // Adjacent ranges are merged, so compare all settles together.
         let (mut wanted, mut wanted_bytes) = (Vec::new(), 0);
         let (mut settled, mut settled_bytes) = (Vec::new(), 0);
         for op in reader.ops().map(|op| op.expect("good")) {
@@ -575,7 +576,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_panic(data in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_do_not_panic(data in prop::collection::vec(any::<u8>(), 0..200)) {
         fuzzing::entry(&data);
         fuzzing::checkpoint(&data);
     }

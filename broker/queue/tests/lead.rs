@@ -1,4 +1,5 @@
-//! Leading a mirrored group: named cases of claims, settles by number, and what waits until the leader goes.
+//! Leading a replicated group: consumer reattach, settles by sequence number, and work deferred
+//! until the leader resumes.
 
 mod common;
 
@@ -44,7 +45,7 @@ impl Group {
         group
     }
 
-    /// A call of the machine; what it settles is committed.
+    /// Calls the machine and commits its settles.
     fn call<R>(
         &mut self,
         f: impl FnOnce(&mut Machine, u64, &FakeStore, &mut Effects) -> R,
@@ -82,7 +83,7 @@ impl Group {
         self.publish_by(self.now, ids);
     }
 
-    /// Through a node whose clock says something else.
+    /// Publishes through a node whose clock reads `clock_ms`.
     fn publish_by(&mut self, clock_ms: u64, ids: std::ops::Range<u64>) {
         for id in ids {
             let body = body_of(id, 10);
@@ -98,7 +99,7 @@ impl Group {
         }
     }
 
-    /// Takes a batch of the session, which is committed.
+    /// Admits and commits a batch of the session.
     fn admit(&mut self, mut builder: EntryBuilder) {
         self.call(|m, now, s, e| m.admit(&mut builder, now, s, e));
         let mut batch = BatchBuilder::default();
@@ -107,7 +108,7 @@ impl Group {
         self.commit(batch);
     }
 
-    /// Whoever leads next knows that all that there is may have been delivered.
+    /// Advances the delivery watermark past all messages.
     fn deliver_all(&mut self) {
         let next = self.replica.queue(Q).map_or(0, |queue| queue.next_seq);
         let mut batch = BatchBuilder::default();
@@ -117,7 +118,7 @@ impl Group {
         self.commit(batch);
     }
 
-    /// The leader is gone; another one begins with the replica.
+    /// Replaces the leader with one built from the replica.
     fn next_leader(&mut self) {
         let end = self.store.end();
         let queues = [(Q, self.settings)];
@@ -198,7 +199,7 @@ fn windowed(link: &Arc<FakeLink>, handle: u64, prefetch: u32) -> ConsumerSpec {
 }
 
 #[test]
-fn transient_messages_of_a_mirrored_queue_are_kept_too() {
+fn transient_messages_survive_a_leader_change() {
     let mut group = Group::new(Settings::default());
     group.publish(1..4);
     group.next_leader();
@@ -207,7 +208,7 @@ fn transient_messages_of_a_mirrored_queue_are_kept_too() {
     assert_eq!(group.depth(), (3, 0));
 }
 
-/// Each message that waited kept all that it came with in memory, and nobody let go of it.
+/// Regression: each ready message kept its whole batch in memory.
 #[test]
 fn a_message_does_not_pin_its_batch() {
     let mut group = Group::new(Settings::default());
@@ -229,7 +230,7 @@ fn a_message_does_not_pin_its_batch() {
     assert_eq!(got.map(|got| id_of(&got.message)), Some(2));
 }
 
-/// It read hundreds of messages of each queue, and nobody else got the group meanwhile.
+/// Regression: a new leader read hundreds of messages per queue while holding the group's lock.
 #[test]
 fn a_new_leader_reads_little_of_each_backlog() {
     const QUEUES: u64 = 400;
@@ -257,7 +258,7 @@ fn a_new_leader_reads_little_of_each_backlog() {
     let walked = || store.walked.load(std::sync::atomic::Ordering::SeqCst);
     machine.go(0, &store, &mut effects);
     assert!(walked() < QUEUES, "{} records", walked());
-    // The others follow.
+    // The remaining queues run from their timers.
     machine.tick(1, 1000, &store, &mut effects);
     assert_eq!((walked(), machine.next_timer_ms()), (QUEUES, None));
     for id in [1, QUEUES] {
@@ -269,9 +270,9 @@ fn a_new_leader_reads_little_of_each_backlog() {
     assert_eq!(effects.failure, None);
 }
 
-/// What waited all the time is new to everybody, whoever leads.
+/// Messages that stayed ready throughout are not marked as redelivered.
 #[test]
-fn only_what_somebody_may_have_had_is_marked_with_the_next_leader() {
+fn new_leader_marks_only_possibly_delivered_messages() {
     let mut group = Group::new(Settings::default());
     group.publish(1..1001);
     let slow = FakeLink::new(1 << 20);
@@ -292,7 +293,7 @@ fn only_what_somebody_may_have_had_is_marked_with_the_next_leader() {
 }
 
 #[test]
-fn nothing_happens_before_the_leader_goes() {
+fn nothing_happens_before_the_leader_resumes() {
     let settings = Settings {
         message_ttl_ms: Some(10),
         max_length: Some(2),
@@ -315,11 +316,11 @@ fn nothing_happens_before_the_leader_goes() {
     assert_eq!(group.depth(), (4, 0));
     assert_eq!(seen(&link), []);
     group.call(|m, now, s, e| m.cancel(Q, slot, now, s, e));
-    // Two are old, of the others none is too many.
+    // Two messages have expired, and the rest fit the length limit.
     group.go();
     assert_eq!(group.live(), [3, 4]);
     assert_eq!(group.machine.next_timer_ms(), Some(5010));
-    // Unused since the leader went.
+    // The idle time counts from when the leader resumed.
     group.now = 5999;
     let (_, effects) = group.call(|m, now, s, e| m.tick(now, 100, s, e));
     assert!(effects.unused.is_empty());
@@ -328,9 +329,10 @@ fn nothing_happens_before_the_leader_goes() {
     assert_eq!(effects.unused, [Q]);
 }
 
-/// It counted as waiting until its consumers had claimed it, and messages were refused that there was room for.
+/// Regression: unacked messages counted as ready until reclaimed, so publishes were wrongly
+/// refused.
 #[test]
-fn what_consumers_hold_fills_no_queue_before_the_leader_goes() {
+fn reclaimable_messages_do_not_count_towards_the_length_limit() {
     let settings = Settings {
         max_length: Some(2),
         overflow: Overflow::RejectPublish,
@@ -342,13 +344,13 @@ fn what_consumers_hold_fills_no_queue_before_the_leader_goes() {
     group.publish(1..3);
     assert_eq!(group.depth(), (0, 2));
     group.next_leader();
-    // Two wait from now on, and there is no room for more.
+    // Two new ready messages fill the queue.
     group.publish(3..6);
     assert_eq!(group.live(), [1, 2, 3, 4]);
 }
 
 #[test]
-fn a_queue_that_was_left_before_the_leader_went_goes_then() {
+fn abandoned_auto_delete_queue_is_deleted_after_the_leader_resumes() {
     let settings = Settings {
         auto_delete: true,
         ..Settings::default()
@@ -364,7 +366,7 @@ fn a_queue_that_was_left_before_the_leader_went_goes_then() {
 }
 
 #[test]
-fn a_claim_gives_back_what_was_held_and_the_rest_is_redelivered() {
+fn reattach_restores_unacked_messages_and_the_rest_are_redelivered() {
     let mut group = Group::new(Settings::default());
     group.publish(1..8);
     group.deliver_all();
@@ -374,12 +376,12 @@ fn a_claim_gives_back_what_was_held_and_the_rest_is_redelivered() {
         group.consume(windowed(&link, 1, 3)),
         group.consume(windowed(&link, 2, 1)),
     );
-    // In its own order, and what nobody has is void.
+    // Numbers follow the order of the request, and an unknown message gets none.
     assert_eq!(
         group.claim(one, &[5, 2, 3, 99]),
         [Some(1), Some(2), Some(3), None]
     );
-    // Not twice, and not from others.
+    // A message cannot be reclaimed twice or from another consumer.
     assert_eq!(group.claim(two, &[3, 3, 5]), [None, None, None]);
     assert_eq!(group.depth(), (4, 3));
     assert_eq!(seen(&link), []);
@@ -389,19 +391,19 @@ fn a_claim_gives_back_what_was_held_and_the_rest_is_redelivered() {
     assert_eq!(group.settle(Some(one), (2, 2, 2), Settle::Ack), 2);
     assert_eq!(seen(&link), [(4, true), (6, true)]);
     assert_eq!(group.live(), [1, 4, 5, 6, 7]);
-    // What was claimed and comes back is redelivered, in its place.
+    // A reclaimed message that is requeued is redelivered at its original position.
     assert_eq!(group.settle(Some(two), (1, 1, 1), Settle::Ack), 1);
     assert_eq!(seen(&link), [(7, true)]);
     assert_eq!(group.settle(Some(one), (1, 5, 1), Settle::Requeue), 1);
     assert_eq!(seen(&link), [(5, true)]);
-    // New ones are not.
+    // New messages are not marked as redelivered.
     assert_eq!(group.settle(Some(two), (2, 7, 1), Settle::Ack), 1);
     group.publish(8..9);
     assert_eq!(seen(&link), [(8, false)]);
 }
 
 #[test]
-fn a_late_claim_gets_what_waits_and_was_not_delivered_since() {
+fn late_reattach_gets_only_ready_messages_not_delivered_since() {
     let mut group = Group::new(Settings::default());
     group.publish(1..7);
     group.deliver_all();
@@ -417,7 +419,7 @@ fn a_late_claim_gets_what_waits_and_was_not_delivered_since() {
         no_ack: false,
         ..windowed(&FakeLink::new(0), 2, 0)
     });
-    // 1 is gone, 2 to 4 were somebody else's, 5 and 6 wait.
+    // 1 is settled, 2 to 4 went to another consumer, and 5 and 6 are ready.
     assert_eq!(
         group.claim(late, &[1, 2, 4, 5, 6, 7]),
         [None, None, None, Some(1), Some(2), None]
@@ -428,9 +430,9 @@ fn a_late_claim_gets_what_waits_and_was_not_delivered_since() {
     assert_eq!(group.depth(), (4, 2));
 }
 
-/// Its node stood still: what nobody else got meanwhile is still its own.
+/// After its node was paused, a consumer keeps the messages that were not redelivered meanwhile.
 #[test]
-fn a_consumer_whose_node_was_not_heard_claims_from_the_same_leader() {
+fn unreachable_consumer_reattaches_to_the_same_leader() {
     let mut group = Group::new(Settings::default());
     group.publish(1..4);
     let link = FakeLink::new(1 << 20);
@@ -450,7 +452,7 @@ fn a_consumer_whose_node_was_not_heard_claims_from_the_same_leader() {
 }
 
 #[test]
-fn claimed_messages_count_for_the_windows() {
+fn reclaimed_messages_occupy_prefetch_slots() {
     let mut group = Group::new(Settings::default());
     group.publish(1..7);
     group.deliver_all();
@@ -475,14 +477,14 @@ fn claimed_messages_count_for_the_windows() {
 }
 
 #[test]
-fn settles_find_messages_whatever_the_number_says() {
+fn settles_find_messages_despite_a_wrong_hint() {
     let mut group = Group::new(Settings::default());
     let link = FakeLink::new(1 << 20);
     let slot = group.consume(spec(&link, 1));
     group.publish(1..9);
     assert_eq!(group.settle(Some(slot), (3, 3, 2), Settle::Ack), 2);
     for wrong in [0, 1, 7, 8, 9, u64::MAX] {
-        // What is not there is not found, what is there is not touched.
+        // Settling missing messages does not affect others.
         assert_eq!(group.settle(Some(slot), (wrong, 3, 2), Settle::Ack), 0);
     }
     assert_eq!(group.settle(Some(slot), (u64::MAX, 5, 1), Settle::Ack), 1);
@@ -497,7 +499,7 @@ fn settles_find_messages_whatever_the_number_says() {
 }
 
 #[test]
-fn settles_reach_what_waits_but_not_what_others_hold() {
+fn settles_apply_to_ready_messages_but_not_to_other_consumers() {
     let settings = Settings {
         count_deliveries: true,
         ..Settings::default()
@@ -518,13 +520,14 @@ fn settles_reach_what_waits_but_not_what_others_hold() {
     assert_eq!(group.depth(), (2, 2));
     let returns = &group.replica.queue(Q).expect("there").returns;
     assert_eq!(*returns, [(4, 1)].into());
-    // It was given back under the last leader, and nobody got it since.
+    // The message was requeued under the previous leader and not delivered since.
     assert_eq!(group.claim(two, &[4]), [Some(2)]);
 }
 
-/// A message in the middle of a backlog is claimed and comes back: it is delivered between its neighbours.
+/// A message reclaimed from the middle of a backlog and requeued is delivered between its
+/// neighbours.
 #[test]
-fn what_comes_back_into_a_backlog_keeps_its_place() {
+fn message_requeued_into_a_backlog_keeps_its_position() {
     let mut group = Group::new(Settings::default());
     group.publish(1..2000);
     group.deliver_all();
@@ -543,9 +546,9 @@ fn what_comes_back_into_a_backlog_keeps_its_place() {
     }
 }
 
-/// Many consumers that hold every other message claim in time that grows with what they hold.
+/// Reclaiming interleaved messages takes time proportional to their number.
 #[test]
-fn claims_of_interleaved_messages_walk_little() {
+fn reclaiming_interleaved_messages_scans_few_records() {
     let mut group = Group::new(Settings::default());
     group.publish(1..4001);
     group.deliver_all();
@@ -564,7 +567,7 @@ fn claims_of_interleaved_messages_walk_little() {
 }
 
 #[test]
-fn messages_for_queues_that_the_leader_does_not_know_are_told() {
+fn admission_reports_unknown_queues() {
     let mut group = Group::new(Settings::default());
     let mut builder = EntryBuilder::default();
     builder.enqueue(&[Q, 77], &message(&[b"12345678"]), false);
@@ -578,15 +581,15 @@ fn messages_for_queues_that_the_leader_does_not_know_are_told() {
     assert_eq!((outcome.unknown.len(), effects.created), (0, vec![(77, 0)]));
 }
 
-// ---------------------------------------------------------------------- who is who over a change of leaders
+// ------------------------------------------------------ consumer status across leader changes
 
 fn stands(arrival: u64, active: bool) -> Option<Standing> {
     Some(Standing { arrival, active })
 }
 
-/// The next leader is to know it.
+/// Consumers need their status so that they can pass it to the next leader.
 #[test]
-fn consumers_hear_what_a_policy_makes_of_them() {
+fn policy_change_updates_consumer_status() {
     let mut group = Group::new(Settings::default());
     let links = [(); 2].map(|()| FakeLink::new(1 << 20));
     for link in &links {
@@ -605,7 +608,7 @@ fn consumers_hear_what_a_policy_makes_of_them() {
 }
 
 #[test]
-fn the_single_active_consumer_stays_it_whoever_claims_first() {
+fn single_active_consumer_stays_active_in_any_reattach_order() {
     let mut group = Group::new(Settings {
         single_active_consumer: true,
         ..Settings::default()
@@ -615,7 +618,7 @@ fn the_single_active_consumer_stays_it_whoever_claims_first() {
         .zip(&links)
         .map(|(handle, link)| group.consume(spec(link, handle)))
         .collect();
-    // The first goes: the second is the one.
+    // The first consumer leaves, and the second becomes active.
     group.call(|m, now, s, e| m.release(Q, slots[0], now, s, e));
     let standings = [stands(2, true), stands(3, false)];
     assert_eq!([&links[1], &links[2]].map(|l| l.standing()), standings);
@@ -631,7 +634,7 @@ fn the_single_active_consumer_stays_it_whoever_claims_first() {
     group.go();
     group.publish(1..3);
     assert_eq!((links[1].take().len(), links[2].take().len()), (2, 0));
-    // A new one stands behind those that were there before.
+    // A new consumer ranks after the earlier ones.
     let new = FakeLink::new(1 << 20);
     group.consume(spec(&new, 9));
     assert_eq!(new.standing(), stands(4, false));
@@ -640,7 +643,7 @@ fn the_single_active_consumer_stays_it_whoever_claims_first() {
 }
 
 #[test]
-fn if_the_single_active_consumer_is_gone_with_its_node_the_next_by_arrival_is_it() {
+fn next_by_arrival_replaces_a_single_active_consumer_lost_with_its_node() {
     let mut group = Group::new(Settings {
         single_active_consumer: true,
         ..Settings::default()
@@ -662,7 +665,7 @@ fn if_the_single_active_consumer_is_gone_with_its_node_the_next_by_arrival_is_it
 }
 
 #[test]
-fn a_queue_that_goes_with_its_last_consumer_goes_though_its_leader_died_too() {
+fn auto_delete_queue_is_deleted_when_its_consumer_and_leader_both_die() {
     let settings = Settings {
         auto_delete: true,
         ..Settings::default()
@@ -693,7 +696,7 @@ fn a_queue_that_goes_with_its_last_consumer_goes_though_its_leader_died_too() {
 }
 
 #[test]
-fn a_window_of_granted_places_asks_and_takes_no_more_than_it_has() {
+fn granted_window_requests_slots_and_never_exceeds_them() {
     let asked = Arc::new(std::sync::atomic::AtomicU32::new(0));
     let count = Arc::clone(&asked);
     let limiter = Arc::new(Limiter::granted(Box::new(move || {
@@ -712,16 +715,16 @@ fn a_window_of_granted_places_asks_and_takes_no_more_than_it_has() {
     };
     assert_eq!(grant(&mut group, 2), 0);
     assert_eq!((asked(), link.take().len()), (2, 2));
-    // What is settled is counted where the places come from, and whoever waits for them waits on.
+    // The grantor counts settles, so the consumer keeps waiting for a grant.
     group.settle(Some(slot), (1, 1, 2), Settle::Ack);
     assert_eq!((asked(), link.take().len()), (2, 0));
     assert_eq!(grant(&mut group, 8), 5);
     assert_eq!((asked(), link.take().len()), (2, 3));
 }
 
-/// With a TTL of zero they came to nobody.
+/// Regression: with a TTL of zero, these messages were never delivered.
 #[test]
-fn what_expires_while_a_consumer_is_asked_for_places_is_his() {
+fn message_that_expires_while_awaiting_a_grant_is_delivered() {
     let mut group = Group::new(Settings {
         message_ttl_ms: Some(0),
         ..Settings::default()
@@ -730,14 +733,14 @@ fn what_expires_while_a_consumer_is_asked_for_places_is_his() {
     let asked = Arc::new(Limiter::granted(Box::new(|| ())));
     let slot = group.consume(limited(spec(&link, 1), &asked));
     group.publish(1..41);
-    // Not before: it would ring each millisecond.
+    // An earlier deadline would fire the timer every millisecond.
     assert_eq!(group.machine.next_timer_ms(), Some(50));
     group.now += 2;
     for _ in 0..2 {
         group.call(|m, now, s, e| m.grant(Q, slot, 32, now, s, e));
     }
     assert_eq!(link.take().len(), 40);
-    // But not for long.
+    // The grace period is bounded.
     group.publish(41..42);
     assert_eq!(group.depth().0, 1);
     group.now += 50;
@@ -745,9 +748,9 @@ fn what_expires_while_a_consumer_is_asked_for_places_is_his() {
     assert_eq!(group.depth().0, 0);
 }
 
-/// Its messages were dropped while another consumer had room for them.
+/// Regression: reserved messages were dropped while another consumer had free slots.
 #[test]
-fn a_queue_with_a_limit_does_not_wait_for_who_was_asked_for_places() {
+fn queue_near_its_limit_does_not_wait_for_grants() {
     let mut group = Group::new(Settings {
         max_length: Some(2),
         ..Settings::default()
@@ -760,7 +763,8 @@ fn a_queue_with_a_limit_does_not_wait_for_who_was_asked_for_places() {
     assert_eq!(links[1].take().len(), 8);
 }
 
-/// A policy that limits all queues would have let the first that has places take everything.
+/// Otherwise a policy that limits all queues would let the first consumer with a grant take
+/// everything.
 #[test]
 fn consumers_of_a_queue_far_from_its_limit_take_turns() {
     let mut group = Group::new(Settings {
@@ -780,7 +784,7 @@ fn consumers_of_a_queue_far_from_its_limit_take_turns() {
 }
 
 #[test]
-fn places_are_taken_up_to_the_limit_and_then_waited_for() {
+fn limiter_grants_slots_up_to_its_limit_then_registers_a_waiter() {
     let limiter = Limiter::new(5);
     let mut group = Group::new(Settings::default());
     let consumer = group.consume(spec(&FakeLink::new(1 << 20), 1));
@@ -819,7 +823,7 @@ fn deliveries_of_several_consumers_can_be_put_in_order() {
 }
 
 #[test]
-fn messages_expire_by_the_leaders_clock_whatever_their_publishers_says() {
+fn messages_expire_by_the_leaders_clock() {
     let mut group = Group::new(Settings {
         message_ttl_ms: Some(1000),
         ..Settings::default()
@@ -836,15 +840,16 @@ fn messages_expire_by_the_leaders_clock_whatever_their_publishers_says() {
     assert_eq!(waiting_at(101_000), 0);
 }
 
-/// A policy with a TTL over a queue that keeps old messages took them with the next leader, who knew only what was set then.
+/// Regression: a new leader knew only the current TTL policy, and expired messages that predated
+/// it.
 #[test]
-fn a_message_keeps_the_ttl_that_it_came_under_whoever_leads() {
+fn message_keeps_its_ttl_across_leader_changes() {
     let mut group = Group::new(Settings::default());
     group.publish(1..3);
     group.set_ttl(Some(1000));
     group.change_leader();
     group.publish(3..4);
-    // Nobody who leads hears of this one.
+    // No running leader sees this change.
     group.settings.message_ttl_ms = None;
     group.change_leader();
     group.publish(4..5);
@@ -858,9 +863,9 @@ fn a_message_keeps_the_ttl_that_it_came_under_whoever_leads() {
     assert_eq!(got, [Some(1), Some(2), Some(4), None]);
 }
 
-/// Its batch came twice, and the one that counts is not the one that says it.
+/// The TTL change is recorded only in a batch that is skipped as a repeat.
 #[test]
-fn the_ttl_of_messages_is_known_from_a_batch_that_is_passed_over() {
+fn ttl_change_in_a_skipped_batch_still_applies() {
     let mut group = Group::new(Settings::default());
     group.publish(1..2);
     group.set_ttl(Some(1000));
@@ -875,9 +880,9 @@ fn the_ttl_of_messages_is_known_from_a_batch_that_is_passed_over() {
     assert_eq!(got, [Some(1), None]);
 }
 
-/// One second of waiting for a majority is no delay that an entry has by itself.
+/// A delay of one second means a wait for a majority, not normal commit latency.
 #[test]
-fn a_waiting_consumer_does_not_get_what_expired_long_before_it_was_committed() {
+fn message_that_expired_long_before_commit_is_not_delivered() {
     for (waits_ms, comes) in [(1500, true), (2500, false)] {
         let mut group = Group::new(Settings {
             message_ttl_ms: Some(1000),
@@ -899,7 +904,8 @@ fn a_waiting_consumer_does_not_get_what_expired_long_before_it_was_committed() {
     }
 }
 
-/// A leader that died may have sent a dead letter without having settled it: the next one says that it may come again.
+/// A failed leader may have sent a dead letter without settling it, so the next one flags it as a
+/// possible duplicate.
 #[test]
 fn a_dead_letter_that_an_earlier_leader_may_have_sent_is_marked() {
     let settings = Settings {
@@ -937,7 +943,7 @@ fn a_dead_letter_that_an_earlier_leader_may_have_sent_is_marked() {
     });
     group.claim(slot, &[2]);
     group.go();
-    // Its session says it again, as it was not committed; the other one was held until now.
+    // The first reject is resent because it was uncommitted. The second message was held until now.
     assert_eq!(reject(&mut group, slot, 1), [(1, true)]);
     assert_eq!(reject(&mut group, slot, 2), [(2, false)]);
     group.publish(5..6);
@@ -947,9 +953,9 @@ fn a_dead_letter_that_an_earlier_leader_may_have_sent_is_marked() {
     assert_eq!(expired, [(4, true), (5, false)]);
 }
 
-/// What may be in its queue already counts as redelivered, also after it was read back.
+/// A possible duplicate counts as redelivered, even after it is read back from disk.
 #[test]
-fn a_message_that_may_have_come_before_is_marked() {
+fn possible_duplicate_is_marked_redelivered() {
     let mut group = Group::new(Settings::default());
     let body = body_of(1, 10);
     let new = NewMessage {
@@ -967,7 +973,8 @@ fn a_message_that_may_have_come_before_is_marked() {
     assert!(got.is_some_and(|got| !got.redelivered));
 }
 
-/// Of a connection that ends, no consumer gets what another one held; the successor of the single active one begins with it.
+/// The consumers of a closing connection do not receive each other's requeued messages. The next
+/// single active consumer gets them first.
 #[test]
 fn consumers_that_end_together_pass_nothing_to_each_other() {
     let settings = Settings {
@@ -1000,7 +1007,7 @@ fn consumers_that_end_together_pass_nothing_to_each_other() {
     }
 }
 
-/// What expires long after the leader began, nobody has sent before.
+/// No earlier leader can have sent a letter that expires long after the leader change.
 #[test]
 fn a_dead_letter_that_expires_later_is_not_marked() {
     let settings = Settings {
@@ -1020,7 +1027,7 @@ fn a_dead_letter_that_expires_later_is_not_marked() {
 
 /// A dead letter that was refused by its target is known to the next leader: it is sent again, and no consumer gets it.
 #[test]
-fn a_refused_dead_letter_is_the_next_leaders() {
+fn next_leader_retries_a_refused_dead_letter() {
     let settings = Settings {
         dead_letter: true,
         sure_dead_letters: true,
@@ -1044,14 +1051,15 @@ fn a_refused_dead_letter_is_the_next_leaders() {
         let letters: Vec<_> = effects.dead.iter().map(|d| (d.seq, d.again)).collect();
         assert_eq!(letters, [(2, true)]);
         group.consume(spec(&link, 1));
-        // The other one was on its way, which nobody knows any more.
+        // The other letter was in flight, which the new leader cannot know.
         assert_eq!(seen(&link), [(1, true), (3, true)]);
     }
 }
 
-/// Dead letters that a leader sent arrive when it leads anew: they are not sent once more if that can be helped.
+/// Dead letters may arrive after their leader has reset its state. Settling them then avoids a
+/// resend.
 #[test]
-fn what_an_earlier_leader_sent_is_settled_when_it_arrives() {
+fn dead_letter_of_an_earlier_leader_is_settled_on_arrival() {
     let settings = Settings {
         dead_letter: true,
         ..Settings::default()
@@ -1070,9 +1078,9 @@ fn what_an_earlier_leader_sent_is_settled_when_it_arrives() {
     assert_eq!(depth.unacked, 2, "a consumer has it");
 }
 
-/// Its session says what it had, and what it has not acknowledged.
+/// The session reports the consumer's position and its unacked deliveries.
 #[test]
-fn who_reads_a_stream_goes_on_behind_what_it_had_with_the_next_leader() {
+fn stream_consumer_resumes_at_its_offset_after_a_leader_change() {
     let mut group = Group::new(Settings {
         stream: true,
         durable: true,
@@ -1099,7 +1107,7 @@ fn who_reads_a_stream_goes_on_behind_what_it_had_with_the_next_leader() {
     assert!(seen(&link).is_empty());
     group.go();
     assert_eq!(seen(&link), [(4, false)]);
-    // An acknowledgement that the last leader had not passed on takes nothing from the stream, either.
+    // A resent ack removes nothing from the stream.
     assert_eq!(group.settle(Some(slot), (0, 1, 1), Settle::Ack), 0);
     assert_eq!(group.settle(Some(slot), (1, 2, 2), Settle::Ack), 2);
     assert_eq!(seen(&link), [(5, false), (6, false)]);

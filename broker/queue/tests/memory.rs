@@ -1,4 +1,4 @@
-//! What the machine costs in memory, counted by the allocator.
+//! The machine's memory use, measured by the allocator.
 #![allow(unsafe_code)]
 
 mod common;
@@ -16,7 +16,7 @@ thread_local! {
     static HEAP: Cell<i64> = const { Cell::new(0) };
 }
 
-/// Counts what the test's own thread holds.
+/// Counts the bytes allocated by the test's own thread.
 struct Counting;
 
 // SAFETY: every call is passed on to the system's allocator as it is.
@@ -87,7 +87,7 @@ fn an_idle_queue_is_small() {
     assert!(levels < 2048, "{levels} bytes a queue of 256 priorities");
 }
 
-/// A journal whose messages nobody reads.
+/// A store that fails every read.
 struct Elsewhere;
 
 impl Store for Elsewhere {
@@ -182,7 +182,7 @@ fn interleaved_backlogs_cost_a_leader_and_its_replica_under_8_bytes_a_message() 
     }
 }
 
-/// One message that stays unacknowledged costs no memory for those that come and go after it.
+/// One unacked message does not retain memory for later, settled deliveries.
 #[test]
 fn one_held_message_does_not_make_the_consumer_grow() {
     let mut node = node(Settings::default());

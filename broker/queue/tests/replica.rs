@@ -1,5 +1,5 @@
-//! What a mirrored group replicates: the bytes of batches and checkpoints, parts that come twice or too early, runs beside
-//! truncated entries, and that mirrors stay equal under random streams.
+//! Replicated state: batch and checkpoint encodings, repeated and out-of-order parts, runs next to
+//! truncated entries, and replica equality under random input.
 
 mod common;
 
@@ -50,7 +50,7 @@ fn entry_of(messages: &[(QueueId, u64, u8)], next: &BTreeMap<QueueId, Seq>) -> A
             queues.push(*queue);
         }
     }
-    // What a machine does at admission.
+    // Assign sequence numbers, as admission does.
     let mut bytes = builder.finish(None).to_vec();
     let table = bytes.len() - 16 * queues.len();
     for (at, queue) in queues.iter().enumerate() {
@@ -107,9 +107,9 @@ fn batch() -> BatchBuilder {
     batch
 }
 
-/// In a group that was formed anew, sessions are further than it knows.
+/// Sessions are ahead of a recreated group.
 #[test]
-fn an_unknown_session_begins_where_it_is_and_a_known_one_stays() {
+fn begin_resumes_an_unknown_session_and_ignores_a_known_one() {
     let begin = |session, number| {
         let mut batch = BatchBuilder::default();
         batch.begin(session, number);
@@ -128,7 +128,7 @@ fn an_unknown_session_begins_where_it_is_and_a_known_one_stays() {
     apply(&mut replica, &begin(ONE, 7));
     assert_eq!(replica.last_number(ONE), 7);
     assert_eq!(apply(&mut replica, &late), PartOutcome::Applied);
-    // Said twice, it says nothing: numbers that were applied are not applied again.
+    // A repeated Begin has no effect, so applied parts are not applied again.
     apply(&mut replica, &begin(ONE, 3));
     assert_eq!(apply(&mut replica, &late), PartOutcome::Repeated);
     let mut bad = begin(TWO, 1).to_vec();
@@ -137,7 +137,7 @@ fn an_unknown_session_begins_where_it_is_and_a_known_one_stays() {
 }
 
 #[test]
-fn that_a_queue_is_to_be_deleted_is_in_digest_and_checkpoint() {
+fn deletion_mark_is_in_digest_and_checkpoint() {
     let says = |is_empty| {
         let mut batch = BatchBuilder::default();
         batch.leaving(Q, is_empty);
@@ -161,9 +161,9 @@ fn that_a_queue_is_to_be_deleted_is_in_digest_and_checkpoint() {
     assert!(batch::parts(&bad.into()).is_err());
 }
 
-/// Clients may hold messages of a generation before.
+/// Clients may still hold messages from an earlier generation.
 #[test]
-fn no_number_of_an_earlier_generation_is_given_again() {
+fn sequence_numbers_are_not_reused_across_generations() {
     let first = 1 << 40 | 1;
     let settings = || [(Q, Settings::default()), (Q + 1, Settings::default())];
     let mut machine = Machine::lead(512, &created(), settings(), Location::START, 0);
@@ -301,7 +301,7 @@ fn the_bytes_of_a_replica_are_frozen_and_damaged_ones_are_errors() {
 }
 
 #[test]
-fn the_corpus_holds() {
+fn fuzz_corpus_passes() {
     let root = concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus");
     type Target = (&'static str, fn(&[u8]));
     for (target, check) in [
@@ -345,7 +345,7 @@ fn write_the_corpus() {
 // ---------------------------------------------------------------------- sessions
 
 #[test]
-fn a_part_is_applied_once_and_only_behind_the_one_before() {
+fn parts_apply_once_and_in_order() {
     let mut replica = created();
     let apply = |replica: &mut Replica, session, number, first: Seq| {
         let payload = part(session, number, &numbered(first, 0..1));
@@ -379,7 +379,7 @@ fn a_part_is_applied_once_and_only_behind_the_one_before() {
     );
     assert_eq!(live(&replica, Q), [1, 5, 6]);
     assert_eq!(replica.last_number(ONE), 2);
-    // A forgotten session is as one that never was.
+    // A forgotten session leaves no state.
     let mut batch = BatchBuilder::default();
     batch.forget(ONE);
     let forgot = replica.apply(&batch.finish(None), Location(900), Location::START);
@@ -387,7 +387,7 @@ fn a_part_is_applied_once_and_only_behind_the_one_before() {
     assert_eq!(replica.sessions().collect::<Vec<_>>(), [(TWO, 1)]);
 }
 
-/// A walk would find the skipped part's messages under these numbers, so nobody else may get them.
+/// A scan would find the skipped part's messages under these numbers, so they must not be reused.
 #[test]
 fn numbers_of_skipped_parts_are_used_up() {
     let mut replica = created();
@@ -402,7 +402,7 @@ fn numbers_of_skipped_parts_are_used_up() {
 }
 
 #[test]
-fn unknown_and_removed_queues_are_skipped_everywhere_alike() {
+fn unknown_and_removed_queues_are_skipped_deterministically() {
     let mut replica = Replica::new();
     let mut batch = BatchBuilder::default();
     batch.entry(ONE, 1, &numbered(1, 0..2));
@@ -425,7 +425,7 @@ fn unknown_and_removed_queues_are_skipped_everywhere_alike() {
 
 // ---------------------------------------------------------------------- barriers
 
-/// What a machine that leads from `replica` finds in a queue: (number, id).
+/// Drains the queue of a leader built from `replica`: (sequence number, id).
 fn drained(replica: &Replica, store: &FakeStore, settings: Settings) -> Vec<(Seq, u64)> {
     let mut effects = Effects::default();
     let queues = replica.queues().map(|(id, _)| (id, settings));
@@ -444,7 +444,7 @@ fn drained(replica: &Replica, store: &FakeStore, settings: Settings) -> Vec<(Seq
 
 const GARBAGE: u64 = 1 << 40;
 
-/// A mirror: a journal in which truncated entries gave the numbers of the next ones to other messages.
+/// A replica whose journal has truncated entries that use the same sequence numbers as later ones.
 #[derive(Default)]
 struct Mirror {
     store: FakeStore,
@@ -457,7 +457,7 @@ impl Mirror {
         self.store.append(payload).0
     }
 
-    /// An entry that lost its place.
+    /// Appends an entry and truncates it.
     fn truncated(&mut self, payload: &[u8]) {
         self.append(payload);
         self.barriers.set(self.store.end());
@@ -488,7 +488,7 @@ impl Mirror {
 }
 
 #[test]
-fn a_walk_never_reads_truncated_entries() {
+fn scan_never_reads_truncated_entries() {
     let mut mirror = Mirror {
         replica: created(),
         ..Mirror::default()
@@ -507,7 +507,7 @@ fn a_walk_never_reads_truncated_entries() {
     );
 }
 
-/// The barrier of an entry is the one before its record, not the last there is when it is applied.
+/// An entry uses the barrier before its record, not the latest barrier when it is applied.
 #[test]
 fn entries_that_are_applied_late_keep_their_barriers() {
     let mut mirror = Mirror {
@@ -530,7 +530,7 @@ fn entries_that_are_applied_late_keep_their_barriers() {
     );
 }
 
-/// After a restart the log before the checkpoint's runs is not known: they end there.
+/// A restart forgets the truncations before the checkpoint, so its runs must end there.
 #[test]
 fn runs_of_a_checkpoint_are_not_extended() {
     let mut mirror = Mirror {
@@ -566,7 +566,7 @@ fn moved_messages_do_not_pull_truncated_entries_into_a_run() {
     );
 }
 
-/// The leader's machine has runs of its own: those that it took over are not extended either.
+/// The leader's machine has its own runs, and must not extend the inherited ones.
 #[test]
 fn the_leaders_machine_does_not_extend_runs_over_truncated_entries() {
     let mut mirror = Mirror {
@@ -586,7 +586,7 @@ fn the_leaders_machine_does_not_extend_runs_over_truncated_entries() {
     machine
         .apply_batch(&applied, at, 0, &mirror.store, &mut effects)
         .expect("good");
-    // What it took over is still on disk only: to go it is read.
+    // The inherited messages are only on disk, and are read when the leader resumes.
     machine.go(0, &mirror.store, &mut effects);
     for id in 0..2 {
         let got = machine.get(Q, None, 0, &mirror.store, &mut effects);
@@ -652,7 +652,7 @@ fn admitted_messages_count_for_limits_before_they_are_applied() {
         }
         assert_eq!(live(&replica, Q), [1, 2, 3, 4, 5]);
         assert_eq!(machine.queue(Q).map(|q| q.depth().ready), Some(5));
-        // A place comes free, and is counted once.
+        // Fetching one message makes room for exactly one more.
         let mut effects = Effects::default();
         assert!(machine.get(Q, None, 0, &store, &mut effects).is_some());
         assert_eq!(publish(&mut machine, 8..10).0.refused, [1]);
@@ -668,14 +668,14 @@ fn only_enqueues_are_taken_from_a_session() {
     let sent = numbered(7, 0..3);
     let again = EntryBuilder::reopen(sent.to_vec()).expect("good");
     let replaced = again.finish(None);
-    // The same but for the numbers.
+    // Only the sequence numbers differ.
     assert_eq!(sent[..sent.len() - 8], replaced[..replaced.len() - 8]);
     assert_eq!(replaced[replaced.len() - 8..], [0; 8]);
 }
 
 // ---------------------------------------------------------------------- random streams
 
-/// A queue as a naive reader has it: levels, next number, and number → (id, level, bytes, returns).
+/// A naive queue model: levels, next sequence number, and number → (id, level, returns).
 #[derive(Default)]
 struct Naive {
     levels: u8,
@@ -683,7 +683,7 @@ struct Naive {
     messages: BTreeMap<Seq, (u64, u8, u32)>,
 }
 
-/// What a leader gives next; nothing to queues that are not there.
+/// The next sequence number that a leader assigns in each queue; `Seq::MAX` for a missing queue.
 fn next_of(ids: [QueueId; 4], naive: &BTreeMap<QueueId, Naive>) -> BTreeMap<QueueId, Seq> {
     let next = |id: QueueId| (id, naive.get(&id).map_or(Seq::MAX, |q| q.next));
     ids.map(next).into()
@@ -770,7 +770,8 @@ fn random_stream(seed: u64) -> Result<(), String> {
                 let lies: Vec<_> = (0..6)
                     .map(|n| (ids[n % 4], GARBAGE + n as u64, 0))
                     .collect();
-                // The numbers of what follows, and of what is there: the first lie before it, the others are not asked for.
+                // The truncated entry reuses sequence numbers. It precedes the later messages, and
+                // scans for the existing ones never reach it.
                 if waiting.is_empty() {
                     mirror.truncated(&part(ONE, 1, &entry_of(&lies, &next)));
                 }
@@ -779,7 +780,7 @@ fn random_stream(seed: u64) -> Result<(), String> {
                 mirror.append(&entry_of(&[(77, 1, 0)], &[(77, 1)].into()));
             }
             waiting.push((mirror.append(&payload), payload.clone()));
-            // Some mirrors lag.
+            // Some replicas lag.
             while !waiting.is_empty() && !rng.once_in(3) {
                 let (at, payload) = waiting.remove(0);
                 let barrier = mirror.barriers.before(at);
@@ -834,11 +835,12 @@ fn settle_some(rng: &mut Rng, queue: QueueId, q: &mut Naive, own: &mut EntryBuil
             _ => {}
         }
     }
-    // One that is not there.
+    // Requeue a message that does not exist.
     own.returned(queue, &[(1 << 50, 3)]);
 }
 
-/// The replica holds what the naive reader has, and a machine made from it delivers that in order.
+/// Checks that the replica matches the naive model, and that a leader built from it delivers in
+/// order.
 fn compare(mirror: &Mirror, naive: &BTreeMap<QueueId, Naive>) -> Result<(), String> {
     let replica = &mirror.replica;
     let ids: BTreeSet<QueueId> = replica.queues().map(|(id, _)| id).collect();
@@ -881,6 +883,6 @@ fn compare(mirror: &Mirror, naive: &BTreeMap<QueueId, Naive>) -> Result<(), Stri
 }
 
 #[test]
-fn mirrors_are_equal_and_hold_what_was_committed() {
+fn replicas_are_equal_and_hold_the_committed_messages() {
     seeds(1000, random_stream);
 }

@@ -1,4 +1,4 @@
-//! Named cases of the machine: each was wrong once, or is too large or too rare for random commands.
+//! Machine scenarios: regressions, and cases too large or too rare for random commands.
 
 mod common;
 #[path = "common/slices.rs"]
@@ -43,7 +43,7 @@ fn range(slot: leveret_queue::ConsumerSlot, first: u64, count: u32) -> UnackedRa
 // ---------------------------------------------------------------------- runs
 
 #[test]
-fn a_number_that_is_there_is_not_inserted_again() {
+fn duplicate_sequence_number_is_not_inserted() {
     let mut set = RunSet::default();
     for seq in [1, 5, 6, 9] {
         set.insert(seq, Location(seq * 100_000));
@@ -156,9 +156,9 @@ fn publish_at_once(node: &mut Node, count: u64, journal: bool) {
     node.submit(builder);
 }
 
-/// One consumer holds them all.
+/// One consumer holds all the relocated messages.
 #[test]
-fn held_messages_move_in_time() {
+fn relocating_many_unacked_messages_is_fast() {
     let mut node = node(durable());
     let link = FakeLink::new(usize::MAX >> 8);
     attach(&mut node, spec(&link, 1));
@@ -184,7 +184,7 @@ fn held_messages_move_in_time() {
 }
 
 #[test]
-fn all_that_a_consumer_held_is_back_before_what_waits() {
+fn requeued_messages_precede_ready_ones() {
     let mut node = node(Settings::default());
     let link = FakeLink::new(usize::MAX >> 8);
     let slot = attach(&mut node, spec(&link, 1));
@@ -198,9 +198,9 @@ fn all_that_a_consumer_held_is_back_before_what_waits() {
     assert_eq!((depth.ready_bytes, depth.unacked), (0, 0));
 }
 
-/// Ten consumers share a backlog by turns; when their channels go, everything is back in order, soon.
+/// Ten consumers share a backlog round-robin. Closing their channels restores the order quickly.
 #[test]
-fn interleaved_messages_come_back_in_order_and_in_time() {
+fn interleaved_messages_requeue_quickly_and_in_order() {
     let mut node = node(Settings::default());
     let link = FakeLink::new(usize::MAX >> 8);
     let slots: Vec<_> = (0..10).map(|i| attach(&mut node, spec(&link, i))).collect();
@@ -217,14 +217,14 @@ fn interleaved_messages_come_back_in_order_and_in_time() {
     }
     let took = start.elapsed();
     assert_eq!(node.drain(Q), (0..count).collect::<Vec<_>>());
-    // Half of it took 0.05 s merged and 2.9 s one by one.
+    // Half as many messages took 0.05 s merged and 2.9 s one by one.
     if common::timing_is_checked() {
         assert!(took.as_secs() < 5, "{took:?}");
     }
 }
 
 #[test]
-fn absurd_ranges_end_soon() {
+fn huge_ranges_finish_quickly() {
     let mut node = node(Settings::default());
     let link = FakeLink::new(1 << 20);
     let slot = attach(&mut node, spec(&link, 1));
@@ -291,7 +291,7 @@ fn dead_letters_are_settled_once() {
 // ---------------------------------------------------------------------- consumers
 
 #[test]
-fn a_removed_queue_gives_its_places_of_the_channel_window_back() {
+fn removed_queue_frees_its_shared_prefetch_slots() {
     let mut node = node(Settings::default());
     node.create(2, Settings::default());
     let link = FakeLink::new(1 << 20);
@@ -342,14 +342,14 @@ fn thousands_of_consumers_without_a_window_do_not_overflow() {
 }
 
 #[test]
-fn a_blocked_channel_window_does_not_keep_old_room() {
+fn blocked_channel_window_does_not_keep_stale_credit() {
     let mut node = node(Settings::default());
     let link = FakeLink::new(1000);
     let limiter = Arc::new(Limiter::new(1));
     let slot = attach(&mut node, limited(spec(&link, 1), &limiter));
     node.publish_ids(Q, 0..20, false);
     assert_eq!(ids(&link), [0], "the window is full");
-    // The link fills up by others.
+    // Other deliveries use up the link's credit.
     link.capacity.store(1, Ordering::SeqCst);
     limiter.set_limit(0);
     for waiter in limiter.take_waiters() {
@@ -416,7 +416,7 @@ fn a_failed_read_is_reported_and_loses_nothing() {
     assert!(got.is_none() && effects.failure.is_some());
     node.machine.check().expect("invariants");
     let depth = node.machine.queue(Q).expect("there").depth();
-    // What had been read at start was there to be delivered.
+    // Only the messages loaded at startup could be delivered.
     assert_eq!(
         (depth.ready + depth.unacked, depth.ready > 100),
         (300, true)
@@ -451,7 +451,7 @@ fn a_ttl_of_zero_delivers_to_a_waiting_consumer() {
     assert_eq!(ids(&link), [5]);
     let slot = attach(&mut node, spec(&link, 2));
     let ((), _) = node.call(|m, now, s, e| m.cancel(Q, slot, now, s, e));
-    // Without a consumer it is gone at once.
+    // Without a consumer the message expires at once.
     let mut alone = self::node(node.machine.queue(Q).expect("there").settings().to_owned());
     alone.publish(&[Q], &late);
     assert_eq!(alone.machine.queue(Q).expect("there").depth().ready, 0);
@@ -480,9 +480,9 @@ fn a_message_behind_one_that_was_fetched_expires_in_time() {
     assert_eq!(effects.dead.len(), 1);
 }
 
-/// A policy with a TTL over a queue that keeps old messages took them with the next start.
+/// Regression: after a restart, a TTL policy expired messages that predated it.
 #[test]
-fn a_message_keeps_the_ttl_that_it_came_under_over_restarts() {
+fn message_keeps_its_ttl_across_restarts() {
     let short = Settings {
         message_ttl_ms: Some(50),
         ..durable()
@@ -495,7 +495,7 @@ fn a_message_keeps_the_ttl_that_it_came_under_over_restarts() {
         if use_checkpoint {
             node.take_checkpoint();
         }
-        // What is not journaled says nothing of what is.
+        // A transient publish must not mark the TTL as logged.
         node.publish_ids(Q, 2..3, false);
         node.publish_ids(Q, 3..4, true);
         node.crash(use_checkpoint, clean);
@@ -508,9 +508,10 @@ fn a_message_keeps_the_ttl_that_it_came_under_over_restarts() {
     }
 }
 
-/// A checkpoint had it, the log did not say that it was over, and the next start took the message.
+/// Regression: a checkpoint had the TTL but the log lacked its removal, so a restart expired the
+/// message.
 #[test]
-fn a_ttl_that_was_taken_back_before_a_message_came_does_not_come_back_with_a_restart() {
+fn reverted_ttl_does_not_return_after_a_restart() {
     let short = Settings {
         message_ttl_ms: Some(50),
         ..durable()
@@ -546,7 +547,7 @@ fn creating_a_queue_again_keeps_its_timer() {
 }
 
 #[test]
-fn a_queue_expires_when_unused_and_never_beside_a_consumer() {
+fn queue_expires_when_unused_but_never_with_a_consumer() {
     let mut node = node(Settings {
         expires_ms: Some(100),
         ..Settings::default()
@@ -568,7 +569,7 @@ fn a_queue_expires_when_unused_and_never_beside_a_consumer() {
     assert_eq!(unused(&mut node, 1), [Q]);
 }
 
-/// RabbitMQ starts the time anew when a policy sets it.
+/// RabbitMQ restarts the idle time when a policy sets `expires`.
 #[test]
 fn a_new_expiry_policy_does_not_count_the_past() {
     let mut node = node(Settings::default());
@@ -625,7 +626,7 @@ fn delivery_counts_survive_twice_and_do_not_outlive_their_messages() {
 }
 
 #[test]
-fn a_purge_forgets_the_delivery_counts_of_what_it_removes_alone() {
+fn purge_drops_only_the_delivery_counts_of_purged_messages() {
     let mut node = node(Settings {
         count_deliveries: true,
         ..durable()
@@ -818,7 +819,7 @@ fn held_messages_do_not_pin_their_entries_either() {
 
 /// One set of effects may name more queues than a queue table has room for.
 #[test]
-fn what_very_many_queues_settle_at_once_is_not_mixed_up() {
+fn settles_of_very_many_queues_are_not_mixed_up() {
     let mut node = Node::default();
     let ttl = Settings {
         message_ttl_ms: Some(5),
@@ -863,7 +864,7 @@ fn what_very_many_queues_settle_at_once_is_not_mixed_up() {
 
 /// A backlog that falls due at once leaves in slices, so that its lock and the memory of its dead letters are bounded.
 #[test]
-fn what_falls_due_together_leaves_in_slices() {
+fn mass_expiry_and_overflow_run_in_slices() {
     let limited = Settings {
         max_length: Some(10),
         ..Settings::default()
@@ -898,7 +899,8 @@ fn what_falls_due_together_leaves_in_slices() {
             let ((), effects) = node.call(|m, now, s, e| m.tick(now, 256, s, e));
             slice = effects.dead.len();
             letters = effects.dead;
-            // The timer goes on with it, and others get the lock before; or the first letters that arrive say so.
+            // The work continues from a later timer, which releases the lock, or when the first
+            // letters arrive.
             let next = node.machine.next_timer_ms();
             let goes_on = next.is_some_and(|next| next > node.now) || slice == 8 * 1024;
             assert!(goes_on || dead + slice == 200_000 - left);
@@ -911,9 +913,9 @@ fn what_falls_due_together_leaves_in_slices() {
     }
 }
 
-/// Slices of very many queues followed each other, and nobody else got the group.
+/// Regression: the slices of many queues ran back to back and blocked the group.
 #[test]
-fn queues_whose_messages_expire_together_take_turns_with_others() {
+fn expiry_in_many_queues_releases_the_lock() {
     let short = Settings {
         message_ttl_ms: Some(50),
         ..Settings::default()
@@ -944,9 +946,9 @@ fn queues_whose_messages_expire_together_take_turns_with_others() {
     }
 }
 
-/// Nobody gets what has expired, however much of it lies before the rest.
+/// No expired message is delivered, however many precede the live ones.
 #[test]
-fn what_expired_in_masses_is_not_delivered() {
+fn mass_expired_messages_are_not_delivered() {
     let mut node = node(Settings {
         message_ttl_ms: Some(50),
         ..Settings::default()
@@ -976,9 +978,9 @@ fn what_expired_in_masses_is_not_delivered() {
     assert_eq!(came, [10_000, 10_001, 10_002]);
 }
 
-/// Nobody else got the group before thousands of consumers without a window had all that they take.
+/// Regression: filling thousands of consumers without a prefetch limit blocked the group.
 #[test]
-fn a_backlog_is_given_out_in_slices() {
+fn backlog_is_delivered_in_slices() {
     let mut node = node(Settings::default());
     publish_at_once(&mut node, 40_000, false);
     let link = FakeLink::new(usize::MAX >> 8);
@@ -991,9 +993,10 @@ fn a_backlog_is_given_out_in_slices() {
     assert!(came.into_iter().eq(0..40_000));
 }
 
-/// Before each message that a consumer got others had expired, and nobody else got the group before it had all that it takes.
+/// Regression: with expired messages between deliveries, the group was blocked until the consumer
+/// was full.
 #[test]
-fn what_expired_between_other_messages_leaves_in_slices_too() {
+fn interleaved_expired_messages_are_removed_in_slices() {
     let mut node = node(Settings::default());
     let mut builder = EntryBuilder::default();
     for id in 0..40_000 {
@@ -1022,7 +1025,7 @@ fn what_expired_between_other_messages_leaves_in_slices_too() {
     assert!(ids(&link).into_iter().eq((0..40_000).step_by(100)));
 }
 
-/// Tens of thousands of them were read from the disk in one go.
+/// Regression: tens of thousands of large messages were read from disk in one call.
 #[test]
 fn large_messages_over_a_limit_leave_in_slices() {
     let mut node = node(Settings::default());
@@ -1048,9 +1051,9 @@ fn large_messages_over_a_limit_leave_in_slices() {
     assert_eq!(ready(&node), 1);
 }
 
-/// basic.get took all of it out of the way in one go.
+/// Regression: basic.get removed all expired messages in one call.
 #[test]
-fn what_is_behind_expired_masses_is_fetched_in_slices() {
+fn get_skips_mass_expired_messages_in_slices() {
     const EXPIRED: u64 = 20_000;
     let mut node = node(Settings {
         message_ttl_ms: Some(50),
@@ -1083,9 +1086,9 @@ fn what_is_behind_expired_masses_is_fetched_in_slices() {
 
 // ---------------------------------------------------------------------- memory
 
-/// With millions of them nobody else got the group, four times a second.
+/// Regression: scanning millions of messages blocked the group four times a second.
 #[test]
-fn messages_in_memory_are_looked_through_in_slices() {
+fn unpin_scans_messages_in_slices() {
     let mut node = Node::default();
     let mut queues: Vec<u64> = (1..=10).collect();
     for id in &queues {
@@ -1115,9 +1118,10 @@ fn a_paged_backlog_is_read_back_in_order() {
     assert_eq!(node.store.paged(), 0);
 }
 
-/// Seed 199 of the simulated cluster: a mirror went through a range without end, as one of its runs went on behind it.
+/// Regression (cluster simulation, seed 199): a replica looped forever over a range because a run
+/// extended past its end.
 #[test]
-fn a_range_of_a_run_ends_where_it_is_to() {
+fn first_in_clips_a_run_to_the_range() {
     let mut runs = RunSet::default();
     for seq in 5..15 {
         runs.insert(seq, Location(64 * seq));
@@ -1129,7 +1133,7 @@ fn a_range_of_a_run_ends_where_it_is_to() {
     assert_eq!(parts(15, 20), None);
 }
 
-/// One that found no room had all later ones stay in memory for as long as there was a backlog.
+/// Regression: one failed page-out kept all later messages in memory while the backlog lasted.
 #[test]
 fn messages_leave_memory_again_once_the_pager_has_room() {
     let mut node = node(Settings::default());

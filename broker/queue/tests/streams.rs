@@ -1,4 +1,4 @@
-//! Streams on a node alone: who reads what, what stays in memory, what goes.
+//! Streams on a standalone node: consumer offsets, caching and retention.
 
 mod common;
 
@@ -43,7 +43,7 @@ fn run(node: &mut Node) {
     assert_eq!(node.machine.check(), Ok(()));
 }
 
-/// What has come, and its last number among the consumer's deliveries.
+/// Takes the delivered ids and the last delivery number.
 fn take(link: &FakeLink) -> (Vec<u64>, u64) {
     let all = link.take();
     assert!(all.iter().all(|d| !d.redelivered));
@@ -94,7 +94,7 @@ fn read_all(node: &mut Node, readers: &[(Arc<FakeLink>, ConsumerSlot)]) -> Vec<V
 }
 
 #[test]
-fn everybody_gets_everything_and_nothing_goes() {
+fn every_consumer_gets_every_message_and_none_is_removed() {
     let mut node = node_with(stream());
     let links = [(); 3].map(|()| FakeLink::new(1 << 20));
     let slots = [0, 1, 2].map(|at: usize| reader(&mut node, &links[at], Start::Next, 100));
@@ -103,7 +103,7 @@ fn everybody_gets_everything_and_nothing_goes() {
         assert_eq!(got(link), [1, 2, 3, 4]);
     }
     settle(&mut node, slots[0], (1, 4), Settle::Ack);
-    // A client that does this is sent away; the stream does not mind.
+    // The broker disconnects a client that does this, but the stream tolerates it.
     settle(&mut node, slots[1], (1, 2), Settle::Requeue);
     settle(&mut node, slots[1], (3, 2), Settle::Drop);
     node.call(|m, now, s, e| m.release(S, slots[2], now, s, e));
@@ -118,7 +118,7 @@ fn everybody_gets_everything_and_nothing_goes() {
 }
 
 #[test]
-fn a_reader_begins_where_it_wants() {
+fn reader_starts_at_the_requested_offset() {
     let mut node = node_with(stream());
     for id in 1..2001 {
         node.now = 1000 * id;
@@ -154,7 +154,7 @@ fn a_reader_begins_where_it_wants() {
     assert_eq!(got(&link), [2001; 3]);
 }
 
-/// Those who read old messages together cost one walk, and no memory that grows with what they have to read.
+/// Consumers that read old messages together share one scan and use bounded memory.
 #[test]
 fn old_messages_are_read_once_for_all() {
     const MESSAGES: u64 = 5000;
@@ -176,7 +176,7 @@ fn old_messages_are_read_once_for_all() {
     assert_eq!(ready(&node), MESSAGES);
 }
 
-/// What is kept in memory for a slow one is no reason to read each message by itself for the others.
+/// A slow reader's cached slices must not force single-message reads on the others.
 #[test]
 fn a_slow_reader_costs_a_fast_one_nothing() {
     const MESSAGES: u64 = 10_000;
@@ -191,9 +191,9 @@ fn a_slow_reader_costs_a_fast_one_nothing() {
     assert!(walked < MESSAGES * 5 / 4, "{walked}");
 }
 
-/// What is read for one of them is not in memory any more when it takes the next message.
+/// Read-ahead for one reader would be evicted before its next message.
 #[test]
-fn readers_far_apart_cost_what_they_take() {
+fn scattered_readers_read_only_their_windows() {
     const READERS: u64 = 40;
     const APART: u64 = 300;
     let mut node = node_with(stream());
@@ -216,9 +216,9 @@ fn readers_far_apart_cost_what_they_take() {
     assert!(walked < 10 * READERS * 10, "{walked}");
 }
 
-/// As all agents of a service do that start again.
+/// All agents of a service do this when they restart.
 #[test]
-fn who_begins_with_the_last_message_is_not_led_through_all() {
+fn starting_at_the_last_message_avoids_a_full_scan() {
     const MESSAGES: u64 = 50;
     let mut node = node_with(stream());
     node.publish_ids(S, 1..MESSAGES + 1, true);
@@ -232,9 +232,9 @@ fn who_begins_with_the_last_message_is_not_led_through_all() {
     assert!(walked < 3 * MESSAGES, "{walked}");
 }
 
-/// As all clients do that ask for the last minutes, when a node starts again.
+/// After a node restart, many clients ask for the last few minutes.
 #[test]
-fn who_begins_with_a_time_is_not_led_through_all() {
+fn starting_at_a_timestamp_avoids_a_full_scan() {
     const MESSAGES: u64 = 60;
     const READERS: u64 = 50;
     let mut node = node_with(stream());
@@ -278,7 +278,7 @@ fn a_reader_that_is_stuck_keeps_little_in_memory() {
 }
 
 #[test]
-fn what_is_too_much_or_too_old_goes_whoever_has_had_it() {
+fn retention_removes_messages_even_if_unread() {
     let settings = Settings {
         max_length_bytes: Some(160),
         message_ttl_ms: Some(10_000),
@@ -291,7 +291,7 @@ fn what_is_too_much_or_too_old_goes_whoever_has_had_it() {
     node.publish_ids(S, 1..101, true);
     assert_eq!((ready(&node), got(&slow)), (10, vec![1]));
     assert!(got(&fast).into_iter().eq(1..101));
-    // Nothing in memory: what is left begins with 91.
+    // With the cache cleared, the oldest remaining message is 91.
     node.machine.unpin(&mut vec![S]);
     settle(&mut node, slot, (1, 1), Settle::Ack);
     assert_eq!(got(&slow), [91]);
@@ -311,7 +311,7 @@ fn what_is_too_much_or_too_old_goes_whoever_has_had_it() {
 }
 
 #[test]
-fn a_messages_own_expiration_means_nothing() {
+fn per_message_expiration_is_ignored() {
     let mut node = node_with(stream());
     let body = body_of(1, 16);
     let new = NewMessage {
@@ -326,9 +326,10 @@ fn a_messages_own_expiration_means_nothing() {
     assert_eq!((ready(&node), node.machine.next_timer_ms()), (1, None));
 }
 
-/// Transient messages are kept like all others. A number is not given again that somebody may have had a lost message of.
+/// Transient messages survive too. The number of a message that may have been delivered and lost is
+/// not reused.
 #[test]
-fn a_stream_outlives_its_node() {
+fn stream_survives_a_restart() {
     let mut node = node_with(stream());
     node.publish_ids(S, 1..4, false);
     node.take_checkpoint();
@@ -337,7 +338,7 @@ fn a_stream_outlives_its_node() {
     node.publish_ids(S, 7..8, true);
     node.crash(true, false);
     let link = FakeLink::new(1 << 20);
-    // It had a message more, which did not come to the disk.
+    // The reader had received one more message, which never reached the disk.
     reader(&mut node, &link, Start::From(9), 100);
     node.publish_ids(S, 8..9, true);
     assert_eq!(got(&link), [8]);
@@ -348,9 +349,9 @@ fn a_stream_outlives_its_node() {
     assert!(matches!(numbers[7..], [(8, seq)] if seq > 9), "{numbers:?}");
 }
 
-/// It ends again and again before anything is on disk, but consumers have had messages.
+/// The node crashes repeatedly after delivering messages that are not on disk yet.
 #[test]
-fn a_number_is_given_once_however_often_a_node_dies() {
+fn sequence_numbers_are_not_reused_after_repeated_crashes() {
     let mut node = node_with(stream());
     let mut last = 0;
     for _ in 0..3 {
@@ -367,7 +368,7 @@ fn a_number_is_given_once_however_often_a_node_dies() {
 }
 
 #[test]
-fn who_is_gone_keeps_nothing_in_memory() {
+fn departed_reader_keeps_nothing_in_memory() {
     let mut node = node_with(stream());
     let link = FakeLink::new(1 << 20);
     let slot = reader(&mut node, &link, Start::Next, 1);
@@ -378,14 +379,14 @@ fn who_is_gone_keeps_nothing_in_memory() {
     assert_eq!(node.gauge.bytes(), 0);
     node.publish_ids(S, 101..102, true);
     assert!(got(&link).is_empty());
-    // Its place is given to the next one.
+    // The next reader reuses the consumer slot.
     settle(&mut node, slot, (1, 1), Settle::Ack);
     reader(&mut node, &link, Start::Last, 1);
     assert_eq!(got(&link), [101]);
 }
 
 #[test]
-fn messages_move_under_a_reader() {
+fn reader_is_unaffected_by_relocation() {
     let mut node = node_with(stream());
     node.publish_ids(S, 1..1001, true);
     let link = FakeLink::new(1 << 20);
@@ -403,14 +404,14 @@ fn messages_move_under_a_reader() {
 struct Reader {
     link: Arc<FakeLink>,
     slot: ConsumerSlot,
-    /// The message that it is to get next.
+    /// The next expected message.
     next: u64,
     /// Numbers of its deliveries that it has not acknowledged.
     held: Vec<u64>,
 }
 
 impl Reader {
-    /// Takes what has come.
+    /// Takes and checks the new deliveries.
     fn take(&mut self) -> Result<(), String> {
         for delivery in self.link.take() {
             let id = id_of(&delivery.message);
@@ -430,7 +431,7 @@ impl Reader {
         }
     }
 
-    /// Its connection has sent everything.
+    /// Restores the connection's credit and resumes its consumers.
     fn drain(&self, node: &mut Node) {
         for waiter in self.link.drain() {
             node.call(|m, now, s, e| m.resume(waiter, now, s, e));
@@ -438,7 +439,8 @@ impl Reader {
     }
 }
 
-/// Readers come and go, are slow or stuck, messages move, memory is short: each gets every message once, in order.
+/// Each reader gets every message once and in order, despite reader churn, stalls, relocation and
+/// memory pressure.
 fn read_at_random(seed: u64) -> Result<(), String> {
     let mut random = Rng(seed);
     let mut node = node_with(stream());
@@ -508,6 +510,6 @@ fn read_at_random(seed: u64) -> Result<(), String> {
 }
 
 #[test]
-fn readers_miss_nothing_whatever_happens_around_them() {
+fn readers_miss_nothing_under_random_events() {
     seeds(40, read_at_random);
 }

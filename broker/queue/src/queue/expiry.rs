@@ -33,7 +33,7 @@ impl Quota {
         }
     }
 
-    /// Of messages over a length limit, when no publish is being applied.
+    /// The quota for overflow when no publish is being applied.
     fn backlog() -> Quota {
         Quota {
             messages: 8 * 1024,

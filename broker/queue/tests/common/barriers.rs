@@ -1,4 +1,4 @@
-//! Where a mirror's log was truncated, as a group's log storage knows it.
+//! The truncation points of a replica's log, as a group's log storage tracks them.
 
 use leveret_queue::Location;
 
@@ -13,7 +13,7 @@ impl Barriers {
         }
     }
 
-    /// The last barrier that a record at `location` lies behind.
+    /// The last barrier at or before `location`.
     pub fn before(&self, location: Location) -> Location {
         let behind = self.0.iter().rev().find(|barrier| **barrier <= location);
         behind.copied().unwrap_or(Location::START)

@@ -1,5 +1,5 @@
-//! The machine's surroundings, in memory: a journal with a pager ([`FakeStore`]), connections ([`FakeLink`]), and the
-//! driver that logs and applies entries as a group does ([`Node`]).
+//! An in-memory environment for the machine: a journal with a pager ([`FakeStore`]), connections
+//! ([`FakeLink`]), and a driver that logs and applies entries as a group does ([`Node`]).
 #![allow(dead_code)]
 
 pub mod barriers;
@@ -31,7 +31,7 @@ struct Disk {
     pages: BTreeMap<u64, (QueueId, Seq, Message)>,
     next: u64,
     next_page: u64,
-    /// Messages of each segment of the pager that are still wanted.
+    /// The number of unreleased messages in each pager segment.
     wanted_pages: BTreeMap<u32, u32>,
     /// The reads that were deferred once, and succeed from then on.
     deferred: BTreeSet<(QueueId, Seq, Location)>,
@@ -46,7 +46,7 @@ pub struct FakeStore {
     pub has_old_peers: AtomicBool,
     pub fail_read: AtomicBool,
     pub fail_page: AtomicBool,
-    /// Records that reads stepped over or read.
+    /// The number of records scanned.
     pub walked: AtomicU64,
     pub under_way: Arc<UnderWay>,
     /// Nothing is in the page cache: `try_read` defers each read once.
@@ -86,7 +86,7 @@ impl FakeStore {
         lock(&self.disk).deferred.len()
     }
 
-    /// Where the next record goes, or a little behind.
+    /// The journal's end. The next record starts here or shortly after.
     pub fn end(&self) -> Location {
         Location(lock(&self.disk).next)
     }
@@ -102,7 +102,7 @@ impl FakeStore {
             .retain(|at, _| (at >> 32) as u32 != segment);
     }
 
-    /// What the pager's folder is at start.
+    /// Empties the pager, as a restart does.
     pub fn empty_pager(&self) {
         let mut disk = lock(&self.disk);
         disk.pages.clear();
@@ -272,7 +272,7 @@ impl Store for FakeStore {
     }
 }
 
-/// The same message in bytes of its own.
+/// Copies a message into its own buffer.
 pub fn copy_of(message: &Message) -> Message {
     let mut builder = EntryBuilder::default();
     let (exchange, routing_key, properties, body) = message.content();
@@ -296,7 +296,7 @@ pub fn copy_of(message: &Message) -> Message {
     reader.message(&op)
 }
 
-/// A connection with bounded room; it forgets nothing until it is drained.
+/// A connection with bounded credit, which only `drain` restores.
 #[derive(Default)]
 pub struct FakeLink {
     pub capacity: AtomicUsize,
@@ -305,7 +305,7 @@ pub struct FakeLink {
     waiters: Mutex<Vec<Waiter>>,
     cancelled: Mutex<Vec<u64>>,
     standing: Mutex<Option<Standing>>,
-    /// Times that deliveries were passed on.
+    /// The number of `deliver` calls.
     pub batches: AtomicUsize,
 }
 
@@ -325,12 +325,12 @@ impl FakeLink {
         std::mem::take(&mut *lock(&self.cancelled))
     }
 
-    /// What its only consumer was told to be.
+    /// The last status reported to the link's only consumer.
     pub fn standing(&self) -> Option<Standing> {
         *lock(&self.standing)
     }
 
-    /// The socket took everything: there is room again.
+    /// Simulates a flushed socket: restores the credit and returns the waiters.
     pub fn drain(&self) -> Vec<Waiter> {
         self.used.store(0, Ordering::SeqCst);
         std::mem::take(&mut *lock(&self.waiters))
@@ -417,7 +417,7 @@ pub fn message<'a>(body: &'a [&'a [u8]]) -> NewMessage<'a> {
     }
 }
 
-/// What a naive reader of the whole log finds alive: (location, bytes of the body, returns).
+/// The live messages found by a naive scan of the log: (location, body bytes, returns).
 pub type Live = BTreeMap<QueueId, BTreeMap<Seq, (Location, u32, u32)>>;
 
 pub fn naive_live(log: &[(Location, Arc<EntryBuf>)]) -> Live {
@@ -481,11 +481,11 @@ pub struct Node {
     pub gauge: Arc<MemoryGauge>,
     /// Everything that was ever journaled.
     pub log: Vec<(Location, Arc<EntryBuf>)>,
-    /// The metadata: what exists.
+    /// The declared queues.
     pub queues: BTreeMap<QueueId, Settings>,
     /// The last checkpoint: entries of the log that it covers, and its bytes.
     pub checkpoint: Option<(usize, Vec<u8>)>,
-    /// Segments whose live messages moved; they go with the next checkpoint.
+    /// Relocated segments, which the next checkpoint deletes.
     pub moved: BTreeSet<u32>,
     pub now: u64,
 }
@@ -524,7 +524,7 @@ impl Node {
             .is_some_and(|(_, logged)| logged[..] == *entry)
     }
 
-    /// Journals what the machine settled by itself.
+    /// Journals the machine's own settles.
     pub fn finish(&mut self, effects: &mut Effects) {
         for journal in effects.take_journal() {
             assert!(journal.is_durable());
@@ -585,7 +585,7 @@ impl Node {
         (result, effects)
     }
 
-    /// basic.get without acknowledgement: the ids of all that waits.
+    /// Fetches all ready messages with no-ack basic.get and returns their ids.
     pub fn drain(&mut self, id: QueueId) -> Vec<u64> {
         let mut ids = Vec::new();
         loop {
@@ -633,7 +633,7 @@ impl Node {
         (machine, effects)
     }
 
-    /// The process dies and starts again.
+    /// Simulates a process restart.
     pub fn crash(&mut self, use_checkpoint: bool, clean: bool) -> Effects {
         self.store.empty_pager();
         let (machine, mut effects) = self.rebuild(use_checkpoint, self.log.len(), clean);

@@ -1,5 +1,5 @@
-//! The reference: a queue as a sorted list of messages, slow and obvious. It takes what the machine's links saw and
-//! says whether that was right.
+//! The reference model: a queue as a simple sorted list. It validates the deliveries that the
+//! machine's links received.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +11,13 @@ pub type Key = u64;
 pub enum Place {
     Ready,
     Held(Key, u64),
-    /// On its way to the dead-letter exchange.
+    /// In flight to the dead-letter exchange.
     Limbo,
-    /// It was refused there, and is to be sent again.
+    /// A refused dead letter that awaits a retry.
     Refused,
 }
 
-/// The delivery count of a message that is known to be a dead letter for this reason. In journals: never to be changed.
+/// The delivery count that marks a dead letter. It is stored in journals and must never change.
 pub fn mark(reason: DeadReason) -> u32 {
     0x8000_0000 | reason as u32
 }
@@ -30,7 +30,7 @@ pub struct Msg {
     pub journaled: bool,
     pub time_ms: u64,
     pub expiration: Option<u64>,
-    /// The queue's, when it came.
+    /// The queue's TTL when the message arrived.
     pub ttl: Option<u64>,
     pub returns: u32,
     pub redelivered: bool,
@@ -51,7 +51,7 @@ pub struct Taker {
     pub next_number: u64,
 }
 
-/// What a link saw, by the consumer's key.
+/// A delivery that a link received, with its consumer's key.
 #[derive(Clone, Debug)]
 pub struct Seen {
     pub key: Key,
@@ -68,7 +68,7 @@ pub struct Model {
     pub msgs: BTreeMap<Seq, Msg>,
     pub takers: BTreeMap<Key, Taker>,
     pub delivered_end: Seq,
-    /// The highest number ever given, and the highest that a restart knows of.
+    /// The highest sequence number assigned, and the highest that survives a restart.
     pub last_seq: Seq,
     pub journaled_seq: Seq,
     /// Expected effects of the step.
@@ -80,7 +80,7 @@ pub struct Model {
     checks_restored: bool,
     had_consumer: bool,
     pub unused: bool,
-    /// Who gets everything, with single active consumer.
+    /// The single active consumer.
     pub single: Option<Key>,
 }
 
@@ -133,14 +133,15 @@ impl Model {
         self.place_count(|p| p == Place::Ready)
     }
 
-    /// What counts for the length limit: dead letters do if they have to arrive.
+    /// The messages and bytes that count towards the length limit, including at-least-once dead
+    /// letters.
     pub fn length(&self) -> (u64, u64) {
         let sure = self.settings.sure_dead_letters;
         let counts = |p| p == Place::Ready || sure && matches!(p, Place::Limbo | Place::Refused);
         self.place_count(counts)
     }
 
-    /// Numbers that wait, in the order of delivery.
+    /// The ready sequence numbers in delivery order.
     pub fn order(&self) -> Vec<Seq> {
         let mut ready: Vec<_> = self
             .msgs
@@ -173,7 +174,7 @@ impl Model {
                 self.takers.remove(&key);
             }
             if self.single == Some(key) {
-                // The highest priority, then who came first.
+                // Choose by highest priority, then earliest arrival.
                 let attached = self.takers.iter().filter(|(_, t)| t.attached);
                 let next = attached.max_by_key(|(key, t)| (t.priority, std::cmp::Reverse(**key)));
                 self.single = next.map(|(key, _)| *key);
@@ -222,13 +223,13 @@ impl Model {
         }
         let message = self.msgs.get_mut(&seq).expect("there");
         message.place = Place::Refused;
-        // Nothing else says after a restart that it is one.
+        // Only the mark identifies the message as a dead letter after a restart.
         if message.journaled && matches!(reason, DeadReason::Rejected | DeadReason::DeliveryLimit) {
             message.returns = mark(reason);
         }
     }
 
-    /// Messages that come back to the queue.
+    /// Requeues messages.
     pub fn come_back(&mut self, mut seqs: Vec<Seq>) {
         seqs.sort_unstable();
         let limit = self.settings.delivery_limit;
@@ -276,7 +277,7 @@ impl Model {
         }
     }
 
-    /// What a step of the machine does at its end, given what it delivered.
+    /// Models the end of a machine step, given its deliveries.
     pub fn run(&mut self, now: u64, fresh: Seq, seen: &[Seen]) -> Result<(), String> {
         let reasons = [DeadReason::Rejected, DeadReason::DeliveryLimit];
         let waiting = self.msgs.iter().filter(|(_, m)| m.place == Place::Ready);
@@ -305,7 +306,7 @@ impl Model {
         }
         self.give_up(now, fresh);
         self.given_up.clear();
-        // Over one connection they come in the order of the queue, whichever consumers they are for.
+        // Deliveries on one connection are in queue order, even across consumers.
         let rank = |seq: &Seq| given.iter().position(|s| s == seq);
         let mut ranks: BTreeMap<usize, Option<usize>> = BTreeMap::new();
         for s in seen {
@@ -358,7 +359,7 @@ impl Model {
         Ok(())
     }
 
-    /// The node died: what was journaled waits again.
+    /// Models a restart: journaled messages become ready again.
     pub fn restart(&mut self, clean: bool) {
         self.takers.clear();
         self.msgs.retain(|_, m| m.journaled);

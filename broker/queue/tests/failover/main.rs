@@ -1,8 +1,10 @@
-//! A mirrored group whose leader changes at random: sessions publish, consume, settle and send again what was not committed.
+//! A replicated group with random leader changes. Sessions publish, consume, settle and resend
+//! uncommitted batches.
 //!
-//! Raft is played by the test: logs of three mirrors, entries that reach a majority, suffixes that are truncated. What must hold is
-//! checked by an oracle after every step (`oracle`): nothing committed is lost, nothing is enqueued twice, survivors keep what they
-//! hold, what dead sessions held comes back marked redelivered, first deliveries keep their order, mirrors are equal.
+//! The test simulates Raft with three logs, majority commits and truncation. After every step
+//! `oracle` checks that nothing committed is lost or enqueued twice, surviving sessions keep their
+//! unacked messages, those of dead sessions are marked redelivered, first deliveries are in order,
+//! and replicas are equal.
 //!
 //! `SEED=n` runs one case, `CASES=n` that many.
 
@@ -16,6 +18,6 @@ use common::rng::seeds;
 use world::World;
 
 #[test]
-fn a_group_keeps_its_promises_over_leader_changes() {
+fn guarantees_hold_across_leader_changes() {
     seeds(800, |seed| World::new(seed).run());
 }

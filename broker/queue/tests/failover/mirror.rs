@@ -1,4 +1,4 @@
-//! A mirror: its journal with what was truncated still in it, its part of the log, its replica.
+//! A group member: its journal, which retains truncated entries, its log and its replica.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::common::FakeStore;
 use crate::common::barriers::Barriers;
 use crate::common::rng::Rng;
 
-/// An entry of the group's log; without a payload: the first of a term.
+/// A log entry. The first entry of a term has no payload.
 #[derive(Clone)]
 pub struct Entry {
     pub term: u64,
@@ -30,7 +30,7 @@ pub struct Mirror {
 impl Mirror {
     pub fn append(&mut self, term: u64, payload: Option<Bytes>, rng: &mut Rng) {
         if rng.once_in(4) {
-            // Another group's.
+            // Interleave a record of another group.
             let mut foreign = EntryBuilder::default();
             foreign.settle(999, 0, 1, 1);
             self.store.append(&foreign.finish(None));
@@ -49,7 +49,7 @@ impl Mirror {
         (self.log.last().map_or(0, |e| e.term), self.log.len())
     }
 
-    /// Entries that it has as the other has them.
+    /// The length of the log prefix shared with `other`.
     pub fn common(&self, other: &Mirror) -> usize {
         let pairs = self.log.iter().zip(&other.log);
         pairs.take_while(|(a, b)| a.term == b.term).count()
@@ -80,7 +80,7 @@ impl Mirror {
         Ok(Some((applied, entry.location)))
     }
 
-    /// The process ends and begins again, from a checkpoint: it knows only what was truncated behind the entries that it reads.
+    /// Restarts from a checkpoint. Only truncations after the first replayed entry are remembered.
     pub fn restart(&mut self) -> Result<(), String> {
         let encoded = self.replica.encode();
         let again = Replica::decode(&encoded).map_err(|e| e.to_string())?;
@@ -99,7 +99,7 @@ impl Mirror {
         Ok(())
     }
 
-    /// Moves some live messages to the journal's head, as reclaim does. Answers where they are now.
+    /// Relocates some live messages to the journal's head, and returns their new locations.
     pub fn relocate(
         &mut self,
         rng: &mut Rng,

@@ -1,4 +1,4 @@
-//! What was promised, and whether it is kept.
+//! Tracks and checks the delivery guarantees.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,19 +9,19 @@ use crate::common::id_of;
 
 #[derive(Default)]
 pub struct Oracle {
-    /// What is committed: id and level of each message.
+    /// The id and level of each committed message.
     pub messages: BTreeMap<(QueueId, Seq), (u64, u8)>,
     numbers: BTreeMap<(QueueId, u64), Seq>,
     pub settled: BTreeSet<(QueueId, Seq)>,
-    /// What a consumer acknowledged or dropped, or got without acknowledgement.
+    /// Messages that a consumer acked, dropped, or received in no-ack mode.
     pub done: BTreeSet<(QueueId, Seq)>,
-    /// What sessions were told to be committed: ids.
+    /// The ids of messages confirmed to sessions.
     pub confirmed: BTreeSet<(QueueId, u64)>,
     delivered: BTreeSet<(QueueId, Seq)>,
     first: BTreeMap<(QueueId, u8), Seq>,
     /// Digests of the replica by applied entries.
     pub digests: BTreeMap<usize, Vec<u8>>,
-    /// Redelivered messages, told by the last leaders.
+    /// The number of redeliveries.
     pub redeliveries: u64,
 }
 
@@ -85,7 +85,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// Deliveries of one step, some of which may get lost on their way. `begun`: numbers below it may have been delivered when the leader began.
+    /// Checks one step's deliveries, some of which may be lost in flight. Messages below `begun`
+    /// may have been delivered before this leader.
     pub fn delivered(
         &mut self,
         mut seen: Vec<(QueueId, &Delivery)>,
@@ -124,13 +125,13 @@ impl Oracle {
         Ok(())
     }
 
-    /// What was committed and not settled.
+    /// The committed, unsettled messages.
     pub fn live(&self) -> Vec<(QueueId, Seq)> {
         let alive = self.messages.keys().filter(|at| !self.settled.contains(at));
         alive.copied().collect()
     }
 
-    /// Everything that a session was told to be committed is.
+    /// Checks that every confirmed message is committed.
     pub fn check_confirmed(&self) -> Result<(), String> {
         match self
             .confirmed

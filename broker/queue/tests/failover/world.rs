@@ -1,4 +1,4 @@
-//! Nodes with their sessions and mirrors, the leader, and what may happen to them.
+//! The simulated nodes, sessions, replicas and leader, and the events that affect them.
 
 mod checks;
 mod session;
@@ -42,7 +42,7 @@ struct Leader {
     slots: BTreeMap<Key, ConsumerSlot>,
     proposed: BTreeMap<SessionId, u64>,
     forgotten: BTreeSet<SessionId>,
-    /// Next numbers when it began.
+    /// Each queue's watermark of possible deliveries when this leader started.
     begun: BTreeMap<QueueId, Seq>,
 }
 
@@ -58,7 +58,8 @@ pub struct World {
     next_id: u64,
     next_incarnation: u64,
     gone: Vec<SessionId>,
-    /// Delivered while a session had it that did not tell the leader in time: one of the two has it in vain.
+    /// Messages redelivered while a late session still held them. One holder's settle has no
+    /// effect.
     contested: BTreeSet<(QueueId, Seq)>,
 }
 
@@ -152,7 +153,7 @@ impl World {
             let how = [Settle::Ack, Settle::Ack, Settle::Drop, Settle::Requeue][rng.below(4)];
             let taken: Vec<(Seq, u64)> = match rng.below(4) {
                 0 => Vec::new(),
-                // All up to one.
+                // Settle a prefix, like a multiple ack.
                 1 => {
                     let n = rng.below(consumer.held.len() + 1);
                     consumer.held.drain(..n).collect()
@@ -196,7 +197,7 @@ impl World {
         self.deliver(true)
     }
 
-    /// Whether the leader has not been told everything that an attached session sent.
+    /// Whether an attached session has batches that the leader has not proposed.
     fn is_owed(&self, node: usize) -> bool {
         let session = &self.sessions[node];
         let told = self.leader.proposed.get(&session.id).copied();
@@ -204,9 +205,9 @@ impl World {
         session.attached && last > told.unwrap_or(0)
     }
 
-    /// A channel is closed: what the consumer holds comes back.
+    /// Closes a channel, requeuing its consumer's messages.
     fn release(&mut self, node: usize) -> Result<(), String> {
-        // What it settled before is told first, and what arrived by that and needs no acknowledgement.
+        // First propose the earlier settles, and those of any no-ack deliveries that they trigger.
         while self.is_owed(node) {
             self.propose(true, None)?;
         }
@@ -232,7 +233,7 @@ impl World {
         f(&mut leader.machine, store, &mut leader.effects)
     }
 
-    /// Takes what attached sessions sent and that of `late`, `all` or some, and proposes it in one entry.
+    /// Proposes `all` or some pending batches of the attached sessions and of `late` in one entry.
     fn propose(&mut self, all: bool, late: Option<usize>) -> Result<(), String> {
         let leader = &mut self.leader;
         let store = &self.mirrors[leader.node].store;
@@ -269,7 +270,7 @@ impl World {
                 batch.entry(session.id, sent.number, &builder.finish(None));
             }
         }
-        // Again under each leader: the last one's proposal may be gone with it.
+        // Repeat under each leader, because the previous one's proposal may have been lost.
         for session in self.gone.iter().filter(|s| leader.forgotten.insert(**s)) {
             batch.forget(*session);
         }
@@ -282,7 +283,7 @@ impl World {
         self.deliver(true)
     }
 
-    /// Takes what the leader's machine delivered; some of it does not reach the session if it is not `reliable`.
+    /// Collects the leader's deliveries. Unless `reliable`, some never reach their session.
     fn deliver(&mut self, reliable: bool) -> Result<(), String> {
         if let Some(failure) = self.leader.effects.failure.take() {
             return Err(format!("{failure:?}"));
@@ -305,7 +306,7 @@ impl World {
                 if session.attached {
                     return Err(format!("{at:?} belongs to {:?}", session.id));
                 }
-                // It came too late: others have it now.
+                // The session did not reattach in time, so another consumer has the message.
                 self.contested.insert(at);
             }
             seen.push((queue, d));
@@ -319,7 +320,7 @@ impl World {
                 match (reliable, consumer.no_ack) {
                     (false, _) => {}
                     (true, false) => consumer.held.push((d.seq, d.number)),
-                    // Its session settles what has arrived.
+                    // The session settles a no-ack delivery on arrival.
                     (true, true) => {
                         let queue = consumer.queue;
                         self.oracle.done.insert((queue, d.seq));
@@ -331,7 +332,7 @@ impl World {
         Ok(())
     }
 
-    /// Sends some of the leader's log to a mirror.
+    /// Sends part of the leader's log to a follower.
     fn replicate(&mut self, node: usize, max: usize) -> Result<(), String> {
         if node == self.leader.node {
             return Ok(());
@@ -348,7 +349,7 @@ impl World {
         Ok(())
     }
 
-    /// What a majority has is committed; the leader applies it and tells the sessions.
+    /// Commits the entries that a majority has. The leader applies them and notifies the sessions.
     fn commit(&mut self) -> Result<(), String> {
         let leader = &self.mirrors[self.leader.node];
         let others = (0..NODES).filter(|node| *node != self.leader.node);
@@ -360,11 +361,11 @@ impl World {
         self.follow(self.leader.node)
     }
 
-    /// A mirror applies what is committed, as far as it has it.
+    /// Applies the committed entries that a replica has.
     fn follow(&mut self, node: usize) -> Result<(), String> {
         let levels = settings().into_iter().map(|(id, s)| (id, s.max_priority));
         let levels: BTreeMap<QueueId, u8> = levels.collect();
-        // Entries that are committed lie at the same place in every log that has them.
+        // A committed entry has the same index in every log that has it.
         let reached = self.mirrors[node].common(&self.mirrors[self.leader.node]);
         while self.mirrors[node].applied < self.committed.min(reached) {
             let leads = node == self.leader.node;
@@ -416,9 +417,9 @@ impl World {
 
     // ------------------------------------------------------------------ leader changes
 
-    /// Another leader, or the same anew. `dead`: a node whose process ended, and began again at once.
+    /// Elects a leader, possibly the same node. `dead` is a node that crashes and restarts at once.
     fn elect(&mut self, dead: Option<usize>) -> Result<(), String> {
-        // Some of the last deliveries are lost on their way.
+        // Some of the last deliveries are lost in flight.
         let reliable = self.rng.once_in(2);
         self.deliver(reliable)?;
         if let Some(node) = dead {
@@ -427,7 +428,7 @@ impl World {
             self.next_incarnation += 1;
             self.mirrors[node].restart()?;
         }
-        // A candidate needs one other mirror that is not ahead of it.
+        // A candidate needs one other replica that is not ahead of it.
         let mut pairs = Vec::new();
         for one in 0..NODES {
             for two in (0..NODES).filter(|two| *two != one) {
@@ -467,12 +468,12 @@ impl World {
         let mut order: Vec<usize> = (0..NODES).collect();
         order.rotate_left(self.rng.below(NODES));
         for node in order {
-            // One may be late.
+            // A session may reattach late.
             if !self.rng.once_in(6) {
                 self.attach(node)?;
             }
         }
-        // What sessions sent before is taken before anything is delivered; some of it may be committed by then.
+        // Resent batches are proposed before any delivery, and some may commit by then.
         self.propose(true, None)?;
         if self.rng.once_in(2) {
             self.replicate(voter, usize::MAX)?;
@@ -485,7 +486,7 @@ impl World {
         self.deliver(true)
     }
 
-    /// A session tells the leader what its consumers hold.
+    /// Reattaches a session's consumers to the leader.
     fn attach(&mut self, node: usize) -> Result<(), String> {
         let session = &mut self.sessions[node];
         if session.attached {
@@ -495,7 +496,8 @@ impl World {
         let last = self.mirrors[leader.node].replica.last_number(session.id);
         session.committed(last, &mut self.oracle);
         session.drop_old_requeues();
-        // What it settled counts before anything that it waits for; before the leader goes, the order does not matter.
+        // Once the leader has resumed, settles must precede the reattach. Before that, either order
+        // works.
         if !self.leader.machine.is_armed() || self.rng.once_in(2) {
             self.propose(true, Some(node))?;
         }

@@ -1,4 +1,4 @@
-//! What may happen to a group of queues, at random.
+//! Random commands for a group of queues.
 
 use leveret_queue::{Overflow, Settings};
 use proptest::prelude::*;
@@ -83,7 +83,7 @@ pub fn command() -> impl Strategy<Value = Command> {
         10 => (prop::collection::vec((any::<u8>(), 0u8..20, 1u8..30), 1..4), 0u8..4)
             .prop_map(|(r, how)| C::Settle(r, how)),
         1 => q.clone().prop_map(C::Purge),
-        // A timer that is set for what a slice left over rings one millisecond later.
+        // The timer for an unfinished slice fires one millisecond later.
         3 => (1u16..60).prop_map(C::Tick),
         4 => c.clone().prop_map(C::Drain),
         1 => (c.clone(), 0u16..20_000).prop_map(|(c, n)| C::Capacity(c, n)),
@@ -102,7 +102,7 @@ pub fn command() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// What may change by a policy, from a few bits.
+/// Derives policy settings from a few bits.
 pub fn policy(base: Settings, bits: u8) -> Settings {
     let dead_letter = bits >> 7 == 1;
     Settings {

@@ -22,7 +22,7 @@ proptest! {
     })]
 
     #[test]
-    fn the_machine_does_what_the_model_does(
+    fn machine_matches_the_model(
         settings in prop::collection::vec(settings(), QUEUES),
         commands in prop::collection::vec(command(), 1..60),
     ) {

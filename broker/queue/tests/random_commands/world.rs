@@ -1,4 +1,4 @@
-//! The machine and the models side by side: does a command to both, and compares.
+//! Applies each command to the machine and to the models, and compares them.
 
 mod checks;
 
@@ -42,7 +42,7 @@ pub struct World {
     holders: BTreeMap<(QueueId, usize), Key>,
     next_key: Key,
     next_id: u64,
-    /// (queue, number, reason): on their way to the dead-letter exchange.
+    /// In-flight dead letters: (queue, sequence number, reason).
     limbo: Vec<(QueueId, Seq, DeadReason)>,
     refused_dead: usize,
     first_deliveries: BTreeMap<(QueueId, u8), u64>,
@@ -86,7 +86,7 @@ impl World {
         self.models.get_mut(&id).expect("models follow the queues")
     }
 
-    /// Takes what the links saw, by queue.
+    /// Collects the links' deliveries by queue.
     fn collect(&mut self) -> BTreeMap<QueueId, Vec<Seen>> {
         let mut seen: BTreeMap<QueueId, Vec<Seen>> = BTreeMap::new();
         for connection in &self.connections {
@@ -147,7 +147,7 @@ impl World {
                 }
                 self.limbo.push((letter.queue, letter.seq, letter.reason));
                 if letter.refused {
-                    // It comes again, at some time.
+                    // A retry may come at any time.
                     let model = self.models.get_mut(&letter.queue).expect("there");
                     let message = model.msgs.get_mut(&letter.seq);
                     let message = message.filter(|m| m.place == Place::Refused);
@@ -167,7 +167,8 @@ impl World {
                 model.run(now, *fresh, &seen)?;
                 let mut expected = std::mem::take(&mut model.dead);
                 let mut got = dead.remove(id).unwrap_or_default();
-                // The machine may look for expired ones before it finds out that no consumer has room: of several levels, either may be first then.
+                // The machine may expire messages before it finds that no consumer has credit, so
+                // the order across levels is unspecified.
                 let level = |(seq, _): &(Seq, _)| levels.get(&(*id, *seq));
                 expected.sort_by_key(level);
                 got.sort_by_key(level);
@@ -590,7 +591,7 @@ impl World {
             Command::Tick(by) => {
                 self.node.now += u64::from(by);
                 let ((), effects) = self.node.call(|m, now, s, e| m.tick(now, 1000, s, e));
-                // Whoever had nothing due did nothing, and nothing is what the model does then.
+                // Running the model is a no-op for queues that had nothing due.
                 let ran: Vec<_> = self.models.keys().map(|id| (*id, Seq::MAX)).collect();
                 self.step(&ran, effects)
             }

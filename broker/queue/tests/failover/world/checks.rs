@@ -1,4 +1,4 @@
-//! What must hold after every step, and when everything has healed.
+//! The invariants checked after every step and after final recovery.
 
 use std::collections::BTreeSet;
 
@@ -10,12 +10,12 @@ impl World {
     pub fn check(&mut self) -> Result<(), String> {
         self.leader.machine.check()?;
         self.oracle.check_confirmed()?;
-        // What is attached and what the machine holds is the same.
+        // The machine holds no more messages than its replica.
         for (id, _) in settings() {
             let depth = self.leader.machine.queue(id).ok_or("gone")?.depth();
             let live = self.mirrors[self.leader.node].replica.queue(id);
             let live = live.map_or(0, |q| q.messages());
-            // The replica still has what is settled and not committed.
+            // The replica still has messages whose settle is uncommitted.
             if depth.ready + depth.unacked > live {
                 return Err(format!("queue {id}: {depth:?}, {live} live"));
             }
@@ -23,7 +23,7 @@ impl World {
         Ok(())
     }
 
-    /// Everybody heals; then everything is committed, and what was not settled is still there.
+    /// Recovers all nodes, commits everything, and checks that unsettled messages survive.
     pub fn finish(mut self) -> Result<(), String> {
         self.elect(None)?;
         for node in 0..NODES {
@@ -55,7 +55,7 @@ impl World {
             return Err(format!("{gone:?} is not forgotten"));
         }
         self.oracle.check_confirmed()?;
-        // Held ones come back in their places.
+        // Requeue the unacked messages.
         for session in &mut self.sessions {
             for (key, consumer) in std::mem::take(&mut session.consumers) {
                 let leader = &mut self.leader;
@@ -76,7 +76,7 @@ impl World {
             }
         }
         self.leader.link.take();
-        // What came back is counted on all mirrors.
+        // Replicate the new delivery counts.
         self.propose(true, None)?;
         for node in 0..NODES {
             self.replicate(node, usize::MAX)?;
@@ -87,7 +87,7 @@ impl World {
                 self.follow(node)?;
             }
         }
-        // A machine that is made now from any mirror finds what the leader's has, which did everything.
+        // A machine built from any replica must match the leader's.
         let node = self.leader.node;
         let expected = self.drain(node, None)?;
         for node in 0..NODES {

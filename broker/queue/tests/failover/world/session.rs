@@ -1,4 +1,4 @@
-//! A node's session: its consumers, what it sent and has not heard to be committed.
+//! A node's session: its consumers and unconfirmed batches.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,11 +11,11 @@ pub struct Consumer {
     pub queue: QueueId,
     pub no_ack: bool,
     pub prefetch: u32,
-    /// Numbers in the queue, and among its deliveries by the leader that it is attached to.
+    /// The sequence number and the current leader's delivery number of each unacked message.
     pub held: Vec<(Seq, u64)>,
 }
 
-/// What a session sent and has not heard to be committed.
+/// A batch whose commit the session has not seen yet.
 pub struct Sent {
     pub number: u64,
     pub entry: Option<Vec<u8>>,
@@ -28,7 +28,7 @@ pub struct Session {
     pub next_number: u64,
     pub sent: VecDeque<Sent>,
     pub consumers: BTreeMap<Key, Consumer>,
-    /// It has told the present leader what it holds.
+    /// The session has reattached to the current leader.
     pub attached: bool,
 }
 
@@ -46,7 +46,7 @@ impl Session {
         }
     }
 
-    /// What it sends next.
+    /// Starts the next batch.
     pub fn next(&mut self) -> Sent {
         self.next_number += 1;
         Sent {
@@ -57,7 +57,7 @@ impl Session {
         }
     }
 
-    /// Settles a message by itself.
+    /// Acks one delivery in its own batch.
     pub fn settle(&mut self, key: Key, queue: QueueId, delivery: &Delivery) {
         let mut sent = self.next();
         let range = SeqRange {
@@ -69,7 +69,7 @@ impl Session {
         self.sent.push_back(sent);
     }
 
-    /// Whether one of its consumers holds a message, or settled it for good without having heard that this is committed.
+    /// Whether a consumer holds a message, or has an unconfirmed ack or drop for it.
     pub fn has(&self, (queue, seq): (QueueId, Seq)) -> bool {
         let settled = |(_, q, r, how): &(Key, QueueId, SeqRange, Settle)| {
             let range = r.first..r.first + u64::from(r.count);
@@ -83,7 +83,8 @@ impl Session {
                 .any(|sent| sent.settles.iter().any(settled))
     }
 
-    /// What a consumer gave back and then got again from the last leader is its own: giving it back is not said again.
+    /// Drops pending requeues of messages that the consumer has since received again from the
+    /// previous leader.
     pub fn drop_old_requeues(&mut self) {
         for sent in &mut self.sent {
             let mut kept = Vec::new();

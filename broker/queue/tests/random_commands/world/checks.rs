@@ -1,4 +1,4 @@
-//! What must hold after every command.
+//! The invariants checked after every command.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -10,7 +10,7 @@ use crate::commands::Command;
 use crate::common::model::{Key, Model, Place, Taker};
 use crate::common::{Live, id_of, naive_live};
 
-/// Each run's messages are where a walk along it passes.
+/// Checks that each run's messages lie within its span, in order.
 fn runs_lead_to(live: &Live, id: QueueId, state: &QueueState) -> Result<(), String> {
     for run in state.levels.iter().flat_map(|l| l.runs()) {
         let mut last = run.location;
@@ -49,7 +49,7 @@ impl World {
                         && limited_used >= connection.limit as usize)
     }
 
-    /// A look at what waits shows all of it, in the order of delivery, from any place on.
+    /// Checks that a peek from an offset returns all later ready messages in delivery order.
     fn check_peek(&self, id: QueueId, model: &Model) -> Result<(), String> {
         let order = model.order();
         let skip = order.len() / 3;
@@ -144,7 +144,7 @@ impl World {
         Ok(())
     }
 
-    /// The other ways to start would find the same.
+    /// Checks that a machine rebuilt from the checkpoint and log matches the models.
     pub fn check_rebuilds(&self) -> Result<(), String> {
         let (one, _) = self.node.rebuild(true, self.node.log.len(), false);
         one.check()?;
@@ -171,7 +171,7 @@ impl World {
         Ok(())
     }
 
-    /// Takes everything out; nothing may be left behind, in memory either.
+    /// Drains all queues and checks that no message or memory is left.
     pub fn finish(mut self) -> Result<(), String> {
         self.node.store.fail_page.store(false, Ordering::SeqCst);
         for (key, (id, slot)) in self.slots.clone() {
@@ -188,7 +188,7 @@ impl World {
                 self.check_depth(id)?;
             }
         }
-        // Those that were refused come again after some seconds, or as soon as one of them has arrived.
+        // Refused letters are retried after a few seconds, or as soon as one of them arrives.
         for _ in 0..2 {
             self.apply(Command::Tick(3000))?;
             while let Some((id, seq, reason)) = self.limbo.pop() {
