@@ -98,12 +98,14 @@ impl ReplicatedGroup {
                 leading.deferred.push((session, msg));
             }
             // A session reads its own publishes.
-            msg if let Some(number) = leading.batch_to_await(replica, session, &msg) => {
-                if let Some(peer) = leading.peers.get_mut(&session) {
-                    peer.after_publishes.push_back((number, msg));
+            msg => match leading.batch_to_await(replica, session, &msg) {
+                Some(number) => {
+                    if let Some(peer) = leading.peers.get_mut(&session) {
+                        peer.after_publishes.push_back((number, msg));
+                    }
                 }
-            }
-            msg => self.run_request(leading, session, msg, now_ms),
+                None => self.run_request(leading, session, msg, now_ms),
+            },
         }
     }
 
