@@ -416,3 +416,13 @@ def test_copy_starts_although_its_clock_is_behind_its_last_boot(make):
     declare(node.start())
     publish(node, b"after")
     assert "restarting with a later boot number" in node.log()
+
+
+def test_standalone_copy_rejoins_although_the_node_has_a_list_by_now(make):
+    cluster = grow_after_a_copy(make, "standalone", 2)
+    first, second = cluster.nodes
+    put_back(first)
+    port = second.settings["cluster.listen"].split(":")[1]
+    first.settings |= {**cluster.founders(), "cluster_formation.classic_config.nodes.2": f"{name_of(second)}:{port}"}
+    assert waiting(first.start()) == [b"before", b"between"]
+    assert set_aside_bodies(cluster, first) == [b"before"]

@@ -91,6 +91,7 @@ async fn convert(
     let waited = tokio::select! {
         waited = listed::wait_for_empty_peers(&node) => waited.map(|()| true),
         () = ctl.stop_requested() => Ok(false),
+        () = node.stop().rejoin_requested() => Ok(false),
         signal = &mut signals => signal.map(|_| false),
         reason = node.stop().wait() => return Err(reason),
     };

@@ -106,7 +106,7 @@ pub async fn wait_for_notice(node: &Arc<Node>) -> Replaced {
 }
 
 /// Takes the rosters of members that look for this node, and sets `is_sought` at the first.
-fn roster_handler(node: &Arc<Node>, is_sought: Arc<AtomicBool>) -> Commands {
+pub(super) fn roster_handler(node: &Arc<Node>, is_sought: Arc<AtomicBool>) -> Commands {
     let node = Arc::downgrade(node);
     Box::new(move |request| {
         is_sought.store(true, Ordering::Release);

@@ -20,7 +20,7 @@ use crate::Node;
 use crate::admin::handle_external;
 use crate::cluster::config::founders;
 use crate::cluster::start::{is_undecodable, own_address};
-use crate::membership::replaced::Listening;
+use crate::membership::replaced::{Listening, roster_handler};
 use crate::membership::{join, reset};
 
 /// Interval between two polls of the listed nodes.
@@ -80,7 +80,9 @@ pub async fn wait_for_empty_peers(node: &Arc<Node>) -> Result<(), String> {
     let handler = |disk_id| {
         let commands: alone::Commands =
             Box::new(move |command| Box::pin(handle_external(commanded.clone(), command)));
-        Alone::new(disk_id, Some(commands)).with_data_for_cluster()
+        Alone::new(disk_id, Some(commands))
+            .with_data_for_cluster()
+            .with_rosters(roster_handler(node, Arc::default()))
     };
     let port = own_address(config, &name, &listed).port;
     let listening = Listening::listen(config, port, handler).await?;
