@@ -8,6 +8,7 @@ import time
 
 import pika
 import pytest
+from harness.clock import HostClock
 from harness.cluster import Cluster, ctl, equal_mirrors, name_of, runs, wait_for_voters, wipe
 from harness.federation import until
 from harness.options import kind
@@ -426,3 +427,19 @@ def test_standalone_copy_rejoins_although_the_node_has_a_list_by_now(make):
     first.settings |= {**cluster.founders(), "cluster_formation.classic_config.nodes.2": f"{name_of(second)}:{port}"}
     assert waiting(first.start()) == [b"before", b"between"]
     assert set_aside_bodies(cluster, first) == [b"before"]
+
+
+def test_messages_that_are_set_aside_keep_their_age(make):
+    cluster = make(1)
+    first = cluster.nodes[0]
+    # Queue time stays two hours behind the host's clock after this start.
+    clock = HostClock(first)
+    clock.set(-2)
+    declare(first.start(prefix=clock.prefix), {"x-message-ttl": 3_600_000})
+    publish(first, b"before")
+    first.restart()
+    take_copy(first)
+    wait_for_voters(cluster.add().start(), 2)
+    put_back(first)
+    await_log(first.start(), RECOVERED)
+    assert waiting(first) == set_aside_bodies(cluster, first) == [b"before"]

@@ -147,7 +147,8 @@ impl Order {
         let members: Vec<_> = self.roster.cluster.addresses().map(|(_, a)| a).collect();
         if !self.folder.try_exists()? {
             let partial = self.folder.with_extension("partial");
-            for part in reset::STORE {
+            // The stored times count in the copy's queue time, which need not be the cluster's.
+            for part in reset::STORE.iter().chain(reset::CLOCK) {
                 let (from, to) = (data_dir.join(part.folder), partial.join(part.folder));
                 move_files(&from, &to, part.is_own)?;
             }

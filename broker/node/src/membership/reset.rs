@@ -61,7 +61,7 @@ const CLUSTER: &[Part] = &[Part {
 }];
 
 /// The saved queue time.
-const CLOCK: &[Part] = &[Part {
+pub(super) const CLOCK: &[Part] = &[Part {
     folder: ".",
     is_own: |name| name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(name) == crate::clock::file::FILE,
 }];
