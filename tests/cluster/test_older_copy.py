@@ -1,10 +1,13 @@
 """A node starts from data that are older than its cluster's memberships: a restored copy, or the disk of a node that was away."""
 
 import contextlib
+import itertools
 import shutil
 import signal
 import struct
+import subprocess
 import time
+from pathlib import Path
 
 import pika
 import pytest
@@ -108,6 +111,13 @@ def crc32c(data):
         for _ in range(8):
             crc = crc >> 1 ^ 0x82F63B78 * (crc & 1)
     return crc ^ 0xFFFFFFFF
+
+
+def compiled(source, folder):
+    """Builds a library to preload from a C file beside this one."""
+    library = folder / f"{source}.so"
+    subprocess.run(["cc", "-shared", "-fPIC", Path(__file__).with_name(source), "-o", library], check=True)
+    return library
 
 
 def signal_all(nodes, number):
@@ -443,3 +453,25 @@ def test_messages_that_are_set_aside_keep_their_age(make):
     put_back(first)
     await_log(first.start(), RECOVERED)
     assert waiting(first) == set_aside_bodies(cluster, first) == [b"before"]
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("origin", ["listed", "standalone"])
+def test_rejoin_continues_after_a_kill_before_each_change_of_a_file_name(make, origin, tmp_path):
+    cluster = grow_after_a_copy(make, origin, 2)
+    first = cluster.nodes[0]
+    library = compiled("kill_at.c", tmp_path)
+    for step in itertools.count(1):
+        put_back(first)
+        order = first.data_dir / "cluster" / "rejoin"
+        first.start(prefix=["env", f"LD_PRELOAD={library}", f"KILL_AFTER_FILE={order}", f"KILL_AT={step}"], wait=False)
+        assert first.wait(60) == -signal.SIGKILL
+        is_done = not order.exists()
+        await_log(first.start(), RECOVERED)
+        assert waiting(first) == [b"before", b"between"], step
+        assert set_aside_bodies(cluster, first) == [b"before"], step
+        shutil.rmtree(f"{first.data_dir}.old")
+        if is_done:
+            break
+    print(f"measured: {step} kills")
+    assert step > 10
