@@ -475,3 +475,27 @@ def test_rejoin_continues_after_a_kill_before_each_change_of_a_file_name(make, o
             break
     print(f"measured: {step} kills")
     assert step > 10
+
+
+def test_learner_with_a_longer_log_continues_for_a_restored_only_voter(make, tmp_path):
+    cluster = make(3).start()
+    declare(cluster.nodes[0], replicas(1))
+    publish(cluster.nodes[0], b"before")
+    holder, (learner, third) = holder_and_others(cluster)
+    take_copy(holder)
+    restart_witnessed(holder, [learner, third])
+    # A learner is not promoted while it has yet to acknowledge 512 entries.
+    publish(holder, b"between", *[b"filler"] * 600)
+    slow = tmp_path / "slow"
+    learner.stop()
+    learner.start(prefix=["env", f"LD_PRELOAD={compiled('slow.c', tmp_path)}", f"SLOW_DISK={slow}", "SYNC_MS=2000"])
+    slow.touch()
+    with subprocess.Popen([holder.binary, "ctl", "--data-dir", holder.data_dir, "add_member", QUEUE, name_of(learner)]):
+        journal = learner.data_dir / "journal"
+        until(lambda: any(b"between" in file.read_bytes() for file in journal.glob("*.journal")), "the learner has the message")
+        put_back(holder)
+    slow.unlink()
+    await_log(holder.start(), RECOVERED)
+    publish(third, b"after")
+    assert [body for body in waiting(third) if body != b"filler"] == [b"before", b"between", b"after"]
+    assert "its only replica is an older copy" in ctl(third, "check_damage", code=69)

@@ -254,6 +254,17 @@ impl Standing {
         reported.collect()
     }
 
+    /// The peer that has reported the most recent log of a group, if that is more recent than `own`.
+    pub fn peer_ahead_of(&self, own: &Report) -> Option<NodeId> {
+        let state = self.state.read();
+        let ahead = state.reports.iter().filter_map(|(peer, reports)| {
+            let report = reports.iter().find(|report| report.group == own.group)?;
+            let is_ahead = report.generation == own.generation && report.last > own.last;
+            is_ahead.then_some((report.last, *peer))
+        });
+        ahead.max().map(|(_, peer)| peer)
+    }
+
     /// Makes this node recovering, because it lacks a log that it had. Returns whether that is on
     /// disk; the member may start again only then.
     pub fn require_recovery(&self) -> bool {

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, node_of};
+use leveret_cluster::repair::message::Report;
 use leveret_cluster::repair::{Hold, Standing};
 use leveret_cluster::{GroupId, METADATA_GROUP, is_placed};
 use leveret_topology::{NodeInfo, NodeState, PlacementChange, Topology};
@@ -54,6 +55,10 @@ struct Facts {
     is_older_copy: bool,
     /// While this node is recovering: the voters according to each peer that has reported.
     reported: Option<BTreeMap<u64, Nodes>>,
+    /// The peer with the most recent log, if that is more recent than this node's.
+    ahead: Option<u64>,
+    /// The holders of a placed group that have started their replicas. Empty for a base group.
+    started: Nodes,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -62,8 +67,10 @@ enum Verdict {
     Held(Hold),
     /// The group has grown through this node's log, which does not show it.
     Outdated,
-    /// The group's only replica lacks committed entries.
-    WentBack,
+    /// The group's only voter lacks committed entries. The group continues from the log of `heir`.
+    WentBack {
+        heir: u64,
+    },
 }
 
 impl Facts {
@@ -72,6 +79,9 @@ impl Facts {
         let members = topology.nodes().filter(|n| n.state == NodeState::Member);
         let is_lost = |node: &NodeInfo| node.state == NodeState::Leaving && !node.up;
         let mut others = topology.holders_of(group);
+        let replica = |id: u64| topology.placed_group(group)?.replica(id);
+        let mut started = others.clone();
+        started.retain(|id| replica(*id).is_some_and(|replica| replica.started));
         others.remove(&own);
         let is_only_replica = is_placed(group) && others.is_empty();
         others.retain(|id| !topology.node(*id).is_none_or(is_lost));
@@ -88,13 +98,16 @@ impl Facts {
             reported: standing
                 .is_recovering()
                 .then(|| standing.reported_voters(group)),
+            // Read after the voters, so that it covers every peer that has reported those.
+            ahead: standing.peer_ahead_of(&Report::of(raft)),
+            started,
         }
     }
 
     fn verdict(&self) -> Verdict {
         let is_alone = |voters: &Nodes| voters.iter().eq([&self.own]);
         if self.is_only_replica && (self.is_older_copy || !is_alone(&self.logged)) {
-            return Verdict::WentBack;
+            return Verdict::WentBack { heir: self.own };
         }
         if let Some(reported) = &self.reported {
             // Recovery asks the voters of the latest log that it knows, so that log must be current.
@@ -102,6 +115,19 @@ impl Facts {
             let has_all = self.others.iter().all(|id| reported.contains_key(id));
             if !has_all && !reported.values().chain([&self.logged]).any(is_current) {
                 return Verdict::Held(Hold::Votes);
+            }
+            // If the other holders are learners, no leader can return what this node has lost.
+            let latest = self
+                .ahead
+                .map_or(Some(&self.logged), |peer| reported.get(&peer));
+            let is_only_voter = has_all && is_alone(&self.voters) && latest.is_some_and(is_alone);
+            let has_lost = self.is_older_copy || self.ahead.is_some();
+            if is_only_voter && has_lost && self.started.contains(&self.own) {
+                let heir = self.ahead.unwrap_or(self.own);
+                return match self.started.contains(&heir) {
+                    true => Verdict::WentBack { heir },
+                    false => Verdict::Held(Hold::Votes),
+                };
             }
         }
         if self.logged.is_superset(&self.voters) {
@@ -162,15 +188,14 @@ impl VoterCheck {
                 }
                 // Sessions have seen terms and sequence numbers that this replica would use again.
                 // The next generation has higher ones.
-                Verdict::WentBack if self.note_loss(node, key).await => {
-                    let node = cluster.id();
+                Verdict::WentBack { heir } if self.note_loss(node, key).await => {
                     cluster.report_placement(PlacementChange::Inherit {
                         group,
                         revision,
-                        node,
+                        node: heir,
                     });
                 }
-                Verdict::WentBack => {}
+                Verdict::WentBack { .. } => {}
             }
         }
     }
@@ -191,8 +216,9 @@ impl VoterCheck {
         tracing::error!(
             group,
             queues,
-            "the only replica of a group is an older copy; its queues continue from that copy, and \
-             messages that they got since are lost. Run `leveret ctl check_damage`"
+            "the only replica of a group is an older copy; its queues continue from that copy or \
+             from a replica that was being added, and later messages are lost. \
+             Run `leveret ctl check_damage`"
         );
         self.noted.insert(key)
     }
@@ -220,7 +246,25 @@ mod tests {
         assert_eq!(facts(&[1], &[1, 2, 3]).verdict(), Verdict::Outdated);
         let lagging = facts(&[1, 2, 3], &[1, 2, 4]);
         assert_eq!(lagging.verdict(), Verdict::Held(Hold::Elections));
-        assert_eq!(facts(&[1, 2, 3], &[1]).verdict(), Verdict::WentBack);
+        assert_eq!(
+            facts(&[1, 2, 3], &[1]).verdict(),
+            Verdict::WentBack { heir: 1 }
+        );
+    }
+
+    #[test]
+    fn only_voter_that_went_back_leaves_the_group_to_the_most_recent_log() {
+        let mut copy = facts(&[1], &[1, 2]);
+        (copy.voters, copy.started) = ([1].into(), [1].into());
+        (copy.is_older_copy, copy.reported) = (true, Some([(2, [1].into())].into()));
+        assert_eq!(copy.verdict(), Verdict::WentBack { heir: 1 });
+        copy.ahead = Some(2);
+        assert_eq!(copy.verdict(), Verdict::Held(Hold::Votes));
+        copy.started.insert(2);
+        assert_eq!(copy.verdict(), Verdict::WentBack { heir: 2 });
+        // A learner that was promoted can be elected.
+        copy.reported = Some([(2, [1, 2].into())].into());
+        assert_eq!(copy.verdict(), Verdict::Passed);
     }
 
     #[test]
