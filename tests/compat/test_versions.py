@@ -88,7 +88,7 @@ def test_standalone_node_is_finalized_only_on_request(unpack):  # noqa: F811
     nodes.stop()
     header = b"LEVCHKP\n" + struct.pack("<I64x", NEWEST + 1)
     (node.data_dir / VERSION_FILE).write_bytes(header + struct.pack("<I", crc32c(header)))
-    with pytest.raises(StartFailed, match="data is at version 6, and the newest version of this build is 5"):
+    with pytest.raises(StartFailed, match=f"data is at version {NEWEST + 1}, and the newest version of this build is {NEWEST}"):
         node.start()
 
 
