@@ -234,6 +234,21 @@ def interrupt(api, vhost, **value):
 
 
 @pytest.mark.leveret_only
+def test_shovel_removes_its_queue_from_a_former_source_vhost(api, vhost):
+    shovel(api, vhost, src_exchange="amq.fanout", dest_exchange="amq.direct")
+    has_state(api, vhost, "running")
+    until(lambda: len(api.get(f"/queues/{vhost}").json) == 1)
+    other = f"{vhost}-other"
+    api.put(f"/vhosts/{other}", {})
+    try:
+        api.put(f"/permissions/{other}/guest", {"configure": ".*", "write": ".*", "read": ".*"})
+        put(api, vhost, src_exchange="amq.fanout", dest_exchange="amq.direct", src_uri=f"amqp:///{other}")
+        until(lambda: [len(api.get(f"/queues/{it}").json) for it in (vhost, other)] == [0, 1])
+    finally:
+        api.delete(f"/vhosts/{other}")
+
+
+@pytest.mark.leveret_only
 def test_mover_does_not_use_up_a_delivery_limit(api, vhost, channel):
     channel.queue_declare("to")
     channel.queue_declare("full", arguments={"x-max-length": 0, "x-overflow": "reject-publish"})

@@ -137,19 +137,38 @@ async fn clean_up(node: Arc<Node>, host: Arc<InProcess>, (vhost, name): Key, old
         });
         tokio::task::spawn_blocking(move || node.propose_and_wait(&clear).is_ok());
     }
-    let shovel = |value: Value| {
+    let parse = |value: Value| {
+        let definition = Definition::parse(&vhost, &name, &value).ok()?;
+        let uris = definition.src_uris.clone();
         let status = Arc::new(Mutex::new(Status::new(&vhost, &name, "", 0)));
-        Some(Shovel::new(
-            Definition::parse(&vhost, &name, &value).ok()?,
-            status,
-            host.clone(),
-        ))
+        let shovel = Shovel::new(definition, status, host.clone());
+        Some((shovel.buffer_name()?, uris, shovel))
     };
-    let kept = new.and_then(shovel).and_then(|it| it.buffer_name());
-    if let Some(old) = shovel(old).filter(|it| it.buffer_name() != kept)
-        && let Err(reason) = old.remove_buffer().await
-    {
-        let queue = old.buffer_name();
+    let Some((queue, old_uris, old)) = parse(old) else {
+        return;
+    };
+    if let Some((_, new_uris, _)) = new.and_then(parse).filter(|it| it.0 == queue) {
+        let pairs = || {
+            old_uris
+                .iter()
+                .flat_map(|a| new_uris.iter().map(move |b| (a, b)))
+        };
+        if pairs()
+            .any(|(a, b)| a.vhost.as_deref().unwrap_or("/") == b.vhost.as_deref().unwrap_or("/"))
+        {
+            // Another address may lead to the same broker, where the queue is still in use.
+            if !pairs().any(|(a, b)| a.host == b.host && a.port == b.port) {
+                tracing::warn!(
+                    %vhost,
+                    queue,
+                    "a shovel's source has a new address. If that is another cluster, the queue \
+                     at the old one keeps filling; drain and delete it"
+                );
+            }
+            return;
+        }
+    }
+    if let Err(reason) = old.remove_buffer().await {
         tracing::warn!(%vhost, queue, %reason, "the queue of a removed shovel stays; drain and delete it");
     }
 }
