@@ -215,6 +215,10 @@ class Writer:
         uri = "amqp:///openstack"
         shovel = {"src-uri": uri, "src-queue": "from", "dest-uri": uri, "dest-queue": "to"}
         self.http("PUT", "/parameters/shovel/openstack/move", {"value": shovel})
+        # A shovel stores its position in a stream before it reports that it runs.
+        self.http("PUT", "/queues/openstack/log", {"durable": True, "arguments": {"x-queue-type": "stream"}})
+        self.http("PUT", "/parameters/shovel/openstack/follow", {"value": {**shovel, "src-queue": "log"}})
+        self.nodes.apis[0].eventually("/shovels", lambda rows: [row["state"] for row in rows] == ["running"] * 2)
 
         channel = self.channel
         channel.exchange("headers", "headers", durable=True)

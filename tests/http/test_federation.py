@@ -262,3 +262,10 @@ def test_policymaker_cannot_federate_from_a_foreign_virtual_host(api, site, name
     assert "may not connect to vhost" in api.user(name).put(path, {"value": {"uri": f"amqp:///{up}"}}).refusal[2]
     assert api.user(name).put(path, {"value": {"uri": "amqp://"}}).status == 201
     api.delete(f"/users/{q(name)}")
+
+
+def test_link_counts_the_messages_that_no_binding_wants(api, site):
+    (up, upstream), (down, downstream) = site("up"), site("down")
+    build_backlog(api, up, upstream, down, downstream)
+    downstream.queue_unbind("inbox", "fed", "k")
+    api.eventually(f"/federation-links/{down}", lambda links: [(it["messages_moved"], it["messages_dropped"]) for it in links] == [(0, 1)])

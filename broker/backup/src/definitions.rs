@@ -26,6 +26,7 @@ pub(crate) enum Phase {
 /// The phase of a command, or `None` if a backup cannot contain it.
 pub(crate) fn phase(command: &Command) -> Option<Phase> {
     match command {
+        _ if crate::positions::vhost_of(command).is_some() => Some(Phase::Late),
         // These would change the restore's own state, or the cluster version.
         Command::SetPolicy(set) if set.operator && is_restore_policy(&set.name) => None,
         Command::SetGlobalParameter(set) if set.name.starts_with("internal_") => None,
@@ -130,6 +131,7 @@ pub(crate) fn retain_vhost(commands: &mut Vec<Command>, vhost: &str) {
     let users: BTreeSet<Name> = inside.filter_map(user_of).cloned().collect();
     commands.retain(|command| {
         is_inside(command).unwrap_or_else(|| user_of(command).is_some_and(|u| users.contains(u)))
+            || crate::positions::vhost_of(command).is_some_and(|name| name == vhost)
     });
 }
 

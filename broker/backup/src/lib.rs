@@ -16,6 +16,7 @@
 pub mod check;
 mod definitions;
 mod format;
+mod positions;
 mod protocol;
 mod service;
 mod tool;

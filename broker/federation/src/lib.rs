@@ -22,5 +22,5 @@ mod status;
 mod supervisor;
 mod upstream;
 
-pub use status::{all_links, answer_request, local_links, restart_link};
+pub use status::{all_drops, all_links, answer_request, local_links, restart_link};
 pub use supervisor::supervise;

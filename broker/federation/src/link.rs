@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use leveret_client::amqp::uri::Uri;
@@ -26,6 +27,8 @@ const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) struct Link {
     pub spec: Arc<LinkSpec>,
     pub report: Mutex<LinkReport>,
+    /// The moved messages that the local exchange routed to no queue.
+    pub dropped: AtomicU64,
     /// The bindings of an exchange link's local exchange. The supervisor keeps them current.
     pub bindings: watch::Sender<Vec<Arc<Binding>>>,
     pub restart: Notify,
@@ -39,6 +42,7 @@ impl Link {
             report: Mutex::new(spec.report(node_name, host.now_ms())),
             bindings: watch::Sender::new(Vec::new()),
             restart: Notify::new(),
+            dropped: AtomicU64::new(0),
             connection_name: format!(
                 "Federation link (upstream: {}, policy: {})",
                 spec.upstream.name, spec.policy
@@ -156,6 +160,22 @@ impl Link {
         match reason {
             Some(reason) => self.set_failed(reason.to_owned()),
             None => self.set_state(LinkState::Running, None),
+        }
+    }
+
+    pub fn count_drop(&self) {
+        let (key, count) = (
+            &self.spec.key,
+            self.dropped.fetch_add(1, Ordering::Relaxed) + 1,
+        );
+        if count.is_power_of_two() {
+            tracing::warn!(
+                vhost = key.vhost.as_str(),
+                name = key.name.as_str(),
+                upstream = key.upstream,
+                count,
+                "federation link dropped unroutable messages. Bind a queue to keep them"
+            );
         }
     }
 

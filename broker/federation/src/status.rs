@@ -1,6 +1,9 @@
 //! Lists and restarts links, on whichever node they run.
 
-use leveret_cluster::version::V5;
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+
+use leveret_cluster::version::{V5, V6};
 use leveret_node::Node;
 use leveret_node::cluster::rpc::RequestKind;
 use leveret_stats::{LinkReport, LinkState};
@@ -15,6 +18,8 @@ use crate::supervisor::Links;
 enum Request {
     /// Returns a list of [`LinkReport`].
     FederationLinks,
+    /// Returns the number of dropped messages by link id. Needs [`V6`].
+    FederationDrops,
     /// Restarts the link with this id, if it is in this virtual host. Returns whether the node runs
     /// it.
     RestartFederationLink(String, Option<String>),
@@ -24,6 +29,7 @@ enum Request {
 pub fn answer_request(node: &Node, request: &[u8]) -> Option<Vec<u8>> {
     let answer = match serde_json::from_slice(request).ok()? {
         Request::FederationLinks => serde_json::to_vec(&local_links(node)),
+        Request::FederationDrops => serde_json::to_vec(&local_drops(node)),
         Request::RestartFederationLink(id, vhost) => {
             serde_json::to_vec(&restart_local(node, &id, vhost.as_deref()))
         }
@@ -66,6 +72,29 @@ pub fn all_links(node: &Node) -> Vec<LinkReport> {
     }
     links.sort_by(|a, b| (&a.vhost, &a.name, &a.upstream).cmp(&(&b.vhost, &b.name, &b.upstream)));
     links
+}
+
+fn local_drops(node: &Node) -> BTreeMap<String, u64> {
+    let links = node.extension::<Links>().0.lock();
+    links
+        .iter()
+        .map(|link| {
+            (
+                link.report.lock().id.clone(),
+                link.dropped.load(Ordering::Relaxed),
+            )
+        })
+        .collect()
+}
+
+/// The number of unroutable messages that each link has dropped, by its id. Blocks.
+pub fn all_drops(node: &Node) -> BTreeMap<String, u64> {
+    let mut drops = local_drops(node);
+    if node.cluster_version() >= V6 {
+        let others: Vec<BTreeMap<String, u64>> = ask_peers(node, &Request::FederationDrops);
+        drops.extend(others.into_iter().flatten());
+    }
+    drops
 }
 
 fn restart_local(node: &Node, id: &str, vhost: Option<&str>) -> bool {

@@ -222,6 +222,10 @@ pub trait Broker: Send + Sync + 'static {
     fn federation_links(&self, _reach: Reach) -> Vec<leveret_stats::LinkReport> {
         Vec::new()
     }
+    /// The number of unroutable messages that each federation link has dropped, by its id.
+    fn federation_drops(&self) -> std::collections::BTreeMap<String, u64> {
+        std::collections::BTreeMap::new()
+    }
     /// Makes a federation link reconnect. Returns false if no node that answers runs it.
     fn restart_federation_link(&self, _vhost: &str, _id: &str) -> bool {
         false

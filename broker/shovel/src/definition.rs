@@ -263,7 +263,16 @@ impl Definition {
                 }
             }
         }
-        Ok((publish, self.properties(&delivery.content, way)))
+        let mut properties = self.properties(&delivery.content, way);
+        let names_queue =
+            publish.exchange.is_empty() && !matches!(self.target, Target::Exchange(_, None));
+        if names_queue {
+            let so_far = properties
+                .as_deref()
+                .unwrap_or(&delivery.content.properties);
+            properties = without_extra_keys(so_far).or(properties);
+        }
+        Ok((publish, properties))
     }
 
     /// The properties of a message, if they change.
@@ -336,6 +345,19 @@ pub struct Way<'a> {
     pub dest_uri: &'a str,
     /// Milliseconds since 1970.
     pub now_ms: u64,
+}
+
+/// Renames `CC` and removes `BCC`, which would route copies to other queues and hide that the
+/// destination is missing. `None` if the message has neither.
+fn without_extra_keys(properties: &[u8]) -> Option<Vec<u8>> {
+    let raw = PropertiesRef::new(properties).headers()?;
+    raw.get(b"CC").or_else(|| raw.get(b"BCC"))?;
+    let mut headers = raw.decode().ok()?;
+    while let Some(keys) = headers.remove("CC") {
+        headers.insert("x-original-cc", keys);
+    }
+    while headers.remove("BCC").is_some() {}
+    Some(PropertiesEdit::new(properties).headers(&headers).to_bytes())
 }
 
 #[cfg(test)]

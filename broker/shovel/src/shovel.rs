@@ -154,6 +154,10 @@ struct Watching<'a> {
 
 impl Watch for Watching<'_> {
     fn forward(&mut self, delivery: &Delivery) -> Result<Forward, Closed> {
+        if self.offsets.is_replaced {
+            let reason = "the stream was declared again, so the shovel starts at its beginning";
+            return Err(Closed::Lost(reason.to_owned()));
+        }
         self.offsets.delivered(delivery);
         let way = Way {
             cluster: &self.cluster,
@@ -162,6 +166,14 @@ impl Watch for Watching<'_> {
             now_ms: self.shovel.host.now_ms(),
         };
         self.shovel.definition.forward(delivery, &way)
+    }
+
+    fn skips(&mut self, delivery: &Delivery) -> bool {
+        self.offsets.is_repeat(delivery)
+    }
+
+    fn waits_for_routes(&self) -> bool {
+        true
     }
 
     fn moved(&mut self, messages: u64) {
@@ -268,12 +280,18 @@ impl Shovel {
         mut position: Position,
         queue: &str,
     ) -> Result<(), Failure> {
+        transfer.watch().offsets.expected = position.last.filter(|_| !position.is_queue);
         let mut ticks = tokio::time::interval(TICK);
         while !transfer.is_done() {
             let is_tick = tokio::select! {
-                stepped = transfer.step() => stepped.map(|()| false)?,
-                _ = ticks.tick() => true,
+                stepped = transfer.step() => stepped.map(|()| false),
+                _ = ticks.tick() => Ok(true),
             };
+            if transfer.watch().offsets.is_replaced {
+                (position.next, position.last) = (Some(0), None);
+                self.store(&position).await?;
+            }
+            let is_tick = is_tick?;
             if is_tick && let Source::Exchange(exchange, key) = &self.definition.source {
                 // An exchange that was deleted and declared again has lost the binding.
                 transfer
@@ -291,6 +309,8 @@ impl Shovel {
                     .is_none_or(|stored| stored.abs_diff(next) > step.into())
                 {
                     position.next = Some(next);
+                    let last = transfer.watch().offsets.last;
+                    position.last = last.filter(|_| position.stream_id.is_none());
                     self.store(&position).await?;
                 }
             }
@@ -327,6 +347,7 @@ impl Shovel {
             stream_id,
             since_s: self.host.now_ms() / 1000,
             next: None,
+            last: None,
             is_queue: stored.is_none()
                 || self.buffer_name().is_some()
                 || uri.host.is_none() && stream_id.is_none(),
@@ -339,7 +360,11 @@ impl Shovel {
             }
             return Ok((fresh, configured.clone()));
         };
-        if position.stream_id != stream_id {
+        if position.stream_id.is_none() && stream_id.is_some() {
+            // The position was restored from a backup.
+            position.stream_id = stream_id;
+            self.store(&position).await?;
+        } else if position.stream_id != stream_id {
             position = Position {
                 next: Some(0),
                 ..fresh
@@ -375,8 +400,7 @@ impl Shovel {
         let is_remote = src_uris.iter().any(|uri| uri.host.is_some());
         let cluster = is_remote.then(|| self.host.cluster_name());
         let identity = serde_json::json!([cluster, vhost, name, exchange, key]).to_string();
-        let fnv = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
-        let hash = identity.bytes().fold(0xcbf2_9ce4_8422_2325, fnv);
+        let hash = crate::position::fnv(identity.bytes());
         Some(format!("shovel: {name:.50} {hash:016x}"))
     }
 

@@ -8,7 +8,7 @@
 //! Messages in flight are bounded by the prefetch count, [`UNCONFIRMED_MAX`], and the destination's
 //! write backlog.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use leveret_client::amqp::{BACKLOG_BYTES, Client, Closed, Content, Delivery, Event, short};
@@ -26,6 +26,8 @@ pub const UNCONFIRMED_MAX: usize = 65_536;
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 /// Bytes of unacknowledged messages from which no more are taken.
 const KEPT_BYTES_MAX: usize = 64 << 20;
+/// The time without progress after which a destination is reported as stalled.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The consumer's tag.
 pub(crate) const CONSUMER_TAG: &str = "shovel";
 
@@ -93,6 +95,11 @@ pub trait Watch {
     fn stalled(&mut self, _reason: Option<&str>) {}
     /// The destination exchange has routed a message to no queue. It also counts as moved.
     fn dropped(&mut self) {}
+    /// Whether a message waits if the queue that it names is missing, or its exchange has no
+    /// bindings. Otherwise it is dropped.
+    fn waits_for_routes(&self) -> bool {
+        false
+    }
     /// Every delivery up to this tag is acknowledged.
     fn acknowledged(&mut self, _tag: u64) {}
     /// Whether a message is acknowledged at the source without being published.
@@ -106,6 +113,7 @@ enum State {
     Waits,
     Confirmed,
     Refused,
+    Unrouted,
 }
 
 /// Copies of the unacknowledged messages. Retries use them, because a requeue would count towards
@@ -125,8 +133,24 @@ struct Kept {
     /// A return is a failure, and not the work of a filter.
     needs_route: bool,
     is_refused: bool,
+    /// The tags that found no route. Messages with other routes pass them.
+    unrouted: BTreeSet<u64>,
+    /// Why the last of them found none.
+    no_route: String,
+    /// When they are published again.
+    reroute_at: Option<Instant>,
     /// Why a message was set aside. It stays unacknowledged until the transfer ends.
     set_aside: Option<String>,
+}
+
+/// Tracks whether messages arrive.
+#[derive(Default)]
+struct Stall {
+    /// When the destination counts as stalled, unless it makes progress.
+    deadline: Option<Instant>,
+    is_overdue: bool,
+    /// The last argument of [`Watch::stalled`].
+    reported: Option<String>,
 }
 
 /// The messages in flight.
@@ -137,6 +161,7 @@ struct OnTheWay {
     /// The publish sequence number of the first message.
     first: u64,
     kept: Kept,
+    stall: Stall,
 }
 
 impl OnTheWay {
@@ -237,6 +262,7 @@ impl<'a, W: Watch> Transfer<'a, W> {
                 messages: VecDeque::new(),
                 first: 1,
                 kept: Kept::default(),
+                stall: Stall::default(),
             },
             published: None,
             to_take: plan.limit,
@@ -297,8 +323,13 @@ impl<'a, W: Watch> Transfer<'a, W> {
     pub async fn step(&mut self) -> Result<(), Failure> {
         let takes = self.takes();
         let wake = self.pause.or_else(|| self.patient_until(takes));
-        let timer = async {
-            match wake {
+        let OnTheWay { kept, stall, .. } = &self.on_the_way;
+        let (reroute_at, stall_at) = (
+            kept.reroute_at,
+            stall.deadline.filter(|_| !stall.is_overdue),
+        );
+        let timer = |at| async move {
+            match at {
                 Some(at) => sleep_until(at).await,
                 None => std::future::pending().await,
             }
@@ -309,11 +340,13 @@ impl<'a, W: Watch> Transfer<'a, W> {
                 let event = event.or_else(|closed| self.recover(closed).map(|()| None))?;
                 self.destination_says(event)?;
             }
+            () = timer(reroute_at) => self.reroute(),
             event = self.source.step(takes) => {
                 let event = event.map_err(Failure::Source)?;
                 self.source_says(event)?;
             }
-            () = timer => match self.pause.take() {
+            () = timer(stall_at) => self.on_the_way.stall.is_overdue = true,
+            () = timer(wake) => match self.pause.take() {
                 Some(_) => self.heard = Instant::now(),
                 None => return Err(self.set_aside_failure().unwrap_or(Failure::Silent)),
             },
@@ -324,8 +357,102 @@ impl<'a, W: Watch> Transfer<'a, W> {
         if blocked != self.was_blocked {
             self.was_blocked = blocked;
             self.watch.blocked(blocked);
+            if let Some(reason) = self
+                .on_the_way
+                .stall
+                .reported
+                .as_deref()
+                .filter(|_| !blocked)
+            {
+                self.watch.stalled(Some(reason));
+            }
         }
+        self.report_stall();
         Ok(())
+    }
+
+    /// Reports why messages do not arrive, if that has changed.
+    fn report_stall(&mut self) {
+        let OnTheWay {
+            messages,
+            kept,
+            stall,
+            ..
+        } = &mut self.on_the_way;
+        if self.was_blocked || messages.is_empty() && self.destination.is_written() {
+            (stall.deadline, stall.is_overdue) = (None, false);
+        } else if stall.deadline.is_none() {
+            (stall.deadline, stall.is_overdue) = (Some(Instant::now() + STALL_TIMEOUT), false);
+        }
+        let reason = if stall.is_overdue {
+            Some("the destination does not answer: messages have waited for 10 s")
+        } else if kept.is_refused {
+            Some("the destination refuses messages: a queue is full or has a duplicate")
+        } else if !kept.unrouted.is_empty() {
+            Some(kept.no_route.as_str())
+        } else {
+            kept.set_aside.as_deref()
+        };
+        if !self.was_blocked && reason != stall.reported.as_deref() {
+            stall.reported = reason.map(str::to_owned);
+            self.watch.stalled(reason);
+        }
+    }
+
+    /// Handles a message that the destination routed to no queue. Only a filter may drop it.
+    fn returned(&mut self, text: &str) {
+        let returned = self.destination.take_returned().filter(|(method, _)| {
+            match method.exchange.is_empty() {
+                // The client that asked for a direct reply never returns under that name.
+                true => !method
+                    .routing_key
+                    .as_bytes()
+                    .starts_with(b"amq.rabbitmq.reply-to"),
+                false => text == leveret_topology::NO_BINDINGS,
+            }
+        });
+        let Some((method, content)) = returned.filter(|_| self.watch.waits_for_routes()) else {
+            return self.watch.dropped();
+        };
+        let OnTheWay { messages, kept, .. } = &mut self.on_the_way;
+        kept.no_route = match method.exchange.is_empty() {
+            true => format!(
+                "the destination has no queue {:?}",
+                method.routing_key.to_string_lossy()
+            ),
+            false => format!(
+                "the destination exchange {:?} has no bindings",
+                method.exchange.to_string_lossy()
+            ),
+        };
+        // A return has no sequence number, and a broker may have changed its properties. Unless a
+        // message is equal to it, all that have its route and body are published again.
+        let mut similar = Vec::new();
+        for (tag, state) in messages.iter_mut().filter(|it| it.1 == State::Waits) {
+            if let Some((publish, sent)) = kept.messages.get(tag)
+                && (&publish.exchange, &publish.routing_key)
+                    == (&method.exchange, &method.routing_key)
+                && sent.body == content.body
+            {
+                if sent.properties == content.properties {
+                    *state = State::Unrouted;
+                    return;
+                }
+                similar.push(state);
+            }
+        }
+        for state in similar {
+            *state = State::Unrouted;
+        }
+    }
+
+    /// Queues the messages that found no route for another attempt.
+    fn reroute(&mut self) {
+        let OnTheWay { messages, kept, .. } = &mut self.on_the_way;
+        let in_flight: BTreeSet<u64> = messages.iter().map(|(tag, _)| *tag).collect();
+        let due = kept.unrouted.difference(&in_flight).chain(&kept.unsent);
+        let due: BTreeSet<u64> = due.copied().collect();
+        (kept.unsent, kept.reroute_at) = (due.into_iter().collect(), None);
     }
 
     /// Whether the plan's limit is reached, and all messages are acknowledged.
@@ -388,6 +515,7 @@ impl<'a, W: Watch> Transfer<'a, W> {
         let body = &delivery.content.body;
         if self.plan.ack_mode != AckMode::OnConfirm {
             self.destination.publish(publish.clone(), properties, body);
+            self.on_the_way.stall.deadline = None;
         }
         if let Some(left) = &mut self.to_take {
             *left -= 1;
@@ -396,6 +524,14 @@ impl<'a, W: Watch> Transfer<'a, W> {
             AckMode::OnConfirm => {
                 let kept = &mut self.on_the_way.kept;
                 kept.needs_route = publish.mandatory;
+                // A message keeps its place behind the last one that waits for the same route.
+                let last = kept.unrouted.last().and_then(|tag| kept.messages.get(tag));
+                let waits = kept.reroute_at.is_some()
+                    && last.is_some_and(|(last, _)| {
+                        last.exchange == publish.exchange
+                            && (!last.exchange.is_empty()
+                                || last.routing_key == publish.routing_key)
+                    });
                 kept.bytes += properties.len() + body.len();
                 let content = Content {
                     properties: properties.to_vec(),
@@ -412,6 +548,9 @@ impl<'a, W: Watch> Transfer<'a, W> {
                     ),
                 );
                 match self.destination.fits_header(properties) {
+                    true if waits => {
+                        kept.unrouted.insert(delivery.tag);
+                    }
                     true => kept.unsent.push_back(delivery.tag),
                     false => self.set_aside("its headers exceed the destination's frame_max"),
                 }
@@ -427,7 +566,6 @@ impl<'a, W: Watch> Transfer<'a, W> {
 
     fn set_aside(&mut self, why: &str) {
         let reason = format!("a message stays at the source: {why}");
-        self.watch.stalled(Some(&reason));
         self.on_the_way.kept.set_aside = Some(reason);
     }
 
@@ -449,6 +587,9 @@ impl<'a, W: Watch> Transfer<'a, W> {
         self.destination.put(ConfirmSelect { no_wait: false });
         way.first = 1;
         let open = std::mem::take(&mut way.messages);
+        for (tag, _) in &open {
+            way.kept.unrouted.remove(tag);
+        }
         if open.len() == 1 {
             self.set_aside(&closed.to_string());
         } else {
@@ -509,7 +650,9 @@ impl<'a, W: Watch> Transfer<'a, W> {
                 self.on_the_way
                     .settle(nack.delivery_tag, nack.multiple, state);
             }
-            Some(Event::Returned(..)) if !self.on_the_way.kept.needs_route => self.watch.dropped(),
+            Some(Event::Returned(_, text)) if !self.on_the_way.kept.needs_route => {
+                self.returned(&text);
+            }
             Some(Event::Returned(code, text)) => {
                 return Err(Failure::Unroutable(format!("{code} {text}")));
             }
@@ -517,19 +660,21 @@ impl<'a, W: Watch> Transfer<'a, W> {
         }
         let (mut through, mut count) = (None, 0);
         while let Some((tag, state)) = self.on_the_way.take() {
+            self.on_the_way.stall.deadline = None;
             let kept = &mut self.on_the_way.kept;
             if let Some((_, content)) = kept.messages.get(&tag) {
                 kept.proven_bytes = kept.proven_bytes.max(content.body.len());
             }
-            if state == State::Refused {
+            kept.unrouted.remove(&tag);
+            if state == State::Unrouted {
+                kept.unrouted.insert(tag);
+                kept.reroute_at
+                    .get_or_insert_with(|| Instant::now() + REFUSED_PAUSE);
+            } else if state == State::Refused {
                 kept.unsent
                     .insert(kept.unsent.partition_point(|it| *it < tag), tag);
                 self.pause = Some(Instant::now() + REFUSED_PAUSE);
-                if !std::mem::replace(&mut kept.is_refused, true) {
-                    self.watch.stalled(Some(
-                        "the destination refuses messages: a queue is full or has a duplicate",
-                    ));
-                }
+                kept.is_refused = true;
             } else if let Some((_, content)) = kept.messages.remove(&tag) {
                 kept.bytes -= content.properties.len() + content.body.len();
                 count += 1;
@@ -560,7 +705,6 @@ impl<'a, W: Watch> Transfer<'a, W> {
         }
         if kept.is_refused && kept.unsent.is_empty() && (through.is_some() || messages.is_empty()) {
             kept.is_refused = false;
-            self.watch.stalled(kept.set_aside.as_deref());
         }
         Ok(())
     }
@@ -578,6 +722,7 @@ mod tests {
             messages: (1..=count).map(|n| (n * 10, State::Waits)).collect(),
             first: 1,
             kept: Kept::default(),
+            stall: Stall::default(),
         }
     }
 

@@ -384,6 +384,10 @@ impl Broker for NodeBroker {
         }
     }
 
+    fn federation_drops(&self) -> std::collections::BTreeMap<String, u64> {
+        leveret_federation::all_drops(&self.node)
+    }
+
     fn restart_federation_link(&self, vhost: &str, id: &str) -> bool {
         leveret_federation::restart_link(&self.node, id, Some(vhost))
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use leveret_node::Node;
 use leveret_shovel::shovel::Host;
-use leveret_topology::{Command, QueueType, SetGlobalParameter};
+use leveret_topology::{Command, QueueType, SHOVEL_POSITION, SetGlobalParameter};
 use serde_json::Value;
 use tokio::io::DuplexStream;
 use tokio::runtime::Handle;
@@ -25,7 +25,7 @@ impl InProcess {
 
 /// The global parameter with a shovel's position. Its prefix keeps it out of exports.
 pub(super) fn position_name(vhost: &str, name: &str) -> String {
-    format!("internal_shovel {}", serde_json::json!([vhost, name]))
+    format!("{SHOVEL_POSITION}{}", serde_json::json!([vhost, name]))
 }
 
 impl Host for InProcess {

@@ -84,6 +84,10 @@ pub use routing::{MessageAttributes, NoAttributes, Publication};
 pub use snapshot::SnapshotError;
 pub use state::{Topology, VHost};
 
+/// The reply text with which a mover gets a message back from an exchange without bindings.
+pub const NO_BINDINGS: &str = "NO_ROUTE - the exchange has no bindings";
+/// The prefix of the global parameter with a shovel's position. `["VHOST","NAME"]` follows.
+pub const SHOVEL_POSITION: &str = "internal_shovel ";
 /// The name of the operator policy with which a restore holds a virtual host's queues.
 pub const HOLD_POLICY: &str = "internal_restore";
 /// The name of the operator policy that replaces [`HOLD_POLICY`] in the last step of a restore. Its

@@ -1,5 +1,6 @@
 //! The headers by which a moved message keeps its route and passes deduplication windows.
 
+use leveret_node::Attributes;
 use leveret_protocol::PropertiesRef;
 use leveret_protocol::properties::PropertiesEdit;
 use leveret_topology::{Actor, DedupBy, Permission, QueueInfo, Resource};
@@ -34,7 +35,7 @@ pub(super) fn count_move(core: &Core, queue: &QueueInfo, properties: &[u8]) -> O
 }
 
 /// The exchange and routing key that a migrated message had, and its properties without that
-/// header. The user must be allowed to write to the exchange.
+/// header. The user must be allowed to write that key to the exchange.
 pub(super) fn origin(core: &mut Core, properties: &[u8]) -> Result<Option<[Vec<u8>; 3]>, Fault> {
     let Some(origin) = core
         .is_migration
@@ -45,17 +46,50 @@ pub(super) fn origin(core: &mut Core, properties: &[u8]) -> Result<Option<[Vec<u
     };
     let name = String::from_utf8_lossy(&origin[0]);
     core.authorized(|core| {
+        let client_id = core
+            .session
+            .client_id
+            .as_deref()
+            .map(|id| ("client_id", id));
         let actor = Actor {
             user: &core.session.user,
             connection: None,
-            variables: &[],
+            variables: client_id.as_slice(),
         };
         let exchange = Resource::exchange(&core.session.vhost, &name);
-        core.node
-            .topology()
-            .check_permission(&actor, exchange, Permission::Write)
+        let topology = core.node.topology();
+        topology.check_permission(&actor, exchange, Permission::Write)?;
+        topology
+            .exchange(&core.session.vhost, &name)
+            .map_or(Ok(()), |info| {
+                topology.check_topic_permission(&actor, info, &origin[1], Permission::Write)
+            })
     })?;
     Ok(Some(origin))
+}
+
+/// Whether a mover's message was unroutable because its exchange had no bindings, and not because
+/// they filtered it out.
+pub(super) fn is_unbound(core: &Core, exchange: &[u8], key: &[u8], properties: &[u8]) -> bool {
+    let (vhost, name) = (&core.session.vhost, String::from_utf8_lossy(exchange));
+    let topology = core.node.topology();
+    let alternate = topology
+        .exchange(vhost, &name)
+        .and_then(|it| topology.exchange(vhost, it.alternate_exchange.as_ref()?));
+    let has_rule = alternate.is_some()
+        || topology
+            .vhost(vhost)
+            .is_some_and(|it| it.binding_count(&name) > 0);
+    drop(topology);
+    // The first binding may have been added since the message was routed.
+    let properties = PropertiesRef::new(properties);
+    let routes_now = || {
+        let queues = core
+            .node
+            .route_own(vhost, &name, &[key], &Attributes::new(&properties));
+        !queues.is_empty()
+    };
+    !has_rule || routes_now()
 }
 
 fn split_origin(properties: &[u8]) -> Option<[Vec<u8>; 3]> {

@@ -367,12 +367,19 @@ pub fn put_return(
     channel: u16,
     (exchange, routing_key, properties, body): (&[u8], &[u8], &[u8], &[u8]),
 ) {
+    let reply_text = match core.is_mover
+        && !exchange.is_empty()
+        && super::mover::is_unbound(core, exchange, routing_key, properties)
+    {
+        true => leveret_topology::NO_BINDINGS,
+        false => ReplyCode::NoRoute.name(),
+    };
     encode::put_content(
         &mut core.out,
         channel,
         &Return {
             reply_code: ReplyCode::NoRoute.code(),
-            reply_text: ReplyCode::NoRoute.name().as_bytes(),
+            reply_text: reply_text.as_bytes(),
             exchange,
             routing_key,
         },

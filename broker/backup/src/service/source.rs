@@ -38,6 +38,7 @@ impl Source {
         lease: Duration,
     ) -> Result<Source, Failure> {
         let is_wanted = |name: &str| vhost.as_deref().is_none_or(|wanted| wanted == name);
+        let positions = crate::positions::capture(&node.topology());
         let mut captured = Vec::new();
         for mut holder in Holder::start_all(node, vhost.as_deref(), lease)? {
             let vhost = vhost.clone();
@@ -93,6 +94,7 @@ impl Source {
             source.holders.push_back(holder);
         }
         let mut commands = definitions.into_commands().map_err(refused)?;
+        commands.extend(positions);
         if let Some(name) = &vhost {
             retain_vhost(&mut commands, name);
         }

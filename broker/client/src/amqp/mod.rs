@@ -21,7 +21,8 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use leveret_protocol::encode::{put_heartbeat, put_method};
 use leveret_protocol::method::{
-    BasicPublish, ChannelClose, ChannelCloseOk, ChannelOpen, ConnectionClose, ConnectionCloseOk,
+    BasicPublish, BasicReturn, ChannelClose, ChannelCloseOk, ChannelOpen, ConnectionClose,
+    ConnectionCloseOk,
 };
 use leveret_protocol::{FrameKind, Method, ReplyCode, ShortStr, parse_frame};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -153,6 +154,7 @@ pub struct Client {
     /// A write failed. Input that the peer sent before is still read.
     write_failed: bool,
     serves_movers: bool,
+    returned: Option<(BasicReturn, Content)>,
     cluster_name: Option<String>,
 }
 
@@ -192,6 +194,7 @@ impl Client {
             unflushed: false,
             write_failed: false,
             serves_movers: false,
+            returned: None,
             cluster_name: None,
         }
     }
@@ -359,10 +362,24 @@ impl Client {
     /// # Errors
     /// The peer closed the channel or the connection, or the connection was lost.
     pub async fn step(&mut self, read: bool) -> Result<Option<Event>, Closed> {
-        if read && let Some(event) = self.pending.pop_front() {
-            return Ok(Some(event.into()));
+        let mut incoming = match read && !self.pending.is_empty() {
+            true => self.pending.pop_front(),
+            false => self.advance(read).await?,
+        };
+        if let Some(Incoming {
+            method: Method::BasicReturn(method),
+            content: Some(content),
+            ..
+        }) = &mut incoming
+        {
+            self.returned = Some((BasicReturn::clone(method), std::mem::take(content)));
         }
-        Ok(self.advance(read).await?.map(Event::from))
+        Ok(incoming.map(Event::from))
+    }
+
+    /// Takes the message of the last [`Event::Returned`].
+    pub fn take_returned(&mut self) -> Option<(BasicReturn, Content)> {
+        self.returned.take()
     }
 
     /// Waits, without a timeout, for the next method from the peer, and writes queued output

@@ -123,6 +123,10 @@ impl Watch for Forwarder<'_> {
         self.link.report.lock().moved += messages;
     }
 
+    fn dropped(&mut self) {
+        self.link.count_drop();
+    }
+
     fn blocked(&mut self, blocked: bool) {
         self.stalled(blocked.then_some("an alarm blocks local publishers"));
     }

@@ -23,6 +23,7 @@ import { vhostField } from "./exchanges.js";
  * @property {string} status
  * @property {string} [error]
  * @property {number} messages_moved
+ * @property {number} messages_dropped
  */
 /** @typedef {{vhost: string, name: string, value: Record<string, unknown> | null}} Upstream */
 
@@ -90,6 +91,7 @@ export function federation() {
     { name: "From", cell: (link) => `${link.uri} ${link.upstream_exchange ?? link.upstream_queue}` },
     { name: "State", cell: (link) => (link.error ? h("span.bad", {}, `${link.status}: ${link.error}`) : link.status) },
     { name: "Moved", number: true, cell: (link) => count(link.messages_moved) },
+    { name: "Dropped", number: true, cell: (link) => count(link.messages_dropped) },
     { name: "Node", cell: (link) => link.node },
     { name: "", cell: (link) => changes && h("button", { type: "button", "data-key": `restart-${link.id}`, onclick: () => restart(link) }, "Restart") },
   ];

@@ -8,7 +8,15 @@ use crate::call::Call;
 use crate::reply::{Failure, Reply, Result};
 use crate::text::plain_time;
 
-fn item(link: &LinkReport) -> Value {
+fn items(call: &Call, links: &[LinkReport]) -> Vec<Value> {
+    let drops = call.broker().federation_drops();
+    links
+        .iter()
+        .map(|link| item(link, drops.get(&link.id).copied().unwrap_or(0)))
+        .collect()
+}
+
+fn item(link: &LinkReport, dropped: u64) -> Value {
     let mut fields = Map::new();
     for (name, value) in [
         ("id", link.id.as_str()),
@@ -29,7 +37,11 @@ fn item(link: &LinkReport) -> Value {
             fields.insert(name.to_owned(), json!(value));
         }
     }
-    fields.insert("messages_moved".to_owned(), json!(link.moved));
+    fields.insert(
+        "messages_moved".to_owned(),
+        json!(link.moved.saturating_sub(dropped)),
+    );
+    fields.insert("messages_dropped".to_owned(), json!(dropped));
     Value::Object(fields)
 }
 
@@ -47,19 +59,19 @@ fn visible(call: &Call) -> Result<Vec<LinkReport>> {
 }
 
 pub fn list(call: &Call) -> Result {
-    call.list(visible(call)?.iter().map(item).collect(), &["vhost"])
+    call.list(items(call, &visible(call)?), &["vhost"])
 }
 
 pub fn list_down(call: &Call) -> Result {
     let mut links = visible(call)?;
     links.retain(|link| link.state == LinkState::Error);
-    call.list(links.iter().map(item).collect(), &["vhost"])
+    call.list(items(call, &links), &["vhost"])
 }
 
 pub fn get(call: &Call) -> Result {
-    let links = visible(call)?;
-    let link = links.iter().find(|link| link.id == call.param("id"));
-    call.one(item(link.ok_or_else(Failure::missing)?))
+    let mut links = visible(call)?;
+    links.retain(|link| link.id == call.param("id"));
+    call.one(items(call, &links).pop().ok_or_else(Failure::missing)?)
 }
 
 /// The node in the path is ignored, because the link may have moved since it was listed.
