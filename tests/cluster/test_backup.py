@@ -193,6 +193,10 @@ def assert_round_trip(source, target, file):
 
     assert "Restored 78 messages in 48 queues of 2 virtual hosts" in run(target[0], "restore", file)
     again, after = saved(target[-1])
+    if len(source) != len(target):
+        # A standalone node has no replica counts.
+        for fields in (fields for command in again + definitions for fields in command.values()):
+            fields["arguments"] = [pair for pair in fields.get("arguments", []) if pair[0] != "x-internal-given"]
     assert again == definitions
     assert after["events"] == before["events"]
     assert contents(after) == contents(before)

@@ -2,14 +2,14 @@
 //!
 //! Unlike RabbitMQ's JSON, commands keep the types of arguments, and server-named queues.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use leveret_protocol::ReplyCode;
 use leveret_topology::{
-    Binding, ChangeBinding, Command, DeclareExchange, DeclareQueue, Destination, ExchangeInfo,
-    Exported, ImportOptions, Name, PutVhost, QueueInfo, Refusal, Topology, is_restore_policy,
-    plan_import,
+    Arguments, Binding, ChangeBinding, Command, DeclareExchange, DeclareQueue, Destination,
+    ExchangeInfo, Exported, Given, ImportOptions, Name, PutVhost, QueueInfo, Refusal, Topology,
+    is_restore_policy, plan_import,
 };
 use serde_json::Value;
 
@@ -141,15 +141,23 @@ pub(crate) struct Definitions {
     exchanges: Vec<Arc<ExchangeInfo>>,
     queues: Vec<Arc<QueueInfo>>,
     bindings: Vec<(Name, Arc<Binding>)>,
+    /// What the queues got at their declares, by virtual host and queue name.
+    given: BTreeMap<(Name, Name), Given>,
 }
 
 impl Definitions {
-    pub(crate) fn of(topology: &Topology) -> Definitions {
+    /// `with_given` says whether the cluster version allows [`Given`].
+    pub(crate) fn of(topology: &Topology, with_given: bool) -> Definitions {
+        let given = |queue: &Arc<QueueInfo>| {
+            let given = topology.given_to(queue).filter(|_| with_given)?;
+            Some(((queue.vhost.clone(), queue.name.clone()), given))
+        };
         let mut definitions = Definitions {
             exported: topology.export_definitions(env!("CARGO_PKG_VERSION")),
             exchanges: Vec::new(),
             queues: Vec::new(),
             bindings: Vec::new(),
+            given: topology.queues().filter_map(given).collect(),
         };
         for vhost in topology.vhosts() {
             definitions.exchanges.extend(vhost.exchanges());
@@ -194,7 +202,25 @@ impl Definitions {
                 commands.push(Command::Bind((vhost, &**binding).into()));
             }
         }
+        for (queue, arguments) in commands.iter_mut().filter_map(created_queue) {
+            match self.given.get(&queue) {
+                Some(given) => given.add_to(arguments),
+                // A client may have declared the queue with an argument of the same name.
+                None => Given::remove_from(arguments),
+            }
+        }
         Ok(commands)
+    }
+}
+
+/// The virtual host and name of the queue that a command creates, and the command's arguments.
+pub(crate) fn created_queue(command: &mut Command) -> Option<((Name, Name), &mut Arguments)> {
+    match command {
+        Command::DeclareQueue(it) => Some(((it.vhost.clone(), it.name.clone()), &mut it.arguments)),
+        Command::DeclareExchange(it) => {
+            Some(((it.vhost.clone(), it.delay_queue()?), &mut it.arguments))
+        }
+        _ => None,
     }
 }
 

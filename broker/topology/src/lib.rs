@@ -73,9 +73,9 @@ pub use ops::queues::{check_exclusive_access, in_use, not_empty};
 pub use outcome::{BindingChange, Outcome, QueueChange};
 pub use pattern::{Pattern, PatternError, check_pattern, compile_pattern};
 pub use placement::{
-    ADMISSIONS_MAX, InitialMember, MemberRules, NodePlacement, PLACED_DURABLE, PLACED_TRANSIENT,
-    PLACEMENT_VERSION, PlacedGroup, PlacedReplica, PlacementChange, ReplicaClass, ReplicaRequest,
-    ReplicaState,
+    ADMISSIONS_MAX, Given, InitialMember, MemberRules, NodePlacement, PLACED_DURABLE,
+    PLACED_TRANSIENT, PLACEMENT_VERSION, PlacedGroup, PlacedReplica, PlacementChange, ReplicaClass,
+    ReplicaRequest, ReplicaState,
 };
 pub use policy::{ApplyTo, Policy, parse_max_age};
 pub use refusal::Refusal;

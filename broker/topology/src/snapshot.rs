@@ -111,6 +111,9 @@ struct QueueRecord {
     #[serde(default)]
     exclusive_owner: Option<OwnerId>,
     group: u32,
+    /// See [`VHost::kept_priority`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    max_priority: Option<u8>,
     #[serde(default)]
     arguments: Arguments,
     #[serde(default)]
@@ -197,7 +200,7 @@ impl From<&VHost> for VhostRecord {
         let mut queues: Vec<_> = vhost
             .queues
             .iter()
-            .map(|queue| QueueRecord::from(&**queue))
+            .map(|queue| QueueRecord::of(queue, vhost))
             .collect();
         queues.sort_unstable_by_key(|queue| queue.id);
         let pairs = |map: &BTreeMap<(Name, Name), Value>| {
@@ -252,8 +255,8 @@ impl From<&ExchangeInfo> for ExchangeRecord {
     }
 }
 
-impl From<&QueueInfo> for QueueRecord {
-    fn from(info: &QueueInfo) -> Self {
+impl QueueRecord {
+    fn of(info: &QueueInfo, vhost: &VHost) -> Self {
         QueueRecord {
             id: info.id,
             name: info.name.clone(),
@@ -262,6 +265,7 @@ impl From<&QueueInfo> for QueueRecord {
             auto_delete: info.auto_delete,
             exclusive_owner: info.exclusive_owner,
             group: info.group,
+            max_priority: vhost.kept_priority(info),
             arguments: info.arguments.clone(),
             declared_by: info.declared_by.clone(),
         }
@@ -371,6 +375,8 @@ impl QueueRecord {
             operator_policy: None,
             settings: vhost.recent_settings.clone(),
         };
-        vhost.with_policies(&info)
+        let mut info = vhost.with_policies(&info);
+        info.keep_priority(self.max_priority);
+        info
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use leveret_cluster::version::V6;
 use leveret_ctl::protocol::Failure;
 use leveret_node::Node;
 use leveret_node::backup::is_held;
@@ -56,6 +57,7 @@ impl Source {
             product_version: env!("CARGO_PKG_VERSION").to_owned(),
             vhost: vhost.clone(),
         };
+        let with_given = node.cluster_version() >= V6;
         let topology = node.topology();
         if let Some(name) = &vhost {
             topology.expect_vhost(name).map_err(|r| refused(r.text))?;
@@ -67,7 +69,7 @@ impl Source {
                 held.name().as_str()
             )));
         }
-        let definitions = Definitions::of(&topology);
+        let definitions = Definitions::of(&topology, with_given);
         drop(topology);
 
         let mut source = Source {

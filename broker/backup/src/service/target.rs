@@ -8,21 +8,24 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use leveret_cluster::version::V2;
+use leveret_cluster::version::{V2, V6};
 use leveret_ctl::protocol::Failure;
 use leveret_node::Node;
 use leveret_node::backup::is_held;
 use leveret_protocol::ReplyCode;
 use leveret_queue::{EntryBuilder, NewMessage};
 use leveret_topology::{
-    ApplyTo, ClearGlobalParameter, Command, DeclareQueue, DeletePolicy, DeleteUser, HOLD_POLICY,
-    Name, PAUSE_POLICY, QueueInfo, QueueType, SetGlobalParameter, SetPolicy, Topology, VHost,
+    ApplyTo, ClearGlobalParameter, Command, DeclareQueue, DeletePolicy, DeleteUser, Given,
+    HOLD_POLICY, Name, PAUSE_POLICY, QueueInfo, QueueType, SetGlobalParameter, SetPolicy, Topology,
+    VHost,
 };
 use serde::{Deserialize, Serialize};
 
 use super::leases::Leases;
 use super::{batch, refused, temporary};
-use crate::definitions::{Phase, describe, is_built_in, may_skip, phase, user_of, vhost_of};
+use crate::definitions::{
+    Phase, created_queue, describe, is_built_in, may_skip, phase, user_of, vhost_of,
+};
 use crate::format::PAYLOAD_BYTES_MAX;
 use crate::protocol::{Done, QueueName, RestoreId, RestoreStep};
 
@@ -157,6 +160,12 @@ fn begin(
 
 fn define(node: &Node, commands: Vec<Command>) -> Result<(), Failure> {
     for mut command in commands {
+        // An earlier release would store the argument.
+        if node.cluster_version() < V6
+            && let Some((_, arguments)) = created_queue(&mut command)
+        {
+            Given::remove_from(arguments);
+        }
         match &mut command {
             Command::PutVhost(put) => {
                 let vhost = put.name.clone();

@@ -16,6 +16,7 @@ use crate::command::{DeclareExchange, DeclareQueue};
 use crate::model::{ExchangeInfo, ExchangePlugin, ExchangeType, Name, QueueInfo, Resource};
 use crate::ops::exchanges::exchange_type;
 use crate::outcome::Outcome;
+use crate::placement::given;
 use crate::refusal::Refusal;
 use crate::state::Topology;
 
@@ -168,6 +169,13 @@ impl Topology {
             declare
                 .arguments
                 .insert(REPLICAS_ARGUMENT, replicas.clone());
+        }
+        if let Some(value) = exchange.arguments.text(given::ARGUMENT)
+            && exchange.keep_existing
+            && self.keeps_given()
+        {
+            declare.arguments.insert(given::ARGUMENT, value);
+            declare.keep_existing = true;
         }
         let mut outcome = self.apply_declare_queue(index, &declare)?;
         outcome.queue = None;

@@ -97,6 +97,13 @@ impl QueueInfo {
         Resource::queue(&self.vhost, &self.name)
     }
 
+    /// Overrides the highest priority that the current policies give, unless `kept` is `None`.
+    pub(crate) fn keep_priority(&mut self, kept: Option<u8>) {
+        if let Some(kept) = kept {
+            Arc::make_mut(&mut self.settings).max_priority = (kept > 0).then_some(kept);
+        }
+    }
+
     /// Whether it belongs to one connection.
     pub fn is_exclusive(&self) -> bool {
         self.exclusive_owner.is_some()

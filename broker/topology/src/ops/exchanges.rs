@@ -11,6 +11,7 @@ use crate::model::{ExchangeInfo, ExchangePlugin, ExchangeType, PluginRecord, Res
 use crate::ops::arguments::check_equivalent;
 use crate::ops::queues::{check_equal, check_reserved, exchange_argument, in_use};
 use crate::outcome::Outcome;
+use crate::placement::Given;
 use crate::refusal::Refusal;
 use crate::state::{Topology, VHost};
 
@@ -108,7 +109,10 @@ impl Topology {
             let vhost = self.expect_vhost(&declare.vhost)?;
             let mut exchange = vhost.new_exchange(kind, declare);
             if let Some(plugin) = ExchangePlugin::from_name(&declare.kind) {
-                let arguments = declare.arguments.without(delay::GROUP_ARGUMENT);
+                let mut arguments = declare.arguments.without(delay::GROUP_ARGUMENT);
+                if declare.keep_existing && self.keeps_given() {
+                    Given::remove_from(&mut arguments);
+                }
                 let record = PluginRecord { plugin, id: index };
                 exchange.arguments = arguments.with_plugin(Some(record));
             }

@@ -4,7 +4,7 @@ pub(crate) mod arguments;
 mod bindings;
 mod cluster_version;
 pub(crate) mod exchanges;
-mod nodes;
+pub(crate) mod nodes;
 mod parameters;
 mod pattern_version;
 mod plugin_version;

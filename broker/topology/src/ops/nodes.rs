@@ -34,7 +34,7 @@ fn other_disk(name: &str) -> String {
 }
 
 /// A node that has not come up yet.
-fn unseen(id: u64, name: &Name, state: NodeState) -> NodeInfo {
+pub(crate) fn unseen(id: u64, name: &Name, state: NodeState) -> NodeInfo {
     NodeInfo {
         id,
         name: name.clone(),

@@ -22,6 +22,7 @@ const POLICIES_MAX: usize = 1000;
 
 impl Topology {
     pub(super) fn apply_set_policy(&mut self, set: &SetPolicy) -> Result<Outcome, Refusal> {
+        let keeps_priorities = self.keeps_given();
         let vhost = self
             .vhosts
             .get_mut(&set.vhost)
@@ -50,7 +51,13 @@ impl Topology {
             changed: true,
             ..Outcome::default()
         };
-        vhost.follow_policy(&set.name, set.operator, previous.as_ref(), &mut outcome);
+        vhost.follow_policy(
+            &set.name,
+            set.operator,
+            previous.as_ref(),
+            keeps_priorities,
+            &mut outcome,
+        );
         Ok(outcome)
     }
 
@@ -58,6 +65,7 @@ impl Topology {
         &mut self,
         delete: &DeletePolicy,
     ) -> Result<Outcome, Refusal> {
+        let keeps_priorities = self.keeps_given();
         let vhost = self
             .vhosts
             .get_mut(&delete.vhost)
@@ -68,7 +76,13 @@ impl Topology {
             changed: true,
             ..Outcome::default()
         };
-        vhost.follow_policy(&delete.name, delete.operator, Some(&previous), &mut outcome);
+        vhost.follow_policy(
+            &delete.name,
+            delete.operator,
+            Some(&previous),
+            keeps_priorities,
+            &mut outcome,
+        );
         Ok(outcome)
     }
 }
@@ -187,6 +201,7 @@ impl VHost {
         name: &Name,
         is_operator: bool,
         previous: Option<&Policy>,
+        keeps_priorities: bool,
         outcome: &mut Outcome,
     ) {
         let (rivals, others) = match is_operator {
@@ -210,7 +225,9 @@ impl VHost {
         let queues = self.queues.iter().filter_map(|before| {
             let (policy, operator) = (before.policy.as_ref(), before.operator_policy.as_ref());
             let matches = |policy: &Policy| policy.matches_queue(&before.name, before.kind);
-            let after = change.effective(policy, operator, matches)?.queue(before);
+            let mut after = change.effective(policy, operator, matches)?.queue(before);
+            let declared = before.settings.max_priority.unwrap_or(0);
+            after.keep_priority(keeps_priorities.then_some(declared));
             (after != **before).then(|| (before.clone(), after))
         });
         let queues: Vec<_> = queues.collect();
@@ -249,6 +266,17 @@ impl VHost {
     pub(crate) fn with_policies(&mut self, queue: &QueueInfo) -> QueueInfo {
         let queue = self.queue_policies(&queue.name, queue.kind).queue(queue);
         self.with_shared_settings(queue)
+    }
+
+    /// The highest priority that a queue got at its declare, if its policies now give another.
+    pub(crate) fn kept_priority(&self, queue: &QueueInfo) -> Option<u8> {
+        let (policy, operator) = (queue.policy.as_ref(), queue.operator_policy.as_ref());
+        let policies = Effective {
+            policy: policy.and_then(|name| self.policies.get(name)),
+            operator: operator.and_then(|name| self.operator_policies.get(name)),
+        };
+        let declared = queue.settings.max_priority;
+        (policies.max_priority(&queue.arguments) != declared).then(|| declared.unwrap_or(0))
     }
 
     /// Returns the exchange's record with the current policies applied.

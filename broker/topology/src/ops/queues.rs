@@ -99,9 +99,12 @@ impl Topology {
             ..Outcome::default()
         };
         if outcome.queue.is_none() {
-            let placed = self.place_queue(index, declare);
+            let (given, declare) = self.take_given(declare)?;
+            let class = self.class_of(&declare, &given);
+            let placed = self.place_queue(index, &declare, class);
             let vhost = self.expect_vhost_mut(&declare.vhost)?;
-            let mut queue = vhost.new_queue(QueueId(index), declare);
+            let mut queue = vhost.new_queue(QueueId(index), &declare);
+            queue.keep_priority(given.max_priority);
             queue.group = placed.unwrap_or(queue.group);
             let queue = Arc::new(queue);
             vhost.insert_queue(queue.clone(), &mut outcome);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::model::QueueInfo;
+use crate::placement::given;
 use crate::state::Topology;
 
 impl Topology {
@@ -11,13 +12,19 @@ impl Topology {
     pub fn regroup(&mut self, mut group_of: impl FnMut(&QueueInfo) -> u32) {
         let mut queues: Vec<Arc<QueueInfo>> = self.queues().cloned().collect();
         queues.sort_unstable_by_key(|queue| queue.id);
+        // Below this version, the members of a cluster derive all settings from the policies.
+        let keeps_priorities = self.cluster_version() >= given::VERSION;
         for before in queues {
-            let after = Arc::new(QueueInfo {
-                group: group_of(&before),
-                ..QueueInfo::clone(&before)
-            });
-            let vhost = self.vhosts.get_mut(&before.vhost);
-            if let Some(slot) = vhost.and_then(|vhost| vhost.queues.get_mut(&before.name)) {
+            let Some(vhost) = self.vhosts.get_mut(&before.vhost) else {
+                continue;
+            };
+            let mut after = match keeps_priorities {
+                true => QueueInfo::clone(&before),
+                false => vhost.with_policies(&before),
+            };
+            after.group = group_of(&before);
+            let after = Arc::new(after);
+            if let Some(slot) = vhost.queues.get_mut(&before.name) {
                 *slot = Arc::clone(&after);
             }
             self.queues_by_id.insert(after.id, after);

@@ -62,28 +62,38 @@ impl Topology {
     /// The group for the new queue that the command at `index` declares, unless the command's own
     /// choice stands. A proposer that prefers a placed group names it as `placement.mirrored`, and
     /// a base group as `placement.local`.
-    pub(crate) fn place_queue(&mut self, index: u64, declare: &DeclareQueue) -> Option<u32> {
+    pub(crate) fn place_queue(
+        &mut self,
+        index: u64,
+        declare: &DeclareQueue,
+        class: Option<ReplicaClass>,
+    ) -> Option<u32> {
         let preferred = self.placed_group(declare.placement.mirrored);
         let base = preferred.map(|_| declare.placement.local);
-        self.choose_placed_group(index, declare).or(base)
+        let durable = declare.durable && declare.exclusive_owner.is_none();
+        let choose =
+            |class| self.choose_placed_group(index, class, durable, declare.placement.mirrored);
+        class.and_then(choose).or(base)
     }
 
-    /// The placed group for a new queue. `None` if the queue is for every node, or if its class has
-    /// no group and all ids are used.
+    /// The placed group for a new queue. `None` if its class has no group and all ids are used.
     ///
     /// A class gets another group once all that it has contain a queue, up to
     /// [`Topology::groups_wanted`], or if none of them has a majority. Otherwise the queue goes to
     /// the group that the proposer named, or to the one with the fewest queues.
-    fn choose_placed_group(&mut self, index: u64, declare: &DeclareQueue) -> Option<u32> {
-        let class = self.declared_class(declare)?;
-        let durable = declare.durable && declare.exclusive_owner.is_none();
+    pub(super) fn choose_placed_group(
+        &mut self,
+        index: u64,
+        class: ReplicaClass,
+        durable: bool,
+        preferred: u32,
+    ) -> Option<u32> {
         let groups = || {
             let all = self.groups_of(&class, durable);
             all.filter(|(_, group)| !group.is_reduced())
         };
         let available = || groups().filter(|(_, group)| self.are_most_up(group.voters()));
         let is_complete = groups().count() >= self.groups_wanted(&class);
-        let preferred = declare.placement.mirrored;
         if is_complete && available().any(|(id, _)| id == preferred) {
             return Some(preferred);
         }

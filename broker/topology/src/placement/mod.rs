@@ -7,12 +7,14 @@
 //! - `class` reads what a queue asks for.
 //! - `choose` picks or creates the group of a new queue.
 //! - `change` has the commands that change the table.
+//! - `given` keeps a queue's class and priorities through a restore and through growth.
 //! - `rules` has an operator's choices for the members of a group.
 
 mod change;
 mod choose;
 mod class;
 mod drained;
+pub(crate) mod given;
 mod rules;
 #[cfg(test)]
 mod tests;
@@ -25,6 +27,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::change::PARAMETER;
 pub use self::change::PlacementChange;
 pub use self::class::{ReplicaClass, ReplicaRequest};
+pub use self::given::Given;
 pub use self::rules::MemberRules;
 use crate::model::{Name, NodeInfo, NodeState};
 use crate::state::Topology;

@@ -70,6 +70,15 @@ impl<'a> Effective<'a> {
         }
     }
 
+    /// The highest priority of a new queue with these arguments.
+    pub(crate) fn max_priority(&self, arguments: &Arguments) -> Option<u8> {
+        let merge = Merge {
+            policies: self,
+            arguments,
+        };
+        merge.max_priority()
+    }
+
     fn ha_mode(&self) -> Option<HaMode> {
         let params = self.get("ha-params");
         match self.text("ha-mode")?.as_str() {

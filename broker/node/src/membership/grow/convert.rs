@@ -63,7 +63,7 @@ fn prepare(node: &Node, disk: &dyn Disk) -> Result<NodeName, String> {
         topology.apply(index, &keep_version).map_err(|e| e.text)?;
     }
     let machines_by_id: Vec<&Machine> = machines.iter().map(|machine| &**machine).collect();
-    let mut states = queue_states(node, &mut topology, &machines_by_id)?;
+    let mut states = queue_states(node, &mut topology, index, &machines_by_id)?;
     let mut state = index.to_le_bytes().to_vec();
     Applied::default().encode(&mut state);
     state.extend_from_slice(&topology.snapshot());
@@ -86,23 +86,29 @@ fn delete_exclusive_queues(topology: &mut Topology, index: u64) -> Result<(), St
     Ok(())
 }
 
-/// Spreads the queues evenly over the replicated groups, in `topology` too, and returns each
+/// Spreads the queues over the groups of their replica classes, in `topology` too, and returns each
 /// group's encoded state. `machines` are those of the local groups, from group 1 on.
 fn queue_states(
     node: &Node,
     topology: &mut Topology,
+    index: u64,
     machines: &[&Machine],
 ) -> Result<Vec<(GroupId, Vec<u8>)>, String> {
     // This runtime is never started. It defines the groups and their checkpoint format.
     let groups_per_class = node.config().cluster.queue_groups.into();
     let cluster = ClusterNode::new(files::NODE, 0, groups_per_class, node.bodies());
-    let mut placed = [0; 2];
+    let default_replicas = node.config().placement().default_replicas;
+    let placed = topology.place_standalone_queues(index, files::NODE, default_replicas);
+    let placed = BTreeMap::from_iter(placed);
+    let mut in_base_groups = [0; 2];
     // The queues that move from one group to another, with their highest priority levels.
     let mut moves: BTreeMap<(GroupId, GroupId), BTreeMap<u64, u8>> = BTreeMap::new();
     topology.regroup(|queue| {
-        let count = &mut placed[usize::from(queue.durable)];
-        let group = cluster.choose_group(*count, queue.durable, false);
-        *count += 1;
+        let group = placed.get(&queue.id.0).copied().unwrap_or_else(|| {
+            let count = &mut in_base_groups[usize::from(queue.durable)];
+            *count += 1;
+            cluster.choose_group(*count - 1, queue.durable, false)
+        });
         let moved = moves.entry((queue.group, group)).or_default();
         moved.insert(queue.id.0, settings(queue).max_priority);
         group
@@ -125,12 +131,17 @@ fn queue_states(
             replica.adopt_keys(id, &keys);
         }
     }
-    let states = cluster.groups().iter().map(|mirrored| {
-        let group = &mirrored.group;
-        group.replace(replicas.remove(&group.id()).unwrap_or_default());
-        (group.id(), group.checkpoint())
+    let base = cluster.groups().iter().map(|mirrored| mirrored.group.id());
+    let ids = base.chain(topology.placed_groups().map(|(id, _)| id));
+    let states = ids.map(|id| {
+        let group = &cluster
+            .mirrored(id)
+            .ok_or_else(|| format!("group {id} cannot be created"))?
+            .group;
+        group.replace(replicas.remove(&id).unwrap_or_default());
+        Ok((id, group.checkpoint()))
     });
-    Ok(states.collect())
+    states.collect()
 }
 
 /// Appends copied messages as a record that a standalone node's recovery ignores.

@@ -15,9 +15,11 @@ use leveret_cluster::name::NodeName;
 use leveret_cluster::peers::Peer;
 use leveret_cluster::power::Power;
 use leveret_cluster::raft::checkpoint::Head;
-use leveret_cluster::raft::types::{Membership, StoredMembership, Vote, log_id, member_id};
+use leveret_cluster::raft::types::{
+    Membership, StoredMembership, Vote, log_id, member_id, with_admission,
+};
 use leveret_cluster::wire::hello::random;
-use leveret_cluster::{GroupId, MIRRORED_DURABLE, address_book};
+use leveret_cluster::{GroupId, MIRRORED_DURABLE, address_book, is_placed};
 use leveret_config::{Config, PeerDiscovery};
 use leveret_storage::Location;
 use leveret_storage::checkpoint::{self, Covers};
@@ -56,15 +58,6 @@ pub(super) fn stage(
     let (journal, dir) = (node.store().journal(), checkpoints_dir(node.config()));
     let location = journal.end();
     journal.wait_durable(location).map_err(|e| e.to_string())?;
-    let (me, last) = (member_id(NODE, 0), Some(log_id(TERM, index)));
-    let voters = Membership::new_with_defaults(vec![[me].into()], []);
-    let head = Head {
-        member: me,
-        vote: Some(Vote::new_committed(TERM, me)),
-        purged: last,
-        applied: last,
-        membership: StoredMembership::new(last, voters),
-    };
     let write = |name: &str, covers: Covers, data: &[u8]| {
         checkpoint::write(disk, &dir, &format!("{STAGED}{name}"), &covers, data)
             .map_err(|e| e.to_string())
@@ -84,10 +77,27 @@ pub(super) fn stage(
             term: TERM,
             ..nothing
         };
-        write(&format!("group-{group}"), covers, &head.encode(state))?;
+        write(
+            &format!("group-{group}"),
+            covers,
+            &first_head(*group, index).encode(state),
+        )?;
     }
     // This marker makes recovery start at the checkpoints instead of at the journal's beginning.
     write("round", nothing, &[])
+}
+
+fn first_head(group: GroupId, index: u64) -> Head {
+    let me = with_admission(member_id(NODE, 0), is_placed(group).into());
+    let last = Some(log_id(TERM, index));
+    let voters = Membership::new_with_defaults(vec![[me].into()], []);
+    Head {
+        member: me,
+        vote: Some(Vote::new_committed(TERM, me)),
+        purged: last,
+        applied: last,
+        membership: StoredMembership::new(last, voters),
+    }
 }
 
 /// Makes the node the first member of a new cluster. The store must be closed.

@@ -1,0 +1,135 @@
+//! Keeps the two things that a declare fixes for good, the replica class and the priorities, when a
+//! restore declares the queue again and when a standalone node becomes a cluster.
+
+use std::borrow::Cow;
+
+use serde::{Deserialize, Serialize};
+
+use super::ReplicaClass;
+use crate::command::DeclareQueue;
+use crate::model::{Arguments, NodeInfo, NodeState, QueueInfo};
+use crate::ops::nodes::unseen;
+use crate::refusal::Refusal;
+use crate::state::Topology;
+
+/// The cluster version that introduces [`Given`].
+pub(crate) const VERSION: u16 = 6;
+/// The argument of a declare with `keep_existing` that holds a [`Given`] as JSON. It is not stored.
+pub(crate) const ARGUMENT: &str = "x-internal-given";
+
+/// What an existing queue got at its declare. Policies and defaults decide a missing field.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Given {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replicas: Option<Replicas>,
+    /// The highest priority; 0 for a queue without priorities.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) max_priority: Option<u8>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Replicas {
+    All,
+    Class(ReplicaClass),
+}
+
+impl Given {
+    /// Makes the declare of a queue or a delayed exchange ask for these values, whatever the policies
+    /// and defaults are. The declare must have `keep_existing`.
+    pub fn add_to(&self, arguments: &mut Arguments) {
+        Given::remove_from(arguments);
+        arguments.insert(ARGUMENT, serde_json::json!(self).to_string().as_str());
+    }
+
+    /// Undoes [`Given::add_to`].
+    pub fn remove_from(arguments: &mut Arguments) {
+        *arguments = arguments.without(ARGUMENT);
+    }
+}
+
+impl Topology {
+    /// Whether a declare may carry a [`Given`], and a queue's record keeps its priorities when its
+    /// policy changes. A standalone node has no peer that could apply a command differently.
+    pub(crate) fn keeps_given(&self) -> bool {
+        self.nodes.is_empty() || self.cluster_version() >= VERSION
+    }
+
+    /// What a restore needs besides a queue's arguments and policies, if anything. The replicas of a
+    /// standalone node's queue are those that it asks for.
+    pub fn given_to(&self, queue: &QueueInfo) -> Option<Given> {
+        let requested = |_| self.replica_class(&queue.arguments, queue.settings.ha_mode.as_ref());
+        let class = match self.nodes.is_empty() {
+            true => queue.requested_replicas().map(requested),
+            false => Some(self.placed_group(queue.group).map(|g| g.class.clone())),
+        };
+        let given = Given {
+            replicas: class.map(|class| class.map_or(Replicas::All, Replicas::Class)),
+            max_priority: self.vhost(&queue.vhost)?.kept_priority(queue),
+        };
+        (given != Given::default()).then_some(given)
+    }
+
+    /// Splits [`ARGUMENT`] from a declare.
+    pub(crate) fn take_given<'d>(
+        &self,
+        declare: &'d DeclareQueue,
+    ) -> Result<(Given, Cow<'d, DeclareQueue>), Refusal> {
+        let given = declare.arguments.text(ARGUMENT);
+        let Some(given) = given.filter(|_| declare.keep_existing && self.keeps_given()) else {
+            return Ok((Given::default(), Cow::Borrowed(declare)));
+        };
+        let given = serde_json::from_str(given)
+            .map_err(|error| Refusal::precondition(format!("invalid arg '{ARGUMENT}': {error}")))?;
+        let mut declare = declare.clone();
+        Given::remove_from(&mut declare.arguments);
+        Ok((given, Cow::Owned(declare)))
+    }
+
+    /// The class of a new queue; `None` if it is not to be placed.
+    pub(crate) fn class_of(&self, declare: &DeclareQueue, given: &Given) -> Option<ReplicaClass> {
+        match &given.replicas {
+            None => self.declared_class(declare),
+            // The constructors bound and sort what the file says.
+            Some(Replicas::Class(class)) if self.has_placement() => {
+                let named = ReplicaClass::of_nodes(class.nodes.iter().cloned());
+                named.or(Some(ReplicaClass::of_count(class.count.into())))
+            }
+            Some(_) => None,
+        }
+    }
+
+    /// Creates the placed groups for a standalone node's queues, and returns the id and group of
+    /// each queue that is not for every node. `node` has started each group as its only voter, under
+    /// admission 1. The caller writes those replicas and calls [`Topology::regroup`].
+    pub fn place_standalone_queues(
+        &mut self,
+        index: u64,
+        node: u64,
+        default_replicas: Option<u8>,
+    ) -> Vec<(u64, u32)> {
+        if self.cluster_version() < VERSION || !self.nodes.is_empty() {
+            return Vec::new();
+        }
+        // The node is listed only for the choice. It announces itself when it starts as a member.
+        let member = unseen(node, &"".into(), NodeState::Member);
+        self.nodes.insert(node, NodeInfo { up: true, ..member });
+        self.table.nodes.entry(node).or_default().default_replicas = default_replicas;
+        let mut queues: Vec<_> = self.queues().cloned().collect();
+        queues.sort_unstable_by_key(|queue| queue.id);
+        let placed = queues.iter().filter_map(|queue| {
+            let class = self.replica_class(&queue.arguments, queue.settings.ha_mode.as_ref())?;
+            let group = self.choose_placed_group(index, class, queue.durable, queue.group)?;
+            self.table.count_queue(group, 1);
+            Some((queue.id.0, group))
+        });
+        let placed = placed.collect();
+        let groups = self.table.groups.values_mut();
+        for replica in groups.flat_map(|group| group.replicas.values_mut()) {
+            replica.started = true;
+        }
+        self.nodes.clear();
+        self.table.nodes.clear();
+        placed
+    }
+}
