@@ -129,3 +129,16 @@ def test_restored_shovel_resumes_its_stream(api, name, vhost, channel, managed, 
         with there.connection:
             there.queue_declare("to")
             assert take(there, "to")[2] == b"3"
+
+
+@pytest.mark.parametrize("arguments", [{}, {"x-queue-type": "quorum", "x-single-active-consumer": True}], ids=["plain", "single"])
+def test_messages_that_are_set_aside_do_not_fill_the_prefetch_window(api, vhost, channel, managed, arguments):
+    api.put("/users/mover", {"password": "secret", "tags": ""})
+    api.put(f"/permissions/{vhost}/mover", {"configure": ".*", "write": ".*", "read": ".*"})
+    channel.queue_declare("mixed", durable=True, arguments=arguments)
+    for n in range(5):
+        channel.basic_publish("", "mixed", b"foreign", pika.BasicProperties(user_id="guest"))
+        channel.basic_publish("", "mixed", b"%d" % n)
+    shovel(api, vhost, src_queue="mixed", src_prefetch_count=1, dest_queue="to", dest_uri=managed.server.url(vhost, "mover:secret"))
+    assert [int(take(channel, "to")[2]) for _ in range(5)] == list(range(5))
+    api.eventually(f"/queues/{vhost}/mixed", lambda queue: (queue["messages"], queue["consumers"]) == (5, 1))

@@ -282,6 +282,7 @@ impl Shovel {
     ) -> Result<(), Failure> {
         transfer.watch().offsets.expected = position.last.filter(|_| !position.is_queue);
         let mut ticks = tokio::time::interval(TICK);
+        let (mut tag, mut passed) = (CONSUMER_TAG.to_owned(), 0);
         while !transfer.is_done() {
             let is_tick = tokio::select! {
                 stepped = transfer.step() => stepped.map(|()| false),
@@ -292,6 +293,24 @@ impl Shovel {
                 self.store(&position).await?;
             }
             let is_tick = is_tick?;
+            let is_queue = position.is_queue || transfer.watch().offsets.next.is_none();
+            if is_queue
+                && transfer.set_aside_count() - passed > usize::from(self.definition.prefetch / 2)
+            {
+                // Messages that were set aside fill the prefetch window, and a new consumer has an
+                // empty one. It starts first, or an auto-delete queue would be deleted.
+                passed = transfer.set_aside_count();
+                let old = std::mem::replace(&mut tag, format!("{CONSUMER_TAG}-{passed}"));
+                let mut consume = transfer.consume(&tag)?;
+                consume.arguments = self.definition.consumer_arguments.clone();
+                transfer.source().put(consume);
+                transfer
+                    .source()
+                    .put(leveret_protocol::method::BasicCancel {
+                        consumer_tag: short(&old).map_err(Failure::Source)?,
+                        no_wait: false,
+                    });
+            }
             if is_tick && let Source::Exchange(exchange, key) = &self.definition.source {
                 // An exchange that was deleted and declared again has lost the binding.
                 transfer

@@ -8,7 +8,9 @@
 //! Messages in flight are bounded by the prefetch count, [`UNCONFIRMED_MAX`], and the destination's
 //! write backlog.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+mod in_flight;
+
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use leveret_client::amqp::{BACKLOG_BYTES, Client, Closed, Content, Delivery, Event, short};
@@ -18,12 +20,15 @@ use leveret_protocol::method::{
 use leveret_protocol::{FieldTable, Method, ReplyCode};
 use tokio::time::{Instant, sleep_until};
 
+use self::in_flight::{InFlight, Kept, Stall, State};
 use crate::definition::{AckMode, Forward};
 
 /// The limit on unconfirmed messages.
 pub const UNCONFIRMED_MAX: usize = 65_536;
 /// The pause in consuming after the destination nacks a message.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+/// The pause doubles up to this for an exchange, whose other queues get a copy with each retry.
+const REFUSED_PAUSE_MAX: Duration = Duration::from_secs(32);
 /// Bytes of unacknowledged messages from which no more are taken.
 const KEPT_BYTES_MAX: usize = 64 << 20;
 /// The time without progress after which a destination is reported as stalled.
@@ -108,93 +113,13 @@ pub trait Watch {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum State {
-    Waits,
-    Confirmed,
-    Refused,
-    Unrouted,
-}
-
-/// Copies of the unacknowledged messages. Retries use them, because a requeue would count towards
-/// the source's delivery limit.
-#[derive(Default)]
-struct Kept {
-    messages: BTreeMap<u64, (BasicPublish, Content)>,
-    bytes: usize,
-    /// The tags that wait to be published.
-    unsent: VecDeque<u64>,
-    /// How many of them go one at a time, to find the one that closes the channel.
-    suspects: usize,
-    /// The largest answered body. A larger one goes alone, so its refusal repeats no other.
-    proven_bytes: usize,
-    /// The message in flight went alone.
-    is_alone: bool,
-    /// A return is a failure, and not the work of a filter.
-    needs_route: bool,
-    is_refused: bool,
-    /// The tags that found no route. Messages with other routes pass them.
-    unrouted: BTreeSet<u64>,
-    /// Why the last of them found none.
-    no_route: String,
-    /// When they are published again.
-    reroute_at: Option<Instant>,
-    /// Why a message was set aside. It stays unacknowledged until the transfer ends.
-    set_aside: Option<String>,
-}
-
-/// Tracks whether messages arrive.
-#[derive(Default)]
-struct Stall {
-    /// When the destination counts as stalled, unless it makes progress.
-    deadline: Option<Instant>,
-    is_overdue: bool,
-    /// The last argument of [`Watch::stalled`].
-    reported: Option<String>,
-}
-
-/// The messages in flight.
-#[derive(Default)]
-struct OnTheWay {
-    /// Tags at the source, in the order of publishing.
-    messages: VecDeque<(u64, State)>,
-    /// The publish sequence number of the first message.
-    first: u64,
-    kept: Kept,
-    stall: Stall,
-}
-
-impl OnTheWay {
-    /// The destination has confirmed or refused a message, or all up to it.
-    fn settle(&mut self, number: u64, multiple: bool, state: State) {
-        let Some(at) = number.checked_sub(self.first) else {
-            return;
-        };
-        let at = usize::try_from(at).unwrap_or(usize::MAX);
-        let from = if multiple { 0 } else { at };
-        let settled = self.messages.iter_mut().take(at.saturating_add(1));
-        for (_, before) in settled.skip(from).filter(|(_, s)| *s == State::Waits) {
-            *before = state;
-        }
-    }
-
-    /// Takes the first message, if it is settled.
-    fn take(&mut self) -> Option<(u64, State)> {
-        self.messages
-            .front()
-            .filter(|(_, state)| *state != State::Waits)?;
-        self.first += 1;
-        self.messages.pop_front()
-    }
-}
-
 /// A transfer that its owner drives step by step, and whose consumer the owner starts and cancels.
 pub struct Transfer<'a, W> {
     source: &'a mut Client,
     destination: &'a mut Client,
     plan: &'a Plan<'a>,
     watch: &'a mut W,
-    on_the_way: OnTheWay,
+    in_flight: InFlight,
     /// With [`AckMode::OnPublish`]: the last message that is not acknowledged yet, and how many there are.
     published: Option<(u64, u64)>,
     /// Messages that may still be taken.
@@ -258,7 +183,7 @@ impl<'a, W: Watch> Transfer<'a, W> {
             destination,
             plan,
             watch,
-            on_the_way: OnTheWay {
+            in_flight: InFlight {
                 messages: VecDeque::new(),
                 first: 1,
                 kept: Kept::default(),
@@ -300,19 +225,20 @@ impl<'a, W: Watch> Transfer<'a, W> {
     fn takes(&self) -> bool {
         self.to_take != Some(0)
             && self.pause.is_none()
-            && self.on_the_way.kept.unsent.is_empty()
-            && self.on_the_way.kept.bytes < KEPT_BYTES_MAX
+            && self.in_flight.kept.unsent.is_empty()
+            && self.in_flight.kept.bytes < KEPT_BYTES_MAX
+            && self.set_aside_count() < UNCONFIRMED_MAX
             && !self.destination.is_blocked()
             && self.destination.backlog() < BACKLOG_BYTES
             && self.source.backlog() < BACKLOG_BYTES
-            && self.on_the_way.messages.len() < UNCONFIRMED_MAX
+            && self.in_flight.messages.len() < UNCONFIRMED_MAX
     }
 
     /// The deadline for the next delivery. There is none while messages are in flight, since they
     /// may fill the prefetch window while the destination is slow.
     fn patient_until(&self, takes: bool) -> Option<Instant> {
         let patience = self.plan.patience?;
-        let can_come = takes && self.on_the_way.messages.is_empty();
+        let can_come = takes && self.in_flight.messages.is_empty();
         can_come.then(|| self.heard + patience)
     }
 
@@ -323,7 +249,7 @@ impl<'a, W: Watch> Transfer<'a, W> {
     pub async fn step(&mut self) -> Result<(), Failure> {
         let takes = self.takes();
         let wake = self.pause.or_else(|| self.patient_until(takes));
-        let OnTheWay { kept, stall, .. } = &self.on_the_way;
+        let InFlight { kept, stall, .. } = &self.in_flight;
         let (reroute_at, stall_at) = (
             kept.reroute_at,
             stall.deadline.filter(|_| !stall.is_overdue),
@@ -345,7 +271,7 @@ impl<'a, W: Watch> Transfer<'a, W> {
                 let event = event.map_err(Failure::Source)?;
                 self.source_says(event)?;
             }
-            () = timer(stall_at) => self.on_the_way.stall.is_overdue = true,
+            () = timer(stall_at) => self.in_flight.stall.is_overdue = true,
             () = timer(wake) => match self.pause.take() {
                 Some(_) => self.heard = Instant::now(),
                 None => return Err(self.set_aside_failure().unwrap_or(Failure::Silent)),
@@ -358,7 +284,7 @@ impl<'a, W: Watch> Transfer<'a, W> {
             self.was_blocked = blocked;
             self.watch.blocked(blocked);
             if let Some(reason) = self
-                .on_the_way
+                .in_flight
                 .stall
                 .reported
                 .as_deref()
@@ -373,12 +299,12 @@ impl<'a, W: Watch> Transfer<'a, W> {
 
     /// Reports why messages do not arrive, if that has changed.
     fn report_stall(&mut self) {
-        let OnTheWay {
+        let InFlight {
             messages,
             kept,
             stall,
             ..
-        } = &mut self.on_the_way;
+        } = &mut self.in_flight;
         if self.was_blocked || messages.is_empty() && self.destination.is_written() {
             (stall.deadline, stall.is_overdue) = (None, false);
         } else if stall.deadline.is_none() {
@@ -414,7 +340,7 @@ impl<'a, W: Watch> Transfer<'a, W> {
         let Some((method, content)) = returned.filter(|_| self.watch.waits_for_routes()) else {
             return self.watch.dropped();
         };
-        let OnTheWay { messages, kept, .. } = &mut self.on_the_way;
+        let InFlight { messages, kept, .. } = &mut self.in_flight;
         kept.no_route = match method.exchange.is_empty() {
             true => format!(
                 "the destination has no queue {:?}",
@@ -448,7 +374,7 @@ impl<'a, W: Watch> Transfer<'a, W> {
 
     /// Queues the messages that found no route for another attempt.
     fn reroute(&mut self) {
-        let OnTheWay { messages, kept, .. } = &mut self.on_the_way;
+        let InFlight { messages, kept, .. } = &mut self.in_flight;
         let in_flight: BTreeSet<u64> = messages.iter().map(|(tag, _)| *tag).collect();
         let due = kept.unrouted.difference(&in_flight).chain(&kept.unsent);
         let due: BTreeSet<u64> = due.copied().collect();
@@ -457,13 +383,13 @@ impl<'a, W: Watch> Transfer<'a, W> {
 
     /// Whether the plan's limit is reached, and all messages are acknowledged.
     pub(crate) fn is_done(&self) -> bool {
-        self.to_take == Some(0) && self.on_the_way.kept.messages.is_empty()
+        self.to_take == Some(0) && self.in_flight.kept.messages.is_empty()
     }
 
     pub(crate) async fn finish(mut self) -> Result<(), Failure> {
         while !self.is_done() {
             let is_idle =
-                self.on_the_way.messages.is_empty() && self.on_the_way.kept.unsent.is_empty();
+                self.in_flight.messages.is_empty() && self.in_flight.kept.unsent.is_empty();
             let ends = self.plan.refusal_fails && self.to_take == Some(0) && is_idle;
             let stepped = match self.set_aside_failure().filter(|_| ends) {
                 Some(failure) => Err(failure),
@@ -515,14 +441,14 @@ impl<'a, W: Watch> Transfer<'a, W> {
         let body = &delivery.content.body;
         if self.plan.ack_mode != AckMode::OnConfirm {
             self.destination.publish(publish.clone(), properties, body);
-            self.on_the_way.stall.deadline = None;
+            self.in_flight.stall.deadline = None;
         }
         if let Some(left) = &mut self.to_take {
             *left -= 1;
         }
         match self.plan.ack_mode {
             AckMode::OnConfirm => {
-                let kept = &mut self.on_the_way.kept;
+                let kept = &mut self.in_flight.kept;
                 kept.needs_route = publish.mandatory;
                 // A message keeps its place behind the last one that waits for the same route.
                 let last = kept.unrouted.last().and_then(|tag| kept.messages.get(tag));
@@ -552,7 +478,10 @@ impl<'a, W: Watch> Transfer<'a, W> {
                         kept.unrouted.insert(delivery.tag);
                     }
                     true => kept.unsent.push_back(delivery.tag),
-                    false => self.set_aside("its headers exceed the destination's frame_max"),
+                    false => self.set_aside(
+                        delivery.tag,
+                        "its headers exceed the destination's frame_max",
+                    ),
                 }
             }
             AckMode::OnPublish => {
@@ -564,13 +493,25 @@ impl<'a, W: Watch> Transfer<'a, W> {
         Ok(())
     }
 
-    fn set_aside(&mut self, why: &str) {
+    fn set_aside(&mut self, tag: u64, why: &str) {
         let reason = format!("a message stays at the source: {why}");
-        self.on_the_way.kept.set_aside = Some(reason);
+        let kept = &mut self.in_flight.kept;
+        kept.set_aside = Some(reason);
+        kept.set_aside_count += 1;
+        // The entry stays without its content, so that no multiple ack covers the tag.
+        if let Some((_, content)) = kept.messages.get_mut(&tag) {
+            let content = std::mem::take(content);
+            kept.bytes -= content.properties.len() + content.body.len();
+        }
+    }
+
+    /// The number of messages that the destination cannot take.
+    pub(crate) fn set_aside_count(&self) -> usize {
+        self.in_flight.kept.set_aside_count
     }
 
     fn set_aside_failure(&self) -> Option<Failure> {
-        let reason = self.on_the_way.kept.set_aside.clone()?;
+        let reason = self.in_flight.kept.set_aside.clone()?;
         Some(Failure::Destination(Closed::Refused(
             ReplyCode::PreconditionFailed.code(),
             reason,
@@ -579,7 +520,7 @@ impl<'a, W: Watch> Transfer<'a, W> {
 
     /// Reopens a channel that the destination has closed because of one message.
     fn recover(&mut self, closed: Closed) -> Result<(), Failure> {
-        let way = &mut self.on_the_way;
+        let way = &mut self.in_flight;
         if !closed.is(ReplyCode::PreconditionFailed) || way.messages.is_empty() {
             return Err(Failure::Destination(closed));
         }
@@ -590,8 +531,8 @@ impl<'a, W: Watch> Transfer<'a, W> {
         for (tag, _) in &open {
             way.kept.unrouted.remove(tag);
         }
-        if open.len() == 1 {
-            self.set_aside(&closed.to_string());
+        if let (1, Some((tag, _))) = (open.len(), open.front()) {
+            self.set_aside(*tag, &closed.to_string());
         } else {
             way.kept.unsent.extend(open.iter().map(|(tag, _)| tag));
             way.kept.unsent.make_contiguous().sort_unstable();
@@ -602,7 +543,7 @@ impl<'a, W: Watch> Transfer<'a, W> {
 
     /// Publishes the kept messages that are due.
     fn send_kept(&mut self) {
-        let OnTheWay { messages, kept, .. } = &mut self.on_the_way;
+        let InFlight { messages, kept, .. } = &mut self.in_flight;
         while self.pause.is_none()
             && let Some(&tag) = kept.unsent.front()
             && let Some((publish, content)) = kept.messages.get(&tag)
@@ -642,15 +583,14 @@ impl<'a, W: Watch> Transfer<'a, W> {
         match event {
             Some(Event::Method(Method::BasicAck(ack))) => {
                 let state = State::Confirmed;
-                self.on_the_way
-                    .settle(ack.delivery_tag, ack.multiple, state);
+                self.in_flight.settle(ack.delivery_tag, ack.multiple, state);
             }
             Some(Event::Method(Method::BasicNack(nack))) => {
                 let state = State::Refused;
-                self.on_the_way
+                self.in_flight
                     .settle(nack.delivery_tag, nack.multiple, state);
             }
-            Some(Event::Returned(_, text)) if !self.on_the_way.kept.needs_route => {
+            Some(Event::Returned(_, text)) if !self.in_flight.kept.needs_route => {
                 self.returned(&text);
             }
             Some(Event::Returned(code, text)) => {
@@ -659,9 +599,9 @@ impl<'a, W: Watch> Transfer<'a, W> {
             _ => return Ok(()),
         }
         let (mut through, mut count) = (None, 0);
-        while let Some((tag, state)) = self.on_the_way.take() {
-            self.on_the_way.stall.deadline = None;
-            let kept = &mut self.on_the_way.kept;
+        while let Some((tag, state)) = self.in_flight.take() {
+            self.in_flight.stall.deadline = None;
+            let kept = &mut self.in_flight.kept;
             if let Some((_, content)) = kept.messages.get(&tag) {
                 kept.proven_bytes = kept.proven_bytes.max(content.body.len());
             }
@@ -673,11 +613,18 @@ impl<'a, W: Watch> Transfer<'a, W> {
             } else if state == State::Refused {
                 kept.unsent
                     .insert(kept.unsent.partition_point(|it| *it < tag), tag);
-                self.pause = Some(Instant::now() + REFUSED_PAUSE);
+                if self.pause.is_none() {
+                    kept.backoff = match kept.messages.get(&tag) {
+                        Some((publish, _)) if publish.exchange.is_empty() => REFUSED_PAUSE,
+                        _ => (kept.backoff * 2).clamp(REFUSED_PAUSE, REFUSED_PAUSE_MAX),
+                    };
+                    self.pause = Some(Instant::now() + kept.backoff);
+                }
                 kept.is_refused = true;
             } else if let Some((_, content)) = kept.messages.remove(&tag) {
                 kept.bytes -= content.properties.len() + content.body.len();
                 count += 1;
+                kept.backoff = Duration::ZERO;
                 match kept
                     .messages
                     .keys()
@@ -699,7 +646,7 @@ impl<'a, W: Watch> Transfer<'a, W> {
             self.heard = Instant::now();
             self.watch.moved(count);
         }
-        let OnTheWay { messages, kept, .. } = &mut self.on_the_way;
+        let InFlight { messages, kept, .. } = &mut self.in_flight;
         if kept.is_refused && self.plan.refusal_fails && messages.is_empty() {
             return Err(Failure::Refused);
         }
@@ -711,150 +658,4 @@ impl<'a, W: Watch> Transfer<'a, W> {
 }
 
 #[cfg(test)]
-mod tests {
-    use tokio::io::AsyncReadExt;
-
-    use super::*;
-
-    fn on_the_way(count: u64) -> OnTheWay {
-        OnTheWay {
-            // Tags need not begin with 1, nor be without gaps.
-            messages: (1..=count).map(|n| (n * 10, State::Waits)).collect(),
-            first: 1,
-            kept: Kept::default(),
-            stall: Stall::default(),
-        }
-    }
-
-    #[test]
-    fn acks_wait_for_earlier_confirms() {
-        let mut way = on_the_way(5);
-        way.settle(3, false, State::Confirmed);
-        assert_eq!(way.take(), None);
-        way.settle(1, false, State::Confirmed);
-        assert_eq!(way.take(), Some((10, State::Confirmed)));
-        assert_eq!(way.take(), None);
-        way.settle(2, false, State::Confirmed);
-        assert_eq!(way.take(), Some((20, State::Confirmed)));
-        assert_eq!(way.take(), Some((30, State::Confirmed)));
-        way.settle(5, true, State::Confirmed);
-        assert_eq!(way.take(), Some((40, State::Confirmed)));
-        assert_eq!(way.take(), Some((50, State::Confirmed)));
-        assert_eq!(way.take(), None);
-    }
-
-    struct Moved(u64);
-
-    impl Watch for Moved {
-        fn forward(&mut self, _: &Delivery) -> Result<Forward, Closed> {
-            Ok(Forward::default())
-        }
-        fn moved(&mut self, messages: u64) {
-            self.0 += messages;
-        }
-        fn blocked(&mut self, _: bool) {}
-    }
-
-    #[tokio::test]
-    async fn on_publish_acks_only_written_messages() {
-        let (source, _source) = tokio::io::duplex(1 << 20);
-        let (destination, mut peer) = tokio::io::duplex(64);
-        let mut source = Client::over(Box::new(source));
-        let mut destination = Client::over(Box::new(destination));
-        let plan = Plan {
-            queue: "",
-            arguments: &FieldTable::new(),
-            ack_mode: AckMode::OnPublish,
-            prefetch: 0,
-            limit: None,
-            refusal_fails: false,
-            patience: None,
-        };
-        let mut watch = Moved(0);
-        let mut run = Transfer {
-            source: &mut source,
-            destination: &mut destination,
-            plan: &plan,
-            watch: &mut watch,
-            on_the_way: on_the_way(0),
-            published: None,
-            to_take: None,
-            pause: None,
-            heard: Instant::now(),
-            was_blocked: false,
-        };
-        for tag in [3, 4] {
-            let content = Content {
-                properties: vec![0, 0],
-                body: vec![b'x'; 1000],
-            };
-            let delivery = Delivery {
-                tag,
-                content,
-                ..Default::default()
-            };
-            run.publish(&delivery).unwrap();
-            run.ack_written();
-        }
-        assert_eq!((run.source.backlog(), run.watch.0), (0, 0));
-        let mut taken = vec![0; run.destination.backlog()];
-        let (written, read) =
-            tokio::join!(run.destination.step(false), peer.read_exact(&mut taken));
-        assert!(written.is_ok() && read.is_ok());
-        run.ack_written();
-        assert!(run.source.backlog() > 0);
-        assert_eq!(run.watch.0, 2);
-        // A message whose write failed is not acked, so the source keeps it.
-        run.publish(&Delivery::default()).unwrap();
-        drop(peer);
-        let _ = run.destination.step(true).await;
-        run.ack_written();
-        assert_eq!(run.watch.0, 2);
-    }
-
-    #[test]
-    fn source_times_out_only_with_nothing_in_flight() {
-        let client = || Client::over(Box::new(tokio::io::duplex(64).0));
-        let plan = Plan {
-            queue: "",
-            arguments: &FieldTable::new(),
-            ack_mode: AckMode::OnConfirm,
-            prefetch: 1,
-            limit: Some(2),
-            refusal_fails: true,
-            patience: Some(Duration::from_secs(3)),
-        };
-        let mut run = Transfer {
-            source: &mut client(),
-            destination: &mut client(),
-            plan: &plan,
-            watch: &mut Moved(0),
-            on_the_way: on_the_way(1),
-            published: None,
-            to_take: Some(1),
-            pause: None,
-            heard: Instant::now(),
-            was_blocked: false,
-        };
-        assert!(run.takes());
-        assert_eq!(run.patient_until(true), None);
-        run.on_the_way = on_the_way(0);
-        assert!(run.patient_until(true).is_some());
-        assert_eq!(run.patient_until(false), None);
-    }
-
-    #[test]
-    fn nacked_messages_are_separated_from_confirmed_ones() {
-        let mut way = on_the_way(4);
-        way.settle(2, false, State::Refused);
-        // A later multiple ack does not override a nack.
-        way.settle(4, true, State::Confirmed);
-        assert_eq!(way.take(), Some((10, State::Confirmed)));
-        assert_eq!(way.take(), Some((20, State::Refused)));
-        assert_eq!(way.take(), Some((30, State::Confirmed)));
-        assert_eq!(way.take(), Some((40, State::Confirmed)));
-        // Numbers that are already settled are ignored.
-        way.settle(1, true, State::Refused);
-        assert_eq!(way.take(), None);
-    }
-}
+mod tests;

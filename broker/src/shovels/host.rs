@@ -68,6 +68,6 @@ impl Host for InProcess {
     }
 
     fn now_ms(&self) -> u64 {
-        self.node.now_ms()
+        leveret_node::wall_ms()
     }
 }

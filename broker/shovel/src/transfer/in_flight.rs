@@ -1,0 +1,92 @@
+//! The state of the messages that a transfer has taken and not yet acknowledged.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use leveret_client::amqp::Content;
+use leveret_protocol::method::BasicPublish;
+use tokio::time::Instant;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum State {
+    Waits,
+    Confirmed,
+    Refused,
+    Unrouted,
+}
+
+/// Copies of the unacknowledged messages. Retries use them, because a requeue would count towards
+/// the source's delivery limit.
+#[derive(Default)]
+pub(super) struct Kept {
+    pub messages: BTreeMap<u64, (BasicPublish, Content)>,
+    pub bytes: usize,
+    /// The tags that wait to be published.
+    pub unsent: VecDeque<u64>,
+    /// How many of them go one at a time, to find the one that closes the channel.
+    pub suspects: usize,
+    /// The largest answered body. A larger one goes alone, so its refusal repeats no other.
+    pub proven_bytes: usize,
+    /// The message in flight went alone.
+    pub is_alone: bool,
+    /// A return is a failure, and not the work of a filter.
+    pub needs_route: bool,
+    pub is_refused: bool,
+    /// The last pause after a refusal; zero once a message has arrived.
+    pub backoff: Duration,
+    /// The tags that found no route. Messages with other routes pass them.
+    pub unrouted: BTreeSet<u64>,
+    /// Why the last of them found none.
+    pub no_route: String,
+    /// When they are published again.
+    pub reroute_at: Option<Instant>,
+    /// Why a message was set aside. It stays unacknowledged until the transfer ends.
+    pub set_aside: Option<String>,
+    /// The messages that were set aside. Each fills a place in its consumer's prefetch window.
+    pub set_aside_count: usize,
+}
+
+/// Tracks whether messages arrive.
+#[derive(Default)]
+pub(super) struct Stall {
+    /// When the destination counts as stalled, unless it makes progress.
+    pub deadline: Option<Instant>,
+    pub is_overdue: bool,
+    /// The last argument of [`super::Watch::stalled`].
+    pub reported: Option<String>,
+}
+
+/// The messages in flight.
+#[derive(Default)]
+pub(super) struct InFlight {
+    /// Tags at the source, in the order of publishing.
+    pub messages: VecDeque<(u64, State)>,
+    /// The publish sequence number of the first message.
+    pub first: u64,
+    pub kept: Kept,
+    pub stall: Stall,
+}
+
+impl InFlight {
+    /// The destination has confirmed or refused a message, or all up to it.
+    pub fn settle(&mut self, number: u64, multiple: bool, state: State) {
+        let Some(at) = number.checked_sub(self.first) else {
+            return;
+        };
+        let at = usize::try_from(at).unwrap_or(usize::MAX);
+        let from = if multiple { 0 } else { at };
+        let settled = self.messages.iter_mut().take(at.saturating_add(1));
+        for (_, before) in settled.skip(from).filter(|(_, s)| *s == State::Waits) {
+            *before = state;
+        }
+    }
+
+    /// Takes the first message, if it is settled.
+    pub fn take(&mut self) -> Option<(u64, State)> {
+        self.messages
+            .front()
+            .filter(|(_, state)| *state != State::Waits)?;
+        self.first += 1;
+        self.messages.pop_front()
+    }
+}
