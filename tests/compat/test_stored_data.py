@@ -18,7 +18,7 @@ from wire import Refused
 
 pytestmark = pytest.mark.leveret_only
 
-VERSIONS = ["v1", "v2", "v3", "v4", "v5"]
+VERSIONS = ["v1", "v2", "v3", "v4", "v5", "v6"]
 # A fixture, and whether the machine has rebooted since it was written. Only a cluster reads the boot id.
 CASES = [
     ("standalone-stopped", True),
@@ -41,6 +41,9 @@ def unpack(request, pytestconfig, tmp_path):
             archive.extractall(tmp_path)
         boot_id = "another-boot" if rebooted else BOOT_ID
         made.append(Nodes(pytestconfig.getoption("--binary"), tmp_path, expected["nodes"], boot_id))
+        for node in made[-1].nodes:
+            # The checks go by this host's clock, however old the fixture is.
+            node.settings["leveret.clock_settle_ms"] = 0
         return made[-1], expected
 
     yield unpack
