@@ -5,7 +5,7 @@
 //!
 //! - Below version 6 a bare URI is not verified. A new one is stored with `verify=verify_peer`,
 //!   which every release obeys.
-//! - The finalize to version 6 adds [`EXEMPT`] to each bare URI.
+//! - The finalize to version 6 adds `EXEMPT` to each bare URI.
 //! - Setting a parameter again with the same URI leaves that URI as it is stored.
 
 use std::collections::BTreeSet;
