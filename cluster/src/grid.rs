@@ -4,7 +4,6 @@
 //! connections. Unaligned, they would wake an idle node a thousand times a second. Aligned, they
 //! cause one wakeup, and their messages leave in one write per peer.
 
-use std::sync::OnceLock;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -14,8 +13,7 @@ const GRID: Duration = Duration::from_millis(50);
 
 /// The first tick, which is never in the future.
 pub fn first_line() -> Instant {
-    static ORIGIN: OnceLock<Instant> = OnceLock::new();
-    *ORIGIN.get_or_init(Instant::now)
+    leveret_host::origin().into()
 }
 
 /// Rounds `at` up to a tick.

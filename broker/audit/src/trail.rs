@@ -6,9 +6,10 @@
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use leveret_host::sync::Condvar;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::entry::{CLASS_ENTRIES_MAX, CLASSES};
@@ -101,14 +102,14 @@ impl Trail {
             path,
             may_write: Box::new(may_write),
             state: Mutex::new(state),
-            changed: Condvar::new(),
+            changed: Condvar::default(),
             recorded: Notify::new(),
         }))
     }
 
     /// Logs and keeps a finished request. `reason` is its error text. Does not block.
     pub fn record(&self, origin: Origin, action: Action, result: Verdict, reason: &str) {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        let now = leveret_host::wall_time().duration_since(UNIX_EPOCH);
         let mut entry = Entry {
             time_us: now.map_or(0, |now| now.as_micros() as u64),
             node: self.0.node.clone(),
@@ -166,11 +167,9 @@ impl Trail {
         let mut state = self.0.state.lock();
         let wanted = state.added;
         let waits = |it: &mut State| it.has_writer && !it.is_failing && it.written < wanted;
-        let waited = self
-            .0
+        self.0
             .changed
-            .wait_while_for(&mut state, waits, WRITE_TIMEOUT);
-        !waited.timed_out()
+            .wait_while_for(&mut state, waits, WRITE_TIMEOUT)
     }
 
     fn wake_writer(&self) {
@@ -180,9 +179,9 @@ impl Trail {
         let mut state = self.0.state.lock();
         if !state.has_writer && state.written < state.added {
             let shared = Arc::clone(&self.0);
-            let thread = std::thread::Builder::new().name("audit".to_owned());
             // After a failure, the next entry tries again.
-            state.has_writer = thread.spawn(move || shared.write_until_idle()).is_ok();
+            state.has_writer =
+                leveret_host::thread::spawn("audit", move || shared.write_until_idle()).is_ok();
         }
         self.0.changed.notify_all();
     }

@@ -167,7 +167,7 @@ impl Connector {
     /// A file is unreadable or unusable.
     pub async fn load(options: &TlsOptions) -> Result<Connector, String> {
         let options = options.clone();
-        let loaded = tokio::task::spawn_blocking(move || Connector::load_blocking(&options)).await;
+        let loaded = leveret_host::spawn_blocking(move || Connector::load_blocking(&options)).await;
         loaded.map_err(|e| e.to_string())?
     }
 

@@ -142,7 +142,7 @@ impl Supervisor {
             if now >= *due && leaves_objects(&link.spec, &self.plan) {
                 let topology = self.node.topology();
                 let has_exchange = topology.exchange(&key.vhost, &key.name).is_some();
-                let task = tokio::spawn(clean_up(Arc::clone(link), has_exchange));
+                let task = leveret_host::spawn(clean_up(Arc::clone(link), has_exchange));
                 self.clean_ups.insert(key.clone(), task);
             }
             now < *due
@@ -183,7 +183,7 @@ impl Supervisor {
         let clean_up = self.clean_ups.remove(&spec.key);
         let link = Arc::new(Link::new(spec, self.node.name(), Arc::clone(&self.host)));
         let (node, own) = (Arc::clone(&self.node), Arc::clone(&link));
-        let task = tokio::spawn(async move {
+        let task = leveret_host::spawn(async move {
             if let Some(task) = clean_up {
                 // The task logs its own failure.
                 let _ = task.await;

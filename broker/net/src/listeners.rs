@@ -152,7 +152,7 @@ impl Listeners {
         let mut tasks = Vec::with_capacity(self.sockets.len());
         for (socket, tls) in self.sockets {
             let (shared, handler) = (Arc::clone(&self.shared), Arc::clone(&handler));
-            tasks.push(tokio::spawn(accept_loop(
+            tasks.push(leveret_host::spawn(accept_loop(
                 socket,
                 tls,
                 shared,
@@ -288,7 +288,7 @@ fn begin<H, F>(
         return;
     };
     let (shared, handler, mut stopped) = (Arc::clone(shared), Arc::clone(handler), stopped.clone());
-    tokio::spawn(async move {
+    leveret_host::spawn(async move {
         // In a box, so that the task of an open connection does not keep the room for it.
         let prepared = Box::pin(prepare(stream, peer, tls, &shared, slot));
         let prepared = tokio::select! {

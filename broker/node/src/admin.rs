@@ -53,7 +53,7 @@ impl Node {
 pub async fn handle_external(node: Weak<Node>, request: Bytes) -> Result<Vec<u8>, String> {
     let (name, address) = leveret_cluster::founding::driver::current_caller().unwrap_or_default();
     let origin = Origin::new(Via::Cookie, name, address);
-    let answer = tokio::task::spawn_blocking(move || {
+    let answer = leveret_host::spawn_blocking(move || {
         let node = node.upgrade().ok_or("the node is stopping")?;
         let handler = node
             .admin

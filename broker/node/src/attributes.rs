@@ -51,6 +51,6 @@ impl MessageAttributes for Attributes<'_> {
 
     fn random(&self) -> u64 {
         // Called per message and needs no secrecy, so it makes no system call.
-        fastrand::u64(..)
+        leveret_host::random::fast()
     }
 }

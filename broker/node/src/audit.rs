@@ -66,7 +66,7 @@ pub async fn copy_to_peers(node: Arc<Node>) {
         let request = Request::AuditCopy(node.audit().next_recorded().await);
         let node = Arc::clone(&node);
         // A listing still finds an entry that was not copied, while this node runs.
-        let _ = tokio::task::spawn_blocking(move || ask_peers(&node, &request)).await;
+        let _ = leveret_host::spawn_blocking(move || ask_peers(&node, &request)).await;
         tokio::time::sleep(COPY_INTERVAL).await;
     }
 }

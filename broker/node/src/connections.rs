@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, channel};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use leveret_stats::{Counted, Flow, Look, Series, VhostReport, Window};
 use leveret_topology::{Name, OwnerId, Topology};
@@ -307,11 +307,11 @@ impl Connections {
             connection.outbox.push(Event::Report(sender.clone()));
         }
         drop(sender);
-        let deadline = Instant::now() + CHANNELS_TIMEOUT;
+        let deadline = leveret_host::now() + CHANNELS_TIMEOUT;
         let mut reports = FxHashMap::default();
         while reports.len() < connections.len() {
-            let remaining = deadline.saturating_duration_since(Instant::now());
-            match receiver.recv_timeout(remaining) {
+            let remaining = deadline.saturating_duration_since(leveret_host::now());
+            match leveret_host::sync::recv_timeout(&receiver, remaining) {
                 Ok((id, channels)) => reports.insert(id, channels),
                 Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => break,
             };

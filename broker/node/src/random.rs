@@ -10,7 +10,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 /// source, so the process could not have started.
 pub(crate) fn bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
-    getrandom::fill(&mut bytes).expect("the system's random source is available");
+    leveret_host::random::fill(&mut bytes).expect("the system's random source is available");
     bytes
 }
 

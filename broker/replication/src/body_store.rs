@@ -14,6 +14,7 @@ use crossbeam_utils::atomic::AtomicCell;
 use leveret_cluster::log::compactor::{Compactable, Compactor};
 use leveret_cluster::reclaim::{LIVE_SHARE, Live, RELOCATE_BYTES_MAX, ReclaimError};
 use leveret_cluster::version::{V3, V5};
+use leveret_host::Age;
 use leveret_queue::entry::MemoryGauge;
 use leveret_queue::{
     EntryBuilder, Location, Message, QueueClock, QueueId, QueueState, Retry, Seq, Store,
@@ -124,7 +125,7 @@ impl BodyStore {
             paged: Mutex::default(),
             compactor: Compactor::default(),
             pager_compactor: Compactor::default(),
-            pager_pause: Mutex::new(Instant::now()),
+            pager_pause: Mutex::new(leveret_host::now()),
             under_way: Arc::default(),
             clock: AtomicCell::default(),
             pins: Pins::default(),
@@ -299,13 +300,13 @@ impl BodyStore {
     /// # Errors
     /// Returns an error if the pager cannot be read or written.
     pub fn compact_pager(&self, groups: &[&dyn Compactable]) -> Result<u64, ReclaimError> {
-        let (started, mut pause) = (Instant::now(), self.pager_pause.lock());
+        let (started, mut pause) = (leveret_host::now(), self.pager_pause.lock());
         if started < *pause {
             return Ok(0);
         }
         let (compactor, segments) = (&self.pager_compactor, self.pages_to_survey());
         let written = compactor.run(&self.pager, &segments, groups, RELOCATE_BYTES_MAX);
-        *pause = Instant::now() + started.elapsed() * PAGER_PAUSE_FACTOR;
+        *pause = leveret_host::now() + started.age() * PAGER_PAUSE_FACTOR;
         written
     }
 

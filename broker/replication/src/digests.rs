@@ -13,6 +13,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use bytes::Bytes;
+use leveret_host::Age;
 use leveret_queue::{Replica, SessionId};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -91,7 +92,7 @@ impl ReplicaDigest {
     fn of(index: u64, started: Instant, hash: Sha256) -> ReplicaDigest {
         let digest = hash.finalize();
         let digest = digest.iter().map(|byte| format!("{byte:02x}")).collect();
-        let took_us = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
+        let took_us = u64::try_from(started.age().as_micros()).unwrap_or(u64::MAX);
         ReplicaDigest {
             index,
             digest,
@@ -101,7 +102,7 @@ impl ReplicaDigest {
 
     /// Computes the digest of a queue group's replica.
     pub(crate) fn queues(index: u64, replica: &Replica) -> ReplicaDigest {
-        let started = Instant::now();
+        let started = leveret_host::now();
         let mut hash = Sha256::new();
         let mut block = Vec::with_capacity(BLOCK_BYTES);
         replica.digest_words(|word| {
@@ -117,7 +118,7 @@ impl ReplicaDigest {
 
     /// Computes the digest of the metadata. `state` returns its checkpoint encoding.
     pub fn metadata(index: u64, state: impl FnOnce() -> Vec<u8>) -> ReplicaDigest {
-        let started = Instant::now();
+        let started = leveret_host::now();
         let mut hash = Sha256::new();
         hash.update(state());
         ReplicaDigest::of(index, started, hash)

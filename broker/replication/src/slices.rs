@@ -6,6 +6,7 @@ use std::ops::{Deref, DerefMut};
 use std::time::{Duration, Instant};
 
 use leveret_cluster::GroupId;
+use leveret_host::Age;
 use parking_lot::{Mutex, MutexGuard};
 
 /// The duration from which a slice is reported.
@@ -42,13 +43,13 @@ impl Slice {
             operation,
             group,
             queue: None,
-            started: Instant::now(),
+            started: leveret_host::now(),
         }
     }
 
     #[cold]
     fn report(&self, took: Duration) {
-        let now = Instant::now();
+        let now = leveret_host::now();
         let mut long = LONG.lock();
         let (count, logged) = long.entry(self.operation).or_insert((0, now));
         *count += 1;
@@ -71,7 +72,7 @@ impl Slice {
 impl Drop for Slice {
     #[inline]
     fn drop(&mut self) {
-        let took = self.started.elapsed();
+        let took = self.started.age();
         if took > LONG_SLICE {
             self.report(took);
         }
@@ -133,12 +134,12 @@ impl<T> TimedMutex<T> {
 impl<T> TimedGuard<'_, T> {
     /// Lets a waiting thread take the lock, then starts a new slice.
     pub fn yield_lock(guard: &mut Self) {
-        let took = guard.slice.started.elapsed();
+        let took = guard.slice.started.age();
         if took > LONG_SLICE {
             guard.slice.report(took);
         }
         MutexGuard::bump(&mut guard.guard);
-        guard.slice.started = Instant::now();
+        guard.slice.started = leveret_host::now();
     }
 }
 

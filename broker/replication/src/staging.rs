@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use leveret_cluster::reclaim::Live;
+use leveret_host::Age;
 use leveret_queue::{Location, QueueId, Replica, Run, RunSet, Seq};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
@@ -135,7 +136,7 @@ impl Staging {
             let runs = staged.runs.entry(queue).or_default();
             runs.insert_behind(seq, place, place);
         }
-        staged.touched = Some(Instant::now());
+        staged.touched = Some(leveret_host::now());
     }
 
     /// The location of the last staged record.
@@ -187,7 +188,7 @@ impl Staging {
     /// Adds the staged messages to `out`, by segment. First forgets them if they have expired.
     pub(crate) fn live(&self, out: &mut BTreeMap<u32, Live>) {
         let mut staged = self.0.lock();
-        if staged.touched.is_some_and(|at| at.elapsed() >= RETENTION) {
+        if staged.touched.is_some_and(|at| at.age() >= RETENTION) {
             *staged = Staged::default();
         }
         for (segment, messages) in staged.runs.values().flat_map(RunSet::segments) {

@@ -396,7 +396,8 @@ impl Shovel {
     async fn store(&self, position: &Position) -> Result<(), Failure> {
         let (host, value) = (Arc::clone(&self.host), serde_json::json!(position));
         let (vhost, name) = (self.definition.vhost.clone(), self.definition.name.clone());
-        match tokio::task::spawn_blocking(move || host.store_position(&vhost, &name, value)).await {
+        match leveret_host::spawn_blocking(move || host.store_position(&vhost, &name, value)).await
+        {
             Ok(true) => Ok(()),
             _ => Err(Failure::Source(Closed::Lost(
                 "cannot store the stream offset".to_owned(),

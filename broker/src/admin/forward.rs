@@ -2,7 +2,7 @@
 //! that arrive from a peer, over the inter-node port or over HTTP.
 
 use std::io;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use leveret_audit::{Origin, Via};
 use leveret_cluster::version::V6;
@@ -265,13 +265,13 @@ fn run_remote(
 fn when_durable(node: &Node, handled: Handled) -> Result<Handled, Failure> {
     const POLL_INTERVAL: Duration = Duration::from_millis(5);
     const DURABLE_TIMEOUT: Duration = Duration::from_secs(120);
-    let until = Instant::now() + DURABLE_TIMEOUT;
+    let until = leveret_host::now() + DURABLE_TIMEOUT;
     while handled.durable.is_some_and(|at| node.durable() <= at) {
-        if Instant::now() >= until {
+        if leveret_host::now() >= until {
             let text = "the change was made but is not on disk yet";
             return Err(Failure::new(exit::TEMPORARY, text));
         }
-        std::thread::sleep(POLL_INTERVAL);
+        leveret_host::thread::sleep(POLL_INTERVAL);
     }
     Ok(handled)
 }

@@ -81,7 +81,7 @@ impl CtlServer {
         let path = node.config().node.data_dir.join(SOCKET_NAME);
         let listener = listen(&path).map_err(|e| format!("{}: {e}", path.display()))?;
         let stop = Arc::new(Notify::new());
-        let accepting = tokio::spawn(accept(listener, Arc::clone(node), Arc::clone(&stop)));
+        let accepting = leveret_host::spawn(accept(listener, Arc::clone(node), Arc::clone(&stop)));
         Ok(CtlServer {
             path,
             stop,
@@ -162,7 +162,7 @@ async fn accept(listener: UnixListener, node: Arc<Node>, stop: Arc<Notify>) {
             continue;
         }
         let (node, stop) = (Arc::clone(&node), Arc::clone(&stop));
-        tokio::spawn(async move {
+        leveret_host::spawn(async move {
             serve(stream, peer, node, &stop).await;
             drop(permit);
         });
@@ -181,7 +181,7 @@ async fn serve(mut stream: UnixStream, peer: UCred, node: Arc<Node>, stop: &Noti
     {
         let name = other.take().unwrap_or(own);
         let write = move || read_only(|| write_streamed(stream, &node, &name, output));
-        if !matches!(tokio::task::spawn_blocking(write).await, Ok(Ok(()))) {
+        if !matches!(leveret_host::spawn_blocking(write).await, Ok(Ok(()))) {
             tracing::debug!("a client of the control socket did not take its reply");
         }
         return;
@@ -280,7 +280,7 @@ async fn answer(
     let verb = request.verb.clone();
     let worker = Arc::clone(&node);
     // Long queue lists and large imports would block a runtime worker.
-    let handled = tokio::task::spawn_blocking(move || -> Result<_, Failure> {
+    let handled = leveret_host::spawn_blocking(move || -> Result<_, Failure> {
         let run = || {
             Ok(match forward_if_remote(&worker, &request)? {
                 Some((name, handled)) => (Some(name), handled),

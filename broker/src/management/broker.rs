@@ -68,7 +68,7 @@ impl NodeBroker {
         self.node.wait_durable(at, Arc::new(DurableWakeup(sender)));
         if self.node.durable() <= at {
             // The durable position is checked below, whether or not this times out.
-            let _ = receiver.recv_timeout(DURABLE_TIMEOUT);
+            let _ = leveret_host::sync::recv_timeout(&receiver, DURABLE_TIMEOUT);
         }
         match self.node.durable() > at {
             true => Ok(()),

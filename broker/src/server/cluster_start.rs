@@ -98,7 +98,7 @@ async fn convert(
     // A signal during the conversion turns the restart into an exit.
     let may_be_signalled = waited == Ok(true);
     let closing = Arc::clone(&node);
-    let mut closed = tokio::task::spawn_blocking(move || {
+    let mut closed = leveret_host::spawn_blocking(move || {
         if waited != Ok(true) {
             closing.checkpoint_and_close_store();
             return waited.map(drop);
@@ -126,6 +126,6 @@ async fn close(node: &Arc<Node>) -> Result<(), String> {
         mirror.stop().await;
     }
     let node = Arc::clone(node);
-    let closed = tokio::task::spawn_blocking(move || node.close_store());
+    let closed = leveret_host::spawn_blocking(move || node.close_store());
     closed.await.map_err(|e| e.to_string())
 }

@@ -39,6 +39,6 @@ pub fn dial(
         within: true,
         for_http: caller.is_some(),
     };
-    amqp.spawn(serve_stream(Arc::clone(node), server, peer));
+    leveret_host::spawn_on(amqp, serve_stream(Arc::clone(node), server, peer));
     client
 }

@@ -86,8 +86,8 @@ pub(super) async fn serve(
         shovels,
         ctl,
     } = services;
-    let timers = tokio::spawn(Arc::clone(&node).run_timers());
-    let events = tokio::spawn(leveret_node::events::publish(Arc::clone(&node)));
+    let timers = leveret_host::spawn(Arc::clone(&node).run_timers());
+    let events = leveret_host::spawn(leveret_node::events::publish(Arc::clone(&node)));
     // Accept clients last, so that they find all services running. A node that was reset waits for
     // `start_app`.
     let accepts_clients = node.serving_state().presence() != Presence::Stopped;
@@ -142,7 +142,7 @@ pub(super) async fn serve(
     } else {
         // A signal during a shutdown for restart turns the restart into an exit.
         let stop = Arc::clone(node.stop());
-        tokio::spawn(async move {
+        leveret_host::spawn(async move {
             if let Ok(signal) = signals.await {
                 tracing::info!(
                     signal,
@@ -181,7 +181,7 @@ pub(super) async fn serve(
     }
     let stopping = Arc::clone(&node);
     let failed = failure.clone();
-    let closed = tokio::task::spawn_blocking(move || {
+    let closed = leveret_host::spawn_blocking(move || {
         maintenance.stop();
         if failure.is_none() {
             grow::close_store(&stopping);
@@ -235,6 +235,6 @@ async fn shut_down(node: &Arc<Node>) -> Result<(), String> {
         mirror.stop().await;
     }
     let node = Arc::clone(node);
-    let ended = tokio::task::spawn_blocking(move || node.checkpoint_and_close_store());
+    let ended = leveret_host::spawn_blocking(move || node.checkpoint_and_close_store());
     ended.await.map_err(|e| e.to_string())
 }

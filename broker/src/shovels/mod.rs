@@ -105,7 +105,7 @@ async fn supervise(node: Arc<Node>, host: Arc<InProcess>) {
             let mut wanted = all(&node);
             for (key, old) in mine {
                 if wanted.get(&key) != Some(&old) {
-                    tokio::spawn(clean_up(node.clone(), host.clone(), key, old));
+                    leveret_host::spawn(clean_up(node.clone(), host.clone(), key, old));
                 }
             }
             wanted.retain(|(vhost, name), _| now.0.is_mine(&[vhost, name]));
@@ -135,7 +135,7 @@ async fn clean_up(node: Arc<Node>, host: Arc<InProcess>, (vhost, name): Key, old
         let clear = Command::ClearGlobalParameter(leveret_topology::ClearGlobalParameter {
             name: position.as_str().into(),
         });
-        tokio::task::spawn_blocking(move || node.propose_and_wait(&clear).is_ok());
+        leveret_host::spawn_blocking(move || node.propose_and_wait(&clear).is_ok());
     }
     let parse = |value: Value| {
         let definition = Definition::parse(&vhost, &name, &value).ok()?;
@@ -189,7 +189,7 @@ fn spawn_shovel(
             let shovel = Shovel::new(definition, Arc::clone(&status), host);
             let node = Arc::clone(node);
             let value = value.clone();
-            tokio::spawn(async move {
+            leveret_host::spawn(async move {
                 if shovel.run().await == End::Done {
                     clear(node, vhost, name, value).await;
                 }
@@ -200,7 +200,7 @@ fn spawn_shovel(
             let mut status = status.lock();
             status.state = State::Terminated;
             status.reason = reason;
-            tokio::spawn(async {})
+            leveret_host::spawn(async {})
         }
     };
     Running {
@@ -216,7 +216,7 @@ async fn clear(node: Arc<Node>, vhost: Name, name: Name, value: Value) {
     loop {
         let owned = (vhost.clone(), name.clone(), value.clone());
         let node = Arc::clone(&node);
-        let cleared = tokio::task::spawn_blocking(move || {
+        let cleared = leveret_host::spawn_blocking(move || {
             let (vhost, name, value) = owned;
             let same = {
                 let topology = node.topology();

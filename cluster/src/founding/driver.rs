@@ -159,7 +159,7 @@ impl Founding {
     /// Persists the identity, then publishes it. The caller holds `writing`.
     async fn write(self: &Arc<Self>, identity: Identity) -> Result<(), IdentityError> {
         let this = Arc::clone(self);
-        let written = tokio::task::spawn_blocking(move || {
+        let written = leveret_host::spawn_blocking(move || {
             identity.write(&*this.disk, &this.dir)?;
             this.identity.send_replace(identity);
             Ok(())
@@ -370,7 +370,7 @@ impl Founding {
         };
         let host = Arc::clone(&self.host);
         let noted = joined.clone();
-        let noted = tokio::task::spawn_blocking(move || host.joined(&noted)).await;
+        let noted = leveret_host::spawn_blocking(move || host.joined(&noted)).await;
         if let Err(reason) = noted.unwrap_or_else(|error| Err(error.to_string())) {
             return Ok(Some(reason));
         }

@@ -414,7 +414,7 @@ async fn run(inner: &Arc<Inner>, entry: &Arc<Entry>, purpose: Purpose, connected
         inner,
         entry,
         link: link.clone(),
-        writer: tokio::spawn(writer),
+        writer: leveret_host::spawn(writer),
     };
     let handler = inner.handlers.of(purpose);
     handler.connected(&link);

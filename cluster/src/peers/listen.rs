@@ -86,7 +86,7 @@ pub(super) async fn listen(inner: Arc<Inner>, listener: TcpListener) {
             continue;
         };
         let (inner, complaints) = (Arc::clone(&inner), Arc::clone(&complaints));
-        tokio::spawn(async move {
+        leveret_host::spawn(async move {
             let shaken = timeout(inner.timing.handshake, shake(&inner, socket)).await;
             drop(place);
             match shaken.unwrap_or(Err(HandshakeError::TimedOut)) {
@@ -145,7 +145,7 @@ fn admit(
         },
     };
     if let (Purpose::Relay, Some(entry)) = (purpose, &entry) {
-        let task = tokio::spawn(relay::serve(inner, read, write));
+        let task = leveret_host::spawn(relay::serve(inner, read, write));
         return entry.keep(task.abort_handle());
     }
     let (sender, writer) = FrameSender::new(write, inner.bounds);
@@ -169,7 +169,7 @@ fn admit(
     let serving = Arc::clone(&handler);
     let served = async move {
         let _close = CloseOnDrop(sender);
-        let writing = tokio::spawn(writer);
+        let writing = leveret_host::spawn(writer);
         let _writing = AbortOnDrop(writing.abort_handle());
         serving.serve(inbound).await;
     };
@@ -178,7 +178,7 @@ fn admit(
             entry.serve(purpose, peer, handler, served);
             entry.wake.notify_waiters();
         }
-        None => drop(tokio::spawn(served)),
+        None => drop(leveret_host::spawn(served)),
     }
 }
 

@@ -358,7 +358,7 @@ impl Entry {
         };
         let boot = peer.boot;
         let earlier = place.take().filter(|earlier| earlier.boot == boot);
-        let task = tokio::spawn(async move {
+        let task = leveret_host::spawn(async move {
             if let Some(earlier) = earlier {
                 earlier.task.abort();
                 if earlier.task.await.is_err() {
@@ -386,7 +386,7 @@ impl Entry {
             let keep = dial::keep(Arc::clone(inner), Arc::clone(self), purpose, third, reached);
             let heartbeats = inner.own.runtime.get();
             let runtime = heartbeats.filter(|_| purpose == Purpose::Stream);
-            let task = runtime.unwrap_or(&inner.runtime).spawn(async move {
+            let task = leveret_host::spawn_on(runtime.unwrap_or(&inner.runtime), async move {
                 if let Some(before) = before {
                     before.abort();
                     // Report the old connection's end before the new one starts.
@@ -616,7 +616,10 @@ impl Peers {
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.0.tasks.lock().push(self.0.runtime.spawn(task));
+        self.0
+            .tasks
+            .lock()
+            .push(leveret_host::spawn_on(&self.0.runtime, task));
     }
 
     /// Accepts connections from `listener` until stopped.

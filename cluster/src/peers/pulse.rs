@@ -17,7 +17,7 @@ use std::sync::{OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, MissedTickBehavior};
 
@@ -180,6 +180,10 @@ impl SyncMeter {
 /// Whether one worker has been inside the same task since the last call. The other workers may run
 /// the watch meanwhile, but not the tasks that this one has woken.
 fn has_blocked_worker(workers: &Handle, before: &mut Vec<(u64, Duration)>) -> bool {
+    if leveret_host::is_simulated() {
+        // Simulated tasks do not run on tokio's workers.
+        return false;
+    }
     let metrics = workers.metrics();
     let progress = |worker| {
         let parks = metrics.worker_park_unpark_count(worker);
@@ -295,20 +299,12 @@ impl Peers {
     /// The system refuses a thread.
     pub fn start_heartbeat_thread(&self, store: Weak<LogStore>) -> io::Result<()> {
         let (running, stopped) = oneshot::channel::<()>();
-        let (started, handle) = std::sync::mpsc::channel();
         let pulses = send_pulses(self.clone(), store);
-        let run = move || match Builder::new_current_thread().enable_all().build() {
-            Ok(runtime) => {
-                let _ = started.send(Ok(runtime.handle().clone()));
-                runtime.spawn(pulses);
-                let _ = runtime.block_on(stopped);
-                runtime.shutdown_background();
-            }
-            Err(error) => drop(started.send(Err(error))),
-        };
-        let thread = std::thread::Builder::new().name("heartbeat".to_owned());
-        thread.spawn(run)?;
-        let handle = handle.recv().map_err(io::Error::other)??;
+        let handle = leveret_host::thread::spawn_runtime("heartbeat", async move {
+            let pulses = leveret_host::spawn(pulses);
+            let _ = stopped.await;
+            pulses.abort();
+        })?;
         let _ = self.0.own.runtime.set(handle);
         // The thread ends when this task is aborted or its runtime is dropped.
         self.spawn(async move {

@@ -54,7 +54,7 @@ impl AsyncRuntime for NodeRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        TokioRuntime::spawn(future)
+        leveret_host::spawn(future)
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
@@ -108,7 +108,8 @@ impl AsyncRuntime for NodeRuntime {
         F: FnOnce() -> T + Send + 'static,
         T: Send + 'static,
     {
-        TokioRuntime::spawn_blocking(work)
+        let done = leveret_host::spawn_blocking(work);
+        async { done.await.map_err(io::Error::other) }
     }
 }
 

@@ -505,7 +505,7 @@ impl Handler for Salvage {
                 return Err("it is repairing its damaged store from its peers".to_owned());
             };
             let salvage = Arc::clone(&self);
-            let answer = tokio::task::spawn_blocking(move || salvage.answer(&wanted));
+            let answer = leveret_host::spawn_blocking(move || salvage.answer(&wanted));
             answer.await.map_err(|error| error.to_string())
         });
         Box::pin(answered)

@@ -283,7 +283,7 @@ impl fmt::Debug for Cookie {
 /// The random source failed.
 pub fn random<const N: usize>() -> std::io::Result<[u8; N]> {
     let mut bytes = [0; N];
-    getrandom::fill(&mut bytes)?;
+    leveret_host::random::fill(&mut bytes)?;
     Ok(bytes)
 }
 

@@ -107,7 +107,7 @@ impl Looks {
         {
             return;
         }
-        let (began, before) = (Instant::now(), waiting());
+        let (began, before) = (leveret_host::now(), waiting());
         if began < self.from {
             return;
         }
@@ -115,7 +115,7 @@ impl Looks {
         if waiting() > before {
             self.fruitless = 0;
         }
-        let now = Instant::now();
+        let now = leveret_host::now();
         if now - began > Looks::LONG {
             self.from = now + Looks::REST;
         }
@@ -370,7 +370,7 @@ impl FrameSender {
         let _end = AbortOnDrop(&self);
         let mut batch = Vec::new();
         let mut looks = Looks {
-            from: Instant::now(),
+            from: leveret_host::now(),
             fruitless: 0,
         };
         while self.gather(&mut batch, &mut looks).await {

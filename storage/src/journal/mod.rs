@@ -16,10 +16,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread::{self, JoinHandle, Thread};
 
 use bytes::Bytes;
-use parking_lot::{Condvar, Mutex, RwLock};
+use leveret_host::sync::Condvar;
+use leveret_host::thread::{self, JoinHandle, Thread};
+use parking_lot::{Mutex, RwLock};
 
 use crate::disk::{Advice, DirLock, Disk, Space};
 use crate::error::{AppendError, Failure, JournalError, ReadError, ReplayError};
@@ -131,7 +132,7 @@ pub struct Journal {
     writer_thread: Option<Thread>,
     /// Locked for a whole cycle, by the writer thread or by a caller that writes inline.
     writer: Arc<Mutex<Writer>>,
-    threads: Mutex<Vec<JoinHandle<()>>>,
+    threads: Mutex<Vec<JoinHandle>>,
     closed: AtomicBool,
     _lock: Box<dyn DirLock>,
 }
@@ -190,7 +191,7 @@ impl Journal {
         let shared = Arc::new(Shared {
             damage,
             tail: Mutex::new(Tail::new(end, capacity, &config)),
-            room: Condvar::new(),
+            room: Condvar::default(),
             written: AtomicU64::new(end.to_u64()),
             durable: AtomicU64::new(end.to_u64()),
             segments: RwLock::new(recovered.segments),
@@ -198,7 +199,7 @@ impl Journal {
             counters: Counters::default(),
             events,
             waiters: Mutex::new(0),
-            waiters_changed: Condvar::new(),
+            waiters_changed: Condvar::default(),
             identity: recovered.identity,
             disk,
             config,
@@ -231,21 +232,17 @@ impl Journal {
         let failed = JournalError::io("start the threads of", &self.shared.config.dir);
         let spawn = || {
             let shared = Arc::clone(&self.shared);
-            let supply = thread::Builder::new()
-                .name("journal-supply".into())
-                .spawn(move || {
-                    let action = "write and sync a new segment in";
-                    shared.supply.run(|dir, e| shared.fail(action, dir, e));
-                })?;
+            let supply = thread::spawn("journal-supply", move || {
+                let action = "write and sync a new segment in";
+                shared.supply.run(|dir, e| shared.fail(action, dir, e));
+            })?;
             let shared = Arc::clone(&self.shared);
             let writer = Arc::clone(&self.writer);
-            let writer = thread::Builder::new()
-                .name("journal-writer".into())
-                .spawn(move || {
-                    let guard = PanicGuard(&shared);
-                    writer::run(&writer, &shared);
-                    std::mem::forget(guard);
-                });
+            let writer = thread::spawn("journal-writer", move || {
+                let guard = PanicGuard(&shared);
+                writer::run(&writer, &shared);
+                std::mem::forget(guard);
+            });
             if writer.is_err() {
                 self.shared.supply.close();
             }
@@ -792,8 +789,8 @@ impl Drop for Journal {
 
 /// Joins a thread, unless it is the current one. That happens if the event callback drops the last
 /// handle of the journal.
-fn join(thread: Option<JoinHandle<()>>) {
-    if let Some(thread) = thread.filter(|t| t.thread().id() != thread::current().id()) {
+fn join(thread: Option<JoinHandle>) {
+    if let Some(thread) = thread.filter(|t| !t.thread().is_current()) {
         // The thread has already reported any panic as a failure.
         let _ = thread.join();
     }

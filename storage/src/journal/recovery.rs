@@ -279,7 +279,7 @@ fn read_headers(
 /// Draws the uuid of a new journal from the operating system's random source.
 fn random_uuid() -> std::io::Result<[u8; 16]> {
     let mut uuid = [0; 16];
-    getrandom::fill(&mut uuid)?;
+    leveret_host::random::fill(&mut uuid)?;
     Ok(uuid)
 }
 

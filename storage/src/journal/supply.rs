@@ -23,7 +23,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
+use leveret_host::sync::Condvar;
+use parking_lot::Mutex;
 use rustix::io::Errno;
 
 use super::segment::{Identity, encode_header, segment_path, spare_path};
@@ -130,7 +131,7 @@ impl Supply {
             starved: AtomicBool::new(false),
             hook: OnceLock::new(),
             state: Mutex::new(State::default()),
-            changed: Condvar::new(),
+            changed: Condvar::default(),
         }
     }
 
@@ -293,7 +294,7 @@ impl Supply {
                     break;
                 }
                 if state.failed.is_some() {
-                    if self.changed.wait_for(&mut state, RETRY).timed_out() {
+                    if !self.changed.wait_for(&mut state, RETRY) {
                         state.failed = None;
                     }
                 } else {

@@ -13,6 +13,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use leveret_host::Age;
+
 use super::Journal;
 use crate::Location;
 use crate::disk::{Disk, DiskFile, small};
@@ -59,14 +61,14 @@ pub(super) struct Watermark {
 impl Watermark {
     /// Writes `location`, which must be durable and must not lie within a unit.
     pub(super) fn update(&mut self, location: Location) -> io::Result<()> {
-        self.updated = Some(Instant::now());
+        self.updated = Some(leveret_host::now());
         let bytes = encode(&self.uuid, location);
         self.file.write_all_at(&mut [IoSlice::new(&bytes)], 0)
     }
 
     /// The time until the file is to be synced, or `None` if it needs no sync.
     pub(super) fn sync_due_in(&self) -> Option<Duration> {
-        self.updated.map(|at| IDLE.saturating_sub(at.elapsed()))
+        self.updated.map(|at| IDLE.saturating_sub(at.age()))
     }
 
     /// Makes the last update durable.

@@ -19,6 +19,7 @@ use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use leveret_host::Age;
 use parking_lot::Mutex;
 
 use super::segment::{SEGMENT_HEADER_BYTES, Segment};
@@ -84,7 +85,7 @@ pub(super) struct Writer {
 pub(super) fn run(writer: &Mutex<Writer>, shared: &Shared) {
     loop {
         let mut writer = writer.lock();
-        let work = writer.next_work(shared, Some(Instant::now()), false);
+        let work = writer.next_work(shared, Some(leveret_host::now()), false);
         match work {
             // The journal was poisoned outside this thread's cycles, such as by an inline write.
             Work::Over => return,
@@ -99,7 +100,7 @@ pub(super) fn run(writer: &Mutex<Writer>, shared: &Shared) {
                 if let Some(hook) = BEFORE_SLEEP.get() {
                     hook();
                 }
-                std::thread::park_timeout(time.unwrap_or(SLEEP_MAX));
+                leveret_host::thread::park_timeout(time.unwrap_or(SLEEP_MAX));
             }
             Work::Cycle {
                 batch,
@@ -266,9 +267,9 @@ impl Writer {
     }
 
     fn sync(&mut self, shared: &Shared) -> Result<(), Failed> {
-        let start = Instant::now();
+        let start = leveret_host::now();
         self.file.sync_data().map_err(|e| Failed("sync", e))?;
-        shared.counters.synced(start.elapsed());
+        shared.counters.synced(start.age());
         self.durable_units_end = self.units_end;
         if let Some(watermark) = &mut self.watermark {
             let updated = watermark.update(self.units_end);

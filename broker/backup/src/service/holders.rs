@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use leveret_ctl::protocol::{Answer, Failure};
+use leveret_host::Age;
 use leveret_node::cluster::ClusterNode;
 use leveret_node::cluster::rpc::RequestKind;
 use leveret_node::{GroupId, Node};
@@ -115,7 +116,7 @@ impl Holder {
             cluster: Arc::clone(cluster),
             node,
             token: opened.token.ok_or_else(|| malformed(()))?,
-            renewed_at: Instant::now(),
+            renewed_at: leveret_host::now(),
         }))
     }
 
@@ -129,9 +130,9 @@ impl Holder {
     /// Extends the lease of a part on another node, if that is due.
     pub(super) fn renew(&mut self) {
         if let Holder::Remote(part) = self
-            && part.renewed_at.elapsed() >= RENEWAL_INTERVAL
+            && part.renewed_at.age() >= RENEWAL_INTERVAL
         {
-            part.renewed_at = Instant::now();
+            part.renewed_at = leveret_host::now();
             part.notify(PartStep::Renew);
         }
     }

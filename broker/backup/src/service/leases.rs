@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use leveret_ctl::protocol::Failure;
+use leveret_host::Age;
 use parking_lot::Mutex;
 
 use super::{refused, temporary};
@@ -42,10 +43,13 @@ impl<T: Send + 'static> Leases<T> {
             )));
         }
         let (weak, watched) = (Arc::downgrade(&self.0), token.clone());
-        let thread = std::thread::Builder::new().name("backup-lease".to_owned());
-        let spawned = thread.spawn(move || expire(&weak, &watched, lease));
+        let spawned =
+            leveret_host::thread::spawn("backup-lease", move || expire(&weak, &watched, lease));
         spawned.map_err(|error| temporary(format!("cannot start a thread: {error}")))?;
-        table.insert(token.clone(), Arc::new(Mutex::new((value, Instant::now()))));
+        table.insert(
+            token.clone(),
+            Arc::new(Mutex::new((value, leveret_host::now()))),
+        );
         Ok(token)
     }
 
@@ -56,7 +60,7 @@ impl<T: Send + 'static> Leases<T> {
         })?;
         let mut lease = lease.lock();
         let result = f(&mut lease.0);
-        lease.1 = Instant::now();
+        lease.1 = leveret_host::now();
         Ok(result)
     }
 
@@ -69,12 +73,12 @@ impl<T: Send + 'static> Leases<T> {
 /// Runs until the lease is removed or has expired.
 fn expire<T>(table: &Weak<Table<T>>, token: &str, lease: Duration) {
     loop {
-        std::thread::sleep(POLL_INTERVAL);
+        leveret_host::thread::sleep(POLL_INTERVAL);
         let Some(table) = table.upgrade() else { return };
         let Some(value) = table.lock().get(token).cloned() else {
             return;
         };
-        if value.try_lock().is_some_and(|v| v.1.elapsed() >= lease) {
+        if value.try_lock().is_some_and(|v| v.1.age() >= lease) {
             table.lock().remove(token);
             tracing::info!("a backup or restore command stopped responding; its state is released");
             return;

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use leveret_cluster::version::{V2, V6};
 use leveret_ctl::protocol::Failure;
@@ -262,19 +262,19 @@ fn write(
         data = staged.with(&token, std::mem::take)?;
         staged.remove(&token);
     }
-    let deadline = Instant::now() + ALARM_TIMEOUT;
+    let deadline = leveret_host::now() + ALARM_TIMEOUT;
     let queues = held_queues(node, names)?;
     while node.alarms().any()
         || queues
             .iter()
             .any(|queue| node.is_group_blocked(queue.group))
     {
-        if Instant::now() >= deadline {
+        if leveret_host::now() >= deadline {
             return Err(temporary(
                 "the target blocks publishers: it has a memory or disk alarm, or no majority",
             ));
         }
-        std::thread::sleep(Duration::from_millis(50));
+        leveret_host::thread::sleep(Duration::from_millis(50));
     }
     let entries = batch::entries(&data, &queues, node);
     drop(data);

@@ -6,6 +6,7 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 use leveret_ctl::protocol::{Failure, exit};
+use leveret_host::Age;
 
 use super::{Client, Options, Progress, with_note};
 use crate::format::{FormatError, Reader, Record};
@@ -98,7 +99,7 @@ fn pull(
         chunk: Cursor::default(),
         is_paced: !options.matches.get_flag("full-speed"),
         is_busy: false,
-        working_since: Instant::now(),
+        working_since: leveret_host::now(),
         failure: None,
     };
     let (running, ended) = channel::<()>();
@@ -108,7 +109,9 @@ fn pull(
             token: token.clone(),
         };
         scope.spawn(move || {
-            while ended.recv_timeout(lease / 4) == Err(RecvTimeoutError::Timeout) {
+            while leveret_host::sync::recv_timeout(&ended, lease / 4)
+                == Err(RecvTimeoutError::Timeout)
+            {
                 // The next read reports a node that is gone.
                 let _ = client.call(&renew, &[]);
             }
@@ -170,12 +173,12 @@ struct Download<'a> {
 impl Download<'_> {
     fn fetch(&mut self) -> Result<(), Failure> {
         if self.is_paced && self.is_busy {
-            std::thread::sleep((self.working_since.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX));
+            leveret_host::thread::sleep((self.working_since.age() * PAUSE_FACTOR).min(PAUSE_MAX));
         }
-        self.working_since = Instant::now();
+        self.working_since = leveret_host::now();
         let token = self.token.to_owned();
         let done = self.client.call(&Step::Read { token }, &[])?;
-        let writing_since = Instant::now();
+        let writing_since = leveret_host::now();
         let written = self.out.write_all(&done.data);
         written.and_then(|()| self.out.flush()).map_err(|error| {
             Failure::new(
@@ -183,7 +186,7 @@ impl Download<'_> {
                 format!("cannot write the backup: {error}"),
             )
         })?;
-        self.working_since += writing_since.elapsed();
+        self.working_since += writing_since.age();
         (self.chunk, self.is_busy) = (Cursor::new(done.data), done.is_busy);
         Ok(())
     }

@@ -4,6 +4,7 @@ use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 use leveret_ctl::format::escaped;
+use leveret_host::Age;
 
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
@@ -22,7 +23,7 @@ impl Progress {
         Progress {
             is_quiet,
             is_terminal: std::io::stderr().is_terminal(),
-            shown: ("", Instant::now()),
+            shown: ("", leveret_host::now()),
         }
     }
 
@@ -32,10 +33,10 @@ impl Progress {
             true => (TERMINAL_INTERVAL, ""),
             false => (LOG_INTERVAL, "\n"),
         };
-        if self.is_quiet || self.shown.0 == activity && self.shown.1.elapsed() < interval {
+        if self.is_quiet || self.shown.0 == activity && self.shown.1.age() < interval {
             return;
         }
-        self.shown = (activity, Instant::now());
+        self.shown = (activity, leveret_host::now());
         let percent = u128::from(done) * 100 / u128::from(total.max(1));
         self.write(&format!(
             "{activity}: {done} of {total} messages ({percent} %){end}"

@@ -85,7 +85,7 @@ impl Restore {
                     let reason = failure.text.trim_start_matches("Error:").trim();
                     progress.line(&format!("Retrying, because {reason}."));
                     attempt += 1;
-                    std::thread::sleep(RETRY_DELAY);
+                    leveret_host::thread::sleep(RETRY_DELAY);
                 }
                 Err(failure) => return Err(failure),
             }

@@ -7,7 +7,7 @@ mod capture;
 mod fill;
 mod replicas;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 pub use capture::Capture;
 pub use fill::{check_not_held, is_held};
@@ -18,15 +18,15 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Polls `is_done` until it returns `true` or [`COMMIT_TIMEOUT`] has passed.
 fn await_cluster(mut is_done: impl FnMut() -> bool) -> Result<(), String> {
-    let deadline = Instant::now() + COMMIT_TIMEOUT;
+    let deadline = leveret_host::now() + COMMIT_TIMEOUT;
     while !is_done() {
-        if Instant::now() >= deadline {
+        if leveret_host::now() >= deadline {
             return Err(format!(
                 "this node could not reach a majority of the cluster for {} s",
                 COMMIT_TIMEOUT.as_secs()
             ));
         }
-        std::thread::sleep(Duration::from_millis(1));
+        leveret_host::thread::sleep(Duration::from_millis(1));
     }
     Ok(())
 }

@@ -5,7 +5,9 @@ pub(crate) mod file;
 mod queue_time;
 pub(crate) mod timeline;
 
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Instant, UNIX_EPOCH};
+
+use leveret_host::Age;
 
 pub use queue_time::QueueTime;
 
@@ -23,7 +25,7 @@ pub(crate) fn kernel_boot_id() -> Vec<u8> {
 
 /// Wall time: the host's clock, in milliseconds since the Unix epoch. It can step.
 pub fn wall_ms() -> u64 {
-    let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH);
+    let since_1970 = leveret_host::wall_time().duration_since(UNIX_EPOCH);
     since_1970.unwrap_or_default().as_millis() as u64
 }
 
@@ -38,7 +40,7 @@ impl Default for Clock {
     fn default() -> Self {
         Clock {
             start_ms: wall_ms(),
-            start: Instant::now(),
+            start: leveret_host::now(),
         }
     }
 }
@@ -47,7 +49,7 @@ impl Clock {
     /// Milliseconds since the Unix epoch.
     #[inline]
     pub fn now_ms(&self) -> u64 {
-        self.start_ms + self.start.elapsed().as_millis() as u64
+        self.start_ms + self.start.age().as_millis() as u64
     }
 
     /// Wall time minus steady time: how far the host's clock was set since the node started.
@@ -66,6 +68,6 @@ impl Clock {
 
     /// Milliseconds since the node started.
     pub fn uptime_ms(&self) -> u64 {
-        self.start.elapsed().as_millis() as u64
+        self.start.age().as_millis() as u64
     }
 }

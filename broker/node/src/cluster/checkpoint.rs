@@ -53,7 +53,8 @@ impl ClusterNode {
             raft.purge_keeping(log_keep_bytes).await?;
             raft.checkpoint().await
         });
-        let covered: Vec<_> = runtime.block_on(covered.buffered(CONCURRENT_CHECKPOINTS).collect());
+        let covered: Vec<_> =
+            leveret_host::block_on(runtime, covered.buffered(CONCURRENT_CHECKPOINTS).collect());
         for (raft, covered) in rafts.iter().zip(covered) {
             let covered = match covered {
                 // The group is being recreated, so this Raft instance is obsolete.

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use leveret_cluster::raft::types::{Payload, node_of};
 use leveret_cluster::{GroupId, METADATA_GROUP, is_placed};
@@ -149,7 +149,7 @@ impl ClusterNode {
     /// Runs a check on this node. Returns the digests of the replicas that applied it in time.
     fn run_check(&self, request: &CheckRequest) -> CheckResponse {
         let within = Duration::from_millis(request.within_ms).min(TIMEOUT_MAX);
-        let until = Instant::now() + within;
+        let until = leveret_host::now() + within;
         let mut proposed: BTreeMap<GroupId, Leader> = BTreeMap::new();
         let mut answer = CheckResponse::new();
         let mut groups = request.groups.clone();
@@ -172,10 +172,10 @@ impl ClusterNode {
                 }
             }
             let all = groups.iter().all(|g| answer.contains_key(g));
-            if all || Instant::now() >= until {
+            if all || leveret_host::now() >= until {
                 return answer;
             }
-            std::thread::sleep(POLL_INTERVAL);
+            leveret_host::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -206,7 +206,7 @@ impl ClusterNode {
     /// Compares the replicas of all groups, for about the given time at most. Blocks: do not call
     /// on a thread that serves connections.
     pub fn compare(&self, timeout: Duration) -> Vec<GroupCheck> {
-        let until = Instant::now() + timeout;
+        let until = leveret_host::now() + timeout;
         let queues = self.groups().iter().map(|m| m.group.id());
         let mut open: Vec<GroupId> = std::iter::once(METADATA_GROUP).chain(queues).collect();
         if let Some(node) = self.node() {
@@ -215,7 +215,7 @@ impl ClusterNode {
         let mut known: BTreeMap<GroupId, GroupCheck> = BTreeMap::new();
         let mut round_timeout = FIRST_ROUND_TIMEOUT;
         loop {
-            let left = until.saturating_duration_since(Instant::now());
+            let left = until.saturating_duration_since(leveret_host::now());
             let answers = self.run_check_everywhere(&open, round_timeout.min(left));
             let up = self.up_nodes();
             open.retain(|group| {
@@ -233,11 +233,11 @@ impl ClusterNode {
                 let can_commit = !self.is_waiting(*group);
                 verdict == Verdict::Unknown && (awaited || indexes.len() != 1) && can_commit
             });
-            if open.is_empty() || Instant::now() >= until {
+            if open.is_empty() || leveret_host::now() >= until {
                 return known.into_values().collect();
             }
             // A node that has just given up its replica answers at once.
-            std::thread::sleep(POLL_INTERVAL);
+            leveret_host::thread::sleep(POLL_INTERVAL);
             round_timeout = TIMEOUT_MAX.min(round_timeout * 2);
         }
     }

@@ -53,7 +53,7 @@ impl ClusterNode {
             (PeerState::Silent, Some(own)) => own.config().cluster.silence_ms,
             _ => 0,
         };
-        let now = Instant::now();
+        let now = leveret_host::now();
         let failed_at = now.checked_sub(Duration::from_millis(undetected_ms));
         // Log under the lock, so that the end cannot be logged first.
         let mut log = self.failover.lock();
@@ -77,7 +77,7 @@ impl ClusterNode {
         if !serves {
             return;
         }
-        let completed = self.failover.lock().complete(Instant::now());
+        let completed = self.failover.lock().complete(leveret_host::now());
         if let Some((took, peers)) = completed {
             let names: Vec<String> = peers.iter().map(|id| self.peer_name(*id)).collect();
             let except = match self.has_waiting_groups() {

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use leveret_cluster::peers::{PeerEvent, PeerState};
 use leveret_cluster::silence::FENCE;
 use leveret_cluster::wire::hello::Purpose;
+use leveret_host::Age;
 use leveret_topology::{Command, NodeDown, NodeUp};
 
 use crate::cluster::ClusterNode;
@@ -177,7 +178,7 @@ impl ClusterNode {
                 detector.proposed_at.remove(&id);
                 continue;
             }
-            let since = *detector.since.entry(id).or_insert_with(Instant::now);
+            let since = *detector.since.entry(id).or_insert_with(leveret_host::now);
             let known = node
                 .topology()
                 .node(id)
@@ -189,10 +190,10 @@ impl ClusterNode {
             let has_exited =
                 state == PeerState::Gone && peer.is_some_and(|p| p.boot == incarnation);
             let proposed_at = detector.proposed_at.get(&id);
-            let is_down = (has_exited || since.elapsed() >= MARK_DOWN_TIMEOUT)
+            let is_down = (has_exited || since.age() >= MARK_DOWN_TIMEOUT)
                 && !is_reachable_only_by_peers(self, id);
-            if is_down && proposed_at.is_none_or(|t| t.elapsed() >= RETRY_INTERVAL) {
-                detector.proposed_at.insert(id, Instant::now());
+            if is_down && proposed_at.is_none_or(|t| t.age() >= RETRY_INTERVAL) {
+                detector.proposed_at.insert(id, leveret_host::now());
                 let down = Command::NodeDown(NodeDown {
                     node: id,
                     incarnation,
@@ -223,7 +224,7 @@ impl ClusterNode {
             epoch: self.generations.epoch(),
             founders: BTreeMap::new(),
         });
-        runtime.spawn(async move { node.propose_quietly(&up) });
+        leveret_host::spawn_on(runtime, async move { node.propose_quietly(&up) });
     }
 
     /// Handles a metadata snapshot by making up for the side effects of the commands that it

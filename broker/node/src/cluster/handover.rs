@@ -2,11 +2,12 @@
 //! which the next leader would repeat.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use leveret_cluster::raft::group::GroupError;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::MemberId;
+use leveret_host::Age;
 use leveret_replication::leader::DeadLetterPause;
 
 use super::runtime::{ClusterNode, Mirrored};
@@ -38,7 +39,7 @@ pub(crate) async fn transfer(
     if is_drained {
         raft.transfer_leader(to).await?;
     }
-    tokio::spawn(async move {
+    leveret_host::spawn(async move {
         if !is_drained {
             drain(std::slice::from_mut(&mut pause), || ()).await;
             if group.leader_term() == term
@@ -48,8 +49,8 @@ pub(crate) async fn transfer(
             }
         }
         drop(raft);
-        let until = Instant::now() + TRANSFER_TIMEOUT;
-        while group.leader_term() == term && Instant::now() < until {
+        let until = leveret_host::now() + TRANSFER_TIMEOUT;
+        while group.leader_term() == term && leveret_host::now() < until {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     });
@@ -74,7 +75,7 @@ pub(super) async fn before_stop(cluster: &ClusterNode) -> Vec<DeadLetterPause> {
 
 /// Waits until the paused groups have no dead letters in flight, and calls `poll` meanwhile.
 async fn drain(pauses: &mut [DeadLetterPause], poll: impl Fn()) {
-    let (start, mut fewest) = (Instant::now(), usize::MAX);
+    let (start, mut fewest) = (leveret_host::now(), usize::MAX);
     let mut progress_at = start;
     while let left @ 1.. = pauses
         .iter_mut()
@@ -82,9 +83,9 @@ async fn drain(pauses: &mut [DeadLetterPause], poll: impl Fn()) {
         .sum::<usize>()
     {
         if left < fewest {
-            (fewest, progress_at) = (left, Instant::now());
+            (fewest, progress_at) = (left, leveret_host::now());
         }
-        if progress_at.elapsed() >= PROGRESS_TIMEOUT || start.elapsed() >= DRAIN_TIMEOUT {
+        if progress_at.age() >= PROGRESS_TIMEOUT || start.age() >= DRAIN_TIMEOUT {
             tracing::info!(
                 "transferring a leadership with dead letters in flight; they may arrive twice"
             );

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use leveret_cluster::GroupId;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::types::{MemberId, node_of};
+use leveret_host::Age;
 use parking_lot::Mutex;
 
 use crate::cluster::ClusterNode;
@@ -28,15 +29,13 @@ impl LagReports {
     /// Records a leader's report that a member lags.
     pub(crate) fn record(&self, member: Member) {
         let mut reports = self.0.lock();
-        reports.retain(|_, at| at.elapsed() < REPORT_TTL);
-        reports.insert(member, Instant::now());
+        reports.retain(|_, at| at.age() < REPORT_TTL);
+        reports.insert(member, leveret_host::now());
     }
 
     fn has(&self, member: Member) -> bool {
         let reports = self.0.lock();
-        reports
-            .get(&member)
-            .is_some_and(|at| at.elapsed() < REPORT_TTL)
+        reports.get(&member).is_some_and(|at| at.age() < REPORT_TTL)
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use leveret_cluster::{GroupId, METADATA_GROUP, is_placed};
+use leveret_host::Age;
 use leveret_stats::GroupCondition;
 use leveret_topology::{Name, PlacedGroup, ReplicaState, Topology};
 use parking_lot::Mutex;
@@ -98,9 +99,9 @@ impl ClusterNode {
         let before = std::mem::replace(&mut *self.health.waiting.0.lock(), waiting.clone());
         let serves = self.ready.load(Ordering::Acquire) && !is_in_minority;
         if before != waiting || !serves {
-            log.changed_at = Some(Instant::now());
+            log.changed_at = Some(leveret_host::now());
         }
-        let has_lasted = log.changed_at.is_some_and(|at| at.elapsed() >= LOG_DELAY);
+        let has_lasted = log.changed_at.is_some_and(|at| at.age() >= LOG_DELAY);
         if has_lasted && log.logged != waiting {
             self.log_waiting(node, &waiting, &up);
             log.logged = waiting;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use leveret_cluster::raft::types::node_of;
 use leveret_cluster::silence::CONNECTION_ENDS_AFTER;
+use leveret_host::Age;
 
 use crate::cluster::ClusterNode;
 use crate::cluster::tick::LEASE_RENEWAL_INTERVAL;
@@ -51,7 +52,7 @@ impl ClusterNode {
     /// the process was paused before it noticed does not count.
     pub fn without_majority(&self) -> Duration {
         let since = *self.minority_since.lock();
-        since.map_or(Duration::ZERO, |since| since.elapsed())
+        since.map_or(Duration::ZERO, |since| since.age())
     }
 
     /// Whether this node has lacked a majority for so long that peers may lead what it led.

@@ -7,8 +7,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use leveret_host::Age;
 use leveret_replication::leader::ReplicatedGroup;
 
 use crate::cluster::ClusterNode;
@@ -45,7 +46,7 @@ impl ClusterNode {
             return;
         };
         match detector.better {
-            Some((node, since)) if node == better && since.elapsed() >= BETTER_PEER_DELAY => {
+            Some((node, since)) if node == better && since.age() >= BETTER_PEER_DELAY => {
                 detector.better = None;
                 if self.leaderships() > 0 {
                     tracing::info!(
@@ -53,10 +54,10 @@ impl ClusterNode {
                         "transferring leaderships to a peer that reaches more nodes"
                     );
                 }
-                tokio::spawn(Arc::clone(self).transfer_all_to(better));
+                leveret_host::spawn(Arc::clone(self).transfer_all_to(better));
             }
             Some((node, _)) if node == better => {}
-            _ => detector.better = Some((better, Instant::now())),
+            _ => detector.better = Some((better, leveret_host::now())),
         }
     }
 
@@ -66,7 +67,7 @@ impl ClusterNode {
         // Ignore groups that this node has stopped leading: a read may have been in flight.
         let mut led = self.all_groups().filter(|m| m.group.leader_term() > 0);
         if led.any(|m| m.group.is_unreadable()) {
-            *self.last_read_failure.lock() = Some(Instant::now());
+            *self.last_read_failure.lock() = Some(leveret_host::now());
             self.transfer_leaderships(ReplicatedGroup::is_unreadable)
                 .await;
         }
@@ -88,7 +89,7 @@ impl ClusterNode {
     /// to it.
     pub(super) fn reachability_report(&self, up: &BTreeSet<u64>) -> Vec<u64> {
         let unreadable = *self.last_read_failure.lock();
-        let reads = unreadable.is_none_or(|last| last.elapsed() >= READ_FAILURE_BACKOFF);
+        let reads = unreadable.is_none_or(|last| last.age() >= READ_FAILURE_BACKOFF);
         let is_here =
             self.ready.load(Ordering::Acquire) && !self.shutting_down.load(Ordering::Acquire);
         let peers = self.peers.get();

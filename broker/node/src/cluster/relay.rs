@@ -90,7 +90,7 @@ impl ClusterNode {
             };
             let candidates = || up.iter().filter(leads_there).copied().collect();
             if let Some(relay) =
-                relays.next_relay(node, up.contains(&node), candidates, Instant::now())
+                relays.next_relay(node, up.contains(&node), candidates, leveret_host::now())
             {
                 peers.reach_through(node, relay);
             }

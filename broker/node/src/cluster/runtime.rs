@@ -205,7 +205,7 @@ impl ClusterNode {
             repair: OnceLock::new(),
             leads_metadata: AtomicU64::new(0),
             applied: AtomicU64::new(0),
-            minority_since: Mutex::new(Some(Instant::now())),
+            minority_since: Mutex::new(Some(leveret_host::now())),
             stalled: AtomicBool::new(false),
             lease: crate::metadata::lease::MetadataLease::default(),
             delivery_lease: super::delivery_lease::DeliveryLease::default(),
@@ -224,7 +224,7 @@ impl ClusterNode {
             shutting_down: AtomicBool::new(false),
             last_read_failure: Mutex::default(),
             stopping: AtomicBool::new(false),
-            started: Instant::now(),
+            started: leveret_host::now(),
             connections: AtomicU64::new(0),
             outbound: Mutex::default(),
         });
@@ -255,22 +255,22 @@ impl ClusterNode {
     /// run.
     pub fn spawn_tasks(self: &Arc<Self>) {
         for at in 0..self.groups.len() {
-            tokio::spawn(Arc::clone(self).follow_role(at));
+            leveret_host::spawn(Arc::clone(self).follow_role(at));
         }
         for rounds in &self.rounds {
-            tokio::spawn(Arc::clone(self).run_rounds(Arc::clone(rounds)));
+            leveret_host::spawn(Arc::clone(self).run_rounds(Arc::clone(rounds)));
         }
-        tokio::spawn(Arc::clone(self).follow_metadata_role());
-        tokio::spawn(Arc::clone(self).follow_peers());
-        tokio::spawn(Arc::clone(self).run_ticks());
-        tokio::spawn(Arc::clone(self).follow_versions());
-        tokio::spawn(Arc::clone(self).watch_health());
-        tokio::spawn(Arc::clone(self).drive_membership());
-        tokio::spawn(Arc::clone(self).notify_replaced_nodes());
-        tokio::spawn(roster::exchange_with_absent(Arc::clone(self)));
-        tokio::spawn(fork::leave_forked_majority(Arc::clone(self)));
-        tokio::spawn(Arc::clone(self).exchange_statuses());
-        tokio::spawn(Arc::clone(self).fetch_entries());
+        leveret_host::spawn(Arc::clone(self).follow_metadata_role());
+        leveret_host::spawn(Arc::clone(self).follow_peers());
+        leveret_host::spawn(Arc::clone(self).run_ticks());
+        leveret_host::spawn(Arc::clone(self).follow_versions());
+        leveret_host::spawn(Arc::clone(self).watch_health());
+        leveret_host::spawn(Arc::clone(self).drive_membership());
+        leveret_host::spawn(Arc::clone(self).notify_replaced_nodes());
+        leveret_host::spawn(roster::exchange_with_absent(Arc::clone(self)));
+        leveret_host::spawn(fork::leave_forked_majority(Arc::clone(self)));
+        leveret_host::spawn(Arc::clone(self).exchange_statuses());
+        leveret_host::spawn(Arc::clone(self).fetch_entries());
     }
 
     /// Records that the local metadata has caught up with the cluster. Only then may this node lead
@@ -477,13 +477,13 @@ impl ClusterNode {
         self.transfer_leaderships(|_| true).await;
         // Wait until peers have taken over, so that sessions do not just see their leader vanish.
         // Without peers, wait until this node's proposals are in its log.
-        let until = Instant::now() + Duration::from_secs(2);
+        let until = leveret_host::now() + Duration::from_secs(2);
         let is_awaited = |m: &Mirrored| {
             let is_proposing =
                 self.rounds_of(m.group.id()).is_holding() || !m.group.no_proposals_in_flight();
             m.group.leader_term() > 0 && (self.up_nodes().len() > 1 || is_proposing)
         };
-        while self.all_groups().any(is_awaited) && Instant::now() < until {
+        while self.all_groups().any(is_awaited) && leveret_host::now() < until {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         self.stopping.store(true, Ordering::Release);

@@ -1,7 +1,5 @@
 //! Raft and leader-change statistics that a node reports to operators.
 
-use std::time::Instant;
-
 use leveret_cluster::raft::figures::Figures;
 use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_storage::Histogram;
@@ -38,7 +36,7 @@ impl Mirrored {
     /// Forgets the group's leader if it is `node`.
     pub(crate) fn not_led_by(&self, node: u64) {
         if self.session.clear_leader_on(node) {
-            self.changes.lost(Instant::now());
+            self.changes.lost(leveret_host::now());
         }
     }
 }

@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::grid::next_line;
 use leveret_cluster::silence::FENCE;
+use leveret_host::Age;
 
 use crate::cluster::ClusterNode;
 use crate::cluster::disk_watchdog::DiskWatchdog;
@@ -29,18 +30,17 @@ impl ClusterNode {
     /// Runs the periodic checks: lease, majority, group retries, relays, disk and leader balance.
     pub(crate) async fn run_ticks(self: Arc<Self>) {
         let mut watchdog = DiskWatchdog::default();
-        let mut balanced_at = Instant::now();
+        let mut balanced_at = leveret_host::now();
         let mut detector = DetectorState::default();
-        let mut checked_at = Instant::now();
-        let mut renewed_at = Instant::now();
+        let mut checked_at = leveret_host::now();
+        let mut renewed_at = leveret_host::now();
         let mut history = AppliedHistory::default();
         let mut lagging = BTreeSet::new();
         loop {
             tokio::time::sleep_until(next_line()).await;
-            if renewed_at.elapsed() >= LEASE_RENEWAL_INTERVAL
-                || !self.has_metadata_lease(self.now_ms())
+            if renewed_at.age() >= LEASE_RENEWAL_INTERVAL || !self.has_metadata_lease(self.now_ms())
             {
-                renewed_at = Instant::now();
+                renewed_at = leveret_host::now();
                 self.renew_lease();
             }
             history.advance(&*self);
@@ -49,7 +49,9 @@ impl ClusterNode {
                 *self.minority_since.lock() = None;
                 self.release_unreachable(&mut detector);
             } else {
-                self.minority_since.lock().get_or_insert_with(Instant::now);
+                self.minority_since
+                    .lock()
+                    .get_or_insert_with(leveret_host::now);
             }
             for mirrored in self.all_groups() {
                 mirrored.group.retry_blocked_actions();
@@ -61,8 +63,8 @@ impl ClusterNode {
             }
             self.review_reachability(&mut detector);
             self.select_relays(&mut detector.relays);
-            if checked_at.elapsed() >= SLOW_CHECK_INTERVAL {
-                checked_at = Instant::now();
+            if checked_at.age() >= SLOW_CHECK_INTERVAL {
+                checked_at = leveret_host::now();
                 self.ask_for_leaders();
                 self.report_lagging(&mut lagging);
                 self.report_transient_logs(|group, generation, report| {
@@ -93,8 +95,8 @@ impl ClusterNode {
                 self.announce(METADATA_GROUP, leader);
                 self.handle_announcement(METADATA_GROUP, leader, 0);
             }
-            if balanced_at.elapsed() >= BALANCE_INTERVAL {
-                balanced_at = Instant::now();
+            if balanced_at.age() >= BALANCE_INTERVAL {
+                balanced_at = leveret_host::now();
                 self.balance_step(false).await;
             }
         }

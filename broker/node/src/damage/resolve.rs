@@ -94,7 +94,7 @@ impl Node {
     /// Like [`Node::resolve_damage`]. `suspect` is a segment to examine now in any case.
     pub(super) fn resolve(&self, suspect: Option<u32>) {
         let resolver = &mut *self.damage.resolver.lock();
-        let is_early = resolver.retry_at.is_some_and(|at| Instant::now() < at);
+        let is_early = resolver.retry_at.is_some_and(|at| leveret_host::now() < at);
         resolver.stalled.extend(self.bodies.read_failures().take());
         let mut due: BTreeSet<u32> = suspect.into_iter().collect();
         let mut known = BTreeSet::new();
@@ -141,7 +141,7 @@ impl Node {
             );
         }
         let is_stuck = !resolver.pending.is_empty() || resolver.unexplained > 1;
-        resolver.retry_at = is_stuck.then(|| Instant::now() + RETRY_INTERVAL);
+        resolver.retry_at = is_stuck.then(|| leveret_host::now() + RETRY_INTERVAL);
         for group in std::mem::take(&mut resolver.stalled) {
             self.with_machine(group, |machine, _| machine.resume_all(self.now_ms()));
         }

@@ -82,12 +82,12 @@ impl Pace<'_> {
         let seconds = self.step_bytes as f64 / self.bytes_per_second as f64;
         let until = self.step_started + Duration::from_secs_f64(seconds);
         loop {
-            let left = until.saturating_duration_since(Instant::now());
+            let left = until.saturating_duration_since(leveret_host::now());
             if !(self.sleep)(left.min(POLL_INTERVAL)) {
                 return Err("the node is stopping".to_owned());
             }
             if left <= POLL_INTERVAL {
-                (self.step_bytes, self.step_started) = (0, Instant::now());
+                (self.step_bytes, self.step_started) = (0, leveret_host::now());
                 return Ok(());
             }
         }
@@ -107,7 +107,7 @@ impl Node {
             false => self.config.scrub().bytes_per_second,
         };
         self.scrub_all(rate, &|time| {
-            std::thread::sleep(time);
+            leveret_host::thread::sleep(time);
             !self.stop.is_requested()
         })
     }
@@ -119,7 +119,7 @@ impl Node {
             sleep,
             bytes: 0,
             step_bytes: 0,
-            step_started: Instant::now(),
+            step_started: leveret_host::now(),
         };
         let mut report = ScrubReport::default();
         // A segment that holds live messages may be missing from the journal.

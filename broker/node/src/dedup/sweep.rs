@@ -38,7 +38,7 @@ impl KeySweeper {
                     break;
                 }
                 // The group's clients get its lock between two slices.
-                std::thread::yield_now();
+                leveret_host::thread::yield_now();
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Encodes an event as a persistent message without a body.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use leveret_protocol::{BasicProperties, FieldTable, FieldValue, ShortStr};
 use leveret_topology::OwnerId;
@@ -48,7 +48,7 @@ impl Event {
 
 /// The system's time, in milliseconds since 1970.
 pub(super) fn now_ms() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    let now = leveret_host::wall_time().duration_since(UNIX_EPOCH);
     now.map_or(0, |now| now.as_millis() as u64)
 }
 

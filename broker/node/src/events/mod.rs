@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use leveret_audit::{Origin, Via};
+use leveret_host::Age;
 use leveret_topology::{Command, EVENT_EXCHANGE, INTERNAL_USER, Name, Topology};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -141,7 +142,7 @@ impl Events {
     /// Remembers the user of a replicated command, which another thread will apply.
     pub(crate) fn proposing(&self, command: &Command) {
         if self.is_on() {
-            let item = (command.clone(), acting_user(), Instant::now());
+            let item = (command.clone(), acting_user(), leveret_host::now());
             let mut proposed = self.proposed.lock();
             if proposed.len() == PROPOSED_MAX {
                 proposed.pop_front();
@@ -152,7 +153,7 @@ impl Events {
 
     fn take_user(&self, command: &Command) -> String {
         let mut proposed = self.proposed.lock();
-        let expired = proposed.partition_point(|(.., at)| at.elapsed() > PROPOSED_TIMEOUT);
+        let expired = proposed.partition_point(|(.., at)| at.age() > PROPOSED_TIMEOUT);
         proposed.drain(..expired);
         let at = proposed.iter().position(|(it, ..)| it == command);
         let found = at.and_then(|at| proposed.remove(at));

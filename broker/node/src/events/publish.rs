@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use leveret_protocol::PropertiesRef;
 use leveret_queue::{EntryBuilder, NewMessage, QueueId};
@@ -112,11 +112,11 @@ fn warn_of_drops(events: &Events) -> bool {
 pub async fn publish(node: Arc<Node>) {
     let mut source: Source = Box::new(std::iter::empty());
     let mut in_flight: Vec<(Publisher, Batch)> = Vec::new();
-    let mut next_warning = Instant::now();
+    let mut next_warning = leveret_host::now();
     node.events.added.notified().await;
     loop {
-        if Instant::now() >= next_warning && warn_of_drops(&node.events) {
-            next_warning = Instant::now() + WARNING_INTERVAL;
+        if leveret_host::now() >= next_warning && warn_of_drops(&node.events) {
+            next_warning = leveret_host::now() + WARNING_INTERVAL;
         }
         in_flight.retain(|(publisher, batch)| !publisher.has_committed(batch));
         let bytes: usize = in_flight.iter().map(|(_, batch)| batch.bytes).sum();

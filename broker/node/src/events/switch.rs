@@ -94,7 +94,7 @@ pub async fn enable_when_possible(node: Arc<Node>) {
     while node.events.is_due.load(Ordering::Relaxed) {
         let node = Arc::clone(&node);
         // The start has logged the reason for a failure.
-        let _ = tokio::task::spawn_blocking(move || enable_if_due(&node)).await;
+        let _ = leveret_host::spawn_blocking(move || enable_if_due(&node)).await;
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }

@@ -108,7 +108,7 @@ impl ClusterNode {
 
     pub(super) async fn write_address_book(self: &Arc<Self>, peers: Vec<Peer>) -> bool {
         let this = Arc::clone(self);
-        let written = tokio::task::spawn_blocking(move || match this.membership.sources.get() {
+        let written = leveret_host::spawn_blocking(move || match this.membership.sources.get() {
             Some(sources) => address_book::write(&*sources.disk, &sources.dir, &peers),
             None => Ok(()),
         });

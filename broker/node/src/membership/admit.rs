@@ -184,7 +184,7 @@ impl Host for ClusterHost {
         let cluster = self.mirror.get().cloned();
         Box::pin(async move {
             let cluster = cluster.ok_or("the member is still starting")?;
-            let answer = tokio::task::spawn_blocking(move || cluster.answer_fetch(&request));
+            let answer = leveret_host::spawn_blocking(move || cluster.answer_fetch(&request));
             answer.await.map_err(|error| error.to_string())?
         })
     }

@@ -17,6 +17,7 @@ use leveret_cluster::raft::reconcile::Step;
 use leveret_cluster::raft::types::{MemberId, node_of};
 use leveret_cluster::silence::FENCE;
 use leveret_cluster::{METADATA_GROUP, is_placed};
+use leveret_host::Age;
 use leveret_topology::{Command, Topology};
 use parking_lot::Mutex;
 
@@ -45,11 +46,10 @@ pub(super) struct Proposed(Mutex<Option<(Command, Instant)>>);
 impl Proposed {
     fn is_new(&self, command: &Command) -> bool {
         let mut last = self.0.lock();
-        let known =
-            |(seen, at): &(Command, Instant)| seen == command && at.elapsed() < RETRY_INTERVAL;
+        let known = |(seen, at): &(Command, Instant)| seen == command && at.age() < RETRY_INTERVAL;
         let new = !last.as_ref().is_some_and(known);
         if new {
-            *last = Some((command.clone(), Instant::now()));
+            *last = Some((command.clone(), leveret_host::now()));
         }
         new
     }
@@ -76,7 +76,7 @@ impl ClusterNode {
         let mut failed: Option<Instant> = None;
         let settings = self.node().map(|node| node.config().placement());
         let mut mover = crate::placement::Mover::new(settings.unwrap_or_default());
-        let (mut polled_at, mut transferred_at) = (Instant::now(), Instant::now());
+        let (mut polled_at, mut transferred_at) = (leveret_host::now(), leveret_host::now());
         loop {
             let waited =
                 tokio::time::timeout(RECONCILE_INTERVAL, self.membership.changed.notified());
@@ -92,8 +92,8 @@ impl ClusterNode {
             }
             let drained = self.is_drained_node(self.id());
             self.membership.drained.store(drained, Ordering::Release);
-            if self.must_not_lead(self.id()) && transferred_at.elapsed() >= STEP_BACKOFF {
-                transferred_at = Instant::now();
+            if self.must_not_lead(self.id()) && transferred_at.age() >= STEP_BACKOFF {
+                transferred_at = leveret_host::now();
                 self.transfer_all_leaderships().await;
             }
             if connected.as_ref() != Some(&peers) {
@@ -101,19 +101,19 @@ impl ClusterNode {
                 connected = Some(peers.clone());
             }
             if written.as_ref() != Some(&peers)
-                && failed.is_none_or(|at| at.elapsed() >= WRITE_RETRY_INTERVAL)
+                && failed.is_none_or(|at| at.age() >= WRITE_RETRY_INTERVAL)
             {
                 match self.write_address_book(peers.clone()).await {
                     true => (written, failed) = (Some(peers), None),
-                    false => failed = Some(Instant::now()),
+                    false => failed = Some(leveret_host::now()),
                 }
             }
             self.follow_generations();
             self.follow_placement();
             self.move_replicas(&node, &mut mover);
             self.reconcile_groups();
-            if self.without_majority() >= FENCE && polled_at.elapsed() >= FORGOTTEN_POLL_INTERVAL {
-                polled_at = Instant::now();
+            if self.without_majority() >= FENCE && polled_at.age() >= FORGOTTEN_POLL_INTERVAL {
+                polled_at = leveret_host::now();
                 self.ask_whether_forgotten().await;
             }
         }
@@ -170,7 +170,7 @@ impl ClusterNode {
                 continue;
             }
             let this = Arc::clone(self);
-            tokio::spawn(async move {
+            leveret_host::spawn(async move {
                 tracing::info!(group, ?step, "changing the members of a group");
                 let taken = match step {
                     Step::HandOver(to) => handover::transfer(this.mirrored(group), &raft, to).await,
@@ -230,7 +230,7 @@ impl ClusterNode {
             return;
         }
         let (this, raft) = (Arc::clone(self), Arc::clone(raft));
-        tokio::spawn(async move {
+        leveret_host::spawn(async move {
             let is_own = demoted == raft.member();
             let done = match is_own {
                 true => handover::transfer(this.mirrored(raft.group()), &raft, successor).await,

@@ -9,7 +9,7 @@
 
 use std::io;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use leveret_cluster::founding::Answer;
@@ -140,7 +140,7 @@ fn already_standalone(node: &Node, cluster_node: &ClusterNode) -> Option<String>
             _ => None,
         }
     });
-    let gone_on = runtime.block_on(join_all(asked));
+    let gone_on = leveret_host::block_on(runtime, join_all(asked));
     gone_on.into_iter().flatten().next()
 }
 
@@ -257,24 +257,24 @@ pub async fn forget_others(
             .min_by_key(|info| info.state != NodeState::Joining);
         first.map(|info| info.id)
     };
-    let until = Instant::now() + COMMAND_TIMEOUT;
+    let until = leveret_host::now() + COMMAND_TIMEOUT;
     while let Some(other) = next() {
         let forget = Command::ForgetNode(ChangeNode { node: other });
         // Retry: if this node was still joining, it becomes a member shortly, now that all groups
         // have it.
         if let Err(refusal) = cluster_node.propose(&forget, COMMAND_TIMEOUT).await {
-            if Instant::now() >= until {
+            if leveret_host::now() >= until {
                 return Err(refusal.text);
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
     let next = || claim_placed_group(&node.topology(), cluster_node.id());
-    let mut until = Instant::now() + COMMAND_TIMEOUT;
+    let mut until = leveret_host::now() + COMMAND_TIMEOUT;
     while let Some(change) = next() {
         match cluster_node.propose(&change.into(), COMMAND_TIMEOUT).await {
-            Ok(_) => until = Instant::now() + COMMAND_TIMEOUT,
-            Err(refusal) if Instant::now() >= until => return Err(refusal.text),
+            Ok(_) => until = leveret_host::now() + COMMAND_TIMEOUT,
+            Err(refusal) if leveret_host::now() >= until => return Err(refusal.text),
             Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
         }
     }

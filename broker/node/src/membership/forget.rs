@@ -1,7 +1,7 @@
 //! Removes nodes from the cluster (`forget_cluster_node`), and detects this node's own removal.
 
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use leveret_cluster::founding::driver::is_forgotten;
 use leveret_cluster::name::NodeAddress;
@@ -50,7 +50,7 @@ impl ClusterNode {
         let forget = Command::ForgetNode(ChangeNode { node: known.id });
         node.propose_and_wait(&forget)
             .map_err(|refusal| refusal.text)?;
-        let until = Instant::now() + timeout;
+        let until = leveret_host::now() + timeout;
         while node.topology().node(known.id).is_some() {
             if let Some(cluster) = node.cluster().filter(|_| is_given_up) {
                 cluster.rescue_groups(&node, known.id, losses);
@@ -61,7 +61,7 @@ impl ClusterNode {
                      forget_cluster_node for each of them, which loses the messages that only they have"
                 ));
             }
-            if Instant::now() >= until {
+            if leveret_host::now() >= until {
                 let under_way = current_change(&node.topology()).map(|n| (n.name.clone(), n.state));
                 return Err(match under_way {
                     Some((other, NodeState::Joining)) => format!(
@@ -72,7 +72,7 @@ impl ClusterNode {
                     ),
                 });
             }
-            std::thread::sleep(RECONCILE_INTERVAL / 5);
+            leveret_host::thread::sleep(RECONCILE_INTERVAL / 5);
         }
         Ok(())
     }

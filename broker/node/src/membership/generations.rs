@@ -32,6 +32,7 @@ use leveret_cluster::raft::types::{
 };
 use leveret_cluster::silence::Silence;
 use leveret_cluster::{GroupId, RecoveredGroup, is_durable, is_placed};
+use leveret_host::Age;
 use leveret_topology::{FormGroup, NodeInfo, NodeState, Topology};
 use openraft::rt::AsyncRuntime;
 use parking_lot::{Mutex, RwLock};
@@ -281,13 +282,13 @@ impl Generations {
 
     /// Whether any node recently reported that it lacks the group's log.
     fn lacks(&self, group: GroupId) -> bool {
-        self.losses.lock().any_lost(group, Instant::now())
+        self.losses.lock().any_lost(group, leveret_host::now())
     }
 
     /// Records a node's report about one generation of a group.
     pub fn record_report(&self, group: GroupId, node: u64, generation: u32, report: LogReport) {
         let mut losses = self.losses.lock();
-        losses.record(group, node, (generation, report), Instant::now());
+        losses.record(group, node, (generation, report), leveret_host::now());
     }
 }
 
@@ -372,7 +373,7 @@ impl ClusterNode {
         let mut losses = known.losses.lock();
         let silence = crate::cluster::config::silence(node.config());
         let topology = node.topology();
-        let command = losses.recreation_due(&topology, group, leads, silence, Instant::now());
+        let command = losses.recreation_due(&topology, group, leads, silence, leveret_host::now());
         drop(losses);
         let Some(command) = command else { return };
         let generation = command.generation;
@@ -381,11 +382,11 @@ impl ClusterNode {
         let mut proposed = known.proposed.lock();
         if proposed
             .get(&group)
-            .is_some_and(|at| at.elapsed() < RETRY_INTERVAL)
+            .is_some_and(|at| at.age() < RETRY_INTERVAL)
         {
             return;
         }
-        proposed.insert(group, Instant::now());
+        proposed.insert(group, leveret_host::now());
         drop(proposed);
         tracing::warn!(
             group,
@@ -412,7 +413,7 @@ impl ClusterNode {
                 && self.generations.switching.lock().insert(group)
             {
                 let (this, node) = (Arc::clone(self), Arc::clone(&node));
-                tokio::spawn(async move {
+                leveret_host::spawn(async move {
                     if formed.generation > now {
                         let _no_reclaim = this.generations.hold_reclaim();
                         let switched = this.switch_generation(&node, at, formed.generation).await;
@@ -479,7 +480,7 @@ impl ClusterNode {
         let group = old.group();
         let ended = generation_of(old.member());
         let losses = self.generations.losses.lock();
-        let lost_by = losses.lost_by(group, ended, Instant::now());
+        let lost_by = losses.lost_by(group, ended, leveret_host::now());
         drop(losses);
         let voters = Vec::from_iter(old.membership().voter_ids().map(node_of));
         let topology = node.topology();
@@ -508,9 +509,9 @@ impl ClusterNode {
         mirrored.not_led_by(self.id());
         mirrored.clear_leader_lease();
         old.shutdown().await;
-        let until = Instant::now() + STOP_TIMEOUT;
+        let until = leveret_host::now() + STOP_TIMEOUT;
         while old.may_write() {
-            if Instant::now() >= until {
+            if leveret_host::now() >= until {
                 return Err("the tasks of its replica did not stop. Restart this node".to_owned());
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -552,7 +553,7 @@ impl ClusterNode {
         if !staged.is_empty() {
             // Load the staged messages before a leader can offer a snapshot.
             let state = Arc::clone(&mirrored.group);
-            tokio::task::spawn_blocking(move || {
+            leveret_host::spawn_blocking(move || {
                 leveret_replication::transfer::restage(&state, &staged)
             })
             .await

@@ -1,13 +1,14 @@
 //! The requests that `join_cluster` sends to its target before this node restarts. A standalone
 //! target is asked to become the first member of a cluster, and is awaited.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use leveret_cluster::founding::message::{self, kind};
 use leveret_cluster::founding::{Answer, alone};
 use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_cluster::peers::{DialError, Handlers, Me, Peers, PeersConfig, RequestError};
 use leveret_cluster::wire::handshake::HandshakeError;
+use leveret_host::Age;
 
 use crate::Node;
 use crate::cluster::listener::inter_node_tls;
@@ -35,7 +36,7 @@ pub(super) fn contact(node: &Node, addresses: Vec<NodeAddress>) -> Result<Target
     let me = Me::without_cluster(name).map_err(|e| e.to_string())?;
     let mut config = PeersConfig::new(me, super::load_cookie(node.config())?);
     config.tls = inter_node_tls(node.config())?;
-    tokio::runtime::Handle::current().block_on(async {
+    leveret_host::block_on(&tokio::runtime::Handle::current(), async {
         let mut contact = Contact {
             peers: Peers::new(config, Handlers::default()),
             addresses,
@@ -66,7 +67,7 @@ struct Contact {
 
 impl Contact {
     async fn run(&mut self, node: &Node) -> Result<Target, String> {
-        let started = Instant::now();
+        let started = leveret_host::now();
         loop {
             let why = match self.attempt().await {
                 Ok(target) => return Ok(target),
@@ -77,7 +78,7 @@ impl Contact {
                 true => CONVERSION_TIMEOUT,
                 false => RESTART_TIMEOUT,
             };
-            if started.elapsed() >= timeout || node.stop().is_exiting() {
+            if started.age() >= timeout || node.stop().is_exiting() {
                 return Err(why);
             }
             tokio::time::sleep(RETRY_INTERVAL).await;

@@ -28,7 +28,7 @@ impl ClusterNode {
     /// Returns the reason why the node is still a member.
     pub fn leave(&self, timeout: Duration) -> Result<(), String> {
         let node = self.node().ok_or("this node is shutting down")?;
-        let until = Instant::now() + timeout;
+        let until = leveret_host::now() + timeout;
         self.membership.is_leaving.store(true, Ordering::SeqCst);
         let left = self.try_leave(&node, until);
         if left.is_ok() {
@@ -59,7 +59,7 @@ impl ClusterNode {
             };
             let left = self.withdraw_removal(&why);
             // If all peers left at the same time, this node was refused as the last one; try again.
-            if left.is_ok() || self.has_others(node, stays) || Instant::now() >= until {
+            if left.is_ok() || self.has_others(node, stays) || leveret_host::now() >= until {
                 return left;
             }
         }
@@ -82,7 +82,7 @@ impl ClusterNode {
         {
             return Err(reason);
         }
-        if Instant::now() >= until {
+        if leveret_host::now() >= until {
             let topology = node.topology();
             let mut groups = topology.placed_groups();
             let hint = match groups.any(|(_, group)| group.replica(self.id()).is_some()) {
@@ -93,7 +93,7 @@ impl ClusterNode {
                 "the cluster did not remove this node in time{hint}"
             ));
         }
-        std::thread::sleep(POLL_INTERVAL);
+        leveret_host::thread::sleep(POLL_INTERVAL);
         Ok(())
     }
 
@@ -114,7 +114,7 @@ impl ClusterNode {
                 return Ok(());
             }
             // A node that is out of all groups sees no more commits, so it must ask.
-            runtime.block_on(self.ask_whether_forgotten());
+            leveret_host::block_on(runtime, self.ask_whether_forgotten());
             if self.was_forgotten() {
                 return Ok(());
             }
@@ -127,9 +127,9 @@ impl ClusterNode {
     fn withdraw_removal(&self, why: &str) -> Result<(), String> {
         let runtime = self.runtime().ok_or("this node is still starting")?;
         let keep = Command::KeepNode(ChangeNode { node: self.id() });
-        let kept = runtime.block_on(self.propose(&keep, WITHDRAW_TIMEOUT));
+        let kept = leveret_host::block_on(runtime, self.propose(&keep, WITHDRAW_TIMEOUT));
         if kept.is_err() {
-            runtime.block_on(self.ask_whether_forgotten());
+            leveret_host::block_on(runtime, self.ask_whether_forgotten());
         }
         match kept {
             _ if self.was_forgotten() => Ok(()),

@@ -54,7 +54,7 @@ pub(super) async fn order(node: Arc<Node>, roster: Roster) {
          aside and restarts to rejoin. Messages that it has confirmed alone are not in the cluster. \
          Run `leveret ctl check_damage`"
     );
-    let written = tokio::task::spawn_blocking(move || {
+    let written = leveret_host::spawn_blocking(move || {
         let data_dir = &node.config().node.data_dir;
         match write(data_dir, node.now_ms(), &roster) {
             Ok(()) => node.stop().request_rejoin(node.serving_state().presence()),

@@ -15,7 +15,7 @@ pub mod replicated;
 use std::borrow::Cow;
 use std::hash::Hasher;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use leveret_cluster::GroupId;
 use leveret_cluster::version::V2;
@@ -313,12 +313,12 @@ impl Node {
             // The topology reports the syntax error when the command is applied.
             return Ok(());
         };
-        let deadline = Instant::now() + timeout;
+        let deadline = leveret_host::now() + timeout;
         for names in names.chunks(STRIDE) {
             for name in names {
                 pattern.is_match(name);
             }
-            if Instant::now() >= deadline {
+            if leveret_host::now() >= deadline {
                 let text = "the pattern takes too long for the names of queues and exchanges";
                 return Err(Refusal::precondition(text));
             }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use leveret_protocol::ReplyCode;
 use leveret_topology::{Command, Outcome, Refusal};
@@ -52,7 +52,7 @@ impl Proposer<'_> {
     pub(super) fn propose_chain(self, commands: &[&Command]) -> Vec<Proposed> {
         if self.is_in_minority() {
             // The majority may be back without the failure detector having noticed yet.
-            std::thread::sleep(POLL_INTERVAL);
+            leveret_host::thread::sleep(POLL_INTERVAL);
         }
         if self.is_in_minority() {
             return vec![Err(internal("the cluster has no majority"))];
@@ -93,12 +93,12 @@ impl Proposer<'_> {
 
     /// Blocks until a callback has sent its value, the majority is lost or the timeout expires.
     fn receive<T>(self, receiver: &mpsc::Receiver<T>) -> Result<T, Refusal> {
-        let deadline = Instant::now() + PROPOSAL_TIMEOUT;
+        let deadline = leveret_host::now() + PROPOSAL_TIMEOUT;
         loop {
-            if let Ok(value) = receiver.recv_timeout(POLL_INTERVAL) {
+            if let Ok(value) = leveret_host::sync::recv_timeout(&receiver, POLL_INTERVAL) {
                 return Ok(value);
             }
-            if Instant::now() >= deadline || self.is_in_minority() {
+            if leveret_host::now() >= deadline || self.is_in_minority() {
                 let text =
                     "the cluster has no majority; the change may be made when it has one again";
                 return Err(internal(text));

@@ -5,9 +5,10 @@
 //! runtime thread.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use leveret_cluster::GroupId;
+use leveret_host::Age;
 use leveret_topology::{
     NodeInfo, NodeState, Pattern, PlacedGroup, PlacementChange, QueueInfo, Topology,
 };
@@ -127,7 +128,7 @@ impl Node {
         timeout: Duration,
         is_done: impl Fn(&PlacedGroup) -> bool,
     ) -> Result<(), ReplicaError> {
-        let begun = Instant::now();
+        let begun = leveret_host::now();
         loop {
             let topology = self.topology();
             let mut open = groups.clone();
@@ -136,7 +137,7 @@ impl Node {
                 return Ok(());
             }
             let stuck = without_majority(&topology, &open, |_| true);
-            if stuck.is_some() || begun.elapsed() >= timeout || self.stop().is_exiting() {
+            if stuck.is_some() || begun.age() >= timeout || self.stop().is_exiting() {
                 let moving = || format!("waiting for {}", describe(&topology, &open));
                 return Err(ReplicaError::Unfinished(format!(
                     "{}. The change is recorded and continues in the background; a node must be \
@@ -145,7 +146,7 @@ impl Node {
                 )));
             }
             drop(topology);
-            std::thread::sleep(POLL_INTERVAL);
+            leveret_host::thread::sleep(POLL_INTERVAL);
         }
     }
 

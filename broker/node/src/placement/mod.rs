@@ -73,7 +73,7 @@ impl ClusterNode {
         if let Some(reason) = self.missing_majority() {
             return Err(Refusal::precondition(reason));
         }
-        let outcome = runtime.block_on(self.propose(&change.into(), CHANGE_TIMEOUT));
+        let outcome = leveret_host::block_on(runtime, self.propose(&change.into(), CHANGE_TIMEOUT));
         outcome.map(drop)
     }
 }

@@ -127,7 +127,7 @@ impl ClusterNode {
         if !self.ready.load(Ordering::Acquire) || !node.topology().has_placement() {
             return;
         }
-        let now = Instant::now();
+        let now = leveret_host::now();
         let (own, overdue) = {
             let topology = node.topology();
             let own = description(&topology, self.id(), &mover.settings);

@@ -10,6 +10,7 @@ use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, admission_of, generation_of, with_admission};
 use leveret_cluster::{GroupId, Recovered, RecoveredGroup};
+use leveret_host::Age;
 use leveret_topology::PlacementChange;
 use parking_lot::Mutex;
 
@@ -95,7 +96,7 @@ impl ClusterNode {
             }
             busy.insert(group);
             let (this, node) = (Arc::clone(self), Arc::clone(&node));
-            tokio::spawn(async move {
+            leveret_host::spawn(async move {
                 let is_next_due = this.take_replica_step(&node, group, step).await;
                 this.replicas.busy.lock().remove(&group);
                 if is_next_due {
@@ -127,7 +128,7 @@ impl ClusterNode {
             }
             ReplicaStep::GiveUp(change) => {
                 let owner = Arc::clone(node);
-                let noted = tokio::task::spawn_blocking(move || owner.note_lost_group(group));
+                let noted = leveret_host::spawn_blocking(move || owner.note_lost_group(group));
                 // The loss must be on record before the queues are served without their messages.
                 let is_noted = noted.await.is_ok_and(|noted| noted.is_ok());
                 let command = change.into();
@@ -164,9 +165,9 @@ impl ClusterNode {
     /// Proposes a report to the table, unless the same one was just proposed.
     pub(crate) fn report_placement(&self, change: PlacementChange) {
         let mut reported = self.replicas.reported.lock();
-        reported.retain(|(_, at)| at.elapsed() < REPORT_RETRY_INTERVAL);
+        reported.retain(|(_, at)| at.age() < REPORT_RETRY_INTERVAL);
         if reported.iter().all(|(earlier, _)| *earlier != change) {
-            reported.push((change.clone(), Instant::now()));
+            reported.push((change.clone(), leveret_host::now()));
             drop(reported);
             self.proposals()
                 .propose_once(&change.into(), Box::new(|_| ()));
@@ -227,7 +228,7 @@ impl ClusterNode {
         let replica = Arc::clone(&mirrored.group);
         let mut machine = QueueMachine::new(replica, Box::new(move || now_ms), generation);
         let inherit = move || store.inherit_group(old.log(), &mut machine, member);
-        let inherited = tokio::task::spawn_blocking(inherit).await;
+        let inherited = leveret_host::spawn_blocking(inherit).await;
         let inherited = inherited.map_err(|error| error.to_string())?;
         let inherited = inherited.map_err(|e| format!("cannot continue from this replica: {e}"))?;
         self.run_replica(node, group, member, inherited).await
@@ -245,7 +246,7 @@ impl ClusterNode {
         self.run_group(node, mirrored, member, recovered, network, service)
             .await?;
         if let Some(raft) = mirrored.raft.get() {
-            tokio::spawn(Arc::clone(self).follow_placed_role(raft));
+            leveret_host::spawn(Arc::clone(self).follow_placed_role(raft));
         }
         Ok(())
     }
@@ -279,7 +280,7 @@ impl ClusterNode {
 
 async fn remove_files(node: &Arc<Node>, group: GroupId) -> Result<(), String> {
     let store = Arc::clone(node.store());
-    let removed = tokio::task::spawn_blocking(move || store.remove_placed_group(group)).await;
+    let removed = leveret_host::spawn_blocking(move || store.remove_placed_group(group)).await;
     let removed = removed.map_err(|error| error.to_string())?;
     removed.map_err(|error| format!("cannot delete the replica's checkpoint: {error}"))?;
     node.bodies().index().forget(group);

@@ -194,7 +194,7 @@ impl Node {
         if !group.delete_finished(id, self.now_ms())
             && let Some(runtime) = self.cluster().and_then(|cluster| cluster.runtime())
         {
-            runtime.spawn(async move {
+            leveret_host::spawn_on(runtime, async move {
                 tokio::time::sleep(DELETE_RETRY_DELAY).await;
                 group.retry_delete(id);
             });

@@ -4,7 +4,7 @@
 //! through `reply`. One ending in `_and_wait` blocks, so runtime threads must not call it.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use leveret_storage::Location;
 use leveret_topology::{Command, DeleteQueue, QueueId, QueueInfo, Refusal};
@@ -130,12 +130,12 @@ fn wait_for(
     start: impl FnOnce(&Arc<PendingReply>) -> Option<Answer>,
 ) -> Option<Answer> {
     let reply = PendingReply::new(question, Arc::default());
-    let deadline = Instant::now() + REQUEST_TIMEOUT;
+    let deadline = leveret_host::now() + REQUEST_TIMEOUT;
     if let Some(answer) = start(&reply) {
         return Some(answer);
     }
-    while !reply.is_answered() && Instant::now() < deadline {
-        std::thread::sleep(POLL_INTERVAL);
+    while !reply.is_answered() && leveret_host::now() < deadline {
+        leveret_host::thread::sleep(POLL_INTERVAL);
     }
     reply.get()
 }

@@ -7,6 +7,7 @@
 
 use std::time::{Duration, Instant};
 
+use leveret_host::Age;
 use leveret_queue::{Shed, Store};
 
 use super::allocator;
@@ -44,7 +45,7 @@ impl Sampler {
         Sampler {
             alarm_interval,
             checked: None,
-            released: Instant::now(),
+            released: leveret_host::now(),
             used: 0,
         }
     }
@@ -55,9 +56,9 @@ impl Sampler {
             true => RELEASE_TIGHT_INTERVAL,
             false => RELEASE_INTERVAL,
         };
-        if self.released.elapsed() >= release_interval {
+        if self.released.age() >= release_interval {
             allocator::release_all();
-            self.released = Instant::now();
+            self.released = leveret_host::now();
         } else {
             allocator::release_expired();
         }
@@ -77,9 +78,9 @@ impl Sampler {
         };
         // Far above the watermark, the process may be killed before the next regular check.
         let is_urgent = !is_raised && self.used / 5 * 4 > watermark;
-        if is_urgent || self.checked.is_none_or(|at| at.elapsed() >= interval) {
+        if is_urgent || self.checked.is_none_or(|at| at.age() >= interval) {
             node.check_memory();
-            self.checked = Some(Instant::now());
+            self.checked = Some(leveret_host::now());
         }
         match self.used > before + GROWTH_BYTES {
             true => interval.min(GROWING_INTERVAL),
@@ -96,7 +97,7 @@ pub(super) struct Evictor {
 impl Evictor {
     pub(super) fn new() -> Evictor {
         Evictor {
-            shrunk: Instant::now(),
+            shrunk: leveret_host::now(),
         }
     }
 
@@ -108,9 +109,9 @@ impl Evictor {
                 _ => EVICT_INTERVAL,
             };
         }
-        if self.shrunk.elapsed() >= SHRINK_INTERVAL {
+        if self.shrunk.age() >= SHRINK_INTERVAL {
             shed(node, Shed::Capacity, is_stopped);
-            self.shrunk = Instant::now();
+            self.shrunk = leveret_host::now();
         }
         STEADY_INTERVAL
     }
@@ -126,7 +127,7 @@ fn shed(node: &Node, how: Shed, is_stopped: &dyn Fn() -> bool) -> usize {
         while !queues.is_empty() && !is_stopped() {
             if how != Shed::Capacity && pager.pending_bytes() > PAGER_PENDING_MAX {
                 pager.write_soon();
-                std::thread::sleep(Duration::from_millis(2));
+                leveret_host::thread::sleep(Duration::from_millis(2));
                 continue;
             }
             match group.with_machine(|machine| machine.shed(&mut queues, how, store)) {
@@ -134,7 +135,7 @@ fn shed(node: &Node, how: Shed, is_stopped: &dyn Fn() -> bool) -> usize {
                 None => break,
             }
             // Lets a connection that waits for the group's lock take it.
-            std::thread::yield_now();
+            leveret_host::thread::yield_now();
         }
     }
     evicted

@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use leveret_host::Age;
 use leveret_storage::Journal;
 
 use crate::Node;
@@ -59,7 +60,7 @@ pub(super) fn backlog_bytes(node: &Node) -> u64 {
 impl IdleWatch {
     pub(super) fn new(node: &Node) -> Self {
         IdleWatch {
-            window_start: Instant::now(),
+            window_start: leveret_host::now(),
             traffic_bytes: traffic_bytes(node),
             idle_windows: 0,
             calm_windows: 0,
@@ -72,7 +73,7 @@ impl IdleWatch {
     /// Returns whether rounds are due now.
     pub(super) fn poll(&mut self, node: &Node) -> bool {
         let interval = Duration::from_millis(node.config().journal.checkpoint_interval_ms);
-        if self.window_start.elapsed() < WINDOW_MIN.max(interval / WINDOW_DIVISOR) {
+        if self.window_start.age() < WINDOW_MIN.max(interval / WINDOW_DIVISOR) {
             return false;
         }
         self.end_window(node);
@@ -99,7 +100,7 @@ impl IdleWatch {
     }
 
     fn end_window(&mut self, node: &Node) {
-        self.window_start = Instant::now();
+        self.window_start = leveret_host::now();
         let traffic = traffic_bytes(node);
         let written = traffic.saturating_sub(std::mem::replace(&mut self.traffic_bytes, traffic));
         let is_idle = written < node.config().journal.segment_size_bytes / IDLE_DIVISOR;

@@ -96,7 +96,7 @@ impl Node {
         const LIMIT_MIN: u64 = 8 << 20;
         let limit = LIMIT_MIN.max(self.bodies().budget() / 2);
         self.incoming
-            .reserve((bytes, limit), waiter, Instant::now())
+            .reserve((bytes, limit), waiter, leveret_host::now())
     }
 }
 

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use leveret_cluster::version::V3;
+use leveret_host::Age;
 use leveret_replication::LocatorBuilder;
 
 use super::idle::backlog_bytes;
@@ -38,8 +39,8 @@ impl LocatorWriter {
             pager,
             appended: 0,
             recheck_at: 0,
-            last_cold: Instant::now(),
-            last_sweep: Instant::now(),
+            last_cold: leveret_host::now(),
+            last_sweep: leveret_host::now(),
         }
     }
 
@@ -49,8 +50,8 @@ impl LocatorWriter {
         let appended = store.journal().stats().append_bytes + store.pager().stats().append_bytes;
         let is_busy =
             std::mem::replace(&mut self.appended, appended) / (1 << 20) != appended / (1 << 20);
-        if self.last_sweep.elapsed() >= IDLE_INTERVAL {
-            self.last_sweep = Instant::now();
+        if self.last_sweep.age() >= IDLE_INTERVAL {
+            self.last_sweep = leveret_host::now();
             self.journal.remove_orphans();
             self.pager.remove_orphans();
         }
@@ -72,8 +73,8 @@ impl LocatorWriter {
         if is_due && !has_backlog {
             self.recheck_at = self.appended + RECHECK_BYTES;
         }
-        let started = Instant::now();
-        while started.elapsed() < IDLE_INTERVAL && !is_stopped() {
+        let started = leveret_host::now();
+        while started.age() < IDLE_INTERVAL && !is_stopped() {
             self.pager.build_next();
             if has_backlog {
                 self.journal.build_next();
@@ -82,10 +83,10 @@ impl LocatorWriter {
                 break;
             }
         }
-        if self.last_cold.elapsed() >= COLD_INTERVAL {
+        if self.last_cold.age() >= COLD_INTERVAL {
             self.journal.build_cold();
             self.pager.build_cold();
-            self.last_cold = Instant::now();
+            self.last_cold = leveret_host::now();
         }
     }
 }

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
+use leveret_host::sync::Condvar;
+use leveret_host::thread::JoinHandle;
+use parking_lot::Mutex;
 
 use super::allocator::release_thread_pages;
 use super::budget::{Evictor, Sampler};
@@ -18,7 +19,7 @@ use crate::dedup::KeySweeper;
 /// one that writes locator files, and one each for the memory and disk alarms.
 pub struct Maintenance {
     shared: Arc<Shared>,
-    threads: Vec<JoinHandle<()>>,
+    threads: Vec<JoinHandle>,
 }
 
 #[derive(Default)]
@@ -114,9 +115,7 @@ impl Maintenance {
         work: impl FnOnce(&Shared) + Send + 'static,
     ) -> std::io::Result<()> {
         let shared = Arc::clone(&self.shared);
-        let thread = std::thread::Builder::new()
-            .name(name.into())
-            .spawn(move || work(&shared))?;
+        let thread = leveret_host::thread::spawn(name, move || work(&shared))?;
         self.threads.push(thread);
         Ok(())
     }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use leveret_cluster::log::compactor::Compactable;
 use leveret_cluster::reclaim::{self, RELOCATE_BYTES_MAX, Reclaim};
+use leveret_host::Age;
 use leveret_storage::Location;
 
 use super::idle::IdleWatch;
@@ -53,7 +54,7 @@ impl Reclaimer {
             owed: 0,
             idle: IdleWatch::new(&node),
             node,
-            last_round: Instant::now(),
+            last_round: leveret_host::now(),
             last_duration: Duration::ZERO,
             last_end,
             last_bytes: 0,
@@ -70,7 +71,7 @@ impl Reclaimer {
             self.owed = if self.node.cluster().is_some() { 3 } else { 1 };
         }
         let mut interval = Duration::from_millis(self.node.config().journal.checkpoint_interval_ms);
-        let elapsed = self.last_round.elapsed();
+        let elapsed = self.last_round.age();
         let is_owed = self.node.damage().take_checkpoint_request()
             || self.owed > 0 && elapsed >= self.last_duration.max(interval / OWED_DIVISOR);
         let journal = self.node.store().journal();
@@ -101,7 +102,7 @@ impl Reclaimer {
         }
         self.last_end = end;
         self.last_pinned = is_pinned;
-        let started = Instant::now();
+        let started = leveret_host::now();
         // A budget of one byte for each byte written keeps up with any traffic, because compaction
         // frees more than twice what it writes.
         let relocate_bytes_max = match is_early {
@@ -128,7 +129,7 @@ impl Reclaimer {
                  space and the open-file limit"
             );
         }
-        self.last_round = Instant::now();
+        self.last_round = leveret_host::now();
         self.last_duration = self.last_round - started;
         // The round's own writes do not count towards the next one.
         self.last_bytes = self.node.store().journal().stats().append_bytes;

@@ -46,7 +46,7 @@ impl Node {
     ) -> Result<(), String> {
         if version > self.store.data_version() {
             let node = Arc::clone(self);
-            let raised = tokio::task::spawn_blocking(move || node.raise_data_version(version));
+            let raised = leveret_host::spawn_blocking(move || node.raise_data_version(version));
             raised.await.map_err(|error| error.to_string())??;
         }
         peers.set_data_version(self.store.data_version());

@@ -7,7 +7,7 @@ mod member;
 mod upstreams;
 
 use std::sync::OnceLock;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use leveret_cluster::version::{NEWEST, V5, V6, Version, VersionRange, supported_by_all};
 use leveret_stats::{NodeVersion, VersionReport};
@@ -154,16 +154,16 @@ impl Node {
                 .try_for_each(|set| self.set_durably(set))?;
         }
         self.raise_data_version(target)?;
-        let deadline = Instant::now() + FINALIZE_TIMEOUT;
+        let deadline = leveret_host::now() + FINALIZE_TIMEOUT;
         while self.cluster_version() < target {
-            if Instant::now() >= deadline {
+            if leveret_host::now() >= deadline {
                 return Err(self.version_report().upgrade_status);
             }
-            std::thread::sleep(POLL_INTERVAL);
+            leveret_host::thread::sleep(POLL_INTERVAL);
         }
         // Return once the other nodes allow the new features too.
-        while self.unpropagated_command(None).is_some() && Instant::now() < deadline {
-            std::thread::sleep(POLL_INTERVAL);
+        while self.unpropagated_command(None).is_some() && leveret_host::now() < deadline {
+            leveret_host::thread::sleep(POLL_INTERVAL);
         }
         Ok(target)
     }

@@ -17,12 +17,13 @@ mod threads;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
 
 use leveret_cluster::GroupId;
+use leveret_host::sync::Condvar;
+use leveret_host::thread::JoinHandle;
 use leveret_queue::{Location, QueueId, Run, Seq, StoreError, Stored};
 use leveret_storage::Journal;
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 
 use self::cache::Cache;
 pub use self::locator::LocatorBuilder;
@@ -44,7 +45,7 @@ const LOAD_BYTES: usize = 8 << 10;
 /// Reads bodies, and owns the reader threads.
 pub(crate) struct Reader {
     shared: Arc<Shared>,
-    threads: Mutex<Vec<JoinHandle<()>>>,
+    threads: Mutex<Vec<JoinHandle>>,
 }
 
 struct Shared {
@@ -85,8 +86,8 @@ impl Reader {
                 is_tight: AtomicBool::new(false),
                 cache: Mutex::default(),
                 work: Mutex::default(),
-                work_added: Condvar::new(),
-                answered: Condvar::new(),
+                work_added: Condvar::default(),
+                answered: Condvar::default(),
             }),
             threads: Mutex::default(),
         }

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use leveret_cluster::GroupId;
+use leveret_host::Age;
 use leveret_queue::{Location, QueueId, Run, Seq, StoreError, Stored};
 use parking_lot::MutexGuard;
 use rustc_hash::FxHashMap;
@@ -92,8 +93,10 @@ impl Reader {
         let mut threads = self.threads.lock();
         while threads.len() < THREADS {
             let shared = Arc::clone(&self.shared);
-            let builder = std::thread::Builder::new().name("reader".into());
-            threads.push(builder.spawn(move || shared.serve(on_idle))?);
+
+            threads.push(leveret_host::thread::spawn("reader", move || {
+                shared.serve(on_idle)
+            })?);
         }
         self.shared.is_started.store(true, Ordering::Release);
         Ok(())
@@ -140,7 +143,7 @@ impl Drop for Reader {
         self.shared.work_added.notify_all();
         for thread in self.threads.get_mut().drain(..) {
             // A job may have held the last reference.
-            if thread.thread().id() != std::thread::current().id() {
+            if !thread.thread().is_current() {
                 let _ = thread.join();
             }
         }
@@ -167,7 +170,7 @@ impl Shared {
         let first = answer.result.as_ref().ok().and_then(|found| found.first());
         if first.is_none_or(|first| first.seq != key.1) {
             // The queue may try another location next, and come back here with each retry.
-            if answer.at.elapsed() < FAILURE_KEPT {
+            if answer.at.age() < FAILURE_KEPT {
                 return Some(answer.result.clone());
             }
         } else if work.answer_bytes >= ANSWER_BYTES_MAX {
@@ -198,8 +201,8 @@ impl Shared {
             {
                 MutexGuard::unlocked(&mut work, || self.load_ahead(&wanted, run));
             } else if work.answers.is_empty() && self.cache.lock().is_empty() {
-                let waited = self.work_added.wait_for(&mut work, IDLE_INTERVAL);
-                if waited.timed_out() {
+                let notified = self.work_added.wait_for(&mut work, IDLE_INTERVAL);
+                if !notified {
                     MutexGuard::unlocked(&mut work, on_idle);
                 }
             } else {
@@ -209,12 +212,12 @@ impl Shared {
     }
 
     fn sweep_if_due(&self, work: &mut Work) {
-        if work.swept.is_some_and(|at| at.elapsed() < SWEEP_INTERVAL) {
+        if work.swept.is_some_and(|at| at.age() < SWEEP_INTERVAL) {
             return;
         }
-        work.swept = Some(Instant::now());
+        work.swept = Some(leveret_host::now());
         self.cache.lock().sweep();
-        let is_old = |answer: &Answer| answer.at.elapsed() >= SWEEP_INTERVAL;
+        let is_old = |answer: &Answer| answer.at.age() >= SWEEP_INTERVAL;
         let answers = work.answers.iter();
         let old = answers.filter(|(_, answer)| answer.as_ref().is_some_and(is_old));
         for key in old.map(|(key, _)| *key).collect::<Vec<Key>>() {
@@ -232,7 +235,7 @@ impl Shared {
                 Err(error) if found.is_empty() => Err(error),
                 _ => Ok(found),
             },
-            at: Instant::now(),
+            at: leveret_host::now(),
         }
     }
 

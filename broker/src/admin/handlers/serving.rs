@@ -1,7 +1,7 @@
 //! Commands that change or query the serving state: `stop_app`, `start_app`, `drain`, `revive`,
 //! `is_running` and related ones.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::{Node, Presence};
@@ -20,12 +20,12 @@ fn refused(reason: impl AsRef<str>) -> Failure {
 
 /// Polls until `done` holds. Returns false on timeout.
 fn wait_until(done: impl Fn() -> bool) -> bool {
-    let end = Instant::now() + TIMEOUT;
+    let end = leveret_host::now() + TIMEOUT;
     while !done() {
-        if Instant::now() >= end {
+        if leveret_host::now() >= end {
             return false;
         }
-        std::thread::sleep(POLL_INTERVAL);
+        leveret_host::thread::sleep(POLL_INTERVAL);
     }
     true
 }

@@ -129,7 +129,7 @@ impl Client {
         let taken_up = taken_up(link.clone(), group, offered.map_err(failed)?);
         // A separate task can still abort the transfer if the reply arrives after the caller has
         // stopped waiting.
-        let answered = match timeout(config.chunk, tokio::spawn(taken_up)).await {
+        let answered = match timeout(config.chunk, leveret_host::spawn(taken_up)).await {
             Ok(answered) => answered.unwrap_or(Err(RequestError::Broken)),
             Err(_) => Err(RequestError::TimedOut),
         };

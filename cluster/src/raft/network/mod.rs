@@ -25,12 +25,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::time::Duration;
 
+use leveret_host::spawn_blocking;
 use openraft::errors::RPCError;
 use openraft::network::RaftNetworkFactory;
 use openraft::raft::StreamAppendResult;
 use openraft::rt::WatchReceiver;
 use parking_lot::Mutex;
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use crate::GroupId;
@@ -137,7 +137,7 @@ impl GroupNetwork {
         let quorum = Arc::clone(&self.quorum);
         group.log().keep_with(quorum.clone());
         let mut metrics = group.raft().server_metrics();
-        tokio::spawn(async move {
+        leveret_host::spawn(async move {
             loop {
                 let voters = {
                     let metrics = metrics.borrow_and_update();

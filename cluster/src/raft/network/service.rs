@@ -203,7 +203,7 @@ impl RaftService {
             unknown => return Err(format!("unknown request {unknown}")),
         };
         let (answers, header) = (answers.clone(), frame.header);
-        tokio::spawn(async move {
+        leveret_host::spawn(async move {
             let _permit = permit;
             let patience = match header.kind {
                 kind::VOTE => VOTE_TIMEOUT,
@@ -270,7 +270,7 @@ impl RaftService {
             answers: answers.clone(),
             _permit: permit,
         };
-        let task = tokio::spawn(receiver.run(frame.header, input)).abort_handle();
+        let task = leveret_host::spawn(receiver.run(frame.header, input)).abort_handle();
         transfers.insert(transfer, Receiving { parts, task });
         Ok(())
     }
@@ -306,7 +306,7 @@ impl Streaming {
             },
         );
         let mut results = group.append(requests.boxed());
-        tokio::spawn(async move {
+        leveret_host::spawn(async move {
             while let Some(result) = results.next().await {
                 let Some(header) = asked.lock().pop_front() else {
                     return;

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use futures_util::FutureExt;
 use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::peers::Peers;
+use leveret_host::Age;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
@@ -55,14 +56,14 @@ impl Latencies {
         };
         let report = Report { sync_us, slowness };
         let mut reports = self.reports.lock();
-        reports.retain(|_, (at, _)| at.elapsed() < REPORT_TTL);
-        reports.insert(from, (Instant::now(), report));
+        reports.retain(|_, (at, _)| at.age() < REPORT_TTL);
+        reports.insert(from, (leveret_host::now(), report));
         Some(())
     }
 
     fn report(&self, node: u64) -> Option<Report> {
         let (at, report) = *self.reports.lock().get(&node)?;
-        (at.elapsed() < REPORT_TTL).then_some(report)
+        (at.age() < REPORT_TTL).then_some(report)
     }
 
     pub(super) fn slowness(&self, node: u64) -> Slowness {
@@ -81,10 +82,10 @@ fn probe_disk(dir: &Path) -> io::Result<u64> {
     std::fs::remove_file(&path)?;
     let mut took = Duration::ZERO;
     for byte in [1, 2] {
-        let begun = Instant::now();
+        let begun = leveret_host::now();
         file.write_all_at(&[byte; 512], 0)?;
         file.sync_data()?;
-        took = begun.elapsed();
+        took = begun.age();
     }
     Ok(micros(took))
 }
@@ -138,7 +139,7 @@ impl LatencyWatch {
         let round_trip = |id: &u64| Some(micros(timings.nodes.get(id)?.majority_round_trip));
         // A node that is starting or short of CPU delays that thread too.
         let own = timings.nodes.get(&cluster.id());
-        let is_calm = cluster.started.elapsed() >= WARM_UP && own.is_some_and(|own| !own.is_busy);
+        let is_calm = cluster.started.age() >= WARM_UP && own.is_some_and(|own| !own.is_busy);
         let round_trip_us = round_trip(&cluster.id()).filter(|_| is_calm);
         let theirs = peers.iter().filter_map(round_trip).collect();
         let link = compare(round_trip_us, theirs, voters.len(), LINK_MARGIN_US);
@@ -164,7 +165,7 @@ impl LatencyWatch {
             return Some(self.reported.latest_us());
         }
         let dir = node.config().node.data_dir.clone();
-        self.probe = Some(tokio::task::spawn_blocking(move || probe_disk(&dir)));
+        self.probe = Some(leveret_host::spawn_blocking(move || probe_disk(&dir)));
         finished?.now_or_never()?.ok()?.ok()
     }
 }

@@ -23,6 +23,7 @@ use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, node_of};
 use leveret_cluster::version::V3;
 use leveret_cluster::{GroupId, METADATA_GROUP, MIRRORED_DURABLE, is_durable};
+use leveret_host::Age;
 use leveret_stats::NodeCondition;
 use leveret_topology::NodeState;
 
@@ -156,7 +157,7 @@ impl ClusterNode {
         let is_due = |raft: &Arc<NodeGroup>| {
             let last = transferred_at.get(&raft.group());
             matches!(raft.role(), Role::Leading { .. })
-                && last.is_none_or(|at| at.elapsed() >= TRANSFER_RETRY_INTERVAL)
+                && last.is_none_or(|at| at.age() >= TRANSFER_RETRY_INTERVAL)
         };
         let own: Vec<_> = self.rafts().filter(is_due).collect();
         if own.is_empty() {
@@ -193,8 +194,8 @@ impl ClusterNode {
             if raft.group() != METADATA_GROUP {
                 leaders.push((node_of(to), class));
             }
-            transferred_at.insert(raft.group(), Instant::now());
-            tokio::spawn(async move {
+            transferred_at.insert(raft.group(), leveret_host::now());
+            leveret_host::spawn(async move {
                 if let Err(error) = raft.transfer_leader(to).await {
                     tracing::debug!(group = raft.group(), %error, "leadership stays");
                 }

@@ -12,6 +12,7 @@ use leveret_cluster::GroupId;
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, node_of};
+use leveret_host::Age;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
@@ -104,7 +105,7 @@ impl Pausing {
         }
         let up = cluster.up_nodes();
         let written_bytes = node.store().journal().stats().written_bytes;
-        let last_seen = Instant::now();
+        let last_seen = leveret_host::now();
         let new = || PeerAlarm {
             last_seen,
             written_bytes,
@@ -116,7 +117,7 @@ impl Pausing {
             if !up.contains(id) && node.topology().node(*id).is_some() {
                 alarm.last_seen = last_seen;
             }
-            alarm.last_seen.elapsed() < ALARM_LINGER
+            alarm.last_seen.age() < ALARM_LINGER
         });
         let mut reports = cluster.health.replicas.0.lock();
         reports.retain(|(_, id), _| self.alarmed.contains_key(id));
@@ -141,7 +142,7 @@ impl Pausing {
         }
         if self.upkeep.as_ref().is_none_or(JoinHandle::is_finished) {
             let round = upkeep(Arc::clone(cluster), Arc::clone(node));
-            self.upkeep = Some(tokio::spawn(round));
+            self.upkeep = Some(leveret_host::spawn(round));
         }
     }
 
@@ -175,7 +176,7 @@ impl Pausing {
     fn compact(&mut self, raft: &Arc<NodeGroup>) -> bool {
         let task = self.compactions.entry(raft.group()).or_insert_with(|| {
             let raft = Arc::clone(raft);
-            tokio::spawn(async move {
+            leveret_host::spawn(async move {
                 let _ = tokio::time::timeout(COMPACTION_TIMEOUT, compact_log(&raft)).await;
             })
         });
@@ -199,12 +200,12 @@ async fn content(mirrored: &Mirrored) -> Option<Content> {
         let bytes = bytes.max(messages * MESSAGE_BYTES_MIN);
         Content { messages, bytes }
     };
-    tokio::task::spawn_blocking(sum).await.ok()
+    leveret_host::spawn_blocking(sum).await.ok()
 }
 
 /// Runs one round of reports and refreshes, then rests.
 async fn upkeep(cluster: Arc<ClusterNode>, node: Arc<Node>) {
-    let begun = Instant::now();
+    let begun = leveret_host::now();
     for mirrored in cluster.all_groups().collect::<Vec<_>>() {
         let Some(raft) = mirrored.raft.get() else {
             continue;
@@ -216,7 +217,7 @@ async fn upkeep(cluster: Arc<ClusterNode>, node: Arc<Node>) {
         }
     }
     drop((cluster, node));
-    tokio::time::sleep(UPKEEP_INTERVAL.max(begun.elapsed() * UPKEEP_REST_FACTOR)).await;
+    tokio::time::sleep(UPKEEP_INTERVAL.max(begun.age() * UPKEEP_REST_FACTOR)).await;
 }
 
 /// On a leader: sends a snapshot to each paused member that it would shrink.
@@ -237,7 +238,7 @@ async fn refresh(cluster: &ClusterNode, mirrored: &Mirrored, raft: &NodeGroup) {
 /// gives up the applied log that it keeps for other members.
 async fn report(cluster: &ClusterNode, node: &Node, mirrored: &Mirrored, raft: &NodeGroup) {
     let store = Arc::clone(node.store());
-    let space = tokio::task::spawn_blocking(move || store.journal().space()).await;
+    let space = leveret_host::spawn_blocking(move || store.journal().space()).await;
     let (Ok(Ok(space)), Some(content)) = (space, content(mirrored).await) else {
         return;
     };

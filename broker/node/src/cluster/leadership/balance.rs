@@ -131,7 +131,7 @@ impl ClusterNode {
     /// The nodes that may be given a leadership. A node is not eligible if it is drained, is backing
     /// off, or does not directly reach every node that this one reaches.
     fn eligible_leaders(&self, by_operator: bool) -> BTreeSet<u64> {
-        let (up, now) = (self.up_nodes(), Instant::now());
+        let (up, now) = (self.up_nodes(), leveret_host::now());
         let mut eligible = &up & &self.voters_of(MIRRORED_DURABLE);
         eligible.retain(|node| {
             let fit = *node == self.id || self.direct_reach(*node).is_superset(&up);
@@ -146,7 +146,7 @@ impl ClusterNode {
     fn observe_leader(&self, group: GroupId, leader: u64) -> bool {
         let (is_settled, failed) = {
             let mut transfers = self.transfers.lock();
-            let is_settled = transfers.observe_leader(group, leader, Instant::now());
+            let is_settled = transfers.observe_leader(group, leader, leveret_host::now());
             (is_settled, transfers.unreported.take())
         };
         if let Some((group, to, backoff)) = failed {
@@ -169,7 +169,8 @@ impl ClusterNode {
         };
         match handover::transfer(self.mirrored(raft.group()), raft, to).await {
             Ok(()) => {
-                self.transfers.lock().last_transfer = Some((raft.group(), node, Instant::now()));
+                self.transfers.lock().last_transfer =
+                    Some((raft.group(), node, leveret_host::now()));
                 BalanceStep::Transferred(Arc::clone(raft))
             }
             Err(error) => {
@@ -215,7 +216,8 @@ impl ClusterNode {
     /// transfer, and the group's leader makes it.
     async fn balance_placed_groups(&self, eligible: &BTreeSet<u64>) -> BalanceStep {
         let led = self.led_placed_groups(eligible);
-        let Some(led) = led.filter(|_| !self.transfers.lock().is_pending(Instant::now())) else {
+        let Some(led) = led.filter(|_| !self.transfers.lock().is_pending(leveret_host::now()))
+        else {
             return BalanceStep::Later;
         };
         let (durable, transient): (Vec<_>, Vec<_>) =
@@ -290,9 +292,9 @@ impl ClusterNode {
             BalanceStep::Later => return BalanceResponse::Later,
             BalanceStep::Transferred(raft) => raft,
         };
-        let until = Instant::now() + TRANSFER_WAIT;
+        let until = leveret_host::now() + TRANSFER_WAIT;
         while matches!(raft.role(), Role::Leading { .. }) {
-            if Instant::now() >= until {
+            if leveret_host::now() >= until {
                 return BalanceResponse::Later;
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -302,7 +304,7 @@ impl ClusterNode {
 
     /// Handles [`RequestKind::Spread`]. Blocks: do not call on a runtime thread.
     pub(crate) fn handle_balance_request(&self) -> Option<Vec<u8>> {
-        let response = self.runtime()?.block_on(self.balance_and_wait());
+        let response = leveret_host::block_on(self.runtime()?, self.balance_and_wait());
         Some(vec![response as u8])
     }
 
@@ -312,7 +314,7 @@ impl ClusterNode {
     /// # Errors
     /// Returns the reason why the leaderships are not balanced yet. Background balancing continues.
     pub fn rebalance_leaders(&self, timeout: Duration) -> Result<usize, String> {
-        let until = Instant::now() + timeout;
+        let until = leveret_host::now() + timeout;
         let mut handed = 0;
         loop {
             if let Some(reason) = self.missing_majority() {
@@ -335,13 +337,13 @@ impl ClusterNode {
             if balanced {
                 return Ok(handed);
             }
-            if Instant::now() >= until {
+            if leveret_host::now() >= until {
                 let reason =
                     "a group has no leader at the moment, or the node that should lead it lags";
                 return Err(reason.to_owned());
             }
             if moved == 0 {
-                std::thread::sleep(POLL_INTERVAL);
+                leveret_host::thread::sleep(POLL_INTERVAL);
             }
         }
     }

@@ -8,12 +8,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, node_of};
 use leveret_cluster::{GroupId, METADATA_GROUP};
+use leveret_host::Age;
 use leveret_topology::{Command, NodeInfo, OtherVoters, SetMaintenance};
 
 use crate::cluster::ClusterNode;
@@ -95,13 +96,13 @@ impl ClusterNode {
     }
 
     fn quorum_risk_within(&self, time: Duration, rules: Rules) -> Option<String> {
-        let begun = Instant::now();
+        let begun = leveret_host::now();
         loop {
             let reason = self.assess_quorum_risk(rules);
-            if reason.is_some() || begun.elapsed() >= time {
+            if reason.is_some() || begun.age() >= time {
                 return reason;
             }
-            std::thread::sleep(POLL_INTERVAL);
+            leveret_host::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -191,7 +192,7 @@ impl ClusterNode {
     pub fn drain(&self, timeout: Duration) -> Result<(), String> {
         // A one-node cluster has no majority to preserve and no peer to take over.
         let is_only = self.voters().len() == 1;
-        let begun = Instant::now();
+        let begun = leveret_host::now();
         let report_wait = LAG_REPORT_DELAY.min(timeout / 4);
         // A queue with one replica has accepted that it waits while its node is stopped.
         let rules = |exclude_lagging| Rules {
@@ -201,10 +202,10 @@ impl ClusterNode {
         while !is_only && let Some(reason) = self.quorum_risk_within(report_wait, rules(true)) {
             // Wait for a returning node to catch up, but leave half of the timeout for the drain
             // itself.
-            if self.assess_quorum_risk(rules(false)).is_some() || begun.elapsed() >= timeout / 2 {
+            if self.assess_quorum_risk(rules(false)).is_some() || begun.age() >= timeout / 2 {
                 return Err(reason);
             }
-            std::thread::sleep(POLL_INTERVAL);
+            leveret_host::thread::sleep(POLL_INTERVAL);
         }
         let (voters, up) = (self.voters(), self.up_nodes());
         // The metadata group repeats this check, but knows only which nodes are marked down.
@@ -219,7 +220,7 @@ impl ClusterNode {
             of: voters.len() as u64,
         };
         self.set_maintenance(true, Some(beside))?;
-        self.wait_until_drained(timeout.saturating_sub(begun.elapsed()), is_only)
+        self.wait_until_drained(timeout.saturating_sub(begun.age()), is_only)
     }
 
     /// Like [`Self::drain`], for a process that keeps running and voting. It does not require a
@@ -242,7 +243,7 @@ impl ClusterNode {
     /// Waits until this drained node has no clients and has transferred its leaderships.
     fn wait_until_drained(&self, timeout: Duration, may_lead: bool) -> Result<(), String> {
         let node = self.node().ok_or("the node is stopping")?;
-        let until = Instant::now() + timeout;
+        let until = leveret_host::now() + timeout;
         loop {
             let (clients, leads) = (node.connections().len(), self.leaderships());
             let handed_over = self
@@ -251,13 +252,13 @@ impl ClusterNode {
             if self.is_drained() && clients == 0 && handed_over {
                 return Ok(());
             }
-            if Instant::now() >= until {
+            if leveret_host::now() >= until {
                 return Err(format!(
                     "the node is marked as drained, but still has {clients} client connections \
                      and leads {leads} groups. Run drain again"
                 ));
             }
-            std::thread::sleep(POLL_INTERVAL);
+            leveret_host::thread::sleep(POLL_INTERVAL);
         }
     }
 

@@ -8,7 +8,7 @@ mod drain;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use leveret_cluster::grid::next_line;
@@ -18,6 +18,7 @@ use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{Payload, node_of};
 use leveret_cluster::silence::SURE;
 use leveret_cluster::{GroupId, METADATA_GROUP};
+use leveret_host::Age;
 use leveret_queue::Location;
 use leveret_replication::leader::{LeaderInit, ReplicatedGroup};
 use leveret_replication::proposals::NumberedCommand;
@@ -73,7 +74,7 @@ impl ClusterNode {
 
     /// Whether this node's leader lease for the group is valid, so that no other node can lead it.
     pub(crate) fn has_leader_lease(&self, mirrored: &Mirrored) -> bool {
-        let now_ms = self.started.elapsed().as_millis() as u64;
+        let now_ms = self.started.age().as_millis() as u64;
         if now_ms < mirrored.lease_until_ms.load(Ordering::Relaxed) {
             return true;
         }
@@ -116,7 +117,7 @@ impl ClusterNode {
                 // The session has already reattached over these same connections.
                 return;
             }
-            changes.led(leader.node, leader.term, Instant::now());
+            changes.led(leader.node, leader.term, leveret_host::now());
             session.set_leader(None);
             session.set_leader(Some(leader));
         }
@@ -320,7 +321,7 @@ impl ClusterNode {
     fn start_elections(&self, node: u64, state: PeerState, alive: &BTreeSet<u64>) {
         for raft in self.rafts() {
             let alive = alive.clone();
-            tokio::spawn(async move {
+            leveret_host::spawn(async move {
                 let started = match state {
                     PeerState::Gone => raft.leader_is_gone(node, &alive).await,
                     _ => raft.leader_is_silent(node, &alive).await,

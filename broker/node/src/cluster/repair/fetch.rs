@@ -121,9 +121,10 @@ impl ClusterNode {
         let (sender, answers) = std::sync::mpsc::channel();
         if let (Some(runtime), Some(node)) = (self.runtime.get(), self.node()) {
             let this = Arc::clone(self);
-            runtime
-                .spawn(async move { sender.send(this.ask_members(&node, group, &request).await) });
-            return answers.recv().unwrap_or_default();
+            leveret_host::spawn_on(runtime, async move {
+                sender.send(this.ask_members(&node, group, &request).await)
+            });
+            return leveret_host::sync::recv_timeout(&answers, Duration::MAX).unwrap_or_default();
         }
         Default::default()
     }

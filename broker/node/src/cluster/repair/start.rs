@@ -1,7 +1,7 @@
 //! Repairs a member's store that damage keeps from opening, with the help of its peers.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use leveret_cluster::identity::Identity;
@@ -11,6 +11,7 @@ use leveret_cluster::repair::{Salvage, is_damage};
 use leveret_cluster::version::{self, V3};
 use leveret_cluster::{LogStoreConfig, METADATA_GROUP, address_book};
 use leveret_config::Config;
+use leveret_host::Age;
 use leveret_replication::index::verify_checkpoint;
 use leveret_replication::lost::filler;
 use leveret_storage::disk::RealDisk;
@@ -105,7 +106,7 @@ pub(crate) async fn repair_store(
 async fn blocking<T: Send + 'static, E: ToString + Send + 'static>(
     work: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> Result<T, String> {
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = leveret_host::spawn_blocking(work).await;
     done.map_err(|e| e.to_string())?.map_err(|e| e.to_string())
 }
 
@@ -141,7 +142,7 @@ async fn fetch_missing(
     others: &[NodeAddress],
     may_give_up: bool,
 ) {
-    let mut reported = Instant::now();
+    let mut reported = leveret_host::now();
     loop {
         let requests = salvage.requests();
         if requests.is_empty() {
@@ -157,14 +158,14 @@ async fn fetch_missing(
                 || may_replace && salvage.replace_lost(group, (&answers, others.len()), filler)
         });
         if join_all(asked).await.contains(&true) {
-            reported = Instant::now();
+            reported = leveret_host::now();
             continue;
         }
         if others.is_empty() {
             return;
         }
-        if reported.elapsed() >= REPORT_INTERVAL {
-            reported = Instant::now();
+        if reported.age() >= REPORT_INTERVAL {
+            reported = leveret_host::now();
             tracing::warn!(
                 ?groups,
                 "no reachable node has the damaged log entries or checkpoints; this node waits and has changed nothing. Start all other nodes. If they run, stop this one and run `leveret check DIR`"

@@ -12,6 +12,7 @@ use leveret_cluster::repair::message::Report;
 use leveret_cluster::version::V3;
 use leveret_cluster::wire::hello::Purpose;
 use leveret_cluster::wire::sender::Lane;
+use leveret_host::Age;
 use tokio::task::JoinHandle;
 
 use super::Repair;
@@ -37,14 +38,13 @@ struct Paced(Option<(Instant, JoinHandle<()>)>);
 impl Paced {
     /// Whether the last run has ended, and began about `interval` ago or earlier.
     fn is_due(&self, interval: Duration) -> bool {
-        let is_over = |(at, task): &(Instant, JoinHandle<()>)| {
-            task.is_finished() && at.elapsed() >= interval / 2
-        };
+        let is_over =
+            |(at, task): &(Instant, JoinHandle<()>)| task.is_finished() && at.age() >= interval / 2;
         self.0.as_ref().is_none_or(is_over)
     }
 
     fn run(&mut self, task: JoinHandle<()>) {
-        self.0 = Some((Instant::now(), task));
+        self.0 = Some((leveret_host::now(), task));
     }
 }
 
@@ -84,7 +84,7 @@ impl ClusterNode {
         let standing = &repair.standing;
         let mut asking: BTreeMap<u64, Paced> = BTreeMap::new();
         let (mut saving, mut was_recovering) = (Paced::default(), false);
-        let started = Instant::now();
+        let started = leveret_host::now();
         let mut voters = VoterCheck::default();
         while !self.stopping.load(Ordering::Acquire) {
             let Some(node) = self.node() else { return };
@@ -94,10 +94,8 @@ impl ClusterNode {
             self.review_groups(repair, &node, &others, &mut was_recovering)
                 .await;
             let interval_for = |peer: u64| match standing.has_heard(peer) {
-                false if started.elapsed() < CONNECT_PERIOD => CONNECT_POLL_INTERVAL,
-                _ if standing.is_recovering() || started.elapsed() < CONNECT_PERIOD => {
-                    SHORT_INTERVAL
-                }
+                false if started.age() < CONNECT_PERIOD => CONNECT_POLL_INTERVAL,
+                _ if standing.is_recovering() || started.age() < CONNECT_PERIOD => SHORT_INTERVAL,
                 _ => STATUS_INTERVAL,
             };
             let mut interval = match standing.held().is_empty() {
@@ -114,7 +112,9 @@ impl ClusterNode {
                         && let Some(link) = peers.link(peer, Purpose::Raft)
                         && let Some(request) = standing.request(peer, node.store().journal())
                     {
-                        asked.run(tokio::spawn(Arc::clone(&self).ask_status(link, request)));
+                        asked.run(leveret_host::spawn(
+                            Arc::clone(&self).ask_status(link, request),
+                        ));
                     }
                 }
                 let unsaved = standing.unsaved();
@@ -122,7 +122,7 @@ impl ClusterNode {
                     interval = interval.min(SHORT_INTERVAL);
                 }
                 if let Some(unsaved) = unsaved.filter(|_| saving.is_due(STATUS_INTERVAL)) {
-                    saving.run(tokio::task::spawn_blocking(move || {
+                    saving.run(leveret_host::spawn_blocking(move || {
                         if let Err(error) = unsaved.save() {
                             tracing::debug!(%error, "cannot save the peers' progress; retrying");
                         }

@@ -209,7 +209,7 @@ impl VoterCheck {
         }
         let cause =
             format!("any later messages of group {group}: its only replica is an older copy");
-        let noted = tokio::task::spawn_blocking(move || node.note_loss(cause)).await;
+        let noted = leveret_host::spawn_blocking(move || node.note_loss(cause)).await;
         if !matches!(noted, Ok(Ok(()))) {
             return false;
         }

@@ -104,7 +104,7 @@ impl ClusterNode {
                 link.map(|l| l.push(Lane::Urgent, kind::RESPONSE, METADATA_GROUP as u16, answer));
             return;
         }
-        runtime.spawn_blocking(move || {
+        leveret_host::spawn_blocking_on(runtime, move || {
             let answer = match request_kind {
                 Some(kind @ (RequestKind::Verb | RequestKind::Report)) => {
                     read_only(|| node.handle_admin(kind, &body))

@@ -11,7 +11,7 @@ mod handlers;
 pub(super) mod transport;
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use leveret_cluster::METADATA_GROUP;
@@ -189,11 +189,11 @@ impl PendingResponses {
     /// Returns the responses that arrive within the timeout, sorted by node. Blocks: do not call on
     /// a thread that serves connections.
     pub(crate) fn wait(self, timeout: Duration) -> Vec<(u64, Bytes)> {
-        let until = Instant::now() + timeout;
+        let until = leveret_host::now() + timeout;
         let mut answers = Vec::new();
         for _ in 0..self.asked {
-            let left = until.saturating_duration_since(Instant::now());
-            match self.responses.recv_timeout(left) {
+            let left = until.saturating_duration_since(leveret_host::now());
+            match leveret_host::sync::recv_timeout(&self.responses, left) {
                 Ok((node, answer)) => answers.extend(answer.map(|bytes| (node, bytes))),
                 Err(_) => break,
             }
@@ -319,7 +319,9 @@ impl ClusterNode {
             let _ = sender.send(answer);
         };
         self.request(node, request_kind, body, Box::new(on_response));
-        responses.recv_timeout(timeout).ok().flatten()
+        leveret_host::sync::recv_timeout(&responses, timeout)
+            .ok()
+            .flatten()
     }
 
     /// Sums what the peers have open for a user and in a virtual host. The callback runs within two
@@ -345,7 +347,7 @@ impl ClusterNode {
             self.request(node, RequestKind::InUse, &names, Box::new(on_response));
         }
         drop(sender);
-        runtime.spawn(async move {
+        leveret_host::spawn_on(runtime, async move {
             let mut sum = InUse::default();
             let add_up = async {
                 while let Some(answer) = answers.recv().await {
@@ -370,7 +372,7 @@ impl ClusterNode {
             if open {
                 return on_done(true);
             }
-            runtime.spawn(async move {
+            leveret_host::spawn_on(&runtime, async move {
                 tokio::time::sleep(OWNER_RECHECK_DELAY).await;
                 on_done(false);
             });

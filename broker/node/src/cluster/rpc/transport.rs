@@ -2,11 +2,11 @@
 //! otherwise.
 
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Instant;
 
 use bytes::Bytes;
 use leveret_cluster::raft::types::{Payload, raft_term};
 use leveret_cluster::{GroupId, METADATA_GROUP};
+use leveret_host::Age;
 use leveret_queue::{DeadLetter, QueueId, SessionId};
 use leveret_replication::leader::{Flow, GroupHost};
 use leveret_replication::message::{FromLeader, ToLeader};
@@ -72,7 +72,7 @@ impl Transport for ClusterTransport {
             return false;
         };
         let session = Arc::clone(session);
-        runtime.spawn(async move { session.resume_sending() });
+        leveret_host::spawn_on(runtime, async move { session.resume_sending() });
         true
     }
 }
@@ -104,7 +104,7 @@ impl GroupHost for ClusterTransport {
             return mirrored.group.proposal_ended();
         }
         let rounds = Arc::clone(cluster.rounds_of(group));
-        let proposed_at = Instant::now();
+        let proposed_at = leveret_host::now();
         let refused = raft.propose(raft_term(term), payload, move |result| {
             // On success the state machine has already reported the entry. An error means that this
             // node has lost the leadership.
@@ -112,7 +112,7 @@ impl GroupHost for ClusterTransport {
                 state.step_down();
             }
             state.proposal_ended();
-            rounds.ended(group, result.is_ok().then(|| proposed_at.elapsed()));
+            rounds.ended(group, result.is_ok().then(|| proposed_at.age()));
         });
         if refused.is_err() {
             // Raft has more proposals in flight than a leader ever submits. This era cannot
@@ -201,7 +201,7 @@ impl GroupHost for ClusterTransport {
             return false;
         };
         let state = Arc::clone(&mirrored.group);
-        runtime.spawn(async move { state.pump() });
+        leveret_host::spawn_on(runtime, async move { state.pump() });
         true
     }
 }

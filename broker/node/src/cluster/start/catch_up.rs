@@ -161,7 +161,7 @@ pub(super) async fn ensure_defaults(
     let first = is_first
         || (identity.phase == Phase::Planned && defaults_time_out(node, DEFAULTS_TIMEOUT).await);
     let settling = Arc::clone(node);
-    tokio::task::spawn_blocking(move || settling.finish_cluster_start(first))
+    leveret_host::spawn_blocking(move || settling.finish_cluster_start(first))
         .await
         .map_err(|e| e.to_string())?
         .map_err(|e| e.to_string())?;

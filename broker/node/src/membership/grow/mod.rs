@@ -40,7 +40,7 @@ pub(super) fn handler(node: &Arc<Node>) -> Convert {
             return Box::pin(async { Ok(()) });
         }
         let node = Arc::clone(&node);
-        let accepted = tokio::task::spawn_blocking(move || {
+        let accepted = leveret_host::spawn_blocking(move || {
             let serialized = node.lock();
             let node = serialized.upgrade().ok_or("it is shutting down")?;
             accept(&node, &joiner)

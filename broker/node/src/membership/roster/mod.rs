@@ -181,7 +181,7 @@ pub(crate) async fn exchange_with_absent(cluster: Arc<ClusterNode>) {
         asking.retain(|_, task| !task.is_finished());
         for (address, _) in absent(&cluster).unwrap_or_default() {
             let task = asking.entry(address.name.clone());
-            task.or_insert_with(|| tokio::spawn(repeat(Arc::clone(&cluster), address.name)));
+            task.or_insert_with(|| leveret_host::spawn(repeat(Arc::clone(&cluster), address.name)));
         }
         let _ = tokio::time::timeout(INTERVAL, changes.next()).await;
     }

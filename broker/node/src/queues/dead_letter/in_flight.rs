@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use leveret_cluster::{GroupId, Notify};
+use leveret_host::Age;
 use leveret_queue::{Obstacle, Share, UnderWay};
 use leveret_replication::session::{Refused, Session};
 use parking_lot::Mutex;
@@ -99,7 +100,7 @@ impl InFlight {
         let mut stalled = Vec::new();
         self.0.lock().retain(|group, backlog| {
             backlog.advance(node.committed(*group));
-            if backlog.since.get_or_insert_with(Instant::now).elapsed() >= STALL_TIMEOUT {
+            if backlog.since.get_or_insert_with(leveret_host::now).age() >= STALL_TIMEOUT {
                 (backlog.is_stalled, backlog.since) = (true, None);
                 let letters = backlog.entries.iter().filter_map(|it| it.2.upgrade());
                 stalled.extend(letters.map(|letter| (*group, letter)));

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use leveret_cluster::GroupId;
 use leveret_cluster::version::V6;
+use leveret_host::Age;
 use leveret_queue::{Obstacle, QueueId};
 use leveret_stats::StuckReport;
 use leveret_topology::QueueInfo;
@@ -48,7 +49,7 @@ struct Source {
 impl StuckQueues {
     /// Records that a letter of `queue` has met an obstacle.
     pub(super) fn note(&self, node: &Node, queue: &QueueInfo, obstacle: Obstacle) {
-        if self.0.lock().note(queue, obstacle, Instant::now()) {
+        if self.0.lock().note(queue, obstacle, leveret_host::now()) {
             tracing::warn!(
                 vhost = queue.vhost.as_str(),
                 queue = queue.name.as_str(),
@@ -111,7 +112,7 @@ pub fn stuck_reports(node: &Node) -> BTreeMap<QueueId, StuckReport> {
             let queue = machine.queue(id)?;
             // The letters in flight to a stalled group have not come back to their source.
             let is_stalled = matches!(source.obstacle, Obstacle::Unavailable(_))
-                && source.met_at.elapsed() < LOG_AFTER;
+                && source.met_at.age() < LOG_AFTER;
             (is_stalled || queue.stuck_dead_letters() > 0).then(|| queue.dead_letters())
         })??;
         (messages > 0).then(|| {

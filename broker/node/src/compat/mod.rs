@@ -1,4 +1,22 @@
-//! Methods that programs written against 0.1.0 call, and that new code does not need.
+//! Methods that programs written against earlier releases call, and that new code does not need.
+
+/// Keeps methods that moved to a part: `forward! { Node => .queues(); pub fn depth(id: u64) -> u64; }`
+/// calls `self.queues().depth(id)`.
+#[allow(unused_macros)]
+macro_rules! forward {
+    ($owner:ty => $(.$step:ident $(($($none:tt)?))?)+; $($methods:tt)*) => {
+        forward!(@each $owner, [$(.$step $(($($none)?))?)+], $($methods)*);
+    };
+    (@each $owner:ty, $part:tt, $($vis:vis fn $name:ident($($arg:ident: $type:ty),* $(,)?) $(-> $result:ty)?;)*) => {
+        #[doc(hidden)]
+        impl $owner {
+            $(#[inline] $vis fn $name(&self, $($arg: $type),*) $(-> $result)? {
+                forward!(@part self $part).$name($($arg),*)
+            })*
+        }
+    };
+    (@part $this:ident [$($steps:tt)*]) => { $this $($steps)* };
+}
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,0 +1,91 @@
+//! Everything that a node takes from its machine.
+//!
+//! The functions of this crate use the operating system, unless the calling thread has
+//! [entered](enter) a [`Host`]. The simulation enters a node's host whenever it runs that node's
+//! code. The host is ambient, as tokio's runtime is, so released signatures need no argument for it.
+//!
+//! Timers are those of `tokio::time`; the simulation pauses tokio's clock.
+//!
+//! A simulated node runs in one thread. Code must therefore hold no ordinary lock while it blocks:
+//! see [`sync::WaitMutex`].
+
+pub mod random;
+pub mod sync;
+mod task;
+pub mod thread;
+mod time;
+
+use std::cell::{Cell, RefCell};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::{Instant, SystemTime};
+
+pub use task::{block_on, spawn, spawn_blocking, spawn_blocking_on, spawn_on};
+pub use time::{Age, now, origin, wall_time};
+
+/// A task, as a [`Host`] receives it.
+pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+/// A replacement for the operating system, for one run of one node.
+pub trait Host: Send + Sync {
+    /// A fixed instant that is not in the future, such as the start of the process.
+    fn origin(&self) -> Instant;
+
+    /// The wall clock. It can step.
+    fn wall_time(&self) -> SystemTime;
+
+    /// 64 random bits.
+    fn random(&self) -> u64;
+
+    /// Starts a task.
+    fn spawn(&self, task: Task);
+
+    /// Starts `work` as `thread`. The work may call [`Host::block_on`].
+    fn spawn_thread(&self, thread: thread::Thread, work: Box<dyn FnOnce() + Send>);
+
+    /// The thread that is running, or `None` in a task.
+    fn current_thread(&self) -> Option<thread::Thread>;
+
+    /// Suspends the running thread or task until `future` completes. All blocking waits use this.
+    /// It may return early in the destructors of a killed process.
+    fn block_on(&self, future: Pin<&mut dyn Future<Output = ()>>);
+
+    /// Counts that the code reached `branch`.
+    fn reached(&self, branch: &'static str);
+}
+
+thread_local! {
+    static CURRENT: RefCell<Option<Arc<dyn Host>>> = const { RefCell::new(None) };
+    /// Whether `CURRENT` is set. It has no destructor, so reading it is one load.
+    static ENTERED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Makes `host` this thread's host, and returns the previous one. `None` is the operating system.
+pub fn enter(host: Option<Arc<dyn Host>>) -> Option<Arc<dyn Host>> {
+    ENTERED.set(host.is_some());
+    CURRENT.replace(host)
+}
+
+/// Whether this thread has entered a [`Host`].
+#[inline]
+pub fn is_simulated() -> bool {
+    ENTERED.get()
+}
+
+/// The host that this thread has entered.
+#[inline]
+pub(crate) fn current() -> Option<Arc<dyn Host>> {
+    #[cold]
+    fn entered() -> Option<Arc<dyn Host>> {
+        CURRENT.with_borrow(Clone::clone)
+    }
+    if is_simulated() { entered() } else { None }
+}
+
+/// Marks a recovery branch for the simulation's coverage report. It does nothing in production.
+#[inline]
+pub fn reached(branch: &'static str) {
+    if let Some(host) = current() {
+        host.reached(branch);
+    }
+}
