@@ -124,14 +124,7 @@ fn bad(text: &str, reason: &'static str) -> BadName {
     }
 }
 
-/// The full host name.
-pub fn host_name() -> String {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    match host.trim() {
-        "" => "localhost".to_owned(),
-        host => host.to_owned(),
-    }
-}
+pub use leveret_host::machine::host_name;
 
 #[cfg(test)]
 mod tests {

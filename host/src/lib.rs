@@ -9,6 +9,9 @@
 //! A simulated node runs in one thread. Code must therefore hold no ordinary lock while it blocks:
 //! see [`sync::WaitMutex`].
 
+pub mod disk;
+pub mod machine;
+pub mod net;
 pub mod random;
 pub mod sync;
 mod task;
@@ -36,6 +39,15 @@ pub trait Host: Send + Sync {
 
     /// 64 random bits.
     fn random(&self) -> u64;
+
+    /// The network.
+    fn network(&self) -> &dyn net::Network;
+
+    /// The disk.
+    fn disk(&self) -> Arc<dyn disk::Disk>;
+
+    /// The machine's current properties.
+    fn machine(&self) -> machine::Machine;
 
     /// Starts a task.
     fn spawn(&self, task: Task);

@@ -1,31 +1,34 @@
 //! The trail's file: one entry on each line, as JSON.
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io::{self, IoSlice};
 use std::path::Path;
 use std::sync::Arc;
+
+use leveret_storage::disk::{Disk, DiskFile, RealDisk, small};
 
 use crate::Entry;
 
 /// Limit on the bytes that are read. The largest file that a node writes is smaller.
 const BYTES_MAX: u64 = 64 << 20;
+/// The number of entries in one write.
+const CHUNK_ENTRIES: usize = 64;
 
 /// Passes each readable entry to `keep`. Returns the number of lines.
 ///
 /// # Errors
 /// The file is unreadable or has a damaged line, so it must be replaced before an append.
 pub(crate) fn read(path: &Path, mut keep: impl FnMut(Entry)) -> io::Result<usize> {
-    let mut reader = match File::open(path) {
+    let file = match RealDisk.open_to_read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
-        file => BufReader::new(file?.take(BYTES_MAX)),
+        file => file?,
     };
-    let (mut line, mut lines, mut damaged) = (Vec::new(), 0, 0);
-    while reader.read_until(b'\n', &mut line)? > 0 {
-        let is_whole = serde_json::from_slice(&line).map(&mut keep).is_ok();
+    let mut bytes = vec![0; file.len()?.min(BYTES_MAX) as usize];
+    file.read_exact_at(&mut bytes, 0)?;
+    let (mut lines, mut damaged) = (0, 0);
+    for line in bytes.split_inclusive(|byte| *byte == b'\n') {
+        let is_whole = serde_json::from_slice(line).map(&mut keep).is_ok();
         damaged += usize::from(!is_whole || !line.ends_with(b"\n"));
         lines += 1;
-        line.clear();
     }
     match damaged {
         0 => Ok(lines),
@@ -35,23 +38,33 @@ pub(crate) fn read(path: &Path, mut keep: impl FnMut(Entry)) -> io::Result<usize
     }
 }
 
-fn write(options: &mut OpenOptions, path: &Path, entries: &[Arc<Entry>]) -> io::Result<File> {
-    let mut out = BufWriter::new(options.create(true).mode(0o600).open(path)?);
-    for entry in entries {
-        serde_json::to_writer(&mut out, &**entry)?;
-        out.write_all(b"\n")?;
+fn write(file: &dyn DiskFile, entries: &[Arc<Entry>]) -> io::Result<()> {
+    for chunk in entries.chunks(CHUNK_ENTRIES) {
+        let mut out = Vec::new();
+        for entry in chunk {
+            serde_json::to_writer(&mut out, &**entry)?;
+            out.push(b'\n');
+        }
+        file.write_all_at(&mut [IoSlice::new(&out)], file.len()?)?;
     }
-    Ok(out.into_inner()?)
+    Ok(())
 }
 
 /// Appends entries, without a sync.
 pub(crate) fn append(path: &Path, entries: &[Arc<Entry>]) -> io::Result<()> {
-    write(File::options().append(true), path, entries).map(drop)
+    let file = match RealDisk.open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => RealDisk.create_private(path)?,
+        file => file?,
+    };
+    write(&*file, entries)
 }
 
 /// Replaces the file atomically.
 pub(crate) fn replace(path: &Path, entries: &[Arc<Entry>]) -> io::Result<()> {
     let new = path.with_extension("new");
-    write(File::options().write(true).truncate(true), &new, entries)?.sync_all()?;
-    std::fs::rename(new, path)
+    small::remove_if_present(&RealDisk, &new)?;
+    let file = RealDisk.create_private(&new)?;
+    write(&*file, entries)?;
+    file.sync_data()?;
+    RealDisk.rename(&new, path)
 }

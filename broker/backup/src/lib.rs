@@ -23,4 +23,4 @@ mod tool;
 
 pub use protocol::VERBS;
 pub use service::handle;
-pub use tool::{commands, run};
+pub use tool::{commands, run, run_through};

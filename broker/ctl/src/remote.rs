@@ -1,23 +1,42 @@
 //! Sends requests to a node for commands that other crates implement, such as `leveret backup`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::args::Invocation;
-use crate::protocol::{Answer, Failure, Output, Request};
+use crate::protocol::{Answer, Failure, Output, Reply, Request};
 use crate::reply::no_reply_error;
 use crate::tools::Tool;
 use crate::transport::{Target, URI_VARIABLE, has_explicit_target, send};
 
+type Transport = dyn Fn(Request, Duration) -> Result<Reply, Failure> + Send + Sync;
+
 /// A node, located as `leveret ctl` locates it.
-#[derive(Debug)]
+#[derive(Clone)]
 pub struct Remote {
-    target: Target,
+    transport: Arc<Transport>,
     /// The node that runs the requests, if the target may be another one.
     node: Option<String>,
 }
 
+impl std::fmt::Debug for Remote {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Remote").field(&self.node).finish()
+    }
+}
+
 impl Remote {
+    /// A node that `transport` reaches. It gets each request with its timeout.
+    pub fn with_transport(
+        transport: impl Fn(Request, Duration) -> Result<Reply, Failure> + Send + Sync + 'static,
+    ) -> Remote {
+        Remote {
+            transport: Arc::new(transport),
+            node: None,
+        }
+    }
+
     /// Locates a node by the environment and by `leveret ctl`'s global switches, given by their
     /// long names.
     ///
@@ -32,8 +51,11 @@ impl Remote {
             has_explicit_target(&invocation) || std::env::var_os(URI_VARIABLE).is_some();
         let named = || std::env::var("RABBITMQ_NODENAME").ok();
         let node = invocation.option("node").map(str::to_owned);
+        let target = Target::of(Tool::Leveret, &invocation)?;
         Ok(Remote {
-            target: Target::of(Tool::Leveret, &invocation)?,
+            transport: Arc::new(move |request, limit| {
+                send(&target, &request, limit).map_err(|why| no_reply_error(&request, why))
+            }),
             node: node.or_else(|| named().filter(|_| !is_located)),
         })
     }
@@ -51,8 +73,7 @@ impl Remote {
         if let Some(node) = &self.node {
             request.options.insert("node".to_owned(), node.clone());
         }
-        let reply = send(&self.target, &request, limit);
-        let reply = reply.map_err(|no_reply| no_reply_error(&request, no_reply))?;
+        let reply = (self.transport)(request, limit)?;
         match reply.result {
             Answer::Ok(output) => Ok((reply.node, output)),
             Answer::Error(failure) => Err(failure),

@@ -4,8 +4,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use leveret_config::{ListenAddr, ListenHost, TcpOptions};
-use socket2::{Domain, Protocol, SockAddr, Socket, Type};
-use tokio::net::{TcpListener, TcpStream};
+use leveret_host::net::{TcpListener, TcpStream, lookup};
 
 /// An address could not be listened on.
 #[derive(Debug, thiserror::Error)]
@@ -30,7 +29,7 @@ fn advice(error: &io::Error) -> &'static str {
 ///
 /// # Errors
 /// [`BindError`].
-pub async fn bind(
+pub async fn listen(
     address: &ListenAddr,
     options: &TcpOptions,
 ) -> Result<Vec<TcpListener>, BindError> {
@@ -44,6 +43,20 @@ pub async fn bind(
         address: address.to_string(),
         source,
     })
+}
+
+/// [`listen`] with tokio's sockets, as released in 0.1.0.
+#[doc(hidden)]
+pub async fn bind(
+    address: &ListenAddr,
+    options: &TcpOptions,
+) -> Result<Vec<tokio::net::TcpListener>, BindError> {
+    let listeners = listen(address, options).await?.into_iter();
+    let sockets = listeners.filter_map(|listener| match listener {
+        TcpListener::Os(socket) => Some(socket),
+        TcpListener::Simulated(_) => None,
+    });
+    Ok(sockets.collect())
 }
 
 /// One socket for IPv6 and IPv4, or, on a machine without IPv6, for IPv4.
@@ -62,7 +75,7 @@ fn bind_all(port: u16, options: &TcpOptions) -> io::Result<TcpListener> {
 }
 
 async fn bind_name(name: &str, port: u16, options: &TcpOptions) -> io::Result<Vec<TcpListener>> {
-    let addresses = tokio::net::lookup_host((name, port)).await?;
+    let addresses = lookup(name, port).await?.into_iter();
     let sockets: Vec<_> = addresses
         .map(|address| bind_one(address, options))
         .collect::<io::Result<_>>()?;
@@ -76,38 +89,31 @@ async fn bind_name(name: &str, port: u16, options: &TcpOptions) -> io::Result<Ve
 }
 
 fn bind_one(address: SocketAddr, options: &TcpOptions) -> io::Result<TcpListener> {
-    let socket = Socket::new(
-        Domain::for_address(address),
-        Type::STREAM,
-        Some(Protocol::TCP),
-    )?;
-    if address.is_ipv6() {
-        socket.set_only_v6(!address.ip().is_unspecified())?;
-    }
-    socket.set_reuse_address(true)?;
-    // Accepted sockets inherit the buffers; the window scale is fixed before `accept` returns.
-    if let Some(bytes) = options.send_buffer_bytes {
-        socket.set_send_buffer_size(usize::try_from(bytes).unwrap_or(usize::MAX))?;
-    }
-    if let Some(bytes) = options.receive_buffer_bytes {
-        socket.set_recv_buffer_size(usize::try_from(bytes).unwrap_or(usize::MAX))?;
-    }
-    socket.set_nonblocking(true)?;
-    socket.bind(&SockAddr::from(address))?;
-    socket.listen(i32::try_from(options.backlog).unwrap_or(i32::MAX))?;
-    TcpListener::from_std(socket.into())
+    let backlog = i32::try_from(options.backlog).unwrap_or(i32::MAX);
+    TcpListener::bind(address, backlog, |socket| {
+        if address.is_ipv6() {
+            socket.set_only_v6(!address.ip().is_unspecified())?;
+        }
+        socket.set_reuse_address(true)?;
+        // Accepted sockets inherit the buffers; the window scale is fixed before `accept` returns.
+        if let Some(bytes) = options.send_buffer_bytes {
+            socket.set_send_buffer_size(usize::try_from(bytes).unwrap_or(usize::MAX))?;
+        }
+        if let Some(bytes) = options.receive_buffer_bytes {
+            socket.set_recv_buffer_size(usize::try_from(bytes).unwrap_or(usize::MAX))?;
+        }
+        Ok(())
+    })
 }
 
 /// Sets the options of an accepted socket.
 pub(crate) fn set_options(stream: &TcpStream, options: &TcpOptions) -> io::Result<()> {
-    stream.set_nodelay(options.nodelay)?;
-    let socket = socket2::SockRef::from(stream);
-    #[cfg(any(target_os = "linux", target_os = "android"))]
+    stream.configure(|socket| socket.set_tcp_nodelay(options.nodelay))?;
     if let Some(ms) = options.unread_timeout_ms {
-        socket.set_tcp_user_timeout(Some(std::time::Duration::from_millis(ms)))?;
+        stream.set_user_timeout(std::time::Duration::from_millis(ms))?;
     }
     match options.keepalive {
-        true => socket.set_keepalive(true),
+        true => stream.configure(|socket| socket.set_keepalive(true)),
         false => Ok(()),
     }
 }

@@ -1,7 +1,7 @@
 //! From a port to a stream that AMQP can be spoken on.
 //!
 //! The server binds the [`Listeners`] that a [`Config`](leveret_config::Config) names and gives
-//! [`serve`](Listeners::serve) a function; for every connection that passes what comes before AMQP (the PROXY
+//! [`accept`](Listeners::accept) a function; for every connection that passes what comes before AMQP (the PROXY
 //! header, the TLS handshake) the function gets an [`Accepted`], in the task that stays the
 //! connection's own.
 //!
@@ -24,7 +24,7 @@ mod stream;
 pub mod tls;
 pub mod worker;
 
-pub use bind::{BindError, bind};
+pub use bind::{BindError, bind, listen};
 pub use listeners::{Accepted, ListenError, Listeners, LocalAddr, Serving, Stopped};
 pub use stats::{ConnectionSlot, Counters};
 pub use stream::Stream;

@@ -9,13 +9,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use leveret_config::{Config, NetConfig, TlsLimits};
-use tokio::net::{TcpListener, TcpStream};
+use leveret_host::net::{TcpListener, TcpStream};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-use crate::bind::{BindError, bind, set_options};
+use crate::bind::{BindError, listen, set_options};
 use crate::descriptors;
 use crate::proxy;
 use crate::stats::{ConnectionSlot, Counters, Stats};
@@ -24,9 +25,9 @@ use crate::tls::{TlsError, TlsInfo, TlsState, info};
 
 /// A connection on which AMQP can begin.
 #[derive(Debug)]
-pub struct Accepted {
+pub struct Accepted<S = tokio::net::TcpStream> {
     /// Its bytes.
-    pub stream: Stream,
+    pub stream: Stream<S>,
     /// The client's address: the PROXY header's, or the socket's.
     pub peer: SocketAddr,
     /// The address that the client connected to, likewise.
@@ -37,6 +38,19 @@ pub struct Accepted {
     pub tls: Option<TlsInfo>,
     /// The place among the open connections. To be kept as long as the connection.
     pub slot: ConnectionSlot,
+}
+
+/// The type in which a handler receives its sockets.
+trait Transport: AsyncRead + AsyncWrite + Send + Unpin + Sized + 'static {
+    const CONVERT: fn(TcpStream) -> io::Result<Self>;
+}
+
+impl Transport for TcpStream {
+    const CONVERT: fn(TcpStream) -> io::Result<Self> = Ok;
+}
+
+impl Transport for tokio::net::TcpStream {
+    const CONVERT: fn(TcpStream) -> io::Result<Self> = TcpStream::into_os;
 }
 
 /// The listeners could not be set up.
@@ -117,7 +131,7 @@ impl Listeners {
         let mut sockets = Vec::new();
         for (addresses, tls) in [(&net.tcp_listeners, false), (&net.tls_listeners, true)] {
             for address in addresses {
-                let bound = bind(address, &net.tcp).await?;
+                let bound = listen(address, &net.tcp).await?;
                 sockets.extend(bound.into_iter().map(|socket| (socket, tls)));
             }
         }
@@ -141,9 +155,27 @@ impl Listeners {
     ///
     /// # Panics
     /// Outside of a Tokio runtime with I/O and time.
+    pub fn accept<H, F>(self, handler: H) -> Serving
+    where
+        H: Fn(Accepted<TcpStream>) -> F + Send + Sync + 'static,
+        F: Future<Output = ()> + Send + 'static,
+    {
+        self.start(handler)
+    }
+
+    /// [`Listeners::accept`] with tokio's sockets, as released in 0.1.0.
+    #[doc(hidden)]
     pub fn serve<H, F>(self, handler: H) -> Serving
     where
         H: Fn(Accepted) -> F + Send + Sync + 'static,
+        F: Future<Output = ()> + Send + 'static,
+    {
+        self.start(handler)
+    }
+
+    fn start<S: Transport, H, F>(self, handler: H) -> Serving
+    where
+        H: Fn(Accepted<S>) -> F + Send + Sync + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
         let addresses = self.local_addrs();
@@ -208,14 +240,14 @@ impl Serving {
     }
 }
 
-async fn accept_loop<H, F>(
+async fn accept_loop<S: Transport, H, F>(
     socket: TcpListener,
     tls: bool,
     shared: Arc<Shared>,
     handler: Arc<H>,
     mut stopped: watch::Receiver<()>,
 ) where
-    H: Fn(Accepted) -> F + Send + Sync + 'static,
+    H: Fn(Accepted<S>) -> F + Send + Sync + 'static,
     F: Future<Output = ()> + Send + 'static,
 {
     let mut failures = 0;
@@ -262,7 +294,7 @@ fn pause_after(error: &io::Error, failures: u32) -> Duration {
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Gives a connection its place and its task.
-fn begin<H, F>(
+fn begin<S: Transport, H, F>(
     stream: TcpStream,
     peer: SocketAddr,
     tls: bool,
@@ -270,13 +302,13 @@ fn begin<H, F>(
     handler: &Arc<H>,
     stopped: &watch::Receiver<()>,
 ) where
-    H: Fn(Accepted) -> F + Send + Sync + 'static,
+    H: Fn(Accepted<S>) -> F + Send + Sync + 'static,
     F: Future<Output = ()> + Send + 'static,
 {
     shared.stats.accepted.fetch_add(1, Ordering::Relaxed);
     // The system gives the lowest number that is free, so all below are in use: by clients, the store, HTTP.
     let mut max = shared.net.connection_max;
-    if stream.as_raw_fd() as u64 >= shared.descriptors {
+    if matches!(&stream, TcpStream::Os(it) if it.as_raw_fd() as u64 >= shared.descriptors) {
         max = Some(max.unwrap_or(u64::MAX).min(descriptors::SHARE));
     }
     let Some(slot) = shared.stats.open(max) else {
@@ -328,13 +360,13 @@ fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 
-async fn prepare(
+async fn prepare<S: Transport>(
     mut stream: TcpStream,
     socket_peer: SocketAddr,
     tls: bool,
     shared: &Shared,
     slot: ConnectionSlot,
-) -> Result<Accepted, Failure> {
+) -> Result<Accepted<S>, Failure> {
     let net = &shared.net;
     let limit = Duration::from_millis(net.tls_handshake_timeout_ms);
     set_options(&stream, &net.tcp)?;
@@ -355,6 +387,7 @@ async fn prepare(
             proxy = Some(socket_peer);
         }
     }
+    let stream = S::CONVERT(stream)?;
     let (stream, tls) = match shared.tls.as_ref().filter(|_| tls) {
         None => (Stream::Tcp(stream), None),
         Some(state) => {

@@ -115,9 +115,9 @@ pub fn wake_later(cx: &mut Context<'_>) {
 /// The runtime calls this before a worker sleeps. With `busy_polls`, it keeps the worker awake if
 /// input is imminent.
 pub fn on_park(busy_polls: bool) {
-    if update(|load| load.note_idle(Instant::now)) && busy_polls {
+    if update(|load| load.note_idle(leveret_host::now)) && busy_polls {
         // The client that is to send the input may need this processor.
-        std::thread::yield_now();
+        leveret_host::thread::yield_now();
         POLL_REQUEST.notify_one();
     }
 }

@@ -19,7 +19,7 @@ pub use forward::{answer_command, answer_remote, is_of_vhost, only_shows};
 pub(crate) use handlers::listing::pid_on;
 pub use handlers::node::FEATURE_FLAGS;
 pub(crate) use handlers::plugins::enabled as enabled_plugins;
-pub use socket::CtlServer;
+pub use socket::{Control, CtlServer};
 
 /// Makes a node answer the admin requests of other nodes and of remote CLIs.
 pub(crate) fn register(node: &Node) {

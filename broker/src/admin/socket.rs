@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leveret_audit::{Action, Verdict};
+use leveret_audit::{Action, Origin, Verdict, Via};
 use leveret_ctl::long_output::write_reply;
 use leveret_ctl::protocol::{Answer, Failure, REQUEST_BYTES_MAX, Reply, Request, VERSION, exit};
 use leveret_ctl::short_socket_path;
@@ -67,9 +67,41 @@ const READ_ONLY: &[&str] = &[
 /// The control socket of a running node. Dropping it removes the socket file.
 #[derive(Debug)]
 pub struct CtlServer {
-    path: PathBuf,
+    /// The socket's path and the task that accepts on it.
+    socket: Option<(PathBuf, JoinHandle<()>)>,
     stop: Arc<Notify>,
-    accepting: JoinHandle<()>,
+}
+
+/// Runs control commands inside the node's process, as a client of the socket would.
+#[derive(Clone)]
+pub struct Control {
+    node: Arc<Node>,
+    stop: Arc<Notify>,
+}
+
+impl Control {
+    /// The node.
+    pub fn node(&self) -> &Arc<Node> {
+        &self.node
+    }
+
+    /// Runs a command. A long output blocks the calling task.
+    pub async fn call(&self, request: Request) -> Reply {
+        let origin = || Origin::new(Via::Cli, "leveret", "the node's process");
+        let mut node = self.node.name().to_owned();
+        let answered = answer(Arc::clone(&self.node), origin, request).await;
+        let result = answered.and_then(|(other, handled)| {
+            if let Some(other) = other {
+                node = other;
+            }
+            if handled.stop {
+                self.stop.notify_one();
+            }
+            Ok(handled.collected(&self.node)?.output)
+        });
+        let (v, result) = (VERSION, result.map_or_else(Answer::Error, Answer::Ok));
+        Reply { v, node, result }
+    }
 }
 
 impl CtlServer {
@@ -82,11 +114,18 @@ impl CtlServer {
         let listener = listen(&path).map_err(|e| format!("{}: {e}", path.display()))?;
         let stop = Arc::new(Notify::new());
         let accepting = leveret_host::spawn(accept(listener, Arc::clone(node), Arc::clone(&stop)));
-        Ok(CtlServer {
-            path,
-            stop,
-            accepting,
-        })
+        let socket = Some((path, accepting));
+        Ok(CtlServer { socket, stop })
+    }
+
+    /// Accepts commands only through the returned [`Control`].
+    pub fn without_socket(node: &Arc<Node>) -> (CtlServer, Control) {
+        let stop = Arc::default();
+        let control = Control {
+            node: Arc::clone(node),
+            stop: Arc::clone(&stop),
+        };
+        (CtlServer { socket: None, stop }, control)
     }
 
     /// Waits until a client asks the node to stop. That client's connection stays open until the
@@ -98,8 +137,11 @@ impl CtlServer {
 
 impl Drop for CtlServer {
     fn drop(&mut self) {
-        self.accepting.abort();
-        if let Err(error) = std::fs::remove_file(&self.path) {
+        let Some((path, accepting)) = &self.socket else {
+            return;
+        };
+        accepting.abort();
+        if let Err(error) = std::fs::remove_file(path) {
             tracing::debug!(%error, "the control socket was not removed");
         }
     }
@@ -172,7 +214,14 @@ async fn accept(listener: UnixListener, node: Arc<Node>, stop: Arc<Notify>) {
 async fn serve(mut stream: UnixStream, peer: UCred, node: Arc<Node>, stop: &Notify) {
     let own = node.name().to_owned();
     let mut handled = match read(&mut stream).await {
-        Ok(Some(request)) => answer(Arc::clone(&node), peer, request).await,
+        Ok(Some(request)) => {
+            answer(
+                Arc::clone(&node),
+                move || audit::local_origin(peer),
+                request,
+            )
+            .await
+        }
         Ok(None) => return,
         Err(failure) => Err(failure),
     };
@@ -274,7 +323,7 @@ pub(super) fn handle(node: &Node, request: &Request) -> Result<Handled, Failure>
 /// Runs or forwards a command. The result includes the other node's name if it was forwarded.
 async fn answer(
     node: Arc<Node>,
-    peer: UCred,
+    origin: impl FnOnce() -> Origin + Send + 'static,
     request: Request,
 ) -> Result<(Option<String>, Handled), Failure> {
     let verb = request.verb.clone();
@@ -287,7 +336,7 @@ async fn answer(
                 None => (None, handle(&worker, &request)?),
             })
         };
-        audit::run(&worker, &request, || audit::local_origin(peer), run)
+        audit::run(&worker, &request, origin, run)
     });
     let (other, handled) = handled.await.map_err(|error| {
         tracing::error!(

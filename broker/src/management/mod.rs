@@ -146,7 +146,7 @@ pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Management, String> {
             }
             Err(error) => return Err(error.to_string()),
         };
-        let open = listeners.serve(move |accepted| {
+        let open = listeners.accept(move |accepted| {
             let service = service.clone();
             async move {
                 let _slot = accepted.slot;

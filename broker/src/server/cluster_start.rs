@@ -9,7 +9,7 @@ use leveret_node::membership::grow::listed;
 use leveret_node::{Node, Presence, StartReport};
 use leveret_shovel::registry::check_import;
 
-use super::Signals;
+use super::{Frontend, Process, Signals};
 use crate::admin::CtlServer;
 
 /// The outcome of starting a cluster member.
@@ -31,15 +31,16 @@ pub enum Begun {
 ///
 /// # Errors
 /// Returns the reason why the node cannot start.
-pub async fn run(
+pub(super) async fn start(
     config: Config,
     memory_bytes: u64,
     join_targets: Vec<NodeAddress>,
     presence: Presence,
     mut signals: Signals,
+    frontend: &dyn Frontend,
 ) -> Result<Begun, String> {
     if let Some(node) = listed::open(&config, memory_bytes)? {
-        return convert(Arc::new(node), presence, signals).await;
+        return convert(Arc::new(node), presence, signals, frontend).await;
     }
     let opened = Member::open_or_repair(config, memory_bytes, join_targets, presence, check_import);
     let (member, report) = tokio::select! {
@@ -50,8 +51,7 @@ pub async fn run(
     let node = Arc::clone(member.node());
     crate::admin::register(&node);
     // Start the control socket early, so that operators can ask why the node waits, and stop it.
-    let ctl =
-        CtlServer::start(&node).map_err(|e| format!("cannot listen for control commands: {e}"))?;
+    let ctl = frontend.control(&node)?;
     tokio::select! {
         serves = member.take_part() => if let Err(error) = serves {
             close(&node).await?;
@@ -78,16 +78,37 @@ pub async fn run(
     Ok(Begun::Serves(node, report, ctl, signals))
 }
 
+/// Starts a cluster member with its control socket, as released in 0.1.0.
+#[doc(hidden)]
+pub async fn run(
+    config: Config,
+    memory_bytes: u64,
+    join_targets: Vec<NodeAddress>,
+    presence: Presence,
+    signals: Signals,
+) -> Result<Begun, String> {
+    let process = &Process::default();
+    start(
+        config,
+        memory_bytes,
+        join_targets,
+        presence,
+        signals,
+        process,
+    )
+    .await
+}
+
 /// Waits until the other listed nodes are known to be empty, then makes a standalone node's data
 /// the cluster's and asks for a restart.
 async fn convert(
     node: Arc<Node>,
     presence: Presence,
     mut signals: Signals,
+    frontend: &dyn Frontend,
 ) -> Result<Begun, String> {
     crate::admin::register(&node);
-    let ctl =
-        CtlServer::start(&node).map_err(|e| format!("cannot listen for control commands: {e}"))?;
+    let ctl = frontend.control(&node)?;
     let waited = tokio::select! {
         waited = listed::wait_for_empty_peers(&node) => waited.map(|()| true),
         () = ctl.stop_requested() => Ok(false),

@@ -131,7 +131,7 @@ pub(super) async fn follow_serving_state(node: &Arc<Node>, serving: &mut Option<
 
 pub(super) fn serve_listeners(listeners: Listeners, node: &Arc<Node>) -> Serving {
     let node = Arc::clone(node);
-    listeners.serve(move |accepted| {
+    listeners.accept(move |accepted| {
         let node = Arc::clone(&node);
         async move { task::serve(node, accepted).await }
     })

@@ -1,10 +1,10 @@
-//! The server process: opens the node, standalone or as a cluster member, and hands it to `serve`,
-//! which runs it until a signal or a command stops or restarts the process.
+//! The server process: the runtime, logs, signals, pid file and restarts around [`run_node`].
 
 mod announce;
 pub(crate) mod cluster_start;
 pub(crate) mod discovery;
 mod in_process;
+mod lifecycle;
 mod listeners;
 mod log_escape;
 mod log_thread;
@@ -19,6 +19,7 @@ mod task;
 pub use in_process::dial;
 #[doc(hidden)]
 pub use leveret_node::STOPPED;
+pub use lifecycle::{Exit, Frontend, run_node};
 pub use signal::{ENDS_WITH_VARIABLE, Signals, signals};
 pub use task::serve_stream;
 
@@ -28,27 +29,49 @@ use std::time::Duration;
 
 use leveret_config::{Config, Loaded};
 use leveret_net::worker;
-use leveret_node::membership::{grow, join, rejoin, replaced, reset};
-use leveret_node::{Node, machine_memory_bytes};
-use leveret_shovel::registry::check_import;
-use leveret_storage::disk::RealDisk;
+use leveret_node::Node;
+use leveret_node::membership::reset;
+use parking_lot::Mutex;
 
-use cluster_start::Begun;
+use crate::admin::CtlServer;
+use crate::management::{self, Management};
 use panic_hook::AbortOnPanic;
 use pid_file::PidFile;
 use restart::{initial_presence, restart};
-use serve::{serve, serve_control_only};
 
 /// Tasks polled between checks of tokio's global queue, which takes the overflow of a worker's
 /// local queue. With the default, overflowed tasks wait for the local queue to empty, which never
 /// happens with thousands of busy connections. With 1 every task is polled in each round.
 const GLOBAL_QUEUE_INTERVAL: u32 = 1;
 
-/// Start-up error for a node that has a cluster's data but no node list, and so would run
-/// standalone.
-const MEMBER_NEEDS_NODE_LIST: &str = "cluster_formation.classic_config.nodes: the data directory \
-    belongs to a member of a cluster, but no nodes are listed. List the cluster's nodes, identically \
-    on each node, or use an empty data directory to run standalone";
+/// The interfaces of a real process: the control socket, HTTP and systemd's notifications. The
+/// notifications do nothing unless systemd has set `NOTIFY_SOCKET`.
+#[derive(Default)]
+struct Process {
+    panic_guard: Mutex<Option<AbortOnPanic>>,
+}
+
+impl Frontend for Process {
+    fn control(&self, node: &Arc<Node>) -> Result<CtlServer, String> {
+        CtlServer::start(node).map_err(|e| format!("cannot listen for control commands: {e}"))
+    }
+
+    fn http(&self, node: &Arc<Node>) -> Result<Option<Management>, String> {
+        management::start(node, &tokio::runtime::Handle::current()).map(Some)
+    }
+
+    fn ready(&self) {
+        let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
+    }
+
+    fn stopping(&self, restarts: bool) {
+        self.panic_guard.lock().take();
+        // systemd would kill a restarted process after its stop timeout.
+        if !restarts {
+            let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
+        }
+    }
+}
 
 /// Opens the log, writes the configuration's warnings to it, and calls [`run`].
 pub(crate) fn run_loaded(loaded: Loaded) -> Result<ExitCode, String> {
@@ -71,7 +94,7 @@ pub(crate) fn run_loaded(loaded: Loaded) -> Result<ExitCode, String> {
 ///
 /// # Errors
 /// Returns the reason why the node did not start or had to stop.
-pub fn run(mut config: Config) -> Result<ExitCode, String> {
+pub fn run(config: Config) -> Result<ExitCode, String> {
     let _flush_logs = log_thread::Finish;
     leveret_node::check_restrictions(&config)?;
     let threads = config.node.worker_threads.unwrap_or_else(worker_threads);
@@ -88,11 +111,8 @@ pub fn run(mut config: Config) -> Result<ExitCode, String> {
         .build()
         .map_err(|e| format!("cannot start the runtime: {e}"))?;
     runtime.spawn(worker::busy_poll());
-    let panic_guard = AbortOnPanic::install();
-    let memory_bytes = config
-        .resources
-        .total_memory_bytes
-        .unwrap_or_else(machine_memory_bytes);
+    let panic_guard = Mutex::new(Some(AbortOnPanic::install()));
+    let process = Process { panic_guard };
     for ignored in &config.ignored {
         tracing::info!(
             key = ignored.key,
@@ -106,101 +126,16 @@ pub fn run(mut config: Config) -> Result<ExitCode, String> {
     reset::check_unlocked(&config.node.data_dir)?;
     let pid_file = config.node.pid_file.as_deref().map(PidFile::write);
     let _pid_file = pid_file.transpose()?;
-    let started = std::time::Instant::now();
+    leveret_tls::poll_at_least_every(Duration::from_millis(config.tls.reload_interval_ms));
     let presence = initial_presence();
-    let mut signals = signals();
-    let reload_interval = std::time::Duration::from_millis(config.tls.reload_interval_ms);
-    leveret_tls::poll_at_least_every(reload_interval);
-    reset::apply(&config.node.data_dir)?;
-    grow::finish(&config)?;
-    rejoin::set_aside(&config.node.data_dir)?;
-    let mut join_via = join::apply(&config)?;
-    discovery::resolve(&mut config, !join_via.is_empty())?;
-    let is_listed = !config.cluster.nodes.is_empty() || !join_via.is_empty();
-    if !is_listed && join::is_member_dir(&config.node.data_dir)? {
-        return Err(MEMBER_NEEDS_NODE_LIST.to_owned());
-    }
-    if join_via.is_empty() && replaced::may_be_member(&config)? {
-        let probed = runtime.block_on(async {
-            tokio::select! {
-                probed = replaced::wait_before_first_start(&config) => probed.map(|()| true),
-                signal = &mut signals => signal.map(|_| false),
-            }
-        });
-        if !probed? {
-            return Ok(ExitCode::SUCCESS);
-        }
-        join_via = join::apply(&config)?;
-    }
-    let (node, report, ctl, signals) = if config.cluster.nodes.is_empty() && join_via.is_empty() {
-        let (node, report) =
-            Node::start_with(config, memory_bytes, Arc::new(RealDisk), check_import)
-                .map_err(|e| e.to_string())?;
-        crate::admin::register(&node);
-        node.serving_state().set(presence);
-        let node = Arc::new(node);
-        if !report.fresh {
-            runtime.block_on(replaced::wait_before_serving(&node))?;
-        }
-        if let Some(presence) = node.stop().restart_state() {
-            node.checkpoint_and_close_store();
-            return Err(restart(presence));
-        }
-        if let Some(why) = replaced::refusal(&node)? {
-            runtime.block_on(serve_control_only(&node, why, signals))?;
-            return match node.stop().restart_state() {
-                Some(presence) => Err(restart(presence)),
-                None => Ok(ExitCode::SUCCESS),
-            };
-        }
-        (node, report, None, signals)
-    } else {
-        let member = cluster_start::run(config, memory_bytes, join_via, presence, signals);
-        match runtime.block_on(member)? {
-            Begun::Serves(node, report, ctl, signals) => (node, report, Some(ctl), signals),
-            Begun::Ended => return Ok(ExitCode::SUCCESS),
-            Begun::Anew(presence) => {
-                return Err(restart(presence));
-            }
-        }
-    };
-    // After a clean shutdown, bytes past the journal's end are only old content of a recycled
-    // segment.
-    if let Some(cut) = report
-        .recovery
-        .cut
-        .as_ref()
-        .filter(|_| !report.recovery.clean)
-    {
-        tracing::warn!(
-            file = %cut.path.display(),
-            offset = cut.location.offset(),
-            bytes = cut.bytes,
-            "torn end of the journal was cut: {}; nothing shows that this write was confirmed. A \
-             crash or power cut causes this, and needs no action",
-            cut.reason
-        );
-    }
-    tracing::info!(
-        node = node.name(),
-        data_dir = %node.config().node.data_dir.display(),
-        queues = report.queues,
-        messages = report.messages,
-        records = report.recovery.records,
-        clean = report.recovery.clean,
-        ms = started.elapsed().as_millis() as u64,
-        "store is open"
-    );
-    let stop = Arc::clone(node.stop());
-    let code = runtime.block_on(serve(node, ctl, signals, panic_guard));
+    let exit = run_node(config, presence, signals(), runtime.handle(), &process);
     // Restart at once: from here on a termination signal would not be handled.
-    if code.is_ok()
-        && let Some(presence) = stop.restart_state()
-    {
+    if let Ok(Exit::Restart(presence)) = exit {
         return Err(restart(presence));
     }
+    drop(process);
     runtime.shutdown_timeout(Duration::from_secs(1));
-    code
+    exit.map(|_| ExitCode::SUCCESS)
 }
 
 /// The default worker count: half the cores, at least one.
@@ -209,7 +144,5 @@ pub fn run(mut config: Config) -> Result<ExitCode, String> {
 /// moves more messages than two for a third of the CPU time, and leaves a core to the journal
 /// writer.
 fn worker_threads() -> usize {
-    std::thread::available_parallelism()
-        .map_or(1, |n| n.get() / 2)
-        .max(1)
+    (leveret_host::machine::cores() / 2).max(1)
 }

@@ -1,7 +1,6 @@
 //! Runs a started node: brings up its services, waits for a reason to stop, and shuts down in
 //! order.
 
-use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,11 +8,10 @@ use leveret_net::Listeners;
 use leveret_node::membership::{grow, replaced};
 use leveret_node::{Maintenance, Node, Presence, STOPPED};
 
-use super::Signals;
 use super::listeners::{follow_serving_state, serve_listeners};
-use super::panic_hook::AbortOnPanic;
+use super::{Frontend, Signals};
 use crate::admin::CtlServer;
-use crate::management::{self, Management};
+use crate::management::Management;
 use crate::shovels::Supervisor;
 
 /// How long shutdown waits for the command that holds the admin lock to notice it and roll back.
@@ -24,22 +22,10 @@ const FAILED_STORE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The services that run beside the AMQP listeners.
 struct Services {
-    management: Management,
+    management: Option<Management>,
     maintenance: Maintenance,
     shovels: Supervisor,
     ctl: CtlServer,
-}
-
-/// Records the AMQP listener addresses in the node and starts the HTTP listeners.
-fn listen(node: &Arc<Node>, listeners: Listeners) -> Result<(Listeners, Management), String> {
-    let local = listeners.local_addrs();
-    for local in &local {
-        tracing::info!(address = %local.address, tls = local.tls, "listening for AMQP");
-    }
-    let addresses = local.iter().map(|local| (local.address, local.tls));
-    node.set_listeners(addresses.collect());
-    let management = management::start(node, &tokio::runtime::Handle::current())?;
-    Ok((listeners, management))
 }
 
 /// Starts all services. On failure, those already started are stopped.
@@ -47,18 +33,20 @@ fn start_services(
     node: &Arc<Node>,
     listeners: Listeners,
     ctl: Option<CtlServer>,
+    frontend: &dyn Frontend,
 ) -> Result<(Listeners, Services), String> {
-    let (listeners, management) = listen(node, listeners)?;
+    let local = listeners.local_addrs();
+    for local in &local {
+        tracing::info!(address = %local.address, tls = local.tls, "listening for AMQP");
+    }
+    let addresses = local.iter().map(|local| (local.address, local.tls));
+    node.set_listeners(addresses.collect());
     let services = Services {
-        management,
+        management: frontend.http(node)?,
         maintenance: Maintenance::start(Arc::clone(node))
             .map_err(|e| format!("cannot start the maintenance thread: {e}"))?,
         shovels: crate::shovels::start(node, &tokio::runtime::Handle::current())?,
-        ctl: match ctl {
-            Some(ctl) => ctl,
-            None => CtlServer::start(node)
-                .map_err(|e| format!("cannot listen for control commands: {e}"))?,
-        },
+        ctl: ctl.map_or_else(|| frontend.control(node), Ok)?,
     };
     Ok((listeners, services))
 }
@@ -69,10 +57,10 @@ pub(super) async fn serve(
     node: Arc<Node>,
     ctl: Option<CtlServer>,
     mut signals: Signals,
-    panic_guard: AbortOnPanic,
-) -> Result<ExitCode, String> {
+    frontend: &dyn Frontend,
+) -> Result<(), String> {
     let started = match Listeners::bind(node.config()).await {
-        Ok(listeners) => start_services(&node, listeners, ctl),
+        Ok(listeners) => start_services(&node, listeners, ctl, frontend),
         Err(error) => Err(error.to_string()),
     };
     let (listeners, services) = match started {
@@ -95,8 +83,7 @@ pub(super) async fn serve(
     node.serving_state().set_listening(accepts_clients);
     node.set_not_ready_reason(None);
     super::announce::started(&node, accepts_clients);
-    // This does nothing unless systemd has set NOTIFY_SOCKET.
-    let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
+    frontend.ready();
     let mut signalled = false;
     let is_replaced = async {
         match node.cluster() {
@@ -136,7 +123,6 @@ pub(super) async fn serve(
             noted.err()
         }
     };
-    drop(panic_guard);
     if signalled {
         node.stop().request_exit();
     } else {
@@ -152,10 +138,7 @@ pub(super) async fn serve(
             }
         });
     }
-    // Do not announce a restart as stopping: systemd would kill the process after its stop timeout.
-    if node.stop().restart_state().is_none() {
-        let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
-    }
+    frontend.stopping(node.stop().restart_state().is_some());
     // Let a command that was removing this node from its cluster roll back.
     let until = tokio::time::Instant::now() + ADMIN_ROLLBACK_TIMEOUT;
     while node.admin_lock().is_busy() && tokio::time::Instant::now() < until {
@@ -199,7 +182,7 @@ pub(super) async fn serve(
     match closed {
         Ok(None) => {
             tracing::info!("stopped");
-            Ok(ExitCode::SUCCESS)
+            Ok(())
         }
         Ok(Some(reason)) => Err(reason),
         Err(error) => Err(error.to_string()),
@@ -212,11 +195,11 @@ pub(super) async fn serve_control_only(
     node: &Arc<Node>,
     why: String,
     mut signals: Signals,
+    frontend: &dyn Frontend,
 ) -> Result<(), String> {
     tracing::error!("clients are not served: {why}");
     node.set_not_ready_reason(Some(why));
-    let ctl =
-        CtlServer::start(node).map_err(|e| format!("cannot listen for control commands: {e}"))?;
+    let ctl = frontend.control(node)?;
     tokio::select! {
         signal = &mut signals => {
             tracing::info!(signal = signal?, "stopping");

@@ -4,7 +4,7 @@
 //! processes its outbox and writes the output. The task sleeps when the socket is not readable, no
 //! output can be written and the outbox is empty.
 
-use std::cell::RefCell;
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::io::IoSlice;
 use std::pin::Pin;
@@ -51,7 +51,15 @@ const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 thread_local! {
     /// The read buffer shared by the connections of a thread. It holds nothing between polls.
-    static SCRATCH: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+    static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
+
+/// Lends the read buffer. It is moved out, because the simulation can suspend or kill `read`.
+fn with_scratch(read: impl FnOnce(&mut Vec<u8>) -> bool) -> bool {
+    let mut scratch = SCRATCH.take();
+    let progress = read(&mut scratch);
+    SCRATCH.set(scratch);
+    progress
 }
 
 /// The state of the socket.
@@ -95,7 +103,7 @@ struct Task<S> {
 }
 
 /// Serves an accepted connection until it closes.
-pub async fn serve(node: Arc<Node>, accepted: Accepted) {
+pub async fn serve(node: Arc<Node>, accepted: Accepted<leveret_host::net::TcpStream>) {
     let peer = Peer {
         peer: accepted.peer,
         local: accepted.local,
@@ -274,7 +282,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
         {
             return self.read_large(cx, size);
         }
-        SCRATCH.with_borrow_mut(|scratch| {
+        with_scratch(|scratch| {
             let start = self.partial.len();
             if scratch.len() < start + READ_BYTES {
                 scratch.resize(start + READ_BYTES, 0);
@@ -379,7 +387,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Task<S> {
 
     /// Discards further input, so that closing the socket does not send a TCP reset.
     fn drain(&mut self, cx: &mut Context<'_>) -> bool {
-        SCRATCH.with_borrow_mut(|scratch| {
+        with_scratch(|scratch| {
             if scratch.len() < READ_BYTES {
                 scratch.resize(READ_BYTES, 0);
             }

@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_host::spawn_on;
 use leveret_node::Node;
 use leveret_node::backup::is_held;
 use leveret_shovel::definition::Definition;
@@ -28,6 +29,7 @@ use leveret_topology::{ClearParameter, Command, Name};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::task::JoinHandle;
 
 use host::InProcess;
 
@@ -46,12 +48,14 @@ pub(crate) fn of(node: &Node) -> &Shovels {
 #[derive(Debug)]
 pub struct Supervisor {
     node: Arc<Node>,
-    /// Always `Some` until the drop.
+    supervisors: [JoinHandle<()>; 4],
+    /// `None` on a simulated host, which has only one runtime.
     runtime: Option<Runtime>,
 }
 
 impl Drop for Supervisor {
     fn drop(&mut self) {
+        self.supervisors.iter().for_each(JoinHandle::abort);
         of(&self.node).stop_all();
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
@@ -64,21 +68,32 @@ impl Drop for Supervisor {
 /// # Errors
 /// Fails if the runtime cannot be started.
 pub fn start(node: &Arc<Node>, amqp: &Handle) -> Result<Supervisor, String> {
-    let runtime = Builder::new_multi_thread()
-        .worker_threads(1)
-        .max_blocking_threads(4)
-        .thread_name("shovels")
-        .enable_all()
-        .build()
+    let build = || {
+        Builder::new_multi_thread()
+            .worker_threads(1)
+            .max_blocking_threads(4)
+            .thread_name("shovels")
+            .enable_all()
+            .build()
+    };
+    let runtime = (!leveret_host::is_simulated())
+        .then(build)
+        .transpose()
         .map_err(|e| format!("cannot start the runtime of shovels: {e}"))?;
     let host = Arc::new(InProcess::new(Arc::clone(node), amqp.clone()));
-    runtime.spawn(events::watch(Arc::clone(node)));
-    runtime.spawn(leveret_federation::supervise(node.clone(), host.clone()));
-    runtime.spawn(supervise(Arc::clone(node), host));
-    runtime.spawn(unverified::warn(Arc::clone(node)));
+    let own = runtime.as_ref().map_or(amqp, Runtime::handle);
     Ok(Supervisor {
+        supervisors: [
+            spawn_on(own, events::watch(Arc::clone(node))),
+            spawn_on(
+                own,
+                leveret_federation::supervise(node.clone(), host.clone()),
+            ),
+            spawn_on(own, supervise(Arc::clone(node), host)),
+            spawn_on(own, unverified::warn(Arc::clone(node))),
+        ],
         node: Arc::clone(node),
-        runtime: Some(runtime),
+        runtime,
     })
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use tokio::net::TcpStream;
+use leveret_host::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
@@ -205,16 +205,14 @@ async fn shake(
 
 /// Sets the options of a socket between nodes.
 pub(super) fn configure(socket: &TcpStream, inner: &Inner, purpose: Purpose) -> io::Result<()> {
-    socket.set_nodelay(true)?;
-    let options = socket2::SockRef::from(socket);
-    #[cfg(any(target_os = "linux", target_os = "android"))]
-    options.set_tcp_user_timeout(Some(match purpose {
+    socket.configure(|it| it.set_tcp_nodelay(true))?;
+    socket.set_user_timeout(match purpose {
         // A relay carries data for nodes that may rely on the shortest timeout.
         Purpose::Relay => super::Timing::default().unacknowledged,
         _ => inner.timing.unacknowledged,
-    }))?;
+    })?;
     if purpose == Purpose::Raft {
-        options.set_send_buffer_size(SEND_BUFFER_BYTES)?;
+        socket.configure(|it| it.set_send_buffer_size(SEND_BUFFER_BYTES))?;
     }
     Ok(())
 }

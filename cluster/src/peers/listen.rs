@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leveret_host::net::{TcpListener, TcpStream};
 use parking_lot::Mutex;
-use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, timeout};
 
 use super::complaints::Complaints;

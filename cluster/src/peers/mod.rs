@@ -23,8 +23,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use leveret_host::net::TcpListener;
 use parking_lot::{Mutex, RwLock};
-use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::{AbortHandle, JoinHandle};
@@ -623,8 +623,8 @@ impl Peers {
     }
 
     /// Accepts connections from `listener` until stopped.
-    pub fn listen(&self, listener: TcpListener) {
-        self.spawn(listen::listen(Arc::clone(&self.0), listener));
+    pub fn listen(&self, listener: impl Into<TcpListener>) {
+        self.spawn(listen::listen(Arc::clone(&self.0), listener.into()));
     }
 
     /// This node's identity.

@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tokio::net::{TcpStream, lookup_host};
+use leveret_host::net::{TcpStream, lookup};
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
@@ -17,17 +17,17 @@ pub(super) async fn open(
     inner: &Inner,
     address: &NodeAddress,
 ) -> Result<io::Result<TcpStream>, Elapsed> {
-    match lookup_host((address.host.as_str(), address.port)).await {
-        Ok(places) => first_of(&places.collect::<Vec<_>>(), inner.timing.connect).await,
-        Err(error) => Ok(where_it_was(inner, address).await.ok_or(error)),
+    match lookup(&address.host, address.port).await {
+        Ok(places) => first_of(&places, inner.timing.connect).await,
+        Err(error) => Ok(last_known(inner, address).await.ok_or(error)),
     }
 }
 
 /// Connects to a host's last working address. After an outage, DNS may recover later than the
 /// nodes, or depend on them.
-async fn where_it_was(inner: &Inner, address: &NodeAddress) -> Option<TcpStream> {
+async fn last_known(inner: &Inner, address: &NodeAddress) -> Option<TcpStream> {
     let place = inner.hosts.lock().get(&address.host).copied()?;
-    let socket = TcpStream::connect((place, address.port));
+    let socket = TcpStream::connect((place, address.port).into());
     timeout(inner.timing.connect, socket).await.ok()?.ok()
 }
 
@@ -37,7 +37,7 @@ async fn first_of(
 ) -> Result<io::Result<TcpStream>, Elapsed> {
     let mut last = None;
     for place in places {
-        let tried = timeout(within, TcpStream::connect(place)).await;
+        let tried = timeout(within, TcpStream::connect(*place)).await;
         if matches!(tried, Ok(Ok(_))) {
             return tried;
         }

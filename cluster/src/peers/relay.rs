@@ -12,8 +12,8 @@
 use std::io;
 use std::sync::Arc;
 
+use leveret_host::net::TcpStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional_with_sizes};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::Inner;

@@ -4,12 +4,12 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use leveret_host::net::TcpStream;
 use leveret_tls::{Credentials, FileError, Files, Loaded, Watched, explained};
 use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::{ReadHalf, WriteHalf};
@@ -151,10 +151,13 @@ impl Tls {
 ///
 /// # Errors
 /// TLS failed.
-pub async fn accepted(socket: TcpStream, tls: Option<&Tls>) -> io::Result<(ReadHalf, WriteHalf)> {
+pub async fn accepted(
+    socket: impl Into<TcpStream>,
+    tls: Option<&Tls>,
+) -> io::Result<(ReadHalf, WriteHalf)> {
     match tls {
-        Some(tls) => tls.accept(socket).await,
-        None => Ok(plain(socket)),
+        Some(tls) => tls.accept(socket.into()).await,
+        None => Ok(plain(socket.into())),
     }
 }
 
@@ -163,13 +166,13 @@ pub async fn accepted(socket: TcpStream, tls: Option<&Tls>) -> io::Result<(ReadH
 /// # Errors
 /// The TLS handshake failed, for example because the peer's certificate is not valid for `host`.
 pub async fn connected(
-    socket: TcpStream,
+    socket: impl Into<TcpStream>,
     host: &str,
     tls: Option<&Tls>,
 ) -> io::Result<(ReadHalf, WriteHalf)> {
     match tls {
-        Some(tls) => tls.connect(socket, host).await,
-        None => Ok(plain(socket)),
+        Some(tls) => tls.connect(socket.into(), host).await,
+        None => Ok(plain(socket.into())),
     }
 }
 
@@ -189,7 +192,12 @@ pub async fn connected_over(
 }
 
 fn plain(socket: TcpStream) -> (ReadHalf, WriteHalf) {
-    let (read, write) = socket.into_split();
+    if let TcpStream::Os(socket) = socket {
+        // These halves share no lock.
+        let (read, write) = socket.into_split();
+        return (Box::new(read), Box::new(write));
+    }
+    let (read, write) = tokio::io::split(socket);
     (Box::new(read), Box::new(write))
 }
 

@@ -1,10 +1,10 @@
 //! The disk implementation that uses the operating system's files.
 
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, File, FileType, OpenOptions, TryLockError};
 use std::io::{self, IoSlice};
 use std::num::NonZeroU64;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use super::mapping::{RealMapping, start_loading};
 use super::residency::is_cold;
-use super::{Advice, DirLock, Disk, DiskFile, Mapping, Space};
+use super::{Advice, DirLock, Disk, DiskFile, EntryKind, Mapping, Space};
 
 /// The most buffers one `pwritev` takes (Linux `UIO_MAXIOV`).
 const BUFFERS_PER_WRITE_MAX: usize = 1024;
@@ -22,11 +22,10 @@ const BUFFERS_PER_WRITE_MAX: usize = 1024;
 const LOCK_NAME: &str = "lock";
 /// How long to wait for another process's lock. A killed process loses `/proc/PID/exe`, by which
 /// Pacemaker's agent detects it, before its files are closed.
-const LOCK_PATIENCE: Duration = Duration::from_secs(1);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The operating system's file system.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct RealDisk;
+pub(super) struct OsDisk;
 
 struct RealFile {
     file: File,
@@ -34,18 +33,28 @@ struct RealFile {
     lacks_nowait: AtomicBool,
 }
 
-impl RealFile {
-    fn new(file: File) -> RealFile {
-        let lacks_nowait = AtomicBool::new(false);
-        RealFile { file, lacks_nowait }
+fn open(path: &Path, options: &mut OpenOptions) -> io::Result<Arc<dyn DiskFile>> {
+    let file = options.read(true).open(path)?;
+    let lacks_nowait = AtomicBool::new(false);
+    Ok(Arc::new(RealFile { file, lacks_nowait }))
+}
+
+fn list(dir: &Path, is_wanted: fn(FileType) -> bool) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        if is_wanted(entry.file_type()?) {
+            names.extend(entry.file_name().into_string());
+        }
     }
+    Ok(names)
 }
 
 struct RealLock(#[allow(dead_code, reason = "held for the lock on it")] File);
 
 impl DirLock for RealLock {}
 
-impl Disk for RealDisk {
+impl Disk for OsDisk {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         if dir.is_dir() {
             return Ok(());
@@ -62,30 +71,40 @@ impl Disk for RealDisk {
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        let mut names = Vec::new();
-        for entry in fs::read_dir(dir)? {
-            let entry = entry?;
-            if entry.file_type()?.is_file()
-                && let Ok(name) = entry.file_name().into_string()
-            {
-                names.push(name);
-            }
-        }
-        Ok(names)
+        list(dir, |kind| kind.is_file())
+    }
+
+    fn list_with_links(&self, dir: &Path) -> io::Result<Vec<String>> {
+        list(dir, |kind| !kind.is_dir())
+    }
+
+    fn kind(&self, path: &Path) -> io::Result<Option<EntryKind>> {
+        Ok(match fs::symlink_metadata(path) {
+            Ok(found) if found.is_file() => Some(EntryKind::File(found.len())),
+            Ok(found) if found.is_symlink() => Some(EntryKind::Link),
+            Ok(_) => Some(EntryKind::Other),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => return Err(error),
+        })
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create_new(true)
-            .open(path)?;
-        Ok(Arc::new(RealFile::new(file)))
+        open(path, File::options().write(true).create_new(true))
+    }
+
+    fn create_private(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        open(
+            path,
+            File::options().write(true).create_new(true).mode(0o600),
+        )
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        let file = OpenOptions::new().read(true).write(true).open(path)?;
-        Ok(Arc::new(RealFile::new(file)))
+        open(path, File::options().write(true))
+    }
+
+    fn open_to_read(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        open(path, &mut File::options())
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -118,7 +137,7 @@ impl Disk for RealDisk {
         let begun = Instant::now();
         let locked = loop {
             match file.try_lock() {
-                Err(TryLockError::WouldBlock) if begun.elapsed() < LOCK_PATIENCE => {
+                Err(TryLockError::WouldBlock) if begun.elapsed() < LOCK_TIMEOUT => {
                     thread::sleep(Duration::from_millis(10));
                 }
                 locked => break locked,

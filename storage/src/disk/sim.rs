@@ -7,9 +7,9 @@
 //!
 //! A failed sync behaves as in a kernel: an arbitrary part reaches the disk, and the next sync
 //! treats the rest as clean. Writes and syncs through handles from before a crash fail. Mappings
-//! return copies.
+//! return copies. A directory exists while it contains a file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{Advice, DirLock, Disk, DiskFile, Mapping, Space};
+use super::{Advice, DirLock, Disk, DiskFile, EntryKind, Mapping, Space};
 
 /// The unit that a disk writes atomically.
 pub const SECTOR_BYTES: usize = 512;
@@ -159,7 +159,8 @@ type NameChange = Vec<(PathBuf, Option<Node>)>;
 struct State {
     names: BTreeMap<PathBuf, Node>,
     durable_names: BTreeMap<PathBuf, Node>,
-    unsynced_names: Vec<NameChange>,
+    /// Each change, with the directory whose sync makes it durable.
+    unsynced_names: Vec<(PathBuf, NameChange)>,
     faults: Vec<(u64, Fault)>,
     /// Faults of the next operation on one file.
     file_faults: Vec<(Node, Fault)>,
@@ -223,9 +224,10 @@ impl State {
         }
     }
 
-    fn change_names(&mut self, change: NameChange) {
+    fn change_names(&mut self, path: &Path, change: NameChange) {
         apply_names(&mut self.names, &change);
-        self.unsynced_names.push(change);
+        let dir = path.parent().unwrap_or(path);
+        self.unsynced_names.push((dir.to_path_buf(), change));
     }
 
     fn available(&self) -> u64 {
@@ -273,7 +275,7 @@ impl SimDisk {
         };
         let mut state = self.state.lock();
         let mut names = std::mem::take(&mut state.durable_names);
-        for change in std::mem::take(&mut state.unsynced_names) {
+        for (_, change) in std::mem::take(&mut state.unsynced_names) {
             if keep.pick(&mut random) {
                 apply_names(&mut names, &change);
             }
@@ -345,6 +347,20 @@ impl SimDisk {
     /// Limits the total size of all files.
     pub fn set_capacity(&self, bytes: u64) {
         self.state.lock().capacity = Some(bytes);
+    }
+
+    /// The paths of all files, in order.
+    pub fn paths(&self) -> Vec<PathBuf> {
+        self.state.lock().names.keys().cloned().collect()
+    }
+
+    /// An independent disk with the current contents of all files, as a volume snapshot has them.
+    pub fn copy(&self) -> SimDisk {
+        let copy = SimDisk::new();
+        for (path, node) in &self.state.lock().names {
+            copy.set_content(path, &node.lock().current);
+        }
+        copy
     }
 
     /// Returns the current contents of a file.
@@ -424,7 +440,7 @@ impl Disk for SimDisk {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
         let node = Node::default();
-        state.change_names(vec![(path.to_path_buf(), Some(Arc::clone(&node)))]);
+        state.change_names(path, vec![(path.to_path_buf(), Some(Arc::clone(&node)))]);
         Ok(self.file(node, state.life))
     }
 
@@ -440,15 +456,17 @@ impl Disk for SimDisk {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.step(Operation::Other)?;
-        let node = state
-            .names
-            .get(from)
-            .cloned()
-            .ok_or(io::ErrorKind::NotFound)?;
-        state.change_names(vec![
-            (from.to_path_buf(), None),
-            (to.to_path_buf(), Some(node)),
-        ]);
+        let mut change = Vec::new();
+        for (path, node) in &state.names {
+            if let Ok(rest) = path.strip_prefix(from) {
+                let moved = to.components().chain(rest.components()).collect();
+                change.extend([(path.clone(), None), (moved, Some(Arc::clone(node)))]);
+            }
+        }
+        if change.is_empty() {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        state.change_names(to, change);
         Ok(())
     }
 
@@ -457,20 +475,38 @@ impl Disk for SimDisk {
         if !state.names.contains_key(path) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        state.change_names(vec![(path.to_path_buf(), None)]);
+        state.change_names(path, vec![(path.to_path_buf(), None)]);
         Ok(())
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut state = self.step(Operation::Other)?;
-        let (inside, outside): (Vec<_>, Vec<_>) = std::mem::take(&mut state.unsynced_names)
-            .into_iter()
-            .partition(|change| change.iter().all(|(path, _)| path.parent() == Some(dir)));
-        for change in inside {
-            apply_names(&mut state.durable_names, &change);
+        let changes = std::mem::take(&mut state.unsynced_names);
+        // A move between directories also makes the earlier changes of its paths durable.
+        let (mut paths, mut durable) = (BTreeSet::new(), Vec::new());
+        for (its_dir, change) in changes.into_iter().rev() {
+            if its_dir == dir || change.iter().any(|(path, _)| paths.contains(path)) {
+                paths.extend(change.iter().map(|(path, _)| path.clone()));
+                durable.push(change);
+            } else {
+                state.unsynced_names.insert(0, (its_dir, change));
+            }
         }
-        state.unsynced_names = outside;
+        for change in durable.iter().rev() {
+            apply_names(&mut state.durable_names, change);
+        }
         Ok(())
+    }
+
+    fn kind(&self, path: &Path) -> io::Result<Option<EntryKind>> {
+        let names = &self.state.lock().names;
+        Ok(match names.get(path) {
+            Some(node) => Some(EntryKind::File(node.lock().current.len() as u64)),
+            None => names
+                .keys()
+                .any(|it| it.starts_with(path))
+                .then_some(EntryKind::Other),
+        })
     }
 
     fn space(&self, _dir: &Path) -> io::Result<Space> {

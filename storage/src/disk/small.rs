@@ -17,7 +17,7 @@ fn temporary(path: &Path) -> PathBuf {
 /// # Errors
 /// An I/O error, or the file is larger than `bytes_max`.
 pub fn read(disk: &dyn Disk, path: &Path, bytes_max: usize) -> io::Result<Option<Vec<u8>>> {
-    let file = match disk.open(path) {
+    let file = match disk.open_to_read(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
@@ -47,13 +47,21 @@ pub fn replace(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
 /// An I/O error.
 pub fn prepare(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = temporary(path);
-    match disk.remove(&temporary) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    remove_if_present(disk, &temporary)?;
     let file = disk.create(&temporary)?;
     file.write_all_at(&mut [IoSlice::new(bytes)], 0)?;
     file.sync_data()
+}
+
+/// Removes the file at `path`, if it exists, without syncing its directory.
+///
+/// # Errors
+/// An I/O error.
+pub fn remove_if_present(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+    match disk.remove(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
 }
 
 /// Durably renames the prepared temporary file to `path`.

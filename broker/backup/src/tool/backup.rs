@@ -103,23 +103,22 @@ fn pull(
         failure: None,
     };
     let (running, ended) = channel::<()>();
-    let checked = std::thread::scope(|scope| {
-        // A slow reader of the output can block this thread for longer than the lease.
-        let renew = Step::Renew {
-            token: token.clone(),
-        };
-        scope.spawn(move || {
-            while leveret_host::sync::recv_timeout(&ended, lease / 4)
-                == Err(RecvTimeoutError::Timeout)
-            {
-                // The next read reports a node that is gone.
-                let _ = client.call(&renew, &[]);
-            }
-        });
-        let checked = check(&mut download, progress);
-        drop(running);
-        checked
+    // A slow reader of the output can block this thread for longer than the lease.
+    let renew = Step::Renew {
+        token: token.clone(),
+    };
+    let renewing = client.clone();
+    let renewer = leveret_host::thread::spawn("renew", move || {
+        while leveret_host::sync::recv_timeout(&ended, lease / 4) == Err(RecvTimeoutError::Timeout)
+        {
+            // The next read reports a node that is gone.
+            let _ = renewing.call(&renew, &[]);
+        }
     });
+    let renewer = renewer.map_err(|error| Failure::new(exit::SOFTWARE, error.to_string()))?;
+    let checked = check(&mut download, progress);
+    drop(running);
+    let _ = renewer.join();
     let failure = download.failure.take();
     // The lease ends by itself if this fails.
     let _ = client.call(&Step::Close { token }, &[]);

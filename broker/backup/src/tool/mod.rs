@@ -116,6 +116,24 @@ pub fn commands() -> [Command; 2] {
 
 /// Runs the subcommand of [`commands`] that has this name.
 pub fn run(name: &str, matches: &ArgMatches) -> ExitCode {
+    match run_through(None, name, matches) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failure) => {
+            Progress::new(false).error(&failure.text);
+            ExitCode::from(failure.code)
+        }
+    }
+}
+
+/// Like [`run`]. A given `remote` replaces the node that the command line locates.
+///
+/// # Errors
+/// Returns the command's message and exit code.
+pub fn run_through(
+    remote: Option<Remote>,
+    name: &str,
+    matches: &ArgMatches,
+) -> Result<(), Failure> {
     let file = matches.get_one::<PathBuf>("file");
     let options = Options {
         file: file
@@ -123,18 +141,12 @@ pub fn run(name: &str, matches: &ArgMatches) -> ExitCode {
             .filter(|file| *file != Path::new("-")),
         vhost: matches.get_one("vhost").cloned(),
         matches,
+        remote,
     };
     let mut progress = Progress::new(matches.get_flag("quiet"));
-    let result = match name {
+    match name {
         "backup" => backup::run(&options, &mut progress),
         _ => restore::run(&options, &mut progress),
-    };
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => {
-            progress.error(&failure.text);
-            ExitCode::from(failure.code)
-        }
     }
 }
 
@@ -144,6 +156,7 @@ struct Options<'a> {
     file: Option<&'a Path>,
     vhost: Option<String>,
     matches: &'a ArgMatches,
+    remote: Option<Remote>,
 }
 
 impl Options<'_> {
@@ -153,6 +166,7 @@ impl Options<'_> {
 }
 
 /// The node that runs all steps of one command.
+#[derive(Clone)]
 struct Client {
     remote: Remote,
     timeout: Duration,
@@ -164,8 +178,9 @@ impl Client {
             let value = options.matches.get_one::<String>(name)?;
             Some(((*name).to_owned(), value.clone()))
         });
+        let locate = || Remote::new(given.collect());
         Ok(Client {
-            remote: Remote::new(given.collect())?,
+            remote: options.remote.clone().map_or_else(locate, Ok)?,
             timeout: options.seconds("timeout"),
         })
     }

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use leveret_host::net::TcpStream;
 use leveret_protocol::field_table::encode_table_body;
 use leveret_protocol::frame::{FRAME_MIN_SIZE, PROTOCOL_HEADER};
 use leveret_protocol::method::{
     ChannelOpen, ConnectionOpen, ConnectionStartOk, ConnectionTune, ConnectionTuneOk,
 };
 use leveret_protocol::{FieldTable, FieldValue, Method, ReplyCode};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::uri::{Mechanism, Uri};
@@ -48,13 +48,16 @@ impl Client {
         let (user, password) = uri.login();
         let lost = |why: String| Closed::Lost(format!("{}: {why}", uri.shown));
         let opened = async {
-            let stream = TcpStream::connect((host, uri.port))
+            let stream = TcpStream::connect_to_host(host, uri.port)
                 .await
                 .map_err(|e| lost(e.to_string()))?;
             // Failing to disable Nagle's algorithm only costs latency.
-            let _ = stream.set_nodelay(true);
+            let _ = stream.configure(|socket| socket.set_tcp_nodelay(true));
             let stream: Box<dyn Wire> = match &uri.tls {
-                Some(options) => Box::new(tls::connect(stream, host, options).await.map_err(lost)?),
+                Some(options) => {
+                    let stream = stream.into_os().map_err(|e| lost(e.to_string()))?;
+                    Box::new(tls::connect(stream, host, options).await.map_err(lost)?)
+                }
                 None => Box::new(stream),
             };
             let login = Login {

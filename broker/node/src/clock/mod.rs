@@ -17,12 +17,6 @@ pub(crate) const BOOT_ID_VARIABLE: &str = "LEVERET_BOOT_ID";
 /// A smaller difference between two readings of a clock is not taken for a step.
 const STEP_MIN_MS: u64 = 250;
 
-/// The kernel's boot id, which changes with every reboot. Empty if the system provides none.
-pub(crate) fn kernel_boot_id() -> Vec<u8> {
-    let id = std::fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    id.trim_ascii().to_vec()
-}
-
 /// Wall time: the host's clock, in milliseconds since the Unix epoch. It can step.
 pub fn wall_ms() -> u64 {
     let since_1970 = leveret_host::wall_time().duration_since(UNIX_EPOCH);

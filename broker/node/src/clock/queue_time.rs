@@ -10,11 +10,10 @@ use leveret_queue::{QueueClock, Store};
 use leveret_replication::BodyStore;
 use leveret_storage::disk::Disk;
 use parking_lot::Mutex;
-use rustix::time::{ClockId, clock_gettime};
 
 use super::file::Saved;
 use super::timeline::{Basis, PeerTime, Reading, Timeline, difference};
-use super::{BOOT_ID_VARIABLE, Clock, STEP_MIN_MS, kernel_boot_id, wall_ms};
+use super::{BOOT_ID_VARIABLE, Clock, STEP_MIN_MS, wall_ms};
 
 /// The longest interval between two saves. After a power cut, the time since the last one is in
 /// doubt like the downtime.
@@ -48,11 +47,10 @@ fn read(clock: &Clock, boot: u64) -> Reading {
     let mut error_max_ms = 1;
     loop {
         let steady_ms = clock.now_ms();
-        let monotonic = std::time::Duration::try_from(clock_gettime(ClockId::Monotonic));
         let reading = Reading {
             steady_ms,
             wall_ms: wall_ms(),
-            monotonic_ms: monotonic.unwrap_or_default().as_millis() as u64,
+            monotonic_ms: leveret_host::machine::uptime().as_millis() as u64,
             boot,
         };
         // A thread that was preempted between the readings would see a step.
@@ -82,7 +80,7 @@ impl QueueTime {
         });
         // The variable can pretend a reboot, but not that two hosts share a monotonic clock.
         let pretended = std::env::var_os(BOOT_ID_VARIABLE).unwrap_or_default();
-        let boot = match crc32c::crc32c(&kernel_boot_id()) {
+        let boot = match crc32c::crc32c(&leveret_host::machine::boot_id()) {
             0 => 0,
             id => u64::from(id) << 32 | u64::from(crc32c::crc32c(pretended.as_encoded_bytes())),
         };

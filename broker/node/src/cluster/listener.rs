@@ -27,7 +27,7 @@ pub(crate) async fn listen_for_nodes(
         receive_buffer_bytes: None,
         ..config.net.tcp.clone()
     };
-    let listeners = leveret_net::bind(&address, &options).await;
+    let listeners = leveret_net::listen(&address, &options).await;
     for listener in listeners.map_err(|e| format!("cluster.listen: {e}"))? {
         peers.listen(listener);
     }

@@ -26,7 +26,9 @@ use message::Event;
 pub use message::{BY, pid, terms};
 pub use publish::publish;
 pub(crate) use switch::enable_at_start;
-pub use switch::{EXPLICIT_PLUGINS_FILE, PLUGIN, disable, enable, enable_when_possible};
+pub use switch::{
+    EXPLICIT_PLUGINS_FILE, PLUGIN, disable, enable, enable_when_possible, explicit_plugins,
+};
 
 /// The estimated size of the backlog from which new events are dropped.
 const BACKLOG_BYTES_MAX: usize = 16 << 20;

@@ -1,11 +1,14 @@
 //! Enables and disables the event exchange, by declaring and deleting it.
 
+use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use leveret_cluster::version::V6;
 use leveret_storage::Location;
+use leveret_storage::disk::{RealDisk, small};
 use leveret_topology::{
     Command, DeclareExchange, DeleteExchange, EVENT_EXCHANGE, INTERNAL_USER, PutVhost, Refusal,
 };
@@ -73,12 +76,22 @@ fn enable_if_due(node: &Node) -> Result<(), Refusal> {
     Ok(())
 }
 
+/// The plugins that `enable` or `set` named on the node with this data directory.
+///
+/// # Errors
+/// The file cannot be read, or is larger than 1 MiB.
+pub fn explicit_plugins(data_dir: &Path) -> std::io::Result<BTreeSet<String>> {
+    let bytes = small::read(&RealDisk, &data_dir.join(EXPLICIT_PLUGINS_FILE), 1 << 20)?;
+    let text = String::from_utf8(bytes.unwrap_or_default()).map_err(std::io::Error::other)?;
+    Ok(text.lines().map(str::to_owned).collect())
+}
+
 /// Enables the exchange if the settings or an earlier `enable` on this node ask for it. This
 /// precedes the import of definitions, which may bind to it.
 pub(crate) fn enable_at_start(node: &Node) {
-    let plugins = std::fs::read_to_string(node.config.node.data_dir.join(EXPLICIT_PLUGINS_FILE));
-    let is_wanted = node.config.event_exchange().enabled
-        || plugins.is_ok_and(|text| text.lines().any(|name| name == PLUGIN));
+    let plugins = explicit_plugins(&node.config.node.data_dir);
+    let is_wanted =
+        node.config.event_exchange().enabled || plugins.is_ok_and(|names| names.contains(PLUGIN));
     let is_due = is_wanted && !node.events.is_on();
     node.events.is_due.store(is_due, Ordering::Relaxed);
     if let Err(refusal) = enable_if_due(node) {

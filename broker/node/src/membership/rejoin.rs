@@ -69,7 +69,7 @@ fn folder(data_dir: &Path, number: u64) -> PathBuf {
 }
 
 fn write(data_dir: &Path, mut number: u64, roster: &Roster) -> io::Result<()> {
-    while folder(data_dir, number).try_exists()? {
+    while RealDisk.kind(&folder(data_dir, number))?.is_some() {
         number += 1;
     }
     let mut bytes = [&number.to_le_bytes()[..], &roster.encode()].concat();
@@ -91,13 +91,21 @@ pub fn set_aside(data_dir: &Path) -> Result<(), String> {
 }
 
 fn copy_durably(from: &Path, to: &Path) -> io::Result<()> {
-    std::fs::copy(from, to)?;
-    std::fs::File::open(to)?.sync_all()
+    const CHUNK_BYTES: u64 = 1 << 20;
+    let source = RealDisk.open_to_read(from)?;
+    small::remove_if_present(&RealDisk, to)?;
+    let (copy, length) = (RealDisk.create(to)?, source.len()?);
+    for offset in (0..length).step_by(CHUNK_BYTES as usize) {
+        let mut chunk = vec![0; CHUNK_BYTES.min(length - offset) as usize];
+        source.read_exact_at(&mut chunk, offset)?;
+        copy.write_all_at(&mut [io::IoSlice::new(&chunk)], offset)?;
+    }
+    copy.sync_data()
 }
 
 /// Moves the files of one folder, which may be a mount point.
 fn move_files(from: &Path, to: &Path, is_own: fn(&str) -> bool) -> io::Result<()> {
-    if !from.try_exists()? {
+    if RealDisk.kind(from)?.is_none() {
         return Ok(());
     }
     RealDisk.create_dir_all(to)?;
@@ -145,7 +153,7 @@ impl Order {
         let (disk, cluster) = (&RealDisk, data_dir.join("cluster"));
         let identity = Identity::read(disk, &cluster)?.filter(|it| it.phase != Phase::Candidate);
         let members: Vec<_> = self.roster.cluster.addresses().map(|(_, a)| a).collect();
-        if !self.folder.try_exists()? {
+        if disk.kind(&self.folder)?.is_none() {
             let partial = self.folder.with_extension("partial");
             // The stored times count in the copy's queue time, which need not be the cluster's.
             for part in reset::STORE.iter().chain(reset::CLOCK) {

@@ -13,7 +13,7 @@
 use std::io;
 use std::path::Path;
 
-use leveret_storage::disk::{DirLock, Disk, RealDisk, small};
+use leveret_storage::disk::{DirLock, Disk, EntryKind, RealDisk, small};
 
 const FILE: &str = "reset";
 /// The marker's content, which distinguishes it from an unrelated file of the same name.
@@ -77,16 +77,14 @@ fn is_segment(name: &str) -> bool {
 pub fn check(dir: &Path) -> Result<(), String> {
     for part in STORE.iter().chain(CLUSTER) {
         let path = dir.join(part.folder);
-        match std::fs::symlink_metadata(&path) {
-            Ok(found) if found.is_symlink() => {
+        match RealDisk.kind(&path) {
+            Ok(Some(EntryKind::Link)) => {
                 return Err(format!(
                     "{} is a symbolic link, which is not followed: nothing was erased. Stop the node and empty the link's target yourself",
                     path.display()
                 ));
             }
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(format!("{}: {error}", path.display()));
-            }
+            Err(error) => return Err(format!("{}: {error}", path.display())),
             _ => {}
         }
     }
@@ -103,16 +101,13 @@ pub fn order(dir: &Path) -> io::Result<()> {
 
 fn is_ordered(dir: &Path) -> Result<bool, String> {
     let path = dir.join(FILE);
-    let is_file = match std::fs::symlink_metadata(&path) {
-        Ok(found) => found.is_file() && found.len() == MARKER_CONTENT.len() as u64,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => false,
-        Err(error) => return Err(format!("{}: {error}", path.display())),
-    };
-    if !is_file {
+    let failed = |error| format!("{}: {error}", path.display());
+    let length = MARKER_CONTENT.len();
+    if RealDisk.kind(&path).map_err(failed)? != Some(EntryKind::File(length as u64)) {
         return Ok(false);
     }
-    let found = std::fs::read(&path).map_err(|e| format!("{}: {e}", path.display()))?;
-    Ok(found == MARKER_CONTENT)
+    let found = small::read(&RealDisk, &path, length).map_err(failed)?;
+    Ok(found.as_deref() == Some(MARKER_CONTENT))
 }
 
 /// Deletes the node's data if the marker exists. Returns whether it did.
@@ -161,15 +156,12 @@ pub fn has_store(dir: &Path) -> Result<bool, String> {
     for part in STORE {
         let path = dir.join(part.folder);
         let failed = |error| format!("{}: {error}", path.display());
-        let files = match std::fs::read_dir(&path) {
+        let files = match RealDisk.list_with_links(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             files => files.map_err(failed)?,
         };
-        for file in files {
-            let name = file.map_err(failed)?.file_name();
-            if name.to_str().is_some_and(part.is_own) {
-                return Ok(true);
-            }
+        if files.iter().any(|name| (part.is_own)(name)) {
+            return Ok(true);
         }
     }
     Ok(false)
@@ -229,17 +221,10 @@ fn remove(dir: &Path, parts: &[Part]) -> Result<(), String> {
 /// Deletes the node's files in `folder`. The folder stays: it may be a mount point or hold other
 /// files.
 fn remove_own(folder: &Path, is_own: fn(&str) -> bool) -> io::Result<()> {
-    let mut own = Vec::new();
-    for entry in std::fs::read_dir(folder)? {
-        let entry = entry?;
-        let name = entry.file_name();
-        if name.to_str().is_some_and(is_own) && !entry.file_type()?.is_dir() {
-            own.push(entry.path());
-        }
-    }
-    for path in own {
+    let names = RealDisk.list_with_links(folder)?;
+    for name in names.iter().filter(|name| is_own(name)) {
         // For a symbolic link, this removes the link and not its target.
-        std::fs::remove_file(path)?;
+        RealDisk.remove(&folder.join(name))?;
     }
     // Without the sync, a power cut could restore some files after the marker is gone.
     RealDisk.sync_dir(folder)

@@ -2,8 +2,8 @@
 
 use leveret_queue::memory::Area;
 
-use super::cgroup::process_memory;
 use crate::Node;
+use leveret_host::machine::process_memory;
 
 impl Node {
     /// The node's memory by use, in bytes. The sum is the resident size.

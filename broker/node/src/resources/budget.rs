@@ -11,8 +11,8 @@ use leveret_host::Age;
 use leveret_queue::{Shed, Store};
 
 use super::allocator;
-use super::cgroup::anonymous_bytes;
 use crate::Node;
+use leveret_host::machine::anonymous_bytes;
 
 /// The sampling interval while memory use is steady, and while it grows.
 const STEADY_INTERVAL: Duration = Duration::from_millis(200);

@@ -4,7 +4,6 @@ pub(crate) mod alarms;
 pub(crate) mod allocator;
 mod breakdown;
 mod budget;
-pub(crate) mod cgroup;
 mod group_alarms;
 mod idle;
 pub(crate) mod incoming;

@@ -4,9 +4,9 @@ use leveret_config::Limit;
 
 use super::alarms::Quorum;
 use super::allocator;
-use super::cgroup::anonymous_bytes;
 use crate::outbox::Event;
 use crate::{Limits, Node};
+use leveret_host::machine::anonymous_bytes;
 
 impl Node {
     /// The current alarm thresholds.

@@ -196,7 +196,7 @@ impl Node {
         if !clustered {
             queue_time.agree(&[], true, 1);
         }
-        let cores = std::thread::available_parallelism().map_or(1, |n| n.get());
+        let cores = leveret_host::machine::cores();
         let highest = machines.keys().next_back().copied().unwrap_or(0);
         let count = local_groups(cores, highest);
         let now_ms = clock.now_ms();

@@ -5,11 +5,11 @@
 //! explicitly enabled plugin that a task does not name, and enables each one that is not listed.
 
 use std::collections::BTreeSet;
-use std::io::ErrorKind;
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
 use leveret_node::Node;
 use leveret_node::events::{self, EXPLICIT_PLUGINS_FILE as EXPLICIT_FILE};
+use leveret_storage::disk::{RealDisk, small};
 use leveret_topology::{Pattern, RABBITMQ_VERSION};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -24,11 +24,7 @@ fn file_error(error: std::io::Error) -> Failure {
 
 /// The plugins that `enable` or `set` named.
 fn explicit(node: &Node) -> Result<BTreeSet<String>> {
-    match std::fs::read_to_string(node.config().node.data_dir.join(EXPLICIT_FILE)) {
-        Ok(text) => Ok(text.lines().map(str::to_owned).collect()),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(BTreeSet::new()),
-        Err(error) => Err(file_error(error)),
-    }
+    events::explicit_plugins(&node.config().node.data_dir).map_err(file_error)
 }
 
 /// Changes the list of explicitly enabled plugins. `events_on` is the wanted state of the event
@@ -51,10 +47,8 @@ fn change_explicit(
     change(&mut names);
     if names != before {
         let path = node.config().node.data_dir.join(EXPLICIT_FILE);
-        let new = path.with_extension("new");
         let text: String = names.iter().map(|name| format!("{name}\n")).collect();
-        let written = std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, &path));
-        written.map_err(file_error)?;
+        small::replace(&RealDisk, &path, text.as_bytes()).map_err(file_error)?;
     }
     let mut text = match events_on.filter(|on| *on != was_on) {
         Some(true) => format!(

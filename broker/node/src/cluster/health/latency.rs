@@ -1,9 +1,7 @@
 //! Compares this node's disk and link with those of its peers, by the rules of [`super::slow`].
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -11,6 +9,7 @@ use futures_util::FutureExt;
 use leveret_cluster::METADATA_GROUP;
 use leveret_cluster::peers::Peers;
 use leveret_host::Age;
+use leveret_storage::disk::{Disk, RealDisk, small};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
@@ -78,12 +77,13 @@ fn micros(time: Duration) -> u64 {
 /// Times one sync of an unlinked file in `dir`. The first sync, which allocates, is not timed.
 fn probe_disk(dir: &Path) -> io::Result<u64> {
     let path = dir.join("sync-probe.tmp");
-    let file = File::create(&path)?;
-    std::fs::remove_file(&path)?;
+    small::remove_if_present(&RealDisk, &path)?;
+    let file = RealDisk.create(&path)?;
+    RealDisk.remove(&path)?;
     let mut took = Duration::ZERO;
     for byte in [1, 2] {
         let begun = leveret_host::now();
-        file.write_all_at(&[byte; 512], 0)?;
+        file.write_all_at(&mut [io::IoSlice::new(&[byte; 512])], 0)?;
         file.sync_data()?;
         took = begun.age();
     }

@@ -143,5 +143,5 @@ fn boot_id() -> Vec<u8> {
     if let Some(id) = std::env::var_os(crate::clock::BOOT_ID_VARIABLE) {
         return id.into_encoded_bytes();
     }
-    crate::clock::kernel_boot_id()
+    leveret_host::machine::boot_id()
 }

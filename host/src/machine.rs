@@ -1,6 +1,59 @@
-//! Reads the process's memory use and its limit from `/proc` and the cgroup file system.
+//! The machine's name, boot id, cores and memory, from `/proc` and the cgroup file system.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rustix::time::{ClockId, clock_gettime};
+
+/// The properties of a simulated machine.
+#[derive(Clone, Debug)]
+pub struct Machine {
+    /// See [`host_name`].
+    pub host_name: String,
+    /// See [`boot_id`].
+    pub boot_id: Vec<u8>,
+    /// See [`uptime`].
+    pub uptime: Duration,
+    /// See [`cores`].
+    pub cores: usize,
+    /// See [`machine_memory_bytes`].
+    pub memory_bytes: u64,
+    /// The memory that the process uses now.
+    pub used_memory_bytes: u64,
+}
+
+fn simulated() -> Option<Machine> {
+    crate::current().map(|host| host.machine())
+}
+
+fn kernel_value(name: &str) -> Option<String> {
+    let text = std::fs::read_to_string(Path::new("/proc/sys/kernel").join(name)).ok()?;
+    Some(text.trim().to_owned()).filter(|value| !value.is_empty())
+}
+
+/// The full host name.
+pub fn host_name() -> String {
+    let real = || kernel_value("hostname").unwrap_or_else(|| "localhost".to_owned());
+    simulated().map_or_else(real, |machine| machine.host_name)
+}
+
+/// The kernel's boot id, which changes with every reboot. Empty if the system provides none.
+pub fn boot_id() -> Vec<u8> {
+    let real = || kernel_value("random/boot_id").unwrap_or_default().into();
+    simulated().map_or_else(real, |machine| machine.boot_id)
+}
+
+/// The monotonic time since the machine booted, which all of its processes share.
+pub fn uptime() -> Duration {
+    let real = || Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default();
+    simulated().map_or_else(real, |machine| machine.uptime)
+}
+
+/// The number of cores that this process may use, at least one.
+pub fn cores() -> usize {
+    let real = || std::thread::available_parallelism().map_or(1, |n| n.get());
+    simulated().map_or_else(real, |machine| machine.cores)
+}
 
 /// The memory use of this process. A value that the system does not report is 0.
 #[derive(Clone, Copy, Debug, Default)]
@@ -13,6 +66,12 @@ pub struct ProcessMemory {
 
 /// Reads the current memory use of this process.
 pub fn process_memory() -> ProcessMemory {
+    if let Some(bytes) = simulated().map(|machine| machine.used_memory_bytes) {
+        return ProcessMemory {
+            anonymous_bytes: bytes,
+            resident_bytes: bytes,
+        };
+    }
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let bytes = |name: &str| -> Option<u64> {
         let line = status.lines().find_map(|line| line.strip_prefix(name))?;
@@ -26,12 +85,15 @@ pub fn process_memory() -> ProcessMemory {
 }
 
 /// The resident memory that no file backs.
-pub(super) fn anonymous_bytes() -> u64 {
+pub fn anonymous_bytes() -> u64 {
     process_memory().anonymous_bytes
 }
 
 /// The host's memory, or the lowest cgroup limit on this process if that is less.
 pub fn machine_memory_bytes() -> u64 {
+    if let Some(machine) = simulated() {
+        return machine.memory_bytes;
+    }
     let read = |path: &Path| std::fs::read_to_string(path).ok();
     let total = read(Path::new("/proc/meminfo")).and_then(|text| {
         let line = text

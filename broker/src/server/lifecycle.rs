@@ -1,0 +1,166 @@
+//! One run of a node, from its data directory to its shutdown. The binary and the simulation both
+//! call [`run_node`], which uses the machine only through `leveret_host`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leveret_config::Config;
+use leveret_host::{Age, block_on};
+use leveret_node::membership::{grow, join, rejoin, replaced, reset};
+use leveret_node::{Node, Presence, StartReport, Stop, machine_memory_bytes};
+use leveret_shovel::registry::check_import;
+use leveret_storage::disk::HostDisk;
+use tokio::runtime::Handle;
+
+use super::cluster_start::{self, Begun};
+use super::serve::{serve, serve_control_only};
+use super::{Signals, discovery};
+use crate::admin::CtlServer;
+use crate::management::Management;
+
+/// Start-up error for a node that has a cluster's data but no node list, and so would run
+/// standalone.
+const MEMBER_NEEDS_NODE_LIST: &str = "cluster_formation.classic_config.nodes: the data directory \
+    belongs to a member of a cluster, but no nodes are listed. List the cluster's nodes, identically \
+    on each node, or use an empty data directory to run standalone";
+
+/// A node's interfaces to operators and to its supervisor.
+pub trait Frontend: Sync {
+    /// Starts to accept control commands.
+    ///
+    /// # Errors
+    /// The control socket cannot be created.
+    fn control(&self, node: &Arc<Node>) -> Result<CtlServer, String>;
+
+    /// Starts the HTTP API and the metrics endpoint, if this process has them.
+    ///
+    /// # Errors
+    /// An address or a certificate cannot be used.
+    fn http(&self, _node: &Arc<Node>) -> Result<Option<Management>, String> {
+        Ok(None)
+    }
+
+    /// Reports that the start is complete.
+    fn ready(&self) {}
+
+    /// Reports that the node begins to shut down, and whether it will ask for a restart.
+    fn stopping(&self, _restarts: bool) {}
+}
+
+/// The next step of a process whose node has shut down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exit {
+    /// The process exits.
+    Stopped,
+    /// The process restarts in this serving state.
+    Restart(Presence),
+}
+
+impl Exit {
+    fn after(stop: &Stop) -> Exit {
+        stop.restart_state().map_or(Exit::Stopped, Exit::Restart)
+    }
+}
+
+/// Runs a node, with its tasks on `runtime`, until a signal or a command stops it. Blocks.
+///
+/// # Errors
+/// Returns the reason why the node did not start or had to stop.
+pub fn run_node(
+    mut config: Config,
+    presence: Presence,
+    mut signals: Signals,
+    runtime: &Handle,
+    frontend: &dyn Frontend,
+) -> Result<Exit, String> {
+    let started = leveret_host::now();
+    let memory_bytes = config
+        .resources
+        .total_memory_bytes
+        .unwrap_or_else(machine_memory_bytes);
+    reset::apply(&config.node.data_dir)?;
+    grow::finish(&config)?;
+    rejoin::set_aside(&config.node.data_dir)?;
+    let mut join_via = join::apply(&config)?;
+    discovery::resolve(&mut config, !join_via.is_empty())?;
+    let is_listed = !config.cluster.nodes.is_empty() || !join_via.is_empty();
+    if !is_listed && join::is_member_dir(&config.node.data_dir)? {
+        return Err(MEMBER_NEEDS_NODE_LIST.to_owned());
+    }
+    if join_via.is_empty() && replaced::may_be_member(&config)? {
+        let probed = block_on(runtime, async {
+            tokio::select! {
+                probed = replaced::wait_before_first_start(&config) => probed.map(|()| true),
+                signal = &mut signals => signal.map(|_| false),
+            }
+        });
+        if !probed? {
+            return Ok(Exit::Stopped);
+        }
+        join_via = join::apply(&config)?;
+    }
+    let (node, report, ctl, signals) = if config.cluster.nodes.is_empty() && join_via.is_empty() {
+        let (node, report) =
+            Node::start_with(config, memory_bytes, Arc::new(HostDisk), check_import)
+                .map_err(|e| e.to_string())?;
+        crate::admin::register(&node);
+        node.serving_state().set(presence);
+        let node = Arc::new(node);
+        if !report.fresh {
+            block_on(runtime, replaced::wait_before_serving(&node))?;
+        }
+        if let Some(presence) = node.stop().restart_state() {
+            node.checkpoint_and_close_store();
+            return Ok(Exit::Restart(presence));
+        }
+        if let Some(why) = replaced::refusal(&node)? {
+            block_on(runtime, serve_control_only(&node, why, signals, frontend))?;
+            return Ok(Exit::after(node.stop()));
+        }
+        (node, report, None, signals)
+    } else {
+        let member =
+            cluster_start::start(config, memory_bytes, join_via, presence, signals, frontend);
+        match block_on(runtime, member)? {
+            Begun::Serves(node, report, ctl, signals) => (node, report, Some(ctl), signals),
+            Begun::Ended => return Ok(Exit::Stopped),
+            Begun::Anew(presence) => {
+                return Ok(Exit::Restart(presence));
+            }
+        }
+    };
+    log_recovery(&node, &report, started.age());
+    let stop = Arc::clone(node.stop());
+    block_on(runtime, serve(node, ctl, signals, frontend))?;
+    Ok(Exit::after(&stop))
+}
+
+fn log_recovery(node: &Node, report: &StartReport, took: Duration) {
+    // After a clean shutdown, bytes past the journal's end are only old content of a recycled
+    // segment.
+    if let Some(cut) = report
+        .recovery
+        .cut
+        .as_ref()
+        .filter(|_| !report.recovery.clean)
+    {
+        tracing::warn!(
+            file = %cut.path.display(),
+            offset = cut.location.offset(),
+            bytes = cut.bytes,
+            "torn end of the journal was cut: {}; nothing shows that this write was confirmed. A \
+             crash or power cut causes this, and needs no action",
+            cut.reason
+        );
+    }
+    tracing::info!(
+        node = node.name(),
+        data_dir = %node.config().node.data_dir.display(),
+        queues = report.queues,
+        messages = report.messages,
+        records = report.recovery.records,
+        clean = report.recovery.clean,
+        ms = took.as_millis() as u64,
+        "store is open"
+    );
+}
