@@ -27,7 +27,7 @@ pub fn check_config(config: &Config) -> Result<(), String> {
         NodeName::parse(name).map_err(|e| format!("leveret.node_name: {e}"))?;
     }
     if config.cluster.cookie_file.is_some() {
-        crate::membership::load_cookie(config)?;
+        crate::cluster::config::load_cookie(config)?;
     }
     let flaw = load_inter_node_tls(config)?.and_then(|tls| tls.flaw());
     flaw.map_or(Ok(()), |flaw| Err(flaw.to_string()))

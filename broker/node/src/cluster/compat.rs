@@ -11,8 +11,10 @@ use leveret_storage::Histogram;
 use leveret_topology::{FormGroup, Topology};
 
 use crate::cluster::ClusterNode;
+use crate::cluster::generations::Generations;
+use crate::cluster::log_reports::LogReport;
+use crate::cluster::log_reports::LossReports;
 use crate::cluster::rpc::{OnResponse, RequestKind};
-use crate::membership::generations::{Generations, LogReport, LossReports};
 use crate::metadata::lease::{AppliedHistory, ClusterView, MetadataLease, PollResponse, PollRound};
 
 #[doc(hidden)]

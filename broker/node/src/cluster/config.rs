@@ -1,8 +1,9 @@
 //! Derives the cluster runtime's settings from the node's configuration.
 
-use leveret_cluster::name::NodeAddress;
+use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_cluster::raft::group::GroupConfig;
 use leveret_cluster::silence::Silence;
+use leveret_cluster::wire::hello::Cookie;
 use leveret_config::Config;
 
 use crate::Node;
@@ -40,4 +41,31 @@ pub(crate) fn group_config(node: &Node, group: leveret_cluster::GroupId, me: u64
         timing: leveret_cluster::raft::group::Timing::of(silence(node.config())),
         ..GroupConfig::new(group, me)
     }
+}
+
+/// Loads the configured cookie, without which a node cannot talk to another.
+pub(crate) fn load_cookie(config: &Config) -> Result<Cookie, String> {
+    let cluster = config.section("cluster");
+    let second = cluster.get("second_cookie").map(str::trim);
+    let second = second.filter(|it| !it.is_empty()).map(Cookie::new);
+    match &config.cluster.cookie_file {
+        Some(path) => Cookie::watch(path, second).map_err(|e| format!("cookie file {e}")),
+        None => Err("cluster.cookie_file: a cluster needs a secret. Set this key to a file with the same content on all nodes".to_owned()),
+    }
+}
+
+/// This node's inter-node address. A node that is not among the `configured` ones derives it from
+/// its name.
+pub(crate) fn own_address(
+    config: &Config,
+    name: &NodeName,
+    configured: &[NodeAddress],
+) -> NodeAddress {
+    let listed = configured.iter().find(|address| address.name == *name);
+    let listen = config.cluster.listen.as_ref();
+    listed.cloned().unwrap_or_else(|| NodeAddress {
+        host: name.host().trim_matches(['[', ']']).to_owned(),
+        port: listen.map_or(PORT_DEFAULT, |address| address.port),
+        name: name.clone(),
+    })
 }

@@ -12,8 +12,8 @@ use leveret_topology::{Name, PlacedGroup, ReplicaState, Topology};
 use parking_lot::Mutex;
 
 use crate::Node;
+use crate::cluster::member_ids::METADATA_VOTERS_MAX;
 use crate::cluster::{ClusterNode, Mirrored};
-use crate::placement::METADATA_VOTERS_MAX;
 
 /// A change of the waiting groups is logged once it has lasted this long.
 const LOG_DELAY: Duration = Duration::from_secs(1);

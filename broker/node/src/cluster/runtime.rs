@@ -21,13 +21,14 @@ use tokio::sync::oneshot;
 use crate::Node;
 use crate::cluster::compare::CheckState;
 use crate::cluster::failover_log::FailoverLog;
+use crate::cluster::generations::Generations;
 use crate::cluster::leadership::changes::Changes;
+use crate::cluster::raft_slot::RaftSlot;
 use crate::cluster::rounds::Rounds;
 use crate::cluster::rpc::PendingRequests;
 use crate::cluster::rpc::transport::ClusterTransport;
 use crate::cluster::{clocks, lag, leadership};
-use crate::membership::generations::{Generations, RaftSlot};
-use crate::membership::{Membership, fork, roster};
+use crate::membership::{fork, roster};
 use crate::pending_reply::Orphans;
 
 /// Timeout for shutting down the Raft groups.
@@ -108,7 +109,10 @@ pub struct ClusterNode {
     pub(crate) proposals: Arc<Proposals>,
     pub(crate) peers: OnceLock<Peers>,
     /// State of membership changes.
-    pub(crate) membership: Membership,
+    pub(crate) membership: crate::membership::Changes,
+    pub(crate) directory: Arc<super::directory::Directory>,
+    /// The recent reports to the group table, kept to rate-limit retries.
+    pub(super) placement_reports: Mutex<Vec<(leveret_topology::PlacementChange, Instant)>>,
     /// Log epochs and group generations of the transient groups.
     pub generations: Generations,
     /// State for repairs from peers. A runtime without it restricts nothing.
@@ -200,7 +204,9 @@ impl ClusterNode {
                 Arc::clone(&transport) as Arc<dyn Carrier>,
             )),
             peers: OnceLock::new(),
-            membership: Membership::default(),
+            membership: Default::default(),
+            directory: Arc::default(),
+            placement_reports: Mutex::default(),
             generations: Generations::default(),
             repair: OnceLock::new(),
             leads_metadata: AtomicU64::new(0),
@@ -280,7 +286,7 @@ impl ClusterNode {
         if let Some(repair) = self.repair.get() {
             repair.review();
         }
-        self.membership.changed();
+        self.directory.changed();
     }
 
     /// Whether the Raft groups are being shut down.

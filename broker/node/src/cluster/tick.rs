@@ -13,8 +13,8 @@ use leveret_host::Age;
 use crate::cluster::ClusterNode;
 use crate::cluster::disk_watchdog::DiskWatchdog;
 use crate::cluster::failure_detector::DetectorState;
+use crate::cluster::log_reports::LogReport;
 use crate::cluster::rpc::frames::kind;
-use crate::membership::generations::LogReport;
 use crate::metadata::lease::AppliedHistory;
 
 /// Poll interval for conditions that should hold soon.

@@ -1,92 +1,12 @@
-//! Peer addresses.
-//!
-//! Each node publishes its own address in the metadata. The addresses are also saved to a file for
-//! the next start ([`leveret_cluster::address_book`]). An address in this node's configuration is
-//! tried first.
+//! Keeps the peer connections and the address book in line with the members.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use leveret_cluster::address_book;
-use leveret_cluster::name::NodeAddress;
-use leveret_cluster::peers::{Peer, Peers};
-use leveret_storage::disk::Disk;
-use leveret_topology::Topology;
+use leveret_cluster::peers::Peer;
 
 use crate::cluster::ClusterNode;
-use crate::membership::Membership;
-
-/// The sources of peer addresses, and where the address book is stored.
-pub struct AddressSources {
-    /// The disk that holds the address book.
-    pub disk: Arc<dyn Disk>,
-    /// The `cluster` folder of the data directory.
-    pub dir: PathBuf,
-    /// The node addresses in the configuration.
-    pub configured: Vec<NodeAddress>,
-    /// The members that this node knew at startup.
-    pub known: Vec<Peer>,
-}
-
-impl Membership {
-    /// The known members. An address in this node's configuration overrides the advertised one.
-    pub(crate) fn peers(&self, topology: &Topology) -> Vec<Peer> {
-        let mut peers = self.known(topology);
-        self.look_up(&mut peers);
-        peers
-    }
-
-    fn look_up(&self, peers: &mut [Peer]) {
-        let configured = self.sources.get().map_or(&[][..], |p| &p.configured);
-        for peer in peers {
-            let name = &peer.address.name;
-            if let Some(listed) = configured.iter().find(|a| a.name == *name) {
-                peer.address = listed.clone();
-            }
-        }
-    }
-
-    /// Sets the peers to dial. Configured addresses are tried first, then advertised ones.
-    pub(crate) fn connect(&self, connections: &Peers, known: &[Peer]) {
-        let mut listed = known.to_vec();
-        self.look_up(&mut listed);
-        connections.set_peers(listed);
-        connections.set_peers(known.iter().cloned());
-    }
-
-    /// The members from the metadata, the address book and rosters, with their advertised addresses.
-    pub(super) fn known(&self, topology: &Topology) -> Vec<Peer> {
-        let Some(sources) = self.sources.get() else {
-            return Vec::new();
-        };
-        let learned = self.learned.lock().clone();
-        let mut peers: BTreeMap<u64, Peer> = sources
-            .known
-            .iter()
-            .chain(&learned)
-            .filter(|peer| topology.forgotten_node(peer.node).is_none())
-            .map(|peer| (peer.node, peer.clone()))
-            .collect();
-        for node in topology.nodes() {
-            let address =
-                NodeAddress::parse(&node.address, crate::cluster::config::PORT_DEFAULT).ok();
-            let before = peers.get(&node.id);
-            let Some(address) = address.or_else(|| before.map(|p| p.address.clone())) else {
-                continue;
-            };
-            let disk = Some(node.disk).filter(|disk| *disk > 0);
-            let incarnation = disk.or_else(|| before.and_then(|p| p.incarnation));
-            let peer = Peer {
-                node: node.id,
-                incarnation,
-                address,
-            };
-            peers.insert(node.id, peer);
-        }
-        peers.into_values().collect()
-    }
-}
 
 impl ClusterNode {
     pub(super) fn update_peers(&self, peers: &[Peer], forgotten: BTreeSet<u64>, before: &[Peer]) {
@@ -94,7 +14,7 @@ impl ClusterNode {
             return;
         };
         connections.set_forgotten(forgotten);
-        self.membership.connect(connections, peers);
+        self.directory.connect(connections, peers);
         for peer in before {
             if !peers.iter().any(|p| p.node == peer.node) {
                 tracing::info!(peer = %peer.address.name, "node was removed from the cluster");
@@ -108,7 +28,7 @@ impl ClusterNode {
 
     pub(super) async fn write_address_book(self: &Arc<Self>, peers: Vec<Peer>) -> bool {
         let this = Arc::clone(self);
-        let written = leveret_host::spawn_blocking(move || match this.membership.sources.get() {
+        let written = leveret_host::spawn_blocking(move || match this.directory.sources() {
             Some(sources) => address_book::write(&*sources.disk, &sources.dir, &peers),
             None => Ok(()),
         });

@@ -85,7 +85,7 @@ impl ClusterNode {
             members: Vec::new(),
             places: Vec::new(),
         };
-        for peer in self.membership.peers(topology) {
+        for peer in self.directory.peers(topology) {
             joined.members.push(Member {
                 node: peer.node,
                 name: peer.address.name,

@@ -21,10 +21,7 @@ use leveret_host::Age;
 use leveret_topology::{Command, Topology};
 use parking_lot::Mutex;
 
-use crate::cluster::ClusterNode;
-use crate::cluster::handover;
-use crate::lives_up;
-use crate::membership::generations::member;
+use crate::cluster::{ClusterNode, handover};
 use crate::membership::plan::{completion, keeps_metadata, next_learner, target_members};
 use crate::placement::{metadata_target, settlement};
 
@@ -56,18 +53,6 @@ impl Proposed {
 }
 
 impl ClusterNode {
-    /// Notifies the queue groups and the membership driver that the nodes in the metadata may have
-    /// changed.
-    pub fn nodes_changed(&self) {
-        if let Some(node) = self.node() {
-            let up = lives_up(&node.topology());
-            for mirrored in self.all_groups() {
-                mirrored.group.nodes_up(up.clone(), self.now_ms());
-            }
-        }
-        self.membership.changed();
-    }
-
     /// The membership driver: keeps the peer list, the address book and each group's members in
     /// line with the metadata.
     pub async fn drive_membership(self: Arc<Self>) {
@@ -78,14 +63,13 @@ impl ClusterNode {
         let mut mover = crate::placement::Mover::new(settings.unwrap_or_default());
         let (mut polled_at, mut transferred_at) = (leveret_host::now(), leveret_host::now());
         loop {
-            let waited =
-                tokio::time::timeout(RECONCILE_INTERVAL, self.membership.changed.notified());
+            let waited = tokio::time::timeout(RECONCILE_INTERVAL, self.directory.next_change());
             let _ = waited.await;
             let Some(node) = self.node() else { return };
             let (peers, forgotten) = {
                 let topology = node.topology();
                 let gone: BTreeSet<u64> = topology.forgotten_nodes().map(|n| n.id).collect();
-                (self.membership.known(&topology), gone)
+                (self.directory.known(&topology), gone)
             };
             if forgotten.contains(&self.id()) {
                 self.mark_forgotten();
@@ -183,7 +167,7 @@ impl ClusterNode {
                     tokio::time::sleep(STEP_BACKOFF).await;
                 }
                 this.membership.busy.lock().remove(&group);
-                this.membership.changed();
+                this.directory.changed();
             });
         }
         let command = self.completion_command(&topology);
@@ -201,12 +185,6 @@ impl ClusterNode {
     /// Whether the local metadata are recent enough to change the members of a placed group.
     fn may_reconcile(&self, topology: &Topology, raft: &NodeGroup) -> bool {
         self.is_listed(topology, raft) && self.has_metadata_lease(self.now_ms())
-    }
-
-    /// Whether `raft` is the member that the metadata name for this node.
-    pub(crate) fn is_listed(&self, topology: &Topology, raft: &NodeGroup) -> bool {
-        let own = topology.node(self.id());
-        own.is_some_and(|own| member(topology, raft.group(), own) == raft.member())
     }
 
     /// Turns one of the voters in `demote` into a learner, if a majority of those that `stay` is up.
@@ -240,7 +218,7 @@ impl ClusterNode {
                 tokio::time::sleep(STEP_BACKOFF).await;
             }
             this.membership.busy.lock().remove(&raft.group());
-            this.membership.changed();
+            this.directory.changed();
         });
     }
 

@@ -129,7 +129,7 @@ fn announce_to_peers(cluster_node: &ClusterNode) -> Option<String> {
 fn already_standalone(node: &Node, cluster_node: &ClusterNode) -> Option<String> {
     let (runtime, connections) = (cluster_node.runtime()?, cluster_node.peers()?);
     let own = connections.me().cluster;
-    let members = cluster_node.membership.peers(&node.topology());
+    let members = cluster_node.directory.peers(&node.topology());
     let others = members.iter().filter(|peer| peer.node != cluster_node.id());
     let asked = others.map(|peer| async move {
         let asked = connections.ask(&peer.address, kind::ASK, Vec::new(), REQUEST_TIMEOUT);

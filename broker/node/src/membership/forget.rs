@@ -9,8 +9,8 @@ use leveret_cluster::{METADATA_GROUP, MIRRORED_DURABLE};
 use leveret_topology::{ChangeNode, Command, NodeState};
 
 use crate::cluster::ClusterNode;
+use crate::cluster::member_ids::current_change;
 use crate::membership::driver::RECONCILE_INTERVAL;
-use crate::membership::plan::current_change;
 use crate::placement::removal_obstacle;
 
 /// The error with which a node stops when it learns that it was removed.
@@ -110,13 +110,13 @@ impl ClusterNode {
     pub(crate) async fn ask_whether_forgotten(&self) {
         let (Some(peers), Some(identity), Some(sources), Some(node)) = (
             self.peers.get(),
-            self.membership.identity.get(),
-            self.membership.sources.get(),
+            self.directory.identity(),
+            self.directory.sources(),
             self.node(),
         ) else {
             return;
         };
-        let known = self.membership.known(&node.topology());
+        let known = self.directory.known(&node.topology());
         let mut addresses: Vec<NodeAddress> = known.into_iter().map(|p| p.address).collect();
         addresses.extend(sources.configured.iter().cloned());
         if is_forgotten(peers, identity, &addresses).await {

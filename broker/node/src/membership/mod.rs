@@ -19,7 +19,6 @@ mod driver;
 pub mod force_standalone;
 mod forget;
 pub(crate) mod fork;
-pub mod generations;
 pub mod grow;
 pub mod join;
 mod join_target;
@@ -31,43 +30,21 @@ pub mod reset;
 pub(crate) mod roster;
 
 use std::collections::BTreeSet;
-use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
 
-use leveret_cluster::GroupId;
-use leveret_cluster::identity::Identity;
-use leveret_cluster::peers::Peer;
-use leveret_cluster::wire::hello::Cookie;
-use leveret_config::Config;
-use parking_lot::Mutex;
-use tokio::sync::Notify;
-
 use driver::Proposed;
+use leveret_cluster::GroupId;
+use parking_lot::Mutex;
 
-pub use addresses::AddressSources;
+pub use crate::cluster::directory::{AddressSources, Directory as Membership};
+pub use crate::cluster::member_ids::{current_change, must_not_lead};
 pub use admit::ClusterHost;
 pub use forget::FORGOTTEN;
-pub use plan::{completion, current_change, must_not_lead, target_members};
-
-/// Loads the configured cookie, without which a node cannot talk to another.
-pub(crate) fn load_cookie(config: &Config) -> Result<Cookie, String> {
-    let cluster = config.section("cluster");
-    let second = cluster.get("second_cookie").map(str::trim);
-    let second = second.filter(|it| !it.is_empty()).map(Cookie::new);
-    match &config.cluster.cookie_file {
-        Some(path) => Cookie::watch(path, second).map_err(|e| format!("cookie file {e}")),
-        None => Err("cluster.cookie_file: a cluster needs a secret. Set this key to a file with the same content on all nodes".to_owned()),
-    }
-}
+pub use plan::{completion, target_members};
 
 /// This node's state for membership changes.
 #[derive(Default)]
-pub struct Membership {
-    sources: OnceLock<AddressSources>,
-    identity: OnceLock<Identity>,
-    /// The members in the last roster that was later than this node's log.
-    learned: Mutex<Vec<Peer>>,
-    changed: Notify,
+pub(crate) struct Changes {
     /// Groups with a reconciliation step in flight.
     busy: Mutex<BTreeSet<GroupId>>,
     proposed: Proposed,
@@ -80,20 +57,10 @@ pub struct Membership {
     pub(crate) forced_standalone: Mutex<BTreeSet<u64>>,
 }
 
-impl Membership {
-    /// The cluster's uuid, once this node's identity is known.
-    pub(crate) fn cluster_uuid(&self) -> Option<[u8; 16]> {
-        self.identity.get().map(|identity| identity.cluster)
-    }
-
-    /// Sets the address sources and this node's identity. Called once at startup.
-    pub fn begin(&self, sources: AddressSources, identity: Identity) {
-        let _ = self.sources.set(sources);
-        let _ = self.identity.set(identity);
-    }
-
-    /// Wakes the membership driver because the nodes in the metadata may have changed.
-    pub fn changed(&self) {
-        self.changed.notify_one();
-    }
+/// Log epochs, group generations and the member ids that follow from them.
+pub mod generations {
+    pub use crate::cluster::generations::Generations;
+    pub use crate::cluster::log_reports::{LogReport, LossReports};
+    pub use crate::cluster::member_ids::{generation, global_term, lacks_log, member};
+    pub use crate::cluster::raft_slot::RaftSlot;
 }

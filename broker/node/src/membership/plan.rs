@@ -7,14 +7,8 @@ use leveret_cluster::raft::types::{MemberId, Membership as Members, node_of};
 use leveret_cluster::{GroupId, METADATA_GROUP, is_placed};
 use leveret_topology::{ChangeNode, Command, NodeInfo, NodeState, Topology};
 
-use crate::membership::generations::member;
+use crate::cluster::member_ids::{current_change, member};
 use crate::placement::{metadata_target, placed_target};
-
-/// The node whose join or removal is in progress.
-pub fn current_change(topology: &Topology) -> Option<&NodeInfo> {
-    let first = |state| topology.nodes().find(|node| node.state == state);
-    first(NodeState::Joining).or_else(|| first(NodeState::Leaving))
-}
 
 /// The target membership of a group whose current members are `present`.
 pub fn target_members(
@@ -60,18 +54,6 @@ pub(super) fn next_learner(topology: &Topology, present: &Members) -> Option<Mem
     let joining = topology.nodes().filter(|n| n.state == NodeState::Joining);
     let mut members = joining.map(|n| member(topology, METADATA_GROUP, n));
     members.find(|member| present.get_node(member).is_none())
-}
-
-/// Whether a node must not lead: it is drained, leaving, or queued to join. A leaving or queued
-/// node may be in only some groups, so as metadata leader it could not see the progress of the
-/// others.
-pub fn must_not_lead(topology: &Topology, node: u64) -> bool {
-    topology.node(node).is_some_and(|info| match info.state {
-        _ if info.maintenance => true,
-        NodeState::Member => false,
-        NodeState::Joining => current_change(topology).is_some_and(|first| first.id != node),
-        NodeState::Leaving => true,
-    })
 }
 
 /// Whether a leaving node must stay in the metadata group for now, because a queue group still has
@@ -145,6 +127,7 @@ mod tests {
     use leveret_topology::{AdmitNode, FormGroup};
 
     use super::*;
+    use crate::cluster::member_ids::must_not_lead;
     use crate::cluster::node_up as up;
 
     fn topology(commands: &[Command]) -> Topology {

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::admin::handle_external;
 use futures_util::future::join_all;
 use leveret_cluster::founding::alone::{self, Alone, Commands, Replaced};
 use leveret_cluster::name::NodeName;
@@ -21,6 +20,7 @@ use leveret_storage::disk::{Disk, RealDisk, small};
 use leveret_topology::NodeState;
 
 use super::{grow, join, reset, roster};
+use crate::admin::handle_external;
 use crate::cluster::ClusterNode;
 use crate::cluster::config::PORT_DEFAULT;
 use crate::cluster::listener::{inter_node_tls, listen_for_nodes};
@@ -65,7 +65,7 @@ impl Listening {
         port: u16,
         handler: impl FnOnce(u64) -> Alone,
     ) -> Result<Listening, String> {
-        let cookie = super::load_cookie(config)?;
+        let cookie = crate::cluster::config::load_cookie(config)?;
         let name = config.node.name.clone().unwrap_or_else(default_name);
         let name = NodeName::parse(&name).map_err(|e| e.to_string())?;
         let me = Me::without_cluster(name).map_err(|e| e.to_string())?;
@@ -238,7 +238,7 @@ impl ClusterNode {
             let (Some(connections), Some(node)) = (self.peers.get(), self.node()) else {
                 return;
             };
-            let members = self.membership.peers(&node.topology());
+            let members = self.directory.peers(&node.topology());
             drop(node);
             let absent = members.iter().filter(|peer| {
                 peer.node != self.id() && connections.state(peer.node).0 != PeerState::Up

@@ -5,62 +5,43 @@
 //! - `steps` derives from the table what a holder and a group's leader do next. It is pure.
 //! - `replicas` starts and stops this node's replicas.
 //! - `survivor` continues a group whose majority the operator has forgotten.
-//! - `planner` decides which replica moves next, and `leaders` which leadership. Both are pure.
+//! - `planner` decides which replica moves next. It is pure.
 //! - `mover` proposes the planner's changes, and `commands` the operator's.
 //! - `voters` chooses the voters of the metadata group.
 //! - `prefer` names a group that this node leads in its clients' declares.
 
 mod commands;
-pub(crate) mod leaders;
+mod lifecycle;
 mod mover;
 mod planner;
 mod prefer;
+mod recreate;
 mod replicas;
 mod steps;
 mod survivor;
 mod voters;
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use leveret_cluster::raft::types::node_of;
 use leveret_cluster::version::V4;
-use leveret_cluster::{GroupId, METADATA_GROUP};
 use leveret_topology::{PlacementChange, Refusal};
+
+use crate::cluster::ClusterNode;
 
 pub(crate) use self::commands::removal_obstacle;
 pub use self::commands::{GrowSelection, ReplicaError};
 pub(crate) use self::mover::Mover;
 pub use self::planner::{Conditions, Move, Reason, next_move};
 pub(crate) use self::replicas::LocalReplicas;
+pub(crate) use self::steps::placed_target;
 pub use self::steps::{ReplicaStep, Running, recreation, replica_step, settlement};
-pub(crate) use self::steps::{has_lost_majority, placed_target};
-pub use self::voters::{METADATA_VOTERS_MAX, MetadataTarget, metadata_target};
-use crate::cluster::ClusterNode;
+pub use self::voters::{MetadataTarget, metadata_target};
+pub use crate::cluster::member_ids::METADATA_VOTERS_MAX;
 
 /// How long an operator's change may take to commit.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl ClusterNode {
-    /// The nodes that vote in a group: by its log if this node has one, and else by the table.
-    pub fn voters_of(&self, group: GroupId) -> BTreeSet<u64> {
-        if group == METADATA_GROUP {
-            return self.voters();
-        }
-        let raft = self.mirrored(group).and_then(|m| m.raft.get());
-        let logged = raft.map(|raft| raft.membership().voter_ids().map(node_of).collect());
-        let listed = || {
-            let node = self.node()?;
-            let topology = node.topology();
-            Some(match topology.placed_group(group) {
-                Some(placed) => placed.voters().collect(),
-                None => topology.holders_of(group),
-            })
-        };
-        let logged = logged.filter(|voters: &BTreeSet<u64>| !voters.is_empty());
-        logged.or_else(listed).unwrap_or_default()
-    }
-
     /// Commits an operator's change of the group table. Blocks: do not call on a runtime thread.
     ///
     /// # Errors

@@ -1,6 +1,6 @@
 //! Starts and stops this node's replicas of placed groups as the group table changes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -10,8 +10,6 @@ use leveret_cluster::raft::group::Role;
 use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::{MemberId, admission_of, generation_of, with_admission};
 use leveret_cluster::{GroupId, Recovered, RecoveredGroup};
-use leveret_host::Age;
-use leveret_topology::PlacementChange;
 use parking_lot::Mutex;
 
 use super::steps::{ReplicaStep, Running, replica_step};
@@ -19,8 +17,6 @@ use crate::Node;
 use crate::cluster::{ClusterNode, Mirrored};
 use crate::metadata::replicated::QueueMachine;
 
-/// Retry interval for a report to the table.
-const REPORT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after a replica failed to start.
 const START_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -29,8 +25,10 @@ const START_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) struct LocalReplicas {
     /// Groups with a step in flight.
     busy: Mutex<BTreeSet<GroupId>>,
-    /// The recent reports, kept to rate-limit retries.
-    reported: Mutex<Vec<(PlacementChange, Instant)>>,
+    /// When this node last proposed to recreate each group.
+    pub(super) proposed: Mutex<BTreeMap<GroupId, Instant>>,
+    /// Base groups that are switching to their next generation.
+    pub(super) switching: Mutex<BTreeSet<GroupId>>,
 }
 
 impl ClusterNode {
@@ -48,25 +46,6 @@ impl ClusterNode {
             self.run_replica(node, group, member, found)
         });
         try_join_all(starts.collect::<Vec<_>>()).await.map(drop)
-    }
-
-    /// Whether every replica that this node should have is running.
-    pub(crate) fn runs_all_replicas(&self, node: &Node) -> bool {
-        let runs = |mirrored: &Mirrored| mirrored.raft.get().is_some();
-        let topology = node.topology();
-        let mut held = topology.placed_groups();
-        self.groups().iter().all(runs)
-            && (self.ready.load(Ordering::Acquire) || !topology.has_placement())
-            && held.all(|(group, placed)| {
-                placed.replica(self.id()).is_none() || self.mirrored(group).is_some_and(runs)
-            })
-    }
-
-    /// Whether this node's metadata have caught up, and say that it is not in a placed group.
-    pub(crate) fn is_outside(&self, group: GroupId) -> bool {
-        let is_ready = self.ready.load(Ordering::Acquire);
-        let node = self.node().filter(|_| is_ready);
-        node.is_some_and(|node| !node.topology().holders_of(group).contains(&self.id()))
     }
 
     /// Takes the next step for each of this node's placed replicas.
@@ -100,7 +79,7 @@ impl ClusterNode {
                 let is_next_due = this.take_replica_step(&node, group, step).await;
                 this.replicas.busy.lock().remove(&group);
                 if is_next_due {
-                    this.membership.changed();
+                    this.directory.changed();
                 }
             });
         }
@@ -159,18 +138,6 @@ impl ClusterNode {
                 }
                 false
             }
-        }
-    }
-
-    /// Proposes a report to the table, unless the same one was just proposed.
-    pub(crate) fn report_placement(&self, change: PlacementChange) {
-        let mut reported = self.replicas.reported.lock();
-        reported.retain(|(_, at)| at.age() < REPORT_RETRY_INTERVAL);
-        if reported.iter().all(|(earlier, _)| *earlier != change) {
-            reported.push((change.clone(), leveret_host::now()));
-            drop(reported);
-            self.proposals()
-                .propose_once(&change.into(), Box::new(|_| ()));
         }
     }
 

@@ -7,11 +7,10 @@ use leveret_cluster::raft::reconcile::Wanted;
 use leveret_cluster::raft::types::{MemberId, admission_of, member_of, node_of, with_admission};
 use leveret_cluster::{GroupId, is_durable};
 use leveret_topology::{
-    Command, FormGroup, InitialMember, NodeState, PlacedGroup, PlacementChange, ReplicaState,
-    Topology,
+    Command, FormGroup, InitialMember, PlacedGroup, PlacementChange, ReplicaState, Topology,
 };
 
-use crate::membership::generations::{generation, member};
+use crate::cluster::member_ids::{generation, member};
 
 /// A replica that runs on a node.
 #[derive(Clone, Copy, Debug)]
@@ -152,37 +151,6 @@ pub fn settlement(topology: &Topology, group: GroupId) -> Option<PlacementChange
     let placed = topology.placed_group(group).filter(|g| !g.is_settled())?;
     let revision = placed.revision;
     Some(PlacementChange::Settle { group, revision })
-}
-
-/// Whether a non-durable placed group can never commit again. `lacks_log` says whether a node
-/// reports that it is no voter by its own log.
-///
-/// That is normal for a holder that is being added or removed, so its report counts only after a
-/// power cut. A forgotten node that is down counts only beside a lost log, as it may be restarting.
-pub(crate) fn has_lost_majority(
-    topology: &Topology,
-    placed: &PlacedGroup,
-    lacks_log: impl Fn(u64) -> bool,
-) -> bool {
-    // Whether each voter is lost, and each member that is being removed.
-    let (mut staying, mut removing, mut any_report) = (Vec::new(), Vec::new(), false);
-    for node in topology.nodes() {
-        let Some(replica) = placed.replica(node.id) else {
-            continue;
-        };
-        let may_have_voted = replica.state == ReplicaState::Voter || node.epoch != replica.epoch;
-        let has_lost_log = may_have_voted && lacks_log(node.id);
-        any_report |= has_lost_log;
-        let is_lost = has_lost_log || (node.state == NodeState::Leaving && !node.up);
-        match replica.state {
-            ReplicaState::Removing => removing.push(is_lost),
-            ReplicaState::Adding if !is_lost => {}
-            _ => staying.push(is_lost),
-        }
-    }
-    let is_half = |all: &[bool]| all.iter().filter(|lost| **lost).count() * 2 >= all.len();
-    // A removal needs a majority of both the old and the new voters.
-    any_report && (is_half(&staying) || is_half(&[staying, removing].concat()))
 }
 
 /// The command that recreates a base group or a placed group as `form` says.

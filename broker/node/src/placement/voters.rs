@@ -7,10 +7,8 @@ use leveret_cluster::raft::reconcile::Wanted;
 use leveret_cluster::raft::types::{MemberId, Membership, node_of};
 use leveret_topology::{NodeInfo, NodeState, Topology};
 
+use crate::cluster::member_ids::METADATA_VOTERS_MAX;
 use crate::membership::target_members;
-
-/// The most voters that the metadata group keeps, from cluster version 4.
-pub const METADATA_VOTERS_MAX: usize = 5;
 
 /// The target membership of the metadata group.
 #[derive(Clone, Debug, PartialEq, Eq)]

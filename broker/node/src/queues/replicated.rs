@@ -48,7 +48,7 @@ impl<'a> GroupMember<'a> {
     pub(super) fn create(self, queue: u64, settings: leveret_queue::Settings, now_ms: u64) {
         self.replica().create(queue, settings, now_ms);
         if leveret_cluster::is_placed(self.replica().id()) && self.session().leader().is_none() {
-            self.cluster.membership.changed();
+            self.cluster.directory.changed();
         }
     }
 

@@ -19,9 +19,9 @@ use tokio::task::JoinHandle;
 use super::policy::{Content, members_to_pause, refresh_limit};
 use super::{decode_words, encode_words};
 use crate::Node;
+use crate::cluster::member_ids::member;
 use crate::cluster::rpc::frames::kind;
 use crate::cluster::{ClusterNode, Mirrored};
-use crate::membership::generations::member;
 
 /// A reachable peer counts as alarmed for this long after its alarm was last seen. A returning peer
 /// announces its alarm within this time.

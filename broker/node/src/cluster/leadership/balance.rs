@@ -10,11 +10,11 @@ use leveret_cluster::raft::node::NodeGroup;
 use leveret_cluster::raft::types::node_of;
 use leveret_cluster::{GroupId, MIRRORED_DURABLE, MIRRORED_TRANSIENT, is_durable};
 
+use super::placed_plan::{LedGroup, next_handover};
 use crate::cluster::ClusterNode;
 use crate::cluster::handover;
 use crate::cluster::rpc::RequestKind;
 use crate::cluster::tick::POLL_INTERVAL;
-use crate::placement::leaders::{LedGroup, next_handover};
 
 /// How long an operator's request waits for one transfer before it re-evaluates the balance.
 const TRANSFER_WAIT: Duration = Duration::from_secs(1);

@@ -19,8 +19,8 @@ use leveret_topology::{Command, NodeInfo, OtherVoters, SetMaintenance};
 
 use crate::cluster::ClusterNode;
 use crate::cluster::handover;
-use crate::membership::generations::member;
-use crate::membership::must_not_lead;
+use crate::cluster::member_ids::member;
+use crate::cluster::member_ids::must_not_lead;
 
 /// Poll interval while a drain is in progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -4,6 +4,7 @@
 pub(super) mod balance;
 pub(super) mod changes;
 mod drain;
+mod placed_plan;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,9 +27,9 @@ use leveret_replication::session::Leader;
 
 use super::{ClusterNode, Mirrored};
 use crate::cluster::handover;
+use crate::cluster::member_ids::global_term;
 use crate::cluster::rpc::frames::kind;
 use crate::cluster::tick::POLL_INTERVAL;
-use crate::membership::generations::global_term;
 
 /// How often a non-leader rechecks its role. Role changes also wake it.
 const FOLLOWER_POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -93,7 +93,7 @@ impl ClusterNode {
         group: GroupId,
         request: &[u8],
     ) -> (Vec<(u64, Bytes)>, bool) {
-        let mut others = self.membership.peers(&node.topology());
+        let mut others = self.directory.peers(&node.topology());
         if let Some(placed) = node.topology().placed_group(group) {
             others.retain(|peer| placed.replica(peer.node).is_some());
         }

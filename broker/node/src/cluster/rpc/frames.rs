@@ -15,8 +15,8 @@ use leveret_replication::message::ToLeader;
 use leveret_replication::session::Leader;
 
 use super::transport::encode_epoch;
+use crate::cluster::log_reports::LogReport;
 use crate::cluster::{ClusterNode, rpc};
-use crate::membership::generations::LogReport;
 
 /// Frame kinds on `session` connections.
 pub(crate) mod kind {

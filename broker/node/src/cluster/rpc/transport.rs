@@ -15,7 +15,7 @@ use leveret_replication::session::{Leader, Transport};
 
 use super::frames::kind;
 use crate::cluster::ClusterNode;
-use crate::membership::generations::global_term;
+use crate::cluster::member_ids::global_term;
 
 /// Encodes a leader's term and era as a frame prefix.
 pub(crate) fn encode_epoch(leader: Leader) -> Vec<u8> {

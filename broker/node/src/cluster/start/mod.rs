@@ -8,6 +8,9 @@ mod groups;
 use std::path::Path;
 use std::sync::Arc;
 
+use bootstrap::Bootstrap;
+use catch_up::{ensure_defaults, restart_if_epoch_is_stale, wait_for_leaders};
+use files::ClusterFiles;
 use leveret_cluster::identity::{Identity, Phase};
 use leveret_cluster::name::{NodeAddress, NodeName};
 use leveret_cluster::wire::hello::Cookie;
@@ -16,14 +19,11 @@ use leveret_config::Config;
 use leveret_storage::JournalError;
 use leveret_storage::disk::RealDisk;
 
-use crate::cluster::config::{PORT_DEFAULT, founders};
+use crate::cluster::config::{founders, own_address};
 use crate::cluster::repair::{Repaired, repair_store};
 use crate::damage::offline::member::withdraw_permit;
 use crate::membership::{AddressSources, force_standalone, rejoin, roster};
 use crate::{Node, Presence, StartError, StartReport, upgrade};
-use bootstrap::Bootstrap;
-use catch_up::{ensure_defaults, restart_if_epoch_is_stale, wait_for_leaders};
-use files::ClusterFiles;
 
 pub(crate) use bootstrap::report_waiting;
 pub use catch_up::announce_and_catch_up;
@@ -60,7 +60,7 @@ fn explain_open_error(data_dir: &Path, error: &StartError) -> String {
 /// Checks the cluster settings, so that invalid ones are refused before any data are created.
 fn check_settings(config: &Config) -> Result<(), String> {
     founders(config)?;
-    crate::membership::load_cookie(config).map(drop)
+    crate::cluster::config::load_cookie(config).map(drop)
 }
 
 /// The inputs for bootstrapping or joining a cluster.
@@ -127,7 +127,7 @@ impl Member {
         validator: crate::admin::ParameterValidator,
     ) -> Result<(Member, StartReport), String> {
         let configured = founders(config)?;
-        let cookie = crate::membership::load_cookie(config)?;
+        let cookie = crate::cluster::config::load_cookie(config)?;
         let (mut node, report, recovered) =
             opened.map_err(|e| explain_open_error(&config.node.data_dir, &e))?;
         node.set_parameter_validator(validator);
@@ -207,7 +207,7 @@ impl Member {
             configured,
             known: known.clone(),
         };
-        cluster.membership.begin(sources, identity.clone());
+        cluster.directory.begin(sources, identity.clone());
         cluster.generations.begin(power);
         let standing = files.open_standing(&cluster, &identity, &recovered);
         rejoin.map_or(Ok(()), |order| order.finish(&node, &standing))?;
@@ -223,7 +223,7 @@ impl Member {
         if !fresh && !is_forced && roster::is_only_voter(&cluster) {
             roster::listen_at_start(&cluster, &node).await;
         }
-        cluster.membership.connect(&peers, &known);
+        cluster.directory.connect(&peers, &known);
         cluster.spawn_tasks();
         tracing::info!(
             node = identity.node,
@@ -244,22 +244,6 @@ impl Member {
         ensure_defaults(&node, &identity, members.new).await?;
         bootstrap.mark_member().await
     }
-}
-
-/// This node's inter-node address. A node that is not among the `configured` ones derives it from
-/// its name.
-pub(crate) fn own_address(
-    config: &Config,
-    name: &NodeName,
-    configured: &[NodeAddress],
-) -> NodeAddress {
-    let listed = configured.iter().find(|address| address.name == *name);
-    let listen = config.cluster.listen.as_ref();
-    listed.cloned().unwrap_or_else(|| NodeAddress {
-        host: name.host().trim_matches(['[', ']']).to_owned(),
-        port: listen.map_or(PORT_DEFAULT, |address| address.port),
-        name: name.clone(),
-    })
 }
 
 #[cfg(test)]

@@ -18,8 +18,8 @@ use leveret_storage::disk::RealDisk;
 
 use crate::Node;
 use crate::admin::handle_external;
-use crate::cluster::config::founders;
-use crate::cluster::start::{is_undecodable, own_address};
+use crate::cluster::config::{founders, own_address};
+use crate::cluster::start::is_undecodable;
 use crate::membership::replaced::{Listening, roster_handler};
 use crate::membership::{join, reset};
 

@@ -18,13 +18,14 @@ use leveret_cluster::peers::PeerState;
 use leveret_cluster::raft::types::{Membership, node_of};
 use leveret_cluster::version::V6;
 
-pub(super) use self::message::Roster;
 use self::message::{Finding, Receiver};
 use super::admit::peers_of;
-use super::generations::lacks_log;
 use super::{grow, rejoin};
 use crate::Node;
 use crate::cluster::ClusterNode;
+use crate::cluster::member_ids::lacks_log;
+
+pub(super) use self::message::Roster;
 
 /// How long a node that can commit alone listens for a roster before it serves clients.
 pub(crate) const LISTEN_PERIOD: Duration = Duration::from_millis(500);
@@ -64,7 +65,7 @@ async fn compose(cluster: &ClusterNode, receiver: &NodeName) -> Option<Roster> {
 
 /// Acts on a roster of this node's cluster. Returns `None` if the node is starting or stopping.
 async fn take(cluster: &ClusterNode, roster: Roster) -> Option<()> {
-    let (node, identity) = (cluster.node()?, cluster.membership.identity.get()?);
+    let (node, identity) = (cluster.node()?, cluster.directory.identity()?);
     let (own, metadata) = (identity.node, cluster.rafts().next()?);
     // The boot number is read first. If the node catches up meanwhile, the membership shows it.
     let boot = node.topology().node(own).map_or(0, |own| own.incarnation);
@@ -84,10 +85,7 @@ async fn take(cluster: &ClusterNode, roster: Roster) -> Option<()> {
     match finding {
         Finding::Nothing => {}
         _ if !is_listed => cluster.ask_whether_forgotten().await,
-        Finding::Behind => {
-            *cluster.membership.learned.lock() = peers_of(&roster.cluster);
-            cluster.membership.changed();
-        }
+        Finding::Behind => cluster.directory.learn(peers_of(&roster.cluster)),
         Finding::Forked => rejoin::order(node, roster).await,
     }
     Some(())
@@ -136,7 +134,7 @@ pub(super) async fn exchange(cluster: &ClusterNode, address: &NodeAddress) -> Op
 /// majority with another node vouches for the members, the other nodes in the configuration.
 fn absent(cluster: &ClusterNode) -> Option<Vec<(NodeAddress, Duration)>> {
     let (node, connections) = (cluster.node()?, cluster.peers()?);
-    let members = cluster.membership.peers(&node.topology());
+    let members = cluster.directory.peers(&node.topology());
     let mut absent = Vec::new();
     let is_alone = is_only_voter(cluster);
     for (at, peer) in members.iter().enumerate() {
@@ -147,7 +145,7 @@ fn absent(cluster: &ClusterNode) -> Option<Vec<(NodeAddress, Duration)>> {
         }
     }
     if is_alone || cluster.missing_majority().is_some() {
-        let listed = cluster.membership.sources.get()?.configured.iter();
+        let listed = cluster.directory.sources()?.configured.iter();
         let unknown = listed.filter(|a| members.iter().all(|peer| peer.address.name != a.name));
         absent.extend(unknown.map(|address| (address.clone(), INTERVAL)));
     }
