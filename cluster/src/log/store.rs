@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 use bytes::Bytes;
+use leveret_host::sync::WaitMutex;
 use leveret_storage::checkpoint::{self, CheckpointError, Covers};
 use leveret_storage::disk::{DirLock, Disk};
 use leveret_storage::index_file::IndexId;
@@ -169,9 +170,9 @@ pub struct LogStore {
     data_dir: PathBuf,
     data_version: AtomicU16,
     /// Held while the data version is written.
-    raising_version: parking_lot::Mutex<()>,
+    raising_version: WaitMutex<()>,
     /// Held from the snapshot of a local group until its checkpoint is complete.
-    pub(super) checkpointing: parking_lot::Mutex<()>,
+    pub(super) checkpointing: WaitMutex<()>,
 }
 
 impl std::fmt::Debug for LogStore {
@@ -327,8 +328,8 @@ impl LogStore {
             round_finished: AtomicBool::new(round),
             data_dir: config.dir.clone(),
             data_version: AtomicU16::new(data_version),
-            raising_version: parking_lot::Mutex::new(()),
-            checkpointing: parking_lot::Mutex::new(()),
+            raising_version: WaitMutex::new(()),
+            checkpointing: WaitMutex::new(()),
         };
         let recovered = Recovered {
             report,

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
+use leveret_host::sync::WaitMutex;
 use leveret_storage::checkpoint::CheckpointError;
 use leveret_storage::{Location, Wait};
 use openraft::OptionalSend;
@@ -161,7 +162,7 @@ pub struct CheckpointState {
     begun: AtomicU64,
     written: AtomicU64,
     /// Serializes checkpoint writes, which share a file.
-    writing: Mutex<()>,
+    writing: WaitMutex<()>,
     /// The sequence number and error of the last failed checkpoint.
     unwritten: Mutex<Option<(u64, String)>>,
     /// A snapshot was installed, and waits until its checkpoint can be written.

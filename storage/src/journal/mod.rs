@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use leveret_host::sync::Condvar;
+use leveret_host::sync::{Condvar, WaitMutex};
 use leveret_host::thread::{self, JoinHandle, Thread};
 use parking_lot::{Mutex, RwLock};
 
@@ -131,7 +131,7 @@ pub struct Journal {
     /// The handle for waking the writer thread, or `None` if [`Journal::step`] drives the journal.
     writer_thread: Option<Thread>,
     /// Locked for a whole cycle, by the writer thread or by a caller that writes inline.
-    writer: Arc<Mutex<Writer>>,
+    writer: Arc<WaitMutex<Writer>>,
     threads: Mutex<Vec<JoinHandle>>,
     closed: AtomicBool,
     _lock: Box<dyn DirLock>,
@@ -214,7 +214,7 @@ impl Journal {
         let mut journal = Journal {
             shared,
             writer_thread: None,
-            writer: Arc::new(Mutex::new(writer)),
+            writer: Arc::new(WaitMutex::new(writer)),
             threads: Mutex::new(Vec::new()),
             closed: AtomicBool::new(false),
             _lock: recovered.lock,

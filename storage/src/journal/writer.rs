@@ -20,7 +20,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use leveret_host::Age;
-use parking_lot::Mutex;
+use leveret_host::sync::WaitMutex;
 
 use super::segment::{SEGMENT_HEADER_BYTES, Segment};
 use super::tail::{Pending, Work};
@@ -82,7 +82,7 @@ pub(super) struct Writer {
 }
 
 /// Runs the writer thread until the journal closes or fails. `writer` is unlocked while it sleeps.
-pub(super) fn run(writer: &Mutex<Writer>, shared: &Shared) {
+pub(super) fn run(writer: &WaitMutex<Writer>, shared: &Shared) {
     loop {
         let mut writer = writer.lock();
         let work = writer.next_work(shared, Some(leveret_host::now()), false);

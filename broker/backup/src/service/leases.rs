@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use leveret_ctl::protocol::Failure;
 use leveret_host::Age;
+use leveret_host::sync::WaitMutex;
 use parking_lot::Mutex;
 
 use super::{refused, temporary};
@@ -16,7 +17,7 @@ const LEASES_MAX: usize = 4;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A value and the end of its last use.
-type Lease<T> = Arc<Mutex<(T, Instant)>>;
+type Lease<T> = Arc<WaitMutex<(T, Instant)>>;
 type Table<T> = Mutex<HashMap<String, Lease<T>>>;
 
 /// Leased values by token.
@@ -48,7 +49,7 @@ impl<T: Send + 'static> Leases<T> {
         spawned.map_err(|error| temporary(format!("cannot start a thread: {error}")))?;
         table.insert(
             token.clone(),
-            Arc::new(Mutex::new((value, leveret_host::now()))),
+            Arc::new(WaitMutex::new((value, leveret_host::now()))),
         );
         Ok(token)
     }

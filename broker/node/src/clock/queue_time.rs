@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use leveret_config::Config;
+use leveret_host::sync::WaitMutex;
 use leveret_queue::{QueueClock, Store};
 use leveret_replication::BodyStore;
 use leveret_storage::disk::Disk;
@@ -31,7 +32,7 @@ pub struct QueueTime {
     has_changed: AtomicBool,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    upkeep: Mutex<Upkeep>,
+    upkeep: WaitMutex<Upkeep>,
 }
 
 #[derive(Default)]
@@ -95,7 +96,7 @@ impl QueueTime {
             has_changed: AtomicBool::new(false),
             disk,
             dir,
-            upkeep: Mutex::default(),
+            upkeep: WaitMutex::default(),
         }
     }
 

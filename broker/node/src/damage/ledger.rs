@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use leveret_host::sync::WaitMutex;
 use leveret_queue::Seq;
 use leveret_stats::Loss;
 use leveret_storage::DamagedRange;
@@ -40,7 +41,7 @@ pub(super) struct Ledger {
     state: Mutex<Stored>,
     /// Held during a change, so that readers of `state` never wait for the disk. It is `true` while
     /// the file lacks a change.
-    is_unsaved: Mutex<bool>,
+    is_unsaved: WaitMutex<bool>,
 }
 
 /// A loss that is not that of one known queue.
@@ -95,7 +96,7 @@ impl Ledger {
             disk,
             dir,
             state: Mutex::new(stored),
-            is_unsaved: Mutex::new(false),
+            is_unsaved: WaitMutex::new(false),
         }
     }
 

@@ -24,6 +24,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use leveret_host::sync::WaitMutex;
 use leveret_stats::DamageReport;
 use leveret_storage::disk::Disk;
 use parking_lot::Mutex;
@@ -44,9 +45,9 @@ pub struct Damage {
     totals: Mutex<DamageReport>,
     ledger: Ledger,
     /// Held while damage is resolved.
-    resolver: Mutex<resolve::Resolver>,
+    resolver: WaitMutex<resolve::Resolver>,
     /// Held during a scrub.
-    scrubbing: Mutex<()>,
+    scrubbing: WaitMutex<()>,
     needs_checkpoint: AtomicBool,
 }
 
@@ -64,8 +65,8 @@ impl Damage {
             disk,
             totals: Mutex::default(),
             ledger,
-            resolver: Mutex::default(),
-            scrubbing: Mutex::default(),
+            resolver: WaitMutex::default(),
+            scrubbing: WaitMutex::default(),
             needs_checkpoint: AtomicBool::new(false),
         }
     }

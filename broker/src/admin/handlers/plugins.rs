@@ -7,11 +7,11 @@
 use std::collections::BTreeSet;
 
 use leveret_ctl::protocol::{Failure, Output, Request, exit};
+use leveret_host::sync::WaitMutex;
 use leveret_node::Node;
 use leveret_node::events::{self, EXPLICIT_PLUGINS_FILE as EXPLICIT_FILE};
 use leveret_storage::disk::{RealDisk, small};
 use leveret_topology::{Pattern, RABBITMQ_VERSION};
-use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::{Handled, Result, arg, backends::is_in_use, refused};
@@ -34,7 +34,7 @@ fn change_explicit(
     events_on: Option<bool>,
     change: impl FnOnce(&mut BTreeSet<String>),
 ) -> Result {
-    static WRITER: Mutex<()> = Mutex::new(());
+    static WRITER: WaitMutex<()> = WaitMutex::new(());
     let _writer = WRITER.lock();
     let before = explicit(node)?;
     let was_on = node.events().is_on();
